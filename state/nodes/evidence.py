@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 import numpy as np
 
 from metrics.observation import Bools, NodeId, ServiceId
-from state.governor_inputs import NodeView
+from state.governor_inputs import NodeView, ServicePart
 from state.nodes.bad_nodes import BadNodeDetector
 from state.nodes.workload import Workload
 
@@ -83,6 +83,16 @@ class Evidence:
     tick_s: float = 1.0
     not_listening: set[NodeId] = field(default_factory=set)
 
+    def bad_clusters(self, part: ServicePart) -> list[int]:
+        """The clusters of a service that are confirmed to be bad as a whole."""
+        clusters, topology = self.detector.confirmed_clusters(), part.view.topology
+        if part.members is not None and clusters.size:
+            own_nodes = np.bincount(topology.cluster_of[part.members], minlength=len(topology.clusters))
+            clusters = clusters[own_nodes[clusters] > 0]
+        return [int(cluster) for cluster in clusters]
+
     def in_bad_cluster(self, view: NodeView) -> Bools:
         """bool[N], the nodes of clusters that are confirmed to be bad as a whole."""
-        return np.isin(view.topology.cluster_of, self.detector.confirmed_clusters())
+        is_bad = np.zeros(len(view.topology.clusters), np.bool_)
+        is_bad[self.detector.confirmed_clusters()] = True
+        return is_bad.take(view.topology.cluster_of)

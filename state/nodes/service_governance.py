@@ -358,10 +358,8 @@ class ServiceGovernance:
 
     def _refuse_clusters(self, situation: Situation) -> None:
         """Record why a cluster that deviates as a whole is not isolated: that would exceed the budgets."""
-        draft, view, members = situation.draft, situation.part.view, situation.part.members
-        for cluster in self._detector.confirmed_clusters().tolist():
-            if members is not None and not np.count_nonzero(members & (view.topology.cluster_of == cluster)):
-                continue
+        draft, view = situation.draft, situation.part.view
+        for cluster in self._evidence.bad_clusters(situation.part):
             refusal = guards.forbid_cluster(self.policy, situation.budget, cluster)
             if refusal is not None and refusal.subject not in draft.state.zones:
                 _refuse(draft, refusal, view.findings.shown_cluster_score(cluster))

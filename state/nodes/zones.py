@@ -40,7 +40,7 @@ class ZoneShifts:
     def propose(self) -> None:
         """Start to leave each bad zone that can be left, or request approval of that."""
         modes, state, view = {self.policy.mode, Mode(self.policy.zone_mode)}, self.draft.state, self.part.view
-        for cluster in () if Mode.OBSERVE in modes else self.evidence.detector.confirmed_clusters().tolist():
+        for cluster in () if Mode.OBSERVE in modes else self.evidence.bad_clusters(self.part):
             zone = view.topology.clusters[cluster]
             if zone in state.zones or zone in state.requests or zone in state.exemptions:
                 continue
@@ -98,7 +98,7 @@ class ZoneShifts:
         healthy = part.of(
             detector.assessed_nodes & ~detector.looking_bad & ~self.evidence.in_bad_cluster(view) & ~members
         )
-        fault = reduction.find_fault(view, members & ~budget.reduced, healthy)
+        fault = reduction.find_fault(view, members & ~budget.reduced, healthy) if healthy.any() else None
         needed = np.count_nonzero(part.of(view.active & ~budget.out)) / 2
         if fault is None or np.count_nonzero(healthy & ~reduction.bad_too(view, fault)) < needed:
             return

@@ -46,7 +46,7 @@ def summary(status: DaemonStatus, problems: Sequence[Problem]) -> SummaryFields:
     """The part of the status that says what is wrong."""
     ranked = clusters(status, 1)
     out = nodes(status, OUT_LISTED)
-    described = [_problem(problem, status, out) for problem in problems]
+    described = _problems(problems, status, out)
     if any(fields["alert"] in _BLIND for fields in described):
         for fields in described:
             if fields["remedies"]:
@@ -81,7 +81,7 @@ def explained_kpi(status: DaemonStatus, kpi: Kpi, problems: Sequence[Problem]) -
     alert = None if kpi.alert_limit is None else advice(by_name()[kpi_alert(kpi.name, "Unhealthy")])
     return {
         "kpi": {**kpi_fields(status, kpi), "advice": alert},
-        "problems": [_problem(problem, status) for problem in matches],
+        "problems": _problems(matches, status),
         "clusters": [cluster for cluster in clusters(status, 3) if cluster["stands_out"]] if matches else [],
     }
 
@@ -121,7 +121,7 @@ def explained_alert(
             "summary": alert.summary,
             "holds": bool(matches if concerned is None else concerned),
         },
-        "problems": [_problem(problem, status, out) for problem in matches or ended[:1]],
+        "problems": _problems(matches or ended[:1], status, out),
         "out_nodes": _out_nodes(status, concerned or ()),
     }
 
@@ -149,14 +149,24 @@ def _out_nodes(status: DaemonStatus, out: Iterable[NodeFields]) -> list[OutField
     ]
 
 
-def _problem(problem: Problem, status: DaemonStatus, out: Sequence[NodeFields] = ()) -> ProblemFields:
-    """A problem as JSON values; `out` has the nodes out of service, of which the advice names the first."""
+def _problems(problems: Sequence[Problem], status: DaemonStatus, out: Sequence[NodeFields] = ()) -> list[ProblemFields]:
+    """Problems as JSON values; `out` has the nodes out of service, of which the advice names the first."""
+    refused = status.refused(status.now_s - HELD_BACK_S)
+    held_back = {  # once for each alert, which hundreds of services may have
+        name: _held_back(status, (item for item in refused if item.latest.rule in by_name()[name].remedies))
+        for name in {problem.alert for problem in problems}
+    }
+    return [_problem(problem, status, out, held_back[problem.alert]) for problem in problems]
+
+
+def _problem(
+    problem: Problem, status: DaemonStatus, out: Sequence[NodeFields], held_back: list[HeldBackFields]
+) -> ProblemFields:
     since_s = problem.since_s
     until_s = math.inf if problem.until_s is None else problem.until_s
     alert = by_name()[problem.alert]
     idleness = why_idle(status)
     kinds = ACTS if "heal" in alert.remedies or not alert.remedies else ACTS - TRIALS
-    refused = [item for item in status.refused(status.now_s - HELD_BACK_S) if item.latest.rule in alert.remedies]
     fields = advice(alert.in_system(is_fleet=status.record.system == "fleet"), idleness or "")
     to_do = problem.to_do or fields["to_do"]
     if problem.alert == "IaceNodeIsolated" and out:  # preferably a server that IACE has isolated
@@ -180,7 +190,7 @@ def _problem(problem: Problem, status: DaemonStatus, out: Sequence[NodeFields] =
         "at_least": problem.at_least,
         "until": None if problem.until_s is None else iso_time(problem.until_s),
         "did": _between(status, since_s - TICK_S, until_s, kinds),
-        "held_back": [] if problem.until_s else _held_back(status, refused),
+        "held_back": [] if problem.until_s else held_back,
         "before": _between(status, since_s - BEFORE_S, since_s),
     }
 

@@ -13,7 +13,9 @@ from pathlib import Path
 from typing import NamedTuple
 
 import pytest
+from governed_fleet import SIZE, GoverningFleet
 from steady_estate import SCRAPE_S, SteadyEstate
+from virtual_fleet import ServerFault
 from waiting import until
 
 import controller
@@ -82,6 +84,33 @@ def test_healthy_servers_cost_little(tmp_path):
     assert small.lines <= LINES_MAX
     assert added.received_bytes <= BYTES_A_SERVER_MAX
     assert added.lines <= LINES_A_SERVER_MAX
+
+
+def lines_in_an_outage(directory, services):
+    """The lines of a tick and of a status, while all servers of so many services fail."""
+    names, counter, tracer = [f"shop{number}" for number in range(services)], LineCounter(), sys.gettrace()
+    servers = [f"{name}/web-{number + 1}" for name in names for number in range(SIZE)]
+    with pytest.MonkeyPatch.context() as monkeypatch:
+        monkeypatch.setattr("controller.loop.lifecycle.daemon.METRICS_EVERY_S", 0.0)  # which is real time
+        fleet = GoverningFleet(directory, monkeypatch, names, faults=[ServerFault(15, 900, "errors", servers, 0.9)])
+        try:
+            fleet.governing()
+            counter.counts = True
+            sys.settrace(counter)
+            fleet.ticks(1)
+            assert len(fleet.daemon.state()["problems"]) >= services
+        finally:
+            sys.settrace(tracer)
+            fleet.die()
+            fleet.lease.__exit__(None, None, None)
+    return next(counter.numbers)
+
+
+@pytest.mark.proof
+def test_a_shared_outage_costs_the_same_for_each_service(tmp_path):
+    """Four times the services take at most four times the work: none examines the failures of the others."""
+    few, many = (lines_in_an_outage(tmp_path / str(services), services) for services in (15, 60))
+    assert many <= 4 * few
 
 
 def test_an_incident_has_only_its_own_service(tmp_path, monkeypatch):
