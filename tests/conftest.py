@@ -6,17 +6,14 @@ end), `start_iace` (running), `governing` (a daemon) and `serve_qecs` (the refer
 """
 
 import gc
-import json
 import math
 import os
 import re
-import subprocess
-import sys
 from contextlib import ExitStack
-from types import SimpleNamespace
 
 import child_process
 import hypothesis
+import iace_process
 import pytest
 import real_servers
 from checkout_guard import CheckoutGuard, scratch_directory  # noqa: F401 - a fixture that pytest finds here
@@ -285,51 +282,13 @@ def start_qecs():
         yield lambda *args, **options: stack.enter_context(served_qecs(*args, **options))
 
 
-def _environment(changes):
-    """The environment without IACE's settings, with warnings as errors, and with `changes` (None removes one)."""
-    plain = {name: value for name, value in os.environ.items() if not name.startswith("IACE_")}
-    environment = {**plain, "PYTHONWARNINGS": "error", "COLUMNS": "200", **changes}
-    return {name: value for name, value in environment.items() if value is not None}
-
-
-class IaceProcess(subprocess.Popen):
-    """A process of `iace` in `cwd`, its standard error in the file `stderr` there."""
-
-    def __init__(self, arguments, cwd, env=None, stdout=subprocess.PIPE, **options):
-        self.cwd = cwd
-        cwd.mkdir(exist_ok=True)
-        with (cwd / "stderr").open("wb") as stderr:
-            super().__init__(
-                [sys.executable, "-m", "controller", *map(str, arguments)],
-                cwd=cwd,
-                env=_environment(env or {}),
-                stdout=stdout,
-                stderr=stderr,
-                stdin=subprocess.DEVNULL,
-                text=True,
-                **options,
-            )
-
-    def finish(self, timeout=600):
-        """Wait for its end and return its results: `code`, `out`, `err`, `report` (or None) and `cwd`."""
-        out, _ = self.communicate(timeout=timeout)
-        report = self.cwd / "reports" / "report.json"
-        return SimpleNamespace(
-            code=self.returncode,
-            out=out,
-            err=(self.cwd / "stderr").read_text(),
-            report=json.loads(report.read_text()) if report.exists() else None,
-            cwd=self.cwd,
-        )
-
-
 @pytest.fixture
 def start_iace(tmp_path):
     """Call it with arguments (and `cwd=`, `env=`, ...) for a running `iace`."""
     started = []
 
     def start(*arguments, cwd=tmp_path / "run", **options):
-        started.append(IaceProcess(arguments, cwd, **options))
+        started.append(iace_process.start(arguments, cwd, **options))
         return started[-1]
 
     yield start

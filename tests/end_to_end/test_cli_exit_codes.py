@@ -4,10 +4,9 @@ import json
 import re
 import resource
 import signal
-import subprocess
-import sys
 from pathlib import Path
 
+import iace_process
 import pytest
 from jsonschema import Draft202012Validator
 from night import at_night
@@ -51,19 +50,13 @@ def governed(report):
 
 def journal(result):
     """The events of the latest run, from its export."""
-    lines = subprocess.run(
-        [sys.executable, "-m", "controller", "journal", "export"],
-        cwd=result.cwd,
-        check=True,
-        capture_output=True,
-        text=True,
-    ).stdout.splitlines()
+    lines = iace_process.start(["journal", "export"], result.cwd).finish().out.splitlines()
     return [json.loads(line) for line in lines]
 
 
 def test_a_healthy_cluster_ends_in_coherent_lock(iace):
     """A healthy run ends in 0 with every check passed, four report files and a whole journal."""
-    result = iace("run", "--ticks", 60)
+    result = iace("run", "--ticks", 60, new_interpreter=True)
     is_consistent(result, 0)
     assert result.out == "200_COHERENT_LOCK exit 0 COHERENT_LOCK\n"
     assert checks(result.report, "passed") == {c["name"] for p in result.report["phases"] for c in p["checks"]}
@@ -316,7 +309,8 @@ def traces(iace):
 def test_equal_runs_leave_equal_traces(iace, traces, tmp_path, scenario, nodes, seed):
     """Two equal runs differ only in the run's id and in wall-clock fields."""
     arguments = ("run", "--scenario", scenario, "--nodes", nodes, "--ticks", 120, "--seed")
-    first, second = (iace(*arguments, seed, cwd=tmp_path / name) for name in ("first", "second"))
+    first = iace(*arguments, seed, cwd=tmp_path / "first")
+    second = iace(*arguments, seed, cwd=tmp_path / "second", new_interpreter=True)  # whose sets have another order
     assert first.code == second.code
     export, proposals = traces(first)
     assert (export, proposals) == traces(second)
@@ -336,7 +330,7 @@ def test_names_of_files_and_the_way_of_saying_it_leave_no_trace(iace, traces):
     ran = ("run", "--scenario", "cluster-fault", "--ticks", 60)
     first = iace(*ran, "--seed", 2, "--nodes", 20)
     elsewhere = ("--data-dir", "kept/here", "--report", "told/there", "--textfile", "end.prom")
-    second = iace(*ran, *elsewhere, env={"IACE_PLANT__SEED": "2", "IACE_PLANT__NODES": "20"})
+    second = iace(*ran, *elsewhere, env={"IACE_PLANT__SEED": "2", "IACE_PLANT__NODES": "20"}, new_interpreter=True)
     export, proposals = traces(first)
     assert (export, proposals) == traces(second, "--data-dir", "kept/here", reports="told/there")
     assert "PROPOSAL_WRITTEN" in export

@@ -105,8 +105,11 @@ def daemon(start_iace, plant, tmp_path):
     return daemon
 
 
-def test_a_killed_daemon_continues(daemon, plant, iace):
+def test_a_killed_daemon_continues(start_iace, plant, iace, tmp_path):
     """After `kill -9` the next process knows the isolated nodes, isolates none twice, and stops on SIGTERM."""
+    config = tmp_path / "iace.toml"
+    config.write_text("[healing]\nenabled = false\n")  # or it may be killed during a trial, and start in HEALING
+    daemon = Daemon(start_iace, plant, tmp_path / "daemon", "--config", config)
     daemon.until("GOVERNING: gravity-well daemon")
     make_faulty(plant)
     daemon.until("node-0004 is isolated (verified)")

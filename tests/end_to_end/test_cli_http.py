@@ -2,12 +2,11 @@
 
 import json
 import signal
-import subprocess
-import sys
 import urllib.error
 import urllib.request
 from http.server import BaseHTTPRequestHandler
 
+import iace_process
 import pytest
 from real_servers import free_port
 from served import ServedHttp
@@ -54,8 +53,7 @@ def read(url, route):
 
 def last_event(cwd, number=None):
     options = [] if number is None else ["--run", str(number)]
-    command = [sys.executable, "-m", "controller", "journal", "export", *options]
-    return json.loads(subprocess.run(command, cwd=cwd, check=True, capture_output=True).stdout.splitlines()[-1])
+    return json.loads(iace_process.start(["journal", "export", *options], cwd).finish().out.splitlines()[-1])
 
 
 @pytest.fixture

@@ -65,7 +65,7 @@ def test_json_on_standard_output_is_one_document(iace):
 
 def test_a_reader_that_has_heard_enough_is_no_error(start_iace):
     """Standard output closed by its reader changes nothing about the code, and gives no traceback."""
-    running = start_iace(*QUICK, "--format", "json")
+    running = start_iace(*QUICK, "--format", "json", new_interpreter=True)
     running.stdout.close()
     running.wait(timeout=120)
     err = (running.cwd / "stderr").read_text()

@@ -1,9 +1,6 @@
 """The exit code and the report of `iace run` are those of this run, and say whether a server needs attention."""
 
 import json
-import os
-import subprocess
-import sys
 
 import jsonschema
 import pytest
@@ -15,16 +12,9 @@ pytestmark = [pytest.mark.process, pytest.mark.proof]
 
 
 @pytest.fixture
-def iace(tmp_path):
+def iace(start_iace, tmp_path):
     """Call it with a command line and variables, for the ended process."""
-
-    def call(line, **variables):
-        command, environment = [sys.executable, "-m", "controller", *line.split()], os.environ | variables
-        return subprocess.run(
-            command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=300, check=False
-        )
-
-    return call
+    return lambda line, **variables: start_iace(*line.split(), cwd=tmp_path, env=variables).finish()
 
 
 @pytest.mark.parametrize(
@@ -40,7 +30,7 @@ def iace(tmp_path):
 )
 def test_the_report_says_what_became_of_a_bad_node(iace, tmp_path, options, code, healed, text):
     """Exit code, JSON, JUnit and the page agree, and no page with a bad node says that nothing is to be done."""
-    assert iace(f"run --ticks 90 {options}").returncode == code
+    assert iace(f"run --ticks 90 {options}").code == code
     report, page, tests = (
         (tmp_path / "reports" / name).read_text() for name in ("report.json", "report.md", "junit.xml")
     )
@@ -67,7 +57,7 @@ def test_a_start_that_fails_leaves_no_earlier_report(iace, tmp_path, line, code)
     typed = f"iace run {line} --"
     iace("", _ARGCOMPLETE="1", COMP_LINE=typed, COMP_POINT=str(len(typed)), _ARGCOMPLETE_STDOUT_FILENAME="completions")
     assert old.exists()
-    assert iace(f"run {line}").returncode == code
+    assert iace(f"run {line}").code == code
     assert not old.exists()
 
 
@@ -76,6 +66,6 @@ def test_two_runs_do_not_share_a_report(iace, tmp_path):
     (tmp_path / "reports").mkdir()
     with report_files.reserved(tmp_path / "reports"):
         second = iace("run --data-dir second")
-    assert second.returncode == 75
-    assert "--report" in second.stderr
+    assert second.code == 75
+    assert "--report" in second.err
     assert not list((tmp_path / "reports").iterdir())
