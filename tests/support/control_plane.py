@@ -19,12 +19,10 @@ import subprocess
 import tempfile
 import threading
 import time
-import urllib.error
-import urllib.request
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack, closing, suppress
 from datetime import UTC, datetime
-from functools import cache
+from functools import cache, cached_property
 from pathlib import Path
 from typing import Any, Self
 
@@ -32,6 +30,9 @@ from child_process import ChildProcess, answers
 from real_servers import binary, free_port, need
 from served import ServedHttp
 from waiting import until
+
+from controller.system.endpoint import parse_endpoint
+from controller.system.http_client import NoAnswerError, Transport
 
 LIVES_S = 3600.0
 
@@ -62,7 +63,6 @@ class ControlPlane:
         self.url = f"https://127.0.0.1:{free_port()}"
         self.token = secrets.token_hex(16)
         self._stack = ExitStack()
-        self._trust: ssl.SSLContext | None = None
 
     def __enter__(self) -> Self:
         directory, port = self.directory, self.url.rpartition(":")[2]
@@ -131,13 +131,21 @@ class ControlPlane:
         """Send a request and return the answer; raises `ApiError` if it is refused."""
         body = None if document is None else json.dumps(document).encode()
         headers = {"Authorization": f"Bearer {token or self.token}", "Content-Type": kind}
-        request = urllib.request.Request(f"{self.url}{path}", body, headers, method=method)
-        self._trust = self._trust or ssl.create_default_context(cafile=str(self.authority))
         try:
-            with urllib.request.urlopen(request, context=self._trust, timeout=30) as answer:
-                return json.loads(answer.read())
-        except urllib.error.HTTPError as error:
-            raise ApiError(error.code, error.read().decode()[:500]) from None
+            answer = self._transport.request(
+                method, path, deadline_s=30.0, body=body, repeatable=method == "GET", headers=headers
+            )
+        except NoAnswerError as error:
+            raise ConnectionError(str(error)) from error
+        if answer.status >= 300:
+            raise ApiError(answer.status, answer.body.decode()[:500])
+        return json.loads(answer.body)
+
+    @cached_property
+    def _transport(self) -> Transport:
+        """It keeps its connections, since a handshake costs the server more than a request."""
+        trust = ssl.create_default_context(cafile=str(self.authority))
+        return self._stack.enter_context(closing(Transport(parse_endpoint(self.url), trust=lambda: trust)))
 
     def kubectl(self, *arguments: str | Path, standard_input: str = "") -> str:
         """Run kubectl as an administrator, and return its output."""

@@ -12,6 +12,7 @@ from __future__ import annotations
 import argparse
 import asyncio
 import random
+import socket
 import time
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -79,21 +80,23 @@ def read_outcomes(record: Path, fleet: str) -> Outcomes:
 async def ask(address: str) -> tuple[int, str]:
     """Send a request and return the status and the server that answered."""
     host, port = address.split(":")
-    status, server = 0, "-"
+    loop, answer = asyncio.get_running_loop(), b""
     try:
-        async with asyncio.timeout(PATIENCE_S):
-            reader, writer = await asyncio.open_connection(host, int(port))
-            try:
-                writer.write(b"GET / HTTP/1.1\r\nHost: fleet\r\nConnection: close\r\n\r\n")
-                head, *fields = (await reader.readuntil(b"\r\n\r\n")).decode().splitlines()
-                await reader.read()
-                status = int(head.split()[1])
-                server = next((field.split()[1] for field in fields if field.lower().startswith("x-server:")), "-")
-            finally:
-                writer.close()
-    except (OSError, EOFError, TimeoutError):
-        pass
-    return status, server
+        with socket.socket() as connection:  # asyncio's streams take more processor time
+            connection.setblocking(False)  # noqa: FBT003 - it takes no keyword
+            async with asyncio.timeout(PATIENCE_S):
+                await loop.sock_connect(connection, (host, int(port)))
+                await loop.sock_sendall(connection, b"GET / HTTP/1.1\r\nHost: fleet\r\nConnection: close\r\n\r\n")
+                while part := await loop.sock_recv(connection, 4096):
+                    answer += part
+    except OSError:  # a timeout too
+        return 0, "-"
+    head, separator, _ = answer.decode().partition("\r\n\r\n")
+    if not separator:
+        return 0, "-"
+    first_line, *fields = head.splitlines()
+    server = next((field.split()[1] for field in fields if field.lower().startswith("x-server:")), "-")
+    return int(first_line.split()[1]), server
 
 
 async def load(fleet: str, address: str, rate: float, seconds: float, record: TextIO) -> None:

@@ -123,14 +123,12 @@ class Server:
     async def _serve(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._connections.add(writer)
         try:
-            while request := await reader.readline():
-                while (await reader.readline()).strip():
-                    pass  # headers say nothing that matters here
+            while request := await reader.readuntil(b"\r\n\r\n"):
                 status, body = await self._answer(request.split()[1])
                 head = f"HTTP/1.1 {status}\r\nContent-Type: text/plain; version=0.0.4\r\nX-Server: {self.name}\r\n"
                 writer.write(f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body)
                 await writer.drain()
-        except (OSError, IndexError, ValueError):
+        except (OSError, EOFError, IndexError, asyncio.LimitOverrunError):
             pass  # the client has disconnected, or does not speak HTTP
         finally:
             self._connections.discard(writer)
@@ -152,8 +150,9 @@ class Server:
 
     async def _work(self) -> bool:
         """Process a request; return whether it fails."""
-        with contextlib.suppress(TimeoutError):
-            await asyncio.wait_for(self._well.wait(), HANG_MAX_S)
+        if self._fault.hangs:
+            with contextlib.suppress(TimeoutError):
+                await asyncio.wait_for(self._well.wait(), HANG_MAX_S)
         if self._random.random() < self._fault.error_share:
             return True
         await asyncio.sleep(self._pace * self._random.lognormvariate(math.log(MEDIAN_S), SPREAD) + self._fault.delay_s)

@@ -128,6 +128,7 @@ class GovernedFleet:
     def until_judged(self, ticks: int) -> None:
         """Wait for some ticks of IACE, to check that an event does not happen."""
         until_tick = self._ticks() + ticks
+        time.sleep(ticks)  # a tick takes a second, and each look at the metrics takes processor time
         self.until(lambda: self._ticks() >= until_tick, f"{ticks} ticks further")
 
     def _ticks(self) -> int:

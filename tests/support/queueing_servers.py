@@ -258,24 +258,24 @@ class QueueingServers(Actuator, ServerCounters):
         self.weight_changes += bool(self._weights) and weights != self._weights
         self._weights = weights
         self._send_queued()
+        arrivals, events = self._arrivals, self._events
+        deadline_s = -math.inf  # before which no user gives up, and no request times out
         while True:
-            while self._unanswered and not self._unanswered[0].has_user:
-                self._unanswered.popleft()
-            while self._sent and not self._sent[0][0].is_open:
-                self._sent.popleft()
-            arrival_s = self._arrivals[0][0] if self._arrivals else math.inf
-            event_s = self._events[0][0] if self._events else math.inf
-            give_up_s = self._unanswered[0].at_s + self._service.patience_s if self._unanswered else math.inf
-            timeout_s = self._sent[0][2] if self._sent else math.inf
-            next_s = min(arrival_s, event_s, give_up_s, timeout_s)
+            arrival_s = arrivals[0][0] if arrivals else math.inf
+            event_s = events[0][0] if events else math.inf
+            next_s = min(arrival_s, event_s)
+            if next_s > deadline_s:
+                give_up_s, timeout_s = self._deadlines()
+                deadline_s = min(give_up_s, timeout_s, self.now_s + self._service.patience_s)
+                next_s = min(next_s, give_up_s, timeout_s)
             if next_s > until_s or next_s == math.inf:
                 break
             self.now_s = next_s
             if next_s == event_s:
-                _, _, handler, arguments = heapq.heappop(self._events)
+                _, _, handler, arguments = heapq.heappop(events)
                 handler(*arguments)
             elif next_s == arrival_s:
-                self._ask(_Request(*self._arrivals.popleft()))
+                self._ask(_Request(*arrivals.popleft()))
             elif next_s == give_up_s:
                 self._end(self._unanswered.popleft(), is_good=False)
             else:
@@ -319,6 +319,15 @@ class QueueingServers(Actuator, ServerCounters):
         self._arrivals.clear()
 
     # Users
+
+    def _deadlines(self) -> tuple[float, float]:
+        """When the next user gives up, and when the next request times out."""
+        while self._unanswered and not self._unanswered[0].has_user:
+            self._unanswered.popleft()
+        while self._sent and not self._sent[0][0].is_open:
+            self._sent.popleft()
+        give_up_s = self._unanswered[0].at_s + self._service.patience_s if self._unanswered else math.inf
+        return give_up_s, self._sent[0][2] if self._sent else math.inf
 
     def _ask(self, request: _Request) -> None:
         self._unanswered.append(request)

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import http.server
 import json
+import selectors
+import socket
 import socketserver
 import threading
 import urllib.parse
@@ -17,16 +19,26 @@ class Served:
 
     def __init__(self, server: socketserver.BaseServer) -> None:
         self._server = server
-        self._thread = threading.Thread(target=server.serve_forever, kwargs={"poll_interval": 0.02})
+        self._thread = threading.Thread(target=self._serve)
 
     def __enter__(self) -> Self:
+        self._stop_reader, self._stop_writer = socket.socketpair()
         self._thread.start()
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._server.shutdown()
-        self._server.server_close()
+        self._stop_writer.close()
         self._thread.join()
+        self._server.server_close()
+
+    def _serve(self) -> None:
+        """Sleep until a connection or the end comes. `serve_forever` would poll, in each of dozens of servers."""
+        self._server.timeout = 0
+        with self._stop_reader, selectors.PollSelector() as selector:
+            for source in (self._server, self._stop_reader):
+                selector.register(source, selectors.EVENT_READ)
+            while all(key.fileobj is self._server for key, _ in selector.select()):
+                self._server.handle_request()
 
 
 class ServedHttp(Served):
