@@ -23,7 +23,6 @@ from state.nodes.guards import Guard, Row
 from state.nodes.isolation import Mode
 from state.nodes.repair_policy import RepairPolicy
 
-IN_ONE_STEP = {"checks_capacity": False}
 BUSY = {"fault_s": (90.0, 220.0), "length_s": 200.0}
 SPARE_WORKERS = Service(workers=32, rate=20.0, load=0.1, work="steady", fault="30 % errors", **BUSY)
 NO_SPARE_SERVER = Service(servers=4, workers=4, rate=8.0, load=0.8, work="steady", fault="five times as slow", **BUSY)
@@ -41,7 +40,7 @@ def test_each_row_is_complete(guard):
 
 
 def by_detector():
-    stage = WeightedStage(6, IN_ONE_STEP)
+    stage = WeightedStage(6)
     stage.suffer(10, web1=FAILING)
     return stage
 
@@ -72,7 +71,7 @@ def by_backup():
 
 
 def by_lower_weight():
-    stage = WeightedStage(3, {"backoff_base_s": 20.0, "probation_ticks": 10, **IN_ONE_STEP})
+    stage = WeightedStage(3, {"backoff_base_s": 20.0, "probation_ticks": 10}, rate=10.0)  # idle, so without steps
     stage.suffer(10, web2=FAILING)
     stage.suffer(10, web1=FAILING, web2=FAILING)
     stage.suffer(60, web1=FAILING)

@@ -3,7 +3,6 @@
 import pytest
 from fleet_stage import FleetStage
 from governed_queues import GovernedQueues
-from night import at_night
 from queueing_servers import HEALTHY, Client, Fault, idle
 from virtual_fleet import ServerFault
 
@@ -115,7 +114,7 @@ def test_a_server_that_is_slow_only_under_full_load():
     assert again.data["backoff_s"] > 110
 
 
-@pytest.mark.parametrize(("returns", "rate"), [(True, 4.5), (False, 4.5), at_night(False, 30.0)])
+@pytest.mark.parametrize(("returns", "rate"), [(True, 4.5), (False, 4.5), (False, 30.0)])
 def test_errors_that_move_with_a_client(returns, rate):
     """One server is drained for a few seconds, and one more if the client stays there; then nothing follows it.
 

@@ -15,7 +15,6 @@ from state.nodes.return_causes import ReturnCause
 
 pytestmark = pytest.mark.proof
 
-IN_ONE_STEP = {"checks_capacity": False}  # test_capacity.py has the steps for busy servers
 ZONE = {"web1": BROKEN, "web4": BROKEN}  # of six servers in the zones a, b and c
 
 
@@ -51,20 +50,21 @@ def test_weights_are_multiplied_only_if_necessary(weights, share, expected):
 @pytest.mark.parametrize(("fault", "before"), [(SLOW, 0.5), (FAILING, 0.2)])
 def test_one_bad_server_of_two(fault, before):
     """Nine tenths of the bad requests are gone until it has recovered, and the weights are as before afterwards."""
-    stage = WeightedStage(2, IN_ONE_STEP, healthy_s=LEARNED_S)
+    stage = WeightedStage(2, healthy_s=LEARNED_S)
     stage.suffer(15, web2=fault)
     assert stage.suffer(80, web2=fault) < 0.115 * before  # a tenth, and what chance adds
     assert [event.data["helped"] for event in stage.of(E.ISOLATION_JUDGED)] == [True]
     assert (stage.refusals[-1].guard, stage.state.wells, stage.servers.drained()) == (Guard.STILL_BAD, set(), set())
     stage.suffer(70)
-    assert (stage.isolated(), return_reasons(stage)) == (["web2"], ["it has recovered"])
+    steps = {(event.data["node"], event.data["offence"]) for event in stage.of(E.ISOLATION_INTENDED)}
+    assert (steps, return_reasons(stage)) == ({("web2", 1)}, ["it has recovered"])
     assert list(stage.servers.table.values()) == [Weight(1), Weight(1)]
 
 
 @pytest.mark.parametrize(("fault", "other"), [(FAILING, FAILING), (SLOW, SLOW), (SLOW, FAILING)])
 def test_both_bad_share_equally_at_once(fault, other):
     """The weights are equal within seconds, and stay so; only a failing server may then yield to a slow one."""
-    stage = WeightedStage(2, IN_ONE_STEP, healthy_s=LEARNED_S if fault is SLOW else 15)
+    stage = WeightedStage(2, healthy_s=LEARNED_S if fault is SLOW else 15)
     stage.suffer(30, web2=fault)
     stage.suffer(8, web1=other, web2=fault)
     assert (stage.servers.values(), return_reasons(stage)) == ([1, 1], [ReturnCause.OTHERS_BAD.row.text])
@@ -252,7 +252,7 @@ def test_the_pause_of_an_unnamed_service_keeps_the_weights_and_can_be_ended():
 
 def test_a_server_beyond_the_limit_is_reduced_and_drained_later():
     """Of three servers one is drained. The second bad one takes its place once it is back and has passed probation."""
-    stage = WeightedStage(3, {"backoff_base_s": 20.0, "probation_ticks": 10, **IN_ONE_STEP})
+    stage = WeightedStage(3, {"backoff_base_s": 20.0, "probation_ticks": 10}, rate=10.0)  # idle, so without steps
     stage.suffer(10, web2=FAILING)
     stage.suffer(10, web3=FAILING)
     assert (stage.servers.drained(), stage.state.reduced()) == ({"web2"}, {"web3"})
@@ -264,7 +264,7 @@ def test_a_server_beyond_the_limit_is_reduced_and_drained_later():
 
 def test_a_reduced_server_that_a_deployment_has_restarted_is_not_drained():
     """The promise to leave a deployment's servers in service also holds for one that has a lower weight."""
-    stage = WeightedStage(3, {"backoff_base_s": 20.0, "probation_ticks": 10, **IN_ONE_STEP})
+    stage = WeightedStage(3, {"backoff_base_s": 20.0, "probation_ticks": 10})
     stage.suffer(10, web2=FAILING)
     stage.suffer(10, web3=FAILING)
     assert stage.command(StartDeployment("", 600.0)).accepted

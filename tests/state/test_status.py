@@ -15,8 +15,6 @@ from state.nodes.guards import Guard
 from state.nodes.isolation import Mode
 from state.status import ServerState, ServiceState
 
-IN_ONE_STEP = {"checks_capacity": False}
-
 
 def server(stage, name="web1"):
     return stage.governor.status().servers.get(name)
@@ -35,7 +33,7 @@ def test_healthy_servers_have_no_status():
 
 def test_a_server_goes_out_and_returns():
     """The status follows each step, and names the back-off with its end."""
-    stage, states = WeightedStage(6, {"backoff_base_s": 20.0, "probation_ticks": 10, **IN_ONE_STEP}), {}
+    stage, states = WeightedStage(6, {"backoff_base_s": 20.0, "probation_ticks": 10}), {}
     for second in range(60):
         stage.suffer(1, **({"web1": FAILING} if second < 10 else {}))
         if status := server(stage):
@@ -100,7 +98,7 @@ def test_a_command_changes_the_status_at_once():
 
 def test_a_reduced_server_waits_for_its_recovery():
     """Its status has its share of the requests."""
-    stage = WeightedStage(2, IN_ONE_STEP)
+    stage = WeightedStage(2)
     stage.suffer(30, web1=BROKEN)
     status = server(stage)
     assert (status.state, guard_of(status)) == (ServerState.REDUCED, Guard.STILL_BAD)
@@ -128,7 +126,7 @@ def test_an_outage_has_a_beginning():
 
 def test_the_servers_outlast_a_lost_connection():
     """Nothing is decided meanwhile, and the status says so."""
-    stage = WeightedStage(6, IN_ONE_STEP)
+    stage = WeightedStage(6)
     stage.suffer(10, web1=FAILING)
     stage.submit(PlantLost("no answer"))
     assert server(stage).state is ServerState.ISOLATED

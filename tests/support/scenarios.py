@@ -126,7 +126,7 @@ SCENARIOS: Mapping[str, Scenario] = {
     "scraped-load": Scraped(
         seconds=40,
         fleet={"load": lambda _: [0.78] * 8, "faults": [errors(webs(3))]},
-        settings={"isolation": {"checks_capacity": False}, "fleet": {"load": {"gauge": "busy"}}},
+        settings={"fleet": {"load": {"gauge": "busy"}}},
     ),
     "scraped-dry-run": Scraped(
         seconds=40, dry_run=True, fleet={"faults": [errors(webs(3))]}, steps={35: Isolate("web-3")}
