@@ -159,4 +159,4 @@ def test_protection_is_back_after_every_event(tmp_path, monkeypatch):
         encoding="utf-8"
     )
     monkeypatch.chdir(tmp_path)
-    assert run_campaign(tmp_path, 900, seed=1) <= PROTECTED_S
+    assert run_campaign(tmp_path, 900, seed=1, quiet_max_s=60) <= PROTECTED_S

@@ -3,6 +3,7 @@
 from dataclasses import replace
 
 import pytest
+from night import at_night
 from repository import ROOT
 
 with pytest.MonkeyPatch.context() as patch:
@@ -14,8 +15,12 @@ with pytest.MonkeyPatch.context() as patch:
 from qecs.faults import CHANNELS, FaultKind
 from qecs.parameters import BOUNDS
 
+# CI has other runs with these kinds: the shipped scenarios in test_cli_exit_codes.py, or a test below.
+REPEATED = {NO_FAULT, "byzantine", "slow", "silent", "flapping", "sensor noise", "price", "surge", "low α"}
+REPEATED |= {"frequencies of nodes", "frequencies of clusters", "weak couplings", "tight I_lim"}
 # Each kind once, weak and strong in turn.
-SAMPLE = [case for row, case in enumerate(matrix(1000, 1)) if row % 4 in (0, 3)]
+EACH_KIND = [case for row, case in enumerate(matrix(1000, 1)) if row % 4 in (0, 3)]
+SAMPLE = [at_night(case) if case.kind in REPEATED else case for case in EACH_KIND]
 # Three of five nodes of a cluster slip, so that the two in step look like its wells.
 SAMPLE.append(Case("frequencies of nodes", "strong", Time.PHASE_II.value, 10, "govern", 70023))
 DEFAULTS = {"lambda1": 0.3, "lambda2": 0.35, "alpha": 1.0, "action_cost_limit": 0.05}

@@ -8,6 +8,7 @@ import sys
 import time
 
 import pytest
+from night import at_night
 from repository import ROOT
 
 from state.journal.journal import Journal
@@ -15,8 +16,7 @@ from state.journal.journal import Journal
 pytestmark = pytest.mark.proof
 
 WRITER = ROOT / "tests" / "support" / "journal_writer.py"
-JOURNALS = 10  # each start reads the whole journal, so one for all kills would take minutes
-KILLS = 20  # for each of them
+KILLS = 20  # for each journal; each start reads all of it, so one for all kills would take minutes
 KILL_AFTER_S = 0.06  # at most, from the moment that it writes
 EARLY_SHARE = 0.2  # of the kills come while the journal is opened and recovered
 EARLY_AFTER_S = 0.02
@@ -62,12 +62,13 @@ def starter(capfd):
 
 
 @pytest.mark.process
-def test_nothing_acknowledged_is_lost_by_kill_9(starter, tmp_path):
-    """After each of 200 kills at random times, every acknowledged event is there, and the chain is intact."""
+@pytest.mark.parametrize("journals", [3, at_night(10)])
+def test_nothing_acknowledged_is_lost_by_kill_9(journals, starter, tmp_path):
+    """After each kill at a random time, every acknowledged event is there, and the chain is intact."""
     rng = random.Random(SEED)
-    counts = [kill_writers(starter, tmp_path / f"journal{number}.db", rng) for number in range(JOURNALS)]
-    assert sum(early for early, _ in counts) < JOURNALS * KILLS / 2
-    assert sum(events for _, events in counts) > JOURNALS * KILLS
+    counts = [kill_writers(starter, tmp_path / f"journal{number}.db", rng) for number in range(journals)]
+    assert sum(early for early, _ in counts) < journals * KILLS / 2
+    assert sum(events for _, events in counts) > journals * KILLS
 
 
 def kill_writers(starter, path, rng):

@@ -21,7 +21,7 @@ def test_faults_in_a_row_cost_no_healthy_node(seed):
     assert not result.governed.assessment.unhealthy()
 
 
-@pytest.mark.parametrize(("seed", "pause_ticks"), [(2, 150), (4, 70), (12, 20), (22, 70)])
+@pytest.mark.parametrize(("seed", "pause_ticks"), [(2, 150), at_night(4, 70), (12, 20), at_night(22, 70)])
 def test_a_drift_after_a_byzantine_node_is_healed_without_isolations(seed, pause_ticks):
     """In these clusters the drift takes healthy nodes above the critical gravity; a trial brings them back."""
     governed = GovernedCluster(seed=seed)

@@ -286,12 +286,14 @@ EVENTS = (
 )
 
 
-def run(directory: Path, seconds: int, seed: int, say: Callable[[str], object] = lambda _: None) -> int:
-    """Run a campaign; returns the longest time after an event until a bad node was isolated, s."""
+def run(
+    directory: Path, seconds: int, seed: int, say: Callable[[str], object] = lambda _: None, *, quiet_max_s: int = 300
+) -> int:
+    """Run a campaign with up to `quiet_max_s` between events; returns the longest time until an isolation, s."""
     with Campaign(directory, seed) as campaign:
         ends_s, events = campaign.now_s + seconds, 0
         while campaign.now_s < ends_s or events < len(EVENTS):
-            campaign.live(campaign.seconds(30, 300))
+            campaign.live(campaign.seconds(30, quiet_max_s))
             event = campaign.happen()
             campaign.protect(event)
             events += 1

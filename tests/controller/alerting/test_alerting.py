@@ -12,6 +12,7 @@ import pytest
 import real_servers
 import yaml
 from dashboards import selectors
+from night import at_night
 from prometheus_client import make_wsgi_app
 from repository import ROOT
 from waiting import until
@@ -446,7 +447,17 @@ def run_promtool(folder, rule_files, tests, interval="2s"):
     run("promtool", "test", "rules", str(folder / "cases.yml"))
 
 
-@pytest.mark.parametrize("alert", RULES)
+def repeats_another(alert):
+    """Whether an earlier rule has the same cases, and differs only in its name, summary and labels."""
+
+    def shape(name):
+        rule = RULES[name]
+        return str(rule | {"labels": {}, "annotations": rule["annotations"] | {"summary": ""}}).replace(name, "")
+
+    return alert in OF_PROBLEMS and shape(alert) in map(shape, OF_PROBLEMS[: OF_PROBLEMS.index(alert)])
+
+
+@pytest.mark.parametrize("alert", [at_night(name) if repeats_another(name) else name for name in RULES])
 def test_each_case_has_the_expected_alert(alert, tmp_path, need_programs):
     """In each case the alert fires with its labels and description, or does not fire."""
     need_programs("promtool")

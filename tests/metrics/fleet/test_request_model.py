@@ -4,13 +4,14 @@ from dataclasses import astuple, replace
 
 import numpy as np
 import pytest
+from night import at_night
 from request_traffic import ONSET_S, changed, each_second, faults_in, healthy, hit, queued
 
 from metrics.excuses import Excuse
 from metrics.fleet.requests.faults import ALL_ROUTES, FaultKind
 
 
-@pytest.mark.parametrize("seed", [11, 12, 13])
+@pytest.mark.parametrize("seed", [11, at_night(12), at_night(13)])
 @pytest.mark.parametrize(
     ("share", "change", "kind", "within_s"),
     [

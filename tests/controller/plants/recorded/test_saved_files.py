@@ -8,6 +8,7 @@ the time in that format. A tilde ends a name, as in `$v~ms`.
 import re
 import tomllib
 from datetime import UTC, datetime
+from functools import cache
 from pathlib import Path
 
 import numpy as np
@@ -27,6 +28,7 @@ LOOP = re.compile(r"<(t|back|n)(,?)>(.*?)</\1>", re.DOTALL)
 FIELD = re.compile(r"\$\((.*?)\)|\$([a-z]+)~?")
 
 
+@cache
 def fields(row, column):
     """What a template may use of one server at one time."""
     value, at_s = VALUES[row, column], TIMES_S[row]
