@@ -1,15 +1,13 @@
 """Isolations must not overload the remaining servers; simulated servers with workers and queues show the price."""
 
-import subprocess
-import sys
 from dataclasses import replace
 
 import numpy as np
 import pytest
+from benchmarked_fleets import compared
 from governed_queues import GovernedQueues
 from governed_together import Run, all_governed, governs, own_result  # noqa: F401 - fixtures that pytest finds here
 from queueing_servers import Client, QueueingServers, Service, SimulatedHAProxy
-from repository import ROOT
 
 from controller.views.report.event_text import sentence
 from controller.views.report.timeline import timeline, undone_isolations
@@ -266,12 +264,11 @@ def test_an_unlucky_server_is_suspect_and_not_named():
 
 
 @pytest.mark.process
-def test_a_small_service_gets_help_through_prometheus(need_programs):
+def test_a_small_service_gets_help_through_prometheus(tmp_path):
     """`leastconn` sends nearly all requests to the one server of three that fails them at once."""
-    need_programs("prometheus")
-    command = [sys.executable, ROOT / "benchmarks" / "bench_queues.py", "--only", "51025"]
-    ended = subprocess.run(command, capture_output=True, text=True, timeout=800, check=True)
-    assert "acted on 1; healthy servers drained 0, lowered 0, named 0" in ended.stdout
+    fleet = compared(51025, tmp_path)
+    assert (fleet.found, fleet.is_worse) == (1, False)
+    assert (fleet.healthy_drained, fleet.healthy_lowered, fleet.healthy.named) == (0, 0, 0)
 
 
 @pytest.mark.process
@@ -284,29 +281,21 @@ def test_a_small_service_gets_help_through_prometheus(need_programs):
         pytest.param(49391, id="a mild fault without weights, and peers that hardly show their queues"),
     ],
 )
-def test_busy_fleets_that_prometheus_shows_are_not_worse_off(need_programs, seed):
+def test_busy_fleets_that_prometheus_shows_are_not_worse_off(tmp_path, seed):
     """Its means show queues late, and for longer than they last."""
-    need_programs("prometheus")
-    command = [sys.executable, ROOT / "benchmarks" / "bench_queues.py", "--only", str(seed)]
-    ended = subprocess.run(command, capture_output=True, text=True, timeout=800, check=False)
-    assert ended.returncode == 0, ended.stdout + ended.stderr
-    assert "healthy servers drained 0" in ended.stdout
+    fleet = compared(seed, tmp_path)
+    assert (fleet.is_worse, fleet.healthy_drained) == (False, 0)
 
 
 @pytest.mark.process
-def test_a_surge_shows_in_prometheus_too(need_programs):
+def test_a_surge_shows_in_prometheus_too(tmp_path, capsys):
     """It counts only answers. The surge begins at 500 s, and the second scrape after that brings the server back."""
-    need_programs("prometheus")
-    command = [sys.executable, ROOT / "benchmarks" / "bench_queues.py", "--only", "45124"]
-    ended = subprocess.run(command, capture_output=True, text=True, timeout=800, check=False)
-    assert ended.returncode == 0, ended.stdout + ended.stderr
-    assert "525 s RESTORATION_INTENDED web1 the other servers are too busy" in ended.stdout, ended.stdout + ended.stderr
+    assert not compared(45124, tmp_path).is_worse
+    assert "525 s RESTORATION_INTENDED web1 the other servers are too busy" in capsys.readouterr().out
 
 
 @pytest.mark.process
-def test_the_queue_of_a_peer_does_not_hide_errors(need_programs):
+def test_the_queue_of_a_peer_does_not_hide_errors(tmp_path):
     """Of three busy servers one fails, and another looks slow so often that many ticks are a storm."""
-    need_programs("prometheus")
-    command = [sys.executable, ROOT / "benchmarks" / "bench_queues.py", "--only", "48175"]
-    ended = subprocess.run(command, capture_output=True, text=True, timeout=800, check=True)
-    assert "bad servers suspect 1, shown 1, named 1" in ended.stdout
+    fleet = compared(48175, tmp_path)
+    assert (fleet.bad.named, fleet.is_worse) == (1, False)

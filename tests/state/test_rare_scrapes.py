@@ -3,14 +3,13 @@
 import json
 from contextlib import closing, contextmanager
 from functools import partial
-from importlib import import_module
 
 import numpy as np
 import pytest
+from benchmarked_fleets import bench_queues
 from governed_queues import GovernedQueues
 from queueing_servers import FAULTS, HEALTHY, Service, SimulatedHAProxy
 from real_servers import need
-from repository import ROOT
 
 from controller.cli import main
 from state.machine.event import EventKind as E
@@ -57,14 +56,12 @@ def test_a_backtest_keeps_a_bad_server_out_for_longer_each_time(fault, tmp_path,
 
 
 @contextmanager
-def isolated(servers, fault, tmp_path, monkeypatch):
+def isolated(servers, fault, tmp_path):
     """A service that a real Prometheus scrapes once a minute, at the moment when its first server is isolated."""
     need("prometheus")
-    monkeypatch.syspath_prepend(ROOT / "benchmarks")
-    bench = import_module("bench_queues")
     service = Service(seed=2, servers=servers, workers=200, load=0.0004, rate=3.0, work="steady", length_s=2400.0)
-    with bench.WritablePrometheus(tmp_path) as prometheus:
-        source = partial(bench.by_prometheus, prometheus, 0, 60.0)
+    with bench_queues.WritablePrometheus(tmp_path) as prometheus:
+        source = partial(bench_queues.by_prometheus, prometheus, 0, 60.0)
         with closing(GovernedQueues(service, source, simulate=SimulatedHAProxy)) as governed:
             governed.run(600.0).servers.servers[0].fault = FAULTS[fault]
             while not governed.of(E.ISOLATION_INTENDED):
@@ -75,9 +72,9 @@ def isolated(servers, fault, tmp_path, monkeypatch):
 @pytest.mark.process
 @pytest.mark.proof
 @pytest.mark.parametrize(("servers", "fault", "drains"), [(6, ERRORS, 1), (2, LATE, 0)], ids=["drained", "reduced"])
-def test_a_recovered_server_is_fully_back(servers, fault, drains, tmp_path, monkeypatch):
+def test_a_recovered_server_is_fully_back(servers, fault, drains, tmp_path):
     """Its probation is over, all weights are equal, and its earlier requests do not isolate it again."""
-    with isolated(servers, fault, tmp_path, monkeypatch) as governed:
+    with isolated(servers, fault, tmp_path) as governed:
         governed.servers.servers[0].fault = HEALTHY
         governed.run(governed.servers.now_s + LIMIT_S)
         assert len(governed.of(E.NODE_READMITTED)) == 1
@@ -89,9 +86,9 @@ def test_a_recovered_server_is_fully_back(servers, fault, drains, tmp_path, monk
 @pytest.mark.process
 @pytest.mark.proof
 @pytest.mark.parametrize(("servers", "isolations"), [(6, 2), (2, 1)], ids=["drained", "reduced"])
-def test_a_bad_server_does_not_get_its_weight_back(servers, isolations, tmp_path, monkeypatch):
+def test_a_bad_server_does_not_get_its_weight_back(servers, isolations, tmp_path):
     """A drained one fails its trial, and one with a lower weight keeps it."""
-    with isolated(servers, ERRORS, tmp_path, monkeypatch) as governed:
+    with isolated(servers, ERRORS, tmp_path) as governed:
         governed.run(governed.servers.now_s + LIMIT_S)
     assert len(governed.of(E.ISOLATION_INTENDED)) == isolations
     assert len(governed.of(E.RESTORATION_INTENDED)) == isolations - 1

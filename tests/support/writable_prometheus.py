@@ -5,11 +5,17 @@ from __future__ import annotations
 import http.client
 from collections.abc import Mapping
 from contextlib import closing
+from functools import lru_cache
+from itertools import starmap
 from pathlib import Path
 
+import numpy as np
 from real_servers import Daemon
 
 from metrics.observation import Floats
+
+_TIME_BYTES = 7  # a number in protobuf may have leading zeros, so that all samples have the same length
+_SAMPLE = np.dtype([("head", "S3"), ("value", "<f8"), ("time", np.uint8, 1 + _TIME_BYTES)])
 
 
 class WritablePrometheus(Daemon):
@@ -43,14 +49,25 @@ class WritablePrometheus(Daemon):
 
 def encode_series(labels: Mapping[str, str], times_s: Floats, values: Floats) -> bytes:
     """The samples of a series as a part of the body of a remote write."""
-    samples = [
-        _field(0x12, b"\x09" + value.tobytes() + b"\x10" + _varint(round(at_s * 1000)))
-        for value, at_s in zip(values, times_s.tolist(), strict=True)
-    ]
-    names = [
-        _field(0x0A, _field(0x0A, name.encode()) + _field(0x12, text.encode())) for name, text in sorted(labels.items())
-    ]
-    return _field(0x0A, b"".join(names + samples))
+    samples = np.empty(len(values), _SAMPLE)
+    samples["head"] = bytes([0x12, _SAMPLE.itemsize - 2, 0x09])
+    samples["value"] = values
+    samples["time"] = _encoded_times(np.asarray(times_s, np.float64).tobytes())
+    return _field(0x0A, b"".join(starmap(_label, sorted(labels.items()))) + samples.tobytes())
+
+
+@lru_cache(maxsize=8)
+def _encoded_times(times_s: bytes) -> np.ndarray:
+    """The field of each time, which most series share."""
+    times_ms = np.rint(np.frombuffer(times_s) * 1000).astype(np.int64)
+    digits = times_ms[:, None] >> 7 * np.arange(_TIME_BYTES) & 0x7F
+    digits[:, :-1] |= 0x80
+    return np.insert(digits, 0, 0x10, axis=1).astype(np.uint8)
+
+
+@lru_cache(maxsize=4096)
+def _label(name: str, text: str) -> bytes:
+    return _field(0x0A, _field(0x0A, name.encode()) + _field(0x12, text.encode()))
 
 
 def _field(tag: int, content: bytes) -> bytes:

@@ -2,7 +2,7 @@
 
 import numpy as np
 import pytest
-from virtual_fleet import RecordedFleet, Work
+from recorded_metrics import RecordedFleet, Work
 
 from controller.cli import main
 

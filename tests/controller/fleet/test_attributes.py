@@ -4,7 +4,7 @@ import contextlib
 
 import numpy as np
 import pytest
-from virtual_fleet import RecordedFleet, Work
+from recorded_metrics import RecordedFleet, Work
 
 from controller.config.loader import load
 from controller.loop.plants.factory import make_plant
@@ -24,7 +24,7 @@ def observed(fleet, **settings):
 
 @pytest.fixture
 def fleet(tmp_path, need_programs):
-    need_programs("prometheus", "promtool")
+    need_programs("prometheus")
     return RecordedFleet(tmp_path, span_s=1500.0, late_s=-600.0)  # so that it is current on a slow machine too
 
 

@@ -1,19 +1,15 @@
 """A server that hangs is drained by its own metrics in Prometheus, and one whose silence proves nothing is not."""
 
-import re
-import subprocess
-import sys
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
-from importlib import import_module
 
 import numpy as np
 import pytest
+from benchmarked_fleets import bench_queues, compared
 from governed_queues import GovernedQueues
 from queueing_servers import QueueingServers, Service
 from real_servers import need
-from repository import ROOT
 
 from controller.fleet.admission import all_admitted
 from controller.fleet.balancers.kind import Member
@@ -84,10 +80,9 @@ def test_a_higher_weight_counts_only_once_the_windows_have_it():
 
 
 @pytest.fixture
-def bench(monkeypatch):
+def bench():
     need("prometheus")
-    monkeypatch.syspath_prepend(ROOT / "benchmarks")
-    return import_module("bench_queues")
+    return bench_queues
 
 
 def govern(bench, directory, service, simulate=QueueingServers):
@@ -154,10 +149,8 @@ def test_a_server_is_not_drained_if_its_busy_series_vanish(bench, tmp_path, monk
 
 @pytest.mark.process
 @pytest.mark.proof
-def test_users_of_a_small_service_are_helped():
+def test_users_of_a_small_service_are_helped(tmp_path):
     """One of three servers hangs, and the balancer has no weights."""
-    need("prometheus")
-    command = [sys.executable, ROOT / "benchmarks" / "bench_queues.py", "--only", "51086"]
-    output = subprocess.run(command, capture_output=True, text=True, check=True).stdout
-    assert "acted on 1; healthy servers drained 0, lowered 0, named 0" in output
-    assert int(re.search(r"share (\d+)%", output)[1]) >= 50
+    fleet = compared(51086, tmp_path)
+    assert (fleet.found, fleet.healthy_drained, fleet.healthy_lowered, fleet.healthy.named) == (1, 0, 0, 0)
+    assert fleet.share >= 0.5

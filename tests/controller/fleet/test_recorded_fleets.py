@@ -13,8 +13,8 @@ import pytest
 from control_plane import GROUP, shared_plane
 from kubernetes_stage import RealPlane
 from real_servers import need
+from recorded_metrics import BUCKETS, RecordedFleet, Work, isolated, proposed
 from repository import ROOT
-from virtual_fleet import BUCKETS, RecordedFleet, Work, isolated, proposed
 
 from controller.cli import main
 from controller.config.loader import load
@@ -28,7 +28,7 @@ SERVERS = tuple(f"web-{number}:8000" for number in range(8))
 
 @pytest.fixture(scope="module", autouse=True)
 def _programs():
-    need("prometheus", "promtool")
+    need("prometheus")
 
 
 @contextlib.contextmanager

@@ -12,8 +12,8 @@ import numpy as np
 import pytest
 from fleet_nodes import serving
 from real_servers import need
+from recorded_metrics import STEP_S, RecordedFleet
 from request_traffic import changed, faults_in, healthy, hit
-from virtual_fleet import STEP_S, RecordedFleet
 
 from controller.cli import main
 from controller.fleet.balancers.haproxy.durations import SAMPLES, total_duration_ms
@@ -105,7 +105,7 @@ def by_table(requests, directory):
 
 
 def by_histograms(requests, directory):
-    need("prometheus", "promtool")
+    need("prometheus")
     took_s, fleet = requests.took_ms / 1000, RecordedFleet(directory, LENGTH_S, late_s=time.time() % STEP_S + 1.0)
     series = [("requests_total", {"code": code}, requests.status == code) for code in CODES]
     series += [("took_seconds_bucket", {"le": str(le).replace("inf", "+Inf")}, took_s <= le) for le in BUCKETS_S]

@@ -5,16 +5,15 @@ import time
 from contextlib import closing
 from dataclasses import replace
 from functools import partial
-from importlib import import_module
 from types import SimpleNamespace
 
 import numpy as np
 import pytest
+from benchmarked_fleets import bench_queues
 from governed_queues import GovernedQueues, by_counters
 from queueing_servers import Service
 from real_servers import need
-from repository import ROOT
-from virtual_fleet import RecordedFleet, Work, isolated, isolations
+from recorded_metrics import RecordedFleet, Work, isolated, isolations
 
 from controller.cli import main
 from controller.fleet.prometheus_client import Prometheus, Span
@@ -48,7 +47,7 @@ def test_only_slowness_without_an_explanation_is_a_fault(is_large, tmp_path, cap
     The result is the same if less is read of quiet services, as in a large fleet.
     """
     monkeypatch.setattr(quiet_services, "NODES_MIN", 1 if is_large else 1000)
-    need("prometheus", "promtool")
+    need("prometheus")
     fleet = RecordedFleet(tmp_path, span_s=6000.0, has_sums=True)
     lately, item = fleet.ago_s < FAULT_S, {"route": "/item"}
     usual, slower = Work(60, QUICK_S, **item), Work(60, np.where(lately, 3, 1) * QUICK_S, **item)
@@ -75,7 +74,7 @@ def test_only_slowness_without_an_explanation_is_a_fault(is_large, tmp_path, cap
 
 def test_a_server_that_was_always_slower_can_get_worse(tmp_path, capsys):
     """All of its requests have been above the bucket of slow ones all day, so only its mean shows that."""
-    need("prometheus", "promtool")
+    need("prometheus")
     fleet = RecordedFleet(tmp_path, span_s=6000.0, has_sums=True)
     for service, times in (("usual", 1), ("worse", 4)):
         fleet.server(f"{service}-0", Work(60, 0.3 * np.where(fleet.ago_s < 300, times, 1)), job=service)
@@ -89,7 +88,7 @@ def test_a_server_that_was_always_slower_can_get_worse(tmp_path, capsys):
 
 def test_a_fault_ends_when_the_server_is_as_slow_as_before(tmp_path, capsys):
     """Routes or hardware explain twice the peers' mean. IACE found that out an hour before the middle of the fault."""
-    need("prometheus", "promtool")
+    need("prometheus")
     fleet, ended_ago_s = RecordedFleet(tmp_path, span_s=9600.0, has_sums=True), 1200
     own_s = QUICK_S * np.where((fleet.ago_s < 1900) & (fleet.ago_s > ended_ago_s), 4, 1)
     fleet.server("routes-0", Work(60, own_s, route="/item"), Work(90, 3 * own_s, route="/report"), job="routes")
@@ -106,17 +105,16 @@ def test_a_fault_ends_when_the_server_is_as_slow_as_before(tmp_path, capsys):
     assert min(fleet.times_s[-1] - decision["at_s"] for decision in decisions) > ended_ago_s - 60
 
 
-def test_a_server_passes_its_trial_only_once_its_mean_has_recovered(tmp_path, monkeypatch):
+def test_a_server_passes_its_trial_only_once_its_mean_has_recovered(tmp_path):
     """It takes 12 ms beside peers with 6 ms, which no bucket of slow requests shows."""
     need("prometheus")
-    monkeypatch.syspath_prepend(ROOT / "benchmarks")
-    bench, fault_s = import_module("bench_queues"), (150.0, 780.0)
+    fault_s = (150.0, 780.0)
     service = Service(
         servers=5, rate=8.0, load=0.012, work="steady", fault="twice as slow", fault_s=fault_s, length_s=1350.0
     )
     with (
-        bench.WritablePrometheus(tmp_path) as prometheus,
-        closing(GovernedQueues(service, partial(bench.by_prometheus, prometheus, 0, 15.0))) as governed,
+        bench_queues.WritablePrometheus(tmp_path) as prometheus,
+        closing(GovernedQueues(service, partial(bench_queues.by_prometheus, prometheus, 0, 15.0))) as governed,
     ):
         drains, advances = governed.run().drains(), governed.of(EventKind.PROBATION_ADVANCED)
     assert {event.data["node"] for event in drains} == {"web1"}
@@ -126,14 +124,12 @@ def test_a_server_passes_its_trial_only_once_its_mean_has_recovered(tmp_path, mo
 
 
 @pytest.mark.parametrize("scrape_s", [0.0, 15.0], ids=["counters", "Prometheus"])
-def test_a_small_difference_is_reported_while_it_lasts_and_not_drained(scrape_s, tmp_path, monkeypatch):
+def test_a_small_difference_is_reported_while_it_lasts_and_not_drained(scrape_s, tmp_path):
     """The server takes 1.7 s beside peers with 1.2 s."""
     need("prometheus")
-    monkeypatch.syspath_prepend(ROOT / "benchmarks")
-    bench = import_module("bench_queues")
     service = Service(workers=16, rate=4.0, load=0.3, work="steady", fault="0.5 s late", length_s=480.0)
-    with bench.WritablePrometheus(tmp_path) as prometheus:
-        source = partial(bench.by_prometheus, prometheus, 0, scrape_s) if scrape_s else by_counters
+    with bench_queues.WritablePrometheus(tmp_path) as prometheus:
+        source = partial(bench_queues.by_prometheus, prometheus, 0, scrape_s) if scrape_s else by_counters
         with closing(GovernedQueues(service, source)) as governed:
             reported = [list(governed.run(at_s).latest.findings.counts.slower) for at_s in (150.0, 300.0, 345.0, 480.0)]
     assert reported == [[], ["web1"], ["web1"], []]
@@ -142,7 +138,7 @@ def test_a_small_difference_is_reported_while_it_lasts_and_not_drained(scrape_s,
 
 def test_pages_beside_health_checks_are_not_slow(tmp_path):
     """A long tail raises the threshold of slow requests if all servers have it, and not if it is one server's."""
-    need("prometheus", "promtool")
+    need("prometheus")
     fleet = RecordedFleet(tmp_path, span_s=1500.0)
     checks, pages = Work(80, 0.001), Work(20, 0.1)
     for number in range(4):
@@ -163,7 +159,7 @@ def test_pages_beside_health_checks_are_not_slow(tmp_path):
 
 def test_routes_are_compared_although_the_busiest_service_has_none(tmp_path, capsys):
     """One server of another service begins to get most requests of a slow route, which is no fault."""
-    need("prometheus", "promtool")
+    need("prometheus")
     fleet = RecordedFleet(tmp_path, span_s=2400.0, has_sums=True)
     for number in range(4):
         reports = np.where(fleet.ago_s < 300, 150, 5) if number == 0 else 5
@@ -177,7 +173,7 @@ def test_routes_are_compared_although_the_busiest_service_has_none(tmp_path, cap
 
 def test_the_only_server_of_a_group_is_compared_with_the_wider_one(tmp_path, capsys):
     """A canary that becomes slow is found, although no other server has its version."""
-    need("prometheus", "promtool")
+    need("prometheus")
     fleet = RecordedFleet(tmp_path, span_s=900.0, has_sums=True)
     fleet.server("canary", Work(60, np.where(fleet.ago_s < 300, 0.3, 0.03)), version="new")
     for number in range(5):
