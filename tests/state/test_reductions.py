@@ -219,6 +219,23 @@ def test_an_operators_drain_of_a_reduced_server_stays():
     assert (stage.servers.values(), len(stage.of(E.NODE_TAKEN_OVER)), return_reasons(stage)) == ([1, 1], 1, [])
 
 
+def test_an_operators_weight_does_not_shorten_an_exemption():
+    """A changed weight exempts the server for an hour, but this one was exempted for a day."""
+    stage = reduced_pair()
+    assert stage.command(Exempt("web2", ExemptionKind.VETO, 86_400.0)).accepted
+    stage.servers.table["web2"] = replace(stage.servers.table["web2"], value=7)
+    stage.tick(5)
+    assert (stage.servers.values(), stage.state.reduced(), len(stage.of(E.NODE_EXEMPTED))) == ([1, 7], set(), 1)
+
+
+def test_a_reduction_ends_when_the_load_rises():
+    """The other server is above `load_max` then."""
+    stage = reduced_pair({"load_max": 0.8}, capacity=60.0)
+    stage.servers.capacity = 30.0
+    stage.suffer(5, web2=FAILING)
+    assert (stage.servers.values(), return_reasons(stage)) == ([1, 1], [ReturnCause.LOAD.row.text])
+
+
 def test_a_weight_without_effect_is_restored():
     """If the server gets as many requests as before, it is not shown as reduced for long."""
     stage = WeightedStage(2)
@@ -298,6 +315,14 @@ def test_a_zone_is_found_before_its_usual_errors_are_known(bad, requests):
     assert stage.state.wells == set(stage.state.requests) == requests
 
 
+@pytest.mark.parametrize("policy", [{"zone_mode": "observe"}, {"zone_mode": "act", "mode": Mode.OBSERVE}])
+def test_a_zone_that_is_only_observed_is_not_left(policy):
+    """Nor is an operator asked."""
+    stage = WeightedStage(6, policy, zones="abc")
+    stage.suffer(25, **ZONE)
+    assert (stage.state.wells, stage.state.requests, stage.state.zones, stage.isolated()) == ({"a"}, {}, {}, [])
+
+
 def test_a_zone_keeps_the_requests_that_the_others_cannot_take():
     """With a gauge of the load, the shift stops below its limit."""
     stage = WeightedStage(6, {"zone_mode": "act", "load_max": 0.8}, zones="abc", capacity=32.0)
@@ -337,6 +362,13 @@ def test_a_backup_takes_over_after_approval(is_shared):
     assert stage.command(Approve("web1")).accepted
     stage.suffer(45, **faults)
     assert (stage.servers.drained(), stage.state.requests) == (set() if is_shared else {"web1"}, {})
+
+
+def test_no_backup_takes_over_where_isolations_are_switched_off():
+    """Nor is an operator asked."""
+    stage = WeightedStage(2, {"absolute_max": 0}, backup="web2")
+    stage.suffer(25, web1=BROKEN)
+    assert (len(stage.state.wells), stage.state.requests, stage.isolated()) == (1, {}, [])
 
 
 @pytest.mark.parametrize("has_requests", [True, False])

@@ -8,7 +8,7 @@ from queueing_servers import Fault
 from repaired_fleet import QUIET, RepairedFleet
 
 from controller.views.alerting.notices import Notices
-from state.action import Approve, Exempt, ExemptionKind, Isolate, Pause, Repair, Resume, StartDeployment
+from state.action import Approve, Exempt, ExemptionKind, Isolate, Pause, Repair, Restore, Resume, StartDeployment
 from state.machine.event import EventKind as E, Phase
 
 SLOW, ERRORS = "five times as slow", "only errors"
@@ -268,7 +268,7 @@ def test_a_repair_runs_once_whenever_the_controller_is_killed(repaired_soon, las
 def test_an_address_may_forbid_a_repair(repaired_soon, address, guard):
     """Not even an operator's order passes these guards."""
     fleet = repaired_soon()
-    fleet.servers.addresses["web2"] = address
+    fleet.servers.fields["web2"] = {"address": address}
     fleet.ticks(2)
     assert fleet.submit(Repair("web2")).guard == guard
     fleet.ticks(10)
@@ -294,3 +294,130 @@ def test_no_repair_begins_while_peers_are_being_restarted(repaired):
     fleet.servers.suffer(ERRORS, "web2")
     assert (fleet.until_event(E.REPAIR_BLOCKED, 30).data["guard"], fleet.calls) == ("repair_in_deployment", [])
     assert fleet.servers.named["web2"].drained
+
+
+def test_a_server_that_somebody_else_has_restarted_is_not_restarted_again(repaired_soon):
+    """It gets its trial instead."""
+    fleet = repaired_soon()
+    fleet.servers.suffer(ERRORS, "web2")
+    fleet.until_event(E.REPAIR_STARTED)
+    fleet.cure("web2")
+    for fails_check in (True, False):
+        fleet.servers.named["web2"].fails_check = fails_check
+        fleet.ticks(1)
+    fleet.ticks(25)
+    assert (fleet.calls, len(fleet.of(E.REPAIR_ABANDONED)), fleet.servers.named["web2"].drained) == ([], 1, False)
+
+
+@pytest.mark.parametrize(("bad", "calls"), [((3, 4, 5), 0), ((3, 6, 9), 1)])
+def test_bad_servers_on_one_host_are_not_repaired(repaired_soon, bad, calls):
+    """Each host has three servers in a row. Of as many bad servers on different hosts, the first is repaired."""
+    fleet = repaired_soon(replace(QUIET, servers=24, rate=3.0))
+    fleet.servers.fields = {f"web{number}": {"attributes": {"host": f"host{number // 3}"}} for number in range(1, 25)}
+    fleet.servers.suffer(ERRORS, *(f"web{number}" for number in bad))
+    fleet.ticks(35)
+    assert (len(fleet.calls), "shared_cause" in fleet.repair_guards()) == (calls, not calls)
+
+
+def test_a_server_that_another_one_replaces_is_not_repaired(repaired_soon):
+    """It is kept for inspection, and never returns."""
+    fleet = repaired_soon()
+    fleet.servers.fields["web2"] = {"is_disposable": True}
+    fleet.servers.suffer(ERRORS, "web2")
+    fleet.until_event(E.ISOLATION_VERIFIED)
+    fleet.ticks(5)
+    assert fleet.of(E.REPAIR_STARTED) == []
+
+
+def test_a_flapping_server_is_not_repaired(repaired_soon):
+    """It waits for an operator."""
+    fleet = repaired_soon(
+        settings={"isolation": {"flap_offences": 2, "probation_ticks": 10}}, further_commands=[["reboot"]]
+    )
+    fleet.effects = {}
+    fleet.servers.suffer(ERRORS, "web2")
+    assert fleet.until_event(E.REPAIR_BLOCKED, 120).data["guard"] == "left_to_operator"
+    assert fleet.calls == RESTARTED
+
+
+def test_the_repair_of_a_recovered_server_cannot_be_approved(repaired_soon):
+    """The operator may answer long after the request."""
+    fleet = repaired_soon(mode="approve", settings={"isolation": {"probation_ticks": 5, "backoff_base_s": 5}})
+    fleet.servers.suffer(ERRORS, "web2")
+    fleet.until_event(E.REPAIR_REQUESTED)
+    fleet.cure("web2")
+    fleet.until_event(E.REPAIR_ABANDONED, 60)
+    assert (fleet.daemon.approvals(), fleet.submit(Approve("web2")).accepted, fleet.calls) == ([], False, [])
+
+
+@pytest.mark.parametrize("is_approved_first", [False, True])
+def test_an_approved_repair_still_heeds_a_deployment(repaired_soon, is_approved_first):
+    """An approval is no order: the other guards apply as they do to IACE's own repairs."""
+    fleet = repaired_soon(mode="approve")
+    fleet.servers.suffer(ERRORS, "web2")
+    fleet.until_event(E.REPAIR_REQUESTED)
+    approval, deployment = Approve("web2"), StartDeployment("", 600.0)
+    commands = (approval, deployment) if is_approved_first else (deployment, approval)
+    assert [fleet.submit(command).accepted for command in commands] == [True, is_approved_first]
+    fleet.ticks(20)
+    assert fleet.calls == []
+
+
+def test_a_lower_weight_does_not_count_as_the_drain_for_a_repair(repaired_soon):
+    """The server still gets requests, which a restart would lose, and one server of two may not be drained."""
+    fleet = repaired_soon(replace(QUIET, servers=2), mode="observe")
+    fleet.servers.suffer(ERRORS, "web2")
+    fleet.until_event(E.ISOLATION_VERIFIED)
+    assert not fleet.servers.named["web2"].drained
+    assert (fleet.submit(Repair("web2")).guard, fleet.of(E.REPAIR_STARTED)) == ("budget_cluster", [])
+
+
+def test_a_program_that_cannot_start_is_followed_by_the_next_step(repaired_soon):
+    """The server gets no trial between the two."""
+    fleet = repaired_soon(further_commands=[["reboot"]])
+    fleet.not_started["restart"] = {"problem": "not found"}
+    fleet.servers.suffer(ERRORS, "web2")
+    assert fleet.until_event(E.REPAIR_JUDGED).data["helped"] is False
+    fleet.ticks(5)
+    assert (fleet.calls, fleet.of(E.RESTORATION_INTENDED)) == ([("reboot", "web2", True)], [])
+
+
+def test_a_missing_program_for_the_evidence_does_not_stop_the_repair(repaired_soon):
+    """The step has not failed."""
+    fleet = repaired_soon(evidence_command=["dump"])
+    fleet.not_started["dump"] = {"problem": "not found"}
+    fleet.servers.suffer(ERRORS, "web2")
+    fleet.until_event(E.RESTORATION_VERIFIED, 40)
+    assert (fleet.calls, fleet.of(E.REPAIR_JUDGED)) == (RESTARTED, [])
+
+
+def test_a_withheld_program_does_not_lead_to_the_next_step(repaired_soon):
+    """It was not started since another controller may be acting, which says nothing about the server."""
+    fleet = repaired_soon(further_commands=[["reboot"]])
+    fleet.not_started["restart"] = {"problem": "no lease", "is_withheld": True}
+    fleet.servers.suffer(ERRORS, "web2")
+    fleet.until_event(E.REPAIR_ABANDONED, 40)
+    fleet.ticks(10)
+    assert (fleet.calls, fleet.of(E.REPAIR_JUDGED)) == ([], [])
+
+
+def test_a_server_that_an_operator_has_returned_is_not_repaired(repaired_soon):
+    """Its repair has begun, but the program would now lose requests."""
+    fleet = repaired_soon()
+    fleet.servers.suffer(ERRORS, "web2")
+    fleet.until_event(E.REPAIR_STARTED)
+    fleet.cure("web2")
+    assert fleet.submit(Restore("web2")).accepted
+    fleet.ticks(20)
+    assert (fleet.calls, len(fleet.of(E.REPAIR_ABANDONED))) == ([], 1)
+
+
+def test_a_repair_ends_when_repairs_are_switched_off(repaired_soon):
+    """No program runs that the configuration no longer has."""
+    fleet = repaired_soon()
+    fleet.servers.suffer(ERRORS, "web2")
+    fleet.until_event(E.REPAIR_STARTED)
+    del fleet.settings["repair"]
+    fleet.restart()
+    fleet.ticks(15)
+    assert (fleet.calls, len(fleet.of(E.REPAIR_ABANDONED))) == ([], 1)

@@ -67,6 +67,15 @@ def test_a_failing_service_does_not_affect_others():
     assert stage.isolated() == ["s1"]
 
 
+def test_an_outage_returns_only_the_servers_of_its_own_service():
+    """Two services have an isolated server each, and one of them loses all its other servers."""
+    stage = governed(faults=[errors_of(["s1", "s9"])], held=[(name, 40, FOR_GOOD_S) for name in servers(1)[1:]])
+    stage.tick(35)
+    assert stage.state.out_of_service() == {"s1", "s9"}
+    stage.tick(12)
+    assert [event.data["node"] for event in stage.of(EventKind.RESTORATION_INTENDED)] == ["s9"]
+
+
 def test_each_service_has_its_own_budget():
     """In each service a third may be isolated, however many servers the others have."""
     bad = [*servers(0)[:3], *servers(1)[:3]]

@@ -22,19 +22,25 @@ EPOCH_S = 1_900_000_000.0
 
 
 class Servers(SimulatedHAProxy):
-    """The servers, of which those in `down` fail their health check before the balancer takes them out."""
+    """The servers as their balancer reports them.
+
+    Attributes:
+        down: those that fail their health check, but that the balancer has not taken out yet.
+        streams: the number of requests at a server that never end.
+        fields: the fields of a server's `Member` that have other values than usual.
+    """
 
     reports_open_requests = True
 
     def __init__(self, service):
         super().__init__(service)
-        self.down, self.streams, self.addresses = set(), {}, {}
+        self.down, self.streams, self.fields = set(), {}, {}
 
     def nodes(self, *_):
         return [
             replace(
                 member,
-                address=self.addresses.get(member.name, member.address),
+                **self.fields.get(member.name, {}),
                 passes_check=member.passes_check and member.name not in self.down,
                 open_requests=(server.open + self.streams.get(member.name, 0)) * member.drained,
             )
@@ -54,12 +60,13 @@ class RepairedFleet(Governing):
 
     Attributes:
         effects: what each program does to the server that it gets; by default `restart` cures it.
+        not_started: the programs that do not start, with further fields of their `ProgramEnded`.
         calls: the program and the server of each call, with whether the server was drained then.
     """
 
     def __init__(self, directory, monkeypatch, service=QUIET, settings=None, *, knows_durations=True, **repair):
         self.servers, self.calls, self._running = Servers(replace(service, fault="", fault_s=(0.0, 0.0))), [], []
-        self.effects = {"restart": self.cure}
+        self.effects, self.not_started = {"restart": self.cure}, {}
         self.settings = {**BY_COUNTERS, "repair": {"command": ["restart"], **repair}, **(settings or {})}
         self.servers.advance_to(1.0)
         monkeypatch.setattr(SystemClock, "monotonic_s", lambda _: self.servers.now_s)
@@ -118,13 +125,18 @@ class _Programs:
         self._fleet, self._running = fleet, []
 
     def start(self, program, **_):
-        servers = self._fleet.servers
+        servers, name = self._fleet.servers, program.command[0]
+        if name in self._fleet.not_started:
+            ended = ProgramEnded(program.key, has_run=False, **self._fleet.not_started[name])
+            self._running.append((servers.now_s, ended))
+            return
         is_drained = next(server.drained for server in servers.servers if server.name == program.node)
-        self._fleet.calls.append((program.command[0], program.node, is_drained))
-        self._fleet.effects.get(program.command[0], lambda _: None)(program.node)
-        self._running.append((servers.now_s + PROGRAM_S, program))
+        self._fleet.calls.append((name, program.node, is_drained))
+        self._fleet.effects.get(name, lambda _: None)(program.node)
+        self._running.append(
+            (servers.now_s + PROGRAM_S, ProgramEnded(program.key, 0, PROGRAM_S, output=f"{name} is done"))
+        )
 
     def reports(self):
         while self._running and self._running[0][0] <= self._fleet.servers.now_s:
-            _, program = self._running.pop(0)
-            yield ProgramEnded(program.key, 0, PROGRAM_S, output=f"{program.command[0]} is done")
+            yield self._running.pop(0)[1]
