@@ -102,7 +102,7 @@ class MovedErrors:
             errors_before = _errors_before_fault(part.view, node, left.signals[0], draft.now_s - left.since_s)
             if errors_before is not None:
                 self._before_fault[node] = errors_before
-                yield node, f"{node} now fails requests that it used to answer"
+                yield node, f"{node} now fails requests that used to succeed"
             source = left.moved_from
             if source is None or source not in left_in or source not in index or node not in index:
                 continue
