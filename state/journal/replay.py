@@ -211,11 +211,11 @@ def _isolation_judged(state: DurableState, event: Event) -> None:
     record = state.nodes[node]
     signals = list(record.signals or [data["signal"]])  # it may have been judged before, and its figures forgotten
     _forget_figures(record)
-    kept = data.get("others", ())  # a client's errors may have moved to them, even if it has helped
+    spared = data.get("others", ())  # a client's errors may have moved to them, even if it has helped
     if not data["helped"]:
         record.offences, record.flapping = max(0, record.offences - 1), False
-        kept = (node, *kept)
-    for name in kept:
+        spared = (node, *spared)
+    for name in spared:
         source = node if name == data.get("moved_to") else None
         left = _record(records.IneffectiveIsolation, event, signals=signals, since_s=event.at_s, moved_from=source)
         state.left_in[name] = left

@@ -140,7 +140,7 @@ def _errors_before_fault(view: NodeView, node: NodeId, signal: str, within_s: fl
     counts, index = view.findings.counts.named(signal), view.topology.index.get(node)
     if counts is None or index is None or counts.kpi != ERROR_RATIO or counts.is_waiting:
         return None
-    is_peer = view.active & (view.topology.cluster_of == view.topology.cluster_of[index])
+    is_peer = view.active & view.group_of(index)
     is_peer[index] = False
     for window, (short_s, long_s) in enumerate(pairwise(counts.windows_s)):
         if long_s > within_s or not is_peer.any():

@@ -50,8 +50,7 @@ def governed(report):
 
 def journal(result):
     """The events of the latest run, from its export."""
-    lines = iace_process.start(["journal", "export"], result.cwd).finish().out.splitlines()
-    return [json.loads(line) for line in lines]
+    return iace_process.exported_events(result.cwd)
 
 
 def test_a_healthy_cluster_ends_in_coherent_lock(iace):

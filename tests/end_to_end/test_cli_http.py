@@ -53,7 +53,7 @@ def read(url, route):
 
 def last_event(cwd, number=None):
     options = [] if number is None else ["--run", str(number)]
-    return json.loads(iace_process.start(["journal", "export", *options], cwd).finish().out.splitlines()[-1])
+    return iace_process.exported_events(cwd, *options)[-1]
 
 
 @pytest.fixture

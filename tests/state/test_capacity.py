@@ -298,4 +298,4 @@ def test_a_surge_shows_in_prometheus_too(tmp_path, capsys):
 def test_the_queue_of_a_peer_does_not_hide_errors(tmp_path):
     """Of three busy servers one fails, and another looks slow so often that many ticks are a storm."""
     fleet = compared(48175, tmp_path)
-    assert (fleet.bad.named, fleet.is_worse) == (1, False)
+    assert (fleet.bad.suspect, fleet.bad.shown, fleet.bad.named, fleet.is_worse) == (1, 1, 1, False)

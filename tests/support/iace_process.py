@@ -48,6 +48,13 @@ def start(arguments, cwd, env=None, *, new_interpreter=False, **options):
     return _Fork(arguments, cwd, _environment(env))
 
 
+def exported_events(cwd, *options):
+    """The events that `iace journal export` prints in `cwd`."""
+    export = start(["journal", "export", *options], cwd).finish()
+    assert export.code == 0, export.err
+    return [json.loads(line) for line in export.out.splitlines()]
+
+
 def _environment(changes):
     """The environment without IACE's settings, with warnings as errors, and with these changes."""
     plain = {name: value for name, value in os.environ.items() if not name.startswith("IACE_")}

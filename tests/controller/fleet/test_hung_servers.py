@@ -154,3 +154,4 @@ def test_users_of_a_small_service_are_helped(tmp_path):
     fleet = compared(51086, tmp_path)
     assert (fleet.found, fleet.healthy_drained, fleet.healthy_lowered, fleet.healthy.named) == (1, 0, 0, 0)
     assert fleet.share >= 0.5
+    assert not fleet.is_worse
