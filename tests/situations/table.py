@@ -12,7 +12,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import NamedTuple
 
-from logging_servers import LeastTime
+from logging_servers import LeastTime, UnknownMethod
 from queueing_servers import FAULTS, Client, Fault, Mix, Service, idle, late
 from situation import ALWAYS, Change, Risk, Situation, Source, Visit, Want
 
@@ -168,6 +168,23 @@ HANGING = [
         seconds(130),
         signal="unanswered",
         healthy_s=30,
+    ),
+    found(
+        "a server hangs behind an unknown balancer until clients give up",
+        FEW_WORKERS,
+        HANGS,
+        seconds(log=17),
+        healthy_s=20,
+        balancer=UnknownMethod,
+    ),
+    found(
+        "a server hangs behind an unknown balancer",
+        FEW_WORKERS,
+        HANGS,
+        seconds(log=8),
+        healthy_s=20,
+        balancer=UnknownMethod,
+        limit="In Kubernetes, or where clients stay with their server, a drain for a hang waits for timeouts.",
     ),
     found("a server hangs behind least_time", FEW_WORKERS, HANGS, seconds(log=60), healthy_s=20, balancer=LeastTime),
 ]

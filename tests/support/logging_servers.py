@@ -46,7 +46,6 @@ class LoggingServers(QueueingServers):
         deliver: returns what a reader gets of the new lines.
     """
 
-    tells_method = True
     upstream = "shop"
 
     def __init__(self, service):
@@ -64,7 +63,8 @@ class LoggingServers(QueueingServers):
         self.lines.append(log_line(START_S + self.now_s, address, status, took_s, client, path, self.upstream))
 
     def nodes(self, *details):
-        return [replace(member, **self.changes.get(member.name, {})) for member in super().nodes(*details)]
+        members = (replace(member, **self.changes.get(member.name, {})) for member in super().nodes(*details))
+        return [replace(member, turns=0.0) if member.keeps_clients else member for member in members]
 
     def _choose(self, request):
         self._weights = [(server, weight) for server, weight in self._weights if server.name not in self.unused]
@@ -83,6 +83,13 @@ class LoggingServers(QueueingServers):
         if server := self._server_of.pop(request, None):
             self.log(server.name, 499, self.now_s - request.sent_s)
         super()._end(request, is_good=is_good)
+
+
+class UnknownMethod(LoggingServers):
+    """Behind a balancer that does not tell how it chooses servers, as in Kubernetes."""
+
+    def nodes(self, *details):
+        return [replace(member, turns=0.0, keeps_clients=False) for member in super().nodes(*details)]
 
 
 class LeastTime(LoggingServers):
@@ -154,7 +161,7 @@ def by_log(servers, settings, *, with_counters=False):
     servers.read((), servers.now_s, 0.0)  # a first reading of counters has no earlier requests
     counters = BalancerEvidence(servers, services, now_s=lambda: servers.now_s + 0.5) if with_counters else None
     clocks = {"now_s": lambda: servers.now_s, "wall_s": lambda: START_S + servers.now_s}
-    return LogEvidence(logs, services, counters, tells_method=servers.tells_method, **clocks), config
+    return LogEvidence(logs, services, counters, **clocks), config
 
 
 def governed_by_log(service, *, with_counters=False, from_s=1.0, simulate=LoggingServers, **settings):

@@ -34,7 +34,6 @@ class Estate(Actuator, ServerCounters):
 
     name = "a balancer"
     watched_only: Mapping[str, str] = {}
-    tells_method = True
 
     def __init__(self, services: Mapping[str, QueueingServers], *, has_cheap_weights: bool = False) -> None:
         self.services, self.has_cheap_weights, self.now_s = dict(services), has_cheap_weights, 0.0

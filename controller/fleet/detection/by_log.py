@@ -88,8 +88,7 @@ def with_logs(
         if is_needed or fleet.log.sources:
             raise
         return counters
-    tells_method = fleet.actuator.balancer is not None and fleet.actuator.balancer.has_log
-    return LogEvidence(logs, services, counters, store, tells_method=tells_method)
+    return LogEvidence(logs, services, counters, store)
 
 
 class _LogCounters(ServerCounters):
@@ -117,7 +116,6 @@ class LogEvidence(EvidenceSource):
         services: has the limits of each service.
         counters: the evidence of the balancer's counters; None without these.
         store: stores the counts of a log without counters; None to store nothing.
-        tells_method: whether the balancer says for which servers it `keeps_clients`.
         now_s: the clock, time of day in s; the default ignores clock changes.
         wall_s: the clock by which the lines are stamped.
     """
@@ -129,11 +127,11 @@ class LogEvidence(EvidenceSource):
         counters: EvidenceSource | None = None,
         store: ActivityStore | None = None,
         *,
-        tells_method: bool = False,
         now_s: Callable[[], float] | None = None,
         wall_s: Callable[[], float] = time.time,
     ) -> None:
-        self._logs, self._services, self._tells_method = logs, services, tells_method
+        self._logs = logs
+        self._services = services
         self._clock_s, self._wall_s = now_s or SteadyClock().now_s, wall_s
         self._log_names = [f"{NAME_PREFIX}{log.name}" for log in logs.logs]
         self._own = _LogCounters(", ".join(self._log_names)) if counters is None else None
@@ -232,13 +230,12 @@ class LogEvidence(EvidenceSource):
         return LoggedServers(
             [(member.name, member.address) for member in members],
             topology.cluster_of,
-            topology.clusters,
             serving,
             isolated,
             partly,
             keeps_clients,
+            np.array([member.turns > 0.0 for member in members], np.bool_),
             np.array([member.weight for member in members], np.float64),
-            self._tells_method,
         )
 
     def _judged(self, fleet: Fleet, topology: Topology, reading: LogReading) -> Fleet:

@@ -63,8 +63,7 @@ class CounterJudge:
     def follow(self, positions: Indices, group_of: Indices, service_of: Indices) -> None:
         """Follow servers that came, went or moved. One that is alone in its group joins the largest of its service."""
         self.group = without_lone_servers(group_of, service_of)
-        self.detector.rearrange(positions, self.group)
-        self.detector.expect_alike((positions < 0) & (np.bincount(service_of, positions >= 0)[service_of] > 0.0))
+        self.detector.regroup(positions, self.group, service_of)
 
     def add(self, length_s: float, counts: Floats, waiting: OpenRequests, timing: Timing, weights: Floats) -> None:
         """Take in a reading with the rows of `Count`. A server whose weight is 0 is out of service."""

@@ -66,33 +66,15 @@ class Detector(ServerState):
         self._bad, self._missing = BadAnswers(), MissingAnswers()
         self._durations = Durations(int(np.count_nonzero(self.hypotheses.symptom == Symptom.SLOW)))
 
-    @property
-    def _parts(self) -> tuple[ServerState, ...]:
-        return self.scores, self._bad, self._missing, self._durations
+    def regroup(self, positions: Indices, group: Indices, service_of: Indices) -> None:
+        """Reorder the servers by their previous positions, and give them these groups.
 
-    def resize(self, servers: int) -> None:
-        """Make room for so many servers, or drop the last ones."""
-        if servers != len(self._is_new):
-            self._references.forget(np.arange(servers, len(self._is_new)))
-            super().resize(servers)
-            for part in self._parts:
-                part.resize(servers)
-
-    def rearrange(self, positions: Indices, group: Indices | None = None) -> None:
-        """Reorder the servers by their previous positions; -1 is a new server. They may get other groups."""
-        super().rearrange(positions)
-        for part in self._parts:
-            part.rearrange(positions)
-        self._group = self._group if group is None else group.copy()
-        self._references.rearrange(positions, self._group)
-
-    def forget(self, servers: Indices | Bools) -> None:
-        """Drop all that is known of these servers, and expect them to be like their peers."""
-        self._references.forget(np.arange(len(self._is_new))[servers])
-        super().forget(servers)
-        for part in self._parts:
-            part.forget(servers)
-        self.expect_alike(servers)
+        -1 is a new server. If it joins a running service, it is expected to be like its peers.
+        """
+        self.rearrange(positions)
+        self._group = group.copy()
+        self._references.rearrange(positions, group)
+        self.expect_alike((positions < 0) & (np.bincount(service_of, positions >= 0)[service_of] > 0.0))
 
     def expect_alike(self, servers: Indices | Bools) -> None:
         """Accept no difference of these servers as one that they have always had."""
@@ -110,7 +92,7 @@ class Detector(ServerState):
         return np.exp(self._references.usual_levels(group, server, route, self._trust()))
 
     def add(self, interval: Interval) -> None:
-        """Take in the next interval; `resize` must have made room for its servers."""
+        """Take in the next interval; `resize` or `regroup` must have made room for its servers."""
         trust, symptom = self._trust(), self.hypotheses.symptom
         compared = self._references.compare(interval, trust, has_past=self._durations.was_alike | ~self._is_new)
         evidence, first_s, needed_s = self._weigh(interval, compared, trust)

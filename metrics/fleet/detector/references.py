@@ -64,11 +64,6 @@ class References:
         other._memories = self._memories.copy()  # noqa: SLF001 - the same class
         return other
 
-    def forget(self, servers: Indices) -> None:
-        """Drop the memories of these servers."""
-        is_kept = ~np.isin(self._server, servers)
-        self._arrange(self._keys[is_kept], self._memories[..., is_kept])
-
     def rearrange(self, positions: Indices, group: Indices) -> None:
         """Reorder the servers by their previous positions, and give them these groups."""
         moved = np.full(max(self._server.max(initial=0), positions.max(initial=0)) + 2, -1)

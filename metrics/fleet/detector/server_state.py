@@ -19,17 +19,21 @@ class ServerState:
         return other
 
     def resize(self, servers: int) -> None:
-        """Make room for so many servers, or drop the last ones."""
+        """Make room for so many servers."""
         for name, values in vars(self).items():
             if isinstance(values, np.ndarray):
-                added = np.zeros((*values.shape[:-1], max(servers - values.shape[-1], 0)), values.dtype)
-                setattr(self, name, np.concatenate([values[..., :servers], added], axis=-1))
+                added = np.zeros((*values.shape[:-1], servers - values.shape[-1]), values.dtype)
+                setattr(self, name, np.concatenate([values, added], axis=-1))
+            elif isinstance(values, ServerState):
+                values.resize(servers)
 
     def rearrange(self, positions: Indices) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""
         for name, values in vars(self).items():
             if isinstance(values, np.ndarray):
                 setattr(self, name, rearranged(values, positions))
+            elif isinstance(values, ServerState):
+                values.rearrange(positions)
 
     def forget(self, servers: Indices | Bools) -> None:
         """Drop what is known of these servers."""

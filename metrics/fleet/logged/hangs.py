@@ -3,8 +3,7 @@
 A request is logged when it ends, so a server that hangs has no lines. Neither has one that gets no requests. A silence
 that the model has proven is a hang only if the balancer should have sent requests, and seems to have done so:
 
-- the server has been in service with the same weight, and the balancer keeps no clients with their servers;
-- if the balancer does not tell that, the servers have had even shares of the requests;
+- the balancer says that it deals each request by weight, and the server has been in service with the same weight;
 - its last try did not fail, since balancers pause a server after that;
 - the file, socket or pod that had its lines goes on, and no line is known to be missing;
 - its peers did not get its requests instead.
@@ -18,12 +17,11 @@ from dataclasses import replace
 
 import numpy as np
 
+from metrics.fleet.detector.server_state import ServerState
 from metrics.fleet.detector.signals import PART
 from metrics.fleet.logged.recent import RecentCounts, Tally
 from metrics.fleet.logged.servers import LoggedServers
-from metrics.fleet.logged.shares import EvenShares
 from metrics.fleet.model import share_nats
-from metrics.fleet.positions import rearranged
 from metrics.fleet.requests.faults import Fault, FaultKind
 from metrics.fleet.requests.latest import KNOWN_REQUESTS
 from metrics.fleet.requests.table import Indices, Integers, Requests
@@ -34,13 +32,13 @@ BEFORE_S = 30.0  # before a silence, in which the usual requests are counted
 PAUSED_S = 2.0  # after a failed try, within which a silence is the balancer's reaction
 LAG_S = 2.0  # by which the lines of a stream may be older than the latest ones
 # Evidence that the peers have not got its requests. Beside many peers that hardly shows. So half of what a hang is
-# expected to give is enough, at once if the balancer tells how it chooses servers, and else after some time.
-NOT_MOVED_NATS, UNDECIDED_S = 3.5, 15.0
+# expected to give is enough.
+NOT_MOVED_NATS = 3.5
 RETURN_S, RETURN_REQUESTS = 5.0, 12.0  # without an answer after its return, in which it should have got so many
 WAITING_S = 10.0  # for which the clients of a server that hangs are taken to wait
 
 
-class Hangs:
+class Hangs(ServerState):
     """The servers that hang.
 
     Attributes:
@@ -58,16 +56,10 @@ class Hangs:
         self._expected: Floats = np.zeros(0)  # the requests that it should have got since then
         self._failed_s: Floats = np.zeros(0)  # the reading with its latest failed try
         self._stream: Indices = np.zeros(0, np.intp)  # of its latest line
-        self._shares = EvenShares()
 
     def rearrange(self, positions: Indices) -> None:
         """Reorder the servers by their previous positions; -1 is a new server."""
-        self._rate, self._tries, self._share, self._changed_s, self._expected, self._failed_s = (
-            rearranged(values, positions, 0.0)
-            for values in (self._rate, self._tries, self._share, self._changed_s, self._expected, self._failed_s)
-        )
-        self._stream = rearranged(self._stream, positions, 0)
-        self._shares.rearrange(positions)
+        super().rearrange(positions)
         moved = enumerate(positions.tolist())
         self.faults = {new: replace(self.faults[old], server=new) for new, old in moved if old in self.faults}
 
@@ -85,7 +77,6 @@ class Hangs:
         self._changed_s[is_changed], self._tries[is_changed], self._expected[is_changed] = at_s, 0.0, 0.0
         tries, weight = counts[Tally.TRIES], np.abs(share)
         self._tries += tries
-        self._shares.add(at_s, tries, weight, servers.group)
         peers_weight = sum_of_others(weight, servers.group)
         self._expected += weight * sum_of_others(tries, servers.group) / np.where(peers_weight, peers_weight, np.inf)
         self._failed_s[counts[Tally.FAILED] > 0.0] = at_s
@@ -110,21 +101,19 @@ class Hangs:
     ) -> None:
         """Find new hangs among the model's `silences`. `streams_s` has the time of the latest line of each stream."""
         self.unexplained = []
-        is_even = self._shares.are_even(servers.group) if silences and not servers.tells_method else True
-        gets_requests = is_even & ~servers.keeps_clients
         for fault in silences:
             server = fault.server
             is_explained = servers.partly[server] or self._failed_s[server] > fault.since_s - PAUSED_S
             if server in self.faults or is_explained or not servers.serving[server]:
                 continue
             goes_on = streams_s.get(int(self._stream[server]), -math.inf) >= fault.until_s - LAG_S
-            is_expected = self._tries[server] >= KNOWN_REQUESTS and gets_requests[server]
+            is_expected = self._tries[server] >= KNOWN_REQUESTS and servers.gets_turns[server]
             if goes_on and is_expected and (rate := _lost_rate(fault, servers, recent)):
                 self.faults[server], self._rate[server] = fault, rate
             else:
                 self.unexplained.append(fault)
         has_returned = (self._rate > 0.0) & (self._expected >= RETURN_REQUESTS) & (at_s - self._changed_s >= RETURN_S)
-        for server in np.flatnonzero(has_returned & ~servers.keeps_clients).tolist():
+        for server in np.flatnonzero(has_returned & servers.gets_turns).tolist():
             self.faults.setdefault(server, Fault(server, FaultKind.SILENT, float(self._changed_s[server]), at_s, at_s))
 
     def missing(self, at_s: float, servers: LoggedServers, tries: Floats) -> Floats:
@@ -157,6 +146,4 @@ def _lost_rate(silence: Fault, servers: LoggedServers, recent: RecentCounts) -> 
         float(share_nats(tries, tries + peers_before, *shares))
         for tries in (float(during[is_peer].sum()), peers_before * during_s / before_s)
     )
-    may_decide = servers.tells_method or during_s >= UNDECIDED_S
-    nats_min = min(NOT_MOVED_NATS, expected_nats / 2.0) if may_decide else NOT_MOVED_NATS
-    return own / before_s if nats > nats_min else 0.0
+    return own / before_s if nats > min(NOT_MOVED_NATS, expected_nats / 2.0) else 0.0

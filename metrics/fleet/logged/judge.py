@@ -5,9 +5,8 @@ counts are kept beside it: they show that a server is healthy, and whether an ac
 """
 
 import math
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import replace
-from itertools import count
 
 import numpy as np
 
@@ -24,7 +23,6 @@ from metrics.fleet.detector.signals import (
     rejected_signal,
     unusual_rejections,
 )
-from metrics.fleet.logged.affinity import Affinity
 from metrics.fleet.logged.hangs import Hangs
 from metrics.fleet.logged.recent import OpenRequests, RecentCounts, Tally, tally
 from metrics.fleet.logged.servers import LoggedServers
@@ -32,7 +30,7 @@ from metrics.fleet.logged.suspects import Suspect, suspects
 from metrics.fleet.positions import previous_positions, rearranged
 from metrics.fleet.requests.faults import ALL_ROUTES, Fault, FaultKind
 from metrics.fleet.requests.model import RequestModel
-from metrics.fleet.requests.table import Bools, Indices, Integers, Requests
+from metrics.fleet.requests.table import Bools, Integers, Requests
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Floats, PerNode, ProvenFaults, RequestCounts, Traffic
 
@@ -49,20 +47,6 @@ _SIGNALS = {
 }  # all other kinds are rejections
 
 
-class _Numbers:
-    """Gives keys small numbers, which they keep for as long as they are present."""
-
-    def __init__(self) -> None:
-        self._numbers: dict[Hashable, int] = {}
-
-    def of(self, keys: Sequence[Hashable]) -> Indices:
-        numbers = {key: self._numbers[key] for key in keys if key in self._numbers}
-        taken = set(numbers.values())
-        free = (number for number in count() if number not in taken)
-        self._numbers = {key: numbers[key] if key in numbers else next(free) for key in keys}
-        return np.array([self._numbers[key] for key in keys], np.intp)
-
-
 class LogJudge:
     """The evidence in a live log. Servers have their indices in the latest `LoggedServers`.
 
@@ -77,12 +61,10 @@ class LogJudge:
         self.recent, self.hangs = RecentCounts(), Hangs()
         self.latest = np.zeros((len(Tally), 0))
         self.slower_by_ms: PerNode = 0.0
-        self._model, self._open, self._affinity = RequestModel(), OpenRequests(), Affinity()
-        nothing, no_numbers = np.zeros(0, np.bool_), np.zeros(0, np.intp)
-        self._servers = LoggedServers((), no_numbers, (), nothing, nothing, nothing, nothing, np.zeros(0))
-        self._server_numbers, self._group_numbers = _Numbers(), _Numbers()
-        self._numbers: Indices = no_numbers  # of the servers in the model
-        self._index_of: dict[int, int] = {}  # the inverse
+        self._model = RequestModel()
+        self._open = OpenRequests()
+        nothing = np.zeros(0, np.bool_)
+        self._servers = LoggedServers((), self._model.group, nothing, nothing, nothing, nothing, nothing, np.zeros(0))
         self._rejected_s = np.zeros(0)  # when each was last proven to reject requests, or was out or on trial for that
         self._faults: list[Fault] = []
         self._suspects: Mapping[int, Suspect] = {}
@@ -104,16 +86,11 @@ class LogJudge:
         """
         length_s, self._at_s = min(at_s - self._at_s, WINDOWS_S[0]) if -math.inf < self._at_s < at_s else 1.0, at_s
         self._follow(servers)
-        tolerated_ms, weights = np.zeros((2, self._numbers.max(initial=0) + 1))
-        tolerated_ms[self._numbers] = self.slower_by_ms
-        weights[self._numbers] = servers.weight * servers.serving * np.where(servers.partly, PART, 1.0)
+        weights = servers.weight * servers.serving * np.where(servers.partly, PART, 1.0)
         in_order = requests[requests.in_order()]
-        by_number = replace(in_order, server=self._numbers[in_order.server])
-        self._model.add(at_s - length_s, at_s, by_number, tolerated_ms, weights)
+        self._model.add(at_s - length_s, at_s, in_order, self.slower_by_ms, weights)
         self.latest = counts = tally(in_order, self._model.was_slow, len(servers.keys))
         self._open.add(at_s, requests)
-        self._affinity.add(length_s, requests, servers.group)
-        servers = servers._replace(keeps_clients=servers.keeps_clients | self._affinity.keeps_clients(servers.group))
         self.hangs.add(at_s, servers, counts, requests, streams)
         self._streams_s = {
             stream: last_s for stream, last_s in self._streams_s.items() if last_s > at_s - WINDOWS_S[-1]
@@ -121,13 +98,13 @@ class LogJudge:
         for stream in np.flatnonzero(np.bincount(streams)).tolist():
             self._streams_s[stream] = float(requests.at_s[streams == stream].max())
         if is_whole:
-            self.hangs.conclude(at_s, servers, self._by_index(self._model.silent()), self.recent, self._streams_s)
+            self.hangs.conclude(at_s, servers, self._model.silent(), self.recent, self._streams_s)
         else:
             self.hangs.interrupt()
         counts[Tally.MISSING] = self.hangs.missing(at_s, servers, counts[Tally.TRIES])
         self.recent.add(at_s - length_s, at_s, counts)
-        self._suspects = suspects(self._model, self._numbers.tolist(), servers, self.recent.windows)
-        self._faults = [*self.hangs.faults.values(), *self._by_index(self._model.faults())]
+        self._suspects = suspects(self._model, servers, self.recent.windows)
+        self._faults = [*self.hangs.faults.values(), *self._model.faults()]
         self._rejected_s[[fault.server for fault in self._faults if fault.kind not in _SIGNALS]] = at_s
         self._rejected_s[(servers.isolated | servers.partly) & self._has_rejected()] = at_s  # its trial needs them
         self._is_displaced = self._displaced()
@@ -181,7 +158,7 @@ class LogJudge:
             warm_s: float64[N], the same for slowness that a cold start does not explain.
             route_name: returns the name of a route.
         """
-        servers = len(self._numbers)
+        servers = len(by_model)
         proven = np.zeros((5, servers))
         if (own := counts.proven) is not None:
             proven[:] = np.where(by_model, 0.0, [own.excess, own.bad, own.share, own.peers_share, own.age_s])
@@ -197,7 +174,7 @@ class LogJudge:
                 proven[:, server] = excess, fault.bad, fault.share, fault.peers_share, age_s
                 texts[server] = fault.text("" if fault.route == ALL_ROUTES else route_name(fault.route))
         # A server with a part of its requests must show that it is healthy, which takes more than a lack of proof.
-        suspicion = np.where(self._servers.partly, 1.0, self._model.detector.suspicion()[self._numbers])
+        suspicion = np.where(self._servers.partly, 1.0, self._model.detector.suspicion())
         return replace(
             _with_older_requests(counts, self._is_displaced),
             proven=ProvenFaults(*proven) if proven.any() else None,
@@ -222,24 +199,16 @@ class LogJudge:
     def _follow(self, servers: LoggedServers) -> None:
         """Follow servers that came, went, or were taken out of service."""
         was_serving = self._servers.serving
-        has_joined = np.zeros(len(servers.keys), np.bool_)
-        if servers.keys != self._servers.keys:
+        if servers.keys != self._servers.keys or not np.array_equal(servers.group, self._servers.group):
             positions = previous_positions(self._servers.keys, servers.keys)
-            self._model.forget(np.delete(self._numbers, positions[positions >= 0]))
-            self._numbers = self._server_numbers.of(servers.keys)
-            self._index_of = {number: index for index, number in enumerate(self._numbers.tolist())}
-            for part in (self.recent, self.hangs, self._open, self._affinity):
+            self._model.rearrange(positions, servers.group)
+            for part in (self.recent, self.hangs, self._open):
                 part.rearrange(positions)
             self._rejected_s = rearranged(self._rejected_s, positions, -math.inf)
             was_serving = rearranged(was_serving, positions, new=False)
-            has_joined = (positions < 0) & bool(self._servers.keys)
-        group_of = np.zeros(self._numbers.max(initial=0) + 1, np.intp)
-        group_of[self._numbers] = self._group_numbers.of(servers.group_names)[servers.group]
-        self._model.follow(group_of)
         # What was found to be a fault is no excuse, also if it began before this process did.
-        self._model.detector.expect_alike(self._numbers[servers.isolated | servers.partly])
-        self._model.forget(self._numbers[has_joined])
-        self._model.acquit(self._numbers[was_serving != servers.serving])
+        self._model.detector.expect_alike(servers.isolated | servers.partly)
+        self._model.acquit(np.flatnonzero(was_serving != servers.serving))
         self._servers = servers
 
     def _has_rejected(self) -> Bools:
@@ -252,9 +221,6 @@ class LogJudge:
         is_failing[[own.server for own in self._faults if _SIGNALS.get(own.kind, ERRORS) == ERRORS]] = True
         is_taken_over = np.bincount(group, tries * is_failing) > TAKEN_OVER * np.bincount(group, tries)
         return np.asarray(is_taken_over[group] & ~is_failing & self._servers.serving)
-
-    def _by_index(self, faults: Sequence[Fault]) -> list[Fault]:
-        return [replace(fault, server=self._index_of[fault.server]) for fault in faults]
 
 
 def _with_older_requests(counts: RequestCounts, servers: Bools) -> RequestCounts:

@@ -12,10 +12,9 @@ class LoggedServers(NamedTuple):
 
     keys: Sequence[Hashable]  # a server with another key is another machine
     group: Integers  # equal for peers
-    group_names: Sequence[str]
     serving: Bools  # it gets new requests
     isolated: Bools  # by this controller
     partly: Bools  # it gets a part of its requests
     keeps_clients: Bools  # it may get no requests although it serves, as with a hash
+    gets_turns: Bools  # the balancer is known to deal each single request by weight
     weight: Floats
-    tells_method: bool = False  # whether `keeps_clients` is known, so that all other servers get requests in turn

@@ -48,22 +48,22 @@ class Suspect(NamedTuple):
         return f"{text}, and the balancer now avoids it" if self.is_starved else text
 
 
-def suspects(model: RequestModel, numbers: list[int], servers: LoggedServers, windows: Floats) -> dict[int, Suspect]:
-    """The suspects by index. `numbers` are those of the servers in the model; `windows` those of `RecentCounts`."""
+def suspects(model: RequestModel, servers: LoggedServers, windows: Floats) -> dict[int, Suspect]:
+    """The suspects by index. `windows` are those of `RecentCounts`."""
     detector, found = model.detector, dict[int, Suspect]()
-    is_suspect = (detector.is_suspect & ~detector.is_proven)[:, numbers] & servers.serving & ~servers.partly
+    is_suspect = detector.is_suspect & ~detector.is_proven & servers.serving & ~servers.partly
     if not is_suspect.any():
         return found
     is_starved = _starved(servers, windows)
     for hypothesis, index in np.argwhere(is_suspect).tolist():
         symptom = Symptom(detector.hypotheses.symptom[hypothesis])
-        attempt = 0, hypothesis, numbers[index]
+        attempt = 0, hypothesis, index
         if math.isinf(detector.hypotheses.lasts_s[hypothesis, 0]):
             may_be = detector.scores.counts[1][attempt] >= RARE_MIN and not servers.keeps_clients[index]
         else:
             may_be = is_starved[index] and symptom in _OF_STARVED and detector.scores.shown_s[attempt] > SPREAD_S
         if may_be and index not in found:
-            fault = model.attempt(numbers[index], hypothesis)
+            fault = model.attempt(index, hypothesis)
             took_ms = fault.took_ms if symptom.is_slowness else math.nan
             found[index] = Suspect(fault.bad, fault.requests, took_ms, fault.peers_share, bool(is_starved[index]))
     return found

@@ -64,14 +64,23 @@ class RequestModel:
         return other
 
     def follow(self, group: Integers) -> None:
-        """Set the group of each server; those with equal numbers are peers. One that has moved is forgotten."""
-        if len(group) != len(self.group):
-            self._open = {key: own for key, own in self._open.items() if key[0] < len(group)}
-            for part in (self.detector, self.latest, self._clients):
-                part.resize(len(group))
-        moved = np.flatnonzero(self.group[: len(group)] != group[: len(self.group)])
+        """Make room for the further servers of a past log; those with equal numbers are peers."""
         self.group = np.array(group, np.intp)
-        self.forget(moved)
+        for part in (self.detector, self.latest, self._clients):
+            part.resize(len(group))
+
+    def rearrange(self, positions: Indices, group: Integers) -> None:
+        """Reorder the servers by their previous positions, and give them these groups; -1 is a new server."""
+        self.group = np.array(group, np.intp)
+        self.detector.regroup(positions, self.group, service_of=self.group)
+        self.latest.rearrange(positions)
+        self._clients.rearrange(positions)
+        moved = {old: new for new, old in enumerate(positions.tolist())}
+        self._open = {
+            (moved[server], symptom): state._replace(fault=replace(state.fault, server=moved[server]))
+            for (server, symptom), state in self._open.items()
+            if server in moved
+        }
 
     def add(
         self, from_s: float, to_s: float, requests: Requests, tolerated_ms: PerNode = 0.0, weights: PerNode = 1.0
@@ -136,12 +145,6 @@ class RequestModel:
         requests, bad = scores.counts[:2, 0, hypothesis, server].tolist()
         fault = self.latest.described(server, symptom, since_s, self.group)
         return replace(fault, requests=round(requests), bad=round(bad), excuse=self.detector.excuse(server, symptom))
-
-    def forget(self, servers: Indices) -> None:
-        """Drop all that is known of these servers. From now on they should be like their peers."""
-        if servers.size:
-            self.acquit(servers)
-            self.detector.forget(servers)
 
     def acquit(self, servers: Indices) -> None:
         """Drop the evidence against these servers, for example after a drain, and keep what is usual for them."""

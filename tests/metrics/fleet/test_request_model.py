@@ -205,13 +205,15 @@ def test_a_fault_ends(change):
     assert FaultKind.SLOW not in {fault.kind for fault in model.faults()}
 
 
-def test_a_forgotten_server_starts_again():
-    """After `forget` nothing speaks against a server."""
+def test_a_fault_stays_with_its_server_while_others_come_and_go():
+    """Nothing speaks against a new server in its position."""
     requests = healthy(length_s=20)
     model, _ = each_second(changed(requests, hit(requests, from_s=10), status=500))
     assert model.detector.suspicion()[0] == 1
-    model.forget(np.array([0]))
-    assert (model.faults(), model.detector.suspicion()[0]) == ([], 0)
+    model.rearrange(np.array([-1, 3, 0, 2]), np.ones(4, int))
+    assert ([fault.server for fault in model.faults()], model.detector.suspicion()[[0, 2]].tolist()) == ([2], [0, 1])
+    model.rearrange(np.array([0, 1, -1, 3]), np.ones(4, int))
+    assert (model.faults(), model.detector.suspicion()[2]) == ([], 0)
 
 
 def test_a_backtest_has_the_faults_of_the_daemon_whatever_else_the_log_holds():

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
-from logging_servers import START_S, LeastTime, LoggingServers, governed_by_log, log_line
+from logging_servers import START_S, LeastTime, LoggingServers, UnknownMethod, governed_by_log, log_line
 from queueing_servers import Fault, QueueingServers, Service
 
 from controller.fleet.balancers.kind import Member
@@ -175,39 +175,11 @@ def test_a_server_without_requests_does_not_hang(member):
     assert "waiting" in member or finding(governed).verdict is Verdict.NO_DATA
 
 
-class UnknownMethod(LoggingServers):
-    tells_method = False
-
-
-@pytest.mark.parametrize("hangs", [False, True])
-def test_the_peers_show_whether_a_silent_server_gets_requests(hangs):
-    """If the balancer does not tell how it chooses servers, their requests rise when it passes one over."""
-    governed = govern(shop("hangs" * hangs, length_s=FAULT_S + 17.0), simulate=UnknownMethod).run(FAULT_S)
-    governed.servers.unused = set() if hangs else {"web1"}
-    assert [server for server, _ in isolations(governed.run())] == ["web1"] * hangs
-
-
-def test_even_shares_show_that_a_silent_server_hangs():
-    """Silence alone decides where each server has had its share of the requests."""
-
-    class NoTimeouts(UnknownMethod):
-        def log(self, server, status, took_s):
-            if status != 499:
-                super().log(server, status, took_s)
-
-    governed = govern(shop("hangs", length_s=FAULT_S + 20.0), simulate=NoTimeouts).run()
-    assert [server for server, _ in isolations(governed)] == ["web1"]
-
-
-def test_the_log_shows_that_clients_stay_with_their_servers():
-    """Then a server whose clients have all left does not hang."""
-
-    class ByClient(LoggingServers):
-        def log(self, server, status, took_s):
-            if server != "web1" or self.now_s < FAULT_S:
-                super().log(server, status, took_s, f"203.0.{server[3:]}.{self._draw.randrange(5)}")
-
-    assert not isolations(govern(shop(), simulate=ByClient).run())
+def test_a_silent_server_whose_requests_have_moved_to_its_peers_does_not_hang():
+    """The balancer passes it over, although it is said to deal requests by weight."""
+    governed = govern(shop(length_s=FAULT_S + 17.0)).run(FAULT_S)
+    governed.servers.unused = {"web1"}
+    assert not isolations(governed.run())
 
 
 @pytest.mark.parametrize(
@@ -215,12 +187,13 @@ def test_the_log_shows_that_clients_stay_with_their_servers():
     [
         lambda number, _second: (8, 16, 4, 12, 20, 6)[number - 1],
         lambda number, second: 24 if (number + second) % 4 == 0 else 3,
+        lambda _number, _second: 8,
     ],
-    ids=["uneven", "in bursts"],
+    ids=["uneven", "in bursts", "evenly"],
 )
 @pytest.mark.parametrize("from_s", [1.0, 30.0])
 def test_a_server_whose_sticky_clients_have_left_is_only_reported(sent, from_s):
-    """Behind a proxy the log shows no cookies and no clients, but neither does it show even shares."""
+    """Behind a proxy the log shows no cookies and no clients, so a silence proves nothing."""
 
     class ByCookie(UnknownMethod):
         second = 0

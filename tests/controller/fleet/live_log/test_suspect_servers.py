@@ -20,9 +20,7 @@ SLOW, FAILED, GOOD = (200, 1000.0), (500, 3.0), (200, 20.0)
 def suspects_of(own, peers_bad=0.0, *, keeps_clients=False, seconds=90, clients=lambda server: server * 0):
     """The suspects in each second; server 0 has the requests `own(second)`, and each of five peers has eight."""
     none, draw = np.zeros(6, np.bool_), random.Random(1)
-    servers = LoggedServers(
-        range(6), np.zeros(6, np.intp), ["shop"], ~none, none, none, none | keeps_clients, np.ones(6)
-    )
+    servers = LoggedServers(range(6), np.zeros(6, np.intp), ~none, none, none, none | keeps_clients, none, np.ones(6))
     model, recent, found = RequestModel(), RecentCounts(), []
     model.follow(servers.group)
     recent.rearrange(np.full(6, -1))
@@ -33,7 +31,7 @@ def suspects_of(own, peers_bad=0.0, *, keeps_clients=False, seconds=90, clients=
         requests = Requests(np.full(len(rows), second + 0.5), server, server * 0, status, took_ms, clients(server))
         model.add(second, second + 1.0, requests)
         recent.add(second, second + 1.0, tally(requests, model.was_slow, 6))
-        found.append(suspects(model, [*range(6)], servers, recent.windows))
+        found.append(suspects(model, servers, recent.windows))
     return found
 
 
@@ -74,7 +72,7 @@ def test_the_few_errors_that_retries_leave_name_a_server(keeps_clients, named):
 
 @pytest.mark.parametrize(("client_of_peers", "named"), [(8, []), (7, [0])], ids=["one client", "a proxy"])
 def test_the_errors_of_one_client_name_no_server(client_of_peers, named):
-    """That holds before the log has shown that clients stay with their servers."""
+    """That holds even if the balancer does not tell that clients stay with their servers."""
     found = suspects_of(
         lambda second: [GOOD] * 7 + [GOOD if second % 12 else FAILED],
         clients=lambda server: np.where(server == 0, 7, client_of_peers),
