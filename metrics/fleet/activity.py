@@ -69,13 +69,12 @@ class ActivityEvidence:
     Attributes:
         servers: their names, in the order of all arrays.
         slower_by_ms: by how much each server may always be slower than its peers; set it before `add`.
-        usual: float64[N], the part of each server's latest answers whose status its best peer gives as often.
     """
 
     def __init__(self, took_error_ms: float) -> None:
         self.servers: tuple[str, ...] = ()
         self.slower_by_ms: PerNode = 0.0
-        self.usual: Floats = np.zeros(0)
+        self._usual: Floats = np.zeros(0)
         self._error_ms = took_error_ms
         self._judge, self._open, self._durations = CounterJudge(), OpenRequests(), Durations(took_error_ms)
         self._counts = RecentReadings(WINDOWS_S[-1] + ANSWER_S)
@@ -123,9 +122,9 @@ class ActivityEvidence:
         durations.begin_again(self._is_drained | (self.evidence_s <= length_s))
 
         durations.hurry(self._on_trial | self._is_drained)
-        self.usual = self._usual_answers()
+        self._usual = self._usual_answers()
         error_free = self._error_free_shares()
-        means = durations.add(counts, length_s, self._service_of, self.slower_by_ms, self.usual, error_free)
+        means = durations.add(counts, length_s, self._service_of, self.slower_by_ms, self._usual, error_free)
         servers = np.arange(len(self.servers))
         usual_ms = judge.detector.usual_durations(judge.group, servers)[1]
         self._open.add(self._counts, length_s, usual_ms, self.evidence_s)
@@ -138,7 +137,7 @@ class ActivityEvidence:
         is_out = is_new | (self._is_drained & ((started == 0.0) | (started > counts[Count.STARTED])))
         shares = weights * np.where(self._on_trial | self._is_drained, PART, 1.0) * ~is_out
         slow, measured = (np.bincount(self._service_of, own)[self._service_of] for own in durations.seconds)
-        judge.add(length_s, counts, self._open, Timing(means, self.usual, tolerated_ms, 2.0 * slow > measured), shares)
+        judge.add(length_s, counts, self._open, Timing(means, self._usual, tolerated_ms, 2.0 * slow > measured), shares)
         self._rejected_s[list(judge.faults(REJECTED))] = self._at_s
         self._rejected_s[(self._is_drained | self._on_trial) & self._has_rejected()] = self._at_s
 
@@ -254,7 +253,10 @@ class ActivityEvidence:
         self._down_s[(refused >= REQUESTS_MIN) & (counts[Count.ENDED] <= counts[Count.ERRORS])] = at_s
 
     def _usual_answers(self) -> Floats:
-        """The new value of `usual`. Rejections whose server is unknown may be those of any that has become quicker."""
+        """The part of each server's latest answers whose status its best peer gives as often.
+
+        Rejections whose server is unknown may be those of any that has become quicker.
+        """
         totals, service_of = self._counts.totals(WINDOWS_S[:2]).swapaxes(0, 1), self._service_of
         good = totals[Count.ENDED] - (totals[Count.ERRORS] + totals[Count.REDIRECTED] + totals[Count.REJECTED])
         good /= np.where(totals[Count.ANSWERED] > 0.0, totals[Count.ANSWERED], np.nan)
@@ -291,7 +293,7 @@ class ActivityEvidence:
     def _means_ms(self, window_s: float) -> Floats:
         """float64[2, N], each server's mean duration in this time, and its healthy peers'; NaN if it is unknown."""
         own = self._counts.totals([window_s])[0, [Count.ANSWERED, Count.TOOK_MS]]
-        is_peer = ~self._judge.detector.is_proven.any(axis=0) * self.usual.round()
+        is_peer = ~self._judge.detector.is_proven.any(axis=0) * self._usual.round()
         answered, took_ms = (np.array([row, sum_of_others(row * is_peer, self._judge.group)]) for row in own)
         return np.where((answered >= REQUESTS_MIN) & (took_ms > 0.0), took_ms / np.maximum(answered, 1.0), np.nan)
 

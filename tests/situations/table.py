@@ -285,6 +285,7 @@ SLOWNESS = [
     ),
 ]
 
+UNSEEN_ERRORS = "Error pages with status 200 count as good answers."
 STATUSES = [
     *(
         found(
@@ -316,6 +317,7 @@ STATUSES = [
         want=Want.NAMED,
         healthy_s=40,
         keeps=(1,),
+        limit=UNSEEN_ERRORS,
     ),
     found(
         "slow during a scan for missing pages",
@@ -522,7 +524,7 @@ LIMITS = [
         idle(80, 4, 6.0),
         ERROR_PAGE,
         seconds(live=60, scraped=180),
-        limit="A server that sends error pages with status 200 is not drained.",
+        limit=UNSEEN_ERRORS,
     ),
     found(
         "most servers answer 404",

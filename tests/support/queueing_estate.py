@@ -37,7 +37,6 @@ class Estate(Actuator, ServerCounters):
 
     def __init__(self, services: Mapping[str, QueueingServers], *, has_cheap_weights: bool = False) -> None:
         self.services, self.has_cheap_weights, self.now_s = dict(services), has_cheap_weights, 0.0
-        self.sent_bytes = np.zeros(0)
         for name, service in services.items():
             service.domain, service.upstream = f".{name}", name
 
@@ -88,12 +87,7 @@ class Estate(Actuator, ServerCounters):
         return frozenset(f"{name}/{server}" for name, service in services for server in service.with_own_clients)
 
     def read(self, servers: Sequence[str], at_s: float, ends_s: float) -> Activity:
-        parts, sent_bytes = [service.read((), at_s, ends_s) for service in self.services.values()], []
-        for service in self.services.values():
-            for server in service.servers:
-                sent_bytes.append(server.sent_bytes)
-                server.sent_bytes = 0
-        self.sent_bytes = np.array(sent_bytes, float)
+        parts = [service.read((), at_s, ends_s) for service in self.services.values()]
         return Activity(at_s, parts[0].length_s, tuple(servers), np.hstack([part.counts for part in parts]))
 
     # Its log, if the services are `LoggingServers`

@@ -28,7 +28,6 @@ WORK_MAX_S = 8.0  # so that a request that need not wait is answered in time
 QUIET_LOAD, RAMP_S = 0.3, 30.0  # part of its load with which a service may begin, and how long the rise takes
 PROBATION_SHARE = 0.1
 WRONG_S = 0.002  # the work of a wrong answer
-PAGE_BYTES, SHORT_BYTES = 120_000, 12_000  # of a usual answer, and of any other
 BUCKETS_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 
 
@@ -177,7 +176,6 @@ class _Request:
     is_open: bool = True  # at the balancer
     client: Client | None = None
     status: int = 200  # of its answer, unless that is an error
-    is_short: bool = False  # its answer
 
 
 @dataclass(slots=True, eq=False)
@@ -201,7 +199,6 @@ class _Server:
     by_bucket: list[int] = field(default_factory=lambda: [0] * (len(BUCKETS_S) + 1))
     by_status: Counter[int] = field(default_factory=Counter)
     started_s: float = -86_400.0
-    sent_bytes: int = 0
 
     @property
     def passes_check(self) -> bool:
@@ -419,7 +416,6 @@ class QueueingServers(Actuator, ServerCounters):
             if request.status >= 300 and not is_error:
                 row = Count.REJECTED if request.status >= 400 else Count.REDIRECTED
                 counts[row if self._service.counts_statuses else Count.SERVICE_REJECTED] += 1
-            server.sent_bytes += SHORT_BYTES if is_error or request.is_short else PAGE_BYTES
             self._count_for_service(is_failed=is_error)  # HAProxy does not notice that a user has left
             server.answered += 1
             faded = -(-server.sum_ms // int(SAMPLES)) if server.answered > SAMPLES else 0
@@ -456,10 +452,9 @@ class QueueingServers(Actuator, ServerCounters):
             is_error = request.luck < fault.errors or fault.refuses or request.status >= 500
             server.busy += 1
             work_s = request.work_s * (fault.times if request.luck * 971 % 1 < fault.slow_share else 1.0)
-            request.is_short = request.luck * 977 % 1 < fault.wrong
             if is_error:
                 work_s = 0.001
-            elif request.is_short:
+            elif request.luck * 977 % 1 < fault.wrong:
                 request.status, work_s = fault.status, WRONG_S
             self._at(self.now_s + work_s, self._finish, request, server, is_error)
 

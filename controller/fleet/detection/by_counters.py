@@ -12,14 +12,12 @@ import numpy as np
 from controller.fleet.admission import Admission
 from controller.fleet.balancers.kind import Member, ServerCounters
 from controller.fleet.detection.suspect_servers import SuspectReports
-from controller.fleet.detection.unusual_sizes import CountsSizes, unusual_sizes
 from controller.fleet.evidence_source import EvidenceSource, Pace, observe
 from controller.fleet.prometheus_client import Span
 from controller.fleet.services import Services
 from controller.system.clock import SteadyClock
 from metrics.errors import IaceError, PlantUnavailableError, UnsupportedError
 from metrics.fleet.activity import ActivityEvidence
-from metrics.fleet.answer_sizes import AnswerSizes
 from metrics.fleet.detector.references import PAST_S
 from metrics.fleet.ejected_servers import EjectedServers
 from metrics.fleet.warm_up import STEP_S, learned_warm_up_s
@@ -43,7 +41,6 @@ _log = logging.getLogger(f"iace.{__name__}")
 
 
 INTERVAL_S = 1.0
-USUAL_MIN = 0.85  # part of a server's answers that must have a usual status, for their size to be compared
 KEPT_MIN = 10  # seconds; shorter histories, such as those of read-only commands, are not stored
 FLUSH_S = 60.0  # interval of writes; a killed process loses at most this much
 WARM_UPS_S = 86_400.0  # how far back it searches for starts
@@ -72,13 +69,11 @@ class BalancerEvidence(EvidenceSource):
     ) -> None:
         self.name = counters.name
         self._counters = counters
-        self._size_counters = counters if isinstance(counters, CountsSizes) else None
         self._services = services
         self._warm_up_s: float | None = None  # for how long slowness is normal after a start; None if none was seen
         self._store = store
         self._clock_s = now_s or SteadyClock().now_s
         self._evidence = self._new_evidence()
-        self._sizes = AnswerSizes()
         self._ejected, self._suspects = EjectedServers(), SuspectReports()
         self._unsaved: list[Activity] = []
         self._saved_s = 0.0
@@ -131,12 +126,9 @@ class BalancerEvidence(EvidenceSource):
             counters.counts_open_requests,
             counters.with_own_clients,
         )
-        fleet, topology = fleet_of(observation)
+        fleet, _ = fleet_of(observation)
         ejected, errors = {member.name for member in members if member.is_ejected}, fleet.counts.requests[0]
         reports = self._suspects.of(self._ejected.suspects(ejected, activity, errors, group_of, fleet.counts.bad_min))
-        if self._size_counters is not None:
-            is_usual = fleet.servers.active() & (self._evidence.usual > USUAL_MIN)
-            reports += unusual_sizes(self._sizes, self._size_counters, topology, is_usual)
         # A lower weight does not move the clients that stay with their server.
         signs = {node: own for node, own in self._evidence.early_signs().items() if node not in traits.with_own_clients}
         fleet = fleet.with_counts(
@@ -168,9 +160,6 @@ class BalancerEvidence(EvidenceSource):
     def _read(self, servers: Sequence[str], at_s: float, ends_s: float) -> Activity:
         """Read the counters. For a source that only sees requests end, each of them has started in the same second."""
         activity = self._counters.read(servers, at_s, ends_s)
-        if self._size_counters is not None:
-            answers = activity.counts[Count.ANSWERED].astype(np.float64)
-            self._sizes.add(activity.servers, self._size_counters.sent_bytes, answers)
         if self._counters.counts_open_requests:
             return activity
         counts = activity.counts.copy()

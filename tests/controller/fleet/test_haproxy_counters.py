@@ -83,7 +83,6 @@ def test_requests_errors_and_durations_are_counted(tmp_path):
     assert activity.counts[Count.ERRORS].tolist() == [0, 10, 0]
     assert activity.counts[Count.TOOK_MS][2] > 500 - 209  # HAProxy rounds its averages
     assert activity.counts[Count.WAITING].tolist() == [0, 0, 0]
-    assert (counters.sent_bytes > 10 * len("HTTP/1.1 200")).tolist() == [True] * 3
 
 
 @pytest.mark.parametrize(

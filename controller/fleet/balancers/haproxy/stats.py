@@ -102,7 +102,6 @@ class HAProxyCounters(ServerCounters):
     def __init__(self, sockets: Sequence[str], backends: GovernedBackends) -> None:
         self._balancers = [_Balancer(StatsSocket(address), backends) for address in sockets]
         self._last_s: float | None = None
-        self.sent_bytes = np.zeros(0)  # by each server in the latest reading
         self.name = ", ".join(balancer.socket.address for balancer in self._balancers)
 
     @property
@@ -154,8 +153,6 @@ class HAProxyCounters(ServerCounters):
         if failed and not counts:
             raise failed.popitem()[1]
         self.missing = tuple(MissingSource(address, str(error)) for address, error in failed.items())
-        answered = [own for own in self._balancers if own.socket.address not in failed]
-        self.sent_bytes = np.nansum([own.sent_bytes for own in answered], axis=0)
         length_s = 0.0 if self._last_s is None else at_s - self._last_s
         self._last_s = at_s
         # A server that one balancer does not have, or has not counted before, is counted by the others.
@@ -183,7 +180,6 @@ class _Balancer:
         reading = parse(self.socket.ask(EVERY_SERVER, ends_s), time.monotonic(), self._backends)
         self._is_late = False
         previous, self.reading = self.reading, reading
-        self.sent_bytes = np.zeros(len(servers))
         if previous is None:
             self._since_s = reading.at_s
             self.addresses = self.socket.all_addresses(ends_s)
@@ -193,7 +189,6 @@ class _Balancer:
             # The time in between is unknown, but the earlier reading remains valid.
             self._since_s = reading.at_s
             return np.where(np.isnan(before[0] + now[0]), np.nan, np.zeros((len(Count), 1)))
-        self.sent_bytes = np.fmax((now - before)[_COLUMNS.index("bout")], 0.0)
         # Otherwise it is not known when the requests in flight began.
         has_waited = reading.at_s - self._since_s > ANSWER_S + 1.0
         in_tcp_mode = np.array([server in reading.in_tcp_mode for server in servers], np.bool_)
