@@ -169,7 +169,7 @@ class SignalReaders:
             total = _in_windows(answers, begins, end)
             by_kind = (_in_windows(own, begins, end) for own in (redirects, rejections))
             bad = np.add(*(unusual_rejections(own, total, self._service_of) for own in by_kind)) * judge.has_fault()
-            signal = rejected_signal(self._windows_s, bad, np.zeros_like(bad), total)
+            signal = rejected_signal(self._windows_s, bad, total)
             return [judge.judged(signal)], judge.excuses(self._topology.nodes)
 
         return read

@@ -9,16 +9,15 @@ from controller.backtest.excuses import accepted
 from metrics.excuses import Excused
 from metrics.fleet.detector.detector import Detector
 from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
+from metrics.fleet.detector.proofs import proven_faults
 from metrics.fleet.detector.references import PRESENT_REQUESTS
 from metrics.fleet.detector.signals import PROVEN_MIN, UNPROVEN_MAX
 from metrics.fleet.statistics import group_quantile
 from metrics.observation import (
     Bools,
-    ComparedCounts,
     Floats,
     GaugeValues,
     Indices,
-    ProvenFaults,
     RequestCounts,
     SlowerServers,
 )
@@ -33,11 +32,11 @@ class _RowJudge:
         self._detector.expect_alike(joins)
         self._empty = Interval(step_s, group, np.arange(len(group)), np.full(len(group), NO_ROUTE), nothing, nothing)
 
-    def _shown(self) -> tuple[Indices, Indices]:
+    def _shown(self) -> list[tuple[int, int]]:
         """The servers that show a fault, and for each the hypothesis of its largest one."""
         is_showing = self._detector.is_showing()
         servers = np.flatnonzero(is_showing.any(axis=0))
-        return servers, is_showing[:, servers].argmax(axis=0)
+        return [(server, int(is_showing[:, server].argmax())) for server in servers.tolist()]
 
 
 class AnswerJudge(_RowJudge):
@@ -57,24 +56,16 @@ class AnswerJudge(_RowJudge):
 
     def judged(self, counts: RequestCounts) -> RequestCounts:
         """A signal of these answers, by which only the servers with a proven fault are bad."""
-        detector, (servers, hypotheses) = self._detector, self._shown()
-        counts = replace(counts, excess_max=UNPROVEN_MAX * detector.suspicion())
-        if not servers.size:
-            return counts
-        figures = np.zeros((5, len(self._empty.group)))
-        figures[:4, servers] = detector.scores.counts[:, 0, hypotheses, servers]
-        figures[4, servers] = detector.scores.age_s[0, hypotheses, servers]
-        requests, bad, explained, peers_requests, age_s = figures
-        share, peers_share = np.divide([bad, explained], requests, out=np.zeros((2, len(bad))), where=requests > 0.0)
-        excess = np.where(requests > 0.0, np.maximum((share - peers_share) / counts.worse_by, PROVEN_MIN), 0.0)
-        compared = ComparedCounts(bad, requests, peers_share * peers_requests, np.maximum(peers_requests, 1.0))
-        return replace(counts, proven=ProvenFaults(excess, bad, share, peers_share, age_s, compared))
+        proofs = {server: self._detector.proof(row, server) for server, row in self._shown()}
+        excess_max = UNPROVEN_MAX * self._detector.suspicion()
+        return replace(counts, excess_max=excess_max, proven=proven_faults(counts, proofs))
 
     def excuses(self, nodes: Sequence[str]) -> dict[str, Excused]:
         """Those of the servers that show a fault."""
-        symptoms = self._detector.hypotheses.symptom
-        pairs = zip(*(own.tolist() for own in self._shown()), strict=True)
-        excuses = {nodes[server]: self._detector.excuse(server, Symptom(symptoms[row])) for server, row in pairs}
+        symptoms = [Symptom(symptom) for symptom in self._detector.hypotheses.symptom]
+        excuses = {
+            nodes[server]: self._detector.excuse(server, symptoms[row]) for server, row in self._shown()
+        }
         return {node: excused for node, excuse in excuses.items() if (excused := accepted(excuse))}
 
 
@@ -113,7 +104,7 @@ class DurationJudge(_RowJudge):
     def gauge(self, name: str, durations: Floats, may_be_slow: Bools) -> GaugeValues:
         """The latest `durations` as a signal, by which only a server with a proven fault and no excuse is bad."""
         detector, lasting = self._detector, None
-        for server, hypothesis in zip(*(own.tolist() for own in self._shown()), strict=True):
+        for server, hypothesis in self._shown():
             own, peers = self._slow_row[:, server]
             if not accepted(detector.excuse(server, Symptom.SLOW)) and not may_be_slow[server]:
                 lasting = lasting or SlowerServers(*np.zeros((4, len(durations))))

@@ -174,7 +174,7 @@ class ActivityEvidence:
         signals = [errors, self._unanswered(), self._slow_seconds()]
         if (self._rejected_s > -np.inf).any():
             bad = unusual_rejections(totals[Count.REDIRECTED] + totals[Count.REJECTED], ended, self._judge.group)
-            signals.append(rejected_signal(WINDOWS_S, bad * self._has_rejected(), np.zeros_like(bad), ended))
+            signals.append(rejected_signal(WINDOWS_S, bad * self._has_rejected(), ended))
         has_requests = (ended[1] > 0.0) | (self._open.late > 0.0)
         return tuple(self._described(self._judge.judged(own, has_requests, self._on_trial)) for own in signals)
 
@@ -303,6 +303,8 @@ class ActivityEvidence:
             return counts
         texts = {}
         for server, symptom in self._judge.faults(SLOW).items():
+            if not proven.excess[server]:
+                continue
             own_ms, peers_ms = self._means_ms(min(round(proven.age_s[server]), WINDOWS_S[-1]))[:, server]
             if symptom is Symptom.LATE:
                 shares = percent(proven.share[server]), percent(proven.peers_share[server])

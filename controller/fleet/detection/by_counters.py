@@ -18,6 +18,7 @@ from controller.fleet.services import Services
 from controller.system.clock import SteadyClock
 from metrics.errors import IaceError, PlantUnavailableError, UnsupportedError
 from metrics.fleet.activity import ActivityEvidence
+from metrics.fleet.detector.proofs import since_return
 from metrics.fleet.detector.references import PAST_S
 from metrics.fleet.ejected_servers import EjectedServers
 from metrics.fleet.warm_up import STEP_S, learned_warm_up_s
@@ -26,10 +27,8 @@ from metrics.observation import (
     Capability,
     Count,
     CounterTraits,
-    Counts,
     Observation,
     PerNode,
-    RequestCounts,
     ServiceId,
     Topology,
     columns_of,
@@ -204,7 +203,7 @@ class BalancerEvidence(EvidenceSource):
         )
         fleet = fleet_of(observation)[0].with_excuses(evidence.excuses(self._counters.with_own_clients))
         return replace(
-            observation, fleet=fleet.with_counts(requests=tuple(_since_return(own, fleet.counts) for own in counts))
+            observation, fleet=fleet.with_counts(requests=tuple(since_return(own, fleet.counts) for own in counts))
         )
 
     def _stored(self, from_s: float, to_s: float, members: Sequence[Member]) -> Iterator[Activity]:
@@ -247,17 +246,6 @@ def slower_by_ms(services: Services, topology: Topology) -> PerNode:
         return 0.0 if slow is None or slow.kind is not None else 1000.0 * (slow.slower_by_s or 0.0)
 
     return services.limits(topology, of_service)
-
-
-def _since_return(signal: RequestCounts, counts: Counts) -> RequestCounts:
-    """A signal whose faults begin no earlier than a server's return, and its slowness at the end of its warm-up."""
-    if signal.proven is None:
-        return signal
-    age_s = np.minimum(signal.proven.age_s, counts.evidence_s)
-    if signal.warms_up and counts.up_s is not None:
-        warm_s = counts.up_s - counts.warm_up_s
-        age_s = np.where(warm_s < 0.0, age_s, np.minimum(age_s, np.maximum(warm_s, 1.0)))
-    return replace(signal, proven=signal.proven._replace(age_s=age_s))
 
 
 def _names(members: Sequence[Member]) -> tuple[str, ...]:

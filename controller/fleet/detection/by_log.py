@@ -30,6 +30,7 @@ from controller.system.clock import SteadyClock
 from metrics.errors import ConfigInvalidError
 from metrics.excuses import EXCUSED, Excuse
 from metrics.fleet.activity import WINDOWS_S
+from metrics.fleet.detector.proofs import since_return
 from metrics.fleet.detector.references import PAST_S
 from metrics.fleet.detector.signals import ERRORS, REJECTED, UNANSWERED
 from metrics.fleet.logged.judge import LogJudge
@@ -259,9 +260,8 @@ class LogEvidence(EvidenceSource):
         slow = judge.slow_requests()
         counts[slow.name] = replace(slow, bad=slow.bad * is_covered, of=slow.of * is_covered)
         valid_s = np.where(is_covered, np.minimum(signals.evidence_s, self._clock_s() - self._gap_s), 0.0)
-        warm_s = valid_s if signals.up_s is None else np.clip(signals.up_s - signals.warm_up_s, 1.0, None)
         judged = tuple(
-            judge.judged(own, by_model.get(name, is_covered), valid_s, warm_s, self._finder.route_name)
+            since_return(judge.judged(own, by_model.get(name, is_covered), valid_s, self._finder.route_name), signals)
             for name, own in counts.items()
         )
         problems = self._problems(reading, is_covered)

@@ -16,17 +16,16 @@ from controller.fleet.sources.prometheus.details import Details
 from controller.fleet.sources.prometheus.scrape import Scrape
 from metrics.excuses import EXCUSED, Excuse, Excused, excused_of_all
 from metrics.fleet.detector.interval import Sum, Symptom
-from metrics.fleet.detector.signals import PROVEN_MIN, REJECTED, UNPROVEN_MAX, rejected_signal, unusual_rejections
+from metrics.fleet.detector.proofs import proven_faults, since_return
+from metrics.fleet.detector.signals import REJECTED, UNPROVEN_MAX, rejected_signal, unusual_rejections
 from metrics.fleet.peers import look_bad
 from metrics.fleet.requests.faults import milliseconds
 from metrics.fleet.scraped.examination import Fault
 from metrics.number_text import percent
 from metrics.observation import (
-    ComparedCounts,
     Fleet,
     NodeId,
     Observation,
-    ProvenFaults,
     RequestCounts,
     Topology,
     fleet_of,
@@ -84,7 +83,7 @@ class _Verdicts:
 
     def judge(self, counts: RequestCounts, usual_worse_by: float, cases: Sequence[Case]) -> None:
         """Add a signal with the faults in these cases. Where `worse_by` is not the usual one, it has the last word."""
-        nodes, measured = self.topology.nodes, self._fleet.counts
+        nodes = self.topology.nodes
         worse_by, excess_max = np.broadcast_to(counts.worse_by, len(nodes)), np.full(len(nodes), UNPROVEN_MAX)
         faults, texts, in_doubt = dict[int, Fault](), dict[int, str](), np.zeros(len(nodes), np.bool_)
         for case in cases:
@@ -95,30 +94,20 @@ class _Verdicts:
             excess_max[places[is_suspect & (worse_by[places] < usual_worse_by)]] = np.inf
             in_doubt[places[(places >= 0) & examination.has_changed()]] = counts.warms_up
             for fault in examination.faults():
-                place, surplus = int(places[fault.server]), np.subtract(*fault.counts[1:3]) / fault.counts[0]
+                place = int(places[fault.server])
+                surplus = np.divide(fault.proof.bad - fault.proof.explained, fault.proof.requests)
                 if place >= 0 and not max(surplus, usual_worse_by) < worse_by[place]:
                     faults[place], texts[place] = fault, _text(fault, case, counts)
                     self._excuses.setdefault(nodes[place], []).append(fault.excuse)
             for server in np.flatnonzero(examination.slower() & is_judged).tolist():
                 self._slower[nodes[places[server]]] = _response_time(case, server)
         counts = replace(counts, excess_max=excess_max, in_doubt=in_doubt if in_doubt.any() else None)
-        if faults:
-            figures = np.zeros((7, len(nodes)))
-            figures[:, [*faults]] = np.array([[*own.counts, own.age_s, *own.shares] for own in faults.values()]).T
-            requests, bad, explained, peers_requests, age_s, share, peers_share = figures
-            excess = np.maximum((share - peers_share) / worse_by, PROVEN_MIN) * (requests > 0.0)
-            peers_requests = np.maximum(peers_requests, 1.0)
-            compared = ComparedCounts(
-                bad, requests, explained * peers_requests / np.maximum(requests, 1.0), peers_requests
-            )
-            valid_s = measured.evidence_s
-            if counts.warms_up and measured.up_s is not None:
-                valid_s = np.minimum(valid_s, np.maximum(measured.up_s - measured.warm_up_s, 1.0))
-            shown = requests if counts.warms_up else bad  # a mean may rise without any request in a slower bucket
-            proven = ProvenFaults(excess, shown, share, peers_share, np.minimum(age_s, valid_s), compared)
+        if proven := proven_faults(counts, {place: fault.proof for place, fault in faults.items()}):
+            if counts.warms_up and proven.counts:  # a mean may rise without any request in a slower bucket
+                proven = proven._replace(bad=proven.counts.total)
             routes = {place: fault.route for place, fault in faults.items() if fault.route}
             counts = replace(counts, proven=proven, descriptions=texts, routes=routes)
-        self.signals[counts.name] = counts
+        self.signals[counts.name] = since_return(counts, self._fleet.counts)
 
     def result(self) -> Fleet:
         """The tick with all verdicts. A server has an excuse only if each of its faults has one."""
@@ -144,7 +133,7 @@ def _rejected(signal: Signal, scrape: Scrape, tick: _Verdicts, cases: Sequence[C
         unusual = unusual_rejections(rejected, requests, examination.group) / np.maximum(requests, 1.0)
         has_proof = (places >= 0) & examination.has_proof()
         shares[:, places[has_proof]] = unusual[:, has_proof]
-    rejected_counts = rejected_signal(counts.windows_s, shares * counts.of, np.zeros_like(shares), counts.of)
+    rejected_counts = rejected_signal(counts.windows_s, shares * counts.of, counts.of)
     is_taken = any(own.name == REJECTED for own in scrape.signals)
     return replace(rejected_counts, name=f"{REJECTED} by status") if is_taken else rejected_counts
 
@@ -152,10 +141,10 @@ def _rejected(signal: Signal, scrape: Scrape, tick: _Verdicts, cases: Sequence[C
 def _text(fault: Fault, case: Case, counts: RequestCounts) -> str:
     """The server beside its peers."""
     if fault.symptom is Symptom.SLOW:
-        text = f"{_response_time(case, fault.server)}, for {duration(fault.age_s)}"
+        text = f"{_response_time(case, fault.server)}, for {duration(fault.proof.age_s)}"
         return f"{text}, mostly on {fault.route}" if fault.route else text
     meaning = "far slower than usual" if fault.symptom is Symptom.LATE else counts.meaning
-    (own, peers), on_route = map(percent, fault.shares.tolist()), [*map(percent, fault.route_shares.tolist())]
+    (own, peers), on_route = map(percent, fault.proof.shares), [*map(percent, fault.route_shares)]
     where = f", most of them on {fault.route} ({on_route[0]}, peers {on_route[1]})" if fault.route else ""
     return f"{own} of requests {meaning}, peers {peers}{where}"
 

@@ -13,10 +13,11 @@ from metrics.fleet.counted.durations import Means
 from metrics.fleet.counted.open_requests import OpenRequests
 from metrics.fleet.detector.detector import Detector
 from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
+from metrics.fleet.detector.proofs import Proof, proven_faults
 from metrics.fleet.detector.scores import SIGN_NATS, SUSPECT_NATS
-from metrics.fleet.detector.signals import ERRORS, PROVEN_MIN, SLOW, UNANSWERED, UNPROVEN_MAX, signal_of
+from metrics.fleet.detector.signals import ERRORS, SLOW, UNANSWERED, UNPROVEN_MAX, signal_of
 from metrics.fleet.statistics import sum_of_others, without_lone_servers
-from metrics.observation import Bools, ComparedCounts, Count, Floats, Indices, PerNode, ProvenFaults, RequestCounts
+from metrics.observation import Bools, Count, Floats, Indices, PerNode, RequestCounts
 
 MOSTLY = 0.5  # of a peer's answers must be usual ones, for its durations to be a measure
 # Late requests only count where the peers stall in fewer than one of 400 seconds, and so have workers to spare.
@@ -128,23 +129,9 @@ class CounterJudge:
         if counts.name == SLOW:
             is_rising = (self.detector.scores.nats[1] >= SIGN_NATS) & (self.detector.evidence > 0.0)
             counts = replace(counts, in_doubt=on_trial & is_rising[self._signals == SLOW].any(axis=0))
-        if not (showing := self._showing(counts.name)):
-            return counts
-        scores, figures = self.detector.scores, np.zeros((5, len(self.group)))
-        for server, row in showing.items():
-            figures[:, server] = *scores.counts[:, 0, row, server], scores.age_s[0, row, server]
-            if self._symptoms[row] is Symptom.SLOW:  # its requests count as slow in the seconds that spoke for that
-                figures[1, server] = figures[0, server] * scores.shown_s[0, row, server] / figures[4, server]
-            elif self._symptoms[row] is Symptom.SILENT:  # with those that came just after its last answer
-                figures[:2, server] = max(figures[1, server], scores.counts[1, 0, self._is_late, server][0])
-        requests, bad, explained, peers_requests, age_s = figures
-        share, peers_share = np.divide([bad, explained], requests, out=np.zeros((2, len(bad))), where=requests > 0.0)
-        excess = np.where(
-            has_requests & (requests > 0.0), PROVEN_MIN + np.maximum(share - peers_share, 0.0) / counts.worse_by, 0.0
-        )
-        compared = ComparedCounts(bad, requests, peers_share * peers_requests, np.maximum(peers_requests, 1.0))
-        proven = ProvenFaults(excess, bad, share, peers_share, age_s, compared, needs_windows=counts.counts_requests)
-        return replace(counts, proven=proven)
+        showing = self._showing(counts.name).items()
+        proofs = {server: self._proof(row, server) for server, row in showing if has_requests[server]}
+        return replace(counts, proven=proven_faults(counts, proofs))
 
     def excuses(self, has_own_clients: Bools, is_steadily_slow: Bools) -> dict[int, Excuse]:
         """Why some servers may have no fault, although the detector has proven one."""
@@ -170,6 +157,16 @@ class CounterJudge:
         has_sign &= (detector.scores.counts[1, 0] >= SIGN_BAD_MIN) | (symptom == Symptom.SLOW)
         names = np.where(self._is_late, UNANSWERED, self._signals)
         return {server: str(names[row]) for row, server in np.argwhere(has_sign).tolist()[::-1]}
+
+    def _proof(self, row: int, server: int) -> Proof:
+        """The proof of the hypothesis at this index, with estimates of what counters do not count."""
+        scores, proof = self.detector.scores, self.detector.proof(row, server)
+        if self._symptoms[row] is Symptom.SLOW:  # its requests count as slow in the seconds that spoke for that
+            return proof._replace(bad=proof.requests * scores.shown_s[0, row, server] / proof.age_s)
+        if self._symptoms[row] is Symptom.SILENT:  # with those that came just after its last answer
+            waiting = max(proof.bad, scores.counts[1, 0, self._is_late, server][0])
+            return proof._replace(requests=waiting, bad=waiting)
+        return proof
 
     def _showing(self, signal: str) -> dict[int, int]:
         """The servers that show a fault by this signal, each with the hypothesis that describes it best."""

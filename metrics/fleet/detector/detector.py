@@ -21,6 +21,7 @@ from metrics.fleet.detector.answers import BadAnswers, MissingAnswers
 from metrics.fleet.detector.durations import Durations
 from metrics.fleet.detector.hypotheses import LATE_TIMES, Hypotheses
 from metrics.fleet.detector.interval import NO_ROUTE, Interval, Sum, Symptom
+from metrics.fleet.detector.proofs import Proof
 from metrics.fleet.detector.references import PAST_REQUESTS, PAST_S, PRESENT_REQUESTS, Comparison, References
 from metrics.fleet.detector.scores import PROOF_NATS, REQUEST_NATS_MAX, SHOWING_NATS, SIGN_NATS, SUSPECT_NATS, Scores
 from metrics.fleet.detector.server_state import ServerState
@@ -116,6 +117,11 @@ class Detector(ServerState):
     def is_showing(self) -> Bools:
         """bool[H, N], the proven faults that the latest intervals have not clearly spoken against."""
         return np.asarray(self.is_proven & (self.scores.nats[0] > SHOWING_NATS))
+
+    def proof(self, hypothesis: int, server: int) -> Proof:
+        """The requests in the current attempt of the hypothesis at this index."""
+        requests, bad, explained, peers_requests = self.scores.counts[:, 0, hypothesis, server].tolist()
+        return Proof(requests, bad, explained, peers_requests, float(self.scores.age_s[0, hypothesis, server]))
 
     def suspicion(self) -> Floats:
         """float64[N], how far the evidence against each server is on the way to a proof, from 0 to 1."""

@@ -40,10 +40,9 @@ def unusual_rejections(rejected: Floats, requests: Floats, group: Indices) -> Fl
     return np.asarray(np.maximum(rejected - usual * requests, 0.0))
 
 
-def rejected_signal(windows_s: Sequence[float], in_place: Floats, additional: Floats, ended: Floats) -> RequestCounts:
-    """The signal of unusual 3xx and 4xx, in place of other answers and in addition to them; float64[W, N] each."""
-    total = np.where(ended > additional, ended - additional, ended)
+def rejected_signal(windows_s: Sequence[float], unusual: Floats, requests: Floats) -> RequestCounts:
+    """The signal of the `unusual` 3xx and 4xx among these requests; float64[W, N] each."""
     meaning = "answered with an unusual 3xx or 4xx"
     return RequestCounts(
-        REJECTED, meaning, ERROR_RATIO, tuple(windows_s), in_place, total, REJECTED_WORSE_BY, is_rejection=True
+        REJECTED, meaning, ERROR_RATIO, tuple(windows_s), unusual, requests, REJECTED_WORSE_BY, is_rejection=True
     )

@@ -12,11 +12,11 @@ import numpy as np
 
 from metrics.excuses import Excuse, excused_of_all
 from metrics.fleet.activity import WINDOWS_S
+from metrics.fleet.detector.proofs import excess_of_fault
 from metrics.fleet.detector.signals import (
     ERRORS,
     ERRORS_WORSE_BY,
     PART,
-    PROVEN_MIN,
     REJECTED,
     UNANSWERED,
     UNPROVEN_MAX,
@@ -136,7 +136,7 @@ class LogJudge:
             return None
         rejected, tries = (self.recent.windows[:, row] for row in (Tally.REJECTED, Tally.TRIES))
         bad = unusual_rejections(rejected, tries, self._servers.group.astype(np.intp)) * self._has_rejected()
-        return rejected_signal(WINDOWS_S, bad, np.zeros_like(bad), tries)
+        return rejected_signal(WINDOWS_S, bad, tries)
 
     def traffic(self, evidence_s: Floats) -> Traffic:
         """The work of each server in the shortest window. By Little's law, durations add up to open requests."""
@@ -147,7 +147,7 @@ class LogJudge:
         return Traffic(WINDOWS_S[0], started, ended, rates[Tally.ERRORS], is_open, self._open.delayed + hanging)
 
     def judged(
-        self, counts: RequestCounts, by_model: Bools, valid_s: Floats, warm_s: Floats, route_name: Callable[[int], str]
+        self, counts: RequestCounts, by_model: Bools, valid_s: Floats, route_name: Callable[[int], str]
     ) -> RequestCounts:
         """A signal with the model's faults of its kind.
 
@@ -155,7 +155,6 @@ class LogJudge:
             counts: the signal.
             by_model: bool[N], the servers that nothing else in this signal may make bad.
             valid_s: float64[N], how far back the evidence of each server counts.
-            warm_s: float64[N], the same for slowness that a cold start does not explain.
             route_name: returns the name of a route.
         """
         servers = len(by_model)
@@ -167,10 +166,8 @@ class LogJudge:
             server = fault.server
             is_valid = fault.until_s > self._at_s - valid_s[server] and server not in texts
             if is_valid and _SIGNALS.get(fault.kind, REJECTED) == counts.name:
-                excess = PROVEN_MIN + max(0.0, fault.share - fault.peers_share) / worse_by[server]
-                age_s = min(
-                    self._at_s - fault.since_s, valid_s[server], warm_s[server] if counts.warms_up else math.inf
-                )
+                excess = excess_of_fault(fault.share - fault.peers_share, worse_by[server])
+                age_s = min(self._at_s - fault.since_s, valid_s[server])
                 proven[:, server] = excess, fault.bad, fault.share, fault.peers_share, age_s
                 texts[server] = fault.text("" if fault.route == ALL_ROUTES else route_name(fault.route))
         # A server with a part of its requests must show that it is healthy, which takes more than a lack of proof.

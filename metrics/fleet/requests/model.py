@@ -138,13 +138,13 @@ class RequestModel:
 
     def attempt(self, server: int, hypothesis: int) -> Fault:
         """The fault that the current attempt of the hypothesis at this index shows, as if it were proven now."""
-        scores, symptom = self.detector.scores, Symptom(self.detector.hypotheses.symptom[hypothesis])
+        symptom = Symptom(self.detector.hypotheses.symptom[hypothesis])
         if symptom is Symptom.SILENT:
             return Fault(server, KINDS[symptom], float(self.latest.last_s[server]), self.at_s, self.at_s)
-        since_s = self.at_s - float(scores.age_s[0, hypothesis, server])
-        requests, bad = scores.counts[:2, 0, hypothesis, server].tolist()
-        fault = self.latest.described(server, symptom, since_s, self.group)
-        return replace(fault, requests=round(requests), bad=round(bad), excuse=self.detector.excuse(server, symptom))
+        proof = self.detector.proof(hypothesis, server)
+        fault = self.latest.described(server, symptom, self.at_s - proof.age_s, self.group)
+        excuse = self.detector.excuse(server, symptom)
+        return replace(fault, requests=round(proof.requests), bad=round(proof.bad), excuse=excuse)
 
     def acquit(self, servers: Indices) -> None:
         """Drop the evidence against these servers, for example after a drain, and keep what is usual for them."""

@@ -16,6 +16,7 @@ from metrics.excuses import Excuse
 from metrics.fleet.detector.detector import Detector
 from metrics.fleet.detector.hypotheses import LATE_TIMES
 from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
+from metrics.fleet.detector.proofs import Proof
 from metrics.fleet.detector.references import WEIGHT_MIN
 from metrics.fleet.detector.scores import SCORE_MAX
 from metrics.fleet.detector.server_state import sums_by
@@ -48,20 +49,17 @@ class Fault(NamedTuple):
     Attributes:
         server: its number.
         symptom: how it shows.
-        counts: since it began, as in `Scores.counts`; those of the route if only that shows the fault.
-        age_s: the length of that time.
-        shares: of requests with the symptom, at the server and at its peers.
-        route, route_shares: the route that has most of the fault, and the same on it; "" without one.
+        proof: its requests; those of the route if only that shows the fault.
+        route: the route that has most of the fault; "" without one.
+        route_shares: of requests with the symptom on that route, at the server and at its peers.
         excuse: why it may be no fault.
     """
 
     server: int
     symptom: Symptom
-    counts: Floats
-    age_s: float
-    shares: Floats
+    proof: Proof
     route: str
-    route_shares: Floats
+    route_shares: Sequence[float]
     excuse: Excuse | None = None
 
 
@@ -238,8 +236,8 @@ class Examination:
 
     def _of_server(self, server: int, row: int) -> Fault:
         """The fault that the hypothesis at this index shows on all routes together."""
-        scores, symptom = self.detector.scores, Symptom(self.detector.hypotheses.symptom[row])
-        counts, age_s = scores.counts[:, 0, row, server], float(scores.age_s[0, row, server])
+        symptom = Symptom(self.detector.hypotheses.symptom[row])
+        proof = self.detector.proof(row, server)
         latest, routes = self._latest[..., self._server == server], self._route[self._server == server]
         surplus = np.subtract(*latest[:, Sum.LOG_DURATION if symptom is Symptom.SLOW else symptom]).clip(min=0.0)
         worst = surplus.argmax()
@@ -249,10 +247,10 @@ class Examination:
         on_route = latest[:, symptom, worst] / requests[worst]
         excuse = self.detector.excuse(server, symptom)
         if symptom.is_slowness:
-            excuse = self._excuse_of_slowness(server, excuse, latest, age_s)
-        shares = counts[1:3] / (counts[0] + TINY)
-        shares[1] = np.fmin(shares[1], self._share_of_healthy(server, symptom))
-        return Fault(server, symptom, counts, age_s, shares, route, on_route, excuse)
+            excuse = self._excuse_of_slowness(server, excuse, latest, proof.age_s)
+        share, peers_share = proof.shares
+        proof = proof._replace(overall=(share, float(np.fmin(peers_share, self._share_of_healthy(server, symptom)))))
+        return Fault(server, symptom, proof, route, on_route.tolist(), excuse)
 
     def _share_of_healthy(self, server: int, symptom: Symptom) -> float:
         """The latest share at its healthy peers if others have a fault too, as these were peers at first; else NaN."""
@@ -263,12 +261,12 @@ class Examination:
 
     def _of_route(self, row: int, pair: int) -> Fault:
         """The fault that the hypothesis at this index shows on the route of a pair alone."""
-        scores, server = self._of_routes.scores, int(self._server[pair])
-        counts, age_s = scores.counts[:, 0, row, pair], float(scores.age_s[0, row, pair])
+        server = int(self._server[pair])
+        proof = self._of_routes.proof(row, pair)
         symptom = Symptom.LATE if self.kind is Symptom.SLOW else self.kind
         latest = self._latest[..., self._server == server].sum(axis=2)
         shares, route = latest[:, symptom] / (latest[0, Sum.REQUESTS] + TINY), [*self._routes][self._route[pair]]
-        return Fault(server, symptom, counts, age_s, shares, route, counts[1:3] / (counts[0] + TINY))
+        return Fault(server, symptom, proof._replace(overall=tuple(shares.tolist())), route, proof.shares)
 
     def _excuse_of_slowness(self, server: int, excuse: Excuse | None, latest: Floats, age_s: float) -> Excuse | None:
         """The detector's excuse, corrected by the age of the server and by the pattern of its `latest` routes."""
