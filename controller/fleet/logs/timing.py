@@ -17,6 +17,7 @@ PERIOD_S, PERIOD_ANSWERS = 60.0, 100  # a route is judged by so much at a time
 ANSWERS_MIN = 10  # that show a route to be quick before its period is over
 QUICK_S = 3600.0  # for which a route that was quick stays an ordinary one, so that a slowdown is no stream
 UNWATCHED_S = 600.0  # after which such a route is looked at again
+NEARLY_ALL = 0.75  # of the tries of a service
 ROUTES = ROUTES_MAX + 1  # with the unknown one
 SERVICES, SERVERS = 512, 64  # that are told apart; further ones share their state
 
@@ -44,7 +45,8 @@ class _Period:
 class LongLivedRoutes:
     """Learns the routes of streams, long polls and uploads: on these, most servers have always taken long.
 
-    A service without any quick route has none, since its durations are all that its servers can be compared by.
+    Such routes are an exception. A service has none if they would be all of its routes, or most of them with nearly
+    all tries. It is slow or overloaded then, and these durations are all that its servers can be compared by.
     Python follows a route only from its first long answer on. Until then, arrays count its answers.
     """
 
@@ -58,10 +60,15 @@ class LongLivedRoutes:
         self._is_followed = np.zeros(size, np.bool_)
         self._quick_s = np.zeros(size)  # the end of its latest quick period; 0 without one
         self._periods: dict[int, _Period] = {}
+        self._was_long = np.zeros(size, np.bool_)
+        self._tries = np.zeros(SERVICES)
+        self._long_tries = np.zeros(SERVICES)
 
     def __call__(self, at_s: Floats, service: Numbers, route: Numbers, server: Numbers, lasted_ms: Floats) -> Flags:
         """Which tries are on such a route. `lasted_ms` is NaN for those that show nothing about their route."""
-        keys = (service & (SERVICES - 1)).astype(np.intp) * ROUTES + route
+        services = (service & (SERVICES - 1)).astype(np.intp)
+        keys = services * ROUTES + route
+        self._tries += np.bincount(services, minlength=SERVICES)
         server = server & (SERVERS - 1)
         for key in set(keys[(lasted_ms >= LONG_MS) & ~self._is_followed.take(keys)].tolist()):
             self._follow(key, float(at_s[0]))
@@ -78,9 +85,20 @@ class LongLivedRoutes:
             key = int(keys[own[0]])
             long_parts += [(key, own[part]) for part in self._long_parts(key, at_s[own], server[own], lasted_ms[own])]
         for key, part in long_parts:
-            first = key - key % ROUTES
-            is_long_lived[part] = np.count_nonzero(self._is_quick[first : first + ROUTES]) > self._is_quick[key]
+            self._was_long[key] = True
+            self._long_tries[key // ROUTES] += len(part)
+        for key, part in long_parts:
+            is_long_lived[part] = self._is_exception(key)
         return is_long_lived
+
+    def _is_exception(self, key: int) -> bool:
+        """Whether the service of a long route is quick otherwise."""
+        service = key // ROUTES
+        routes = slice(service * ROUTES, (service + 1) * ROUTES)
+        quick_routes = np.count_nonzero(self._is_quick[routes]) - self._is_quick[key]
+        are_most_routes_long = np.count_nonzero(self._was_long[routes]) > quick_routes
+        are_most_tries_long = self._long_tries[service] >= NEARLY_ALL * self._tries[service]
+        return bool(quick_routes and not (are_most_routes_long and are_most_tries_long))
 
     def _count(self, keys: Indices, server: Numbers, at_s: Floats) -> None:
         """Add answers on routes that have had no long one."""

@@ -11,6 +11,7 @@ import numpy as np
 from metrics.fleet.detector.detector import Detector
 from metrics.fleet.detector.hypotheses import LATE_TIMES
 from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
+from metrics.fleet.detector.scores import PROOF_NATS
 from metrics.fleet.requests.clients import RepeatedClients
 from metrics.fleet.requests.faults import KINDS, SLOW_TIMES, Fault, FaultKind
 from metrics.fleet.requests.latest import LatestRequests
@@ -114,10 +115,11 @@ class RequestModel:
         is_silent = (np.bincount(server, minlength=len(self.group)) == 0) & (weights > 0.0)
         is_overdue = self.latest.overdue(to_s, is_silent, self.group)
         interval = Interval(to_s - from_s, self.group, server, route, sums, evidence, knows_clients=True)
+        scores_before = self.detector.scores.nats[0].copy()
         self.detector.add(
             interval._replace(unit_s=0.001, tolerated=tolerated_ms, weights=weights, is_overdue=is_overdue)
         )
-        return self._follow_faults(requests, symptoms)
+        return self._follow_faults(requests, symptoms, np.maximum(scores_before, self.detector.scores.nats[0]))
 
     def faults(self) -> list[Fault]:
         """The faults that the latest requests still show, the one that was proven first in front."""
@@ -154,8 +156,12 @@ class RequestModel:
             self.latest.forget(servers)
             self._clients.forget(servers)
 
-    def _follow_faults(self, requests: Requests, symptoms: Integers) -> list[Fault]:
-        """Begin, extend and end faults by the requests of the latest interval."""
+    def _follow_faults(self, requests: Requests, symptoms: Integers, scores: Floats) -> list[Fault]:
+        """Begin, extend and end faults by the requests of the latest interval.
+
+        `scores` is float64[H, N], the highest in it. A fault only goes on while its score would prove it anew: with few
+        requests, the detector needs minutes to rule it out.
+        """
         detector, ended = self.detector, list[Fault]()
         proven = {
             (server, Symptom(detector.hypotheses.symptom[row])): row
@@ -170,7 +176,9 @@ class RequestModel:
                 until_s = float(requests.at_s[own[0]]) if own.size else self.at_s
                 state = _OpenFault(replace(self._open[key].fault, until_s=until_s))
             else:
-                state = _extended(self._open[key], requests.at_s[own], symptoms[own] >> symptom & 1)
+                hypotheses = proven.get(key, detector.hypotheses.symptom == symptom)
+                goes_on = bool(scores[hypotheses, server].max() >= PROOF_NATS)
+                state = _extended(self._open[key], requests.at_s[own], symptoms[own] >> symptom & 1, goes_on=goes_on)
             if key in proven:
                 excuse = detector.excuse(server, symptom) if state.fault.excuse else None
                 self._open[key] = state._replace(fault=replace(state.fault, excuse=excuse))
@@ -204,8 +212,8 @@ def _sums(pair: Indices, symptom: Integers, took_ms: Floats, pairs: int) -> Floa
     return sums
 
 
-def _extended(state: _OpenFault, at_s: Floats, is_bad: Integers) -> _OpenFault:
-    """A fault after further requests of its server. It lasts until the one up to which most speaks for it."""
+def _extended(state: _OpenFault, at_s: Floats, is_bad: Integers, *, goes_on: bool) -> _OpenFault:
+    """A fault after further requests of its server. If it `goes_on`, it lasts while they show it."""
     fault = state.fault
     if not at_s.size:
         return state
@@ -213,7 +221,7 @@ def _extended(state: _OpenFault, at_s: Floats, is_bad: Integers) -> _OpenFault:
     share = min(SHOWING_TIMES * fault.peers_share + SHOWING_MORE, (fault.peers_share + fault.share) / 2.0)
     surplus = bad - (share if fault.route == NO_ROUTE else SHOWING_MORE) * requests
     last = int(surplus.argmax())
-    if surplus[last] <= 0.0:
+    if surplus[last] <= 0.0 or not goes_on:
         return _OpenFault(fault, int(requests[-1]), int(bad[-1]))
     counts = {"requests": fault.requests + int(requests[last]), "bad": fault.bad + int(bad[last])}
     later = int(requests[-1] - requests[last]), int(bad[-1] - bad[last])

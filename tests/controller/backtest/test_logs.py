@@ -611,6 +611,22 @@ def test_long_polls_are_no_slowness(iace, requests, expected):
     assert blamed(iace(requests, "--format", "json", writer="nginx")[1]) == expected
 
 
+def test_the_pages_of_an_overloaded_site_are_no_long_polls(iace):
+    """Nearly all of its routes take seconds, and only its files are quick."""
+    overloaded = [r if r.path.endswith(".js") else r._replace(ms=400 * r.ms) for r in healthy(6, 1200, 4)]
+    assert blamed(iace(overloaded, "--format", "json", writer="nginx")[1]) == []
+    slow = [
+        r._replace(ms=5 * r.ms) if r.server == BAD and r.end_s > ZERO_S + 600 and r.ms > 999 else r for r in overloaded
+    ]
+    assert blamed(iace(slow, "--format", "json", writer="nginx")[1]) == [("server", BAD)]
+
+
+def test_long_polls_may_be_nearly_all_requests_of_a_quick_service(iace):
+    """They are still an exception among its routes."""
+    requests = with_polls([r._replace(path="/cart") if r.number % 10 else r for r in healthy()])
+    assert blamed(iace(requests, "--format", "json", writer="nginx")[1]) == []
+
+
 def test_a_crawlers_network_is_one_client(iace):
     """A hash sends all of its addresses to one server."""
     crawled = [r._replace(server=BAD, status=404, client=f"203.0.113.{r.number % 39}") for r in healthy()[1800:3600:5]]
