@@ -43,7 +43,7 @@ from controller.views.report.isolation_history import IsolationHistory
 from metrics.assessment import Anomaly, Assessment
 from metrics.kpi import ERROR_RATIO
 from metrics.number_text import UNIX_FROM_S, counted, moment as as_text
-from metrics.observation import PARAMETER_BOUNDS, Capability, NodeId, Observation, Parameters
+from metrics.observation import NO_SERVERS, PARAMETER_BOUNDS, Capability, NodeId, Observation, Parameters
 from metrics.time_text import duration
 from state.action import Action, ApplyParameters, IsolateNode, Refusal, RestoreNode
 from state.governor import Governor
@@ -136,7 +136,9 @@ class ShadowGovernor:
         self._times_s.append(moment.at_s)
         self._bad_in_service.append(len(bad - out))
         self._healthy_out.append(len(out - bad))
-        self._incidents.learn(moment)
+        # Only a fleet's faults are joined. Each deviation of a node from its own history is another event.
+        records = () if assessment.servers is NO_SERVERS else self._governor.state.nodes.items()
+        self._incidents.learn(moment, {node for node, record in records if record.offences})
         self._last_evidence.learn(moment)
         self._anomalies.extend(assessment.anomalies)
         earlier = len(self._decisions)

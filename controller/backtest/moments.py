@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Container, Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -62,23 +62,35 @@ class Suspects:
 
 
 class Incidents:
-    """The periods in which any trusted node was above `critical_g`, each with its first suspects."""
+    """The periods in which any trusted node was above `critical_g`, each with its first suspects.
+
+    A node stays with its incident while its isolation counts against it, so a fault that comes and goes is one.
+    """
 
     def __init__(self, critical_g: float, new_suspects: Callable[[], Suspects] = Suspects) -> None:
         self._critical_g = critical_g
         self._new_suspects = new_suspects
         self._periods: list[tuple[IncidentFields, Suspects]] = []
+        self._of_node: dict[NodeId, IncidentFields] = {}  # the latest incident of each
         self._is_open = False
 
-    def learn(self, moment: Moment) -> None:
-        """Take the next moment."""
-        was_open, self._is_open = self._is_open, bool((moment.trusted & (moment.gravity > self._critical_g)).any())
-        if self._is_open and not was_open:
-            self._periods.append(({"from_s": moment.at_s, "to_s": moment.at_s, "suspects": []}, self._new_suspects()))
-        if self._is_open:
-            self._periods[-1][0]["to_s"] = moment.at_s
+    def learn(self, moment: Moment, on_record: Container[NodeId] = ()) -> None:
+        """Take the next moment, and the nodes with an isolation that still counts."""
+        was_open, self._is_open = self._is_open, False
+        gravity = moment.gravity.copy()
+        for index in np.flatnonzero(moment.trusted & (gravity > self._critical_g)).tolist():
+            node = moment.topology.nodes[index]
+            if node not in on_record or node not in self._of_node:
+                if not (was_open or self._is_open):
+                    period: IncidentFields = {"from_s": moment.at_s, "to_s": moment.at_s, "suspects": []}
+                    self._periods.append((period, self._new_suspects()))
+                self._of_node[node] = self._periods[-1][0]
+                self._is_open = True
+            else:
+                gravity[index] = np.nan  # no suspect in the incidents of others
+            self._of_node[node]["to_s"] = moment.at_s
         for _, suspects in self._periods[-SUSPECT_ROWS:]:  # earlier ones are complete
-            suspects.learn(moment)
+            suspects.learn(moment._replace(gravity=gravity))
 
     def results(self) -> list[IncidentFields]:
         """All incidents, as JSON values; a return to normal is not an incident."""

@@ -63,9 +63,7 @@ class AnswerJudge(_RowJudge):
     def excuses(self, nodes: Sequence[str]) -> dict[str, Excused]:
         """Those of the servers that show a fault."""
         symptoms = [Symptom(symptom) for symptom in self._detector.hypotheses.symptom]
-        excuses = {
-            nodes[server]: self._detector.excuse(server, symptoms[row]) for server, row in self._shown()
-        }
+        excuses = {nodes[server]: self._detector.excuse(server, symptoms[row]) for server, row in self._shown()}
         return {node: excused for node, excuse in excuses.items() if (excused := accepted(excuse))}
 
 

@@ -22,7 +22,10 @@ def isolated(hosts, path, capsys):
             disks = [(name.partition("-")[0], name, value) for name, value in row.items()]
             writer.writerows((at_s, *disk) for disk in disks if disk[0] in hosts)
     assert main(["backtest", "--from", str(path), "--format", "json"]) == 0
-    decisions = json.loads(capsys.readouterr().out)["configurations"][0]["decisions"]
+    (outcome,) = json.loads(capsys.readouterr().out)["configurations"]
+    decisions = outcome["decisions"]
+    in_incidents = [suspect["node"] for incident in outcome["incidents"] for suspect in incident["suspects"]]
+    assert sorted(in_incidents) == sorted(outcome["out_s"]), "each bad disk is in one incident"
     return [(own["subject"].split("/")[-1], own["at_s"]) for own in decisions if own["kind"] == "ISOLATION_INTENDED"]
 
 
