@@ -83,7 +83,7 @@ class BenefitWatch:
         self._has_price = has_price
         waiting = [node for node, record in part.nodes(draft.state).items() if record.signals]
         self._healthy_before = {node: share for node, share in self._healthy_before.items() if node in waiting}
-        self._moved_errors.keep_only(part.view, waiting)
+        self._moved_errors.keep_only(part.view, waiting, draft.now_s)
         if not waiting and not part.left_in(draft.state):
             return
         totals = part.view.findings.totals(part.index)

@@ -9,6 +9,9 @@ isolated. If the first one is healthy on its return and the other one still bad,
 errors move again if they are a client's.
 
 Nor can a client shield a server: once errors replace most of its good answers, it may be isolated again.
+
+A restart of IACE loses the rates from before a drain. Errors that a peer then has on top of its usual answers are taken
+to have moved.
 """
 
 from collections.abc import Collection, Iterator, Mapping
@@ -49,6 +52,7 @@ class MovedErrors:
     def __init__(self, evidence: Evidence) -> None:
         self._evidence = evidence
         self._before: dict[NodeId, _Rates] = {}  # of each isolation that is not judged yet
+        self._resumed_s: dict[NodeId, float] = {}  # when this process took over such an isolation from an earlier one
         self._moved: dict[NodeId, float] = {}  # bad requests a second that have moved away, by the node they left
         self._before_fault: dict[NodeId, float] = {}  # errors a second, of the nodes that now fail themselves
 
@@ -63,15 +67,16 @@ class MovedErrors:
 
     def has_own_fault(self, node: NodeId) -> bool:
         """Whether an isolated node has failed itself, besides the errors that may move."""
-        return self._before[node].has_own_fault
+        return node in self._before and self._before[node].has_own_fault
 
-    def keep_only(self, view: NodeView, nodes: Collection[NodeId]) -> None:
+    def keep_only(self, view: NodeView, nodes: Collection[NodeId], now_s: float) -> None:
         """Forget the isolations of all other nodes, and the faults that have ended without one."""
         for node in list(self._before_fault):
             index = view.topology.index.get(node)
             if index is None or not self._evidence.detector.looking_bad[index]:
                 del self._before_fault[node]
         self._before = {node: rates for node, rates in self._before.items() if node in nodes}
+        self._resumed_s = {node: self._resumed_s.get(node, now_s) for node in nodes if node not in self._before}
 
     def find_source(self, draft: Draft, view: NodeView, index: int, signal: str, window_s: float) -> NodeId | None:
         """The node whose errors have moved to the one at this index within `window_s` of its drain; else None."""
@@ -80,12 +85,13 @@ class MovedErrors:
         was_bad_before = node in draft.state.left_in or (record is not None and record.status is NodeStatus.PROBATION)
         if was_bad_before:
             return None
-        for source, before in self._before.items():
+        for source in self._before | self._resumed_s:
             isolation = draft.state.nodes[source]
-            isolated_for_s = draft.now_s - isolation.isolated_s
+            isolated_for_s = draft.now_s - self._resumed_s.get(source, isolation.isolated_s)
             is_recent = isolation.status is NodeStatus.ISOLATED and isolated_for_s <= window_s
-            if not is_recent or before.signal != signal or source not in view.topology.index:
+            if not is_recent or signal not in (isolation.signals or ())[:1] or source not in view.topology.index:
                 continue
+            before = self._before.get(source) or _assumed_rates(view, index, source, signal)
             if _have_moved(view, index, before, source, isolated_for_s):
                 self._moved[source] = before.bad.get(source, 0.0)
                 return source
@@ -159,6 +165,13 @@ def _errors_before_fault(view: NodeView, node: NodeId, signal: str, within_s: fl
     return None
 
 
+def _assumed_rates(view: NodeView, index: int, source: NodeId, signal: str) -> _Rates:
+    """The rates before a drain, if the node at this index was like its peers then, and its errors were the source's."""
+    bad, requests = view.findings.latest_rates(signal)
+    usual = float(np.median((requests - bad)[view.active & view.group_of(index)]))
+    return _Rates(signal, {source: float(bad[index])}, {view.topology.nodes[index]: usual}, has_own_fault=False)
+
+
 def _have_moved(view: NodeView, index: int, before: _Rates, source: NodeId, isolated_for_s: float) -> bool:
     """Whether the errors of an isolated node, `source`, are now those of the node at this index."""
     node = view.topology.nodes[index]
@@ -169,7 +182,7 @@ def _have_moved(view: NodeView, index: int, before: _Rates, source: NodeId, isol
     was_healthy = requests_before > 0.0 and bad_before <= gained / 4
     counts = view.findings.counts.named(before.signal)
     filled = 1.0 if counts is None else min(isolated_for_s / counts.windows_s[0], 1.0)  # of the rates' window
-    if not was_healthy or not lowest * filled * lost <= gained <= highest * lost:
+    if not was_healthy or not bad or not lowest * filled * lost <= gained <= highest * lost:
         return False
     good, good_before = requests - bad, requests_before - bad_before
     has_own_fault = good + gained / 2 < good_before

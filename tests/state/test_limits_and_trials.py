@@ -135,6 +135,23 @@ def test_errors_that_move_with_a_client(returns, rate):
     assert stage.servers.named[failing].drained
 
 
+@pytest.mark.parametrize("is_client", [True, False], ids=["errors of a client", "two failing servers"])
+def test_errors_at_a_peer_right_after_a_restart(is_client):
+    """IACE has lost the rates from before its drain, and still tells errors that have moved from a second fault."""
+    stage = GovernedQueues(idle(20, 8, 11.0, length_s=60.0))
+    if is_client:
+        stage.servers.add_client(Client(4.5, status=500, server="web3", returns=True), 30.0, 60.0)
+    else:
+        stage.servers.schedule(30.0, Fault(errors=0.5), "web3")
+    stage.until(E.ISOLATION_INTENDED)
+    stage.tick()
+    stage.restart()
+    if not is_client:
+        stage.servers.suffer(Fault(errors=0.5), "web4")
+    assert stage.run().isolated() == (["web3"] if is_client else ["web3", "web4"])
+    assert stage.servers.named["web3"].serves == is_client
+
+
 def test_a_client_cannot_pass_its_errors_off_as_a_fault_of_its_server():
     """It sends many good requests, and then as many bad ones in their place."""
     stage = GovernedQueues(idle(20, 8, 11.0, length_s=130.0))
