@@ -9,7 +9,7 @@ from metrics.averages import NORMAL_MAD
 from metrics.findings import Check, Measured
 from metrics.fleet.comparison import Basis, SignalComparison
 from metrics.fleet.model import NATS_MIN, limit_nats
-from metrics.fleet.statistics import TINY, group_quantile, group_sizes, middle_of_others
+from metrics.fleet.statistics import TINY, group_median, group_sizes, middle_of_others
 from metrics.observation import Bools, Floats, GaugeValues, Indices
 
 GAUGE_DEVIATIONS = 6.0  # tolerated in a gauge for a single comparison, in robust standard deviations of the peers
@@ -51,9 +51,6 @@ def compare_gauge(gauge: GaugeValues, group: Indices, able: Bools, busy: Bools) 
 
 def _deviation(values: Floats, group: Indices) -> Floats:
     """float64[N], the robust standard deviation of the known values in each one's group."""
-
-    def median(own: Floats) -> Floats:
-        return np.asarray((group_quantile(own, group, 0.5) - group_quantile(-own, group, 0.5))[group] / 2)
-
+    distances = np.abs(values - group_median(values, group)[group])
     sizes = np.bincount(group, ~np.isnan(values))[group]
-    return np.asarray(NORMAL_MAD * median(np.abs(values - median(values))) * np.sqrt(sizes / (sizes + PRIOR_PEERS)))
+    return np.asarray(NORMAL_MAD * group_median(distances, group)[group] * np.sqrt(sizes / (sizes + PRIOR_PEERS)))

@@ -21,6 +21,7 @@ from metrics.fleet.evidence import NEGLIGIBLE, compare_counts, proven_excess
 from metrics.fleet.gauges import compare_gauge
 from metrics.fleet.group_failures import GroupFailures
 from metrics.fleet.peer_findings import ComparedNodes, PeerFindings
+from metrics.fleet.positions import previous_positions, rearranged
 from metrics.fleet.service_totals import (
     service_totals,
 )
@@ -36,7 +37,6 @@ from metrics.observation import (
     RequestCounts,
     Topology,
     fleet_of,
-    in_both,
 )
 
 OLDER_QUARTER = 0.75  # quantile of the peers' uptimes for `YOUNGER`, so that half way through a rollout is young too
@@ -93,9 +93,7 @@ class PeerComparison:
         previous = () if self._tick is None or tick < self._tick else self._nodes
         samples = self._samples
         if previous != nodes or not nodes:
-            source, target = in_both(previous, nodes)
-            samples = np.zeros(len(nodes), dtype=np.int32)
-            samples[target] = self._samples[source]
+            samples = rearranged(samples, previous_positions(previous, nodes))
         trusted = has_evidence & (tick != self._tick)
         self._tick, self._nodes, self._samples = tick, nodes, samples + trusted
         return trusted

@@ -46,6 +46,15 @@ class RecentReadings:
                 self._sums[window_s, before_s] = total.astype(np.float64)
         return np.array([self._sums[window_s, before_s] for window_s in windows_s])
 
+    def between(self, from_s: float, to_s: float, row: int) -> tuple[Floats, float]:
+        """float64[N], the sums of a row in the readings that lie between these times; and the time that they cover."""
+        total, covered_s = np.zeros(self._rows[-1][2].shape[1]), 0.0
+        for at_s, length_s, values in self._rows:
+            if at_s - length_s >= from_s and at_s <= to_s:
+                total += values[row]
+                covered_s += length_s
+        return total, covered_s
+
     def within(self, ages_s: Floats, row: int, servers: Indices) -> Floats:
         """The sums of a row in the last `ages_s[..., n]` of n servers; infinite where the readings do not reach."""
         total, oldest_s = np.where(ages_s > self._span_s, np.inf, 0.0), ages_s.max(initial=0.0)

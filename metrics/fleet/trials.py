@@ -27,6 +27,7 @@ import numpy as np
 
 from metrics.findings import Check, Measured, Trial, TrialResult
 from metrics.fleet.comparison import Basis, SignalComparison
+from metrics.fleet.detector.signals import PROVEN_MIN
 from metrics.fleet.model import TRIAL_NATS, nats_between, share_nats
 from metrics.fleet.peer_findings import ComparedNodes, PeerFindings
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
@@ -38,7 +39,6 @@ PATIENCE_MIN_S = 15.0  # after which a server without bad requests gets more, ho
 FULL_PATIENCE = 3.0  # times that time, after which it gets all of them
 REPAIRED_PATIENCE_S = 20.0  # the same for a repaired server, whose fault has probably ended
 LONGEST_WINDOWS = 2.0  # after which a trial ends without a result
-FAILED_EXCESS = 1.5
 _KINDS = (ERROR_RATIO, SLOW_RATIO)
 
 
@@ -102,13 +102,13 @@ class _Failure(NamedTuple):
 def _with_failure(nodes: ComparedNodes, index: int, failure: _Failure) -> ComparedNodes:
     """The comparison in which the server at this index looks bad by its trial, unless the windows say more."""
     column, basis = failure
-    if nodes.by_signal[index, column] >= FAILED_EXCESS:
+    if nodes.by_signal[index, column] >= PROVEN_MIN:
         return nodes
     is_own, by_signal, comparisons = np.arange(len(nodes.excess)) == index, nodes.by_signal.copy(), [*nodes.comparisons]
-    by_signal[index, column] = FAILED_EXCESS
-    excess, own, peers = (np.full(len(is_own), value) for value in (FAILED_EXCESS, basis.own.value, basis.peers.value))
+    by_signal[index, column] = PROVEN_MIN
+    excess, own, peers = (np.full(len(is_own), value) for value in (PROVEN_MIN, basis.own.value, basis.peers.value))
     comparisons[column] = comparisons[column].replaced(is_own, SignalComparison(excess, own, peers, lambda _: basis))
-    worst = np.where(is_own, np.fmax(nodes.excess, FAILED_EXCESS), nodes.excess)
+    worst = np.where(is_own, np.fmax(nodes.excess, PROVEN_MIN), nodes.excess)
     return ComparedNodes(worst, by_signal, comparisons, nodes.widely)
 
 

@@ -249,7 +249,7 @@ class LogEvidence(EvidenceSource):
             counts[UNANSWERED] = judge.unanswered()
         else:
             # A log does not show the server of a try that HAProxy has repeated elsewhere, nor an open request.
-            by_model[ERRORS] = is_covered & _has_most(judge.recent.windows[1, Tally.ERRORS], counts[ERRORS].bad[1], 1.0)
+            by_model[ERRORS] = is_covered & _has_most(judge.windows[1, Tally.ERRORS], counts[ERRORS].bad[1], 1.0)
             excused = [topology.index[node] for node, own in fleet.excuses.items() if own.excuse is Excuse.ONE_CLIENT]
             by_model[UNANSWERED] = is_covered & np.isin(np.arange(len(is_covered)), excused)
         if (rejected := judge.rejected()) is not None:
@@ -266,7 +266,7 @@ class LogEvidence(EvidenceSource):
         )
         problems = self._problems(reading, is_covered)
         self._warn(problems)
-        has_lines = judge.recent.windows[0, Tally.TRIES].any() and self._clock_s() - self._gap_s >= WINDOWS_S[0]
+        has_lines = judge.windows[0, Tally.TRIES].any() and self._clock_s() - self._gap_s >= WINDOWS_S[0]
         is_blind = is_alone and not has_lines
         # Servers without data are not reported during the start, which a log that has never worked would prolong.
         is_missing = not is_blind or self._known_s == -math.inf
@@ -292,7 +292,7 @@ class LogEvidence(EvidenceSource):
         service_of, services = topology.service_of, len(topology.services)
         logged, counted = (
             np.array([np.bincount(service_of, np.nan_to_num(window), services) for window in windows[:2]])
-            for windows in (self._judge.recent.windows[:, Tally.TRIES], errors.of - errors.bad)
+            for windows in (self._judge.windows[:, Tally.TRIES], errors.of - errors.bad)
         )
         is_covered = _has_most(logged, counted, COVERED_BY_CHANCE).all(axis=0) & (logged[1] > 0.0)
         return np.asarray(is_covered[service_of] & (self._clock_s() - self._gap_s >= WINDOWS_S[0]))
@@ -302,7 +302,7 @@ class LogEvidence(EvidenceSource):
         problems, first = dict(reading.problems), self._logs.logs[0].name
         if self._unknown >= UNKNOWN_MIN and self._clock_s() - self._known_s >= 4 * REMEMBERED_S:
             problems.setdefault(first, _OTHER_SERVERS)
-        elif not problems and not is_covered.any() and self._judge.recent.windows[1, Tally.TRIES].any():
+        elif not problems and not is_covered.any() and self._judge.windows[1, Tally.TRIES].any():
             problems[first] = _INCOMPLETE
         return problems
 

@@ -10,10 +10,10 @@ from controller.fleet.live_log.lines import Block
 from controller.fleet.live_log.matching import ServerMatcher
 from controller.fleet.logs.requests import NO_SERVER, UNKNOWN_ROUTE, Names, Outcome, Requests as LoggedRequests
 from metrics.fleet.requests.faults import ALL_ROUTES
+from metrics.fleet.requests.model import REFUSED_MS
 from metrics.fleet.requests.table import NO_ANSWER, NO_ROUTE, Answer, Bools, Integers, Requests, answers_of
 from metrics.observation import Count, Floats, ServiceNaming
 
-REFUSED_MS = 1000.0  # a try that fails sooner without an answer found no process
 FINE_MS = 0.001  # the resolution of a duration that is no whole number of milliseconds
 
 

@@ -19,9 +19,10 @@ import numpy as np
 
 from metrics.fleet.detector.server_state import ServerState
 from metrics.fleet.detector.signals import PART
-from metrics.fleet.logged.recent import RecentCounts, Tally
+from metrics.fleet.logged.recent import Tally
 from metrics.fleet.logged.servers import LoggedServers
 from metrics.fleet.model import share_nats
+from metrics.fleet.recent_readings import RecentReadings
 from metrics.fleet.requests.faults import Fault, FaultKind
 from metrics.fleet.requests.latest import KNOWN_REQUESTS
 from metrics.fleet.requests.table import Indices, Integers, Requests
@@ -96,7 +97,7 @@ class Hangs(ServerState):
         at_s: float,
         servers: LoggedServers,
         silences: Sequence[Fault],
-        recent: RecentCounts,
+        recent: RecentReadings,
         streams_s: Mapping[int, float],
     ) -> None:
         """Find new hangs among the model's `silences`. `streams_s` has the time of the latest line of each stream."""
@@ -130,12 +131,12 @@ class Hangs(ServerState):
         return float(self._rate[server]) * (PART if servers.partly[server] else 1.0)
 
 
-def _lost_rate(silence: Fault, servers: LoggedServers, recent: RecentCounts) -> float:
+def _lost_rate(silence: Fault, servers: LoggedServers, recent: RecentReadings) -> float:
     """The requests a second that a silent server used to get; 0 if its peers may be getting them now."""
     is_peer = servers.group == servers.group[silence.server]
     is_peer[silence.server] = False
-    before, before_s = recent.tries(silence.since_s - BEFORE_S, silence.since_s)
-    during, during_s = recent.tries(silence.since_s, math.inf)
+    before, before_s = recent.between(silence.since_s - BEFORE_S, silence.since_s, Tally.TRIES)
+    during, during_s = recent.between(silence.since_s, math.inf, Tally.TRIES)
     if not (before[silence.server] and before[is_peer].any() and before_s and during_s):
         return 0.0
     own, peers_before = float(before[silence.server]), float(before[is_peer].sum())

@@ -24,10 +24,11 @@ from metrics.fleet.detector.signals import (
     unusual_rejections,
 )
 from metrics.fleet.logged.hangs import Hangs
-from metrics.fleet.logged.recent import OpenRequests, RecentCounts, Tally, tally
+from metrics.fleet.logged.recent import SUMMED_S, OpenRequests, Tally, tally
 from metrics.fleet.logged.servers import LoggedServers
 from metrics.fleet.logged.suspects import Suspect, suspects
 from metrics.fleet.positions import previous_positions, rearranged
+from metrics.fleet.recent_readings import RecentReadings
 from metrics.fleet.requests.faults import ALL_ROUTES, Fault, FaultKind
 from metrics.fleet.requests.model import RequestModel
 from metrics.fleet.requests.table import Bools, Integers, Requests
@@ -51,15 +52,15 @@ class LogJudge:
     """The evidence in a live log. Servers have their indices in the latest `LoggedServers`.
 
     Attributes:
-        recent: the counts of the last minute.
+        windows: float64[len(WINDOWS_S), len(Tally), N], the counts in each window.
         hangs: the servers that hang, and those that may.
-        latest: float64[len(Tally), N], the counts of the latest reading.
         slower_by_ms: by how much each server may always be slower than its peers; set before `add`.
     """
 
     def __init__(self) -> None:
-        self.recent, self.hangs = RecentCounts(), Hangs()
-        self.latest = np.zeros((len(Tally), 0))
+        self.windows = np.zeros((len(WINDOWS_S), len(Tally), 0))
+        self.hangs = Hangs()
+        self._recent = RecentReadings(WINDOWS_S[-1])
         self.slower_by_ms: PerNode = 0.0
         self._model = RequestModel()
         self._open = OpenRequests()
@@ -89,7 +90,7 @@ class LogJudge:
         weights = servers.weight * servers.serving * np.where(servers.partly, PART, 1.0)
         in_order = requests[requests.in_order()]
         self._model.add(at_s - length_s, at_s, in_order, self.slower_by_ms, weights)
-        self.latest = counts = tally(in_order, self._model.was_slow, len(servers.keys))
+        counts = tally(in_order, self._model.was_slow, len(servers.keys))
         self._open.add(at_s, requests)
         self.hangs.add(at_s, servers, counts, requests, streams)
         self._streams_s = {
@@ -98,12 +99,13 @@ class LogJudge:
         for stream in np.flatnonzero(np.bincount(streams)).tolist():
             self._streams_s[stream] = float(requests.at_s[streams == stream].max())
         if is_whole:
-            self.hangs.conclude(at_s, servers, self._model.silent(), self.recent, self._streams_s)
+            self.hangs.conclude(at_s, servers, self._model.silent(), self._recent, self._streams_s)
         else:
             self.hangs.interrupt()
         counts[Tally.MISSING] = self.hangs.missing(at_s, servers, counts[Tally.TRIES])
-        self.recent.add(at_s - length_s, at_s, counts)
-        self._suspects = suspects(self._model, servers, self.recent.windows)
+        self._recent.add(at_s, length_s, counts.astype(np.float32))
+        self.windows = self._recent.totals(SUMMED_S)
+        self._suspects = suspects(self._model, servers, self.windows)
         self._faults = [*self.hangs.faults.values(), *self._model.faults()]
         self._rejected_s[[fault.server for fault in self._faults if fault.kind not in _SIGNALS]] = at_s
         self._rejected_s[(servers.isolated | servers.partly) & self._has_rejected()] = at_s  # its trial needs them
@@ -117,13 +119,13 @@ class LogJudge:
 
     def slow_requests(self) -> RequestCounts:
         """The requests that took clearly longer than the peers' on the same route."""
-        slow, tries = (self.recent.windows[:, row] for row in (Tally.SLOW, Tally.TRIES))
+        slow, tries = (self.windows[:, row] for row in (Tally.SLOW, Tally.TRIES))
         meaning = "slower than at its peers"
         return RequestCounts(SLOW_REQUESTS, meaning, SLOW_RATIO, WINDOWS_S, slow, tries, SLOW_WORSE_BY, warms_up=True)
 
     def unanswered(self) -> RequestCounts:
         """The requests that clients gave up, and those that a server that hangs is estimated to have got."""
-        given_up, missing, tries = (self.recent.windows[:, row] for row in (Tally.GIVEN_UP, Tally.MISSING, Tally.TRIES))
+        given_up, missing, tries = (self.windows[:, row] for row in (Tally.GIVEN_UP, Tally.MISSING, Tally.TRIES))
         bad, total, meaning = given_up + missing, tries + missing, "without an answer"
         return RequestCounts(UNANSWERED, meaning, ERROR_RATIO, WINDOWS_S, bad, total, ERRORS_WORSE_BY, is_waiting=True)
 
@@ -134,13 +136,13 @@ class LogJudge:
         """
         if not (self._rejected_s > -math.inf).any():
             return None
-        rejected, tries = (self.recent.windows[:, row] for row in (Tally.REJECTED, Tally.TRIES))
+        rejected, tries = (self.windows[:, row] for row in (Tally.REJECTED, Tally.TRIES))
         bad = unusual_rejections(rejected, tries, self._servers.group.astype(np.intp)) * self._has_rejected()
         return rejected_signal(WINDOWS_S, bad, tries)
 
     def traffic(self, evidence_s: Floats) -> Traffic:
         """The work of each server in the shortest window. By Little's law, durations add up to open requests."""
-        rates = self.recent.windows[0] / np.where(evidence_s >= 1.0, WINDOWS_S[0], np.nan)
+        rates = self.windows[0] / np.where(evidence_s >= 1.0, WINDOWS_S[0], np.nan)
         hanging = self.hangs.waiting(self._servers)
         started, ended = rates[Tally.TRIES] + rates[Tally.MISSING], rates[Tally.TRIES] - rates[Tally.GIVEN_UP]
         is_open = np.maximum(rates[Tally.BUSY_S], hanging)
@@ -199,7 +201,7 @@ class LogJudge:
         if servers.keys != self._servers.keys or not np.array_equal(servers.group, self._servers.group):
             positions = previous_positions(self._servers.keys, servers.keys)
             self._model.rearrange(positions, servers.group)
-            for part in (self.recent, self.hangs, self._open):
+            for part in (self._recent, self.hangs, self._open):
                 part.rearrange(positions)
             self._rejected_s = rearranged(self._rejected_s, positions, -math.inf)
             was_serving = rearranged(was_serving, positions, new=False)
@@ -213,7 +215,7 @@ class LogJudge:
 
     def _displaced(self) -> Bools:
         """bool[N], the servers whose requests a peer has attracted with its quick errors or rejections."""
-        tries, group = self.recent.windows[0, Tally.TRIES], self._servers.group
+        tries, group = self.windows[0, Tally.TRIES], self._servers.group
         is_failing = np.zeros(len(tries), np.bool_)
         is_failing[[own.server for own in self._faults if _SIGNALS.get(own.kind, ERRORS) == ERRORS]] = True
         is_taken_over = np.bincount(group, tries * is_failing) > TAKEN_OVER * np.bincount(group, tries)

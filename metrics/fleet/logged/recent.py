@@ -1,4 +1,4 @@
-"""Counts the logged requests of each server in the last minute, and derives its work from them."""
+"""Counts the logged requests of each server, and derives its work from them."""
 
 from enum import IntEnum
 
@@ -9,8 +9,8 @@ from metrics.fleet.positions import rearranged
 from metrics.fleet.requests.table import NO_ANSWER, Answer, Bools, Indices, Requests, answers_of
 from metrics.observation import Floats
 
-READINGS = 64  # more than the longest window has
 JITTER_S = 0.5  # by which a reading may be early or late
+SUMMED_S = tuple(window_s - JITTER_S for window_s in WINDOWS_S)  # the readings that are younger are in each window
 OPEN_DELAY_S = 10  # after which nearly all requests that were open at an instant have been logged
 _GOLDEN = (5.0**0.5 - 1.0) / 2.0
 
@@ -44,37 +44,6 @@ def tally(requests: Requests, was_slow: Bools, servers: int) -> Floats:
     for row, weight in weights.items():
         counts[row] = np.bincount(requests.server, weight, servers)
     return counts
-
-
-class RecentCounts:
-    """The counts of each reading in the last minute.
-
-    Attributes:
-        windows: float64[len(WINDOWS_S), len(Tally), N], their sums at the latest reading.
-    """
-
-    def __init__(self) -> None:
-        self._counts = np.zeros((READINGS, len(Tally), 0), np.float32)
-        self._from_s, self._to_s = np.full((2, READINGS), -np.inf)
-        self._next = 0
-        self.windows = np.zeros((len(WINDOWS_S), len(Tally), 0))
-
-    def rearrange(self, positions: Indices) -> None:
-        """Reorder the servers by their previous positions; -1 is a new server. `add` must follow."""
-        self._counts = rearranged(self._counts, positions, 0.0)
-
-    def add(self, from_s: float, to_s: float, counts: Floats) -> None:
-        """Take in the counts of the next reading."""
-        self._counts[self._next], self._from_s[self._next], self._to_s[self._next] = counts, from_s, to_s
-        self._next = (self._next + 1) % READINGS
-        in_window = self._to_s > to_s - np.array(WINDOWS_S)[:, None] + JITTER_S
-        self.windows = np.tensordot(in_window.astype(np.float32), self._counts, 1).astype(np.float64)
-
-    def tries(self, from_s: float, to_s: float) -> tuple[Floats, float]:
-        """float64[N], the tries in the readings that lie between these times; and the time that they cover, s."""
-        readings = (self._from_s >= from_s) & (self._to_s <= to_s)
-        covered_s = float((self._to_s[readings] - self._from_s[readings]).sum())
-        return self._counts[readings, Tally.TRIES].sum(axis=0, dtype=np.float64), covered_s
 
 
 class OpenRequests:

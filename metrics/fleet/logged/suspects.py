@@ -49,7 +49,7 @@ class Suspect(NamedTuple):
 
 
 def suspects(model: RequestModel, servers: LoggedServers, windows: Floats) -> dict[int, Suspect]:
-    """The suspects by index. `windows` are those of `RecentCounts`."""
+    """The suspects by index. `windows` are those of `LogJudge`."""
     detector, found = model.detector, dict[int, Suspect]()
     is_suspect = detector.is_suspect & ~detector.is_proven & servers.serving & ~servers.partly
     if not is_suspect.any():

@@ -7,9 +7,10 @@ import pytest
 from logging_servers import LoggingServers, governed_by_log
 from queueing_servers import Service
 
-from metrics.fleet.logged.recent import RecentCounts, tally
+from metrics.fleet.logged.recent import SUMMED_S, tally
 from metrics.fleet.logged.servers import LoggedServers
 from metrics.fleet.logged.suspects import suspects
+from metrics.fleet.recent_readings import RecentReadings
 from metrics.fleet.requests.model import RequestModel
 from metrics.fleet.requests.table import Requests
 from state.machine.event import EventKind
@@ -21,17 +22,16 @@ def suspects_of(own, peers_bad=0.0, *, keeps_clients=False, seconds=90, clients=
     """The suspects in each second; server 0 has the requests `own(second)`, and each of five peers has eight."""
     none, draw = np.zeros(6, np.bool_), random.Random(1)
     servers = LoggedServers(range(6), np.zeros(6, np.intp), ~none, none, none, none | keeps_clients, none, np.ones(6))
-    model, recent, found = RequestModel(), RecentCounts(), []
+    model, recent, found = RequestModel(), RecentReadings(60.0), []
     model.follow(servers.group)
-    recent.rearrange(np.full(6, -1))
     for second in range(seconds):
         rows = [(0, *request) for request in own(second)]
         rows += [(1 + number % 5, *(SLOW if draw.random() < peers_bad else GOOD)) for number in range(40)]
         server, status, took_ms = (np.array(column) for column in zip(*rows, strict=True))
         requests = Requests(np.full(len(rows), second + 0.5), server, server * 0, status, took_ms, clients(server))
         model.add(second, second + 1.0, requests)
-        recent.add(second, second + 1.0, tally(requests, model.was_slow, 6))
-        found.append(suspects(model, servers, recent.windows))
+        recent.add(second + 1.0, 1.0, tally(requests, model.was_slow, 6))
+        found.append(suspects(model, servers, recent.totals(SUMMED_S)))
     return found
 
 
