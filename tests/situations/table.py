@@ -184,7 +184,7 @@ HANGING = [
         seconds(log=8),
         healthy_s=20,
         balancer=UnknownMethod,
-        limit="In Kubernetes, or where clients stay with their server, a drain for a hang waits for timeouts.",
+        limit="A hung pod, or a hung server with sticky clients, is drained only once its requests time out.",
     ),
     found("a server hangs behind least_time", FEW_WORKERS, HANGS, seconds(log=60), healthy_s=20, balancer=LeastTime),
 ]

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 import pytest
 from proofs import SLOW, SLOW_FILE, function_name
 
-BUDGET_S = 170.0  # of all quick tests together, without their collection
+BUDGET_S = 145.0  # of all quick tests together, without their collection
 
 _cpu_s: Counter[str] = Counter()
 _cases: Counter[str] = Counter()

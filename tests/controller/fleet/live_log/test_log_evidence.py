@@ -429,3 +429,14 @@ def test_long_polls_are_neither_load_nor_failures():
         counts = governed.run(FAULT_S + second).latest.findings.counts
         assert counts.traffic.open.sum() < 2.0 * SHOP.load * SHOP.workers * SHOP.servers
         assert counts.service_requests.failed.sum() == 0.0
+
+
+def test_the_log_is_judged_again_after_a_time_without_servers():
+    """A deployment may remove all of them before it adds the new ones."""
+
+    class Replaced(LoggingServers):
+        def nodes(self, *details):
+            return [] if 4.0 <= self.now_s < 7.0 else super().nodes(*details)
+
+    governed = govern(shop("only errors"), from_s=1.0, simulate=Replaced).run()
+    assert [server for server, _ in isolations(governed)] == ["web1"]
