@@ -31,7 +31,7 @@ def test_both_fail_only_if_the_second_keeps_its_bad_requests(back_for_s, at_seco
     """The first was drained before its fault had filled a window, so it alone now has 1.5 times as many."""
     moved = MovedErrors(Fields(tick_s=1.0, detector=Fields(looking_bad=np.ones(2, np.bool_))))
     moved.begin(view_of(11.0, 0.0), "s1", "slow")
-    state = Fields(nodes={"s1": Fields(status=NodeStatus.ISOLATED, isolated_s=0.0)}, left_in={})
+    state = Fields(nodes={"s1": Fields(status=NodeStatus.ISOLATED, signals=["slow"], isolated_s=0.0)}, left_in={})
     assert moved.find_source(Fields(state=state, now_s=6.0), view_of(0.0, 8.0), 1, "slow", 15.0) == "s1"
 
     judged = {"signals": ("slow",), "since_s": 6.0}

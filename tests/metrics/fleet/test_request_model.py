@@ -297,3 +297,15 @@ def test_rejections_of_most_servers_are_only_reported(servers, excuse):
     requests = healthy(servers=5, length_s=ONSET_S + 10.0)
     faults = faults_in(changed(requests, hit(requests, server=servers), status=404))
     assert sorted((fault.server, fault.excuse) for fault in faults) == [(server, excuse) for server in servers]
+
+
+@pytest.mark.proof
+def test_a_fault_does_not_go_on_because_all_servers_slow_down_after_it():
+    """With a request every eight seconds, the detector needs minutes to rule the fault out."""
+    ends_s = []
+    for seed in range(5):
+        requests = healthy(seed, servers=11, rate=0.125, length_s=2400, spread=1.0, routes=1)
+        requests = changed(requests, hit(requests, from_s=900, until_s=1500), times=5.0)
+        requests = changed(requests, requests.at_s > 1500, times=np.exp((requests.at_s - 1500) / 200))
+        ends_s.append(max(fault.until_s for fault in faults_in(requests)))
+    assert ends_s == pytest.approx([1500] * 5, abs=120)
