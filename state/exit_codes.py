@@ -296,11 +296,14 @@ def decide(facts: Facts) -> Outcome:
     return Outcome(causes[0].code, tuple(texts), causes[0].phase, facts.blocked_subjects)
 
 
+_NOT_OF_HEALTH = ("ledger.", "plant.", "stream.", "telemetry.")  # the beginnings of such checks' names
+
+
 class _Cause(NamedTuple):
     code: ExitCode
     text: str
     phase: Phase | None = None
-    is_of_health: bool = True  # not only of the ledger or the modules, which the likely cause does not explain
+    is_of_health: bool = True  # whether the likely cause may explain it
 
 
 def _causes(facts: Facts) -> list[_Cause]:
@@ -311,7 +314,7 @@ def _causes(facts: Facts) -> list[_Cause]:
         if result.verdict is PhaseVerdict.FAILED:
             texts = "; ".join(f"{check.name}: {check.message}" for check in result.failed())
             code = ExitCode[f"{result.phase}_FAILED"]
-            is_of_health = not all(check.name.startswith(("ledger.", "plant.")) for check in result.failed())
+            is_of_health = not all(check.name.startswith(_NOT_OF_HEALTH) for check in result.failed())
             causes.append(_Cause(code, f"{result.phase} failed: {texts}", result.phase, is_of_health))
         elif result.verdict is PhaseVerdict.UNDECIDED:
             texts = "; ".join(f"{check.name} {check.status}: {check.message}" for check in result.undecided())

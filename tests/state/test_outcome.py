@@ -198,10 +198,17 @@ def test_a_phase_without_checks_that_count_is_undecided(checks):
 
 @pytest.mark.parametrize(
     ("check", "unhealthy", "is_named"),
-    [("kpi.gas", (), True), ("ledger.fork", (), False), ("plant.modules", (), False), ("ledger.fork", ("gas",), True)],
+    [
+        ("kpi.gas", (), True),
+        ("ledger.fork", (), False),
+        ("plant.modules", (), False),
+        ("stream.cadence", (), False),
+        ("telemetry.round_trip", (), False),
+        ("ledger.fork", ("gas",), True),
+    ],
 )
 def test_the_likely_cause_explains_only_bad_health(check, unhealthy, is_named):
-    """A drift is never offered as the cause of a damaged ledger."""
+    """A drift is never offered as the cause of a damaged ledger, or of late or lost measurements."""
     failed = PhaseResult(Phase.PHASE_II, (CheckResult(check, CheckStatus.FAILED, "it was tried"),))
     outcome = decide(Facts(phases=(failed,), unhealthy=unhealthy, likely_cause="a drift"))
     assert ("likely cause: a drift" in outcome.causes) == is_named
