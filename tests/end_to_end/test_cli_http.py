@@ -64,7 +64,6 @@ def start_plant(start_qecs):
     """
 
     def start(nodes):
-        # It ticks when it is asked. The longer interval that it announces also holds when a busy machine asks late.
         plant, now_s = start_qecs(nodes, seed=0, interval_s=2 * TICK_S, patient=True), [0.0]
         gate = plant.host.gate
         hold = gate.hold

@@ -64,7 +64,8 @@ class ServedHttp(Served):
 def served_qecs(nodes=10, *, clusters=None, seed=3, interval_s=1.0, allow_faults=True, live=False, patient=False):
     """A server with `.url` and `.host`; it ticks by `host.tick()` alone unless it is `live`.
 
-    A `patient` one ticks whenever a controller asks for new ticks, and so waits for a controller that is slow.
+    A `patient` one ticks whenever a controller asks for new ticks, and so waits for a controller that is slow. It
+    therefore announces no rate, which phase I would compare with the speed of the machine.
     """
     # Flask takes a while to import; only tests that serve should pay for it.
     from flask import request  # noqa: PLC0415
@@ -83,6 +84,12 @@ def served_qecs(nodes=10, *, clusters=None, seed=3, interval_s=1.0, allow_faults
         def tick():
             if request.path == "/observations":
                 host.tick()
+
+        @app.after_request
+        def announce_no_rate(answer):
+            if request.path == "/capabilities" and answer.status_code == 200:
+                answer.set_data(json.dumps({**answer.json, "interval_s": 0.0}))
+            return answer
 
     server = StrictServer(app, address="127.0.0.1", port=0)
     thread = threading.Thread(target=server.run)
