@@ -64,7 +64,7 @@ class Suspects:
 class Incidents:
     """The periods in which any trusted node was above `critical_g`, each with its first suspects.
 
-    A node stays with its incident while its isolation counts against it, so a fault that comes and goes is one.
+    While an isolation counts against a node, further bad periods extend that node's incident.
     """
 
     def __init__(self, critical_g: float, new_suspects: Callable[[], Suspects] = Suspects) -> None:
