@@ -109,7 +109,8 @@ def with_roles(recording: Recording, worse: str | None = None) -> Recording:
     for signal in signals_in(recording.metrics, worse):
         values, meaning = compared_values(recording.values, signal), signal.meaning
         kind = {"is_duration": meaning is Meaning.SLOWNESS, "is_errors": meaning is Meaning.ERRORS}
-        levels.append(Levels(usual_levels(values), meaning.value, least=usual_levels(values, ALWAYS), **kind))
+        least, first = usual_levels(values, ALWAYS), usual_levels(values[: len(values) // 10 + 1])
+        levels.append(Levels(usual_levels(values), meaning.value, least=least, first=first, **kind))
     services = list(recording.services or [""] * len(recording.nodes))
     for service, servers in members_by_service(recording).items():
         own = [signal.of(servers) for signal in levels]

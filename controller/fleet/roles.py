@@ -37,10 +37,12 @@ class Levels:
     is_errors: bool = False
     by_name: bool = True  # whether different names and different values of this signal are enough
     least: Floats | None = None  # float64[N], the lowest values of the whole time; None if only a part of it is known
+    first: Floats | None = None  # float64[N], the values at the beginning of that time
 
     def of(self, servers: Sequence[int] | NDArray[np.intp]) -> "Levels":
         """Those of the servers at these indices."""
-        return replace(self, usual=self.usual[servers], least=None if self.least is None else self.least[servers])
+        least, first = (None if values is None else values[servers] for values in (self.least, self.first))
+        return replace(self, usual=self.usual[servers], least=least, first=first)
 
 
 def usual_levels(values: Floats, quantile: float = BEFORE_FAULT) -> Floats:
@@ -111,6 +113,9 @@ def _on_own_level(signals: Sequence[Levels]) -> NDArray[np.bool_] | None:
         if not has_both or not (lower > 0.0 or signal.is_duration) or upper.max() > ALIKE_TIMES * upper.min():
             continue
         is_apart = upper.min() > signal.times * np.nanmedian(signal.usual[~others])
+        if signal.first is not None:  # the rest may have become quicker since, because their requests fail at once
+            first_upper, first_lower = (np.median(signal.first[kind]) for kind in (others, ~others))
+            is_apart &= not first_upper < np.sqrt(signal.times) * first_lower
         errors = [np.nan_to_num(own.usual) for own in signals if own.is_errors]
         if is_apart and not any(np.median(own[others]) > ALIKE_TIMES * own[~others].max() for own in errors):
             return np.asarray(others)
