@@ -59,6 +59,8 @@ def silent_periods(requests: Floats, server: int) -> int | None:
         return None
     if np.median(peers[last + 1 :].sum(axis=0)) * EVEN < limit_nats(requests.shape[1]):
         return 0
+    if own[-1] > EVEN * own[before].mean():  # it has not stopped: its peers get more
+        return None
     is_busy = usual[before] >= BUSY_MIN
     was_steady = np.count_nonzero((own[before] > FEW * usual[before])[is_busy]) >= STEADY * np.count_nonzero(is_busy)
     had_share = _is_even(own[before].sum(), np.median(peers[before].sum(axis=0)))

@@ -24,6 +24,7 @@ CASES = {
     "two hang": (changed(1, LATEST, 0.0, changed(0, LATEST, 0.0)), 10),
     "a peer is not scraped": (changed(0, LATEST, 0.0, changed(2, slice(None), np.nan)), 10),
     "few requests": (changed(0, LATEST, 0.0, STEADY / 50.0), 0),
+    "its peers have a busy client": (changed(slice(1, None), LATEST, 8.0), None),
     "standby": (changed(0, slice(None), 0.0), None),
     "small weight": (changed(0, EARLIER, 0.1, changed(0, LATEST, 0.0)), None),
     "clients that pause": (changed(0, slice(0, None, 2), 0.0, changed(0, LATEST, 0.0)), None),
