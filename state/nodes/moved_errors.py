@@ -185,6 +185,9 @@ def _have_moved(view: NodeView, index: int, before: _Rates, source: NodeId, isol
     if not was_healthy or not bad or not lowest * filled * lost <= gained <= highest * lost:
         return False
     good, good_before = requests - bad, requests_before - bad_before
-    has_own_fault = good + gained / 2 < good_before
+    # Where slow seconds are counted, a client that stays with its server can spoil all of them.
+    traits = view.findings.counts.traits
+    may_spoil_all = traits and node in traits.with_own_clients and counts and not counts.counts_requests
+    has_own_fault = good + gained / 2 < good_before and not may_spoil_all
     present_s = float(view.findings.requests(before.signal)[0][index]) / bad
     return not has_own_fault and present_s >= PRESENT_SHARE * isolated_for_s

@@ -14,7 +14,7 @@ def view_of(*bad):
     rates = np.array(bad), np.array(bad) + 4.0
     findings = Fields(
         names=("slow",),
-        counts=Fields(named=lambda _signal: Fields(kpi="slow_ratio", windows_s=(5.0, 15.0, 60.0))),
+        counts=Fields(named=lambda _signal: Fields(kpi="slow_ratio", windows_s=(5.0, 15.0, 60.0)), traits=None),
         latest_rates=lambda _signal: rates,
         requests=lambda _signal: (5.0 * rates[0], 5.0 * rates[1]),
     )

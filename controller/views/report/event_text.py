@@ -163,8 +163,9 @@ def harm(data: Mapping[str, Any]) -> str:
 
 
 def errors_moved(source: str, target: str) -> str:
-    """Explain that draining a server has only moved its errors to another one."""
-    return f"the errors moved to {target} after {source} was drained: look for a client whose requests fail everywhere"
+    """Explain that draining a server has only moved its errors or slow requests to another one."""
+    advice = "look for a client whose requests fail or are slow everywhere"
+    return f"the bad requests moved to {target} after {source} was drained: {advice}"
 
 
 def headline(service: "ServiceFields") -> str:
