@@ -38,6 +38,7 @@ EXCUSED = {
     excuse: Excused(excuse, text)
     for excuse, text in {
         Excuse.ALWAYS_SLOWER: "it was already slower than its peers when IACE first saw it, which may be normal for it",
+        Excuse.COLD_CACHE: "it may be slow because its caches are empty, as after a start; IACE lets them fill",
         Excuse.OVERTAKEN: (
             "it is as fast as before, and the others have become quicker; "
             "check whether they reject requests or send error pages"

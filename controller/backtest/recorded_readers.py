@@ -24,7 +24,6 @@ from controller.backtest.recorded_signals import (
 from controller.backtest.recorded_statuses import status_columns
 from controller.backtest.recorded_verdicts import AnswerJudge, DurationJudge
 from controller.fleet.promql import windows_s
-from controller.fleet.services import WARM_UP_S
 from controller.recordings.recording import Recording
 from metrics.excuses import Excused
 from metrics.fleet.detector.interval import Symptom
@@ -64,8 +63,8 @@ class SignalReaders:
         self._service_of = topology.cluster_of.astype(np.intp)
         self._members = [np.flatnonzero(self._service_of == service) for service in np.unique(self._service_of)]
         self._has_data: NDArray[np.bool_] = np.any(np.isfinite(recording.values), axis=2)
-        self._first_s = recording.times_s[self._has_data.argmax(axis=0)]
-        self._joins = self._first_s > self._first_s.min() + self._windows_s[-1]
+        first_s = recording.times_s[self._has_data.argmax(axis=0)]
+        self._joins = first_s > first_s.min() + self._windows_s[-1]
         statuses = self._statuses()
         self._read_rejections = None if statuses is None else self._rejections(statuses)
         self._readers = [self._reader(signal, statuses) for signal in signals]
@@ -138,7 +137,7 @@ class SignalReaders:
         return read
 
     def _durations(self, name: str, values: Floats, rounding: Floats, statuses: Floats | None) -> _Reader:
-        judge, times_s = DurationJudge(self._service_of, self._step_s, self._joins, rounding), self._recording.times_s
+        judge = DurationJudge(self._service_of, self._step_s, self._joins, rounding)
         requests, bad = (
             requests_and_errors(self._recording, self._signals)
             if statuses is None
@@ -149,8 +148,7 @@ class SignalReaders:
 
         def read(begins: Sequence[int], end: int) -> list[GaugeValues]:
             judge.add(values[end - 1], requests[end - 1], bad_share[end - 1])
-            is_warming_up = self._joins & (times_s[end - 1] < self._first_s + WARM_UP_S)
-            return [judge.gauge(name, latest_values(values[begins[0] : end]), is_warming_up)]
+            return [judge.gauge(name, latest_values(values[begins[0] : end]))]
 
         return read
 

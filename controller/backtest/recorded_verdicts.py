@@ -6,12 +6,14 @@ from dataclasses import replace
 import numpy as np
 
 from controller.backtest.excuses import accepted
+from controller.fleet.services import WARM_UP_S
 from metrics.excuses import Excused
 from metrics.fleet.detector.detector import Detector
 from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
 from metrics.fleet.detector.proofs import proven_faults
 from metrics.fleet.detector.references import PRESENT_REQUESTS
 from metrics.fleet.detector.signals import PROVEN_MIN, UNPROVEN_MAX
+from metrics.fleet.detector.starts import MISSED_MIN, PAUSE_S
 from metrics.fleet.statistics import group_quantile
 from metrics.observation import (
     Bools,
@@ -73,9 +75,11 @@ class DurationJudge(_RowJudge):
     def __init__(self, group: Indices, step_s: float, joins: Bools, rounding: Floats) -> None:
         super().__init__([Symptom.SLOW], group, step_s, joins)
         self._empty = self._empty._replace(tolerated=rounding)
-        self._slow_row = np.ones(
-            (2, len(group))
-        )  # the latest that spoke against each server: its value, and the peers'
+        self._slow_row = np.ones((2, len(group)))  # the latest that spoke against each: its value, and the peers'
+        self._up_s = np.full(len(group), np.inf)  # since each server has joined, or has ended a pause
+        self._warms_up = np.zeros_like(joins)
+        self._pause_s = np.where(joins, np.inf, 0.0)
+        self._missed = self._pause_s.copy()  # the requests of a usual server in that pause
 
     def add(self, durations: Floats, requests: Floats, bad_share: Floats) -> None:
         """Take in a row, float64[N] each. `requests` are NaN where they were not recorded.
@@ -85,6 +89,7 @@ class DurationJudge(_RowJudge):
         """
         group, durations = self._empty.group, durations + self._empty.tolerated / 2.0
         is_timed = (durations > 0.0) & (durations < np.inf) & ~(requests <= 0.0)
+        self._note_starts(requests, is_timed)
         good = np.ones(len(group))
         if bad_share.any():
             least = group_quantile(np.where(is_timed, bad_share, np.nan), group, 0.0)[group]
@@ -99,15 +104,26 @@ class DurationJudge(_RowJudge):
         row = np.array([durations, self._detector.peers_duration]) - self._empty.tolerated / 2.0
         np.copyto(self._slow_row, row, where=(self._detector.evidence > 0.0).any(axis=0))
 
-    def gauge(self, name: str, durations: Floats, may_be_slow: Bools) -> GaugeValues:
+    def gauge(self, name: str, durations: Floats) -> GaugeValues:
         """The latest `durations` as a signal, by which only a server with a proven fault and no excuse is bad."""
         detector, lasting = self._detector, None
         for server, hypothesis in self._shown():
             own, peers = self._slow_row[:, server]
-            if not accepted(detector.excuse(server, Symptom.SLOW)) and not may_be_slow[server]:
+            if not accepted(detector.excuse(server, Symptom.SLOW)) and not self._warms_up[server]:
                 lasting = lasting or SlowerServers(*np.zeros((4, len(durations))))
                 lasting.excess[server] = max((own - peers) / (2.0 * detector.peers_duration[server]), PROVEN_MIN)
                 lasting.age_s[server] = detector.scores.age_s[0, hypothesis, server]
                 lasting.own[server], lasting.peers[server] = own, peers
         tolerated = np.fmax(np.abs(durations), 1e-9) / np.maximum(UNPROVEN_MAX * detector.suspicion(), 0.01)
         return GaugeValues(name, durations, tolerated, 1.0, lasting)
+
+    def _note_starts(self, requests: Floats, is_timed: Bools) -> None:
+        """Follow the age of each server. A row that is missing shows no pause."""
+        group, step_s = self._empty.group, self._empty.seconds
+        has_started = is_timed & (self._pause_s >= PAUSE_S) & (self._missed >= MISSED_MIN)
+        self._up_s = np.where(has_started, 0.0, self._up_s) + step_s
+        self._pause_s[is_timed] = self._missed[is_timed] = 0.0
+        if (is_idle := requests == 0.0).any():
+            self._pause_s[is_idle] += step_s
+            self._missed[is_idle] += group_quantile(requests, group, 0.5)[group[is_idle]]
+        self._warms_up = self._detector.note_starts(self._up_s, WARM_UP_S + step_s, np.isfinite(self._pause_s))

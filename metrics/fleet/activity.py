@@ -16,9 +16,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.excuses import EXCUSED, Excused
-from metrics.fleet.counted.durations import RESOLUTION_MS, Durations
+from metrics.fleet.counted.durations import RESOLUTION_MS, Durations, Means
 from metrics.fleet.counted.judge import CounterJudge, Timing
 from metrics.fleet.counted.open_requests import PATIENCE_TIMES, OpenRequests
+from metrics.fleet.detector.early_signs import early_signs
 from metrics.fleet.detector.hypotheses import LATE_TIMES
 from metrics.fleet.detector.interval import Symptom
 from metrics.fleet.detector.signals import (
@@ -29,12 +30,15 @@ from metrics.fleet.detector.signals import (
     SLOW,
     UNANSWERED,
     rejected_signal,
+    response_times,
+    signal_of,
     unusual_rejections,
 )
+from metrics.fleet.detector.starts import MISSED_MIN, PAUSE_S, REFUSED_MIN
 from metrics.fleet.positions import previous_positions, rearranged
 from metrics.fleet.recent_readings import RecentReadings
 from metrics.fleet.statistics import TINY, group_quantile, sum_of_others
-from metrics.fleet.warm_up import REQUESTS_MIN, SETTLE_S, YOUNGER
+from metrics.fleet.warm_up import REQUESTS_MIN
 from metrics.fleet.windows import USUAL_WINDOWS_S
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.number_text import percent
@@ -54,8 +58,6 @@ from metrics.observation import (
 )
 
 WINDOWS_S = USUAL_WINDOWS_S
-GAP_MAX_S = 15.0  # between two readings, or two requests; after a longer one a server begins anew,
-MISSED_MIN = 12.0  # if it would have had so many requests in that time
 SLOW_WORSE_BY = 0.25  # of the seconds
 PATIENCE_MS = 10_000.0  # after which clients are taken to have left, where the balancer does not see that
 
@@ -65,13 +67,15 @@ class ActivityEvidence:
 
     Args:
         took_error_ms: by how much the source's sums of durations may be too high.
+        judges: False to keep only the windows, since a log of the same requests is judged.
 
     Attributes:
         servers: their names, in the order of all arrays.
         slower_by_ms: by how much each server may always be slower than its peers; set it before `add`.
     """
 
-    def __init__(self, took_error_ms: float) -> None:
+    def __init__(self, took_error_ms: float, *, judges: bool = True) -> None:
+        self._judges = judges
         self.servers: tuple[str, ...] = ()
         self.slower_by_ms: PerNode = 0.0
         self._usual: Floats = np.zeros(0)
@@ -114,7 +118,7 @@ class ActivityEvidence:
         """
         self._arrange(activity, service_of, service_of if group_of is None else group_of)
         self._at_s, length_s = activity.at_s, max(activity.length_s, 1e-3)
-        is_new = np.asarray(np.isnan(activity.counts).any(axis=0) | (length_s > GAP_MAX_S))
+        is_new = np.asarray(np.isnan(activity.counts).any(axis=0) | (length_s > PAUSE_S))
         self._counts.add(activity.at_s, length_s, np.where(is_new, np.float32(0.0), activity.counts))
         counts, judge, durations = self._counts.latest, self._judge, self._durations
         self._note_pauses(counts, length_s, is_new)
@@ -125,22 +129,8 @@ class ActivityEvidence:
         self._usual = self._usual_answers()
         error_free = self._error_free_shares()
         means = durations.add(counts, length_s, self._service_of, self.slower_by_ms, self._usual, error_free)
-        servers = np.arange(len(self.servers))
-        usual_ms = judge.detector.usual_durations(judge.group, servers)[1]
-        self._open.add(self._counts, length_s, usual_ms, self.evidence_s)
-        # After a start, a server may long take twice as long as its peers.
-        is_settling = np.minimum(self.evidence_s, self.up_s) < min(SETTLE_S, YOUNGER * self.evidence_s.max(initial=0.0))
-        tolerated_ms = np.fmax(np.maximum(self.slower_by_ms, RESOLUTION_MS), 1.5 * durations.usual_ms * is_settling)
-        tolerated_ms[np.isnan(durations.limit_ms)] = 1000.0 * WINDOWS_S[-1]  # it is not known yet what is usual
-        # A drained server has returned with its first requests. Those of clients that stay with it are no evidence.
-        started = self._counts.totals(WINDOWS_S)[1, Count.STARTED]
-        is_out = is_new | (self._is_drained & ((started == 0.0) | (started > counts[Count.STARTED])))
-        shares = weights * np.where(self._on_trial | self._is_drained, PART, 1.0) * ~is_out
-        slow, measured = (np.bincount(self._service_of, own)[self._service_of] for own in durations.seconds)
-        judge.add(length_s, counts, self._open, Timing(means, self._usual, tolerated_ms, 2.0 * slow > measured), shares)
-        self._rejected_s[list(judge.faults(REJECTED))] = self._at_s
-        self._rejected_s[(self._is_drained | self._on_trial) & self._has_rejected()] = self._at_s
-
+        if self._judges:
+            self._judge_reading(length_s, means, np.where(is_new, 0.0, weights))
         answered, took_ms = self._counts.totals(WINDOWS_S)[0, [Count.ANSWERED, Count.TOOK_MS]]
         patience_ms = np.maximum(PATIENCE_MS, PATIENCE_TIMES * durations.usual_ms)
         is_late = (answered >= REQUESTS_MIN) & (took_ms > answered * patience_ms)
@@ -178,20 +168,27 @@ class ActivityEvidence:
         has_requests = (ended[1] > 0.0) | (self._open.late > 0.0)
         return tuple(self._described(self._judge.judged(own, has_requests, self._on_trial)) for own in signals)
 
+    def note_starts(self, up_s: Floats | None, warm_up_s: PerNode) -> None:
+        """Note the age of each server, as in `Counts`: a balancer knows of starts that its counters do not show."""
+        self._judge.detector.note_starts(up_s, warm_up_s, ~self._is_drained)
+
     def excuses(self, with_own_clients: frozenset[NodeId] = frozenset()) -> dict[NodeId, Excused]:
         """Why some servers that look bad may have no fault. Clients stay with the servers `with_own_clients`."""
-        is_sticky = np.array([server in with_own_clients for server in self.servers], np.bool_) & ~self._on_trial
-        excuses = self._judge.excuses(is_sticky, self._durations.is_steadily_slow)
-        return {self.servers[server]: EXCUSED[excuse] for server, excuse in excuses.items()}
+        detector = self._judge.detector
+        detector.has_own_clients = np.array([own in with_own_clients for own in self.servers], bool) & ~self._on_trial
+        detector.is_mostly_slow = self._durations.is_steadily_slow
+        return {self.servers[server]: EXCUSED[excuse] for server, excuse in self._judge.excuses().items()}
 
     def early_signs(self) -> dict[str, str]:
         """The servers with a clear sign of a fault in the latest counts, each with the name of the signal."""
-        return {self.servers[server]: signal for server, signal in self._judge.early_signs().items()}
+        signs = early_signs(self._judge.detector, may_stall=False).items()
+        return {self.servers[server]: UNANSWERED if own is Symptom.LATE else signal_of(own) for server, own in signs}
 
     def slower_servers(self) -> dict[str, str]:
         """The figures of the servers that are slower than their peers beyond chance, even if that is no fault."""
-        slower = self._durations.slower(self._judge.group, self.slower_by_ms)
-        return {self.servers[server]: _response_times(*own) for server, own in slower.items()}
+        means_ms = self._means_ms(WINDOWS_S[-1])
+        slower = self._judge.detector.recent_lags.slower(*means_ms)
+        return {self.servers[server]: response_times(*means_ms[:, server]) for server in slower}
 
     def traffic(self) -> Traffic:
         """The work of each server in the shortest window.
@@ -225,6 +222,22 @@ class ActivityEvidence:
         failed = np.minimum(failed, requests)
         return ServiceRequests(WINDOWS_S, requests, failed, queued.astype(np.float64), errors + given_up, of_nodes)
 
+    def _judge_reading(self, length_s: float, means: Means, weights: Floats) -> None:
+        """Give the latest reading to the detector."""
+        counts, judge, durations = self._counts.latest, self._judge, self._durations
+        servers = np.arange(len(self.servers))
+        usual_ms = judge.detector.usual_durations(judge.group, servers)[1]
+        self._open.add(self._counts, length_s, usual_ms, self.evidence_s)
+        is_unknown = np.isnan(durations.limit_ms)  # what is usual
+        tolerated_ms = np.where(is_unknown, 1000.0 * WINDOWS_S[-1], np.maximum(self.slower_by_ms, RESOLUTION_MS))
+        # A drained server has returned with its first requests. Those of clients that stay with it are no evidence.
+        started = self._counts.totals(WINDOWS_S)[1, Count.STARTED]
+        is_out = self._is_drained & ((started == 0.0) | (started > counts[Count.STARTED]))
+        shares = weights * np.where(self._on_trial | self._is_drained, PART, 1.0) * ~is_out
+        judge.add(length_s, counts, self._open, Timing(means, self._usual, tolerated_ms), shares)
+        self._rejected_s[list(judge.faults(REJECTED))] = self._at_s
+        self._rejected_s[(self._is_drained | self._on_trial) & self._has_rejected()] = self._at_s
+
     def _arrange(self, activity: Activity, service_of: NDArray[np.int32], group_of: NDArray[np.int32]) -> None:
         """Follow servers that came, went or changed positions or groups."""
         self._service_of = service_of.astype(np.intp)
@@ -244,13 +257,13 @@ class ActivityEvidence:
         """Note the servers that begin anew or are back in service, and those that refuse connections."""
         at_s, started, refused = self._at_s, counts[Count.STARTED], counts[Count.NOT_CONNECTED]
         pause_s = at_s - self._busy_s
-        is_long = (pause_s > GAP_MAX_S) & (self._started * pause_s >= MISSED_MIN * (self._busy_s - self._since_s))
+        is_long = (pause_s > PAUSE_S) & (self._started * pause_s >= MISSED_MIN * (self._busy_s - self._since_s))
         is_back = is_long & (started > 0.0)
         self._since_s[is_back], self._since_s[is_new] = at_s - length_s, at_s
         self._started = self._started * ~(is_back | is_new) + started
         self._busy_s[(started > 0.0) | is_new | self._open.is_silent] = at_s
         self._refused_s[refused > 0.0] = at_s
-        self._down_s[(refused >= REQUESTS_MIN) & (counts[Count.ENDED] <= counts[Count.ERRORS])] = at_s
+        self._down_s[(refused >= REFUSED_MIN) & (counts[Count.ENDED] <= counts[Count.ERRORS])] = at_s
 
     def _usual_answers(self) -> Floats:
         """The part of each server's latest answers whose status its best peer gives as often.
@@ -311,9 +324,5 @@ class ActivityEvidence:
                 waited = f"waited for over {LATE_TIMES:g} times the usual time"
                 texts[server] = f"requests piled up: {shares[0]} {waited}, peers {shares[1]}"
             elif own_ms > peers_ms:
-                texts[server] = _response_times(own_ms, peers_ms)
+                texts[server] = response_times(own_ms, peers_ms)
         return replace(counts, descriptions=texts)
-
-
-def _response_times(own_ms: float, peers_ms: float) -> str:
-    return f"response time {own_ms:.0f} ms, peers {peers_ms:.0f} ms"

@@ -19,6 +19,7 @@ from metrics.figures import FleetFigure, NodeFigure, SharedFault
 from metrics.findings import Finding, Findings, Trial, Unjudged, Verdict
 from metrics.fleet import coverage
 from metrics.fleet.comparison import SignalComparison
+from metrics.fleet.detector.signals import response_times
 from metrics.fleet.failing_nodes import failing_nodes
 from metrics.fleet.group_failures import GroupFigures, failing_releases, outages
 from metrics.fleet.service_totals import ServiceTotals
@@ -345,7 +346,7 @@ def _response_time(times: ResponseTimes, worse_by: PerNode, node: int, share: fl
     """A node's response time beside its peers'; how often it was slow if that is unknown, or usual at the moment."""
     limit_ms, own_ms, peers_ms = (float(values[node]) for values in times)
     if own_ms >= 0.0 and peers_ms >= 0.0 and (own_ms > limit_ms or share <= np.max(worse_by)):
-        return f"response time {own_ms:.0f} ms, peers {peers_ms:.0f} ms"
+        return response_times(own_ms, peers_ms)
     # Beside slow peers, `peers_share` is about a higher limit.
     peers = f"take {peers_ms:.0f} ms" if peers_ms > limit_ms else percent(peers_share)
     return f"slower than {limit_ms:.0f} ms for {percent(share)} of the time, peers {peers}"

@@ -17,6 +17,7 @@ from numpy.typing import NDArray
 
 from metrics.fleet import coverage
 from metrics.fleet.comparison import SignalComparison
+from metrics.fleet.detector.starts import is_younger
 from metrics.fleet.evidence import NEGLIGIBLE, compare_counts, proven_excess
 from metrics.fleet.gauges import compare_gauge
 from metrics.fleet.group_failures import GroupFailures
@@ -25,8 +26,6 @@ from metrics.fleet.positions import previous_positions, rearranged
 from metrics.fleet.service_totals import (
     service_totals,
 )
-from metrics.fleet.statistics import group_quantile
-from metrics.fleet.warm_up import YOUNGER
 from metrics.observation import (
     Bools,
     Counts,
@@ -38,8 +37,6 @@ from metrics.observation import (
     Topology,
     fleet_of,
 )
-
-OLDER_QUARTER = 0.75  # quantile of the peers' uptimes for `YOUNGER`, so that half way through a rollout is young too
 
 
 class PeerComparison:
@@ -176,8 +173,7 @@ def _compare_signal(signal: RequestCounts, counts: Counts, group: Indices, able:
     result = compare_counts(signal, group, able, evidence_s, bad_min=bad_min)
     doubted = (warm_s < signal.windows_s[-1]) & (result.excess > NEGLIGIBLE)
     if doubted.any():
-        older_s = group_quantile(np.where(able, counts.up_s, np.nan), group, OLDER_QUARTER)
-        doubted &= counts.up_s < YOUNGER * older_s[group]
+        doubted &= is_younger(counts.up_s, group, able)
     if doubted.any():
         evidence_s = np.where(doubted, warm_s, evidence_s)
         after_warm_up = compare_counts(signal, group, able, evidence_s, bad_min=bad_min)

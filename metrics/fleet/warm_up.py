@@ -10,14 +10,12 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.fleet.counted.durations import alike_up_to_ms
+from metrics.fleet.detector.starts import SETTLE_S
 from metrics.observation import Activity, Count
 
 STEP_S = 30.0
 REQUESTS_MIN = 3  # in a period, or its mean is too uncertain
-LONGEST_S = 900.0  # a server that is slow for longer has another fault
 STARTS_MAX = 6  # the latest ones
-SETTLE_S = 900.0  # after a start, in which slight slowness, or a few slow requests, may still be misses of a cache
-YOUNGER = 0.75  # a server with less than this part of its peers' uptime is younger; otherwise all are equally warm
 
 
 def learned_warm_up_s(totals: Iterable[Activity], service_of: NDArray[np.int32]) -> float | None:
@@ -39,8 +37,8 @@ def learned_warm_up_s(totals: Iterable[Activity], service_of: NDArray[np.int32])
     starts: list[NDArray[np.bool_]] = []
     for step, server in np.argwhere((started[1:] > 0.0) & (started[:-1] == 0.0))[::-1].tolist():
         peers = (service_of == service_of[server]) & (np.arange(len(service_of)) != server)
-        after = mean_ms[step + 1 : step + 1 + round(LONGEST_S / STEP_S)]
-        if len(starts) < STARTS_MAX and started[step, peers].any() and len(after) == LONGEST_S / STEP_S:
+        after = mean_ms[step + 1 : step + 1 + round(SETTLE_S / STEP_S)]
+        if len(starts) < STARTS_MAX and started[step, peers].any() and len(after) == SETTLE_S / STEP_S:
             own_ms, peers_ms = after[:, server], after[:, peers]
             is_measured = np.isfinite(own_ms) & np.isfinite(peers_ms).any(axis=1)
             is_slow = np.full(len(after), not is_measured.any())  # without requests, a start shows nothing

@@ -82,7 +82,7 @@ ERRORS = [
             f"two servers fail {apart_s} s apart",
             idle(20, servers=8, rate=11.0),
             [Change(Fault(errors=0.5)), Change(Fault(errors=0.5), (2,), apart_s)],
-            seconds(live=40 + apart_s),
+            seconds(live=40 + apart_s, scraped=210),
             bad=(1, 2),
             healthy_s=30,
         )
@@ -285,6 +285,45 @@ SLOWNESS = [
     ),
 ]
 
+SMALL = idle(20, servers=4, rate=6.0)
+RESTART = Change(DOWN, until_s=20)
+STARTS = [
+    *(
+        harmless(name, SMALL, [RESTART, *changes], seconds(live=245, scraped=330))
+        for name, changes in {
+            "cold code and then a cold cache": [
+                Change(Fault(times=15.0), from_s=20),
+                Change(Fault(times=3.0), from_s=180),
+            ],
+            "a quarter of the requests miss a cold cache": [Change(late(120, share=0.25), from_s=20)],
+        }.items()
+    ),
+    harmless(
+        "cold code after a restart of two seconds",
+        SMALL,
+        [Change(REFUSES, until_s=2), Change(Fault(times=5.0), from_s=2)],
+        seconds(live=40, prometheus=120),
+    ),
+    harmless(
+        "a server with a cold cache joins soon after IACE's start",
+        SMALL,
+        [Change(DOWN, from_s=ALWAYS), Change(Fault(times=2.2))],
+        seconds(live=240, scraped=300),
+    ),
+    found(
+        "too slow for a cold cache",
+        SMALL,
+        [RESTART, Change(Fault(times=8.0), from_s=20)],
+        seconds(live=215, scraped=285),
+    ),
+    found(
+        "slow soon after a warm-up",
+        SMALL,
+        [RESTART, Change(late(150), from_s=225)],
+        seconds(250, 235, scraped=330),
+    ),
+]
+
 UNSEEN_ERRORS = "Error pages with status 200 count as good answers."
 STATUSES = [
     *(
@@ -364,7 +403,7 @@ CLIENTS = [
             f"one client has {rate:g} exports a second",
             idle(20, rate=15.0, is_sticky=True),
             [Visit(Client(rate, 9.0, server="web1"))],
-            seconds(live=90),
+            seconds(live=90, prometheus=300),
             excuse={COUNTERS: Excuse.ONE_CLIENT},
         )
         for rate in (0.45, 1.0)
@@ -372,7 +411,39 @@ CLIENTS = [
     harmless(
         "one client gets errors", SHOP, [Visit(Client(3.0, status=500, server="web1"))], seconds(log=30), healthy_s=20
     ),
-    found("all clients of a server wait", STICKY, late(150), seconds(22, 20), want=Want.RELIEVED),
+    harmless(
+        "one client sends many slow requests",
+        replace(SMALL, is_sticky=True),
+        [Visit(Client(4.0, 0.5, server="web1"))],
+        seconds(log=40, prometheus=300),
+    ),
+    found(
+        "a drain only moves the slow requests of one client",
+        replace(SMALL, is_sticky=True),
+        [Change(Fault()), Visit(Client(4.0, 0.5, server="web1"))],
+        seconds(60),
+        want=Want.READMITTED,
+    ),
+    harmless(
+        "the peers get busy clients",
+        idle(80, 3, 6.0),
+        [Visit(Client(30.0, 0.002, server=name)) for name in ("web2", "web3")],
+        seconds(live=30, scraped=150),
+    ),
+    *(
+        found(
+            f"one client has {what} during the trial of its server",
+            SMALL,
+            [Change(fault, until_s=45), Visit(client, from_s=50)],
+            seconds(log=150),
+            want=Want.READMITTED,
+        )
+        for what, fault, client in (
+            ("errors", ONLY_ERRORS, Client(1.0, status=500, server="web1")),
+            ("slow requests", late(300), Client(1.0, 2.0, server="web1")),
+        )
+    ),
+    found("all clients of a server wait", STICKY, late(150), seconds(22, 20, 120), want=Want.RELIEVED),
 ]
 
 SITE = Service(0, 4, 4, 0.01, 4.5, "steady", length_s=400.0)
@@ -573,7 +644,7 @@ LIMITS = [
     ),
 ]
 
-SITUATIONS = (*ERRORS, *HANGING, *SLOWNESS, *STATUSES, *CLIENTS, *QUEUES, *CAPACITY, *LIMITS)
+SITUATIONS = (*ERRORS, *HANGING, *SLOWNESS, *STARTS, *STATUSES, *CLIENTS, *QUEUES, *CAPACITY, *LIMITS)
 
 
 class Limit(NamedTuple):

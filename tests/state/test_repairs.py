@@ -133,6 +133,17 @@ def test_slowness_after_the_warm_up_is_a_verdict(repaired):
     assert (verdict.data["helped"], 19 <= verdict.at_s - back.at_s <= 45) == (False, True)
 
 
+def test_a_repaired_server_gets_no_further_time_for_its_cache(repaired):
+    """It is three times as slow as before its fault, which another new server may be for a quarter of an hour."""
+    fleet = repaired(warm_up_s=60)
+    fleet.effects = {}
+    fleet.servers.schedule(fleet.servers.now_s, Fault(times=3.0), "web2")
+    back = fleet.until_event(E.RESTORATION_VERIFIED)
+    verdict = fleet.until_event(E.REPAIR_JUDGED)
+    assert (verdict.data["helped"], verdict.at_s - back.at_s <= 90) == (False, True)
+    assert len(fleet.of(E.ISOLATION_INTENDED)) == 2
+
+
 def test_the_trial_waits_for_the_start_and_streams_get_a_bounded_time(repaired_soon):
     """A server that stays down has not been helped, and gets the next step."""
     fleet = repaired_soon(further_commands=[["reboot"]], start_timeout_s=20, requests_timeout_s=25)

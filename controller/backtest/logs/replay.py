@@ -24,6 +24,7 @@ from controller.backtest.moments import Moment, Suspects
 from controller.backtest.settings import ReplaySettings
 from metrics.assessment import UNKNOWN, Assessment
 from metrics.findings import SHOWN_CRITICAL
+from metrics.fleet.detector.starts import SETTLE_S
 from metrics.fleet.requests.faults import Fault, FaultKind
 from metrics.observation import Floats, Indices, NodeId, Servers, Topology
 from state.journal.records import NodeStatus
@@ -103,13 +104,14 @@ def _length_s(periods: Sequence[tuple[float, float]]) -> float:
 
 
 def _counts_from_s(fault: Fault, past: LogPast, service_of: Indices, settings: ReplaySettings) -> float:
-    """The end of the warm-up, if a fault is the slowness of a server that has joined its service; else -inf."""
+    """Until when a fault may be the slowness of a server that has joined or restarted; else minus infinity."""
     service, first_s = service_of[fault.server], past.servers.first_s
-    started_s = float(first_s[fault.server])
+    started_s = max(float(first_s[fault.server]), fault.restarted_s)
     if not fault.kind.is_slowness or started_s <= first_s[service_of == service].min() + GONE_S:
         return -math.inf
     warm_up_s = settings.warm_up_s(past.names.services[service])
-    return started_s + (WARM_UP_S if warm_up_s is None else warm_up_s)
+    warm_s = started_s + (WARM_UP_S if warm_up_s is None else warm_up_s)
+    return warm_s if fault.severe_s > warm_s or warm_up_s == 0.0 else max(warm_s, started_s + SETTLE_S)
 
 
 def _why_tolerated(fault: Fault, counts_from_s: float, settings: ReplaySettings, service: str) -> str | None:
@@ -117,7 +119,7 @@ def _why_tolerated(fault: Fault, counts_from_s: float, settings: ReplaySettings,
     if excused := accepted(fault.excuse):
         return excused.text
     if counts_from_s >= fault.until_s:
-        return "it had just joined, and may be slow while it warms up (fleet.warm_up_s)"
+        return "it had just started, and may be slow while it warms up (fleet.warm_up_s)"
     if fault.kind is not FaultKind.SILENT and fault.bad < (bad_min := settings.bad_min(service)):
         return f"{fault.bad:,} of its requests were bad, and a drain needs {bad_min:,.0f} (fleet.bad_min)"
     if (score := SHOWN_CRITICAL * score_of(fault)) <= settings.gravity_critical:

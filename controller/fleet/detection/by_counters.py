@@ -55,6 +55,7 @@ class BalancerEvidence(EvidenceSource):
         services: has the limits of each service.
         store: stores the counts; None to store nothing.
         now_s: the clock, time of day in s; the default ignores clock changes.
+        judges: False if the counts are those of a log, which is judged by itself. Their past is judged all the same.
     """
 
     past_interval_s = INTERVAL_S
@@ -65,7 +66,10 @@ class BalancerEvidence(EvidenceSource):
         services: Services,
         store: ActivityStore | None = None,
         now_s: Callable[[], float] | None = None,
+        *,
+        judges: bool = True,
     ) -> None:
+        self._judges = judges
         self.name = counters.name
         self._counters = counters
         self._services = services
@@ -141,7 +145,7 @@ class BalancerEvidence(EvidenceSource):
 
     def past(self, span: Span, members: Sequence[Member] | None, ends_s: float) -> Iterator[Observation]:
         """Read the stored counts of these servers; the usual values are learned from the time before."""
-        members, evidence = members or (), self._new_evidence()
+        members, evidence = members or (), ActivityEvidence(self._counters.took_error_ms)
         for activity in self._stored(span.start_s - PAST_S, span.end_s, members):
             if time.monotonic() > ends_s:
                 raise PlantUnavailableError(f"{self.name}: the past of its servers takes too long to read")
@@ -154,7 +158,7 @@ class BalancerEvidence(EvidenceSource):
         self._save()
 
     def _new_evidence(self) -> ActivityEvidence:
-        return ActivityEvidence(took_error_ms=self._counters.took_error_ms)
+        return ActivityEvidence(self._counters.took_error_ms, judges=self._judges)
 
     def _read(self, servers: Sequence[str], at_s: float, ends_s: float) -> Activity:
         """Read the counters. For a source that only sees requests end, each of them has started in the same second."""
@@ -201,7 +205,9 @@ class BalancerEvidence(EvidenceSource):
                 len(topology.services), sees_clients_leave=self._counters.sees_clients_leave
             ),
         )
-        fleet = fleet_of(observation)[0].with_excuses(evidence.excuses(self._counters.with_own_clients))
+        fleet, _ = fleet_of(observation)
+        evidence.note_starts(fleet.counts.up_s, fleet.counts.warm_up_s)
+        fleet = fleet.with_excuses(evidence.excuses(self._counters.with_own_clients))
         return replace(
             observation, fleet=fleet.with_counts(requests=tuple(since_return(own, fleet.counts) for own in counts))
         )

@@ -10,6 +10,7 @@ import math
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from typing import TypeVar
 
 import numpy as np
 
@@ -52,6 +53,7 @@ from metrics.observation import (
 from metrics.store.activity_store import ActivityStore
 
 _log = logging.getLogger(f"iace.{__name__}")
+_Value = TypeVar("_Value")
 
 EARLIER_BYTES = 4 << 20  # of each file, which show at the start how the servers used to be
 COVERED = 0.8  # share of the counted requests that a log must have
@@ -138,7 +140,7 @@ class LogEvidence(EvidenceSource):
         self._own = _LogCounters(", ".join(self._log_names)) if counters is None else None
         if counters is None:
             assert self._own is not None  # noqa: S101 - by the line above
-            counters = BalancerEvidence(self._own, services, store, now_s=self._clock_s)
+            counters = BalancerEvidence(self._own, services, store, now_s=self._clock_s, judges=False)
         self._counted, self.name = counters, counters.name
         self._finder, self._judge = TryFinder(services.naming), LogJudge()
         self._suspects = SuspectReports()
@@ -241,7 +243,10 @@ class LogEvidence(EvidenceSource):
 
     def _judged(self, fleet: Fleet, topology: Topology, reading: LogReading) -> Fleet:
         """The counted signals with the model's verdicts."""
-        judge, signals, is_alone = self._judge, fleet.counts, self._own is not None
+        judge, is_alone = self._judge, self._own is not None
+        if is_alone and fleet.counts.up_s is not None:
+            fleet = fleet.with_counts(up_s=np.minimum(fleet.counts.up_s, judge.up_s))
+        signals = fleet.counts
         counts = {own.name: own for own in signals.requests}
         is_covered = np.ones(len(topology.nodes), np.bool_) if is_alone else self._covered(counts[ERRORS], topology)
         by_model = dict.fromkeys([*counts, REJECTED], is_covered)
@@ -270,14 +275,19 @@ class LogEvidence(EvidenceSource):
         is_blind = is_alone and not has_lines
         # Servers without data are not reported during the start, which a log that has never worked would prolong.
         is_missing = not is_blind or self._known_s == -math.inf
-        excuses = {node: own for node, own in fleet.excuses.items() if not is_covered[topology.index[node]]}
-        excuses |= {topology.nodes[at]: EXCUSED[own] for at, own in judge.excuses().items() if by_model[ERRORS][at]}
+        excused_by_log = {at: EXCUSED[own] for at, own in judge.excuses(signals).items() if by_model[ERRORS][at]}
+        excuses = _by_best_source(fleet.excuses, excused_by_log, is_covered, topology)
+        signs = {node: own for node, own in signals.early_signs.items() if not by_model[own][topology.index[node]]}
+        # A lower weight does not move the clients that stay with their server.
+        sticky = signals.traits.with_own_clients if signals.traits else ()
+        by_log = _by_best_source({}, judge.early_signs(), is_covered, topology)
+        signs |= {node: own for node, own in by_log.items() if node not in sticky}
         missing = [MissingSource.because(name, own.text) for name, own in problems.items()]
-        suspects = self._suspects.of(
-            {topology.nodes[at]: own for at, own in judge.suspects().items() if is_covered[at]}
-        )
+        suspects = self._suspects.of(_by_best_source({}, judge.suspects(), is_covered, topology))
         return replace(fleet, excuses=excuses).with_counts(
             requests=judged,
+            early_signs=signs,
+            slower=_by_best_source(signals.slower, judge.slower_servers(), is_covered, topology),
             traffic=judge.traffic(signals.evidence_s) if is_alone else signals.traffic,
             missing=(*signals.missing, *(missing if is_missing else ())),
             missing_data=(
@@ -321,6 +331,14 @@ class LogEvidence(EvidenceSource):
             yield MissingData(frozenset(topology.nodes), f"no data in {name}: {problem.text}", problem.to_do)
         for silence in self._judge.hangs.unexplained:
             yield MissingData(frozenset({topology.nodes[silence.server]}), silence.text(), _MAY_HANG, may_hang=True)
+
+
+def _by_best_source(
+    counted: Mapping[str, _Value], logged: Mapping[int, _Value], is_covered: Bools, topology: Topology
+) -> dict[str, _Value]:
+    """What the log says of the servers that it covers, and what the counters say of the others."""
+    others = {node: value for node, value in counted.items() if not is_covered[topology.index[node]]}
+    return others | {topology.nodes[server]: value for server, value in logged.items() if is_covered[server]}
 
 
 def _has_most(logged: Floats, counted: Floats, by_chance: float) -> Bools:

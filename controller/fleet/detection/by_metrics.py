@@ -75,10 +75,11 @@ class PrometheusEvidence(EvidenceSource):
         If a server has recently returned to service, it also measures how long servers are slow after a start.
         """
         observations: list[Observation] = []
+        members = admission.members if admission else ()
         for part in self._source.latest(span, admission, ends_s):
             moment = Moment(self._prometheus, span.end_s, min(ends_s, time.monotonic() + WARM_UP_MAX_S))
             ticks = self._with_warm_ups(part, part[-1:], moment)
-            observations += self._verdicts.added_to(ticks, self._source.scrape, span.step_s, ends_s)
+            observations += self._verdicts.added_to(ticks, self._source.scrape, span.step_s, ends_s, members)
         if not observations:
             raise PlantUnavailableError(
                 f"{self._prometheus.url} has scraped no node of the fleet lately: see its page /targets for the reason"
@@ -102,7 +103,7 @@ class PrometheusEvidence(EvidenceSource):
             observations = self._with_warm_ups(
                 part, part, Moment(self._prometheus, self.now_s(part_ends_s), part_ends_s)
             )
-            yield from verdicts.added_to(observations, self._source.scrape, span.step_s, part_ends_s)
+            yield from verdicts.added_to(observations, self._source.scrape, span.step_s, part_ends_s, members or ())
 
     def close(self) -> None:
         """Close the connection."""

@@ -15,6 +15,7 @@ from controller.system.http_client import NoAnswerError
 from metrics.errors import NotPermittedError, PlantError, PlantUnavailableError, UnsupportedError
 from metrics.excuses import Excuse, Excused
 from metrics.fleet.detector.signals import AT_BALANCER, SLOW
+from metrics.fleet.logged.judge import SLOW_REQUESTS
 from metrics.fleet.peers import look_bad
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import (
@@ -69,6 +70,7 @@ class CombinedEvidence(EvidenceSource):
         self._latest: Observation | None = None  # of the metrics
         self._latest_s = 0.0  # monotonic time that they are of
         self._bad_readings = np.zeros(0, np.intp)  # in a row, by which each server looked bad
+        self._with_own_clients: Collection[NodeId] = ()  # as far as only the counters know that
         self._problem = ""  # why metrics cannot be read
 
     @property
@@ -149,7 +151,9 @@ class CombinedEvidence(EvidenceSource):
         self._next_s = self._monotonic_s() + pace.interval_s - (now_s - pace.delay_s - at_s)
         if self._latest is not None and at_s <= self._latest.plant_time_s:
             return
-        by_its_clock = admission.later(now_s - at_s_by_counters)
+        sticky = self._with_own_clients
+        members = [replace(own, keeps_clients=True) if own.name in sticky else own for own in admission.members]
+        by_its_clock = replace(admission.later(now_s - at_s_by_counters), members=members)
         latest = self._metrics.latest(Span(at_s, pace.interval_s), by_its_clock, ends_s)[-1]
         fleet, topology = fleet_of(latest)
         if self._latest is None or fleet_of(self._latest)[1].nodes != topology.nodes:
@@ -163,6 +167,8 @@ class CombinedEvidence(EvidenceSource):
     def _combined(self, counters: Observation, admission: Admission) -> Observation:
         """Add the latest metrics to an observation of the counters."""
         fleet, topology = fleet_of(counters)
+        if fleet.counts.traits is not None:
+            self._with_own_clients = fleet.counts.traits.with_own_clients
         missing = [*fleet.counts.missing, *([MissingSource.because(self.name, self._problem)] if self._problem else [])]
         pace, latest = self._pace, self._latest
         age_s = self._monotonic_s() - self._latest_s
@@ -200,7 +206,7 @@ class CombinedEvidence(EvidenceSource):
             missing_data=(*fleet.counts.missing_data, *(item for item in metrics.missing_data if not item.may_hang)),
             not_judged={node: note for node, note in not_judged.items() if not has_errors[topology.index[node]]},
         )
-        excuses = _remaining_excuses(fleet, topology, has_histogram) | dict(scraped.excuses)
+        excuses = _remaining_excuses(fleet, topology, has_histogram) | _excuses_of_metrics(scraped, fleet, topology)
         both = fleet_of(combined)[0].with_servers(attributes=scraped.servers.attributes).with_excuses(excuses)
         # Where a histogram judges slowness, no proof would follow in time.
         signs = fleet.counts.early_signs
@@ -234,12 +240,23 @@ def _by_counters(
 
 
 def _remaining_excuses(fleet: Fleet, topology: Topology, has_histogram: Bools) -> dict[NodeId, Excused]:
-    """The excuses of the counters that still hold beside the metrics, whose histograms show a single client's route."""
+    """The excuses of the counters that still hold beside the metrics, whose histograms judge single clients."""
     return {
         node: excused
         for node, excused in fleet.excuses.items()
         if node not in fleet.counts.not_comparable
         and not (excused.excuse is Excuse.ONE_CLIENT and has_histogram[topology.index[node]])
+    }
+
+
+def _excuses_of_metrics(scraped: Fleet, counted: Fleet, topology: Topology) -> dict[NodeId, Excused]:
+    """The excuses of the metrics. One client is none if a log, which knows the clients, proves the slowness too."""
+    logged = counted.counts.named(SLOW_REQUESTS)
+    proven = logged.proven if logged else None
+    return {
+        node: excused
+        for node, excused in scraped.excuses.items()
+        if not (excused.excuse is Excuse.ONE_CLIENT and proven and proven.excess[topology.index[node]])
     }
 
 

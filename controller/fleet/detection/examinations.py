@@ -61,10 +61,15 @@ class Case:
 
 
 class Examinations:
-    """The cases of one signal and one kind of fault."""
+    """The cases of one signal and one kind of fault.
+
+    Attributes:
+        with_own_clients: the servers whose clients stay with them; set it before `follow`.
+    """
 
     def __init__(self, kind: Symptom, services: Services) -> None:
         self.kind, self._services = kind, services
+        self.with_own_clients: set[NodeId] = set()
         self._cases: dict[ServiceId, Case] = {}
         self._suspicious_s: dict[ServiceId, float] = {}  # when each service was last so
         self._looked_s = -np.inf  # at statuses or mean durations
@@ -193,7 +198,9 @@ class Examinations:
         evidence_s, up_s, warm_up_s = (
             np.where(places < 0, np.inf, np.broadcast_to(own, len(topology.nodes))[places]) for own in times_s
         )
-        return Standing(fleet.servers.active()[places] & (places >= 0), evidence_s, up_s, warm_up_s, tolerated_s)
+        is_active = fleet.servers.active()[places] & (places >= 0)
+        has_own_clients = np.array([node in self.with_own_clients for node in case.nodes])
+        return Standing(is_active, evidence_s, up_s, warm_up_s, tolerated_s, has_own_clients)
 
 
 def _peer_groups(fleet: Fleet, topology: Topology) -> Indices:

@@ -8,13 +8,14 @@ from dataclasses import replace
 
 import numpy as np
 
+from controller.fleet.balancers.kind import Member
 from controller.fleet.detection.examinations import Case, Examinations
 from controller.fleet.prometheus_client import Prometheus
 from controller.fleet.services import Services
 from controller.fleet.signal_kinds import Errors, Signal, Slow
 from controller.fleet.sources.prometheus.details import Details
 from controller.fleet.sources.prometheus.scrape import Scrape
-from metrics.excuses import EXCUSED, Excuse, Excused, excused_of_all
+from metrics.excuses import EXCUSED, Excuse, excused_of_all
 from metrics.fleet.detector.interval import Sum, Symptom
 from metrics.fleet.detector.proofs import proven_faults, since_return
 from metrics.fleet.detector.signals import REJECTED, UNPROVEN_MAX, rejected_signal, unusual_rejections
@@ -32,13 +33,6 @@ from metrics.observation import (
 )
 from metrics.time_text import duration
 
-_EXCUSED = {
-    **EXCUSED,
-    Excuse.COLD_CACHE: Excused(
-        Excuse.COLD_CACHE, "it may be slow because its caches are empty, as after a start; IACE lets them fill"
-    ),
-}
-
 
 class ScrapedVerdicts:
     """Judges the ticks of a fleet, in the order of their times."""
@@ -49,7 +43,12 @@ class ScrapedVerdicts:
         self._has_rejected = False  # whether any server has ever been found to reject requests
 
     def added_to(
-        self, observations: Sequence[Observation], scrape: Scrape, step_s: float, ends_s: float
+        self,
+        observations: Sequence[Observation],
+        scrape: Scrape,
+        step_s: float,
+        ends_s: float,
+        members: Sequence[Member] = (),
     ) -> list[Observation]:
         """Consecutive ticks with their verdicts; raises `PlantError` like a query that times out at `ends_s`."""
         ticks = [_Verdicts(*fleet_of(observation)) for observation in observations]
@@ -58,8 +57,10 @@ class ScrapedVerdicts:
         ]
         questions += [(Symptom.SLOW, own) for own in scrape.signals if isinstance(own, Slow)]
         questions += [(Symptom.REJECTED, own) for _, own in questions if own.status][:1]
+        sticky = {own.name for own in members if own.keeps_clients and not own.goes_by_times and not own.partly}
         for kind, signal in questions if observations else ():
             examinations = self._examinations.setdefault((kind, signal.name), Examinations(kind, self._services))
+            examinations.with_own_clients = sticky
             details = Details(signal, scrape, self._prometheus)
             for tick, cases in zip(ticks, examinations.follow(observations, details, step_s, ends_s), strict=True):
                 if kind is not Symptom.REJECTED:
@@ -99,7 +100,7 @@ class _Verdicts:
                 if place >= 0 and not max(surplus, usual_worse_by) < worse_by[place]:
                     faults[place], texts[place] = fault, _text(fault, case, counts)
                     self._excuses.setdefault(nodes[place], []).append(fault.excuse)
-            for server in np.flatnonzero(examination.slower() & is_judged).tolist():
+            for server in examination.detector.recent_lags.slower(*(examination.durations_s() * is_judged)):
                 self._slower[nodes[places[server]]] = _response_time(case, server)
         counts = replace(counts, excess_max=excess_max, in_doubt=in_doubt if in_doubt.any() else None)
         if proven := proven_faults(counts, {place: fault.proof for place, fault in faults.items()}):
@@ -112,7 +113,7 @@ class _Verdicts:
     def result(self) -> Fleet:
         """The tick with all verdicts. A server has an excuse only if each of its faults has one."""
         fleet = self._fleet.with_counts(requests=tuple(self.signals.values()), slower=self._slower)
-        excuses = {node: _EXCUSED[excuse] for node, excuse in excused_of_all(self._excuses).items()}
+        excuses = {node: EXCUSED[excuse] for node, excuse in excused_of_all(self._excuses).items()}
         if excuses and fleet.counts.gauges:
             unproven = tuple(replace(counts, proven=None) for counts in fleet.counts.requests)
             is_bad = look_bad(fleet.with_counts(requests=unproven), self.topology)

@@ -11,8 +11,9 @@ from controller.fleet.services import Services
 from controller.fleet.signal_kinds import Labels, Slow, SlowBound
 from controller.fleet.survey import Restarts
 from metrics.errors import PlantError
+from metrics.fleet.detector.starts import SETTLE_S
 from metrics.fleet.statistics import BEST_QUARTER
-from metrics.fleet.warm_up import LONGEST_S, STARTS_MAX, STEP_S, longest_warm_up_s
+from metrics.fleet.warm_up import STARTS_MAX, STEP_S, longest_warm_up_s
 from metrics.observation import (
     Floats,
     NodeId,
@@ -65,7 +66,7 @@ class WarmUpTimes:
             moment: when, and until when.
         """
         fleet, topology = fleet_of(observation)
-        is_new = np.zeros(0, np.bool_) if fleet.counts.up_s is None else fleet.counts.up_s < LONGEST_S
+        is_new = np.zeros(0, np.bool_) if fleet.counts.up_s is None else fleet.counts.up_s < SETTLE_S
         for number in np.unique(topology.service_of[is_new]).tolist():
             service = topology.services[number]
             bound, is_set = slow.bounds.get(service), self._services.settings(service).warm_up_s is not None
@@ -89,11 +90,11 @@ class WarmUpTimes:
             (float(at_s), labels)
             for labels, column in zip(table.labels, table.values.T, strict=True)
             for at_s in np.unique(column[np.isfinite(column)])
-            if times.start_s < at_s < moment.now_s - LONGEST_S
+            if times.start_s < at_s < moment.now_s - SETTLE_S
         ]
         service, after_starts = slow.among(series), []
         for at_s, labels in sorted(started, key=lambda start: start[0])[-STARTS_MAX:]:
-            span = Span(at_s + STEP_S, STEP_S, int(LONGEST_S / STEP_S))
+            span = Span(at_s + STEP_S, STEP_S, int(SETTLE_S / STEP_S))
             own, everyone = _slow_shares((slow.among([labels]), service), bound, WINDOW_S, span, moment)
             # Without requests, a start shows nothing, like one after which the server stayed slow.
             after_starts.append((own - everyone > slow.worse_by) | ~np.isfinite(own).any())

@@ -26,6 +26,7 @@ from controller.fleet.release import LeftIsolations
 from controller.fleet.settings import FleetSettings
 from controller.plant import Plant, PlantInfo
 from metrics.errors import PlantError, PlantUnavailableError, UnsupportedError
+from metrics.excuses import EXCUSED, Excuse
 from metrics.fleet.failing_nodes import failing_nodes
 from metrics.number_text import percent
 from metrics.observation import (
@@ -393,6 +394,9 @@ class FleetPlant(Plant):
             usual_s = np.broadcast_to(fleet.counts.warm_up_s, len(topology.nodes)).tolist()
             warm_ups_s = map(self._warm_ups_s.get, topology.nodes, usual_s)
             fleet = fleet.with_counts(warm_up_s=np.fromiter(warm_ups_s, np.float64))
+            # A repair is judged at the end of its own warm-up.
+            cold = {node for node in self._warm_ups_s if fleet.excuses.get(node) == EXCUSED[Excuse.COLD_CACHE]}
+            fleet = replace(fleet, excuses={node: own for node, own in fleet.excuses.items() if node not in cold})
         remaining = remaining_requests(fleet.counts.requests, topology, standing, at_s) if standing else {}
         excess = self._weighted().notes(fleet.counts.requests, topology, at_s) if standing else {}
         failing = failing_nodes(fleet, WORTH_MOVING) if self._moving_clients else {}

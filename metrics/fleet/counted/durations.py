@@ -13,12 +13,11 @@ import numpy as np
 
 from metrics.fleet.detector.references import PAST_S
 from metrics.fleet.detector.server_state import ServerState
-from metrics.fleet.statistics import TINY, group_quantile, middle_of_others
+from metrics.fleet.statistics import TINY, group_quantile
 from metrics.observation import Bools, Count, Floats, Indices, PerNode
 
-LEARN_S = 60.0  # of a service's counts before a second can be slow; also the time over which a present mean is taken
+LEARN_S = 60.0  # of a service's counts before a second can be slow
 SLOWER_TIMES = 1.75  # multiple of the usual duration from which a second is slow
-REPORTED_TIMES = 1.25  # and from which an operator should see that a server is slower
 RESOLUTION_MS = 5.0  # counters have whole milliseconds, and a difference of a few of them may be rounding
 DEVIATIONS = 1.5  # by which the mean of a second may be above the usual one, and a multiple of the rounding error
 WORTH_MAX = 12.0  # of a mean, in answers: one long request may rule it, however many it has
@@ -60,7 +59,6 @@ class Durations(ServerState):
         self._held = np.zeros((3, 0))  # answers, the sum of their durations, and the seconds with answers
         self._latest = np.zeros((3, 0))  # the same in the latest reading
         self._past = np.zeros((3, 0))  # the mean of a server's levels, their variance, and the seconds behind both
-        self._present = np.zeros((3, 0))  # fading sums of its levels times their seconds, of these, and of 1
 
     @property
     def is_steadily_slow(self) -> Bools:
@@ -88,8 +86,6 @@ class Durations(ServerState):
         level = np.log(np.where(is_due, sum_ms / np.maximum(answers, TINY), 1.0))
         learned = np.minimum(usual, error_free)
         self._learn(level - np.log(learned), seconds * learned, service_of, tolerated_ms)
-        self._present = self._present * np.exp(-length_s / LEARN_S) + [level * seconds, seconds, is_due] * usual
-
         # A rounding error is made up for by the next readings, so a server gets credit for its quick seconds.
         surplus_ms = took_ms - self.limit_ms * answered
         balance_ms = self._surplus_ms + surplus_ms
@@ -107,18 +103,8 @@ class Durations(ServerState):
 
     def begin_again(self, servers: Bools) -> None:
         """Drop the latest durations of these servers, and keep their past."""
-        self._held[:, servers] = self._present[:, servers] = self._steady_s[servers] = self._steps[servers] = 0.0
+        self._held[:, servers] = self._steady_s[servers] = self._steps[servers] = 0.0
         self._surplus_ms[servers] = -self._error_ms / 2.0
-
-    def slower(self, group: Indices, tolerated_ms: PerNode) -> dict[int, tuple[float, float]]:
-        """The servers that have lately been slower than their peers beyond chance, with both mean durations in ms."""
-        levels, seconds, means = self._present
-        own, is_known = levels / (seconds + TINY), means >= 1.0
-        own_ms, peers_ms = np.exp([own, middle_of_others(own, is_known, group)[1]])
-        by_chance = 2.0 * DEVIATIONS * np.sqrt(self._past[1] / np.maximum(means, 1.0))
-        is_slower = own_ms > alike_up_to_ms(peers_ms, REPORTED_TIMES * np.exp(by_chance), tolerated_ms)
-        is_slower &= is_known & np.isfinite(self.limit_ms)
-        return {server: (own_ms[server], peers_ms[server]) for server in np.flatnonzero(is_slower).tolist()}
 
     def _release(self, reading: Floats) -> Floats:
         """Hold back a reading, which has the rows of `_held`, and return the answers that are due."""

@@ -1,7 +1,4 @@
-"""Gives a balancer's counts to the detector, and adds its verdicts to the signals.
-
-Counters know no clients. Where these stay with their server, one of them may cause a fault of some of its requests.
-"""
+"""Gives a balancer's counts to the detector, and adds its verdicts to the signals."""
 
 from dataclasses import replace
 from typing import NamedTuple
@@ -14,17 +11,14 @@ from metrics.fleet.counted.open_requests import OpenRequests
 from metrics.fleet.detector.detector import Detector
 from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
 from metrics.fleet.detector.proofs import Proof, proven_faults
-from metrics.fleet.detector.scores import SIGN_NATS, SUSPECT_NATS
-from metrics.fleet.detector.signals import ERRORS, SLOW, UNANSWERED, UNPROVEN_MAX, signal_of
+from metrics.fleet.detector.scores import SIGN_NATS
+from metrics.fleet.detector.signals import ERRORS, SLOW, UNPROVEN_MAX, signal_of
 from metrics.fleet.statistics import sum_of_others, without_lone_servers
 from metrics.observation import Bools, Count, Floats, Indices, PerNode, RequestCounts
 
 MOSTLY = 0.5  # of a peer's answers must be usual ones, for its durations to be a measure
 # Late requests only count where the peers stall in fewer than one of 400 seconds, and so have workers to spare.
 STALL_NATS = 6.0
-SUDDEN_SHARE = 0.3  # of the requests: the smallest fault of which a single reading gives an early sign
-SIGN_BAD_MIN = 2.5  # bad requests of an early sign
-SOON_S = 6.0  # within which its evidence must have come, and its proof may follow
 
 _UNSEEN = (Symptom.NOT_FOUND, Symptom.DENIED, Symptom.LIMITED)  # counters have all 4xx together
 
@@ -36,13 +30,11 @@ class Timing(NamedTuple):
         means: the answers that it releases.
         usual: float64[N], the part of each server's answers whose status its best peer gives as often.
         tolerated_ms: by how much each server may take longer than its peers.
-        are_most_slow: in each server's service, as while its database is.
     """
 
     means: Means
     usual: Floats
     tolerated_ms: PerNode
-    are_most_slow: Bools
 
 
 class CounterJudge:
@@ -59,7 +51,6 @@ class CounterJudge:
         self._symptoms = [Symptom(own) for own in self.detector.hypotheses.symptom]
         self._signals = np.array([signal_of(own) for own in self._symptoms])
         self._is_late = self.detector.hypotheses.symptom == Symptom.LATE
-        self._is_largest = self.detector.hypotheses.is_largest
 
     def follow(self, positions: Indices, group_of: Indices, service_of: Indices) -> None:
         """Follow servers that came, went or moved. One that is alone in its group joins the largest of its service."""
@@ -100,7 +91,6 @@ class CounterJudge:
                 sums=sums * serves,
                 evidence=evidence * serves,
                 may_stall=False,
-                usual=np.where(timing.are_most_slow, 0.0, 1.0),
                 unit_s=0.001,
                 tolerated=timing.tolerated_ms,
                 weights=weights,
@@ -133,30 +123,12 @@ class CounterJudge:
         proofs = {server: self._proof(row, server) for server, row in showing if has_requests[server]}
         return replace(counts, proven=proven_faults(counts, proofs))
 
-    def excuses(self, has_own_clients: Bools, is_steadily_slow: Bools) -> dict[int, Excuse]:
+    def excuses(self) -> dict[int, Excuse]:
         """Why some servers may have no fault, although the detector has proven one."""
         excuses: dict[int, list[Excuse | None]] = {}
-        is_showing = self.detector.is_showing()
-        for row, server in np.argwhere(is_showing).tolist()[::-1]:
-            symptom = self._symptoms[row]
-            is_total = is_showing[self._is_largest & (self.detector.hypotheses.symptom == symptom), server].any()
-            is_own = is_steadily_slow[server] if symptom.is_slowness else is_total or signal_of(symptom) == ERRORS
-            one_client = Excuse.ONE_CLIENT if has_own_clients[server] and not is_own else None
-            excuses.setdefault(server, []).append(self.detector.excuse(server, symptom) or one_client)
+        for row, server in np.argwhere(self.detector.is_showing()).tolist()[::-1]:
+            excuses.setdefault(server, []).append(self.detector.excuse(server, self._symptoms[row]))
         return excused_of_all(excuses)
-
-    def early_signs(self) -> dict[int, str]:
-        """The servers that seem to have begun a large fault in the latest reading, with the name of the signal."""
-        detector, hypotheses = self.detector, self.detector.hypotheses
-        symptom = hypotheses.symptom[:, None]
-        is_soon = np.maximum(detector.scores.age_s[1], detector.scores.needed_s[1] * (symptom == Symptom.SLOW)) < SOON_S
-        is_suspect = (symptom == hypotheses.symptom) @ (detector.is_suspect & is_soon)
-        has_sign = is_suspect & (detector.evidence > 0.0) & self._is_largest[:, None] & (symptom != Symptom.REFUSED)
-        is_sudden = np.isin(symptom, (Symptom.ERRORS, Symptom.LATE)) & (hypotheses.size >= SUDDEN_SHARE)
-        has_sign |= is_sudden & (detector.evidence >= SUSPECT_NATS)
-        has_sign &= (detector.scores.counts[1, 0] >= SIGN_BAD_MIN) | (symptom == Symptom.SLOW)
-        names = np.where(self._is_late, UNANSWERED, self._signals)
-        return {server: str(names[row]) for row, server in np.argwhere(has_sign).tolist()[::-1]}
 
     def _proof(self, row: int, server: int) -> Proof:
         """The proof of the hypothesis at this index, with estimates of what counters do not count."""

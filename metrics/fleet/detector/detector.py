@@ -5,7 +5,7 @@
 3. Proof. A sequential test adds that up (`scores.py`). A low score makes a server suspect, a high one proves its
    fault, and a falling one ends it.
 4. Change. The same test runs against the server's own past. A server that is worse than its peers, but as good as it
-   has been, has an excuse.
+   has been, has an excuse. So has one whose cache may be cold, or whose own client may cause the fault.
 5. Trust. The more suspect a server is, the less it counts as a peer, and the less its past learns.
 
 Slowness must outlast a busy period, which takes a multiple of the time that its requests wait. A share of bad requests
@@ -18,16 +18,18 @@ import numpy as np
 
 from metrics.excuses import Excuse
 from metrics.fleet.detector.answers import BadAnswers, MissingAnswers
-from metrics.fleet.detector.durations import Durations
+from metrics.fleet.detector.durations import HABIT_MAX, Durations
 from metrics.fleet.detector.hypotheses import LATE_TIMES, Hypotheses
 from metrics.fleet.detector.interval import NO_ROUTE, Interval, Sum, Symptom
 from metrics.fleet.detector.proofs import Proof
+from metrics.fleet.detector.recent_lags import RecentLags
 from metrics.fleet.detector.references import PAST_REQUESTS, PAST_S, PRESENT_REQUESTS, Comparison, References
 from metrics.fleet.detector.scores import PROOF_NATS, REQUEST_NATS_MAX, SHOWING_NATS, SIGN_NATS, SUSPECT_NATS, Scores
 from metrics.fleet.detector.server_state import ServerState
+from metrics.fleet.detector.starts import SETTLE_S, is_younger
 from metrics.fleet.model import nats_between
 from metrics.fleet.statistics import group_sizes, sum_of_others
-from metrics.observation import Bools, Floats, Indices
+from metrics.observation import Bools, Floats, Indices, PerNode
 
 LEARNING_NATS = 2.0  # the score at which the past of a server learns half as fast
 TRUST_MIN = 1e-3  # if all peers are suspect, they are still the reference
@@ -52,6 +54,8 @@ class Detector(ServerState):
         is_suspect: bool[H, N], from when it has probably become worse than them until the end of that attempt.
         stands_out: bool[len(Symptom), N], far more requests with a symptom than the peers in the latest interval.
         peers_duration: float64[N], on each server's routes in its latest interval with durations.
+        has_own_clients: bool[N], set by a source that cannot tell clients apart: the servers that theirs stay with.
+        is_mostly_slow: bool[N], those of them that are slow for more requests than one client sends.
     """
 
     def __init__(self, symptoms: Iterable[Symptom] = Symptom) -> None:
@@ -63,9 +67,15 @@ class Detector(ServerState):
         self._group = np.zeros(0, np.intp)
         self.peers_duration = np.zeros(0)
         self._is_new = np.zeros(0, np.bool_)  # it has joined a running service, and should be like its peers
+        self._may_be_cold, self.has_own_clients, self.is_mostly_slow = np.zeros((3, 0), np.bool_)
         self._references = References()
         self._bad, self._missing = BadAnswers(), MissingAnswers()
         self._durations = Durations(int(np.count_nonzero(self.hypotheses.symptom == Symptom.SLOW)))
+
+    @property
+    def recent_lags(self) -> RecentLags:
+        """How much slower each server has lately been than its peers."""
+        return self._durations.recent_lags
 
     def regroup(self, positions: Indices, group: Indices, service_of: Indices) -> None:
         """Reorder the servers by their previous positions, and give them these groups.
@@ -81,10 +91,29 @@ class Detector(ServerState):
         """Accept no difference of these servers as one that they have always had."""
         self._is_new[servers] = True
 
+    def note_starts(self, up_s: Floats | None, warm_up_s: PerNode, is_active: Bools) -> Bools:
+        """Note the age of each server, once in each interval; returns bool[N], those that are in their warm-up.
+
+        If all were started together, or have no warm-up, none has this excuse.
+        """
+        if up_s is None:
+            return np.zeros_like(is_active)
+        self._may_be_cold = is_active & (up_s > 0.0) & (up_s < np.maximum(warm_up_s, SETTLE_S)) & (warm_up_s > 0.0)
+        if not self._may_be_cold.any():
+            return self._may_be_cold
+        self._may_be_cold &= is_younger(up_s, self._group, is_active)
+        warms_up = self._may_be_cold & (up_s < warm_up_s)
+        # Neither a warm-up nor a healthy time says how slow a server is now.
+        self.recent_lags.forget(
+            warms_up | (self._may_be_cold & ~self.scores.nats[0, self.hypotheses.symptom >= Symptom.LATE].any(axis=0))
+        )
+        return np.asarray(warms_up)
+
     def acquit(self, servers: Indices | Bools) -> None:
         """Drop the evidence against these servers, and keep their past."""
         self._durations.forget_outliers(servers, np.asarray(self.is_proven[:, servers].any(axis=0)))
         self.scores.forget(servers)
+        self.recent_lags.forget(servers)
         self.is_proven[:, servers] = self.is_suspect[:, servers] = False
 
     def usual_durations(self, group: Indices, server: Indices, route: Indices | None = None) -> Floats:
@@ -134,11 +163,22 @@ class Detector(ServerState):
         if symptom.is_rejection and 2 * np.count_nonzero(has_sign) > len(has_sign):
             return Excuse.SHARED
         if self.scores.is_proven[1, hypotheses, server].any():
-            return None
+            return self._excuse_of_change(server, symptom)
         if not symptom.is_slowness:
             return Excuse.ALWAYS_REJECTING if symptom.is_rejection else None
         was_alike = symptom is Symptom.SLOW and (self._durations.was_alike[server] or self._is_new[server])
         return Excuse.OVERTAKEN if was_alike else Excuse.ALWAYS_SLOWER
+
+    def _excuse_of_change(self, server: int, symptom: Symptom) -> Excuse | None:
+        """Why a server that has become worse may have no fault. Errors have no excuse."""
+        if symptom.is_slowness:
+            if self._may_be_cold[server] and self.recent_lags.is_like_cold_cache()[server]:
+                return Excuse.COLD_CACHE
+            hits_all = self.is_mostly_slow[server]
+        else:
+            largest = self.hypotheses.is_largest & (self.hypotheses.symptom == symptom)
+            hits_all = symptom in (Symptom.ERRORS, Symptom.REFUSED) or self.is_showing()[largest, server].any()
+        return Excuse.ONE_CLIENT if self.has_own_clients[server] and not hits_all else None
 
     def _trust(self) -> Floats:
         return np.maximum(_odds_below(SUSPECT_NATS, self.scores.nats[0]), TRUST_MIN)
@@ -187,7 +227,9 @@ class Detector(ServerState):
         was_alike[Symptom.SLOW] = self._durations.was_alike
         differs, has_changed = self.scores.nats
         learning = _odds_below(LEARNING_NATS, np.where(was_alike[self.hypotheses.symptom], differs, has_changed))
-        learning *= interval.usual
+        # The slower a whole group is than it was, as while its database is, the longer that takes to become usual.
+        surplus = np.bincount(interval.group, (compared.past_lag - HABIT_MAX) * compared.timed).clip(min=0.0)
+        learning *= np.exp(-2.0 * surplus / np.bincount(interval.group, compared.timed).clip(min=1.0))[interval.group]
         usual_requests = np.bincount(interval.group, compared.totals[Sum.REQUESTS])[interval.group]
         passed = np.minimum(interval.seconds / PAST_S, usual_requests / group_sizes(interval.group) / PAST_REQUESTS)
         kept = np.exp(-passed * learning)

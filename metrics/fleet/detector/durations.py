@@ -8,6 +8,7 @@ the variance, and limits the evidence instead: the more often the peers have a s
 import numpy as np
 
 from metrics.fleet.detector.interval import Interval
+from metrics.fleet.detector.recent_lags import RecentLags
 from metrics.fleet.detector.references import PRESENT_REQUESTS, WEIGHT_MIN, Comparison
 from metrics.fleet.detector.scores import REQUEST_NATS_MAX
 from metrics.fleet.detector.server_state import ServerState, sums_of_peers
@@ -30,10 +31,12 @@ class Durations(ServerState):
     Attributes:
         was_alike: bool[N], whether a server has ever been seen to be about as quick as its peers.
         by_chance: float64[N], how much longer than usual a request of a healthy server may take, in their unit.
+        recent_lags: describes the latest intervals.
     """
 
     def __init__(self, hypotheses: int) -> None:
         self.was_alike, self.by_chance = np.zeros(0, np.bool_), np.zeros(0)
+        self.recent_lags = RecentLags()
         # Each of these has a fading sum, and its weight.
         self._habit, self._recent, self._drift, self._scatter, self._wander, self._tail = np.zeros((6, 2, 0))
         self._outliers = np.zeros((hypotheses, 0))  # the intervals among those of `_scatter` that spoke for each
@@ -61,7 +64,9 @@ class Durations(ServerState):
         self._waited_s += interval.seconds
         precision = timed / (variance + timed * WANDER_MIN / self._waited_s)
         self._waited_s *= timed == 0.0
-        tolerated = np.maximum(faulty / 2.0, np.log1p(interval.tolerated / peers))
+        always_tolerated = np.log1p(interval.tolerated / peers)
+        self.recent_lags.add(interval, timed, self._lag, always_tolerated, precision)
+        tolerated = np.maximum(faulty / 2.0, always_tolerated)
         nats = faulty * self._unexplained(compared, variance, tolerated, is_new) * precision
 
         self._outliers += deviation > faulty / 2.0

@@ -9,7 +9,10 @@ import numpy as np
 from metrics.fleet.detector.interval import Symptom
 from metrics.observation import Bools, Floats, Indices
 
-LATE_TIMES = 4.0  # the usual duration, from which a request has `Symptom.LATE`
+# Multiples of the usual duration
+SLOW_TIMES = 1.25  # from which a request or a server is reported as slow
+LATE_TIMES = 4.0  # from which a request has `Symptom.LATE`
+STUCK_TIMES = 12.0  # which a miss of a cache stays below
 
 
 class Hypothesis(NamedTuple):

@@ -28,6 +28,11 @@ def signal_of(symptom: Symptom) -> str:
     return ERRORS if symptom in (Symptom.ERRORS, Symptom.REFUSED) else UNANSWERED
 
 
+def response_times(own_ms: float, peers_ms: float) -> str:
+    """The mean duration of a server beside that of its peers."""
+    return f"response time {own_ms:.0f} ms, peers {peers_ms:.0f} ms"
+
+
 def problems_of(signals: Iterable[str]) -> set[str]:
     """What the signals with these names show. Metrics and counters may both show the same problem."""
     return {name.removesuffix(AT_BALANCER) for name in signals}

@@ -12,6 +12,7 @@ import numpy as np
 
 from metrics.excuses import Excuse, excused_of_all
 from metrics.fleet.activity import WINDOWS_S
+from metrics.fleet.detector.early_signs import early_signs
 from metrics.fleet.detector.proofs import excess_of_fault
 from metrics.fleet.detector.signals import (
     ERRORS,
@@ -21,6 +22,8 @@ from metrics.fleet.detector.signals import (
     UNANSWERED,
     UNPROVEN_MAX,
     rejected_signal,
+    response_times,
+    signal_of,
     unusual_rejections,
 )
 from metrics.fleet.logged.hangs import Hangs
@@ -32,8 +35,10 @@ from metrics.fleet.recent_readings import RecentReadings
 from metrics.fleet.requests.faults import ALL_ROUTES, Fault, FaultKind
 from metrics.fleet.requests.model import RequestModel
 from metrics.fleet.requests.table import Bools, Integers, Requests
+from metrics.fleet.statistics import sum_of_others
+from metrics.fleet.trials import LONGEST_WINDOWS
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
-from metrics.observation import Floats, PerNode, ProvenFaults, RequestCounts, Traffic
+from metrics.observation import Counts, Floats, PerNode, ProvenFaults, RequestCounts, Traffic
 
 SLOW_REQUESTS = "slow requests"  # the name of a signal
 SLOW_WORSE_BY = 0.1
@@ -67,6 +72,7 @@ class LogJudge:
         nothing = np.zeros(0, np.bool_)
         self._servers = LoggedServers((), self._model.group, nothing, nothing, nothing, nothing, nothing, np.zeros(0))
         self._rejected_s = np.zeros(0)  # when each was last proven to reject requests, or was out or on trial for that
+        self._isolated_s = np.zeros(0)  # when each was last out or on trial
         self._faults: list[Fault] = []
         self._suspects: Mapping[int, Suspect] = {}
         self._streams_s: dict[int, float] = {}
@@ -90,7 +96,7 @@ class LogJudge:
         weights = servers.weight * servers.serving * np.where(servers.partly, PART, 1.0)
         in_order = requests[requests.in_order()]
         self._model.add(at_s - length_s, at_s, in_order, self.slower_by_ms, weights)
-        counts = tally(in_order, self._model.was_slow, len(servers.keys))
+        counts = tally(in_order, self._model.was_slow, len(servers.keys), self._model.repeated)
         self._open.add(at_s, requests)
         self.hangs.add(at_s, servers, counts, requests, streams)
         self._streams_s = {
@@ -109,8 +115,15 @@ class LogJudge:
         self._faults = [*self.hangs.faults.values(), *self._model.faults()]
         self._rejected_s[[fault.server for fault in self._faults if fault.kind not in _SIGNALS]] = at_s
         self._rejected_s[(servers.isolated | servers.partly) & self._has_rejected()] = at_s  # its trial needs them
+        self._isolated_s[servers.isolated | servers.partly] = at_s
         self._is_displaced = self._displaced()
         self.hangs.unexplained = [own for own in self.hangs.unexplained if not self._is_displaced[own.server]]
+
+    @property
+    def up_s(self) -> Floats:
+        """float64[N], the time since each server's latest restart that shows in the log, s; or infinite."""
+        restarted_s = self._model.latest.restarted_s
+        return np.where(restarted_s > 0.0, self._at_s - restarted_s, np.inf)
 
     def interrupt(self) -> None:
         """Note that so many lines are missing that the others are no evidence."""
@@ -175,7 +188,7 @@ class LogJudge:
         # A server with a part of its requests must show that it is healthy, which takes more than a lack of proof.
         suspicion = np.where(self._servers.partly, 1.0, self._model.detector.suspicion())
         return replace(
-            _with_older_requests(counts, self._is_displaced),
+            _with_older_requests(self._without_single_clients(counts), self._is_displaced),
             proven=ProvenFaults(*proven) if proven.any() else None,
             excess_max=np.where(
                 by_model, UNPROVEN_MAX * suspicion, np.inf if counts.excess_max is None else counts.excess_max
@@ -188,10 +201,24 @@ class LogJudge:
         proven = {fault.server for fault in self._faults}
         return {server: own for server, own in self._suspects.items() if server not in proven}
 
-    def excuses(self) -> Mapping[int, Excuse]:
-        """Why some servers may have no fault, although the model has proven one."""
+    def early_signs(self) -> dict[int, str]:
+        """The servers with a clear sign of a fault in the latest reading, each with the name of the signal."""
+        return {server: signal_of(own) for server, own in early_signs(self._model.detector, may_stall=True).items()}
+
+    def slower_servers(self) -> dict[int, str]:
+        """The figures of the servers that are slower than their peers beyond chance, even if that is no fault."""
+        sums = self.windows[-1, [Tally.BUSY_S, Tally.TRIES]]
+        took_s, tries = (np.array([own, sum_of_others(own, self._servers.group)]) for own in sums)
+        means_ms = 1000.0 * took_s / np.where(tries > 0.0, tries, np.nan)
+        slower = self._model.detector.recent_lags.slower(*means_ms)
+        return {server: response_times(*means_ms[:, server]) for server in slower}
+
+    def excuses(self, counts: Counts) -> Mapping[int, Excuse]:
+        """Why some servers may have no fault, although the model has proven one. `counts` has their starts."""
+        model = self._model
+        model.detector.note_starts(counts.up_s, counts.warm_up_s, self._servers.serving)
         excuses: dict[int, list[Excuse | None]] = {}
-        for fault in self._faults:
+        for fault in (*self.hangs.faults.values(), *model.faults()):
             excuses.setdefault(fault.server, []).append(fault.excuse)
         return excused_of_all(excuses)
 
@@ -204,11 +231,18 @@ class LogJudge:
             for part in (self._recent, self.hangs, self._open):
                 part.rearrange(positions)
             self._rejected_s = rearranged(self._rejected_s, positions, -math.inf)
+            self._isolated_s = rearranged(self._isolated_s, positions, -math.inf)
             was_serving = rearranged(was_serving, positions, new=False)
         # What was found to be a fault is no excuse, also if it began before this process did.
         self._model.detector.expect_alike(servers.isolated | servers.partly)
         self._model.acquit(np.flatnonzero(was_serving != servers.serving))
         self._servers = servers
+
+    def _without_single_clients(self, counts: RequestCounts) -> RequestCounts:
+        """A signal by which no single client decides the trial of a server."""
+        by_client = self.windows[:, Tally.SLOW_BY_CLIENT if counts.kpi == SLOW_RATIO else Tally.FAILED_BY_CLIENT]
+        on_trial = self._isolated_s >= self._at_s - LONGEST_WINDOWS * WINDOWS_S[-1]
+        return replace(counts, bad=np.maximum(counts.bad - by_client * on_trial, 0.0))
 
     def _has_rejected(self) -> Bools:
         return self._rejected_s > self._at_s - WINDOWS_S[-1]

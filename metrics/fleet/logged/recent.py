@@ -26,10 +26,12 @@ class Tally(IntEnum):
     SLOW = 5  # clearly slower than the peers' on the same route
     BUSY_S = 6  # the sum of all durations, but for those of WebSockets
     MISSING = 7  # the estimated requests that a silent server has got
+    FAILED_BY_CLIENT = 8  # bad answers of any kind that a single client may have caused
+    SLOW_BY_CLIENT = 9
 
 
-def tally(requests: Requests, was_slow: Bools, servers: int) -> Floats:
-    """float64[len(Tally), servers], the counts of these requests."""
+def tally(requests: Requests, was_slow: Bools, servers: int, repeated: Indices) -> Floats:
+    """float64[len(Tally), servers], the counts of these requests; `repeated` is as in `RequestModel`."""
     answer, took_ms = answers_of(requests.status), np.fmax(requests.took_ms, 0.0)
     weights = {
         Tally.TRIES: None,
@@ -43,6 +45,8 @@ def tally(requests: Requests, was_slow: Bools, servers: int) -> Floats:
     counts = np.zeros((len(Tally), servers))
     for row, weight in weights.items():
         counts[row] = np.bincount(requests.server, weight, servers)
+    for row, is_bad in ((Tally.FAILED_BY_CLIENT, answer != Answer.GOOD), (Tally.SLOW_BY_CLIENT, was_slow)):
+        counts[row] = np.bincount(requests.server[repeated], is_bad[repeated], servers)
     return counts
 
 

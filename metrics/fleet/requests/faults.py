@@ -7,14 +7,13 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 from metrics.excuses import Excuse
-from metrics.fleet.detector.hypotheses import LATE_TIMES
+from metrics.fleet.detector.hypotheses import LATE_TIMES, SLOW_TIMES
 from metrics.fleet.detector.interval import NO_ROUTE, Symptom
 from metrics.fleet.requests.table import Answer
 from metrics.number_text import percent, quantity
 from metrics.time_text import duration
 
 ALL_ROUTES = NO_ROUTE
-SLOW_TIMES = 1.25  # the usual duration on its route, from which a request is reported as slow
 
 
 class FaultKind(StrEnum):
@@ -83,6 +82,8 @@ class Fault:
         took_ms, peers_ms: the median duration, for a slow tail that of the slow requests; NaN if it is unknown.
         route: the route that has nearly all bad requests, to which shares and durations then refer; or `ALL_ROUTES`.
         excuse: why the server differs from its peers although it has not changed; None if it has.
+        restarted_s: the server's latest restart before the fault; minus infinity without one.
+        severe_s: the latest time at which it was slower than a cold cache explains; minus infinity if it never was.
     """
 
     server: int
@@ -98,6 +99,8 @@ class Fault:
     peers_ms: float = math.nan
     route: int = ALL_ROUTES
     excuse: Excuse | None = None
+    restarted_s: float = -math.inf
+    severe_s: float = -math.inf
 
     def slow_above(self) -> str | None:
         """What the bad requests took longer than; None if the fault is no slowness."""

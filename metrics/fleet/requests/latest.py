@@ -23,11 +23,13 @@ class LatestRequests(ServerState):
     Attributes:
         count: intp[N], of all requests so far.
         last_s: float64[N], the time of the latest one.
+        restarted_s: float64[N], the latest restart, as set by the caller; 0 without one.
         client: that of each request.
     """
 
     def __init__(self) -> None:
         self.count, self.last_s = np.zeros(0, np.intp), np.zeros(0)
+        self.restarted_s = np.zeros(0)
         self.client, self._route, self._symptoms = np.zeros((3, KEPT, 0), np.int64)
         self._at_s, self._took_ms = np.zeros((2, KEPT, 0))
 

@@ -9,11 +9,12 @@ from typing import NamedTuple
 import numpy as np
 
 from metrics.fleet.detector.detector import Detector
-from metrics.fleet.detector.hypotheses import LATE_TIMES
+from metrics.fleet.detector.hypotheses import LATE_TIMES, SLOW_TIMES, STUCK_TIMES
 from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
 from metrics.fleet.detector.scores import PROOF_NATS
+from metrics.fleet.detector.starts import PAUSE_S, REFUSED_MIN
 from metrics.fleet.requests.clients import RepeatedClients
-from metrics.fleet.requests.faults import KINDS, SLOW_TIMES, Fault, FaultKind
+from metrics.fleet.requests.faults import KINDS, Fault, FaultKind
 from metrics.fleet.requests.latest import LatestRequests
 from metrics.fleet.requests.table import NO_ANSWER, Answer, Bools, Indices, Integers, Requests, answers_of
 from metrics.observation import Floats, PerNode
@@ -48,11 +49,13 @@ class RequestModel:
         group: intp[N], equal for peers.
         latest: a sample of each server's requests.
         was_slow: for each request of the latest interval, whether it took clearly longer than the peers' do.
+        repeated: the rows of its bad requests that a single client may have caused.
     """
 
     def __init__(self) -> None:
         self.detector, self.latest = Detector(), LatestRequests()
         self.was_slow: Bools = np.zeros(0, np.bool_)
+        self.repeated: Indices = np.zeros(0, np.intp)
         self._clients = RepeatedClients()
         self.group: Indices = np.zeros(0, np.intp)
         self.at_s = 0.0
@@ -111,10 +114,15 @@ class RequestModel:
         repeated = np.flatnonzero(self._clients.among(requests, by_peers, self.group, self.latest))
         sums = _sums(pair, symptom, took_ms, len(pairs))
         evidence = sums - _sums(pair[repeated], symptom[repeated], took_ms[repeated], len(pairs))
+        self.repeated = repeated
+        self._note_refusals(requests, symptom, np.bincount(server, evidence[Symptom.REFUSED]) >= REFUSED_MIN)
         weights = np.where(self.latest.count > 0, weights, 0.0)
         is_silent = (np.bincount(server, minlength=len(self.group)) == 0) & (weights > 0.0)
         is_overdue = self.latest.overdue(to_s, is_silent, self.group)
-        interval = Interval(to_s - from_s, self.group, server, route, sums, evidence, knows_clients=True)
+        is_stuck = took_ms > STUCK_TIMES * usual_ms
+        is_stuck[repeated] = False
+        stuck = np.bincount(requests.server[is_stuck], minlength=len(self.group)).astype(np.float64)
+        interval = Interval(to_s - from_s, self.group, server, route, sums, evidence, knows_clients=True, stuck=stuck)
         scores_before = self.detector.scores.nats[0].copy()
         self.detector.add(
             interval._replace(unit_s=0.001, tolerated=tolerated_ms, weights=weights, is_overdue=is_overdue)
@@ -146,6 +154,7 @@ class RequestModel:
         proof = self.detector.proof(hypothesis, server)
         fault = self.latest.described(server, symptom, self.at_s - proof.age_s, self.group)
         excuse = self.detector.excuse(server, symptom)
+        fault = replace(fault, restarted_s=float(self.latest.restarted_s[server]) or -np.inf)
         return replace(fault, requests=round(proof.requests), bad=round(proof.bad), excuse=excuse)
 
     def acquit(self, servers: Indices) -> None:
@@ -155,6 +164,14 @@ class RequestModel:
             self.detector.acquit(servers)
             self.latest.forget(servers)
             self._clients.forget(servers)
+
+    def _note_refusals(self, requests: Requests, symptom: Integers, servers: Bools) -> None:
+        """Note a restart of those of these servers that have refused several requests in a row."""
+        for server in np.flatnonzero(servers).tolist():
+            rows = np.flatnonzero(requests.server == server)
+            in_a_row = np.convolve(symptom[rows] == Symptom.REFUSED, np.ones(REFUSED_MIN), "valid") == REFUSED_MIN
+            if in_a_row.any():
+                self.latest.restarted_s[server] = requests.at_s[rows[in_a_row.nonzero()[0][-1]]]
 
     def _follow_faults(self, requests: Requests, symptoms: Integers, scores: Floats) -> list[Fault]:
         """Begin, extend and end faults by the requests of the latest interval.
@@ -181,12 +198,15 @@ class RequestModel:
                 state = _extended(self._open[key], requests.at_s[own], symptoms[own] >> symptom & 1, goes_on=goes_on)
             if key in proven:
                 excuse = detector.excuse(server, symptom) if state.fault.excuse else None
-                self._open[key] = state._replace(fault=replace(state.fault, excuse=excuse))
+                severe_s = state.fault.severe_s if detector.recent_lags.is_like_cold_cache()[server] else self.at_s
+                self._open[key] = state._replace(fault=replace(state.fault, excuse=excuse, severe_s=severe_s))
                 continue
             del self._open[key]
             waited_s = requests.took_ms[own[0]] / 1000.0 if own.size else 0.0
             if symptom is not Symptom.SILENT or waited_s >= WAITED * (state.fault.until_s - state.fault.since_s):
                 ended.append(state.fault)
+            elif state.fault.until_s - state.fault.since_s >= PAUSE_S:
+                self.latest.restarted_s[server] = state.fault.until_s
         return ended
 
 

@@ -14,28 +14,23 @@ import numpy as np
 
 from metrics.excuses import Excuse
 from metrics.fleet.detector.detector import Detector
-from metrics.fleet.detector.hypotheses import LATE_TIMES
+from metrics.fleet.detector.hypotheses import LATE_TIMES, SLOW_TIMES, STUCK_TIMES
 from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
 from metrics.fleet.detector.proofs import Proof
+from metrics.fleet.detector.recent_lags import RECENT_S
 from metrics.fleet.detector.references import WEIGHT_MIN
 from metrics.fleet.detector.scores import SCORE_MAX
 from metrics.fleet.detector.server_state import sums_by
 from metrics.fleet.histograms import Histograms
 from metrics.fleet.model import TRIAL_NATS, accumulated
-from metrics.fleet.requests.faults import SLOW_TIMES
 from metrics.fleet.scraped.scrapes import Scrapes, Standing
-from metrics.fleet.statistics import TINY, group_quantile, group_sizes
-from metrics.fleet.warm_up import SETTLE_S, YOUNGER
+from metrics.fleet.statistics import TINY, group_sizes
 from metrics.observation import Bools, Floats, Indices, NodeId
 
-STUCK_TIMES = 12.0  # the usual duration, which a miss of a cache stays below
 MACHINE_TIMES = 5.0  # the peers' duration, which a slower machine stays below
-STUCK_PER_LAG = 0.15  # the most stuck requests of a cold cache, for each unit of the logarithm of its durations
 CACHE_WAIT_S = 300.0  # for which slowness on only some routes may be a cache that fills
 LARGE = 0.2  # a share, a suspicion or a lag that is beyond everyday differences
 CONFIRMED_S = 120.0  # with which the evidence for a proven fault fades, unless new requests confirm it
-LATEST_S = 60.0  # with which the figures of a server fade
-BEHIND_S = 90.0  # after which a small difference is reported
 JOINED_REQUESTS = 100.0  # of its peers before its first, from which a server has joined later
 _STUCK = ROWS  # a further row of sums
 # On a single route, one client may cause the errors. So they count like rejections, only in place of other answers.
@@ -97,7 +92,7 @@ class Examination:
     def __init__(self, kind: Symptom, nodes: Sequence[NodeId], group: Indices, seconds: float) -> None:
         self.kind, self.group, self._seconds = kind, group, seconds
         self.detector = _ConfirmingDetector([kind, *_SHOWN_BY.get(kind, ())])
-        self.detector.resize(len(nodes))
+        self.detector.regroup(np.full(len(nodes), -1), group, group)
         self.totals = np.zeros((ROWS, len(nodes)))
         self._of_routes = _ConfirmingDetector(_ON_A_ROUTE.get(kind, ())[1:])
         self._numbers = {node: number for number, node in enumerate(nodes)}
@@ -107,8 +102,7 @@ class Examination:
         self._latest = np.zeros((2, ROWS + 1, 0))  # the fading sums of each pair, and what they would be at its peers
         # The requests of each server so far, and those that an average one had before its first.
         self._requests, self._missed = np.zeros((2, len(nodes)))
-        self._behind_s = np.zeros(len(nodes))  # for how long each has been slower than its peers in every interval
-        self._is_young, self._may_be_cold = np.zeros((2, len(nodes)), np.bool_)
+        self._has_warm_up = np.zeros(len(nodes), np.bool_)
 
     def follow(self, scrapes: Scrapes) -> None:
         """Find its servers in the scrapes that `add` gets next."""
@@ -140,7 +134,8 @@ class Examination:
         sums = np.where(takes_part[server] & (sums[Sum.REQUESTS] > 0.0) & np.isfinite(sums), sums, 0.0)
         suspicion, weights = detector.suspicion(), takes_part.astype(np.float64)
         interval = Interval(self._seconds, self.group, server, self._route, sums[:ROWS], sums[:ROWS], weights=weights)
-        detector.add(interval._replace(unit_s=1.0, tolerated=standing.tolerated_s))
+        stuck = sums_by(server, sums[_STUCK:], len(self.group))[0]
+        detector.add(interval._replace(unit_s=1.0, tolerated=standing.tolerated_s, stuck=stuck))
         detector.confirm(self._seconds, is_valid)
         if self.kind in _ON_A_ROUTE and len(self._routes) > 1:
             self._judge_routes(sums, weights[server])
@@ -153,10 +148,12 @@ class Examination:
         peers = sums_by(self._route_group, sums, len(server))[:, self._route_group] - sums
         expected = peers * (sums[Sum.REQUESTS] / np.maximum(peers[Sum.REQUESTS], WEIGHT_MIN))
         begins = (suspicion < LARGE) & (detector.suspicion() >= LARGE)  # what came before would dilute the figures
-        self._latest *= np.exp(-self._seconds / LATEST_S) * ~begins[server]
-        self._latest += (compared := np.array([sums, expected]) * (peers[Sum.REQUESTS] > WEIGHT_MIN))
-        lag = np.bincount(server, np.subtract(*compared[:, Sum.LOG_DURATION]), len(self.group))
-        self._behind_s = (self._behind_s + self._seconds * (requests > 0.0)) * (lag >= LARGE * requests)
+        self._latest *= np.exp(-self._seconds / RECENT_S) * ~begins[server]
+        self._latest += np.array([sums, expected]) * (peers[Sum.REQUESTS] > WEIGHT_MIN)
+        others = self._latest[:, Sum.REQUESTS] - self._latest[:, Symptom.SLOW]
+        quick, quick_at_peers = sums_by(server, others, len(self.group))
+        detector.is_mostly_slow = 2.0 * quick < quick_at_peers
+        detector.has_own_clients[:] = standing.has_own_clients
 
     def faults(self) -> Iterator[Fault]:
         """A fault of each server that shows any; if possible, one without an excuse.
@@ -194,27 +191,18 @@ class Examination:
         timed = np.bincount(self._server, self._latest[0, Sum.TIMED], len(self.group))
         return np.exp(sums_by(self._server, self._latest[:, Sum.LOG_DURATION], len(self.group)) / (timed + TINY))
 
-    def slower(self) -> Bools:
-        """bool[N], the servers that have been slower than their peers for a while, if only a little."""
-        own_s, peers_s = self.durations_s()
-        return np.asarray((own_s > SLOW_TIMES * peers_s) & ((self._behind_s >= BEHIND_S) | self.has_changed()))
-
     def _has_large_fault(self) -> Bools:
         """bool[H, pairs], the proofs that count on a single route."""
         return np.asarray(self._of_routes.scores.is_proven.all(axis=0) & (self._of_routes.hypotheses.size >= LARGE))
 
     def _note_starts(self, standing: Standing) -> Bools:
-        """Return bool[N], the servers that warm up. If all were started together, none has that excuse."""
-        up_s, self._may_be_cold = standing.up_s, standing.warm_up_s > 0.0
-        self._is_young = (up_s > 0.0) & (up_s < np.maximum(standing.warm_up_s, SETTLE_S * self._may_be_cold))
-        if not self._is_young.any():
-            return self._is_young
-        oldest_s = group_quantile(np.where(standing.is_active, up_s, np.nan), self.group, 1.0)[self.group]
-        self._is_young &= standing.is_active & (up_s < YOUNGER * oldest_s)
-        warms_up = self._is_young & (up_s < standing.warm_up_s)
-        self.detector.acquit(warms_up)
-        self._of_routes.acquit(warms_up[self._server])
-        return np.asarray(warms_up)
+        """Return bool[N], the servers that warm up."""
+        self._has_warm_up = standing.warm_up_s > 0.0
+        warms_up = self.detector.note_starts(standing.up_s, standing.warm_up_s, standing.is_active)
+        if warms_up.any():
+            self.detector.acquit(warms_up)
+            self._of_routes.acquit(warms_up[self._server])
+        return warms_up
 
     def _add_durations(self, sums: Floats, scrapes: Scrapes, row: int, tolerated_s: Floats) -> None:
         """Fill in the rows that follow from the histograms."""
@@ -270,12 +258,12 @@ class Examination:
 
     def _excuse_of_slowness(self, server: int, excuse: Excuse | None, latest: Floats, age_s: float) -> Excuse | None:
         """The detector's excuse, corrected by the age of the server and by the pattern of its `latest` routes."""
-        requests, (lag, stuck) = latest[0, Sum.REQUESTS], np.subtract(*latest[:, [Sum.LOG_DURATION, _STUCK]])
-        times = np.exp(lag.sum() / (requests.sum() + TINY))
+        requests, lag = latest[0, Sum.REQUESTS], np.subtract(*latest[:, Sum.LOG_DURATION])
+        times = self.detector.recent_lags.times()[server]
         if excuse is Excuse.ALWAYS_SLOWER and self._missed[server] >= JOINED_REQUESTS and times > MACHINE_TIMES:
             return None  # it has joined later, and may have had its fault from the start
-        if excuse is not None or times > LATE_TIMES or stuck.sum() > STUCK_PER_LAG * lag.sum():
+        if excuse is not None or not self.detector.recent_lags.is_like_cold_cache()[server]:
             return excuse
         has_quick_route = ((requests >= LARGE * requests.mean()) & (lag < np.log(SLOW_TIMES) * requests)).any()
-        is_cold = self._is_young[server] or (has_quick_route and len(requests) > 1 and age_s < CACHE_WAIT_S)
-        return Excuse.COLD_CACHE if is_cold and self._may_be_cold[server] else None
+        is_cold = has_quick_route and len(requests) > 1 and age_s < CACHE_WAIT_S
+        return Excuse.COLD_CACHE if is_cold and self._has_warm_up[server] else None

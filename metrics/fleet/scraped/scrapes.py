@@ -31,6 +31,7 @@ class Standing(NamedTuple):
         is_active: whether each is in service.
         evidence_s, up_s, warm_up_s: as in `Counts`. The first two are negative before a start or a return.
         tolerated_s: by how much each may always be slower than its peers.
+        has_own_clients: whether its clients stay with it.
     """
 
     is_active: Bools
@@ -38,6 +39,7 @@ class Standing(NamedTuple):
     up_s: Floats
     warm_up_s: Floats
     tolerated_s: Floats
+    has_own_clients: Bools | bool = False
 
     def earlier(self, by_s: float) -> "Standing":
         """The state so much earlier. A server that was out of service then had no requests, so all count as active."""

@@ -297,6 +297,19 @@ def test_the_answer_says_why_a_server_is_not_drained(iace, requests, settings, c
     assert cause in text.partition("IACE would not have drained it: ")[2], text
 
 
+@pytest.mark.parametrize(("ms", "expected"), [(60, []), (400, [BAD])], ids=["a cold cache", "a fault"])
+@pytest.mark.parametrize("refuses", [False, True], ids=["a pause", "refused requests"])
+def test_a_restarted_server_may_be_slow(iace, refuses, ms, expected):
+    """It has a warm-up, and then time for its cache."""
+    requests = with_fault(requests=healthy(length_s=420, per_second=36), until_s=np.inf, ms=ms)
+    if refuses:
+        requests = with_fault(requests=requests, from_s=ONSET_S - 2, until_s=ONSET_S, status=502, ms=1)
+    else:
+        requests = [r for r in requests if r.server != BAD or not ONSET_S - 30 <= r.end_s < ONSET_S]
+    first = isolations(iace(requests, "--format", "json")[1])[:1]
+    assert first == [(server, pytest.approx(ONSET_S + 180, abs=5)) for server in expected]
+
+
 def test_guards_and_settings_apply(iace):
     """One of two servers is not drained, and a new server may be slow while it warms up."""
     _, text = iace(with_fault(lambda r: r.server.startswith("10.0.0.1"), requests=healthy(servers=2)))

@@ -22,9 +22,19 @@ from controller.plant import PlantInfo
 from controller.system.http_client import NoAnswerError
 from metrics.errors import PlantUnavailableError
 from metrics.excuses import EXCUSED, Excuse
+from metrics.fleet.logged.judge import SLOW_REQUESTS
 from metrics.fleet.peers import PeerComparison, look_bad
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
-from metrics.observation import Activity, BalancerNote, Count, MissingSource, RequestCounts, Topology
+from metrics.observation import (
+    Activity,
+    BalancerNote,
+    Count,
+    CounterTraits,
+    MissingSource,
+    ProvenFaults,
+    RequestCounts,
+    Topology,
+)
 from metrics.store.activity_store import ActivityStore
 
 ALWAYS_SLOWER = EXCUSED[Excuse.ALWAYS_SLOWER]
@@ -203,6 +213,7 @@ class Source(EvidenceSource):
     def __init__(self, clock, interval_s, *signals, nodes=5):
         self.clock, self.interval_s, self.signals, self.problem = clock, interval_s, signals, ""
         self.nodes, self.not_comparable, self.not_judged, self.excuses = nodes, {}, {}, {}
+        self.traits = self.admission = None
 
     past_interval_s = property(lambda self: self.interval_s)
 
@@ -218,7 +229,8 @@ class Source(EvidenceSource):
     def latest(self, span, admission, ends_s):
         self.now_s(ends_s)
         signals = {"requests": self.signals, "gauges": (), "not_comparable": self.not_comparable}
-        signals["not_judged"] = self.not_judged
+        signals |= {"not_judged": self.not_judged, "traits": self.traits}
+        self.admission = admission
         times_s = (span.start_s + span.step_s * np.arange(span.count)).tolist()
         observations = [observe(at_s, TOPOLOGY, admission, np.inf, **signals) for at_s in times_s]
         return [replace(own, fleet=own.fleet.with_excuses(self.excuses)) for own in observations]
@@ -248,6 +260,25 @@ class Both:
         """For each of the next seconds, the servers that look bad."""
         bad = [look_bad(self.tick(), TOPOLOGY) for _ in range(seconds)]
         return [[NODES[node] for node in np.flatnonzero(nodes)] for nodes in bad]
+
+
+def test_the_metrics_learn_of_sticky_clients_from_the_counters():
+    """HAProxy shows its cookies only there."""
+    both = Both()
+    both.counters.traits = CounterTraits(with_own_clients=frozenset({"s3"}))
+    for _ in range(20):
+        both.tick()
+    assert [own.name for own in both.metrics.admission.members if own.keeps_clients] == ["s3"]
+
+
+@pytest.mark.parametrize("is_proven", [False, True])
+def test_one_client_is_no_excuse_if_a_log_proves_the_slowness(is_proven):
+    """A log knows the clients, and metrics do not."""
+    proven = ProvenFaults(*np.tile(10.0 * (np.array(NODES) == "s3"), (5, 1))) if is_proven else None
+    logged = replace(counts(SLOW_REQUESTS, SLOW_RATIO, 0.2), proven=proven)
+    both = Both(metrics=[counts("slow", SLOW_RATIO, 0.2)], counters=[logged])
+    both.metrics.excuses = {"s3": EXCUSED[Excuse.ONE_CLIENT]}
+    assert ("s3" in both.tick().excuses) != is_proven
 
 
 def test_failures_are_never_added_up():

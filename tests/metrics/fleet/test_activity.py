@@ -9,8 +9,9 @@ from fleet_nodes import errors, seen, serving
 from queueing_servers import Fault, late
 
 from metrics.excuses import EXCUSED, Excuse
-from metrics.fleet.activity import GAP_MAX_S, ActivityEvidence
+from metrics.fleet.activity import ActivityEvidence
 from metrics.fleet.coverage import idle_by_chance, incomparable
+from metrics.fleet.detector.starts import PAUSE_S
 from metrics.fleet.peers import PeerComparison
 from metrics.fleet.service_totals import fleet_shares
 from metrics.observation import Activity, Count, Observation, Topology
@@ -124,7 +125,7 @@ def test_a_long_gap_is_no_evidence():
     servers = CountedServers(seed=6)
     watch = Watch(servers).take(servers.seconds(70))
     (after,) = servers.seconds(1, {3: Fault(errors=1.0)})
-    watch.take([Activity(after.at_s + 30.0, GAP_MAX_S + 1.0, after.servers, after.counts)])
+    watch.take([Activity(after.at_s + 30.0, PAUSE_S + 1.0, after.servers, after.counts)])
     assert watch.evidence.evidence_s.tolist() == [0.0] * 10
     assert np.isnan(watch.reading.score).all()
 

@@ -25,6 +25,7 @@ def first_verdict_s(usual_ms, *periods):
             times = np.array([own or 0.0, peers, peers, peers])
             counts[Count.TOOK_MS] = 20.0 * usual_ms * times * chance.lognormal(0.0, 0.03, len(NAMES))
             evidence.add(Activity(at_s, 1.0, NAMES, counts), GROUP)
+            evidence.note_starts(evidence.evidence_s, warm_up_s=180.0)
             if at_s % 5 == 0 and is_bad(evidence):
                 return at_s
     return None

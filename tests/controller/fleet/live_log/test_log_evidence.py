@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 from logging_servers import START_S, LeastTime, LoggingServers, UnknownMethod, governed_by_log, log_line
-from queueing_servers import Fault, QueueingServers, Service
+from queueing_servers import Client, Fault, QueueingServers, Service
 
 from controller.fleet.balancers.kind import Member
 from controller.fleet.live_log.follower import TOO_MANY, NewLines
@@ -53,6 +53,22 @@ def test_a_bad_server_is_out_within_seconds(fault, within_s):
     ((server, after_s),) = isolations(govern(shop(fault)).run())
     assert server == "web1"
     assert after_s <= within_s
+
+
+@pytest.mark.parametrize("with_counters", [False, True])
+@pytest.mark.parametrize("is_client", [False, True])
+def test_the_log_gives_the_early_signs(with_counters, is_client):
+    """Errors of a server are one, and those of a single client are none."""
+
+    class CheapWeights(LoggingServers):
+        has_cheap_weights = True
+
+    service = shop("" if is_client else "only errors")
+    governed = govern(service, with_counters=with_counters, simulate=CheapWeights, from_s=1.0)
+    if is_client:
+        governed.servers.add_client(Client(20.0, status=500, server="web1"), FAULT_S, FAULT_S + 5.0)
+    ticks = [governed.run(FAULT_S + second).latest.findings.counts for second in range(1, 5)]
+    assert {node for counts in ticks for node in counts.early_signs} == (set() if is_client else {"web1"})
 
 
 def test_quick_wrong_answers_are_a_fault():

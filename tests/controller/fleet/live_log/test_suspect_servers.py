@@ -30,7 +30,7 @@ def suspects_of(own, peers_bad=0.0, *, keeps_clients=False, seconds=90, clients=
         server, status, took_ms = (np.array(column) for column in zip(*rows, strict=True))
         requests = Requests(np.full(len(rows), second + 0.5), server, server * 0, status, took_ms, clients(server))
         model.add(second, second + 1.0, requests)
-        recent.add(second + 1.0, 1.0, tally(requests, model.was_slow, 6))
+        recent.add(second + 1.0, 1.0, tally(requests, model.was_slow, 6, model.repeated))
         found.append(suspects(model, servers, recent.totals(SUMMED_S)))
     return found
 

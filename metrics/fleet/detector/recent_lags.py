@@ -1,0 +1,50 @@
+"""Describes by how much each server has lately been slower than its peers, whether or not that is a fault."""
+
+import numpy as np
+
+from metrics.fleet.detector.hypotheses import LATE_TIMES, SLOW_TIMES
+from metrics.fleet.detector.interval import Interval
+from metrics.fleet.detector.server_state import ServerState, sums_of_peers
+from metrics.fleet.statistics import TINY
+from metrics.observation import Bools, Floats
+
+RECENT_S = 60.0  # with which the figures of a server fade
+BY_CHANCE = 2.0  # standard deviations of a lag, or stuck requests; a report needs twice as much
+STUCK_PER_LAG = 0.15  # the most stuck requests of a cold cache, for each unit of the logarithm of its durations
+
+
+class RecentLags(ServerState):
+    """Fading sums for each of N servers."""
+
+    def __init__(self) -> None:
+        self._timed = np.zeros(0)
+        self._lag = np.zeros(0)  # of each of these requests
+        self._beyond = np.zeros(0)  # the same without the lag that is too small to report
+        self._stuck = np.zeros(0)  # requests beyond the peers' share
+        self._precision = np.zeros(0)  # of the mean lag
+
+    def add(self, interval: Interval, timed: Floats, lag: Floats, tolerated: Floats, precision: Floats) -> None:
+        """Take in the mean `lag` of so many requests, of which a part is always `tolerated`."""
+        kept = np.exp(-interval.seconds / RECENT_S)
+        self._timed = self._timed * kept + timed
+        self._lag = self._lag * kept + lag * timed
+        self._beyond = self._beyond * kept + (lag - np.maximum(tolerated, np.log(SLOW_TIMES))) * timed
+        self._precision = self._precision * kept + precision
+        self._stuck *= kept
+        if interval.stuck is not None and interval.stuck.any():
+            peers_stuck, peers_timed = sums_of_peers(np.array([interval.stuck, timed]), interval.group)
+            self._stuck += interval.stuck - timed * peers_stuck / np.maximum(peers_timed, 1.0)
+
+    def times(self) -> Floats:
+        """float64[N], the multiple of its peers' time that each server takes."""
+        return np.exp(self._lag / (self._timed + TINY))
+
+    def slower(self, own: Floats, peers: Floats) -> list[int]:
+        """The servers that are slower, and neither slightly nor by chance. The durations to be shown must agree."""
+        is_clear = self._lag * np.sqrt(self._precision) > 2.0 * BY_CHANCE * self._timed
+        return list(np.flatnonzero(is_clear & (self._beyond > 0.0) & (own > peers)).tolist())
+
+    def is_like_cold_cache(self) -> Bools:
+        """bool[N], the servers that are not clearly slower than the misses of a cache would make them."""
+        deviations = np.log(self.times() / LATE_TIMES) * np.sqrt(self._precision)
+        return (deviations <= BY_CHANCE) & (self._stuck <= STUCK_PER_LAG * np.abs(self._lag) + BY_CHANCE)
