@@ -4,7 +4,7 @@ It was proven bad before. So `bad_min` bad requests of the same kind fail its tr
 the same time: that needs neither a full window nor a confirmation. Wald's sequential test weighs its good requests. A
 few rule out that it fails often, and about ninety rule out a fault of one request in twenty.
 
-Counters have no single durations, so a server fails as soon as the detector suspects it of slowness again. Slow
+With counters or a log, a server also fails as soon as the detector suspects it of slowness again. Slow
 requests in a histogram must also show in the windows, since only these know routes and cold caches.
 
 A repaired server may be slow while it warms up. Each slow reading then begins its trial anew, so it keeps its low
@@ -19,7 +19,6 @@ from __future__ import annotations
 
 import math
 from collections import deque
-from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
@@ -118,15 +117,13 @@ class _Tick:
     def __init__(self, findings: PeerFindings, at_s: float) -> None:
         self.fleet, self.topology, self.nodes, self.at_s = findings.fleet, findings.topology, findings.nodes, at_s
         self._peers = self.fleet.servers.active() & ~(findings.score > 1.0)
-        self._sums: dict[str, tuple[Floats, Floats]] = {}
 
-    def of_peers(self, name: str, rows: Callable[[], Sequence[Floats]], index: int) -> Floats:
-        """The sums of some rows over the healthy peers of the server at this index; `name` identifies the rows."""
-        if name not in self._sums:
-            own = np.nan_to_num(np.array(rows()) * self._peers, posinf=0.0)
-            self._sums[name] = own, np.array([np.bincount(self.topology.cluster_of, row) for row in own])
-        own, sums = self._sums[name]
-        return np.asarray(np.maximum(sums[:, self.topology.cluster_of[index]] - own[:, index], 0.0))
+    def latest(self, counts: RequestCounts, index: int) -> tuple[Floats, Floats]:
+        """The bad and all requests in the shortest window: of the server at this index, and of its healthy peers."""
+        is_peer = self._peers & (self.topology.cluster_of == self.topology.cluster_of[index]) & (counts.of[0] > 0.0)
+        is_peer[index] = False
+        window = np.array([counts.bad[0], counts.of[0]])
+        return np.nan_to_num(window[:, index], posinf=0.0), np.nan_to_num(window[:, is_peer], posinf=0.0).sum(axis=1)
 
     def limit(self, limit: float | Floats, index: int) -> float:
         """A limit of all servers or of each, for the server at this index."""
@@ -148,7 +145,7 @@ class _Trial:
     drained_s: float
     began_s: float = 0.0
     is_drained: bool = True
-    tests: dict[str, _RequestTest | _SecondsTest] = field(default_factory=dict)
+    tests: dict[str, _RequestTest] = field(default_factory=dict)
     result: Trial = Trial(TrialResult.OPEN, 0.0)  # noqa: RUF009 - it is immutable
     failure: _Failure | None = None
     was_slow: bool = False
@@ -173,10 +170,11 @@ class _Trial:
         for column, counts in enumerate(tick.fleet.counts.requests):
             if counts.kpi == SLOW_RATIO and SLOW_RATIO not in self.faults:
                 continue
-            test = self.tests.setdefault(counts.name, _RequestTest() if counts.counts_requests else _SecondsTest())
+            test = self.tests.setdefault(counts.name, _RequestTest())
+            judge = test.add if counts.counts_requests else _by_slow_seconds
             if is_drained:
                 test.wait(tick, counts, index)
-            elif (verdict := test.add(tick, counts, index, self.began_s)) is not None:
+            elif (verdict := judge(tick, counts, index, self.began_s)) is not None:
                 judged.append(verdict.trial)
                 if is_warming_up and counts.kpi == SLOW_RATIO:
                     is_slow |= verdict.trial.result in (TrialResult.DOUBTFUL, TrialResult.RARELY_BAD)
@@ -243,22 +241,16 @@ class _RequestTest:
 
     def wait(self, tick: _Tick, counts: RequestCounts, index: int) -> None:
         """Take in a tick of the drain."""
-        self._idle, self._peers_before = self._latest(tick, counts, index)
+        self._idle, self._peers_before = tick.latest(counts, index)
 
     def forget_requests(self) -> None:
         """Count the server's requests anew."""
         self._totals.clear()
 
-    @staticmethod
-    def _latest(tick: _Tick, counts: RequestCounts, index: int) -> tuple[Floats, Floats]:
-        """The bad and all requests in the shortest window, of a server and of its peers."""
-        peers = tick.of_peers(counts.name, lambda: [counts.bad[0] * (counts.of[0] > 0.0), counts.of[0]], index)
-        return np.nan_to_num([counts.bad[0, index], counts.of[0, index]], posinf=0.0), peers
-
     def add(self, tick: _Tick, counts: RequestCounts, index: int, began_s: float) -> _Verdict | None:
         """Take in a tick of the trial; None if the peers have no requests by this signal."""
         window_s, elapsed_s = counts.windows_s[0], tick.at_s - began_s
-        own, peers = self._latest(tick, counts, index)
+        own, peers = tick.latest(counts, index)
         if elapsed_s < window_s:  # it reaches back into the drain, which would dilute a new fault of all servers
             own = np.maximum(own - self._idle, 0.0)
             new_bad, new = np.maximum(peers - self._peers_before * (1.0 - elapsed_s / window_s), 0.0)
@@ -295,20 +287,11 @@ class _RequestTest:
         return np.array([np.interp(at_s, times_s, column) for column in totals.T])
 
 
-class _SecondsTest:
-    """Follows a signal that counts slow seconds. Quick ones say less than their requests, which other signals count."""
-
-    def wait(self, tick: _Tick, counts: RequestCounts, index: int) -> None:
-        """Take in a tick of the drain."""
-
-    def forget_requests(self) -> None:
-        """Count the server's requests anew."""
-
-    def add(self, tick: _Tick, counts: RequestCounts, index: int, began_s: float) -> _Verdict | None:
-        """Take in a tick of the trial; None while nothing speaks against the server."""
-        trial, elapsed_s = Trial(TrialResult.DOUBTFUL, 0.0), tick.at_s - began_s
-        if counts.in_doubt is not None and counts.in_doubt[index]:
-            own = Measured(1.0, elapsed_s, elapsed_s)
-            return _Verdict(trial, Basis(Check.TRIAL, own, Measured(0.0), Counted.TIME, elapsed_s))
-        is_slow = counts.bad[0, index] > tick.limit(counts.worse_by, index) * counts.of[0, index]
-        return _Verdict(trial) if is_slow else None
+def _by_slow_seconds(tick: _Tick, counts: RequestCounts, index: int, began_s: float) -> _Verdict | None:
+    """The verdict of a signal that counts them. Quick seconds give none: other signals count their requests."""
+    trial, elapsed_s = Trial(TrialResult.DOUBTFUL, 0.0), tick.at_s - began_s
+    if counts.in_doubt is not None and counts.in_doubt[index]:
+        own = Measured(1.0, elapsed_s, elapsed_s)
+        return _Verdict(trial, Basis(Check.TRIAL, own, Measured(0.0), Counted.TIME, elapsed_s))
+    is_slow = counts.bad[0, index] > tick.limit(counts.worse_by, index) * counts.of[0, index]
+    return _Verdict(trial) if is_slow else None

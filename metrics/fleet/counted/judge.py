@@ -11,7 +11,6 @@ from metrics.fleet.counted.open_requests import OpenRequests
 from metrics.fleet.detector.detector import Detector
 from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
 from metrics.fleet.detector.proofs import Proof, proven_faults
-from metrics.fleet.detector.scores import SIGN_NATS
 from metrics.fleet.detector.signals import ERRORS, SLOW, UNPROVEN_MAX, signal_of
 from metrics.fleet.statistics import sum_of_others, without_lone_servers
 from metrics.observation import Bools, Count, Floats, Indices, PerNode, RequestCounts
@@ -117,8 +116,7 @@ class CounterJudge:
         """
         counts = replace(counts, excess_max=UNPROVEN_MAX * np.where(on_trial, 1.0, self.detector.suspicion()))
         if counts.name == SLOW:
-            is_rising = (self.detector.scores.nats[1] >= SIGN_NATS) & (self.detector.evidence > 0.0)
-            counts = replace(counts, in_doubt=on_trial & is_rising[self._signals == SLOW].any(axis=0))
+            counts = replace(counts, in_doubt=on_trial & self.detector.looks_slow_again())
         showing = self._showing(counts.name).items()
         proofs = {server: self._proof(row, server) for server, row in showing if has_requests[server]}
         return replace(counts, proven=proven_faults(counts, proofs))

@@ -147,6 +147,11 @@ class Detector(ServerState):
         """bool[H, N], the proven faults that the latest intervals have not clearly spoken against."""
         return np.asarray(self.is_proven & (self.scores.nats[0] > SHOWING_NATS))
 
+    def looks_slow_again(self) -> Bools:
+        """bool[N], the servers with a sign of slowness that the latest interval has added to. That fails a trial."""
+        is_slowness = np.isin(self.hypotheses.symptom, (Symptom.LATE, Symptom.SLOW))
+        return np.asarray(((self.scores.nats[1] >= SIGN_NATS) & (self.evidence > 0.0))[is_slowness].any(axis=0))
+
     def proof(self, hypothesis: int, server: int) -> Proof:
         """The requests in the current attempt of the hypothesis at this index."""
         requests, bad, explained, peers_requests = self.scores.counts[:, 0, hypothesis, server].tolist()

@@ -187,6 +187,9 @@ class LogJudge:
                 texts[server] = fault.text("" if fault.route == ALL_ROUTES else route_name(fault.route))
         # A server with a part of its requests must show that it is healthy, which takes more than a lack of proof.
         suspicion = np.where(self._servers.partly, 1.0, self._model.detector.suspicion())
+        if counts.in_doubt is not None:
+            is_slow = self._servers.partly & self._model.detector.looks_slow_again()
+            counts = replace(counts, in_doubt=np.where(by_model, is_slow, counts.in_doubt))
         return replace(
             _with_older_requests(self._without_single_clients(counts), self._is_displaced),
             proven=ProvenFaults(*proven) if proven.any() else None,

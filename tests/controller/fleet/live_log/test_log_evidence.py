@@ -165,6 +165,16 @@ def test_a_server_returns_once_it_is_healthy(fault):
     assert not governed.governor.state.out_of_service()
 
 
+@pytest.mark.proof
+def test_a_slow_client_does_not_fail_a_trial_beside_counters():
+    """The counters see its requests as slowness of the server, but the log decides."""
+    service = shop("0.5 s late", fault_s=(70.0, 80.0), length_s=150.0)
+    governed = govern(service, with_counters=True, from_s=1.0, isolation=QUICK)
+    governed.servers.add_client(Client(1.0, 1.0, server="web1"), 85.0, 150.0)
+    assert len(isolations(governed.run())) == 1
+    assert governed.of(EventKind.NODE_READMITTED)
+
+
 def test_one_of_two_servers_gets_a_lower_weight():
     """The log's windows of slow requests are enough for that."""
     governed = govern(shop("five times as slow", servers=2)).run()
