@@ -43,7 +43,8 @@ class NodeIndex:
         self._places: dict[str, int] = {}
         self._hosts: dict[str, int] = {}
         self._processes: dict[int, list[int]] = {}  # the nodes of each process in several services, by the first node
-        self._answers = deque[tuple[Sequence[str], NodeSeries]](maxlen=_ANSWERS_KEPT)  # each after its node labels
+        # Each after its node labels. The many answers about a few services must not displace those about all nodes.
+        self._large_answers = deque[tuple[Sequence[str], NodeSeries]](maxlen=_ANSWERS_KEPT)
         for position, member in enumerate(members or ()):
             addresses = [
                 normalised_address(address) for address in (member.address, member.alias) if address is not None
@@ -56,6 +57,7 @@ class NodeIndex:
                 self._places.setdefault(address, first)
             for host in {*map(_host, addresses), member.name.rpartition(_SEPARATOR)[2].lower()}:
                 self._hosts[host] = first if self._hosts.get(host, first) == first else NO_NODE
+        self._has_unique_names = len(set(self.names)) == len(self.names)
 
     def places(self, texts: Sequence[str], *, add: bool = False) -> NDArray[np.intp]:
         """Find the position of each node, `NO_NODE` for an unknown one.
@@ -63,6 +65,8 @@ class NodeIndex:
         `texts` are the names in the series of one query, see `node_text`. With `add` new nodes get positions, unless
         there are balancers: then all nodes are known.
         """
+        if len(texts) == len(self.names) and self._has_unique_names and list(texts) == self.names:
+            return np.arange(len(texts))
         positions = [self._places.get(text, NO_NODE) for text in texts]
         if NO_NODE in positions:
             hosts = Counter(map(host_of, set(texts)))
@@ -84,11 +88,12 @@ class NodeIndex:
 
     def series(self, series: Sequence[Labels], node_labels: Sequence[str]) -> NodeSeries:
         """The series of one answer with their nodes, which the `node_labels` identify."""
-        for labels, answer in self._answers:
+        for labels, answer in self._large_answers:
             if answer.labels is series and labels == node_labels:
                 return answer
         answer = NodeSeries(series, *self.pairs(_node_texts(series, node_labels)))
-        self._answers.append((node_labels, answer))
+        if 2 * len(series) >= len(self.names):
+            self._large_answers.append((node_labels, answer))
         return answer
 
     def unknown(self, answers: Iterable[tuple[Sequence[Labels], Sequence[str]]]) -> list[str]:
@@ -105,7 +110,7 @@ class NodeIndex:
             position = len(self.names)
             self.names.append(text)
             self._places[plain] = position
-            self._answers.clear()
+            self._large_answers.clear()
         if position != NO_NODE:
             self._places[text] = position
         return position
@@ -191,7 +196,9 @@ class NodeSeries:
 
     def of(self, positions: NDArray[np.intp]) -> Sequence[Labels]:
         """The labels of the series of the nodes at these positions."""
-        return [self.labels[number] for number in np.unique(self.series[np.isin(self.positions, positions)]).tolist()]
+        is_wanted = np.zeros(self.positions.max(initial=0) + 1, np.bool_)
+        is_wanted[positions[(positions != NO_NODE) & (positions < len(is_wanted))]] = True
+        return [self.labels[number] for number in sorted(set(self.series[is_wanted[self.positions]].tolist()))]
 
     @staticmethod
     def joined(answers: Sequence[NodeSeries]) -> NodeSeries:

@@ -71,7 +71,9 @@ class Details:
                 for column, position in zip(answer.series.tolist(), answer.positions.tolist(), strict=True):
                     if (node := index.names[position]) in wanted:
                         labels = table.labels[column]
-                        route = " ".join([labels.get(label, "") for label in signal.route]).strip()
+                        route = (
+                            " ".join([labels.get(label, "") for label in signal.route]).strip() if signal.route else ""
+                        )
                         key = keys.setdefault(_key(kind, signal, number, labels), len(keys))
                         cells.append((pairs.setdefault((node, route), len(pairs)), key))
                         columns.append(column)
