@@ -120,6 +120,8 @@ class ListingDriver(Driver):
     weight_max = 256  # up to which weights are multiplied
     held_reason = "it was not isolated by IACE: readmit it at the load balancer"
     _servers: Mapping[str, ListedServer] = {}  # as of the latest reading or change of weights
+    _listed_members: Sequence[Member] = ()
+    _members_listing: object = None  # what they were made from
 
     @abstractmethod
     def read(self, deadline: float) -> Mapping[str, ListedServer]:
@@ -137,7 +139,11 @@ class ListingDriver(Driver):
         """The servers in the order of `read`."""
         self._ours = ours
         servers = self._list(time.monotonic() + deadline_s)
-        return [_member(name, server, is_ours=name in ours) for name, server in servers.items()]
+        listing = list(servers), list(servers.values()), ours
+        if listing != self._members_listing:
+            self._listed_members = [_member(name, server, is_ours=name in ours) for name, server in servers.items()]
+            self._members_listing = listing
+        return list(self._listed_members)
 
     def marks(self, deadline_s: float) -> Mapping[str, Mark]:
         """The marks that the balancer has stored."""
