@@ -6,6 +6,7 @@ of guards is asked. Healthy servers are only passed over in arrays.
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from functools import lru_cache
 
 import numpy as np
 
@@ -175,12 +176,13 @@ class StatusKeeper:
         outages = {fault.service: fault for fault in view.findings.outages(errors_max)}
         releases = {fault.service: fault for fault in view.findings.releases()}
         bad_groups, storms = self._bad_groups(draft, view), self._storms(view)
-        problems: Mapping[ServiceState, Mapping[ServiceId, object]] = {
+        problems: dict[ServiceState, Mapping[ServiceId, object]] = {
             ServiceState.OUTAGE: outages,
             ServiceState.RELEASE_FAILING: releases,
             ServiceState.BAD_GROUP: bad_groups,
             ServiceState.STORM: storms,
         }
+        states = {service: state for state in reversed(problems) for service in problems[state]}  # the first counts
         is_drained = np.zeros_like(view.active) if view.held is None else view.held & ~view.active
         sizes = np.bincount(topology.service_of[~is_drained], minlength=len(topology.services)).tolist()
         totals = np.bincount(topology.service_of, minlength=len(topology.services)).tolist()
@@ -192,7 +194,12 @@ class StatusKeeper:
             mode = self._policies.of_size(service, sizes[number]).mode
             if guard in (None, Guard.DRY_RUN) and mode is Mode.OBSERVE:
                 guard = Guard.OBSERVE_ONLY
-            state = next((state for state, own in problems.items() if service in own), ServiceState.HEALTHY)
+            mode = Mode.OBSERVE if number in watched else mode
+            has_too_few = self._policies.has_too_few(service, totals[number])
+            if guard is None and record is None and service not in states:
+                statuses[service] = _quiet_service(service, mode, has_too_few=has_too_few)
+                continue
+            state = states.get(service, ServiceState.HEALTHY)
             statuses[service] = ServiceStatus(
                 service=service,
                 state=state,
@@ -202,8 +209,8 @@ class StatusKeeper:
                 release=releases.get(service),
                 bad_groups=bad_groups.get(service, {}),
                 in_storm=tuple(storms.get(service, ())),
-                mode=Mode.OBSERVE if number in watched else mode,
-                has_too_few=self._policies.has_too_few(service, totals[number]),
+                mode=mode,
+                has_too_few=has_too_few,
                 pause=None if record is None else record.pause,
                 deployment=None if record is None else record.deployment,
             )
@@ -238,6 +245,11 @@ class StatusKeeper:
         for index in worst_first(in_storm, view.findings.score):
             by_service.setdefault(topology.services[topology.service_of[index]], []).append(topology.nodes[index])
         return by_service
+
+
+@lru_cache(maxsize=4096)  # most services are the same in every tick
+def _quiet_service(service: ServiceId, mode: Mode, *, has_too_few: bool) -> ServiceStatus:
+    return ServiceStatus(service=service, state=ServiceState.HEALTHY, mode=mode, has_too_few=has_too_few)
 
 
 def _state(draft: Draft, view: NodeView, index: int, finding: Finding) -> ServerState:

@@ -142,3 +142,16 @@ def test_asking_changes_no_decision():
         asked.suffer(1, **faults)
         asked.governor.status()
     assert (asked.events, asked.refusals) == (quiet.events, quiet.refusals)
+
+
+def test_a_quiet_service_keeps_its_status_only_while_nothing_changes():
+    """Another mode gives a service of the same name another status."""
+
+    def service(stage):
+        (status,) = stage.governor.status().services.values()
+        return status
+
+    usual = service(WeightedStage(6))
+    assert service(WeightedStage(6)) is usual
+    assert (usual.mode, service(WeightedStage(6, {"mode": Mode.APPROVE})).mode) == (Mode.ACT, Mode.APPROVE)
+    assert guard_of(service(WeightedStage(6, {"mode": Mode.OBSERVE}))) == Guard.OBSERVE_ONLY
