@@ -489,7 +489,9 @@ def _read_tails(signal: Slow, services: ServiceLookup, moment: Moment) -> Mappin
     tails: dict[str, list[float]] = {}
     for column, service in services.of_series(table.labels, signal):
         tails.setdefault(service, []).append(float(table.values[0, column]))
-    return {service: float(np.quantile(own, BEST_QUARTER)) for service, own in tails.items()}
+    return {
+        service: float(np.quantile(own, BEST_QUARTER)) if len(own) > 1 else own[0] for service, own in tails.items()
+    }
 
 
 def _read_buckets(signal: Slow, services: ServiceLookup, moment: Moment) -> tuple[Mapping[str, Buckets], bool]:

@@ -170,7 +170,7 @@ class Workload:
 
     def usual(self, nodes: Bools) -> Work | None:
         """The same in the last minute. It follows a rise by half at once, since a rise is what matters."""
-        return _typical(self._recent()[:, nodes])
+        return _typical(self._recent(nodes))
 
     def demand(self, nodes: Bools) -> float:
         """The requests a second of these nodes together, in the last minute."""
@@ -197,14 +197,14 @@ class Workload:
 
         Equal nodes only differ by their queues, so the ratio of the slow to the quick quarter of them counts as well.
         """
-        durations_s = _duration_s(self._recent()[:, nodes])
+        durations_s = _duration_s(self._recent(nodes))
         known_s = durations_s[durations_s > 0.0]
-        spread = np.quantile(known_s, 0.75) / np.quantile(known_s, 0.25) if known_s.size else 1.0
+        spread = np.divide(*np.quantile(known_s, [0.75, 0.25])) if known_s.size else 1.0
         return max(self.above_quiet(nodes), float(spread)) / QUIET_BY_CHANCE
 
     def above_quiet(self, nodes: Bools) -> float:
         """The response time of a typical one of these nodes in multiples of its quiet level; 1 if that is unknown."""
-        rises = _duration_s(self._recent()[:, nodes]) / np.maximum(self._quiet[1, nodes], 1e-9)
+        rises = _duration_s(self._recent(nodes)) / np.maximum(self._quiet[1, nodes], 1e-9)
         rises = rises[np.isfinite(rises)]
         return float(np.median(rises)) if rises.size else 1.0
 
@@ -300,8 +300,9 @@ class Workload:
             return queueing.by_instants(rate, open_requests, int(np.count_nonzero(nodes)), self._window_s, self._tick_s)
         return queueing.by_means(rate, open_requests)
 
-    def _recent(self) -> Floats:
-        return np.asarray(np.maximum(self._usual, (self._usual + self._latest) / 2.0))
+    def _recent(self, nodes: Bools) -> Floats:
+        usual = self._usual[:, nodes]
+        return np.asarray(np.maximum(usual, (usual + self._latest[:, nodes]) / 2.0))
 
 
 def least_share(share: float, errors: float, deviations: float = 1.0) -> float:

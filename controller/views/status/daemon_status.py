@@ -256,7 +256,7 @@ class DaemonStatus:
         Raises:
             AmbiguousNameError: several services have a server of that name.
         """
-        if self.view is None:
+        if self.view is None or name in self.view.topology.index:
             return name
         nodes = {**self.view.topology.index, **self.unused}
         short = name.removeprefix(f"{self.only_service}{SEPARATOR}") if self.only_service else name
