@@ -73,6 +73,7 @@ class FleetSettings(Section):
         None,
         "s",
         "For how long slowness is normal after a server was started or readmitted, as caches are cold. "
+        "Unless it is 0, four times the peers' time is tolerated for 15 minutes. "
         "Errors always count. Not set: measured from the latest starts, and 180 s without any.",
         ge=0,
     )

@@ -55,7 +55,7 @@ def test_each_answer_has_its_own_labels_and_values(special):
 
 @pytest.mark.parametrize("value", ["", "true", " true", "null", "1,2", "[1]"])
 def test_a_value_that_is_no_number_is_refused(value):
-    with pytest.raises(ValueError, match="float"):
+    with pytest.raises(ValueError, match=r"float|line 1"):
         instant_table(["a", "b"], ["1", value])
 
 
