@@ -31,7 +31,7 @@ from controller.system.clock import SteadyClock
 from metrics.errors import ConfigInvalidError
 from metrics.excuses import EXCUSED, Excuse
 from metrics.fleet.activity import WINDOWS_S
-from metrics.fleet.detector.proofs import since_return
+from metrics.fleet.detector.proofs import since_return, without_failing
 from metrics.fleet.detector.references import PAST_S
 from metrics.fleet.detector.signals import ERRORS, REJECTED, UNANSWERED
 from metrics.fleet.logged.judge import LogJudge
@@ -277,6 +277,7 @@ class LogEvidence(EvidenceSource):
         is_missing = not is_blind or self._known_s == -math.inf
         excused_by_log = {at: EXCUSED[own] for at, own in judge.excuses(signals).items() if by_model[ERRORS][at]}
         excuses = _by_best_source(fleet.excuses, excused_by_log, is_covered, topology)
+        excuses = without_failing(excuses, fleet, topology, only_waiting=True)
         signs = {node: own for node, own in signals.early_signs.items() if not by_model[own][topology.index[node]]}
         # A lower weight does not move the clients that stay with their server.
         sticky = signals.traits.with_own_clients if signals.traits else ()

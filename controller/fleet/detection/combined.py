@@ -14,6 +14,7 @@ from controller.fleet.prometheus_client import Span
 from controller.system.http_client import NoAnswerError
 from metrics.errors import NotPermittedError, PlantError, PlantUnavailableError, UnsupportedError
 from metrics.excuses import Excuse, Excused
+from metrics.fleet.detector.proofs import without_failing
 from metrics.fleet.detector.signals import AT_BALANCER, SLOW
 from metrics.fleet.logged.judge import SLOW_REQUESTS
 from metrics.fleet.peers import look_bad
@@ -206,7 +207,8 @@ class CombinedEvidence(EvidenceSource):
             missing_data=(*fleet.counts.missing_data, *(item for item in metrics.missing_data if not item.may_hang)),
             not_judged={node: note for node, note in not_judged.items() if not has_errors[topology.index[node]]},
         )
-        excuses = _remaining_excuses(fleet, topology, has_histogram) | _excuses_of_metrics(scraped, fleet, topology)
+        excuses = without_failing(_remaining_excuses(fleet, topology, has_histogram), scraped, topology)
+        excuses |= without_failing(_excuses_of_metrics(scraped, fleet, topology), fleet, topology)
         both = fleet_of(combined)[0].with_servers(attributes=scraped.servers.attributes).with_excuses(excuses)
         # Where a histogram judges slowness, no proof would follow in time.
         signs = fleet.counts.early_signs
@@ -240,12 +242,12 @@ def _by_counters(
 
 
 def _remaining_excuses(fleet: Fleet, topology: Topology, has_histogram: Bools) -> dict[NodeId, Excused]:
-    """The excuses of the counters that still hold beside the metrics, whose histograms judge single clients."""
+    """The excuses of the counters that still hold beside the metrics, whose histograms judge clients and caches."""
     return {
         node: excused
         for node, excused in fleet.excuses.items()
         if node not in fleet.counts.not_comparable
-        and not (excused.excuse is Excuse.ONE_CLIENT and has_histogram[topology.index[node]])
+        and not (excused.excuse in (Excuse.ONE_CLIENT, Excuse.COLD_CACHE) and has_histogram[topology.index[node]])
     }
 
 

@@ -281,6 +281,15 @@ def test_one_client_is_no_excuse_if_a_log_proves_the_slowness(is_proven):
     assert ("s3" in both.tick().excuses) != is_proven
 
 
+@pytest.mark.parametrize(("excusing", "proving"), [("metrics", "counters"), ("counters", "metrics")])
+def test_an_excuse_does_not_cover_the_errors_in_the_other_source(excusing, proving):
+    """Else one slow client could shield a server that fails."""
+    proven = ProvenFaults(*np.tile(10.0 * (np.array(NODES) == "s3"), (5, 1)))
+    both = Both(**{proving: [replace(counts("errors", ERROR_RATIO, 0.5), proven=proven)]})
+    getattr(both, excusing).excuses = dict.fromkeys(("s2", "s3"), EXCUSED[Excuse.ONE_CLIENT])
+    assert [*both.tick().excuses] == ["s2"]
+
+
 def test_failures_are_never_added_up():
     """Both count the same requests, so each source keeps its own signal."""
     both = Both(metrics=[counts("errors", ERROR_RATIO, 0.1)], counters=[counts("errors", ERROR_RATIO, 0.5)])

@@ -175,6 +175,15 @@ def test_a_slow_client_does_not_fail_a_trial_beside_counters():
     assert governed.of(EventKind.NODE_READMITTED)
 
 
+@pytest.mark.proof
+def test_an_excuse_of_the_log_does_not_cover_a_hang_in_the_counters():
+    """The server has always been slower, and is drained before its clients give up."""
+    governed = govern(shop("five times as slow", fault_s=(0.0, 1000.0), length_s=88.0), with_counters=True, from_s=1.0)
+    governed.servers.schedule(80.0, Fault(stuck=1.0), "web1")
+    assert finding(governed.run(80.0)).excuse
+    assert [server for server, _ in isolations(governed.run(88.0))] == ["web1"]
+
+
 def test_one_of_two_servers_gets_a_lower_weight():
     """The log's windows of slow requests are enough for that."""
     governed = govern(shop("five times as slow", servers=2)).run()
