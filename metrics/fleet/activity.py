@@ -234,7 +234,8 @@ class ActivityEvidence:
         started = self._counts.totals(WINDOWS_S)[1, Count.STARTED]
         is_out = self._is_drained & ((started == 0.0) | (started > counts[Count.STARTED]))
         shares = weights * np.where(self._on_trial | self._is_drained, PART, 1.0) * ~is_out
-        judge.add(length_s, counts, self._open, Timing(means, self._usual, tolerated_ms), shares)
+        slow, measured = (np.bincount(self._service_of, own)[self._service_of] for own in durations.seconds)
+        judge.add(length_s, counts, self._open, Timing(means, self._usual, tolerated_ms, 2.0 * slow > measured), shares)
         self._rejected_s[list(judge.faults(REJECTED))] = self._at_s
         self._rejected_s[(self._is_drained | self._on_trial) & self._has_rejected()] = self._at_s
 

@@ -29,11 +29,13 @@ class Timing(NamedTuple):
         means: the answers that it releases.
         usual: float64[N], the part of each server's answers whose status its best peer gives as often.
         tolerated_ms: by how much each server may take longer than its peers.
+        are_most_slow: in each server's service, as while its database is.
     """
 
     means: Means
     usual: Floats
     tolerated_ms: PerNode
+    are_most_slow: Bools
 
 
 class CounterJudge:
@@ -90,6 +92,7 @@ class CounterJudge:
                 sums=sums * serves,
                 evidence=evidence * serves,
                 may_stall=False,
+                usual=np.where(timing.are_most_slow, 0.0, 1.0),
                 unit_s=0.001,
                 tolerated=timing.tolerated_ms,
                 weights=weights,

@@ -18,7 +18,7 @@ import numpy as np
 
 from metrics.excuses import Excuse
 from metrics.fleet.detector.answers import BadAnswers, MissingAnswers
-from metrics.fleet.detector.durations import HABIT_MAX, Durations
+from metrics.fleet.detector.durations import Durations
 from metrics.fleet.detector.hypotheses import LATE_TIMES, Hypotheses
 from metrics.fleet.detector.interval import NO_ROUTE, Interval, Sum, Symptom
 from metrics.fleet.detector.proofs import Proof
@@ -232,9 +232,7 @@ class Detector(ServerState):
         was_alike[Symptom.SLOW] = self._durations.was_alike
         differs, has_changed = self.scores.nats
         learning = _odds_below(LEARNING_NATS, np.where(was_alike[self.hypotheses.symptom], differs, has_changed))
-        # The slower a whole group is than it was, as while its database is, the longer that takes to become usual.
-        surplus = np.bincount(interval.group, (compared.past_lag - HABIT_MAX) * compared.timed).clip(min=0.0)
-        learning *= np.exp(-2.0 * surplus / np.bincount(interval.group, compared.timed).clip(min=1.0))[interval.group]
+        learning *= interval.usual
         usual_requests = np.bincount(interval.group, compared.totals[Sum.REQUESTS])[interval.group]
         passed = np.minimum(interval.seconds / PAST_S, usual_requests / group_sizes(interval.group) / PAST_REQUESTS)
         kept = np.exp(-passed * learning)

@@ -59,6 +59,7 @@ class Interval(NamedTuple):
         evidence: the part of `sums` that may count against a server.
         knows_clients: whether `evidence` lacks the bad requests that a single client may have caused.
         may_stall: False if requests only count as late where no long request is known to hold up others.
+        usual: how far it shows what is usual for each server, from 0 to 1.
         unit_s: of the durations; 0 if it is unknown.
         tolerated: by how much each server may always take longer than its peers, in that unit.
         weights: of each server at the balancer; 0 for one that gets no requests.
@@ -76,6 +77,7 @@ class Interval(NamedTuple):
     evidence: Floats
     knows_clients: bool = False
     may_stall: bool = True
+    usual: PerNode = 1.0
     unit_s: float = 0.0
     tolerated: PerNode = 0.0
     weights: PerNode = 1.0
