@@ -24,6 +24,7 @@ from controller.config.loader import load
 from controller.fleet.balancers.settings import KINDS
 from controller.fleet.readmission_process import FILE_VERSION
 from controller.incidents.incident import read_incident
+from controller.loop.phases.ledger_audit import LedgerAuditor
 from controller.system.format_version import read_document
 from controller.views.api.tokens import FILE, Role, TokenFile, TokenStatus
 from metrics.anomaly.detector import StreamingDetector
@@ -34,25 +35,40 @@ from metrics.store.sqlite import SqliteStore
 from qecs.chain import Ledger
 from state.journal.journal import SCHEMA_VERSION, Journal, recover
 from state.journal.records import NodeStatus
+from state.journal.repair_records import RepairStage
 from state.machine.event import Event, EventKind
 
-RELEASES = ("6d8effc", "b90c078", "344d1468", "f4ce911f", "75d583df")
+RELEASES = ("6d8effc", "b90c078", "344d1468", "f4ce911f", "75d583df", "471ceaa2")
 NGINX, HAPROXY = "75d583df/nginx", "75d583df/haproxy"  # that release has a folder for each balancer
+REPAIRS, CLUSTER = "471ceaa2/haproxy", "471ceaa2/qecs"
 DAEMONS = {
     "6d8effc": "6d8effc/govern-data",
     **{release: f"{release}/fleet-data" for release in RELEASES[1:4]},
     NGINX: f"{NGINX}/nginx-data",
     HAPROXY: f"{HAPROXY}/haproxy-data",
+    REPAIRS: f"{REPAIRS}/haproxy-data",
+    CLUSTER: f"{CLUSTER}/qecs-data",
 }
 DRAINED, LOWERED = "web/127.0.0.1:38757", "pair/127.0.0.1:39787"  # at that nginx
 
 
+class Samples:
+    """A folder with what each release stored. A release is unpacked when a test first asks for a path in it."""
+
+    def __init__(self, directory):
+        self._directory = directory
+
+    def __truediv__(self, path):
+        release = path.partition("/")[0]
+        if not (self._directory / release).exists():
+            unpack(RELEASED / release / "data.tar.gz", self._directory / release)
+        return self._directory / path
+
+
 @pytest.fixture
 def stored(tmp_path):
-    """What each release stored, unpacked to a folder of its name that may be written to."""
-    for release in RELEASES:
-        unpack(RELEASED / release / "data.tar.gz", tmp_path / release)
-    return tmp_path
+    """The samples, which the test may write to."""
+    return Samples(tmp_path)
 
 
 def state_of(stored, release):
@@ -74,9 +90,10 @@ def test_every_new_sample_is_in_the_repository():
             assert copy.read_bytes() == path.read_bytes()
 
 
-def test_the_samples_have_no_paths_of_a_workplace(stored):
+@pytest.mark.parametrize("release", RELEASES)
+def test_the_samples_have_no_paths_of_a_workplace(stored, release):
     """They are published with the source."""
-    for path in (*stored.rglob("*"), *RELEASED.glob("*/*.json")):
+    for path in (*(stored / release).rglob("*"), *(RELEASED / release).glob("*.json")):
         if path.is_file():
             content = gzip.decompress(path.read_bytes()) if path.suffix == ".gz" else path.read_bytes()
             assert re.search(rb"/(?:home|root|tmp|work)/", content) is None, path
@@ -93,6 +110,8 @@ def test_the_samples_have_no_paths_of_a_workplace(stored):
         ("f4ce911f/fleet-data/govern", 41, "489b5ec478f005310c6baf75c18beb48499470d66668db140d5b7de5e537c1c5"),
         (f"{DAEMONS[NGINX]}/govern", 20, "6208dd73d6f7aad757f625d945228065701f3690b4b9064e16c5c04a7cf0424b"),
         (f"{DAEMONS[HAPROXY]}/govern", 28, "1334cfba104c9b950b12784a6d92f49266588f5c763ac7e205546a2231b3e9ec"),
+        (f"{DAEMONS[REPAIRS]}/govern", 76, "e8d4bc497b2e11b87f716e533611151d315fef28e401930ad4153e375293c7f0"),
+        (f"{DAEMONS[CLUSTER]}/govern", 9, "aa0d23696830d0ccfdd5ddc2034be7360c06d03bc76ba2de818dcb7569c85c5d"),
     ],
 )
 def test_a_journal_is_whole(stored, journal, events, tip):
@@ -153,6 +172,8 @@ def test_a_daemon_goes_on_with_what_its_operators_had_decided(stored):
         ("344d1468/fleet-data/govern", "error_ratio", 94, None),
         ("f4ce911f/fleet-data/govern", "error_ratio", 129, None),
         (f"{DAEMONS[NGINX]}/govern", "error_ratio", 89, None),
+        (f"{DAEMONS[REPAIRS]}/govern", "error_ratio", 105, None),
+        (f"{DAEMONS[CLUSTER]}/govern", "gas", 350, None),
     ],
 )
 def test_telemetry_is_whole(stored, store, kpi, count, first):
@@ -163,7 +184,9 @@ def test_telemetry_is_whole(stored, store, kpi, count, first):
     assert first is None or samples[0].value == first
 
 
-@pytest.mark.parametrize(("release", "servers"), [("344d1468", 10), ("f4ce911f", 14), (NGINX, 14), (HAPROXY, 8)])
+@pytest.mark.parametrize(
+    ("release", "servers"), [("344d1468", 10), ("f4ce911f", 14), (NGINX, 14), (HAPROXY, 8), (REPAIRS, 15)]
+)
 def test_the_recorded_counters_are_whole(stored, release, servers):
     """Every server is there with its requests, except the one that a person has taken out of nginx."""
     activities = list(ActivityStore(stored / DAEMONS[release] / "servers.db", np.inf).read(0.0, 2e9))
@@ -182,7 +205,7 @@ def test_waiting_points_reach_influxdb(stored):
     assert len(sent) == 304
 
 
-@pytest.mark.parametrize("release", [*RELEASES[:4], NGINX])
+@pytest.mark.parametrize("release", [*RELEASES[:4], NGINX, REPAIRS])
 def test_a_token_is_still_an_operators(stored, release):
     """Tokens remain valid after an upgrade."""
     token = (stored / release / "ops.token").read_text(encoding="utf-8").strip()
@@ -255,7 +278,7 @@ def test_a_ledger_goes_on_from_its_last_block(stored, tmp_path):
         ("report", "report.json", RELEASES),
         ("proposal", "proposals/*.json", RELEASES[:1]),
         ("canary", "canary.json", RELEASES[3:4]),
-        ("backtest", "backtest.json", RELEASES[3:]),
+        ("backtest", "backtest.json", RELEASES[3:5]),
     ],
 )
 def test_reports_fit_the_published_schemas(stored, schema, pattern, releases):
@@ -355,3 +378,35 @@ def test_a_log_in_the_format_that_was_recommended_is_judged(stored, capsys):
     log = json.loads(capsys.readouterr().out)["log"]
     assert log.keys() >= released.keys()
     assert (log["lines"], log["answer"]) == (released["lines"], "server")
+
+
+def test_a_daemon_knows_how_far_each_repair_has_come(stored):
+    """One has helped, one has no step left, and the program of the third was running when the daemon stopped."""
+    state = state_of(stored, REPAIRS)
+    assert state.repairs["web/web3"].stage is RepairStage.HELPED
+    assert state.repairs["api/api2"].is_exhausted
+    assert state.repairs["cart/cart4"].stage is RepairStage.RUNNING
+    assert set(state.out_of_service()) == {"api/api2", "cart/cart4"}
+
+
+def test_past_repairs_are_explained_and_reported(stored, capsys, monkeypatch):
+    """The explanation has a program's output, the page has all three servers, and a proposal is proven."""
+    monkeypatch.chdir(stored / REPAIRS)
+    data_dir = ["--data-dir", "haproxy-data"]
+    with mock.patch("time.time", return_value=1_798_780_000.0):  # half an hour after the daemon's end
+        assert main(["explain", "api/api2", "--at", "2027-01-01T04:35:49Z", *data_dir]) == 0
+        assert main(["report", "--html", "page.html", *data_dir]) == 0
+    assert "no space left on device" in capsys.readouterr().out
+    page = Path("page.html").read_text(encoding="utf-8")
+    assert set(re.findall(r"to repair (\w+/\w+)", page)) == {"web/web3", "api/api2", "cart/cart4"}
+    assert main(["proposals", "verify", "haproxy-data/govern/proposals/p-125aafcdd095.json", *data_dir]) == 0
+
+
+def test_a_cluster_keeps_its_healing_and_its_audit(stored):
+    """The healed coupling is remembered, and the audit continues a ledger that is whole."""
+    assert state_of(stored, CLUSTER).tuned["lambda2"].healed == pytest.approx(0.7048, abs=1e-4)
+    with closing(Journal(stored / DAEMONS[CLUSTER] / "govern" / "journal.db")) as journal:
+        auditor = LedgerAuditor(journal.noted("ledger_audit"))
+    with closing(Ledger.recover(stored / CLUSTER / "ledger" / "ledger")) as ledger:
+        assert 0 < auditor.height <= ledger.tip.height == 472
+    assert auditor.damage == {}
