@@ -57,6 +57,16 @@ def test_plan(actual, wanted, is_ours, expected):
     assert changes == expected
 
 
+@pytest.mark.parametrize("server", "abc")
+def test_a_mark_is_written_first_and_removed_last(server):
+    """After a crash between two writes, the mark tells the next controller that the other weights are IACE's."""
+    lowering = plan(table(1, 1, 1), Lower(server, 0.1, TRIAL))
+    ending = plan(WeightTable(dict(sorted(lowering.items())), 256, None), End(server))
+    others = [name for name in "abc" if name != server]
+    assert list(lowering) == [server, *others]
+    assert list(ending) == [*others, server]
+
+
 def test_a_kind_keeps_its_defaults(monkeypatch):
     """A setting with the name of another kind's has its own default, until the user sets it."""
     caddy = create_model("Caddy", __base__=Section, api=(str, "http://127.0.0.1:2019"))

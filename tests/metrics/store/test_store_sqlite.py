@@ -19,6 +19,7 @@ from real_servers import without_root_privileges
 from controller.config.rules import rule_problems
 from controller.config.settings import Config, StoreSettings
 from metrics.errors import StoreFailedError
+from metrics.store import rollups
 from metrics.store.frame_stream import Frame, Telemetry
 from metrics.store.rollups import HOUR_NS, MINUTE_NS, NS_PER_S, Aggregate, Point, Retention, Sample, WriteResult
 from metrics.store.sqlite import SqliteStore
@@ -220,6 +221,19 @@ def test_each_tier_forgets_by_its_own_retention(tmp_path):
         for aggregate in (Aggregate.MIN, Aggregate.MAX, Aggregate.LAST, Aggregate.COUNT):
             assert store.aggregate(*hourly, aggregate) == plain.aggregate(*hourly, aggregate)
         store.check()
+
+
+@pytest.mark.parametrize(("tier", "coarser", "finer"), [("points", "minutes", ()), ("minutes", "hours", ("minutes",))])
+def test_expired_rows_stay_until_they_are_rolled_up(tmp_path, tier, coarser, finer):
+    """After a long downtime, the only copy of a sample is not deleted."""
+    with closing(SqliteStore(tmp_path / "t.sqlite")) as store:
+        store.write([Point("a", NS_PER_S, 1.0)])
+    now_ns = 4 * HOUR_NS
+    with closing(sqlite3.connect(tmp_path / "t.sqlite")) as connection:
+        rollups.roll_up(connection, now_ns, finer)
+        assert rollups.forget(connection, now_ns, KEEP_LITTLE, {tier}) == 0
+        rollups.roll_up(connection, now_ns, {"minutes", coarser})
+        assert rollups.forget(connection, now_ns, KEEP_LITTLE, {tier}) == 1
 
 
 def test_what_is_long_gone_leaves_no_name(tmp_path):
