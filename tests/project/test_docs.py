@@ -41,31 +41,7 @@ SHELL = re.compile(r"```sh\n(.*?)```", re.DOTALL)
 GENERATED = re.compile(r"<!-- (?:figures|generated): .*?<!-- end -->|<!-- Generated .*", re.DOTALL)
 NOT_PROSE = re.compile(r"```.*?```|`[^`]+`|\]\([^)]+\)", re.DOTALL)
 
-# Words as `wc -w` counts them, with code and without generated parts. To add a topic to a full page, drop another.
-WORDS_MAX = 25_000
-BUDGETS = {
-    "README.md": 850,
-    "CHANGELOG.md": 600,
-    "CONTRIBUTING.md": 1_900,
-    "docs/README.md": 200,
-    "docs/api.md": 800,
-    **{f"docs/balancers/{name}.md": 500 for name in ("command", "envoy", "haproxy", "kubernetes", "nginx", "traefik")},
-    "docs/capacity.md": 500,
-    "docs/ci.md": 1_100,
-    "docs/detection.md": 900,
-    "docs/glossary.md": 400,
-    "docs/isolation.md": 800,
-    "docs/logs.md": 1_500,
-    "docs/meshes.md": 600,
-    "docs/monitoring.md": 900,
-    "docs/operation.md": 1_700,
-    "docs/qecs/README.md": 700,
-    "docs/qecs/governing.md": 1_600,
-    "docs/qecs/model.md": 2_000,
-    "docs/repair.md": 600,
-    "docs/results.md": 1_600,
-    "docs/servers.md": 1_000,
-}
+WORDS_MAX = 25_000  # as `wc -w` counts them, with code and without generated parts
 REFERENCE = ("docs/configuration.md", "docs/reference/", "docs/runbooks/")  # has no budget
 
 # One word for one thing: each pattern, and what to write instead.
@@ -149,16 +125,9 @@ def test_the_index_names_every_page():
     assert {path.relative_to(ROOT).as_posix() for path in pages} <= linked
 
 
-@pytest.mark.parametrize("page", BUDGETS)
-def test_a_page_keeps_its_budget(page):
-    """It has at most as many written words as its row allows."""
-    assert written_words(page) <= BUDGETS[page]
-
-
-def test_the_manual_keeps_its_budget():
-    """Every written page has a budget, and these add up to no more than that of the manual."""
-    assert {name for name in map(name_of, PAGES) if not name.startswith(REFERENCE)} == BUDGETS.keys()
-    assert sum(BUDGETS.values()) <= WORDS_MAX
+def test_the_manual_stays_short():
+    """All written pages together keep one budget of words, so a page may take the room that its topic needs."""
+    assert sum(written_words(name) for name in map(name_of, PAGES) if not name.startswith(REFERENCE)) <= WORDS_MAX
 
 
 def test_no_page_has_a_banned_word():

@@ -1,8 +1,6 @@
-"""Allowed imports: the layers of CONTRIBUTING.md, and the few modules that may use each library."""
+"""Allowed imports: no circles, and few modules for each library. `make lint` checks the layers."""
 
 import ast
-import subprocess
-import sys
 from functools import cache
 from graphlib import CycleError, TopologicalSorter
 
@@ -66,17 +64,6 @@ def imported(path):
         elif isinstance(node, ast.ImportFrom) and node.level == 0 and node.module is not None:
             names.add(node.module.split(".")[0])
     return names
-
-
-def test_the_layers_hold(tmp_path):
-    """All contracts of import-linter in pyproject.toml are satisfied."""
-    # As a process, because import-linter configures logging and thereby switches every logger of ours off.
-    command = [sys.executable, "-c", "from importlinter.cli import lint_imports_command as c; c()"]
-    result = subprocess.run(
-        [*command, "--cache-dir", tmp_path], cwd=ROOT, capture_output=True, text=True, check=False, timeout=120
-    )
-    assert result.returncode == 0, result.stdout + result.stderr
-    assert "0 broken" in result.stdout
 
 
 def test_no_files_import_each_other():
