@@ -20,7 +20,7 @@ from repaired_fleet import PROGRAM_S, Servers
 
 from state.governor_inputs import ProgramEnded
 from state.machine.event import EventKind
-from state.nodes.repair_policy import RepairPolicy
+from state.nodes.repair.policy import RepairPolicy
 
 LOAD_MIN = 0.5
 

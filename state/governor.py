@@ -26,7 +26,7 @@ from state.nodes.guards import SAFETY_GUARDS, AllowedActions, Conditions, Guard,
 from state.nodes.intents import restore
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
 from state.nodes.node_governance import NodeGovernance
-from state.nodes.repair_stages import program_ended
+from state.nodes.repair.stages import program_ended
 from state.nodes.statuses import with_service_name
 from state.operator_commands import OperatorCommands, ProposalGovernance
 from state.status import Status

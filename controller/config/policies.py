@@ -13,7 +13,7 @@ from metrics.store.rollups import Retention
 from state.governor import GovernorSettings
 from state.healing import HealingPolicy
 from state.nodes.isolation import IsolationPolicy, Mode
-from state.nodes.repair_policy import RepairPolicy
+from state.nodes.repair.policy import RepairPolicy
 
 
 def governor_settings(

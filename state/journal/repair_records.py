@@ -2,7 +2,7 @@
 
     requested ─▶ draining ─▶ saving evidence ─▶ ready ─▶ running ─▶ starting ─▶ on trial ─▶ helped | not helped
 
-A repair is *abandoned* if it ends without a verdict. `state/nodes/repairs.py` decides on these events.
+A repair is *abandoned* if it ends without a verdict. `state/nodes/repair/` decides on these events.
 """
 
 from collections.abc import Callable, Mapping, Sequence

@@ -20,14 +20,15 @@ from metrics.observation import NodeId
 from metrics.time_text import MINUTE_S
 from state.action import ExemptionKind, Refusal
 from state.journal.records import POLICY, DurableState, NodeStatus
-from state.journal.repair_records import UNDER_WAY, WITH_PROGRAM
 from state.machine.event import Phase
 from state.nodes import capacity_steps, isolation, reduction
 from state.nodes.bad_nodes import PULLED_MAX
 from state.nodes.benefit import bad_signals
 from state.nodes.candidate import Candidate, Origin, ReturnCandidate
 from state.nodes.isolation import ROUNDING, BudgetState, IsolationPolicy, Mode, Removal
-from state.nodes.repair_candidate import RepairCandidate
+from state.nodes.objection import Figures, Objection
+from state.nodes.repair import checks as repair_checks
+from state.nodes.repair.candidate import RepairCandidate
 
 MINUTE_MIN = 10  # isolations in all services together that are always allowed within a minute
 
@@ -39,24 +40,6 @@ class Kind(StrEnum):
     WATCHING = "watching"  # it is reported as one that would be isolated
     SAFETY = "safety"  # it is journaled and reported as blocked, and `iace run` ends with exit code 51
     LIMIT = "limit"  # it gets a lower weight instead of a drain; where that is impossible, as for SAFETY
-
-
-@dataclass(frozen=True, slots=True)
-class Figures:
-    """The value that a guard has checked, and its limit, for the guard's text.
-
-    Attributes:
-        observed, limit, servers: as in `Refusal`.
-        reported_as: another guard whose text fits this case; None for the row's own.
-    """
-
-    observed: float
-    limit: float
-    servers: int = 0
-    reported_as: str | None = None
-
-
-Objection = Figures | bool | None  # what a check returns: figures or True to refuse, None or False to agree
 
 
 @dataclass(frozen=True, slots=True)
@@ -288,80 +271,6 @@ def _exceeds_rate(removal: Removal) -> Objection:
     return removal.tokens < 1 - ROUNDING and Figures(removal.tokens, 1.0)
 
 
-# Checks of a repair.
-
-
-def _has_unsafe_name(candidate: RepairCandidate) -> Objection:
-    """The server's name or address could be taken for an option, or has a space or a character special to a shell."""
-    return not candidate.has_plain_names
-
-
-def _has_no_step_left(candidate: RepairCandidate) -> Objection:
-    """No step has helped against the server's present fault."""
-    steps = len(candidate.repair.steps)
-    return candidate.step > steps and Figures(steps, steps)
-
-
-def _is_left_to_operator(candidate: RepairCandidate) -> Objection:
-    """An operator has drained the server or exempted it, or it stays isolated until an operator readmits it."""
-    state = candidate.state
-    for name in (candidate.server, *candidate.other_names):
-        exemption = state.exemptions.get(name)
-        is_exempt = exemption is not None and exemption.holds(candidate.draft.now_s, candidate.draft.clock_s)
-        is_kept_out = name in state.out_of_service() and (state.nodes[name].by != POLICY or state.nodes[name].flapping)
-        if is_exempt or is_kept_out or candidate.view.is_drained(name):
-            return True
-    return False
-
-
-def _serves_elsewhere(candidate: RepairCandidate) -> Objection:
-    """The same address still gets requests in another service."""
-    return bool(np.count_nonzero(candidate.view.among(candidate.other_names) & candidate.view.active))
-
-
-def _is_in_deployment(candidate: RepairCandidate) -> Objection:
-    """A deployment of the service is announced, or another of its servers was started within the last minute."""
-    service = candidate.part.record(candidate.state)
-    return (service is not None and service.deployment is not None) or candidate.is_in_rollout()
-
-
-def _has_shared_cause(candidate: RepairCandidate) -> Objection:
-    """The fault [seems to be shared](repair.md#guards) with other servers."""
-    return candidate.has_shared_cause()
-
-
-def _follows_other_repair(candidate: RepairCandidate) -> Objection:
-    """Another repair in the service has no verdict yet."""
-    repairs = candidate.repairs_in_service().items()
-    return any(
-        record.stage in (UNDER_WAY if candidate.part.has(node) else WITH_PROGRAM)
-        for node, record in repairs
-        if node != candidate.server
-    )
-
-
-def _exceeds_server_repairs(candidate: RepairCandidate) -> Objection:
-    """The server was repaired 3 times within the last hour."""
-    count = candidate.runs_in_last_hour(candidate.state.repairs.get(candidate.server))
-    return count >= candidate.repair.server_per_hour and Figures(count, candidate.repair.server_per_hour)
-
-
-def _exceeds_service_repairs(candidate: RepairCandidate) -> Objection:
-    """The service has had 10 repairs within the last hour."""
-    count = sum(map(candidate.runs_in_last_hour, candidate.repairs_in_service().values()))
-    return count >= candidate.repair.service_per_hour and Figures(count, candidate.repair.service_per_hour)
-
-
-def _is_repair_only_observed(candidate: RepairCandidate) -> Objection:
-    """The mode of the service or of its repairs is `observe`."""
-    return candidate.mode is Mode.OBSERVE
-
-
-def _repair_needs_approval(candidate: RepairCandidate) -> Objection:
-    """The mode of the service or of its repairs is `approve`."""
-    return candidate.mode is Mode.APPROVE
-
-
 # Checks of a return.
 
 
@@ -561,17 +470,29 @@ class Guard(StrEnum):
     WORSE = Row("worse_since_return", readmission=_is_worse_since_return)
 
     # A repair. The guards of the controller, above, forbid it too.
-    UNSAFE_NAME = Row("unsafe_name", repair=_has_unsafe_name)
-    REPAIR_NO_HELP = Row("repair_no_help", repair=_has_no_step_left)
-    LEFT_TO_OPERATOR = Row("left_to_operator", repair=_is_left_to_operator, exempt=_ORDERED, because=_DECIDED)
-    SERVES_ELSEWHERE = Row("serves_elsewhere", repair=_serves_elsewhere)
-    REPAIR_DEPLOYMENT = Row("repair_in_deployment", repair=_is_in_deployment, exempt=_ORDERED, because=_DECIDED)
-    SHARED_CAUSE = Row("shared_cause", repair=_has_shared_cause, exempt=_ORDERED, because=_DECIDED)
-    OTHER_REPAIR = Row("other_repair", repair=_follows_other_repair)
-    SERVER_REPAIRS = Row("server_repairs", repair=_exceeds_server_repairs, exempt=_ORDERED, because=_DECIDED)
-    SERVICE_REPAIRS = Row("service_repairs", repair=_exceeds_service_repairs, exempt=_ORDERED, because=_DECIDED)
-    REPAIR_OBSERVED = Row("repair_observed", repair=_is_repair_only_observed, exempt=_BY_A_PERSON, because=_DECIDED)
-    REPAIR_APPROVAL = Row("repair_approval", repair=_repair_needs_approval, exempt=_BY_A_PERSON, because=_DECIDED)
+    UNSAFE_NAME = Row("unsafe_name", repair=repair_checks.has_unsafe_name)
+    REPAIR_NO_HELP = Row("repair_no_help", repair=repair_checks.has_no_step_left)
+    LEFT_TO_OPERATOR = Row(
+        "left_to_operator", repair=repair_checks.is_left_to_operator, exempt=_ORDERED, because=_DECIDED
+    )
+    SERVES_ELSEWHERE = Row("serves_elsewhere", repair=repair_checks.serves_elsewhere)
+    REPAIR_DEPLOYMENT = Row(
+        "repair_in_deployment", repair=repair_checks.is_in_deployment, exempt=_ORDERED, because=_DECIDED
+    )
+    SHARED_CAUSE = Row("shared_cause", repair=repair_checks.has_shared_cause, exempt=_ORDERED, because=_DECIDED)
+    OTHER_REPAIR = Row("other_repair", repair=repair_checks.follows_other_repair)
+    SERVER_REPAIRS = Row(
+        "server_repairs", repair=repair_checks.exceeds_server_repairs, exempt=_ORDERED, because=_DECIDED
+    )
+    SERVICE_REPAIRS = Row(
+        "service_repairs", repair=repair_checks.exceeds_service_repairs, exempt=_ORDERED, because=_DECIDED
+    )
+    REPAIR_OBSERVED = Row(
+        "repair_observed", repair=repair_checks.is_repair_only_observed, exempt=_BY_A_PERSON, because=_DECIDED
+    )
+    REPAIR_APPROVAL = Row(
+        "repair_approval", repair=repair_checks.repair_needs_approval, exempt=_BY_A_PERSON, because=_DECIDED
+    )
 
     # The detector applies this one, and proposes no candidate meanwhile.
     DRIFT = Row(

@@ -24,7 +24,7 @@ from state.nodes.doubts import EvidenceDoubts
 from state.nodes.evidence import Evidence
 from state.nodes.guards import AllowedActions, Guard
 from state.nodes.isolation import Mode, ServicePolicies, lasting_ticks
-from state.nodes.repair_candidate import RepairCandidate
+from state.nodes.repair.candidate import RepairCandidate
 from state.nodes.service_governance import ServiceGovernance, allowed_in_service, worst_first
 from state.nodes.statuses import StatusKeeper, observed_status
 from state.nodes.verification import ActionVerification

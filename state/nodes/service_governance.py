@@ -30,7 +30,7 @@ from state.nodes.isolation import BudgetState, IsolationPolicy, Mode
 from state.nodes.precautions import Precautions
 from state.nodes.readmission import Readmission, returns_in_outage
 from state.nodes.reduction import ReductionWatch
-from state.nodes.repairs import ServiceRepairs
+from state.nodes.repair.service import ServiceRepairs
 from state.nodes.return_causes import ReturnCause
 
 FAR_WORSE = 6.0  # times the harm; nodes that are about equally bad never take turns

@@ -21,7 +21,7 @@ from state.nodes import guards
 from state.nodes.candidate import Origin
 from state.nodes.guards import Guard, Row
 from state.nodes.isolation import Mode
-from state.nodes.repair_policy import RepairPolicy
+from state.nodes.repair.policy import RepairPolicy
 
 BUSY = {"fault_s": (90.0, 220.0), "length_s": 200.0}
 SPARE_WORKERS = Service(workers=32, rate=20.0, load=0.1, work="steady", fault="30 % errors", **BUSY)

@@ -20,7 +20,7 @@ from state.machine.event import EventKind
 from state.nodes import guards
 from state.nodes.evidence import Evidence
 from state.nodes.isolation import LAG_TICKS, IsolationPolicy, lasting_ticks
-from state.nodes.repair_candidate import RepairCandidate
+from state.nodes.repair.candidate import RepairCandidate
 
 DRAINED_MIN_S = 3.0  # in which the balancer reports the open requests
 SPREAD_S = 12.0  # in which a fault that spreads, or that moves with its clients, shows at another server

@@ -14,7 +14,7 @@ from state.journal.repair_records import RepairRecord, RepairStage
 from state.nodes.candidate import Origin
 from state.nodes.evidence import Evidence
 from state.nodes.isolation import IsolationPolicy, Mode
-from state.nodes.repair_policy import RepairPolicy
+from state.nodes.repair.policy import RepairPolicy
 
 SHARED_SHARE = 0.5  # of a group; so many servers hardly fail independently
 TOGETHER_S = 600.0  # servers whose repairs are due within this time of each other may have the same fault

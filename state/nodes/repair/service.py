@@ -3,7 +3,7 @@
     find ─▶ drain ─▶ repair ─▶ verify ─▶ return
 
 A server is proposed once its drain is verified. One that its peers cannot spare for long is drained for the repair
-alone: see `repair_gain.py`. `repair_stages.py` takes a repair from its start to its verdict. A step that did not help
+alone: see `gain.py`. `stages.py` takes a repair from its start to its verdict. A step that did not help
 is followed by the next one, and counts again only after the fault has ended.
 
 Source: docs/repair.md.
@@ -26,10 +26,10 @@ from state.nodes.evidence import Evidence
 from state.nodes.guards import Guard
 from state.nodes.intents import APPROVAL_MAX_S
 from state.nodes.isolation import IsolationPolicy
-from state.nodes.repair_candidate import RepairCandidate
-from state.nodes.repair_gain import RepairGain
-from state.nodes.repair_policy import RepairPolicy
-from state.nodes.repair_stages import RepairStages
+from state.nodes.repair.candidate import RepairCandidate
+from state.nodes.repair.gain import RepairGain
+from state.nodes.repair.policy import RepairPolicy
+from state.nodes.repair.stages import RepairStages
 
 # Starts the drain of the server at an index for its repair; returns the refusal if a guard forbids that.
 Drain = Callable[[Draft, ServicePart, int, IsolationOrder], Refusal | None]

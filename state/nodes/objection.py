@@ -1,0 +1,21 @@
+"""Defines what the check of a guard returns."""
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True, slots=True)
+class Figures:
+    """The value that a guard has checked, and its limit, for the guard's text.
+
+    Attributes:
+        observed, limit, servers: as in `Refusal`.
+        reported_as: another guard whose text fits this case; None for the row's own.
+    """
+
+    observed: float
+    limit: float
+    servers: int = 0
+    reported_as: str | None = None
+
+
+Objection = Figures | bool | None  # what a check returns: figures or True to refuse, None or False to agree

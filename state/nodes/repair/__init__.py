@@ -1,0 +1,1 @@
+"""Decides when a bad server is repaired, and whether that has helped; `service.py` is the place to start."""
