@@ -428,7 +428,7 @@ def _trials(settings: GovernorSettings) -> Trials:
     """The trials of the plant."""
     if not settings.has_parameters:
         return Trials()
-    from state.trials import TrialGovernance  # noqa: PLC0415 - see `has_parameters`
+    from state.healing.trials import TrialGovernance  # noqa: PLC0415 - see `has_parameters`
 
     return TrialGovernance(settings.healing, settings.isolation.gravity_critical, dry_run=settings.dry_run)
 

@@ -21,6 +21,7 @@ from metrics.observation import PARAMETER_BOUNDS, Observation, Parameters
 from metrics.sensor_limits import DISAGREEMENT_MAX
 from state.governor import Governor
 from state.healing import HealingPolicy
+from state.healing.tuner import FIXED_STEPS
 from state.journal.journal import restored
 from state.journal.records import OUT, POLICY, DurableState
 from state.journal.replay import apply
@@ -28,7 +29,6 @@ from state.machine.event import Event, EventKind, Phase
 from state.machine.state_machine import PhaseMachine
 from state.nodes.guards import Guard
 from state.nodes.isolation import IsolationPolicy
-from state.tuner import FIXED_STEPS
 
 if TYPE_CHECKING:
     from controller.simulation.full_world import FullWorld

@@ -11,13 +11,13 @@ from metrics.observation import Capability, Topology
 from state import action as cmd, governor_inputs as inputs
 from state.action import ExemptionKind, IsolateNode, Reply, RestoreNode
 from state.exit_codes import CheckStatus
+from state.healing import HealingPolicy
 from state.journal.records import NodeStatus
 from state.machine.event import EventKind as E, Phase
 from state.nodes.confirmation import PATIENCE_TICKS, Confirmation
 from state.nodes.doubts import suspect_nodes
 from state.nodes.guards import Guard
 from state.nodes.isolation import IsolationPolicy
-from state.tuner import HealingPolicy
 
 QUICK = IsolationPolicy(
     probation_ticks=5, backoff_base_s=10.0, backoff_jitter=0.0, ttl_s=60.0, forgive_s=30.0, flap_offences=3

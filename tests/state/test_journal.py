@@ -15,13 +15,13 @@ from metrics.errors import BadDataError, InvariantBreachError, NotPermittedError
 from state import action as cmd
 from state.action import ExemptionKind
 from state.governor_inputs import InvariantBroken, ProbeIntended, ProposalWritten, SnapshotDue
+from state.healing import HealingPolicy
 from state.journal.journal import GENESIS, Journal, Tip, chained, recover, restored
 from state.journal.records import DurableState, NodeRecord, NodeStatus
 from state.journal.replay import apply, replay
 from state.machine.event import Event, EventKind as E, Phase
 from state.machine.state_machine import PhaseMachine
 from state.nodes.isolation import IsolationPolicy
-from state.tuner import HealingPolicy
 
 WALL = "2025-01-01T00:00:00Z"
 

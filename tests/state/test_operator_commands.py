@@ -9,13 +9,13 @@ from state import action as cmd, governor_inputs as inputs
 from state.action import ApplyParameters, ExemptionKind, IsolateNode, Reply, RestoreNode
 from state.exit_codes import CheckStatus, ExitCode, Outcome
 from state.governor_inputs import Answer
+from state.healing import HealingPolicy
 from state.journal.journal import restored
 from state.journal.records import NodeStatus
 from state.journal.replay import COMMANDS_KEPT
 from state.machine.event import EventKind as E, Phase
 from state.nodes.guards import Guard
 from state.nodes.isolation import IsolationPolicy
-from state.tuner import HealingPolicy
 
 QUICK = IsolationPolicy(probation_ticks=5, backoff_base_s=10.0, backoff_jitter=0.0, ttl_s=60.0)
 WEEK_S = 7 * 24 * 3600.0

@@ -9,13 +9,13 @@ from governor_stage import governing as governed
 from metrics.haru.plant_model import Environment
 from metrics.observation import Parameters
 from state import action as cmd, governor_inputs as inputs
+from state.healing import HealingPolicy
 from state.journal import records as proposal_record
 from state.journal.journal import Journal, recover, restored
 from state.journal.records import GRAY_BOX, ProposalStatus
 from state.journal.replay import apply
 from state.machine.event import Event, EventKind as E, Phase
 from state.nodes.isolation import IsolationPolicy
-from state.tuner import HealingPolicy
 
 IN_FORCE = Parameters().as_dict()
 QUICK = IsolationPolicy(probation_ticks=5, backoff_base_s=10.0, ttl_s=60.0)

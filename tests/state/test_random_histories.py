@@ -20,11 +20,11 @@ from state import action as cmd, governor_inputs as inputs
 from state.action import ApplyParameters, ExemptionKind, Reply
 from state.exit_codes import CheckStatus
 from state.governor import DOUBTS
+from state.healing import HealingPolicy
 from state.journal.records import POLICY, NodeStatus
 from state.machine.event import EventKind as E, Phase
 from state.nodes.guards import Guard
 from state.nodes.isolation import IsolationPolicy
-from state.tuner import HealingPolicy
 
 HISTORIES = int(os.environ.get("HISTORIES", "60"))
 # Everything happens within a few ticks, so that a short history meets it.

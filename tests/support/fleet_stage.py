@@ -12,8 +12,8 @@ from controller.system.clock import VirtualClock
 from controller.views.status import daemon_status, servers as server_views
 from metrics.fleet.assessor import FleetAssessor
 from state.governor import GovernorSettings
+from state.healing import HealingPolicy
 from state.nodes.isolation import IsolationPolicy
-from state.tuner import HealingPolicy
 
 
 class FleetStage(LoopStage):

@@ -13,9 +13,9 @@ from state.action import ApplyParameters, IsolateNode, Reply, RestoreNode
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor import Governor, GovernorSettings
 from state.governor_inputs import Assessed, PhaseEnded, Replied, Started
+from state.healing import HealingPolicy
 from state.machine.event import Phase
 from state.nodes.isolation import IsolationPolicy
-from state.tuner import HealingPolicy
 
 
 class GovernedCluster:

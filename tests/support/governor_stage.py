@@ -20,12 +20,12 @@ from state.action import ApplyParameters, IsolateNode, Reply, RestoreNode
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor import Governor, GovernorSettings
 from state.governor_inputs import Assessed, Commanded, PhaseEnded, Replied, Restarted, Started
+from state.healing import HealingPolicy
 from state.journal.records import DurableState
 from state.journal.replay import apply
 from state.machine.event import Event, EventKind, Phase
 from state.machine.state_machine import PhaseMachine
 from state.nodes.isolation import IsolationPolicy
-from state.tuner import HealingPolicy
 
 HEALTHY_GRAVITY = 0.2
 HEALTHY_KPIS = {"coherence": 0.96, "gas": 0.97, "action_cost": 0.02, "delta_entropy": 0.0005}

@@ -16,9 +16,9 @@ from state.action import IsolateNode, Reply, RestoreNode
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor import Governor, GovernorSettings
 from state.governor_inputs import Assessed, PhaseEnded, Replied, Started
+from state.healing import HealingPolicy
 from state.machine.event import Event, EventKind, Phase
 from state.nodes.isolation import IsolationPolicy
-from state.tuner import HealingPolicy
 
 Members = Mapping[str, tuple[str, str]]
 """What each node of the cluster is called, and in which cluster it is shown; who is not in it is not shown."""

@@ -13,8 +13,8 @@ from metrics.haru import tuning
 from metrics.number_text import counted
 from metrics.observation import Parameters
 from state.healing import Change, HealingPolicy
+from state.healing.tuner import DIGITS, propose
 from state.journal.records import GRAY_BOX
-from state.tuner import DIGITS, propose
 
 _SMALL_FACTOR = math.exp(tuning.DEFAULT_POLICY.reach)  # of the largest change while the limits hold
 

@@ -36,7 +36,7 @@ class TrialSummary:
     ended_at_s: float | None = None
     outcome: str = "open"  # "open", "kept", "rolled_back" or "rollback_failed"
     rollback_reason: str | None = None  # why it was rolled back, or None
-    # the diagnosed cause of the KPIs, with the evidence; see `state.tuner`
+    # the diagnosed cause of the KPIs, with the evidence; see `state.healing.tuner`
     diagnosis: Mapping[str, Any] | None = None
 
 

@@ -100,7 +100,7 @@ def _environment(status: DaemonStatus) -> Iterator[str]:
     if environment is None:
         yield "the environment is not identified: that needs the phases of the nodes for some ticks"
     else:
-        from state.tuner import moved  # noqa: PLC0415 - fleets do not load the tuner
+        from state.healing.tuner import moved  # noqa: PLC0415 - fleets do not load the tuner
 
         yield f"identified environment: {', '.join(moved(environment)) or 'as in a healthy cluster'}"
 

@@ -16,8 +16,8 @@ from controller.system.settings_section import as_table
 from metrics.errors import ConfigInvalidError
 from metrics.gravity.node_comparison import GRAVITY_CRITICAL
 from metrics.kpi import CATALOGUE
+from state.healing import HealingPolicy
 from state.nodes.isolation import IsolationPolicy, Mode
-from state.tuner import HealingPolicy
 
 
 @pytest.fixture(autouse=True)

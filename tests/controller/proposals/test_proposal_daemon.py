@@ -90,7 +90,9 @@ def test_an_approved_proposal_heals_the_plant(governed, capsys):
     assert document["conditions"] == Parameters().as_dict()
     assert document["commands"][0]["command"] == f'iace proposals approve {document["id"]} --reason "as proposed"'
     assert governed.decide(document["id"]).accepted
-    with mock.patch.dict("state.tuner.PLANT_SAFE_MIN", clear=True):  # as if no KPI explained the plant's safe mode
+    with mock.patch.dict(
+        "state.healing.tuner.PLANT_SAFE_MIN", clear=True
+    ):  # as if no KPI explained the plant's safe mode
         governed.ticks(2)
     refusals = governed.daemon.explain(document["id"])["not_done"]
     assert {item["rule"] for item in refusals} == {"heal"}

@@ -9,9 +9,9 @@ from controller.simulation.checks import ParameterChecks
 from controller.simulation.evidence import EvidenceRecord, TickView, ViolatedError
 from controller.simulation.world import reading_of
 from metrics.observation import ClusterId, NodeId, Parameters, Topology
+from state.healing import HealingPolicy
 from state.machine.event import Event, EventKind as E
 from state.nodes.isolation import IsolationPolicy
-from state.tuner import HealingPolicy
 
 BEFORE = Parameters()
 AFTER = Parameters(lambda1=BEFORE.lambda1 * 1.5)

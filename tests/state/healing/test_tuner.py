@@ -11,10 +11,10 @@ from metrics.haru.environment import CostShares
 from metrics.haru.plant_model import Bias, Environment, predict
 from metrics.kpi import CATALOGUE
 from metrics.observation import Parameters
+from state.healing.tuner import HealingPolicy, Need, diagnose, explained, next_change, out_of_reach, propose
 from state.journal.records import ALPHA, GRAY_BOX, IMPROVEMENT, DurableState
 from state.machine.event import EventKind as E
 from state.machine.state_machine import PhaseMachine
-from state.tuner import HealingPolicy, Need, diagnose, explained, next_change, out_of_reach, propose
 
 POLICY = HealingPolicy()
 CALM = Environment()

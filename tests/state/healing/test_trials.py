@@ -10,10 +10,10 @@ from metrics.observation import Capability, Parameters
 from state.action import ApplyParameters, Reply
 from state.exit_codes import ExitCode, Outcome
 from state.governor_inputs import CorrectionsOpened, Ended, InvariantBroken, WindowClosing, WindowEnded
+from state.healing import HealingPolicy
+from state.healing.trials import Effect, Window, compare, t_quantile
 from state.machine.event import EventKind as E, Phase
 from state.nodes.guards import Guard
-from state.trials import Effect, Window, compare, t_quantile
-from state.tuner import HealingPolicy
 
 DEFAULT = Parameters()
 BOTH_UP = Parameters(lambda1=0.45, lambda2=0.525)

@@ -19,10 +19,9 @@ import numpy as np
 from metrics.assessment import Assessment
 from metrics.haru.tuning import regretted
 from metrics.observation import Parameters
-from state import tuner
 from state.action import RESTART, ApplyParameters, Refusal, Reply
 from state.governor_inputs import Assessed, Draft, known
-from state.healing import DELTA_ENTROPY_MAX, SMOOTHING_TICKS, SUPPLY_KPI, Change, HealingPolicy, Trials
+from state.healing import DELTA_ENTROPY_MAX, SMOOTHING_TICKS, SUPPLY_KPI, Change, HealingPolicy, Trials, tuner
 from state.healing.supply import SupplyBalance
 from state.healing.usual_values import ReturnWatch, usual_values
 from state.journal.records import ALPHA, IMPROVEMENT, MODELLED, OPTIONAL_TRIALS, RETURN, RollbackFault, Trial
