@@ -6,8 +6,8 @@ python benchmarks/bench_ledger.py
 import statistics
 import time
 
+from controller.cluster.ledger.ledger_audit import LedgerAuditor
 from controller.cluster.plants.embedded import EmbeddedPlant
-from controller.loop.phases.ledger_audit import LedgerAuditor
 from controller.loop.phases.monitoring import ROUND_TICKS
 from controller.system.clock import VirtualClock
 

@@ -29,7 +29,7 @@ from proofs import (  # noqa: F401 - hooks that pytest finds here
 from served import served_qecs
 from waiting import until
 
-from controller.loop.phases.chain_audit import ChainAudit
+from controller.cluster.ledger.chain_audit import ChainAudit
 from controller.system.memory import GARBAGE_OBJECTS
 from controller.views.report.run_record import Recorded, RunRecord
 from metrics.assessment import Anomaly

@@ -5,9 +5,9 @@ import time
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
+from controller.cluster.ledger.chain_audit import AMOUNT
+from controller.cluster.ledger.ledger_audit import LEDGER_CHECKS, LedgerAuditor
 from controller.loop.loop import ProcessedTick
-from controller.loop.phases.chain_audit import AMOUNT
-from controller.loop.phases.ledger_audit import LEDGER_CHECKS, LedgerAuditor
 from controller.loop.phases.session import Session, Ticking, judged, ticks
 from controller.plant import CommitAnswer
 from metrics.errors import PlantError

@@ -11,8 +11,8 @@ from types import SimpleNamespace
 import pytest
 from hypothesis import given, settings, strategies as st
 
+from controller.cluster.ledger.chain_audit import COLUMNS, ChainAudit, Claim
 from controller.cluster.plants.embedded import EmbeddedPlant
-from controller.loop.phases.chain_audit import COLUMNS, ChainAudit, Claim
 from controller.loop.phases.transaction_security import PROBES, LedgerProbe
 from controller.plant import CommitAnswer
 from controller.system.clock import VirtualClock

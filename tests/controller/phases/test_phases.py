@@ -13,17 +13,17 @@ from fleet_nodes import errors, seen as seen_fleet
 from governed_fleet import SIZE, GoverningFleet, NamedFleet
 from virtual_fleet import ServerFault, VirtualFleet
 
+from controller.cluster.ledger import ledger_audit
+from controller.cluster.ledger.chain_audit import ChainAudit, Claim
 from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.config.settings import Config
 from controller.loop.phases import (
     field_security as field,
     fleet,
     improvement,
-    ledger_audit,
     session as initialization,
     transaction_security as transactions,
 )
-from controller.loop.phases.chain_audit import ChainAudit, Claim
 from controller.loop.phases.session import Session, caught_up, settle, until
 from controller.plant import CommitAnswer, LedgerState, LedgerTip, PlantInfo
 from controller.simulation.world import reading_of

@@ -7,10 +7,10 @@ from typing import Any
 import numpy as np
 import pytest
 
+from controller.cluster.ledger.chain_audit import ChainAudit
 from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.cluster.plants.http import HttpPlant
 from controller.loop.executor import ActionExecutor
-from controller.loop.phases.chain_audit import ChainAudit
 from controller.system.clock import SystemClock, VirtualClock
 from metrics.errors import PlantRefusedError
 from metrics.observation import PARAMETER_BOUNDS, SIGNAL_NAMES, Capability, Parameters

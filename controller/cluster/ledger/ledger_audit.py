@@ -15,7 +15,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from controller.loop.phases.chain_audit import FINDINGS_MAX, ChainAudit, Claim
+from controller.cluster.ledger.chain_audit import FINDINGS_MAX, ChainAudit, Claim
 from controller.plant import LedgerState, LedgerTip, Plant
 from metrics.errors import PlantUnavailableError
 from state.exit_codes import CheckResult, CheckStatus

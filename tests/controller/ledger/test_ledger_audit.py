@@ -8,10 +8,10 @@ import numpy as np
 import pytest
 from served import served_qecs
 
+from controller.cluster.ledger.ledger_audit import OVERLAP_TICKS, RECHECK_BLOCKS, LedgerAuditor
+from controller.cluster.ledger.wash_trades import WashTradeDetector
 from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.cluster.plants.http import HttpPlant
-from controller.loop.phases.ledger_audit import OVERLAP_TICKS, RECHECK_BLOCKS, LedgerAuditor
-from controller.loop.phases.wash_trades import WashTradeDetector
 from controller.system.clock import VirtualClock
 from metrics.errors import PlantUnavailableError
 from qecs.faults import Fault

@@ -1,0 +1,1 @@
+"""Audits the ledger of a QECS cluster: its chain, its supply, and wash trades."""
