@@ -9,7 +9,6 @@ import qecs.scenario
 from controller.backtest import rule_files, traffic
 from controller.backtest.rule_formats import alerts
 from controller.cluster.ledger import ledger_audit
-from controller.cluster.proposals import builder
 from controller.commands import backtest, canary
 from controller.config import files as config_files
 from controller.fleet import nginx_config, readmission_process
@@ -20,6 +19,7 @@ from controller.fleet.live_log import files as live_files, follower, lines, sysl
 from controller.fleet.logs import files, formats, layouts, masking, parser, recognition, routes, servers, streams, tries
 from controller.incidents import incident
 from controller.leadership import journal_access
+from controller.proposals import builder
 from controller.recordings import json_reader, recording, samples, sections, tables
 from controller.system import documents, http_client, pipes, processes, strict_json, text
 from controller.views.api import tokens

@@ -27,11 +27,11 @@ from pydantic import Field
 from controller.backtest import backtest, recorded_fleet
 from controller.backtest.documents import NamedOutcome
 from controller.backtest.evidence import Evidence
-from controller.cluster.proposals.builder import NotProvenError, bare, prove
 from controller.config import loader as configuration
 from controller.config.settings import Config
 from controller.config.tables import nested
 from controller.leadership.journal_access import open_stored
+from controller.proposals.builder import NotProvenError, bare, prove
 from controller.recordings import plant as recorded_plant
 from controller.recordings.notation import Hints
 from controller.recordings.recording import Recording

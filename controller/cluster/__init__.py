@@ -1,1 +1,1 @@
-"""QECS clusters: how IACE reaches them, what it proposes for them, and their simulation."""
+"""QECS clusters: how IACE reaches them, and how it audits their ledger."""

@@ -52,8 +52,8 @@ def _verify(options: argparse.Namespace) -> int:
     Compare a proposal's id and SHA-256 with the journal's events and check the journal's chain. Exit code 65 if they
     differ. Needs no running daemon.
     """
-    from controller.cluster.proposals.builder import load, prove
     from controller.leadership.journal_access import open_stored
+    from controller.proposals.builder import load, prove
     from controller.system.data_dir import journal_path
 
     documents = [load(file) for file in options.files]

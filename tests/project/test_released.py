@@ -20,11 +20,11 @@ from repository import RELEASED, ROOT, SHARED, unpack
 from waiting import until
 
 from controller.cli import main
+from controller.cluster.ledger.ledger_audit import LedgerAuditor
 from controller.config.loader import load
 from controller.fleet.balancers.settings import KINDS
 from controller.fleet.readmission_process import FILE_VERSION
 from controller.incidents.incident import read_incident
-from controller.loop.phases.ledger_audit import LedgerAuditor
 from controller.system.format_version import read_document
 from controller.views.api.tokens import FILE, Role, TokenFile, TokenStatus
 from metrics.anomaly.detector import StreamingDetector

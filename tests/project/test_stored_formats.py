@@ -8,13 +8,13 @@ import numpy as np
 import pytest
 from repository import ROOT
 
-from controller.cluster.proposals import builder
 from controller.commands import release
 from controller.config.loader import load
 from controller.fleet.balancers.haproxy.variables import SavedNotes
 from controller.fleet.readmission_process import RELEASED, overwrite
 from controller.leadership.journal_access import note_place, shared_place
 from controller.loop.lifecycle.cleanup import ReadmissionProcess
+from controller.proposals import builder
 from controller.system.format_version import NewerFormatError
 from controller.views.api.tokens import OWNER_FILE, Role, TokenFile, owner_token
 from metrics.errors import IaceError

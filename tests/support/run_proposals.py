@@ -5,8 +5,8 @@ import json
 from jsonschema import Draft202012Validator
 from repository import DOCS
 
-from controller.cluster.proposals.builder import Situation, encode, propose
 from controller.config.loader import load
+from controller.proposals.builder import Situation, encode, propose
 from controller.views.report.run_record import Recorded
 from state.machine.event import Event
 

@@ -21,8 +21,6 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from controller.cluster.proposals.builder import ProposalFailedError, write, written
-from controller.cluster.proposals.findings import GOVERN
 from controller.config.changes import changed, fixed
 from controller.config.files import DEFAULT_FILE
 from controller.config.loader import fingerprint
@@ -36,6 +34,8 @@ from controller.loop.lifecycle.resumption import CLOCK_NOTE, TRIM_TICKS, resumed
 from controller.loop.loop import Loop
 from controller.loop.phases import improvement
 from controller.loop.plant_time import PlantTime
+from controller.proposals.builder import ProposalFailedError, write, written
+from controller.proposals.findings import GOVERN
 from controller.recordings.recording import Recording
 from controller.system.clock import PROCESS_STARTED_S
 from controller.system.data_dir import DAEMON, PROPOSALS, TELEMETRY

@@ -17,9 +17,9 @@ from dataclasses import replace
 from itertools import compress, islice
 from pathlib import Path
 
-from controller.cluster.proposals.findings import MANUAL, RELOAD, TRIAL
 from controller.config.service_texts import annotation_problem
 from controller.config.settings import Config, unused
+from controller.proposals.findings import MANUAL, RELOAD, TRIAL
 from controller.system.data_dir import PROPOSALS, TELEMETRY
 from controller.views.alerting.alerts import by_name
 from controller.views.alerting.notifications import Notifier

@@ -14,7 +14,6 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 
-from controller.cluster.proposals.builder import clear
 from controller.config.policies import retention
 from controller.leadership.journal_access import DirectoryLease
 from controller.leadership.plant_lease import LEASE_S, RENEW_S, PlantHeldError
@@ -27,6 +26,7 @@ from controller.loop.phases.checks import checks_of
 from controller.loop.phases.improvement import final_facts, improvement, still_isolated
 from controller.loop.phases.session import Session, Ticking, settled
 from controller.plant import PlantInfo
+from controller.proposals.builder import clear
 from controller.system import crash_report, signals
 from controller.system.data_dir import JOURNAL, PROPOSALS, TELEMETRY, new_run, remove_old_runs, run_directory
 from controller.system.suggestions import joined

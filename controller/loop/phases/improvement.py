@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from controller.cluster.proposals.builder import ProposalFailedError, propose, write, written
-from controller.cluster.proposals.expected_effects import SettingsReplay, tick_s
-from controller.cluster.proposals.findings import RELOAD, TRIAL, Finding, Situation
 from controller.config.settings import Config
 from controller.loop.loop import Loop
 from controller.loop.phases.session import Session, Ticking
+from controller.proposals.builder import ProposalFailedError, propose, write, written
+from controller.proposals.expected_effects import SettingsReplay, tick_s
+from controller.proposals.findings import RELOAD, TRIAL, Finding, Situation
 from controller.views.report.event_text import named, vocabulary
 from controller.views.report.likely_cause import likely_cause
 from controller.views.report.run_record import RunRecord

@@ -17,9 +17,9 @@ from controller.agents import tools as agent_tools
 from controller.agents.server import create_server
 from controller.agents.tools import BacktestSource, ToolError
 from controller.cli import main
-from controller.cluster.proposals.builder import digest, id_of
 from controller.config.loader import fingerprint
 from controller.config.settings import ApiSettings, Config
+from controller.proposals.builder import digest, id_of
 from controller.recordings.notation import parsed
 from controller.views.api.client import ApiClient
 from controller.views.api.server import ApiServer

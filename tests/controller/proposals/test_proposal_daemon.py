@@ -12,9 +12,9 @@ from child_process import Governing
 from run_proposals import SCHEMA
 
 from controller.cli import main
-from controller.cluster.proposals.findings import GOVERN
 from controller.config import loader as configuration
 from controller.loop.phases import improvement
+from controller.proposals.findings import GOVERN
 from metrics.observation import Parameters
 from state import action as cmd
 from state.exit_codes import ExitCode

@@ -11,8 +11,9 @@ from jsonschema import Draft202012Validator
 from run_proposals import SCHEMA
 
 from controller.cli import main
-from controller.cluster.proposals import expected_effects
-from controller.cluster.proposals.builder import (
+from controller.config.loader import load
+from controller.proposals import expected_effects
+from controller.proposals.builder import (
     NotProvenError,
     Situation,
     digest,
@@ -23,9 +24,8 @@ from controller.cluster.proposals.builder import (
     prove,
     write,
 )
-from controller.cluster.proposals.expected_effects import NotReplayedError, SettingsReplay
-from controller.cluster.proposals.predicted_effects import predicted
-from controller.config.loader import load
+from controller.proposals.expected_effects import NotReplayedError, SettingsReplay
+from controller.proposals.predicted_effects import predicted
 from controller.recordings.recording import Recording
 from controller.views.report.event_text import expected, lines, status_text
 from metrics.assessment import Anomaly

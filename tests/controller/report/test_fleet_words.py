@@ -11,7 +11,6 @@ from rich.console import Console
 from statuses import durable_state, status_of
 from virtual_fleet import VirtualFleet
 
-from controller.cluster.proposals.expected_effects import NotReplayedError, SettingsReplay
 from controller.commands import tables
 from controller.commands.screens.explanation import explanation as explanation_screen
 from controller.commands.screens.services import one_service
@@ -21,6 +20,7 @@ from controller.config.settings import PrometheusSettings
 from controller.loop.lifecycle import plant_connection
 from controller.loop.lifecycle.cleanup import describe_returns
 from controller.loop.lifecycle.run import Job, execute
+from controller.proposals.expected_effects import NotReplayedError, SettingsReplay
 from controller.system.clock import VirtualClock
 from controller.views.report.event_text import plain_reason, vocabulary
 from controller.views.report.progress import RunConsole

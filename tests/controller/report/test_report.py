@@ -18,9 +18,9 @@ from markdown_it import MarkdownIt
 from repository import DOCS
 
 from controller.cli import _parser, main
-from controller.cluster.proposals.builder import Situation, propose
 from controller.config.loader import load
 from controller.loop.lifecycle import run
+from controller.proposals.builder import Situation, propose
 from controller.system import files as atomic_files
 from controller.system.files import write_atomically
 from controller.views.report import report_files

@@ -9,9 +9,9 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, replace
 from typing import Any
 
-from controller.cluster.proposals.expected_effects import Confidence, measured
-from controller.cluster.proposals.findings import Finding, Situation, changed_values, span
 from controller.config.settings import Config
+from controller.proposals.expected_effects import Confidence, measured
+from controller.proposals.findings import Finding, Situation, changed_values, span
 from controller.system.doctor_findings import listed
 from controller.views.report.blocked import Blocked
 from controller.views.report.event_text import Vocabulary, changes, vocabulary
@@ -321,7 +321,7 @@ def step_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: S
     obstacle = _obstacle(situation, terms) or (_untunable(situation) if terms.tunable else None)
     trial = None
     if obstacle is None and situation.parameters is not None:
-        from controller.cluster.proposals.next_trial import next_trial  # noqa: PLC0415 - fleets have no parameters
+        from controller.proposals.next_trial import next_trial  # noqa: PLC0415 - fleets have no parameters
 
         trial = next_trial(record, trials, situation, situation.parameters)
     if trial is not None:

@@ -14,9 +14,9 @@ from typing import TYPE_CHECKING, Any
 
 import numpy as np
 
-from controller.cluster.proposals.expected_effects import Confidence, Estimate, SettingsReplay, not_estimated
 from controller.config.files import DEFAULT_FILE
 from controller.config.settings import Config
+from controller.proposals.expected_effects import Confidence, Estimate, SettingsReplay, not_estimated
 from controller.views.report.event_text import sentence, times
 from controller.views.report.run_record import RunRecord
 from metrics.kpi import Kpi, KpiStatus, Limit, Side
@@ -105,7 +105,7 @@ class Situation:
         """The gray box's prediction of a change; `in_force` says that `new` applies already."""
         if self.environment is None:
             return not_estimated()
-        from controller.cluster.proposals.predicted_effects import predicted  # noqa: PLC0415 - fleets have no model
+        from controller.proposals.predicted_effects import predicted  # noqa: PLC0415 - fleets have no model
 
         return predicted(self.environment, old, new, record, self.trust, in_force=in_force)
 

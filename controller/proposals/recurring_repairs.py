@@ -4,7 +4,7 @@ from collections.abc import Iterator, Mapping
 from itertools import pairwise
 from statistics import median
 
-from controller.cluster.proposals.findings import Finding
+from controller.proposals.findings import Finding
 from controller.views.report.run_record import RunRecord
 from metrics.time_text import duration
 from state.journal.repair_records import KEPT_S, RepairRecord

@@ -17,16 +17,16 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
-from controller.cluster.proposals import findings, repairs
-from controller.cluster.proposals.expected_effects import (
+from controller.proposals import findings, repairs
+from controller.proposals.expected_effects import (
     Confidence,
     NotReplayedError,
     SettingsReplay,
     not_estimated,
     replayed,
 )
-from controller.cluster.proposals.findings import TRIAL, Finding, Situation
-from controller.cluster.proposals.recurring_repairs import recurring_findings
+from controller.proposals.findings import TRIAL, Finding, Situation
+from controller.proposals.recurring_repairs import recurring_findings
 from controller.system.documents import check_json, read_file
 from controller.system.files import jsonable, write_atomically
 from controller.system.format_version import check_version

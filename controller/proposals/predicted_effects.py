@@ -5,7 +5,7 @@ from dataclasses import asdict
 
 import numpy as np
 
-from controller.cluster.proposals.expected_effects import LEVELS, Z_90, Confidence, Estimate, within
+from controller.proposals.expected_effects import LEVELS, Z_90, Confidence, Estimate, within
 from controller.views.report.run_record import RunRecord
 from metrics.haru.environment import BIAS_LIMIT
 from metrics.haru.plant_model import Environment

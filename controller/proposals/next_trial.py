@@ -4,8 +4,8 @@ import math
 from collections.abc import Sequence
 from dataclasses import asdict, replace
 
-from controller.cluster.proposals.expected_effects import Confidence, Estimate, measured, not_estimated
-from controller.cluster.proposals.findings import Finding, Situation, changed_values
+from controller.proposals.expected_effects import Confidence, Estimate, measured, not_estimated
+from controller.proposals.findings import Finding, Situation, changed_values
 from controller.views.report.event_text import changes
 from controller.views.report.run_record import RunRecord
 from controller.views.report.timeline import TrialSummary
