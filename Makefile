@@ -13,7 +13,7 @@ PYTEST := PYTHONDONTWRITEBYTECODE= OPENBLAS_NUM_THREADS=1 $(BIN)/python -m pytes
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help run stack demo-fleet has-haproxy test proof slow-tests compiled lint docs wheel deb deb-test versions check night bench explore simulate crashes failovers soak clean
+.PHONY: help run stack demo-fleet has-haproxy test proof compiled lint docs wheel deb deb-test versions check night bench explore simulate crashes failovers soak clean
 
 help:  ## list the targets
 	@sed -n '/^[a-z-]*:.*## /{s/:.*## */            /;s/^\(.\{12\}\) */  make \1/;p;}' $(firstword $(MAKEFILE_LIST))
@@ -24,17 +24,14 @@ run: $(VENV)/installed  ## govern the embedded cluster through all phases, with 
 stack:  ## start docker-compose.yml: a cluster, IACE, Prometheus, Alertmanager, InfluxDB, Grafana
 	@$(PYTHON) deploy/compose/start.py
 
-demo-fleet: has-haproxy $(VENV)/installed  ## in two minutes: a web server behind HAProxy fails, and IACE restarts it
+demo-fleet: has-haproxy $(VENV)/installed  ## a web server behind HAProxy fails, and IACE restarts it
 	@$(BIN)/python benchmarks/demo_fleet.py
 
-test: compiled  ## what a change may break, in two minutes
+test: compiled  ## the quick tests, which need no other programs
 	@$(PYTEST) -n 2 -m 'quick or not proof'
 
-proof: compiled  ## what takes longer: real servers end to end, crashes, simulated lives, planted bugs
-	@$(PYTEST) -n 4 --no-loadscope-reorder -m 'proof and not quick and not night'  # tests/support/proofs.py says who runs beside whom
-
-slow-tests: compiled  ## move the slowest tests from make test to make proof
-	@$(PYTEST) -n 2 -m 'quick or not proof' -p slow_tests
+proof: compiled  ## the slow tests: real servers, crashes, simulations; ARGS: only these paths, such as tests/state
+	@$(BIN)/python .ci/gate.py --all $(or $(ARGS),tests/)
 
 lint: $(VENV)/installed-test  ## style, types, layers
 	@$(BIN)/ruff check
@@ -59,8 +56,8 @@ deb-test:  ## install, upgrade and remove that package in a copy of this machine
 versions:  ## some tests with Python 3.14, and with the oldest dependencies; ARGS: --all
 	@$(PYTHON) .ci/versions.py $(ARGS)
 
-check:  ## everything that CI runs, with the time of each stage
-	@$(PYTHON) .ci/stages.py
+check: compiled  ## every check, for a release; a second call continues with those that have not passed on this code
+	@$(BIN)/python .ci/gate.py --all $(ARGS)
 
 night: explore crashes simulate  ## long repetitions of what CI samples, and every version of Python
 	@$(PYTEST) -n 2 -m night

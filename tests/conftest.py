@@ -21,9 +21,8 @@ from disturbed_runs import REPEATED_AT_DELAY, pytest_runtest_protocol  # noqa: F
 from fake_qecs_v15 import FakeQecsV15
 from hypothesis.internal.conjecture import providers
 from proofs import (  # noqa: F401 - hooks that pytest finds here
+    pytest_addoption,
     pytest_collection_modifyitems,
-    pytest_pyfunc_call,
-    pytest_runtest_setup,
     pytest_runtest_teardown,
 )
 from served import served_qecs

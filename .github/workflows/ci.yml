@@ -1,0 +1,45 @@
+# Runs the gate for each push and pull request, and every check once a day.
+# The tests check this file with actionlint. It has not run on GitHub yet.
+name: CI
+
+on:
+  push:
+  pull_request:
+  schedule:
+    - cron: "23 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+concurrency:
+  group: ${{ github.event_name }}-${{ github.ref }}
+  cancel-in-progress: true
+
+jobs:
+  check:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    container:
+      image: debian:12 # the tests start Debian's servers
+      options: --privileged --init --shm-size 6g # they also mount file systems and make network namespaces
+    steps:
+      - name: Install the basic tools
+        run: |
+          apt-get update
+          apt-get install -y --no-install-recommends bzip2 ca-certificates curl git iproute2 make procps python3
+          git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/checkout@v7
+        with:
+          fetch-depth: 0 # the history decides which slow tests run
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
+      - name: Run the gate
+        if: github.event_name == 'push' || github.event_name == 'pull_request'
+        timeout-minutes: 30
+        run: .ci/run
+      - name: Run every check
+        if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+        run: .ci/run --all
