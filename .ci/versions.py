@@ -29,7 +29,7 @@ TESTS = (
     "tests/controller/alerting/test_delivery.py::test_an_incident_is_resolved_when_its_last_server_is_back",
     "tests/controller/api/test_api.py",
     "tests/controller/api/test_api_server.py",
-    "tests/controller/backtest/test_rule_files.py",
+    "tests/controller/backtest/rules/test_rule_files.py",
     "tests/controller/commands/test_run_again.py",
     "tests/controller/config",
     "tests/controller/lifecycle/test_standby.py",

@@ -41,9 +41,9 @@ os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # before numpy is imported
 import figures
 import numpy as np
 
-from controller.backtest.canary import FALSE_ALARMS, FALSE_PASSES, LOOKS, Bools, Kind, Result, Versions, is_final, judge
-from controller.backtest.canary_data import versions_in
-from controller.backtest.canary_latest import judge_file
+from controller.canary.data import versions_in
+from controller.canary.latest import judge_file
+from controller.canary.verdict import FALSE_ALARMS, FALSE_PASSES, LOOKS, Bools, Kind, Result, Versions, is_final, judge
 from controller.recordings.recording import Recording
 from metrics.observation import Floats
 

@@ -36,12 +36,12 @@ from competitors import HANGS_S, Isolation, ejections
 from ordinary_fleets import FAULTS, LEAD_S, LIFE_S, Counts, Event, Fleet, count
 from past_prometheus import PastPrometheus
 
-from controller.backtest.fleet import BadNodes, FleetReplay
 from controller.commands import preparation
 from controller.commands.proposal import configuration, find_proposal
 from controller.config import loader
 from controller.config.settings import Config
 from controller.loop.plants.fleet_plant import FleetPlant
+from controller.replay.fleet import BadNodes, FleetReplay
 from state.machine.event import EventKind
 
 FROM_S = 1_767_600_000.0  # start time of each fleet's data

@@ -26,9 +26,9 @@ import numpy as np
 from numpy.typing import NDArray
 from ordinary_fleets import CODES, Counts, Fleet
 
-from controller.backtest.rule_files import parse_rules
-from controller.backtest.rules import Case, Ejections, OutlierDetection, Period
-from controller.backtest.traffic import Traffic
+from controller.backtest.rules.files import parse_rules
+from controller.backtest.rules.models import Case, Ejections, OutlierDetection, Period
+from controller.backtest.rules.traffic import Traffic
 from metrics.observation import NodeSignals
 
 Bools = NDArray[np.bool_]

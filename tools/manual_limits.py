@@ -6,8 +6,8 @@ from manual_figures import markdown
 import qecs.chain
 import qecs.routes
 import qecs.scenario
-from controller.backtest import rule_files, traffic
-from controller.backtest.rule_formats import alerts
+from controller.backtest.rules import files as rule_files, traffic
+from controller.backtest.rules.formats import alerts
 from controller.cluster.ledger import ledger_audit
 from controller.commands import backtest, canary
 from controller.config import files as config_files

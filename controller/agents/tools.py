@@ -26,7 +26,6 @@ from pydantic import Field
 
 from controller.backtest import backtest, recorded_fleet
 from controller.backtest.documents import NamedOutcome
-from controller.backtest.evidence import Evidence
 from controller.config import loader as configuration
 from controller.config.settings import Config
 from controller.config.tables import nested
@@ -35,6 +34,8 @@ from controller.proposals.builder import NotProvenError, bare, prove
 from controller.recordings import plant as recorded_plant
 from controller.recordings.notation import Hints
 from controller.recordings.recording import Recording
+from controller.replay.cluster import replay_nodes
+from controller.replay.evidence import Evidence
 from controller.system.data_dir import DAEMON, JOURNAL
 from controller.views.answers.events import AnomaliesAnswer, JournalAnswer
 from controller.views.answers.proposals import ProposalFields
@@ -370,7 +371,7 @@ class Tools:
             results = [
                 {
                     "name": name,
-                    **backtest.judge(recording, evidence, config, reference_g=reference_g, progress=progress),
+                    **replay_nodes(recording, evidence, config, reference_g=reference_g, progress=progress),
                 }
                 for name, config in configs.items()
             ]

@@ -1,128 +1,14 @@
-"""Declares the JSON documents of `iace backtest` and `iace canary`."""
+"""Declares the JSON document of `iace backtest`."""
 
-from collections.abc import Mapping, Sequence
-from typing import Any, NotRequired, TypedDict
+from collections.abc import Sequence
+from typing import NotRequired, TypedDict
 
-from controller.views.report.documents import AnomalyGroup
+from controller.replay.outcome import (
+    Outcome,
+    SuspectsAt,
+    Totals,
+)
 from controller.views.report.rules_document import RuleComparison
-
-
-class Why(TypedDict, total=False):
-    """One reason against a node: a `text`, a recorded `value`, or the `deviation` of a metric with its details."""
-
-    kpi: str
-    text: str | None
-    value: float
-    share: float
-    deviation: float
-    view: str | None
-    distance: float
-    since_s: float | None
-    new_level: bool
-
-
-class Suspect(TypedDict):
-    """A node at its worst moment."""
-
-    node: str
-    g: float
-    at_s: float
-    why: list[Why]
-
-
-class SuspectsAt(TypedDict):
-    """The suspects at a time of `--at`, worst first."""
-
-    at_s: float
-    suspects: list[Suspect]
-
-
-class IncidentFields(TypedDict):
-    """A period in which some node looked bad, with its first suspects."""
-
-    from_s: float
-    to_s: float
-    suspects: list[Suspect]
-
-
-class Unseen(TypedDict):
-    """A node without evidence at the end; `last_s` is null if it never had any."""
-
-    node: str
-    last_s: float | None
-
-
-class DecisionFields(TypedDict):
-    """An event that the governor would have journaled."""
-
-    at_s: float
-    kind: str
-    subject: str
-    data: Mapping[str, Any]
-    why: NotRequired[list[Why]]
-
-
-class Withheld(TypedDict):
-    """An action that a guard refused for so many ticks, with the values of the first."""
-
-    rule: str
-    guard: str
-    subject: str
-    observed: float
-    limit: float
-    servers: int
-    ticks: int
-    first_s: float
-
-
-class DatedAnomalies(AnomalyGroup):
-    """A group of anomalies, with the plant time that its reason names."""
-
-    since_s: float | None
-
-
-class Totals(TypedDict):
-    """The sums by which configurations are compared."""
-
-    wells: int
-    isolations: int
-    blocked: int
-    storms: int
-    trials: int
-    anomalies: int
-    exposure_node_s: float
-    collateral_node_s: float
-
-
-class Tolerated(TypedDict):
-    """A proven fault in a log that is no reason to drain its server."""
-
-    node: str
-    since_s: float
-    until_s: float
-    reason: str
-
-
-class Decided(TypedDict):
-    """What a configuration would have done."""
-
-    fingerprint: str
-    out_s: dict[str, float]
-    incidents: list[IncidentFields]
-    decisions: list[DecisionFields]
-    withheld: list[Withheld]
-    anomalies: list[DatedAnomalies]
-    totals: Totals
-    unread: NotRequired[dict[str, str]]  # the nodes with values that could not be used, each with the reason
-    tolerated: NotRequired[list[Tolerated]]
-
-
-class Outcome(Decided):
-    """What a configuration would have done, and the nodes on which there is no verdict, each with the reason."""
-
-    unseen: list[Unseen]
-    bad_at_end: list[str]
-    no_verdict: dict[str, str]
 
 
 class NamedOutcome(Outcome):
@@ -288,32 +174,3 @@ class BacktestFile(Backtest):
 
     times: dict[str, str]
     against: NotRequired[RuleComparison]
-
-
-class CanaryMeasure(TypedDict):
-    """One measure of both versions."""
-
-    measure: str
-    result: str
-    reason: str
-    unit: str
-    old: float | None
-    new: float | None
-    limit: float | None
-    requests_old: int | None
-    requests_new: int | None
-
-
-class Canary(TypedDict):
-    """canary.json; docs/canary.schema.json describes it."""
-
-    schema_version: int
-    result: str
-    exit_code: int
-    headline: str
-    advice: str
-    causes: list[str]
-    new: list[str]
-    old: list[str]
-    notes: list[str]
-    comparisons: list[CanaryMeasure]

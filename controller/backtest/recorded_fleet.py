@@ -12,8 +12,7 @@ from numpy.typing import NDArray
 
 from controller.backtest import backtest
 from controller.backtest.backtest import base_name, names_of_servers
-from controller.backtest.documents import Description, NamedOutcome, SuspectsAt
-from controller.backtest.fleet import BadNodes, FleetReplay
+from controller.backtest.documents import Description, NamedOutcome
 from controller.backtest.recorded_readers import SignalReaders, requests_and_errors
 from controller.backtest.recorded_signals import (
     Meaning,
@@ -22,7 +21,7 @@ from controller.backtest.recorded_signals import (
     signals_in,
 )
 from controller.backtest.recorded_statuses import status_columns
-from controller.backtest.traffic import TrafficLog
+from controller.backtest.rules.traffic import TrafficLog
 from controller.config import loader as configuration
 from controller.config.settings import Config
 from controller.config.sizes import SMALL, for_size
@@ -30,6 +29,10 @@ from controller.fleet.roles import ALIKE_TIMES, Levels, find_roles, name_pattern
 from controller.recordings.notation import Hints
 from controller.recordings.recording import Recording
 from controller.recordings.tables import HAPROXY_STATUSES
+from controller.replay.cluster import EXPLAINED, with_unread
+from controller.replay.fleet import BadNodes, FleetReplay
+from controller.replay.outcome import SuspectsAt
+from controller.replay.shadow_governor import NO_DATA
 from controller.views.report.event_text import named
 from controller.views.telemetry.counters import heaviest
 from metrics.number_text import moment
@@ -201,7 +204,7 @@ def judge(
         outcome["unseen"] = [server for server in outcome["unseen"] if server["node"] not in alone]
         for decision in outcome["decisions"]:
             reason = str(decision["data"].get("reason", ""))
-            if decision["kind"] in backtest.EXPLAINED and decision["subject"] in recording.nodes:
+            if decision["kind"] in EXPLAINED and decision["subject"] in recording.nodes:
                 decision["why"] = [{"kpi": heaviest(decision["data"].get("components")), "text": reason}]
     notes = []
     values = np.isfinite(recording.values).any(axis=2).sum(axis=0).tolist()
@@ -211,10 +214,10 @@ def judge(
         notes.append(f"not judged, as confirming a bad server takes {needed} values: {named(few)}")
     for outcome in outcomes:
         unseen = [server["node"] for server in outcome["unseen"]]
-        reasons = {backtest.NO_DATA: unseen, f"fewer than {needed} values": few}
+        reasons = {NO_DATA: unseen, f"fewer than {needed} values": few}
         reasons |= {"the only server of its service": alone, "one of two servers, either of which may be bad": pairs}
         outcome["no_verdict"] = {node: reason for reason, nodes in reasons.items() for node in nodes}
-        judged = backtest.with_unread(outcome, recording, _compared_metrics(recording.metrics, worse))
+        judged = with_unread(outcome, recording, _compared_metrics(recording.metrics, worse))
         outcome["no_verdict"] = judged["no_verdict"]
         outcome["unread"] = judged["unread"]
     if all(map(_VERSION.fullmatch, recording.nodes)):

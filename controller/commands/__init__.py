@@ -1,1 +1,1 @@
-"""The commands of `iace`, one module each: flags in, exit code out."""
+"""The commands of `iace`, from their flags to their exit codes."""

@@ -22,8 +22,6 @@ from controller.backtest import backtest
 from controller.backtest.logs.document import document_of
 from controller.backtest.logs.reading import LogPast, read_log
 from controller.backtest.logs.text import answer_lines, log_section, log_text
-from controller.backtest.moments import RequestedSuspects
-from controller.backtest.settings import OF_UNCONFIGURED_FLEET, ReplaySettings
 from controller.commands import parser as cli
 from controller.commands.logs import open_logs, selected_requests
 from controller.commands.plant_options import balancer_overrides
@@ -31,6 +29,10 @@ from controller.commands.progress import progress_bar
 from controller.config.files import may_be_configured
 from controller.recordings.notation import Hints, Times, parsed
 from controller.recordings.samples import Intake
+from controller.replay.cluster import replay_nodes
+from controller.replay.moments import RequestedSuspects
+from controller.replay.settings import OF_UNCONFIGURED_FLEET, ReplaySettings
+from controller.replay.shadow_governor import is_worse, recorded_unix_time_s
 from controller.system.clock import VirtualClock
 from controller.system.data_dir import JOURNAL, TELEMETRY, has_journal
 from controller.system.documents import DocumentError, load_toml
@@ -47,12 +49,13 @@ from metrics.time_text import duration_s, is_time_of_day, unix_time, without_age
 from state.exit_codes import CheckResult, CheckStatus, ExitCode
 
 if TYPE_CHECKING:
-    from controller.backtest.documents import Backtest, BacktestFile, NamedOutcome, Outcome, Results, SuspectsAt
-    from controller.backtest.rule_files import RuleFile
-    from controller.backtest.traffic import Traffic, TrafficLog
+    from controller.backtest.documents import Backtest, BacktestFile, NamedOutcome, Results
+    from controller.backtest.rules.files import RuleFile
+    from controller.backtest.rules.traffic import Traffic, TrafficLog
     from controller.config.settings import Config
     from controller.loop.plants.fleet_plant import FleetPlant
     from controller.recordings.recording import Recording
+    from controller.replay.outcome import Outcome, SuspectsAt
     from controller.views.report.rules_document import RuleComparison
 
 SCHEMA_VERSION = 1
@@ -131,7 +134,7 @@ def _is_configured(options: argparse.Namespace) -> bool:
 
 
 def _traffic_log() -> TrafficLog:
-    from controller.backtest.traffic import TrafficLog
+    from controller.backtest.rules.traffic import TrafficLog
 
     return TrafficLog()
 
@@ -158,7 +161,7 @@ def _write_report(folder: Path, document: Backtest, as_text: str, checks: Sequen
 def _exit_code(options: argparse.Namespace, outcomes: Sequence[Outcome], checks: Sequence[CheckResult]) -> int:
     """The exit code of a backtest with a verdict."""
     statuses = {check.status for check in checks if options.fail_on_isolation}
-    if CheckStatus.FAILED in statuses or (len(outcomes) > 1 and backtest.is_worse(outcomes)):
+    if CheckStatus.FAILED in statuses or (len(outcomes) > 1 and is_worse(outcomes)):
         return int(ExitCode.FINDING)
     if CheckStatus.INCONCLUSIVE in statuses:
         problems = [f"{check.name} ({check.message})" for check in checks if check.status is CheckStatus.INCONCLUSIVE]
@@ -181,7 +184,7 @@ def _rivals(
     options: argparse.Namespace, overrides: dict[str, dict[str, object]]
 ) -> tuple[dict[str, Config], RuleFile | None]:
     """The configuration or the rules of --against; --html alone compares the usual rules."""
-    from controller.backtest.rule_files import RuleFile, parse_rules, read_text
+    from controller.backtest.rules.files import RuleFile, parse_rules, read_text
     from controller.config import loader as configuration
 
     against = options.against
@@ -231,7 +234,7 @@ def _against_rules(
     options: argparse.Namespace, report: Results, traffic: Traffic, own_rules: RuleFile
 ) -> tuple[RuleComparison, str]:
     """Compare the first configuration with other rules, and write the page; returns JSON values and the text."""
-    from controller.backtest.rule_comparison import compare_rules  # it loads PromQL's parser
+    from controller.backtest.rules.comparison import compare_rules  # it loads PromQL's parser
     from controller.views.report.report_files import writing
     from controller.views.report.rules_page import rules_html, rules_text
 
@@ -252,7 +255,7 @@ def _against_rules(
 
 def _checks(outcome: Outcome, problem: str | None) -> list[CheckResult]:
     """A check for each server that would have been isolated or has no verdict; one for all others, or the `problem`."""
-    from controller.backtest.fleet import would_be_isolated
+    from controller.replay.fleet import would_be_isolated
 
     isolated = would_be_isolated(outcome)
     no_verdict = {node: reason for node, reason in outcome["no_verdict"].items() if node not in isolated}
@@ -299,7 +302,7 @@ def _of_fleet(
         BadDataError: nothing is remembered.
         PlantError: Prometheus or the balancer does not answer, or not as expected.
     """
-    from controller.backtest.fleet import BadNodes, FleetReplay, select_service
+    from controller.replay.fleet import BadNodes, FleetReplay, select_service
 
     alike: dict[str, list[str]] = {}  # the names of configurations that observe the same fleet in the same way
     for name, config in configs.items():
@@ -327,7 +330,7 @@ def _of_fleet(
                     progress((to_s - from_s) * number + observation.plant_time_s - from_s)
                 outcomes |= dict(zip(names, replay.outcomes(), strict=True))
                 if not number:
-                    described = replay.describe(plant.info.name)
+                    described = backtest.describe_fleet(replay, plant.info.name)
                     moments = replay.moments
     return {**described, "at": moments, "configurations": [{"name": name, **outcomes[name]} for name in configs]}
 
@@ -419,7 +422,7 @@ def _of_nodes(
 
     It writes checkpoints to the report's directory.
     """
-    from controller.backtest.evidence import Evidence
+    from controller.replay.evidence import Evidence
 
     evidence, ticks = Evidence(recording), len(recording.times_s)
     checkpoint = None if options.report is None else options.report / CHECKPOINT
@@ -433,11 +436,11 @@ def _of_nodes(
     for evidence_then in evidence.moments():
         requests.learn(evidence_then)
     outcomes: list[NamedOutcome] = []
-    unix_time_s = backtest.recorded_unix_time_s if calendar is None else calendar.unix_s
+    unix_time_s = recorded_unix_time_s if calendar is None else calendar.unix_s
     reference_g = next(iter(configs.values())).gravity.critical
     for name, config in configs.items():
         with progress_bar(ticks) as progress:
-            outcome = backtest.judge(
+            outcome = replay_nodes(
                 recording, evidence, config, reference_g=reference_g, progress=progress, unix_time_s=unix_time_s
             )
         outcomes.append({"name": name, **outcome})

@@ -11,8 +11,10 @@ from dataclasses import asdict, replace
 from pathlib import Path
 from typing import cast
 
-from controller.backtest.canary import LOOKS, Kind, Result, Verdict, Versions, is_final, judge
-from controller.backtest.canary_data import (
+from controller.backtest.logs.document import UNREAD_MAX, read_as, reading_text
+from controller.backtest.logs.recording import recordings_of
+from controller.backtest.logs.unknown_tries import UNKNOWN_ENDS, UnknownTries
+from controller.canary.data import (
     BalancerSource,
     Pattern,
     PrometheusSource,
@@ -21,11 +23,9 @@ from controller.backtest.canary_data import (
     of_file,
     of_log,
 )
-from controller.backtest.canary_latest import judge_file
-from controller.backtest.documents import Canary, CanaryMeasure
-from controller.backtest.logs.document import UNREAD_MAX, read_as, reading_text
-from controller.backtest.logs.recording import recordings_of
-from controller.backtest.logs.unknown_tries import UNKNOWN_ENDS, UnknownTries
+from controller.canary.documents import Canary, CanaryMeasure
+from controller.canary.latest import judge_file
+from controller.canary.verdict import LOOKS, Kind, Result, Verdict, Versions, is_final, judge
 from controller.commands import parser as cli
 from controller.commands.logs import can_be_read_again, open_logs, selected_requests
 from controller.commands.plant_options import balancer_overrides

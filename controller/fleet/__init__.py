@@ -1,1 +1,1 @@
-"""Servers that do the same work behind a load balancer, and that a Prometheus watches."""
+"""Servers that do the same work behind a load balancer: their balancers, and the evidence about them."""

@@ -11,7 +11,6 @@ from dataclasses import replace
 
 import numpy as np
 
-from controller.backtest.governor_replay import GovernorReplay
 from controller.config.policies import assessor, governor_settings
 from controller.config.settings import Config
 from controller.fleet.admission import Admission
@@ -21,6 +20,7 @@ from controller.fleet.prometheus_client import Span
 from controller.fleet.services import GroupsOfNodes, Services
 from controller.incidents.incident import Incident, Outcome, Tick, outcome_in
 from controller.incidents.settings import config_of
+from controller.replay.governor_replay import GovernorReplay
 from metrics.errors import BadDataError
 from metrics.observation import Activity, Capability, Fleet, Observation, Servers, fleet_of
 from state.governor import Governor

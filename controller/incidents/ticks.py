@@ -6,8 +6,8 @@ from typing import Any, TypeVar
 
 import numpy as np
 
-from controller.backtest.fleet import select_service
 from controller.incidents.incident import CounterContext, Tick
+from controller.replay.fleet import select_service
 from metrics.observation import (
     CounterTraits,
     Floats,

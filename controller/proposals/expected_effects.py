@@ -109,7 +109,7 @@ def measured(pairs: Sequence[tuple[Mapping[str, float], Mapping[str, float]]], b
 
 
 def replayed(current: Mapping[str, Any], changed: Mapping[str, Any], basis: str) -> Estimate:
-    """The difference between two outcomes of `backtest.judge`, with the current and with other settings."""
+    """The difference between two outcomes of `replay_nodes`, with the current and with other settings."""
     before, after = (cast("Mapping[str, float]", outcome["totals"]) for outcome in (current, changed))
     return Estimate(
         "backtest",
@@ -179,8 +179,8 @@ class SettingsReplay:
         return now, judge(with_settings(self._config, settings)), basis
 
     def _prepare(self) -> tuple[Callable[[Config], Outcome], Outcome, str]:
-        from controller.backtest import backtest  # noqa: PLC0415 - most runs replay nothing
-        from controller.backtest.evidence import Evidence  # noqa: PLC0415 - as above
+        from controller.replay.cluster import replay_nodes  # noqa: PLC0415 - most runs replay nothing
+        from controller.replay.evidence import Evidence  # noqa: PLC0415 - as above
 
         ticks = min(TICKS_MAX, CELLS_MAX // max(1, self._nodes))
         if ticks < TICKS_MIN:
@@ -198,7 +198,7 @@ class SettingsReplay:
         reference_g = self._config.gravity.critical
 
         def judge(config: Config) -> Outcome:
-            return backtest.judge(recording, evidence, config, reference_g=reference_g)
+            return replay_nodes(recording, evidence, config, reference_g=reference_g)
 
         basis = (
             f"backtest of the last {len(recording.times_s)} ticks of this run's own telemetry, "

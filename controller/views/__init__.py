@@ -1,1 +1,1 @@
-"""What people and programs see of the loop: API, agents, alerts, reports and telemetry."""
+"""What people and programs see of the loop: API, alerts, reports and telemetry."""

@@ -4,7 +4,7 @@
 
 Every candidate passes the whole table, whatever its origin, unless a row exempts that origin. A new guard is a row of
 `Guard` with its check, and a text under `[reasons]` in `texts.toml`. Checks are pure functions. Their docstrings say
-when the guard refuses, and make up the table in docs/isolation.md.
+when the guard refuses, and make up the table in docs/reference/guards.md.
 """
 
 from collections.abc import Callable, Collection, Iterator

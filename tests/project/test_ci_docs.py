@@ -27,7 +27,7 @@ import yaml
 from haproxy_server import HAProxyServer, WebServer
 from repository import ROOT
 
-from controller.backtest.canary_data import Pattern
+from controller.canary.data import Pattern
 from controller.cli import _parser, main
 from state.exit_codes import ExitCode
 

@@ -21,7 +21,7 @@ HOMES = {
     "influxdb_client": ("metrics/store/influx.py",),
     "mcp": ("controller/agents/",),
     "PIL": ("controller/views/report/chart.py",),
-    "promql_parser": ("controller/backtest/rule_formats/alerts.py",),
+    "promql_parser": ("controller/backtest/rules/formats/alerts.py",),
     "qecs": ("qecs/", "controller/commands/admin.py", "controller/cluster/plants/embedded"),
     "requests": ("controller/views/alerting/apprise_process.py",),
     "rich": (

@@ -7,26 +7,18 @@ from collections.abc import Iterator, Mapping, Sequence
 
 import numpy as np
 
-from controller.backtest.backtest import NO_DATA, PEERS, names_of_servers, span_text
-from controller.backtest.documents import (
-    LogFields,
-    LogFinding,
-    LogServer,
-    RecordingFields,
-    RequestFigures,
-    Results,
-    Suspect,
-    SuspectsAt,
-    Unseen,
-)
+from controller.backtest.backtest import PEERS, names_of_servers, span_text
+from controller.backtest.documents import LogFields, LogFinding, LogServer, RecordingFields, RequestFigures, Results
 from controller.backtest.logs.findings import SLOW_HARM, score_of
 from controller.backtest.logs.incidents import Incident, Scope, find_incidents
 from controller.backtest.logs.reading import PAUSE_MAX_S, LogPast
 from controller.backtest.logs.replay import in_service_until_s, replay
 from controller.backtest.logs.sums import By, Sum, quantile_ms
 from controller.backtest.logs.unknown_tries import UNKNOWN_ENDS
-from controller.backtest.settings import ReplaySettings
 from controller.fleet.logs.requests import Format, LineCounts, Names
+from controller.replay.outcome import Suspect, SuspectsAt, Unseen
+from controller.replay.settings import ReplaySettings
+from controller.replay.shadow_governor import NO_DATA
 from metrics.errors import BadDataError
 from metrics.findings import SHOWN_CRITICAL
 from metrics.fleet.requests.faults import ALL_ROUTES, Fault, FaultKind

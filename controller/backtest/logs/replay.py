@@ -15,13 +15,13 @@ from operator import itemgetter
 
 import numpy as np
 
-from controller.backtest.backtest import ShadowGovernor, periods_out
-from controller.backtest.documents import Decided, Outcome, Tolerated
 from controller.backtest.excuses import accepted
 from controller.backtest.logs.findings import LogFindings, score_of
 from controller.backtest.logs.reading import LogPast
-from controller.backtest.moments import Moment, Suspects
-from controller.backtest.settings import ReplaySettings
+from controller.replay.moments import Moment, Suspects
+from controller.replay.outcome import Decided, Outcome, Tolerated
+from controller.replay.settings import ReplaySettings
+from controller.replay.shadow_governor import ShadowGovernor, periods_out
 from metrics.assessment import UNKNOWN, Assessment
 from metrics.findings import SHOWN_CRITICAL
 from metrics.fleet.detector.starts import SETTLE_S

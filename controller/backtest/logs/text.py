@@ -1,4 +1,4 @@
-"""Words the backtest of a log: first the answer, then the servers, then the proof."""
+"""Formats the backtest of a log as text: first the answer, then the servers, then the proof."""
 
 from __future__ import annotations
 
@@ -7,11 +7,13 @@ from collections.abc import Iterator
 from itertools import pairwise
 from textwrap import fill
 
-from controller.backtest.backtest import NO_DATA, comparison_lines, periods_out, span_text
-from controller.backtest.documents import Backtest, LogFinding, Outcome, RequestFigures, Results
+from controller.backtest.backtest import comparison_lines, span_text
+from controller.backtest.documents import Backtest, LogFinding, RequestFigures, Results
 from controller.backtest.logs.document import UNREAD_MAX, reading_text
 from controller.backtest.logs.incidents import Scope
 from controller.fleet.logs.masking import HIDDEN
+from controller.replay.outcome import Outcome
+from controller.replay.shadow_governor import NO_DATA, periods_out
 from controller.system.terminal import terminal_width
 from controller.views.report.event_text import because, named, times, visible
 from metrics.fleet.detector.hypotheses import HYPOTHESES

@@ -10,7 +10,6 @@ from itertools import chain
 
 import numpy as np
 
-from controller.backtest.fleet import isolation_summary, judge_past
 from controller.commands.doctor.readings import SKEW_MAX_S, SYNCHRONISE, Doctor
 from controller.commands.progress import progress_bar
 from controller.config.settings import IsolationSettings, unused
@@ -18,6 +17,7 @@ from controller.config.sizes import PAIR
 from controller.fleet.detection.missing_data import signals_with_data
 from controller.fleet.nodes import NO_NODE, NodeIndex, node_text
 from controller.fleet.survey import falling_counters
+from controller.replay.fleet import isolation_summary, judge_past
 from controller.system.doctor_findings import NotApplicableError, remedy, require, require_none
 from controller.views.report.event_text import named
 from metrics.errors import BadDataError, IaceError, PlantError

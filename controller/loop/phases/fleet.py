@@ -14,11 +14,11 @@ from dataclasses import replace
 
 import numpy as np
 
-from controller.backtest.fleet import DIFFERENT_SHARE_MAX, JudgedPast, isolation_summary, judge_past
 from controller.config.settings import IsolationSettings
 from controller.config.sizes import PAIR
 from controller.loop.loop import ProcessedTick
 from controller.loop.phases.session import Session, Ticking, connection_checks, ticks, warm_up, within_limits
+from controller.replay.fleet import DIFFERENT_SHARE_MAX, JudgedPast, isolation_summary, judge_past
 from controller.system.doctor_findings import listed
 from metrics.assessment import Assessment
 from metrics.errors import PlantError

@@ -8,13 +8,14 @@ import numpy as np
 import pytest
 
 from controller.backtest import backtest
-from controller.backtest.backtest import ShadowGovernor, capabilities_of
-from controller.backtest.evidence import Evidence
-from controller.backtest.settings import ReplaySettings
 from controller.cli import main
 from controller.config import loader
 from controller.recordings.plant import load
 from controller.recordings.recording import Recording
+from controller.replay.cluster import capabilities_of, replay_nodes
+from controller.replay.evidence import Evidence
+from controller.replay.settings import ReplaySettings
+from controller.replay.shadow_governor import ShadowGovernor
 from metrics.errors import BadDataError
 from metrics.observation import Capability, Parameters
 from metrics.store.rollups import Point
@@ -257,7 +258,7 @@ def judged(recording):
     """The nodes that are isolated, each with the first reason, and the number of incidents."""
     evidence = Evidence(recording)
     evidence.run()
-    outcome = backtest.judge(recording, evidence, loader.load(None), reference_g=1.5)
+    outcome = replay_nodes(recording, evidence, loader.load(None), reference_g=1.5)
     isolated = [decision for decision in outcome["decisions"] if decision["kind"] == "ISOLATION_INTENDED"]
     return [(decision["subject"], decision["why"][0]["kpi"]) for decision in isolated], len(outcome["incidents"])
 

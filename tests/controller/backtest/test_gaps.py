@@ -6,7 +6,7 @@ from random import Random
 import numpy as np
 import pytest
 
-from controller.backtest.traffic import Traffic
+from controller.backtest.rules.traffic import Traffic
 from controller.cli import main
 
 START_S, DAY_S = 1_772_524_800, 86_400

@@ -17,9 +17,9 @@ from log_lines import ZERO_S, Request, log_text
 from repository import ROOT
 
 from controller.backtest.logs import ordering, replay, timeline
-from controller.backtest.settings import OF_UNCONFIGURED_FLEET, ReplaySettings
 from controller.cli import main
 from controller.config import loader
+from controller.replay.settings import OF_UNCONFIGURED_FLEET, ReplaySettings
 
 ONSET_S, END_S = ZERO_S + 100, ZERO_S + 200
 BAD = "10.0.0.3:8080"
@@ -461,7 +461,7 @@ def test_a_log_does_not_wait_for_the_modules_of_other_sources(tmp_path):
     done = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, env={}, capture_output=True, check=True)
     *report, modules = done.stdout.decode().splitlines()
     assert any(BAD in line for line in report)
-    own = {"controller.backtest.rules", "controller.recordings.recording", "controller.views.report.run_summary"}
+    own = {"controller.backtest.rules.models", "controller.recordings.recording", "controller.views.report.run_summary"}
     assert {"rich", "dateutil", "http.client", "pydantic", *own}.isdisjoint(modules.split())
 
 

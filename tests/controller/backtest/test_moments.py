@@ -4,7 +4,7 @@ from functools import partial
 
 import numpy as np
 
-from controller.backtest.moments import Incidents, Moment, Suspects
+from controller.replay.moments import Incidents, Moment, Suspects
 from metrics.observation import Topology
 
 TOPOLOGY = Topology(("a", "b", "c"), ("shop",), np.zeros(3, np.int32))

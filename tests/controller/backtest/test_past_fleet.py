@@ -7,9 +7,9 @@ import pytest
 from fleet_nodes import errors, seen, serving
 from virtual_fleet import ServerFault, VirtualFleet
 
-from controller.backtest.backtest import text
-from controller.backtest.fleet import BadNodes, FleetReplay, judge_past, select_service, would_be_isolated
+from controller.backtest.backtest import describe_fleet, text
 from controller.config.settings import Config
+from controller.replay.fleet import BadNodes, FleetReplay, judge_past, select_service, would_be_isolated
 from controller.system.clock import VirtualClock
 from metrics.errors import BadDataError
 from metrics.fleet.peers import PeerComparison
@@ -130,7 +130,7 @@ def test_a_faulty_node_is_isolated_and_readmitted():
     reason = would_be_isolated(outcome)["s3"]
     assert reason.startswith("errors: ")
     assert reason.endswith(" % of requests answered with an error, peers 0 %")
-    document = {**replay.describe("prometheus"), "at": [], "comparison": None}
+    document = {**describe_fleet(replay, "prometheus"), "at": [], "comparison": None}
     output = text({**document, "configurations": [{"name": "current", **outcome}]})
     assert (
         "prometheus: 150 measurements from 2023-11-14 22:14:50Z to 22:17:19Z, 10 servers, compared by errors\n"

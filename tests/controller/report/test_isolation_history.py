@@ -7,9 +7,9 @@ import pytest
 from fleet_stage import FleetStage
 from virtual_fleet import ServerFault
 
-from controller.backtest.backtest import periods_out
-from controller.backtest.fleet import BadNodes, FleetReplay
 from controller.incidents.settings import config_of
+from controller.replay.fleet import BadNodes, FleetReplay
+from controller.replay.shadow_governor import periods_out
 from controller.views.report.event_text import texts
 from controller.views.report.isolation_history import Ending, IsolationHistory
 from state.journal.records import EXPIRY

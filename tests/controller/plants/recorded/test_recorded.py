@@ -8,8 +8,6 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from controller.backtest import backtest
-from controller.backtest.evidence import Evidence
 from controller.cli import main
 from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.commands.backtest import is_prometheus
@@ -23,6 +21,8 @@ from controller.recordings.plant import (
     open_source,
     resolve_source,
 )
+from controller.replay.cluster import replay_nodes
+from controller.replay.evidence import Evidence
 from controller.system.clock import VirtualClock
 from metrics.errors import BadDataError, ConfigInvalidError, RecordingEndedError, UnsupportedError
 from metrics.observation import SIGNAL_NAMES, Capability, Parameters
@@ -327,7 +327,7 @@ def test_a_restart_isolates_no_healthy_node(tmp_path):
     assert recording.counters == ("requests_total",)
     evidence = Evidence(recording)
     evidence.run()
-    outcome = backtest.judge(recording, evidence, Config(), reference_g=1.5)
+    outcome = replay_nodes(recording, evidence, Config(), reference_g=1.5)
     isolated = {decision["subject"] for decision in outcome["decisions"] if decision["kind"] == "ISOLATION_INTENDED"}
     assert isolated == {"web-6"}
     assert outcome["decisions"][0]["at_s"] >= 15 * 240

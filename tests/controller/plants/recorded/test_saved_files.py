@@ -15,8 +15,8 @@ import numpy as np
 import pytest
 
 from controller.backtest import recorded_fleet
-from controller.backtest.fleet import would_be_isolated
 from controller.config.settings import Config
+from controller.replay.fleet import would_be_isolated
 
 NODES = tuple(f"web-{number}" for number in range(1, 7))
 TIMES_S = [1796284800 + 60 * row for row in range(30)]  # from 2026-12-03 08:00:00Z

@@ -8,7 +8,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import pairwise
 
-from controller.backtest.rule_formats.found import (
+from controller.backtest.rules.formats.found import (
     DURATION_MIN_S,
     FoundRule,
     LeftOut,
@@ -17,7 +17,7 @@ from controller.backtest.rule_formats.found import (
     target_of,
     whole_number,
 )
-from controller.backtest.rules import HealthCheck, Target
+from controller.backtest.rules.models import HealthCheck, Target
 
 PRODUCT = "HAProxy"
 TRACKS_MAX = 10  # servers in a chain of `track`

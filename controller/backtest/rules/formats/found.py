@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 
-from controller.backtest.rules import Rule, Target
+from controller.backtest.rules.models import Rule, Target
 from controller.fleet.request_labels import is_health_path
 
 DURATION_MIN_S, NUMBER_MAX = 0.1, 10**9

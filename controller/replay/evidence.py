@@ -28,9 +28,9 @@ from zipfile import BadZipFile
 import numpy as np
 from numpy.typing import NDArray
 
-from controller.backtest.documents import Why
-from controller.backtest.moments import Moment
 from controller.recordings.samples import GRAVITY, Floats
+from controller.replay.moments import Moment
+from controller.replay.outcome import Why
 from controller.system.files import write_atomically
 from metrics.anomaly.detector import (
     VALUE_MAX,

@@ -1,4 +1,4 @@
-"""Collects what `canary.py` compares: from a recording, from Prometheus, or from the balancers' own counters."""
+"""Collects what `verdict.py` compares: from a recording, from Prometheus, or from the balancers' own counters."""
 
 import re
 import time
@@ -14,8 +14,9 @@ import numpy as np
 
 from controller.backtest import recorded_signals
 from controller.backtest.backtest import base_name
-from controller.backtest.canary import Bools, Kind, Measure, Versions, duration_text
-from controller.backtest.canary_routes import (
+from controller.backtest.logs.recording import DURATIONS, REQUESTS
+from controller.backtest.recorded_signals import Meaning, RecordedSignal, as_share, counts_in, meaning_of, summed
+from controller.canary.routes import (
     answers_in,
     columns_by_answer,
     route_in,
@@ -23,9 +24,8 @@ from controller.backtest.canary_routes import (
     without_probes,
     without_routes,
 )
-from controller.backtest.canary_work import Answers
-from controller.backtest.logs.recording import DURATIONS, REQUESTS
-from controller.backtest.recorded_signals import Meaning, RecordedSignal, as_share, counts_in, meaning_of, summed
+from controller.canary.verdict import Bools, Kind, Measure, Versions, duration_text
+from controller.canary.work import Answers
 from controller.fleet.balancers.kind import Actuator, Member, ServerCounters
 from controller.fleet.discovery import USUAL, Counted, discover
 from controller.fleet.prometheus_client import NODE_LABELS, Prometheus, Span

@@ -1,8 +1,7 @@
 """Replays a fleet's past and reports what a configuration would have done.
 
 The real governor with the real policy processes the observations tick by tick. A node that it isolates is shown as
-drained until it is restored, while its recorded values continue unchanged. The document has the format of
-every backtest (`backtest.py`), so that it is printed and compared alike.
+drained until it is restored, while its recorded values continue unchanged.
 
 Source: docs/logs.md.
 """
@@ -18,12 +17,12 @@ from typing import Any, cast
 import numpy as np
 from numpy.typing import NDArray
 
-from controller.backtest.backtest import PEERS, ShadowGovernor, periods_out
-from controller.backtest.documents import Decided, Description, Outcome, SuspectsAt
-from controller.backtest.moments import Moment, RequestedSuspects, Suspects
-from controller.backtest.settings import ReplaySettings
 from controller.config.policies import assessor
 from controller.config.settings import Config
+from controller.replay.moments import Moment, RequestedSuspects, Suspects
+from controller.replay.outcome import Decided, Outcome, SuspectsAt
+from controller.replay.settings import ReplaySettings
+from controller.replay.shadow_governor import ShadowGovernor, periods_out
 from controller.system.suggestions import suggestion
 from metrics.assessment import Assessment
 from metrics.errors import BadDataError
@@ -45,10 +44,6 @@ from metrics.observation import (
 )
 from state.nodes.isolation import ROUNDING, TICK_MAX_S
 
-NOT_APPLIED = (
-    "The past cannot show how the other servers would have reacted to an isolation.",
-    "What operators did at the balancer is not recorded.",
-)
 QUIET_MAX_S = 300.0  # for which a comparison is reused
 # A live controller reads a tick when every server has been scraped, and wakes up half an interval later on average.
 ACTION_LAG_TICKS = 1.5
@@ -133,8 +128,8 @@ class FleetReplay:
         self._is_learned = is_learned
         self._candidates = [_Candidate(config, skips_quiet=self._skips_quiet) for config in configs]
         self._requests = RequestedSuspects(at_s, partial(Suspects, 1, 0.0))
-        self._ticks = 0
-        self._first_s = math.nan
+        self.ticks = 0
+        self.first_s = math.nan
         self._last: Observation | None = None
 
     def take(self, observation: Observation) -> PeerFindings:
@@ -155,9 +150,9 @@ class FleetReplay:
         self._requests.learn(moment)
         for candidate, (assessment, _) in zip(self._candidates, assessed, strict=True):
             candidate.governor.judge(assessment, None, moment, self._bad.at(now_s))
-        self._first_s = now_s if self._last is None else self._first_s
+        self.first_s = now_s if self._last is None else self.first_s
         self._last = observation
-        self._ticks += 1
+        self.ticks += 1
         return reading
 
     @property
@@ -167,34 +162,8 @@ class FleetReplay:
 
     def outcomes(self) -> list[Outcome]:
         """What each configuration would have done, as JSON values; BadDataError if there were no ticks."""
-        self._latest()
+        self.latest()
         return [candidate.governor.outcome() for candidate in self._candidates]
-
-    def describe(self, source: str) -> Description:
-        """Describe the past, and the parts of the policy that cannot be applied to it; errors as for `outcomes`."""
-        last = self._latest()
-        names = [counts.name for counts in last.fleet.counts.requests] if last.fleet else []
-        names += [gauge.name for gauge in last.fleet.counts.gauges] if last.fleet else []
-        return {
-            "recording": {
-                "source": source,
-                "ticks": self._ticks,
-                "first_s": self._first_s,
-                "last_s": last.plant_time_s,
-                "nodes": 0 if last.topology is None else len(last.topology.nodes),
-                "metrics": names,
-                "evidence": PEERS,
-                "rows": self._ticks,
-                "used_share": 1.0,
-                "bad_rows": 0,
-                "kpis": [],
-                "bad": [],
-                "notes": [],
-                "ignored": [],
-                "counters": [],
-            },
-            "not_applied": list(NOT_APPLIED),
-        }
 
     def _without_isolations(self, observation: Observation, known: PeerFindings | None) -> PeerFindings:
         """How the nodes compare if none is out, unless that is `known`."""
@@ -209,7 +178,8 @@ class FleetReplay:
         self._unaffected = now_s, known or self._field.update(observation)
         return self._unaffected[1]
 
-    def _latest(self) -> Observation:
+    def latest(self) -> Observation:
+        """The latest tick; BadDataError if there was none."""
         if self._last is None:
             raise BadDataError(
                 "there is no data on these servers for that time: choose a longer time with --last. What "

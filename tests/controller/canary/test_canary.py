@@ -19,8 +19,8 @@ import real_servers
 from repository import ROOT
 from waiting import until
 
-from controller.backtest.canary import judge
-from controller.backtest.canary_data import BalancerSource, Pattern, PrometheusSource, Selection
+from controller.canary.data import BalancerSource, Pattern, PrometheusSource, Selection
+from controller.canary.verdict import judge
 from controller.cli import main
 from controller.fleet.prometheus_client import Prometheus
 from metrics.observation import Count

@@ -1,4 +1,4 @@
-"""Reads a file with users' present rules: recognises its format, and passes each part to its reader in `rule_formats/`.
+"""Reads a file with users' present rules: recognises its format, and passes each part to its reader in `formats/`.
 
 YAML and JSON are searched at any depth, so lists, several documents, ConfigMaps and Envoy's config dump work as well.
 """
@@ -11,10 +11,10 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from controller.backtest.rule_formats.found import FoundRule, LeftOut
-from controller.backtest.rule_formats.haproxy import haproxy_rules
-from controller.backtest.rule_formats.manifests import object_rule
-from controller.backtest.rule_formats.nginx import is_nginx, nginx_rules
+from controller.backtest.rules.formats.found import FoundRule, LeftOut
+from controller.backtest.rules.formats.haproxy import haproxy_rules
+from controller.backtest.rules.formats.manifests import object_rule
+from controller.backtest.rules.formats.nginx import is_nginx, nginx_rules
 from controller.system.documents import DocumentError, LimitError, load_json, load_yaml_documents, read_file
 from controller.system.text import NotTextError, OtherEncodingError, decoded
 from metrics.errors import ConfigInvalidError
@@ -83,7 +83,7 @@ def _rules_in(text: str, path: Path | None) -> list[FoundRule | LeftOut]:
     items = _items(text, path, is_embedded=False)
     rules = [item for item in items if isinstance(item, FoundRule | LeftOut)]
     if entries := [item for item in items if isinstance(item, Mapping)]:
-        from controller.backtest.rule_formats.alerts import alert_rules  # noqa: PLC0415 - it loads PromQL's parser
+        from controller.backtest.rules.formats.alerts import alert_rules  # noqa: PLC0415 - it loads PromQL's parser
 
         rules += alert_rules(entries)
     return rules

@@ -7,8 +7,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from controller.backtest.rule_formats.found import FoundRule, LeftOut, duration_in_s, rule_of_servers, whole_number
-from controller.backtest.rules import MaxFails
+from controller.backtest.rules.formats.found import FoundRule, LeftOut, duration_in_s, rule_of_servers, whole_number
+from controller.backtest.rules.models import MaxFails
 from controller.fleet.nginx_config import (
     PROXY_MODULES,
     Configuration,

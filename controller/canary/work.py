@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from controller.backtest.canary_faults import NEW, OLD, Series
+from controller.canary.faults import NEW, OLD, Series
 from controller.fleet.request_labels import Answer
 from controller.views.report.event_text import named
 from metrics.fleet.detector.interval import Symptom

@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from controller.backtest.recorded_fleet import FLEET
-from controller.backtest.rule_files import RuleFile
-from controller.backtest.rule_formats.alert_series import SERVICE_LABEL
-from controller.backtest.rule_formats.found import FoundRule, LabelMatcher, LeftOut
-from controller.backtest.rules import OutlierDetection, Rule
-from controller.backtest.traffic import Traffic
+from controller.backtest.rules.files import RuleFile
+from controller.backtest.rules.formats.alert_series import SERVICE_LABEL
+from controller.backtest.rules.formats.found import FoundRule, LabelMatcher, LeftOut
+from controller.backtest.rules.models import OutlierDetection, Rule
+from controller.backtest.rules.traffic import Traffic
 from controller.views.report.event_text import named
 
 UNNAMED = (FLEET, "all")  # what a past calls servers of no known service

@@ -9,7 +9,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from controller.backtest.documents import IncidentFields, Suspect, SuspectsAt, Unseen, Why
+from controller.replay.outcome import IncidentFields, Suspect, SuspectsAt, Unseen, Why
 from metrics.errors import BadDataError
 from metrics.findings import SILENT_TICKS
 from metrics.number_text import moment as as_text

@@ -13,9 +13,8 @@ import pytest
 from night import at_night
 from repository import ROOT
 
-from controller.backtest import fleet
-from controller.backtest.rule_files import BYTES_MAX, parse_rules
-from controller.backtest.rules import (
+from controller.backtest.rules.files import BYTES_MAX, parse_rules
+from controller.backtest.rules.models import (
     Case,
     Combination,
     HealthCheck,
@@ -25,11 +24,12 @@ from controller.backtest.rules import (
     Target,
     Threshold,
 )
-from controller.backtest.traffic import Traffic
+from controller.backtest.rules.traffic import Traffic
 from controller.cli import main
 from controller.commands import backtest as command
 from controller.fleet.prometheus_client import Prometheus
 from controller.fleet.sources.prometheus import quiet_services
+from controller.replay import fleet
 
 START_S, STEP_S, STEPS, FAULT = 1_772_524_800, 15, 120, slice(40, 80)
 OBSERVE = HealthCheck(Target.ENDPOINT, 2.0, 2.0, 3, 2, 2.0, error_limit=10)

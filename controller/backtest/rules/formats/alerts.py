@@ -15,7 +15,7 @@ from typing import Any
 
 import promql_parser as promql
 
-from controller.backtest.rule_formats.alert_series import (
+from controller.backtest.rules.formats.alert_series import (
     REQUEST_LABEL,
     SERVER_LABELS,
     SERVICE_LABEL,
@@ -23,8 +23,8 @@ from controller.backtest.rule_formats.alert_series import (
     is_about_requests,
     series_of,
 )
-from controller.backtest.rule_formats.found import FoundRule, LabelMatcher, LeftOut, duration_in_s, short_text
-from controller.backtest.rules import Combination, MinimumTraffic, Threshold
+from controller.backtest.rules.formats.found import FoundRule, LabelMatcher, LeftOut, duration_in_s, short_text
+from controller.backtest.rules.models import Combination, MinimumTraffic, Threshold
 
 PRODUCT = "alert"
 ALERTS_MAX = 2000

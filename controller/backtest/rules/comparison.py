@@ -18,14 +18,14 @@ from operator import attrgetter
 
 import numpy as np
 
-from controller.backtest.backtest import periods_out
-from controller.backtest.documents import DecisionFields
-from controller.backtest.fleet import ACTION_LAG_TICKS
-from controller.backtest.rule_coverage import Parts, own_rules
-from controller.backtest.rule_files import RuleFile, parse_rules
-from controller.backtest.rule_formats.found import FoundRule
-from controller.backtest.rules import Case, OutlierDetection, Period
-from controller.backtest.traffic import WINDOW_S, Traffic
+from controller.backtest.rules.coverage import Parts, own_rules
+from controller.backtest.rules.files import RuleFile, parse_rules
+from controller.backtest.rules.formats.found import FoundRule
+from controller.backtest.rules.models import Case, OutlierDetection, Period
+from controller.backtest.rules.traffic import WINDOW_S, Traffic
+from controller.replay.fleet import ACTION_LAG_TICKS
+from controller.replay.outcome import DecisionFields
+from controller.replay.shadow_governor import periods_out
 from controller.views.report.event_text import named
 from controller.views.report.rules_document import (
     Advice,

@@ -8,7 +8,7 @@ from dataclasses import replace
 
 import numpy as np
 
-from controller.backtest.canary import Kind, Result, Verdict, Versions, judge
+from controller.canary.verdict import Kind, Result, Verdict, Versions, judge
 from metrics.time_text import duration
 
 ROWS_MIN = 15  # of the end of a file, however long they take

@@ -10,10 +10,10 @@ import numpy as np
 import pytest
 from hypothesis import given, strategies as st
 
-from controller.backtest.rule_coverage import own_rules
-from controller.backtest.rule_files import parse_rules
-from controller.backtest.rule_formats.found import target_of
-from controller.backtest.rules import (
+from controller.backtest.rules.coverage import own_rules
+from controller.backtest.rules.files import parse_rules
+from controller.backtest.rules.formats.found import target_of
+from controller.backtest.rules.models import (
     Combination,
     HealthCheck,
     MaxFails,
@@ -22,7 +22,7 @@ from controller.backtest.rules import (
     Target,
     Threshold,
 )
-from controller.backtest.traffic import Traffic
+from controller.backtest.rules.traffic import Traffic
 from metrics.errors import ConfigInvalidError
 
 PAGE = HealthCheck(Target.PAGE, 2.0, 2.0, 3, 2, 2.0)
@@ -317,7 +317,7 @@ def test_a_rule_applies_only_to_the_servers_that_it_covers(text, services, serve
 def test_the_parser_of_promql_is_loaded_only_for_alerts():
     """Other files, and all other commands, do not wait for it."""
     program = (
-        "import sys, controller.commands.backtest, controller.backtest.rule_files as files;"
+        "import sys, controller.commands.backtest, controller.backtest.rules.files as files;"
         "files.parse_rules('backend a\\n server s h:1', 'file');"
         "sys.exit('promql_parser' in sys.modules)"
     )

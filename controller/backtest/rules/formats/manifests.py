@@ -5,7 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import fields, replace
 from typing import Any, cast
 
-from controller.backtest.rule_formats.found import (
+from controller.backtest.rules.formats.found import (
     FoundRule,
     LeftOut,
     duration_in_s,
@@ -13,7 +13,7 @@ from controller.backtest.rule_formats.found import (
     target_of,
     whole_number,
 )
-from controller.backtest.rules import HealthCheck, OutlierDetection, Target
+from controller.backtest.rules.models import HealthCheck, OutlierDetection, Target
 
 Object = Mapping[Any, Any]
 

@@ -5,7 +5,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
-from controller.backtest.rule_formats.found import LabelMatcher
+from controller.backtest.rules.formats.found import LabelMatcher
 from controller.fleet.discovery import USUAL, ServerKind
 
 _PROXIES = {metric.name.partition("_")[0] for metric in USUAL if metric.whose is not ServerKind.OWN}

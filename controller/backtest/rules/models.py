@@ -27,7 +27,7 @@ from typing import ClassVar, NamedTuple
 
 import numpy as np
 
-from controller.backtest.traffic import Counts, Traffic, runs_of, share_of
+from controller.backtest.rules.traffic import Counts, Traffic, runs_of, share_of
 from metrics.number_text import percent
 from metrics.observation import Bools, Floats, Indices
 from metrics.time_text import duration

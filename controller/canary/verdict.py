@@ -4,7 +4,7 @@ Of each measure, such as the share of failed requests, there are three possible 
 its value exceeds the old one by more than a difference that users notice, *good* if such a difference is excluded, and
 *unclear* otherwise.
 
-The detector that judges servers finds its faults, whenever they begin or end (`canary_faults.py`). It never proves that
+The detector that judges servers finds its faults, whenever they begin or end (`faults.py`). It never proves that
 a server is healthy, and it tolerates differences that a release must not have. So a version without a fault has its
 averages tested against the `Margins`. Either result needs evidence of at least ln(1 / error rate) nats, with the error
 rates `FALSE_ALARMS` and `FALSE_PASSES`. The variance of that test has three parts, so that more requests alone never
@@ -18,7 +18,7 @@ give certainty:
 New processes have cold caches. So the first third of the time, up to `WARM_UP_S`, only counts for bad answers. A good
 version may need a quarter of the remaining time as well.
 
-A good version must also have done the same work as the old one, which `canary_work.py` checks.
+A good version must also have done the same work as the old one, which `work.py` checks.
 """
 
 import math
@@ -32,8 +32,8 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from controller.backtest.canary_faults import Fault, Series, find_faults
-from controller.backtest.canary_work import Answers, RouteShare, Shift, differences, route_shares
+from controller.canary.faults import Fault, Series, find_faults
+from controller.canary.work import Answers, RouteShare, Shift, differences, route_shares
 from metrics.fleet.detector.interval import Symptom
 from metrics.number_text import percent, quantity
 from metrics.observation import Floats, Indices

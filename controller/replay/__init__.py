@@ -1,0 +1,1 @@
+"""Runs the governor over past observations. The daemon's checks, its proposals and `iace backtest` all use this."""

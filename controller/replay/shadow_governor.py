@@ -1,0 +1,232 @@
+"""Runs the governor over a past without acting, and records its decisions and their cost."""
+
+from __future__ import annotations
+
+import math
+import statistics
+from array import array
+from collections import Counter
+from collections.abc import Callable, Mapping, Sequence, Set as AbstractSet
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from controller.replay.governor_replay import GovernorReplay, applied
+from controller.replay.moments import Incidents, LastEvidence, Moment, Suspects
+from controller.replay.outcome import DatedAnomalies, DecisionFields, Outcome, Withheld
+from controller.replay.settings import ReplaySettings
+from controller.views.report.event_text import texts
+from controller.views.report.isolation_history import IsolationHistory
+from metrics.assessment import Anomaly, Assessment
+from metrics.kpi import ERROR_RATIO
+from metrics.number_text import UNIX_FROM_S
+from metrics.observation import NO_SERVERS, Capability, NodeId, Parameters
+from state.action import Action, ApplyParameters, IsolateNode, Refusal, RestoreNode
+from state.governor import Governor
+from state.governor_inputs import Assessed, Decision, Replied, Started
+from state.machine.event import Event, EventKind
+from state.nodes.isolation import ROUNDING, Mode
+
+GAP_STEPS_MAX = 10  # a longer gap in a recording counts as so many of its usual steps
+SUSPECT_SCORE = 0.25  # a single interval of errors gives a server more, and a proof takes 1
+NO_DATA = "no data at the end"  # why there is no verdict on a node
+OF_NODES = frozenset({Capability.NODES, Capability.ISOLATE})
+
+
+class OutPeriod(NamedTuple):
+    """A time in which a node would have been drained, or had one lower weight; `until_s` may be infinite."""
+
+    from_s: float
+    until_s: float
+    intent: Mapping[str, Any]  # the data of its ISOLATION_INTENDED
+
+
+def recorded_unix_time_s(at_s: float) -> float | None:
+    """The wall-clock time of a moment of a recording; None if its times start anywhere."""
+    return at_s if at_s >= UNIX_FROM_S else None
+
+
+class ShadowGovernor:
+    """Runs the governor of a configuration over a past, and records its decisions and their cost.
+
+    The governor starts in GOVERNING. Its actions always succeed, but the past does not react: this shows what a policy
+    would have decided, never how the plant would have reacted. `unix_time_s` converts the past's times for the guards.
+    """
+
+    def __init__(
+        self,
+        settings: ReplaySettings,
+        capabilities: frozenset[Capability] = OF_NODES,
+        new_suspects: Callable[[], Suspects] = Suspects,
+        unix_time_s: Callable[[float], float | None] = recorded_unix_time_s,
+    ) -> None:
+        self._unix_time_s = unix_time_s
+        self._settings = settings
+        # A past does not react, so it cannot show whether an isolation would have helped, and no operator approves any.
+        self._governor = Governor(settings.governor.with_isolation(judges_benefit=False, mode=Mode.ACT))
+        self.isolated: dict[NodeId, float] = {}  # the time limit of each isolation
+        self.shares: dict[NodeId, float] = {}  # of their requests, for those of them that only have a lower weight
+        self.readmitted_s: dict[NodeId, float] = {}  # when a node was readmitted
+        self.parameters: Parameters | None = None  # the applied ones
+        self._decisions: list[DecisionFields] = []  # what it would have done, in order, as JSON values
+        self._withheld: Counter[Refusal] = Counter()  # the ticks of each refusal, whose values are those of the first
+        self._anomalies: list[Anomaly] = []
+        self._bad: AbstractSet[NodeId] = frozenset()  # at the latest tick
+        self._last_bad: set[NodeId] = set()  # at their latest evidence, which may be long ago
+        self._gone_bad: set[NodeId] = set()  # those of them that are no nodes any more
+        self._incidents, self._last_evidence = Incidents(settings.gravity_critical, new_suspects), LastEvidence()
+        # For each tick its time, and the number of bad nodes in service and of others that are out.
+        self._times_s, self._bad_in_service, self._healthy_out = array("d"), array("L"), array("L")
+        self._replay = GovernorReplay(self._governor, self._record, self.carry_out)
+        self._replay.step(Started(1, capabilities, {}), 0.0, None)
+        self._replay.pass_checks(0.0, None)
+
+    def judge(
+        self, assessment: Assessment, parameters: Parameters | None, moment: Moment, bad: AbstractSet[NodeId]
+    ) -> list[DecisionFields]:
+        """Decide on the next tick, at which these nodes are `bad`; returns the decisions.
+
+        `moment` is the evidence without the effect of isolations, from which incidents follow.
+        """
+        out = self.isolated.keys() & moment.topology.index.keys()
+        self._bad, index = bad, moment.topology.index
+        self._gone_bad = {node for node in self._last_bad if node not in index}
+        self._last_bad = {node for node in self._last_bad if node not in index or not moment.trusted[index[node]]}
+        self._last_bad.update(bad, _begin_to_fail(assessment))
+        self._times_s.append(moment.at_s)
+        self._bad_in_service.append(len(bad - out))
+        self._healthy_out.append(len(out - bad))
+        # Only a fleet's faults are joined. Each deviation of a node from its own history is another event.
+        records = () if assessment.servers is NO_SERVERS else self._governor.state.nodes.items()
+        self._incidents.learn(moment, {node for node, record in records if record.offences})
+        self._last_evidence.learn(moment)
+        self._anomalies.extend(assessment.anomalies)
+        earlier = len(self._decisions)
+        self._replay.step(Assessed(assessment, parameters), moment.at_s, self._unix_time_s(moment.at_s))
+        return self._decisions[earlier:]
+
+    def carry_out(self, action: Action, now_s: float) -> Replied:
+        """Simulate an action."""
+        match action:
+            case IsolateNode(node=node, ttl_s=ttl_s, weight_share=share):
+                self.isolated[node] = now_s + ttl_s
+                self.shares = {name: kept for name, kept in {**self.shares, node: share}.items() if kept}
+            case RestoreNode(node=node):
+                self.isolated.pop(node, None)
+                self.shares.pop(node, None)
+                self.readmitted_s[node] = now_s
+            case ApplyParameters(parameters=parameters):
+                self.parameters = parameters
+        return applied(action, now_s)
+
+    def outcome(self) -> Outcome:
+        """The result as JSON values. Each tick lasts until the next one, except before a long gap."""
+        steps = np.diff(self._times_s)
+        usual = statistics.median(steps.tolist()) if steps.size else 0.0
+        lasted_s = np.minimum(np.append(steps, usual), GAP_STEPS_MAX * usual)
+        counts = Counter(decision["kind"] for decision in self._decisions)
+        unseen = self._last_evidence.unseen()
+        passed_s = np.cumsum(lasted_s) - lasted_s  # until each tick, without the gaps
+        out_s = {
+            node: float(np.diff(np.interp([period[:2] for period in periods], self._times_s, passed_s)).sum())
+            for node, periods in periods_out(self._decisions).items()
+        }
+        unjudged = {str(node["node"]): "no data" if node["last_s"] is None else NO_DATA for node in unseen}
+        # Without a balancer, a server that fails and then crashes leaves the fleet like one that was removed.
+        unjudged |= dict.fromkeys(sorted(self._gone_bad - out_s.keys()), "it looked bad when its data ended")
+        return {
+            "fingerprint": self._settings.fingerprint,
+            "unseen": unseen,
+            "bad_at_end": sorted(self._bad),
+            "out_s": out_s,
+            "no_verdict": unjudged,
+            "incidents": self._incidents.results(),
+            "decisions": self._decisions,
+            "withheld": [_withheld_fields(refusal, ticks) for refusal, ticks in self._withheld.items()],
+            "anomalies": _with_beginnings(self._anomalies),
+            "totals": {
+                "wells": counts[EventKind.GRAVITY_WELL_CONFIRMED.value],
+                "isolations": counts[EventKind.ISOLATION_INTENDED.value],
+                "blocked": counts[EventKind.ISOLATION_BLOCKED.value],
+                "storms": counts[EventKind.STORM_DETECTED.value],
+                "trials": counts[EventKind.TRIAL_STARTED.value],
+                "anomalies": len(self._anomalies),
+                "exposure_node_s": float(lasted_s @ np.array(self._bad_in_service, np.float64)),
+                "collateral_node_s": float(lasted_s @ np.array(self._healthy_out, np.float64)),
+            },
+        }
+
+    def _record(self, decision: Decision) -> None:
+        for event in decision.events:
+            if event.kind.value in texts()["decisions"]:
+                subject = str(event.data.get("node") or event.data.get("subject") or "")
+                self._decisions.append(
+                    {"at_s": event.at_s, "kind": event.kind.value, "subject": subject, "data": dict(event.data)}
+                )
+        self._withheld.update(decision.refusals)
+
+
+def _withheld_fields(refusal: Refusal, ticks: int) -> Withheld:
+    return {
+        "rule": refusal.rule,
+        "guard": refusal.guard,
+        "subject": refusal.subject,
+        "observed": refusal.observed,
+        "limit": refusal.limit,
+        "servers": refusal.servers,
+        "ticks": ticks,
+        "first_s": refusal.at_s,
+    }
+
+
+def periods_out(
+    decisions: Sequence[DecisionFields], end: EventKind = EventKind.RESTORATION_INTENDED
+) -> dict[NodeId, list[OutPeriod]]:
+    """When each node would have been out: until its return is decided, or with `end` NODE_READMITTED, its probation."""
+    events = (Event(EventKind(item["kind"]), item["at_s"], item["data"]) for item in decisions)
+    periods: dict[NodeId, list[OutPeriod]] = {}
+    for isolation in IsolationHistory.of(events).isolations:
+        back_s = isolation.readmitted_at_s if end is EventKind.NODE_READMITTED else isolation.return_decided_at_s
+        until_s = min((at_s for at_s in (back_s, isolation.ended_at_s) if at_s is not None), default=math.inf)
+        ends_s = [*(step.intended_at_s for step in isolation.steps[1:]), until_s]
+        periods.setdefault(isolation.node, []).extend(
+            OutPeriod(step.intended_at_s, end_s, step.intent)
+            for step, end_s in zip(isolation.steps, ends_s, strict=True)
+        )
+    return periods
+
+
+def cost_node_s(outcome: Outcome) -> float:
+    """Node-seconds that bad nodes served plus node-seconds that others were out: less is better."""
+    totals = outcome["totals"]
+    return float(totals["exposure_node_s"]) + float(totals["collateral_node_s"])
+
+
+def is_worse(outcomes: Sequence[Outcome]) -> bool:
+    """Whether the second configuration costs more than the first."""
+    # Sums of seconds differ in their last bits.
+    return cost_node_s(outcomes[1]) > cost_node_s(outcomes[0]) * (1 + ROUNDING)
+
+
+def _with_beginnings(anomalies: Sequence[Anomaly]) -> list[DatedAnomalies]:
+    """The anomalies in groups, each with the plant time that its reason names, if it names one."""
+    if not anomalies:
+        return []
+    from controller.views.report.run_summary import grouped  # noqa: PLC0415 - the replay of a log does without it
+
+    since_s: dict[object, float | None] = {anomaly.reason: anomaly.since_s for anomaly in anomalies}
+    return [{**group, "since_s": since_s[group["reason"]]} for group in grouped(anomalies)]
+
+
+def _begin_to_fail(assessment: Assessment) -> list[NodeId]:
+    """The servers whose latest errors speak for a fault, although there has been no time to prove it."""
+    findings, topology = assessment.findings, assessment.topology
+    if findings is None or topology is None:
+        return []
+    return [
+        topology.nodes[index]
+        for column, counts in enumerate(findings.counts.requests)
+        if counts.kpi == ERROR_RATIO
+        for index in np.flatnonzero(findings.signal_scores[:, column] > SUSPECT_SCORE).tolist()
+        if counts.bad[0, index] >= np.max(findings.counts.bad_min)
+    ]
