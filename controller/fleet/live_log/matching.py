@@ -31,6 +31,7 @@ class ServerMatcher:
         self.names, self._naming = names, naming
         self._keys: list[_Key] = []
         self._services: list[str] = []  # of each member
+        self._spellings: dict[str, str] = {}  # by lower case: nginx logs an upstream as `proxy_pass` spells it
         self._by_name: dict[str, list[int]] = {}
         self._by_address: dict[str, list[int]] = {}
         self._members: dict[int, Sequence[int]] = {}  # by the number of a server in the log
@@ -43,6 +44,7 @@ class ServerMatcher:
         if keys == self._keys:
             return
         self._keys, self._services = keys, [self._naming.full(member.service) for member in members]
+        self._spellings = {service.lower(): service for service in self._services}
         self._by_name, self._by_address = defaultdict(list), defaultdict(list)
         for index, member in enumerate(members):
             self._by_name[member.name.removeprefix(f"{member.service}/")].append(index)
@@ -77,7 +79,8 @@ class ServerMatcher:
 
     def _service_name(self, service: int) -> str:
         """The name of a service of the log; "" if it is a host, which clients choose."""
-        return "" if service in self.names.hosts else self.names.services[service]
+        name = "" if service in self.names.hosts else self.names.services[service]
+        return name if name in self._services else self._spellings.get(name.lower(), name)
 
     def _members_of(self, number: int) -> Sequence[int]:
         if number not in self._members:

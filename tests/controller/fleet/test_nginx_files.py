@@ -239,3 +239,9 @@ def test_no_request_is_read_twice():
     other = "location /api { access_log b.log full; proxy_pass http://api; }"
     choice = logs("access_log a.log full; access_log b.log full;", other=other)
     assert [log.source for log in choice.logs] == ["/srv/b.log"]
+
+
+def test_an_upstream_is_found_whatever_the_case_of_its_name():
+    """Nginx ignores the case, so the log of that location has requests of the upstream."""
+    choice = logs("access_log a.log full;", other="location /b { access_log b.log full; proxy_pass http://API; }")
+    assert {log.source for log in choice.logs} == {"/srv/a.log", "/srv/b.log"}

@@ -96,7 +96,7 @@ class _Configuration:
                 self.upstreams[item.arguments[0]] = item.block or ()
                 self.beside[item.arguments[0]] = _Use("proxy", settings)
             elif (name := passed_to(item)) is not None:
-                self.uses[name].append(_Use(item.name.partition("_")[0], settings, is_root))
+                self.uses[name.lower()].append(_Use(item.name.partition("_")[0], settings, is_root))
             elif item.name == "include":
                 self.add_missing("".join(item.arguments))
             elif item.block:
@@ -110,7 +110,7 @@ def _upstream(name: str, directives: Sequence[Directive], configuration: _Config
     if not active or any(item.name == "include" for item in directives):
         raise ValueError("its servers are not in this file: pass the output of `nginx -T`")
     notes = [f"not replayed: `{item.name}`" for item in directives if item.name == "check"]
-    uses = configuration.uses.get(name, [])
+    uses = configuration.uses.get(name.lower(), [])  # nginx ignores the case
     use = max(uses, key=lambda own: own.is_root, default=configuration.beside[name])
     statuses, timeout_s = failures = _failures(use)
     if not uses:

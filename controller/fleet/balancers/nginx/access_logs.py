@@ -51,6 +51,7 @@ class _Log:
 def choose_logs(configuration: Configuration, upstreams: Collection[str], prefix: Path, default: str) -> LogChoice:
     """The logs for these upstreams; relative paths start in `prefix`, and `default` is the built-in log."""
     reader = _Reader(configuration, prefix, default)
+    spellings = {name.lower(): name for name in upstreams}  # nginx ignores the case of an upstream's name
     uses: list[tuple[str, Sequence[_Log]]] = []
     pages: list[tuple[str, Sequence[_Log]]] = []  # in which failed requests end
     for directive, blocks in configuration.walk():
@@ -58,6 +59,7 @@ def choose_logs(configuration: Configuration, upstreams: Collection[str], prefix
         if name is None or not blocks:
             continue
         key = STREAM + name if blocks[0].name == "stream" else name
+        key = spellings.get(key.lower(), key)
         if key in upstreams or (not name and blocks[0].name == "http"):  # a variable may name any of them
             uses.append((key, reader.logs_in(blocks)))
             if not all(log.problem for log in uses[-1][1]):

@@ -35,7 +35,7 @@ def tuning_of(configuration: Configuration, upstreams: Iterable[Upstream]) -> Tu
         if not blocks or blocks[0].name != "http":
             continue
         if name := passed_to(directive):
-            conditions[name].append(_retry_conditions(directive, blocks))
+            conditions[name.lower()].append(_retry_conditions(directive, blocks))
         elif directive.name == "server" and blocks[-1].name == "upstream" and "max_fails=0" not in directive.arguments:
             counting.update(blocks[-1].arguments)
     services, repeating_posts = dict[str, dict[Defence, bool]](), []
@@ -45,7 +45,7 @@ def tuning_of(configuration: Configuration, upstreams: Iterable[Upstream]) -> Tu
         own = services[upstream.name] = {Defence.PASSIVE_CHECKS: upstream.name in counting}
         if upstream.method in _FOLLOWS_LOAD:
             own[Defence.LEAST_LOAD] = _FOLLOWS_LOAD[upstream.method]
-        if places := conditions[upstream.name]:
+        if places := conditions[upstream.name.lower()]:
             own[Defence.RETRIES] = any(word.startswith("http_5") for words in places for word in words)
         if any("non_idempotent" in words for words in places):
             repeating_posts.append(upstream.name)
