@@ -21,6 +21,9 @@ CLIENT_GROUPS = 16  # clients are only counted in groups, by a hash: one group w
 ROUTES_MAX = 8000  # of all services together; further ones count as one for each service
 BUCKETS_PER_NAT, BUCKETS, SHORTEST_MS = 80 / math.log(10), 640, 0.01  # durations in steps of 3 %, up to 15 minutes
 SAMPLES, SAMPLES_AT_ENDS, SAMPLES_MAX = 4, 100, 6000  # lines for each symptom: of a batch, and in all
+# A client that leaves sooner than this has changed its mind, as in a search field, and no request has failed.
+OVERDUE_TIMES = 3.0  # the usual duration on its route
+OVERDUE_MIN_MS = 250.0
 
 
 class By(IntEnum):
@@ -36,7 +39,7 @@ class Sum(IntEnum):
     """The measures of the timeline."""
 
     REQUESTS = 0
-    FAILED = 1  # with an error, or given up
+    FAILED = 1  # with an error, or given up when its answer was overdue
     REJECTED = 2  # with a 4xx
     UNTIMED = 3  # without a duration that can be compared
     LOG_MS = 4  # the sum of the logarithms of the other durations, each plus its resolution
@@ -121,8 +124,11 @@ class LogSums:
         answer = answers_of(tries.status)
         is_timed = (answer <= np.uint8(Answer.REDIRECT)) & (tries.took_ms >= 0.0) & (tries.took_ms < np.inf)
         log_ms = np.log(np.where(is_timed, tries.took_ms + tries.resolution_ms(), np.float32(1.0))).astype(np.float64)
+        is_overdue = answer == np.uint8(Answer.GIVEN_UP)
+        if is_overdue.any():
+            is_overdue &= ~(tries.took_ms < _overdue_from_ms(keys[By.ROUTE], log_ms, is_timed))
         marks = {
-            Sum.FAILED: (answer == np.uint8(Answer.ERROR)) | (answer == np.uint8(Answer.GIVEN_UP)),
+            Sum.FAILED: (answer == np.uint8(Answer.ERROR)) | is_overdue,
             Sum.REJECTED: (answer >= np.uint8(Answer.NOT_FOUND)) & (answer <= np.uint8(Answer.REJECTED)),
             Sum.UNTIMED: ~is_timed,
         }
@@ -192,6 +198,12 @@ def spread(rows: Indices, count: int) -> list[int]:
     """At most so many of the rows, from the first to the last."""
     chosen: list[int] = rows[np.linspace(0, len(rows) - 1, min(count, len(rows))).astype(np.intp)].tolist()
     return chosen
+
+
+def _overdue_from_ms(route: Integers, log_ms: Floats, is_timed: Bools) -> Floats:
+    """For each row, the wait after which an answer on its route is overdue."""
+    usual_ms = np.exp(np.bincount(route, log_ms) / np.maximum(np.bincount(route, is_timed), 1))
+    return np.asarray(np.maximum(OVERDUE_TIMES * usual_ms, OVERDUE_MIN_MS)[route])
 
 
 def _slowest(route: Integers, log_ms: Floats, is_timed: Bools) -> Indices:

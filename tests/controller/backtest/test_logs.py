@@ -647,6 +647,13 @@ def test_a_crawlers_network_is_one_client(iace):
     assert blamed(iace(requests, "--format", "json")[1]) == [("client", None)]
 
 
+@pytest.mark.parametrize(("waited_ms", "answer"), [(30, "nothing"), (3000, "route")])
+def test_a_cancelled_request_has_failed_only_if_it_was_overdue(iace, waited_ms, answer):
+    """Browsers cancel the requests of a search field at once, while clients give up on a hanging route much later."""
+    requests = with_fault(lambda r: r.path == PATHS[2] and r.number % 2, status=499, ms=waited_ms)
+    assert iace(requests, "--format", "json")[1]["log"]["answer"] == answer
+
+
 def test_a_rate_limit_for_one_client_is_no_outage(iace):
     """The balancer refuses its requests before it has chosen an upstream."""
     limited = [r._replace(service="-", server="-", status=503, client="203.0.113.9") for r in healthy()[1800:3000]]
