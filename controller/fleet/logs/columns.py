@@ -153,7 +153,7 @@ class Meanings:
         is_nginx = has_nginx_names(self._samples)
         tables = [
             {column: plain_name(short) for column in self._samples if (short := ".".join(column.split(".")[kept]))}
-            for kept in (slice(None), slice(1, None), slice(-2, None), slice(-1, None))
+            for kept in (slice(None), slice(1, None), slice(-3, None), slice(-2, None), slice(-1, None))
         ]
         for name, pattern, names in product(["server"], TABLE["names"]["server"][:1], tables):
             self._assign_named(name, pattern, names, is_nginx=is_nginx)
@@ -161,6 +161,7 @@ class Meanings:
             for name, patterns in TABLE["names"].items():
                 for pattern in patterns if name != "host" and (names is not tables[-1] or name in _BY_LAST_KEY) else ():
                     self._assign_named(name, pattern, names, is_nginx=is_nginx)
+        self._assign_port()
         self._assign_writer(tables[:-1], is_nginx=is_nginx)
         for pattern, names in (
             product(TABLE["names"]["host"], tables[:-1]) if not self._is_by_balancer or is_nginx else ()
@@ -179,6 +180,17 @@ class Meanings:
     def _is_by_balancer(self) -> bool:
         """Whether names show that a balancer wrote the records, so that their host is no server."""
         return any(re.fullmatch(_WORDS["balancer_names"], plain_name(column)[0]) for column in self._samples)
+
+    def _assign_port(self) -> None:
+        """Take the column that is named like that of the server for its port, as target_port is beside target_ip."""
+        if "server" not in self.columns:
+            return
+        stem = re.sub(r"_(ip|addr(ess)?|host)$", "", plain_name(self.columns["server"])[0])
+        if stem == "s" or (stem == "server" and not _are(self._present[self.columns["server"]], _IP.fullmatch)):
+            return  # W3C's s-port, or server_port beside a name, is the port that the client has used
+        for column in self._samples:
+            if plain_name(column)[0] == f"{stem}_port":
+                self.assign(column, Field("server_port"))
 
     def _assign_writer(self, tables: Sequence[Mapping[str, tuple[str, str]]], *, is_nginx: bool) -> None:
         """Take the machine that wrote a record for the server, if nothing else is, and say so."""
@@ -264,6 +276,10 @@ class Meanings:
             if sum(same) >= FITTING_SHARE_MIN * len(same):
                 self.assign(column, Field("server_status" if "status" in self.columns else "status"))
         self._assign_seconds(self._having(re.compile(r"\d{1,6}\.\d{3}s?").fullmatch))
+        with_unit = self._having(re.compile(r"[\d.]+[nuµm]?s").fullmatch)
+        if with_unit and self.columns.keys().isdisjoint({"server_time", "total_time"}):
+            longest = max(with_unit, key=lambda column: sum(max(0, duration_ms(own)) for own in self._present[column]))
+            self.assign(longest, Field("total_time", "ms"))
         for column in self._having(re.compile(r"[a-z][\w.-]*(?::\d+)?").fullmatch):
             if "service" not in self.columns and self._groups_servers(column, order):
                 self.assign(column, Field("host"))

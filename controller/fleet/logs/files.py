@@ -4,7 +4,6 @@ import bz2
 import codecs
 import gzip
 import heapq
-import json
 import lzma
 import math
 import os
@@ -19,15 +18,15 @@ from io import BufferedIOBase, BufferedReader, BytesIO
 from itertools import chain, count, islice
 from operator import itemgetter
 from pathlib import Path
-from typing import IO, cast
+from typing import IO
 
 import numpy as np
 
+from controller.fleet.logs import json_documents
 from controller.fleet.logs.formats import TABLE, LogOptions, new_log_beside
 from controller.fleet.logs.masking import printable
 from controller.fleet.logs.parser import LogParser
 from controller.fleet.logs.requests import Requests
-from controller.fleet.logs.streams import LINE_BYTES_MAX
 from controller.system import pipes
 from controller.system.text import UNPACKED_FREE_BYTES, UNPACKED_TIMES_MAX, encoding_of
 from metrics.errors import BadDataError, NotPermittedError
@@ -50,15 +49,9 @@ _UNPACKERS: dict[bytes, Callable[[IO[bytes]], BufferedIOBase]] = {
 }
 _OTHER_PACKERS = {b"\x28\xb5\x2f\xfd": "zstd -dc", b"PK\x03\x04": "unzip -p", b"LPKSHHRH": "journalctl --file"}
 _DAMAGE = (EOFError, zlib.error, gzip.BadGzipFile, lzma.LZMAError)
-# A list of records, also as the only value of an object or as Elasticsearch's hits, or records spread over lines.
-_JSON_DOCUMENT = re.compile(
-    rb'\s*(?:(?:\{\s*"\w+"\s*:\s*|\{\s*"took"[^[]{0,1000}"hits"\s*:\s*)?\[\s*(?=\{)|(?=\{\s*\n))'
-)
 _LOKI_ANSWER = re.compile(rb'\s*\{\s*"status"\s*:\s*"success"\s*,\s*"data"\s*:\s*\{\s*"resultType"\s*:\s*"streams"')
 _LOKI_ENTRY = re.compile(rb'\[\s*"(\d{19})"\s*,\s*("(?>[^"\\]++|\\.)*+")')
 _HINT_OF_REQUESTS = re.compile(rb"HTTP/|GET|POST|[sS]tatus|_code")
-_LINE_BREAK = re.compile(r"[\r\n]\s*")
-_BETWEEN_RECORDS = re.compile(r"[\s,\[\]]*")
 
 
 class _TooLargeError(Exception):
@@ -218,7 +211,9 @@ class LogFiles:
             start = stored.peek(SCOUTED_BYTES)
             pieces = _lines(stored, self._encoding, lambda: SCOUTED_BYTES)
             head = next(pieces, b"")  # it may have the header of a table
-            if not (start.startswith(tuple(_UNPACKERS)) or _JSON_DOCUMENT.match(start)):  # these have no other way in
+            if not (
+                start.startswith(tuple(_UNPACKERS)) or json_documents.DOCUMENT.match(start)
+            ):  # these have no other way in
                 stored.seek(max(stored.tell(), (file.size_bytes // SCOUTED_BYTES - 1) * SCOUTED_BYTES))
             ends.extend(pieces)
         last_s = scout.feed(b"".join([head, *ends])).end_s.max(initial=file.first_s)
@@ -307,8 +302,8 @@ def _lines(stored: BufferedReader, encoding: str | None, size: Callable[[], int]
     head = next((piece for piece in pieces if piece.strip(b"\0")), b"")
     if _LOKI_ANSWER.match(head):
         return _loki_lines(chain([head], pieces))
-    if document := _JSON_DOCUMENT.match(head):
-        return _records(chain([head[document.end() :]], pieces))
+    if document := json_documents.DOCUMENT.match(head):
+        return json_documents.record_lines(chain([head], pieces), document["key"])
     if b"\r" in head and b"\n" not in head:
         return (piece.replace(b"\r", b"\n") for piece in chain([head], pieces))
     return chain([head], pieces)
@@ -351,21 +346,3 @@ def _loki_lines(pieces: Iterator[bytes]) -> Iterator[bytes]:
     entries = iter(sorted(_LOKI_ENTRY.findall(text), key=itemgetter(0)))
     while some := list(islice(entries, SCOUTED_BYTES // 256)):
         yield b"".join(b'{"line":%b}\n' % line for _, line in some)
-
-
-def _records(pieces: Iterator[bytes]) -> Iterator[bytes]:
-    """A line for each record of a document. From the first damaged record on, its lines stay as they are."""
-    decoder, text = json.JSONDecoder(parse_int=str, parse_float=str), ""
-    for piece in codecs.iterdecode(pieces, "utf-8", "replace"):
-        text, position, lines = text + piece, 0, []
-        with suppress(ValueError, RecursionError):  # the record goes on in the next piece
-            while True:
-                start = cast("re.Match[str]", _BETWEEN_RECORDS.match(text, position)).end()
-                position = decoder.raw_decode(text, start)[1]
-                lines.append(_LINE_BREAK.sub("", text[start:position]) + "\n")
-        yield "".join(lines).encode()
-        text = text[position:]
-        if len(text) > LINE_BYTES_MAX:
-            yield from chain([text.encode()], pieces)
-            return
-    yield text.strip(" \t\r\n,]}").encode()

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import tzinfo
 from ipaddress import IPv4Network, IPv6Network, ip_network
+from itertools import product
 from pathlib import Path
 from typing import Any
 
@@ -49,6 +50,8 @@ class Dialect:
     retry_advice: str = ""  # if a duration may span several tries: how to get a log that tells
     remedy: str = ""
     lines_to_add: Sequence[str] = ()
+    subrequest_flag: str = ""  # `$flags` of a line that names the server, while another line is the visitor's
+    advice_without: Mapping[str, str] = field(default_factory=dict)  # for a log that lacks one of these fields
 
     def format(self, fields: Sequence[Field], destination: str = "") -> Format:
         """What users are told about lines with these fields; `destination` is as in `LogOptions`."""
@@ -76,7 +79,13 @@ def new_log_beside(log: Path) -> str:
 
 def dialects_in(formats: Mapping[str, Any]) -> dict[str, Dialect]:
     """The entries of a table like [formats]."""
-    return {name: Dialect(name, **entry) for name, entry in formats.items()}
+    dialects = {}
+    for name, entry in formats.items():
+        settings = dict(entry)
+        if parts := settings.pop("line_parts", None):
+            settings["lines"] = ["".join(choice) for choice in product(*parts)]
+        dialects[name] = Dialect(name, **settings)
+    return dialects
 
 
 DIALECTS = dialects_in(TABLE["formats"])
@@ -147,6 +156,7 @@ class Recognised:
         advice = {
             self.dialect.retry_advice: self.hides_retries,
             TABLE["advice"]["final_path"]: self.has_only_final_path,
+            **{text: name not in names for name, text in self.dialect.advice_without.items()},
         }
         return replace(
             self.dialect.format(self.layout.fields, destination),

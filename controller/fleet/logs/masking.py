@@ -23,6 +23,7 @@ _NUMBERS = (
     "retries",
     "retries_elsewhere",
     "attempts",
+    "server_port",
     "sent_bytes",
     "request_bytes",
     "received_bytes",

@@ -48,7 +48,13 @@ def cut(layout: Layout, lines: Spans) -> Cut:
 
 
 def without_forged(layout: Layout, lines: Spans, quick_cut: Cut) -> Cut:
-    """A cut that leaves out the lines in which a cookie may stand for the flags of a failure; HAProxy logs it bare."""
+    """A cut that leaves out the lines in which a client's text without quotes may stand for the next fields.
+
+    HAProxy logs a cookie like that before the flags of a failure, and Heroku the forwarded addresses before the dyno.
+    """
+    for index in _bare_before_server(layout) if isinstance(layout, TextLayout) and quick_cut.pieces else ():
+        piece = quick_cut.pieces[index]
+        quick_cut.fits[lines.text.count(piece.spans.starts, lines.ends, piece.after.encode()) > 1] = False
     pieces = by_name(quick_cut.pieces)
     if pieces.keys() >= {"cookie", "flags", "retries"}:
         rows = np.flatnonzero(quick_cut.fits & ~pieces["cookie"].spans.is_missing())
@@ -80,9 +86,22 @@ def _patterns(layout: TextLayout) -> list[re.Pattern[bytes]]:
         return []
     # Without a server, quotes in a text rather show that the operator has added fields.
     has_quotes = "server" in names
-    choices = [names.index(name) for name in ("agent", "cookie") if name in names] + texts[-1:]
+    choices = [names.index(name) for name in ("agent", "cookie") if name in names]
+    choices += [*_bare_before_server(layout), texts[-1]]
     expressions = (_expression(layout, layout.steps, greedy, has_quotes=has_quotes) for greedy in choices)
     return [re.compile(expression) for expression in dict.fromkeys(expressions)]
+
+
+def _bare_before_server(layout: TextLayout) -> list[int]:
+    """The step of the forwarded addresses, if only the key of the server ends them, and no client's text follows."""
+    steps = layout.steps
+    return [
+        index
+        for index, step in enumerate(steps[:-1])
+        if (step.field.name, steps[index + 1].field.name) == ("forwarded", "server")
+        and re.fullmatch(rb" \w+=", step.literal)
+        and CLIENT_TEXTS.isdisjoint(later.field.name for later in steps[index + 1 : -1])
+    ]
 
 
 def _is_text(layout: TextLayout, index: int) -> bool:

@@ -17,7 +17,7 @@ from controller.fleet.logs.routes import Routes
 from controller.fleet.logs.rows import LineReader, Numbering
 from controller.fleet.logs.servers import SERVERS_MAX, SERVICES_MAX, Places
 from controller.fleet.logs.spans import Indices, Spans, Text, keys_from
-from controller.fleet.logs.streams import Stream
+from controller.fleet.logs.streams import LINE_BYTES_MAX, TOO_LONG, Stream
 from controller.fleet.logs.tries import Columns
 from metrics.errors import BadDataError
 
@@ -40,6 +40,7 @@ _IGNORED = re.compile("|".join(f"(?:{pattern})" for pattern in TABLE["lines"]["i
 _HAS_ADDRESS = re.compile(r"(?<!//)\b(?:\d+\.){3}\d+:\d|\]:\d|unix:/|://[\w.-]+:\d++(?!/)")
 _MAY_BE_REQUEST = re.compile(r"HTTP/|\b(?:GET|POST)\b|^(?=.*(?:\d:\d\d:\d\d|\d{10})).*(?<![\w.])[1-5]\d\d(?![\w.])")
 _SETTING = re.compile(r'\s|[]{}[-]|"?[\w.-]+"?(?::(?: |$)| ?=)|NGINX Ingress')
+_NEXT_RECORD = re.compile(r'\},? ?\{ ?"')
 _HAS_TIME = re.compile(r"\d:\d\d|\d{10}|\{")
 
 
@@ -222,12 +223,21 @@ class LogParser:
                 self.note("lines that were cut off after a long text of their client are left out")
                 self.counts.ignored += 1
                 continue
-            self.counts.unread += 1
+            self.counts.unread += self._records_in_unread(line)
             self._recent_unread.append(line[:SAMPLE_BYTES_MAX])
             if len(self.counts.unread_samples) < UNREAD_SAMPLES_MAX:
                 self.counts.unread_samples.append(
                     UnreadLine(printable(name), source.lines + index + 1, masked_text(line))
                 )
+
+    def _records_in_unread(self, line: str) -> int:
+        """How many lines an unread one counts for, so that a large part of a file cannot hide in a single line."""
+        if line == TOO_LONG.decode().strip():
+            self.note(f"lines of over {LINE_BYTES_MAX >> 20} MiB are not read, and may hold many requests: split them")
+        records = 1 + len(_NEXT_RECORD.findall(line)) if line.startswith(("{", "[{")) else 1
+        if records > 1:
+            self.note("some unread lines hold several records, and count for each of them: give each record a line")
+        return records
 
     def _attempts_allowed(self) -> float:
         """An attempt takes milliseconds, so a stream of ever new unknown lines gets only one now and then."""

@@ -39,7 +39,7 @@ from controller.fleet.logs.values import Times, without_thousands
 
 PREFIXES_MAX, PREFIX_WORDS_MAX = 4, 8
 COLUMNS_MAX = 200  # of a table, keys of a record, or words of an unknown line
-KEY_DEPTH_MAX = 3
+KEY_DEPTH_MAX = 6
 MANY_LINES = 14
 
 _PREFIXES = [(re.compile(prefix["pattern"]), prefix["end"]) for prefix in TABLE["prefixes"]]
@@ -242,7 +242,9 @@ def _by_keys(lines: Sequence[str], options: LogOptions) -> Recognised | None:
     if not (meanings.is_of_requests() if dialect is None else meanings.has_time):
         return None
     layout: Layout = RecordLayout(tuple((field, path) for path, field in meanings.fields.items()))
-    if not (dialect.has_client_keys if dialect else has_client_keys):
+    # Where the server's key recurs, as `ip` does, a record that lacks an object would give another value for it.
+    is_ambiguous = any(keys[path].occurrence for path in keys if path == meanings.columns.get("server"))
+    if not (dialect.has_client_keys if dialect else has_client_keys or is_ambiguous):
         named = [(field, keys.get(path, Key(path.rpartition(".")[2]))) for path, field in meanings.fields.items()]
         for name, path in dialect.rare_keys.items() if dialect else ():
             within, _, key = path.rpartition(".")

@@ -30,6 +30,7 @@ from controller.fleet.logs.requests import NO_SERVER, UNKNOWN_ROUTE, Names, Outc
 from controller.fleet.logs.routes import Routes
 from controller.fleet.logs.servers import BothSides, Kind, Places
 from controller.fleet.logs.spans import Converter, Flags, Floats, Hashes, Indices, Spans, combined, keys_from
+from controller.fleet.logs.subrequests import Subrequests
 from controller.fleet.logs.timing import LongLivedRoutes, RecentDurations
 from controller.fleet.logs.tries import (
     Columns,
@@ -115,6 +116,7 @@ class LineReader:
         )
         self._clients = Clients(options.proxies, appends_client=self._dialect.appends_client)
         self._outcomes = Outcomes(self._dialect)
+        self._subrequests = Subrequests(self._dialect.subrequest_flag) if self._dialect.subrequest_flag else None
         # These must not refer to the reader: in a cycle, its large tables would wait for a garbage collection.
         self._statuses = Converter(status_in, np.int16)
         self._server_statuses = Converter(lambda text: status_in(re.split(", | : ", text)[0]), np.int16)
@@ -180,6 +182,7 @@ class LineReader:
         self._set_times(columns, fields, tries, server_ms)
         kinds = self._set_places_and_outcomes(columns, fields, tries, server_ms)
         self._set_error_pages(columns, fields, tries, server_ms)
+        self._set_refusals_of_frontends(columns, fields, tries)
         self._set_unknown_routes(columns, fields, tries)
         self._set_timing(columns, fields, tries)
 
@@ -188,6 +191,8 @@ class LineReader:
         if "request_id" in fields and ((kinds == Kind.OUTBOUND.value) | (kinds == Kind.INBOUND.value)).any():
             requests = combined(fields["request_id"].hashes(), _addresses(fields).hashes())[tries.line]
             is_duplicate = self._numbering.both_sides.duplicates(requests, columns["server"], kinds)
+        elif self._subrequests:
+            is_duplicate = self._subrequests.duplicates(fields, columns, kinds == Kind.PLAIN.value)
         counts = [
             int(np.count_nonzero(own & ~tries.is_retried))
             for own in (kinds == Kind.IGNORED.value, is_duplicate, kinds == Kind.TOO_MANY.value)
@@ -344,6 +349,16 @@ class LineReader:
         columns["duration_ms"][rows] = np.nan
         columns["outcome"][rows] = np.where(status[rows] >= ERRORS, Outcome.FAILED, Outcome.LOCAL)
 
+    def _set_refusals_of_frontends(self, columns: Columns, fields: Fields, tries: _Tries) -> None:
+        """Leave a request without a service if a frontend refused it, as in a tarpit, and logged itself as that."""
+        rows = np.flatnonzero(columns["outcome"] == Outcome.REFUSED.value)
+        if not rows.size or not fields.keys() >= {"frontend", "service"}:
+            return
+        frontends, services = (tries.spans(fields[name]).take(rows) for name in ("frontend", "service"))
+        rows = rows[frontends.before(b"~").hashes() == services.hashes()]  # a tilde marks TLS
+        with_servers = list({server.service for server in self._numbering.names.servers})  # sections `listen`
+        columns["service"][rows[~np.isin(columns["service"][rows], with_servers)]] = 0
+
     def _set_unknown_routes(self, columns: Columns, fields: Fields, tries: _Tries) -> None:
         """Forget the route where the log has the path of an internal redirect in place of the client's."""
         if "details" in fields and tries.is_redirected.any():
@@ -413,7 +428,7 @@ def _addresses(fields: Fields) -> Spans:
 
 def _names(fields: Fields, tries: _Tries) -> dict[str, Spans]:
     """The fields by which `Places` finds the service and the server of each try."""
-    named = {name: fields[name] for name in ("service", "own_service") if name in fields}
+    named = {name: fields[name] for name in ("service", "own_service", "server_port") if name in fields}
     if "alternative" in fields:
         named["service"] = named["service"].where(fields["alternative"].is_missing(), fields["alternative"])
     if "host" in fields and "server" in fields and ("service" not in fields or "own_service" in fields):

@@ -18,7 +18,7 @@ SERVERS_MAX, SERVICES_MAX = 50_000, 10_000
 MESH_SLOTS = 1 << 23
 
 PLACE = np.dtype([("service", np.int32), ("server", np.int32), ("kind", np.int64)])
-FIELDS = ("server", "service", "host", "own_service")
+FIELDS = ("server", "service", "host", "own_service", "server_port")
 
 _IGNORED = re.compile(TABLE["lines"]["ignored_services"])
 _HOST = re.compile(r"[\w.@-]+(:\d+)?")
@@ -80,7 +80,7 @@ class Places:
         self, dialect: Dialect, rows: Sequence[tuple[str, ...]], may_be_group: Sequence[bool]
     ) -> list[tuple[int, int, int]]:
         named = []
-        for (server, service, host, own_service), is_suspect in zip(rows, may_be_group, strict=True):
+        for (server, service, host, own_service, port), is_suspect in zip(rows, may_be_group, strict=True):
             kind = {"inbound": Kind.INBOUND, "outbound": Kind.OUTBOUND}.get(service.partition("|")[0], Kind.PLAIN)
             if kind == Kind.INBOUND:
                 service = own_service if own_service.startswith("outbound_") else ""  # noqa: PLW2901
@@ -89,6 +89,7 @@ class Places:
                 name, group = "", group or name
             elif dialect.no_servers and re.fullmatch(dialect.no_servers, name):
                 name = ""
+            name = _with_port(name, port)
             if name and group and len(self._service_of_server) < SERVERS_MAX:
                 self._named_servers.add(name)
                 if name not in self._service_of_server:
@@ -166,6 +167,15 @@ class Places:
             self._services[name] = len(self._services)
             self._names.services.append(name)
         return self._services[name]
+
+
+def _with_port(host: str, port: str) -> str:
+    """The name of a server whose port has a column of its own; an export may write 8080 as 8,080 or 8080.0."""
+    port = re.sub(r"\.0$|[ ,.']", "", port)
+    has_port = host.count(":") == 1 or "]:" in host
+    if not host or has_port or not re.fullmatch(r"[1-9][0-9]{0,4}", port):
+        return host
+    return f"[{host.strip('[]')}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 @lru_cache(4096)

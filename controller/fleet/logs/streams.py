@@ -6,7 +6,7 @@ import re
 from functools import lru_cache
 from typing import Any
 
-from controller.fleet.logs import columns
+from controller.fleet.logs import columns, json_documents
 from controller.fleet.logs.formats import TABLE
 
 LINE_BYTES_MAX = 1 << 20
@@ -16,6 +16,7 @@ _ENVELOPES: list[str] = TABLE["lines"]["envelopes"]
 _CRI = re.compile(rb"(?:\[pod/\S+\] |[\w.@-]+ +\| |\S+\.log:)?(\d{4}-\d\d-\d\dT\S+ (std(?:out|err))) ([PF])(?: |$)")
 _COLOUR = re.compile(rb"\x1b\[[\d;]{0,20}m")
 _DOCKER = b'{"log":'
+_BATCH = re.compile(rb'^\{\s*"(records)"\s*:\s*\[.*\n', re.MULTILINE)  # a payload of Azure's Event Hubs
 
 
 class Stream:
@@ -49,6 +50,8 @@ class Stream:
             return [self._joined(b"".join(parts))]
         if head.startswith(b"{") and _envelope_of(_parsed(head)):
             return [self._unwrapped(b"".join(parts))]
+        if head.startswith(b"{") and (b'"records"' in head or (b'"properties"' in head and b'"records"' in data)):
+            return [_BATCH.sub(_lines_of_batch, b"".join(parts))]
         return parts
 
     def rest(self) -> list[bytes | memoryview]:
@@ -97,6 +100,10 @@ class Stream:
             stream = b"stderr" if record.get("stream") == "stderr" else b"stdout"
             unwrapped.append(self._whole(stream, inner.removesuffix(b"\n"), is_partial=is_partial))
         return b"".join(unwrapped)
+
+
+def _lines_of_batch(batch: re.Match[bytes]) -> bytes:
+    return b"".join(json_documents.record_lines([batch[0]], batch[1]))
 
 
 def _parsed(text: bytes) -> Any:  # noqa: ANN401 - any JSON

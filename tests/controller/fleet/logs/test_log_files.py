@@ -286,3 +286,23 @@ def test_the_export_of_a_log_store_is_read(tmp_path, export, indent):
     """Its lines or records are found within the document."""
     rows, logs = read(saved(tmp_path, json.dumps(export(), indent=indent)))
     assert (rows, logs.counts.unread) == (EXPECTED, 0)
+
+
+@pytest.mark.parametrize(
+    ("indent", "between", "single"), [(None, "\n", 0), (None, "", 0), (1, "\r\n", 0), (None, "\n", 3)]
+)
+def test_every_document_of_a_file_is_read(tmp_path, indent, between, single):
+    """Event Hubs delivers a list of records in each payload. Some may be empty, or follow single records."""
+    records = [json.loads(log_lines.azure(r)) for r in REQUESTS]
+    payloads = [{"records": records[start : start + 7], "next": "x"} for start in range(single, len(records), 7)]
+    documents = [*records[:single], {"records": []}, *payloads]
+    rows, logs = read(saved(tmp_path, between.join(json.dumps(own, indent=indent) for own in documents)))
+    assert (rows, logs.counts.unread) == (EXPECTED, 0)
+
+
+def test_a_damaged_record_does_not_hide_the_rest_of_its_list(tmp_path):
+    """It alone is unread."""
+    records = [log_lines.azure(r) for r in REQUESTS]
+    records[5] = records[5][:30]
+    rows, logs = read(saved(tmp_path, f"[{','.join(records)}]"))
+    assert (rows, logs.counts.unread) == (EXPECTED[:5] + EXPECTED[6:], 1)

@@ -641,7 +641,7 @@ W3C_FIELDS = "#Version: 1.0\n#Fields: date time s-ip cs-method cs-uri-stem s-por
     [
         (log_lines.heroku(ONE._replace(server="web.1")), "web.1", "dyno"),
         (f"{W3C_FIELDS}2026-12-03 08:00:10 10.0.0.1 GET / 443 192.0.2.1 200 20", "10.0.0.1", "s-ip"),
-        (f"time,target_port,target_ip,status,duration_ms\n{ZERO_S},80,10.0.0.1,200,20", "10.0.0.1", "target_ip"),
+        (f"time,target_port,target_ip,status,duration_ms\n{ZERO_S},80,10.0.0.1,200,20", "10.0.0.1:80", "target_ip"),
         (f'{{"time":{ZERO_S},"host":"lb","a":{{"b":{{"server":"web1"}}}},"status":200,"ms":20}}', "web1", "a.b.server"),
         (f'{{"time":{ZERO_S},"host":"lb","frontend":"www","path":"/","status":200,"ms":20}}', None, None),
         (f'{{"time":{ZERO_S},"headers":{{"upstream_addr":"{A}"}},"path":"/","status":200,"ms":20}}', None, None),
@@ -659,3 +659,76 @@ def test_an_error_of_herokus_router_has_its_outcome():
     """Its code stands in a line of another form."""
     line = log_lines.heroku(ONE._replace(status=503)).replace("at=info", 'at=error code=H12 desc="Request timeout"')
     assert tries_of(parsed(f"{line}\n")[0]) == [(A, 503, FAILED, False)]
+
+
+@pytest.mark.parametrize("quote", ['"', ""])
+@pytest.mark.parametrize(
+    "head", ["{} heroku[router]: ", "290 <158>1 {} d.17 heroku router - - ", "<158>1 {} heroku router - - "]
+)
+def test_each_form_of_herokus_router_is_read(head, quote):
+    """The name of a socket may come first, and forwarded addresses cannot imitate the fields behind them."""
+    at, _, message = log_lines.heroku(ONE._replace(server="web.1", ms=31)).split(" ", 2)
+    line = head.format(at) + message.replace(f'"{ONE.client}"', quote + ONE.client + quote) + "\n"
+    broken = line.replace("at=info", 'sock=backend at=error code=H18 desc="Server Request Interrupted"')
+    left = line.replace("at=info", 'sock=client at=warning code=H27 desc="Client Request Interrupted"')
+    forged = line.replace(ONE.client, f"x dyno=web.9 connect=0ms service=1ms status=500 bytes=0,{ONE.client}")
+    block, counts = parsed(line * 20 + broken + left + forged)
+    assert block.outcome.tolist() == [ANSWERED] * 20 + [BROKEN, ABANDONED, ANSWERED]
+    assert {(server, ms) for _, server, _, _, ms in rows_of(block)} == {("web.1", 31)}
+    assert [own.name for own in counts.formats] == ["heroku"]
+
+
+def test_a_value_with_a_unit_is_a_duration_under_any_name():
+    """Of several, the longest one counts."""
+    block, _ = parsed(f"{log_lines.iso(ZERO_S)} method=GET path=/ dyno=web.1 connect=1ms service=31ms status=200\n" * 5)
+    assert set(block.duration_ms) == {31}
+
+
+@pytest.mark.parametrize("missing", [(), ("RayID", "ParentRayID"), ("ClientRequestSource",)])
+def test_cloudflare_has_one_request_for_each_visitor(missing):
+    """Its own lookups are no evidence, and the two lines of a Worker are one request, with its origin."""
+    records = []
+    for r in REQUESTS:
+        origin = json.loads(log_lines.cloudflare(r))
+        edge = origin | {"OriginIP": "", "OriginResponseStatus": 0, "ParentRayID": "00"}
+        records += [
+            edge | {"ClientRequestSource": "eyeball", "RayID": r.id},
+            origin | {"ClientRequestSource": "edgeWorkerFetch", "RayID": f"a{r.id}", "ParentRayID": r.id},
+            edge | {"ClientRequestSource": "earlyHintsCache", "RayID": f"b{r.id}", "EdgeResponseStatus": 504},
+        ]
+    kept = ({key: value for key, value in record.items() if key not in missing} for record in records)
+    block, counts = parsed("".join(json.dumps(record) + "\n" for record in kept))
+    assert rows_of(block.take(block.evidence().is_known)) == EXPECTED
+    assert [bool(own.advice) for own in counts.formats] == ["ClientRequestSource" in missing]
+
+
+def test_filebeats_record_names_the_pod_and_not_the_controller():
+    """The upstream lies deep in the record, its port has a key of its own, and other objects have the same keys."""
+    upstream = {"name": "shop", "ip": "10.0.0.1", "port": 8080, "response": {"time": 0.031, "status_code": 200}}
+    record = {"@timestamp": log_lines.iso(ZERO_S), "host": {"name": "edge1"}, "source": {"ip": ONE.client}}
+    record |= {"http": {"response": {"status_code": 200}}, "nginx": {"ingress_controller": {"upstream": upstream}}}
+    block, _ = parsed(f"{json.dumps(record)}\n{json.dumps(record | {'source': {}})}\n")
+    assert rows_of(block) == [("shop", "10.0.0.1:8080", "", 200, 31)] * 2
+
+
+def test_servers_on_one_host_differ_by_the_column_of_their_port():
+    """A request that reached no server has neither."""
+    targets = ["10.0.0.1,32768", "10.0.0.1,32769.0", "fd00::1,80", ","]
+    block, _ = parsed("time,target_ip,target_port,status\n" + "".join(f"{ZERO_S},{own},503\n" for own in targets))
+    assert [server_of(block, row) for row in range(4)] == ["10.0.0.1:32768", "10.0.0.1:32769", "[fd00::1]:80", None]
+
+
+@pytest.mark.parametrize(
+    ("names", "service"), [("www www", ""), ("www~ www", ""), ("www api", "api"), ("shop shop", "shop")]
+)
+def test_a_frontend_that_refuses_a_request_is_no_service(names, service):
+    """Else a crawler in a tarpit would be an outage of it. A backend or a section `listen` keeps its refusals."""
+    rest = '<NOSRV> -1/5000/-1/-1/5000 500 230 - - PT-- 9/9/0/0/0 0/0 "GET / HTTP/1.1"'
+    block, _ = parsed(log_text("haproxy", [ONE]) + f"203.0.113.9:4000 [03/Dec/2026:08:00:10.000] {names}/{rest}\n")
+    assert (block.names.services[block.service[1]], block.outcome[1]) == (service, REFUSED)
+
+
+def test_an_unread_line_counts_for_each_of_its_records():
+    """So no verdict comes from a small part of a file without a warning."""
+    _, counts = parsed(log_text("azure", [ONE] * 20) + json.dumps([{"unknown": number} for number in range(50)]) + "\n")
+    assert (counts.read, counts.unread) == (20, 50)
