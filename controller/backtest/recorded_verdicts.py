@@ -12,6 +12,7 @@ from metrics.fleet.detector.detector import Detector
 from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
 from metrics.fleet.detector.proofs import proven_faults
 from metrics.fleet.detector.references import PRESENT_REQUESTS
+from metrics.fleet.detector.scores import AGAINST_PEERS
 from metrics.fleet.detector.signals import PROVEN_MIN, UNPROVEN_MAX
 from metrics.fleet.detector.starts import MISSED_MIN, PAUSE_S
 from metrics.fleet.statistics import group_quantile
@@ -112,7 +113,7 @@ class DurationJudge(_RowJudge):
             if not accepted(detector.excuse(server, Symptom.SLOW)) and not self._warms_up[server]:
                 lasting = lasting or SlowerServers(*np.zeros((4, len(durations))))
                 lasting.excess[server] = max((own - peers) / (2.0 * detector.peers_duration[server]), PROVEN_MIN)
-                lasting.age_s[server] = detector.scores.age_s[0, hypothesis, server]
+                lasting.age_s[server] = detector.scores.age_s[AGAINST_PEERS, hypothesis, server]
                 lasting.own[server], lasting.peers[server] = own, peers
         tolerated = np.fmax(np.abs(durations), 1e-9) / np.maximum(UNPROVEN_MAX * detector.suspicion(), 0.01)
         return GaugeValues(name, durations, tolerated, 1.0, lasting)

@@ -14,6 +14,7 @@ import numpy as np
 from metrics.fleet.detector.detector import SAME_TIME_NATS, Detector
 from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
 from metrics.fleet.detector.references import PRESENT_REQUESTS
+from metrics.fleet.detector.scores import AGAINST_PEERS
 from metrics.fleet.model import nats_between
 from metrics.observation import Bools, Floats, Indices
 
@@ -131,7 +132,7 @@ def _detect(sums: Floats, symptoms: Indices, interval_s: float) -> list[_Signs]:
         rises[index] = detector.evidence[:, new] > 0.0
         bad_intervals += detector.stands_out[symptoms, new] | (rises[index] & detector.is_proven[:, new]).any(axis=0)
 
-    ages = np.rint(detector.scores.age_s[0][:, new] / interval_s).astype(np.intp)
+    ages = np.rint(detector.scores.age_s[AGAINST_PEERS][:, new] / interval_s).astype(np.intp)
     is_in_attempt = np.arange(len(sums), 0, -1)[:, np.newaxis, np.newaxis] <= ages
     is_proven = detector.is_showing()[:, new] & ((rises & is_in_attempt).sum(axis=0) >= BAD_INTERVALS)
     is_open = (detector.is_proven | detector.is_suspect)[:, new] | (rises[-1] & detector.stands_out[symptoms, new])

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from metrics.fleet.detector.scores import SIGN_NATS
+from metrics.fleet.detector.scores import AGAINST_PEERS, SIGN_NATS
 from metrics.fleet.requests.faults import Fault
 from metrics.fleet.requests.model import RequestModel
 from metrics.fleet.requests.table import Bools, Indices, Integers, Requests, run_starts
@@ -99,4 +99,4 @@ def _may_have_new_fault(before: RequestModel, after: RequestModel, age_s: float)
     detector = after.detector
     is_new = ((detector.evidence > SIGN_NATS) | detector.is_proven) & ~before.detector.is_proven
     has_stopped = after.latest.overdue(after.at_s, after.latest.last_s > before.at_s, after.group)
-    return bool((is_new & (detector.scores.age_s[0] < age_s)).any() or has_stopped.any())
+    return bool((is_new & (detector.scores.age_s[AGAINST_PEERS] < age_s)).any() or has_stopped.any())

@@ -11,6 +11,7 @@ from metrics.fleet.counted.open_requests import OpenRequests
 from metrics.fleet.detector.detector import Detector
 from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
 from metrics.fleet.detector.proofs import Proof, proven_faults
+from metrics.fleet.detector.scores import AGAINST_PEERS
 from metrics.fleet.detector.signals import ERRORS, SLOW, UNPROVEN_MAX, signal_of
 from metrics.fleet.statistics import sum_of_others, without_lone_servers
 from metrics.observation import Bools, Count, Floats, Indices, PerNode, RequestCounts
@@ -81,7 +82,9 @@ class CounterJudge:
         has_peers = sum_of_others(np.where(usual > MOSTLY, serves, 0.0), self.group) > 0.0
         evidence[Sum.TIMED :] = worth * usual * has_peers * [np.ones(len(good)), level]
         # A new fault has begun within its first reading, after half of the good answers on average.
-        is_first = (sums[Symptom.ERRORS] > 0.0) & ~self.detector.scores.nats[0, self._signals == ERRORS].any(axis=0)
+        is_first = (sums[Symptom.ERRORS] > 0.0) & ~self.detector.scores.nats[
+            AGAINST_PEERS, self._signals == ERRORS
+        ].any(axis=0)
         evidence[Sum.REQUESTS] -= is_first * good / 2.0
         self.detector.add(
             Interval(
@@ -112,14 +115,14 @@ class CounterJudge:
         """The servers that show a fault by the signal with this name, each with the symptom that counts."""
         return {server: self._symptoms[row] for server, row in self._showing(signal).items()}
 
-    def judged(self, counts: RequestCounts, has_requests: Bools, on_trial: Bools) -> RequestCounts:
+    def judged(self, counts: RequestCounts, has_requests: Bools, on_probation: Bools) -> RequestCounts:
         """A signal by which only the servers with a proven fault are bad, as long as they have requests.
 
-        A server `on_trial` must show that it is healthy, which takes more than a lack of proof.
+        A server `on_probation` must show that it is healthy, which takes more than a lack of proof.
         """
-        counts = replace(counts, excess_max=UNPROVEN_MAX * np.where(on_trial, 1.0, self.detector.suspicion()))
+        counts = replace(counts, excess_max=UNPROVEN_MAX * np.where(on_probation, 1.0, self.detector.suspicion()))
         if counts.name == SLOW:
-            counts = replace(counts, in_doubt=on_trial & self.detector.looks_slow_again())
+            counts = replace(counts, in_doubt=on_probation & self.detector.looks_slow_again())
         showing = self._showing(counts.name).items()
         proofs = {server: self._proof(row, server) for server, row in showing if has_requests[server]}
         return replace(counts, proven=proven_faults(counts, proofs))
@@ -135,9 +138,9 @@ class CounterJudge:
         """The proof of the hypothesis at this index, with estimates of what counters do not count."""
         scores, proof = self.detector.scores, self.detector.proof(row, server)
         if self._symptoms[row] is Symptom.SLOW:  # its requests count as slow in the seconds that spoke for that
-            return proof._replace(bad=proof.requests * scores.shown_s[0, row, server] / proof.age_s)
+            return proof._replace(bad=proof.requests * scores.shown_s[AGAINST_PEERS, row, server] / proof.age_s)
         if self._symptoms[row] is Symptom.SILENT:  # with those that came just after its last answer
-            waiting = max(proof.bad, scores.counts[1, 0, self._is_late, server][0])
+            waiting = max(proof.bad, scores.bad[AGAINST_PEERS, self._is_late, server][0])
             return proof._replace(requests=waiting, bad=waiting)
         return proof
 

@@ -5,10 +5,10 @@ import numpy as np
 from metrics.fleet.detector.hypotheses import Hypotheses
 from metrics.fleet.detector.interval import BY_SYMPTOM, Interval, Sum, Symptom
 from metrics.fleet.detector.references import PRESENT_REQUESTS, Comparison
-from metrics.fleet.detector.scores import REQUEST_NATS_MAX
+from metrics.fleet.detector.scores import REQUEST_NATS_MAX, TESTS, by_test
 from metrics.fleet.detector.server_state import ServerState, sums_of_peers
-from metrics.fleet.statistics import TINY
-from metrics.observation import Bools, Floats
+from metrics.fleet.statistics import TINY, sum_of_others
+from metrics.observation import Bools, Floats, Indices
 
 INDEPENDENT_PER_S = 16.0  # requests of a server that count as evidence: those of a burst may have one cause
 ALIKE_SHARE = 0.05  # by which a server may exceed its peers, and still count as one that has been like them
@@ -31,17 +31,21 @@ class BadAnswers(ServerState):
         self._requests = np.zeros(0)
 
     def evidence(self, hypotheses: Hypotheses, compared: Comparison, seconds: float, is_new: Bools) -> Floats:
-        """float64[2, H, N], in nats: against the peers alone, and against these and the server's own past."""
+        """float64[TESTS, H, N], in nats: against the peers alone, and against these and the server's own past."""
         surplus = np.maximum(self._surplus, 0.0)
         habit = (surplus + np.sqrt(surplus) + 0.5) / (self._requests + 0.5)  # in doubt, it has always had them
         self.was_alike |= (habit <= ALIKE_SHARE) & (self._requests >= PRESENT_REQUESTS)
-        of_peers = compared.peers_share + compared.share_doubt
-        usual = np.array([of_peers, of_peers + habit * (_MAY_BE_USUAL & ~self.was_alike & ~is_new)])
-        healthy = np.minimum(hypotheses.times * usual[:, hypotheses.symptom] + hypotheses.more, 1.0)
-        of_bad = np.minimum(np.log1p(hypotheses.size * (1.0 / healthy - 1.0)), REQUEST_NATS_MAX)
+        peers_share = compared.peers_share + compared.share_doubt
+        has_habit = _MAY_BE_USUAL & ~self.was_alike & ~is_new
+        usual_share = by_test(against_peers=peers_share, against_own_past=peers_share + habit * has_habit)
+        healthy_share = np.minimum(hypotheses.times * usual_share[:, hypotheses.symptom] + hypotheses.more, 1.0)
+
+        nats_per_bad = np.minimum(np.log1p(hypotheses.size * (1.0 / healthy_share - 1.0)), REQUEST_NATS_MAX)
+        nats_per_good = np.log1p(-hypotheses.size)
         bad = compared.bad[hypotheses.symptom]
-        nats = bad * of_bad + (compared.requests - bad) * np.log1p(-hypotheses.size)
-        return np.asarray(nats / np.maximum(compared.requests / (INDEPENDENT_PER_S * seconds), 1.0))
+        nats = bad * nats_per_bad + (compared.requests - bad) * nats_per_good
+        requests_per_cause = np.maximum(compared.requests / (INDEPENDENT_PER_S * seconds), 1.0)
+        return np.asarray(nats / requests_per_cause)
 
     def learn(self, compared: Comparison, learning: Floats, kept: Floats) -> None:
         """Add the part `learning` of an interval to each server's past, of which the part `kept` stays."""
@@ -55,36 +59,55 @@ class MissingAnswers(ServerState):
     def __init__(self) -> None:
         self._answers = np.zeros((len(Symptom), 0))  # of its past, without those with each symptom
         self._offered_s = np.zeros(0)  # the time of that past, times the server's weight
-        self._missing = np.zeros((2, len(Symptom), 0))  # since its latest request
+        self._missing = np.zeros((TESTS, len(Symptom), 0))  # the answers that were expected since its latest request
 
     def limit(self, hypotheses: Hypotheses, interval: Interval, totals: Floats, trust: Floats, is_new: Bools) -> Floats:
-        """float64[2, H, N], the most evidence that these counts allow, in nats; for a silence, all of its evidence.
+        """float64[TESTS, H, N], the most nats that these counts allow; for a silence, all of its evidence.
 
         A server rightly rejects what a client sends in addition. So where clients are unknown, a rejection only counts
         in place of another answer.
         """
         is_silence = hypotheses.symptom == Symptom.SILENT
         is_tested = is_silence | (_IS_REJECTION[hypotheses.symptom] & (not interval.knows_clients))
-        limits = np.full((2, len(is_tested), len(trust)), np.inf)
+        limits = np.full((TESTS, len(is_tested), len(trust)), np.inf)
         if not is_tested.any():
             return limits
-        symptom, size, group = hypotheses.symptom[is_tested], hypotheses.size[is_tested], interval.group
-        answers, past = totals[Sum.REQUESTS] - totals[symptom], self._answers[symptom]
-        # A server that had more requests than its peers may have had a client of its own.
-        peers = sums_of_peers(np.array([self._offered_s, *past]) * trust, group)
-        peers_rate, offered_s = peers[1:] / (peers[0] + TINY), interval.weights * interval.seconds
-        rate = np.minimum(past / (self._offered_s + TINY), peers_rate)
-        peers_now, peers_usual = np.split(sums_of_peers(np.concatenate([answers, rate * offered_s]) * trust, group), 2)
-        expected = UNEVEN * offered_s * np.minimum(peers_now, peers_usual) / (peers_usual + TINY)
-        # A server that has hardly ever given other answers differs from its peers, although it has not changed.
-        lacks_past = _IS_REJECTION[symptom, None] & (past < ALIKE_SHARE * self._answers[Symptom.SILENT] + 1.0)
-        expected = expected * np.where([lacks_past, lacks_past & is_new], peers_rate, rate)
-        expected += self._missing[:, symptom]
+        symptom = hypotheses.symptom[is_tested]
+        size = hypotheses.size[is_tested]
+        answers = totals[Sum.REQUESTS] - totals[symptom]
+        expected = self._expected_answers(symptom, answers, interval, trust, is_new) + self._missing[:, symptom]
         self._missing[:, symptom] = expected * (_IS_REJECTION[symptom, None] & (totals[Sum.REQUESTS] == 0.0))
-        waiting = expected[:, is_silence[is_tested]] + REQUEST_NATS_MAX * totals[Symptom.SILENT]
-        expected[:, is_silence[is_tested]] = np.minimum(waiting, interval.silence_max) * interval.is_overdue
+
+        silences = is_silence[is_tested]
+        waiting = expected[:, silences] + REQUEST_NATS_MAX * totals[Symptom.SILENT]
+        expected[:, silences] = np.minimum(waiting, interval.silence_max) * interval.is_overdue
         limits[:, is_tested] = size * expected + answers * np.log1p(-size)
         return limits
+
+    def _expected_answers(
+        self, symptom: Indices, answers: Floats, interval: Interval, trust: Floats, is_new: Bools
+    ) -> Floats:
+        """float64[TESTS, len(symptom), N], the answers without each symptom that a healthy server would have given."""
+        group = interval.group
+        past = self._answers[symptom]
+        peers_offered_s = sum_of_others(self._offered_s * trust, group)
+        peers_rate = sums_of_peers(past * trust, group) / (peers_offered_s + TINY)
+        # A server that had more requests than its peers may have had a client of its own.
+        rate = np.minimum(past / (self._offered_s + TINY), peers_rate)
+
+        # If the peers answer less than usual, the whole service has less traffic.
+        offered_s = interval.weights * interval.seconds
+        peers_now = sums_of_peers(answers * trust, group)
+        peers_usual = sums_of_peers(rate * offered_s * trust, group)
+        traffic_s = UNEVEN * offered_s * np.minimum(peers_now, peers_usual) / (peers_usual + TINY)
+
+        # A server that has hardly ever given other answers differs from its peers, although it has not changed.
+        lacks_past = _IS_REJECTION[symptom, None] & (past < ALIKE_SHARE * self._answers[Symptom.SILENT] + 1.0)
+        rates = by_test(
+            against_peers=np.where(lacks_past, peers_rate, rate),
+            against_own_past=np.where(lacks_past & is_new, peers_rate, rate),
+        )
+        return np.asarray(traffic_s * rates)
 
     def learn(self, interval: Interval, totals: Floats, learning: Floats, kept: Floats) -> None:
         """Add the part `learning` of an interval to each server's past, of which the part `kept` stays."""

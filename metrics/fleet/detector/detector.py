@@ -24,7 +24,17 @@ from metrics.fleet.detector.interval import NO_ROUTE, Interval, Sum, Symptom
 from metrics.fleet.detector.proofs import Proof
 from metrics.fleet.detector.recent_lags import RecentLags
 from metrics.fleet.detector.references import PAST_REQUESTS, PAST_S, PRESENT_REQUESTS, Comparison, References
-from metrics.fleet.detector.scores import PROOF_NATS, REQUEST_NATS_MAX, SHOWING_NATS, SIGN_NATS, SUSPECT_NATS, Scores
+from metrics.fleet.detector.scores import (
+    AGAINST_OWN_PAST,
+    AGAINST_PEERS,
+    PROOF_NATS,
+    REQUEST_NATS_MAX,
+    SHOWING_NATS,
+    SIGN_NATS,
+    SUSPECT_NATS,
+    Evidence,
+    Scores,
+)
 from metrics.fleet.detector.server_state import ServerState
 from metrics.fleet.detector.starts import SETTLE_S, is_younger
 from metrics.fleet.model import nats_between
@@ -33,8 +43,9 @@ from metrics.observation import Bools, Floats, Indices, PerNode
 
 LEARNING_NATS = 2.0  # the score at which the past of a server learns half as fast
 TRUST_MIN = 1e-3  # if all peers are suspect, they are still the reference
-SAME_TIME_NATS = 8.0
-BACKLOG, BUSY_PERIOD = 3.0, 20.0  # how long each may last, in multiples of its requests' duration
+SAME_TIME_NATS = 8.0  # the evidence that a server's share of bad requests differs from its peers' in the same time
+BACKLOG = 3.0  # how long a backlog may last, in multiples of its requests' duration
+BUSY_PERIOD = 20.0  # how long a queue may last by chance, in the same unit
 BUSY_MAX_S = 300.0
 LATE_MAX_S = 20.0  # the longest busy period for late requests, if long requests are known not to block a server
 STOP_MAX_S = 8.0  # for which long requests may keep all workers of a server busy
@@ -54,7 +65,7 @@ class Detector(ServerState):
         is_suspect: bool[H, N], from when it has probably become worse than them until the end of that attempt.
         stands_out: bool[len(Symptom), N], far more requests with a symptom than the peers in the latest interval.
         peers_duration: float64[N], on each server's routes in its latest interval with durations.
-        has_own_clients: bool[N], set by a source that cannot tell clients apart: the servers that theirs stay with.
+        has_own_clients: bool[N], the servers with sticky clients. A source sets it if it cannot tell clients apart.
         is_mostly_slow: bool[N], those of them that are slow for more requests than one client sends.
     """
 
@@ -62,14 +73,18 @@ class Detector(ServerState):
         self.hypotheses = Hypotheses.of(symptoms)
         self.scores = Scores(self.hypotheses)
         self.evidence = np.zeros((len(self.hypotheses.symptom), 0))
-        self.is_proven, self.is_suspect = np.zeros((2, *self.evidence.shape), np.bool_)
+        self.is_proven = np.zeros(self.evidence.shape, np.bool_)
+        self.is_suspect = np.zeros(self.evidence.shape, np.bool_)
         self.stands_out = np.zeros((len(Symptom), 0), np.bool_)
         self._group = np.zeros(0, np.intp)
         self.peers_duration = np.zeros(0)
         self._is_new = np.zeros(0, np.bool_)  # it has joined a running service, and should be like its peers
-        self._may_be_cold, self.has_own_clients, self.is_mostly_slow = np.zeros((3, 0), np.bool_)
+        self._may_be_cold = np.zeros(0, np.bool_)
+        self.has_own_clients = np.zeros(0, np.bool_)
+        self.is_mostly_slow = np.zeros(0, np.bool_)
         self._references = References()
-        self._bad, self._missing = BadAnswers(), MissingAnswers()
+        self._bad = BadAnswers()
+        self._missing = MissingAnswers()
         self._durations = Durations(int(np.count_nonzero(self.hypotheses.symptom == Symptom.SLOW)))
 
     @property
@@ -105,7 +120,11 @@ class Detector(ServerState):
         warms_up = self._may_be_cold & (up_s < warm_up_s)
         # Neither a warm-up nor a healthy time says how slow a server is now.
         self.recent_lags.forget(
-            warms_up | (self._may_be_cold & ~self.scores.nats[0, self.hypotheses.symptom >= Symptom.LATE].any(axis=0))
+            warms_up
+            | (
+                self._may_be_cold
+                & ~self.scores.nats[AGAINST_PEERS, self.hypotheses.symptom >= Symptom.LATE].any(axis=0)
+            )
         )
         return np.asarray(warms_up)
 
@@ -117,62 +136,68 @@ class Detector(ServerState):
         self.is_proven[:, servers] = self.is_suspect[:, servers] = False
 
     def usual_durations(self, group: Indices, server: Indices, route: Indices | None = None) -> Floats:
-        """float64[2, n], on these routes: at the peers, and at least as in the server's past; NaN if unknown."""
+        """Return the usual durations of these pairs of a server and a route, float64[2, n]; NaN if unknown.
+
+        The first row has the peers' duration. The second has the server's own past duration where that is longer.
+        """
         route = np.full(len(server), NO_ROUTE) if route is None else route
         return np.exp(self._references.usual_levels(group, server, route, self._trust()))
 
     def add(self, interval: Interval) -> None:
         """Take in the next interval; `resize` or `regroup` must have made room for its servers."""
-        trust, symptom = self._trust(), self.hypotheses.symptom
+        self._group = interval.group.copy()
+        trust = self._trust()
         compared = self._references.compare(interval, trust, has_past=self._durations.was_alike | ~self._is_new)
-        evidence, first_s, needed_s = self._weigh(interval, compared, trust)
-        requests = np.broadcast_to(compared.totals[Sum.REQUESTS], evidence.shape[1:])
-        peers_requests = np.broadcast_to(sum_of_others(requests[0], interval.group), requests.shape)
-        counts = np.array(
-            [requests, compared.totals[symptom], requests * compared.peers_share[symptom], peers_requests]
-        )
-        is_second = (symptom == Symptom.SLOW)[:, None] & interval.is_second
-        is_due = self.scores.add(interval.seconds, evidence, counts, (first_s, needed_s), is_second)
-        self.scores.is_proven |= self._exceeds_peers(is_due)
-        # A server is only excused once it is clear that it has not changed.
-        differs, has_changed = self.scores.is_proven
-        self.is_proven = differs & (self.is_proven | has_changed | (self.scores.nats[1] < SIGN_NATS))
-        self.is_suspect &= self.scores.nats[1] > 0.0
-        self.is_suspect |= self._exceeds_peers((self.scores.nats >= SUSPECT_NATS) & ~self.is_suspect)[1]
-        self.evidence, self._group = evidence[0], interval.group.copy()
+        evidence = self._weigh(interval, compared, trust)
+        self._update_verdicts(is_due=self.scores.add(evidence))
+        self.evidence = evidence.nats[AGAINST_PEERS]
         self.stands_out = compared.bad > 2.0 * compared.peers_share * compared.requests + PROOF_NATS / REQUEST_NATS_MAX
         self._learn(interval, compared)
 
     def is_showing(self) -> Bools:
         """bool[H, N], the proven faults that the latest intervals have not clearly spoken against."""
-        return np.asarray(self.is_proven & (self.scores.nats[0] > SHOWING_NATS))
+        return np.asarray(self.is_proven & (self.scores.nats[AGAINST_PEERS] > SHOWING_NATS))
 
     def looks_slow_again(self) -> Bools:
-        """bool[N], the servers with a sign of slowness that the latest interval has added to. That fails a trial."""
+        """bool[N], the servers with a sign of slowness that the latest interval has added to. That fails probation."""
         is_slowness = np.isin(self.hypotheses.symptom, (Symptom.LATE, Symptom.SLOW))
-        return np.asarray(((self.scores.nats[1] >= SIGN_NATS) & (self.evidence > 0.0))[is_slowness].any(axis=0))
+        return np.asarray(
+            ((self.scores.nats[AGAINST_OWN_PAST] >= SIGN_NATS) & (self.evidence > 0.0))[is_slowness].any(axis=0)
+        )
 
     def proof(self, hypothesis: int, server: int) -> Proof:
         """The requests in the current attempt of the hypothesis at this index."""
-        requests, bad, explained, peers_requests = self.scores.counts[:, 0, hypothesis, server].tolist()
-        return Proof(requests, bad, explained, peers_requests, float(self.scores.age_s[0, hypothesis, server]))
+        scores = self.scores
+        attempt = (AGAINST_PEERS, hypothesis, server)
+        return Proof(
+            requests=scores.requests.item(attempt),
+            bad=scores.bad.item(attempt),
+            explained=scores.explained.item(attempt),
+            peers_requests=scores.peers_requests.item(attempt),
+            age_s=scores.age_s.item(attempt),
+        )
 
     def suspicion(self) -> Floats:
         """float64[N], how far the evidence against each server is on the way to a proof, from 0 to 1."""
-        return np.asarray(np.minimum(self.scores.nats[0].max(axis=0) / PROOF_NATS, 1.0))
+        return np.asarray(np.minimum(self.scores.nats[AGAINST_PEERS].max(axis=0) / PROOF_NATS, 1.0))
 
     def excuse(self, server: int, symptom: Symptom) -> Excuse | None:
         """Why a proven difference may be no fault of the server; None if it is one."""
         hypotheses = self.hypotheses.symptom == symptom
-        has_sign = (self.scores.nats[1, hypotheses][:, self._group == self._group[server]] >= SIGN_NATS).any(axis=0)
-        if symptom.is_rejection and 2 * np.count_nonzero(has_sign) > len(has_sign):
+        if symptom.is_rejection and self._is_shared(server, hypotheses):
             return Excuse.SHARED
-        if self.scores.is_proven[1, hypotheses, server].any():
+        if self.scores.is_proven[AGAINST_OWN_PAST, hypotheses, server].any():
             return self._excuse_of_change(server, symptom)
         if not symptom.is_slowness:
             return Excuse.ALWAYS_REJECTING if symptom.is_rejection else None
         was_alike = symptom is Symptom.SLOW and (self._durations.was_alike[server] or self._is_new[server])
         return Excuse.OVERTAKEN if was_alike else Excuse.ALWAYS_SLOWER
+
+    def _is_shared(self, server: int, hypotheses: Bools) -> bool:
+        """Whether most servers of this server's group have a sign of one of these faults."""
+        in_group = self._group == self._group[server]
+        has_sign = (self.scores.nats[AGAINST_OWN_PAST, hypotheses][:, in_group] >= SIGN_NATS).any(axis=0)
+        return bool(2 * np.count_nonzero(has_sign) > len(has_sign))
 
     def _excuse_of_change(self, server: int, symptom: Symptom) -> Excuse | None:
         """Why a server that has become worse may have no fault. Errors have no excuse."""
@@ -186,42 +211,91 @@ class Detector(ServerState):
         return Excuse.ONE_CLIENT if self.has_own_clients[server] and not hits_all else None
 
     def _trust(self) -> Floats:
-        return np.maximum(_odds_below(SUSPECT_NATS, self.scores.nats[0]), TRUST_MIN)
+        """float64[N], how much each server counts as a peer, from nearly 0 to 1."""
+        return np.maximum(_odds_below(SUSPECT_NATS, self.scores.nats[AGAINST_PEERS]), TRUST_MIN)
 
-    def _weigh(self, interval: Interval, compared: Comparison, trust: Floats) -> tuple[Floats, Floats, Floats]:
-        """The evidence in an interval, and the times for `Scores.add`."""
+    def _weigh(self, interval: Interval, compared: Comparison, trust: Floats) -> Evidence:
+        """Return what an interval says about each hypothesis."""
+        symptom = self.hypotheses.symptom
+        nats = self._test_hypotheses(interval, compared, trust)
+        backlog_s, busy_period_s = self._queueing_times_s(interval, compared)
+        requests = compared.totals[Sum.REQUESTS]
+        return Evidence(
+            seconds=interval.seconds,
+            nats=nats,
+            requests=requests,
+            peers_requests=sum_of_others(requests, interval.group),
+            bad=compared.totals[symptom],
+            explained=requests * compared.peers_share[symptom],
+            backlog_s=backlog_s,
+            busy_period_s=busy_period_s,
+            is_second=(symptom == Symptom.SLOW)[:, None] & interval.is_second,
+        )
+
+    def _test_hypotheses(self, interval: Interval, compared: Comparison, trust: Floats) -> Floats:
+        """float64[TESTS, H, N], the evidence in an interval, by the statistical test that fits each hypothesis."""
         hypotheses = self.hypotheses
-        is_slow, is_silent = hypotheses.symptom == Symptom.SLOW, hypotheses.symptom == Symptom.SILENT
-        by_share = ~is_slow & ~is_silent
-        evidence, (first_s, needed_s) = np.full(self.scores.nats.shape, np.inf), np.zeros(self.scores.nats.shape)
+        by_duration = hypotheses.symptom == Symptom.SLOW
+        by_share = ~by_duration & (hypotheses.symptom != Symptom.SILENT)
+        nats = np.full(self.scores.nats.shape, np.inf)  # a silence has no other evidence than the missing answers
         if by_share.any():
-            shares = Hypotheses(*(column[by_share] for column in hypotheses))
-            evidence[:, by_share] = self._bad.evidence(shares, compared, interval.seconds, self._is_new)
-            np.minimum(
-                evidence, self._missing.limit(hypotheses, interval, compared.totals, trust, self._is_new), out=evidence
-            )
-        if is_slow.any():
-            factor, peers = hypotheses.size[is_slow], np.exp(compared.peers_level)
-            evidence[:, is_slow] = self._durations.evidence(factor, compared, interval, trust, self._is_new)
-            self.peers_duration = np.where(compared.timed > 0.0, peers, self.peers_duration)
-            timed, log_duration = compared.totals[Sum.TIMED :]
-            own_s = interval.unit_s * np.exp(log_duration / np.maximum(timed, 1.0)) * (timed > 0.0)
-            by_chance_s = interval.unit_s * self._durations.by_chance
-            is_late, late_s = hypotheses.symptom == Symptom.LATE, LATE_TIMES * interval.unit_s * self.peers_duration
-            needed_s[is_late] = np.minimum(BUSY_PERIOD * late_s, LATE_MAX_S)
-            may_queue = is_slow | (is_late & interval.may_stall)
-            first_s[may_queue] = np.minimum(BACKLOG * own_s, BUSY_MAX_S)
-            needed_s[may_queue] = np.minimum(BUSY_PERIOD * np.minimum(own_s, by_chance_s), BUSY_MAX_S)
-            stop_s = np.where(by_chance_s > 0.0, np.minimum(BUSY_PERIOD * by_chance_s, STOP_MAX_S), STOP_MAX_S)
-            needed_s[is_silent] = stop_s * (compared.totals[Symptom.SILENT] > 0.0)
-        return evidence, first_s, needed_s
+            nats[:, by_share] = self._bad.evidence(hypotheses.take(by_share), compared, interval.seconds, self._is_new)
+            nats = np.minimum(nats, self._missing.limit(hypotheses, interval, compared.totals, trust, self._is_new))
+        if by_duration.any():
+            factor = hypotheses.size[by_duration]
+            nats[:, by_duration] = self._durations.evidence(factor, compared, interval, trust, self._is_new)
+            self.peers_duration = np.where(compared.timed > 0.0, np.exp(compared.peers_level), self.peers_duration)
+        return nats
+
+    def _queueing_times_s(self, interval: Interval, compared: Comparison) -> tuple[Floats, Floats]:
+        """Return `backlog_s` and `busy_period_s` of `Evidence`: how long a healthy server's queue may look bad."""
+        symptom = self.hypotheses.symptom
+        backlog_s = np.zeros(self.is_proven.shape)
+        busy_period_s = np.zeros(self.is_proven.shape)
+        is_slow = symptom == Symptom.SLOW
+        if not is_slow.any():
+            return backlog_s, busy_period_s
+
+        is_late = symptom == Symptom.LATE
+        late_s = LATE_TIMES * interval.unit_s * self.peers_duration
+        busy_period_s[is_late] = np.minimum(BUSY_PERIOD * late_s, LATE_MAX_S)
+
+        timed = compared.totals[Sum.TIMED]
+        level = compared.totals[Sum.LOG_DURATION] / np.maximum(timed, 1.0)
+        duration_s = interval.unit_s * np.exp(level) * (timed > 0.0)
+        by_chance_s = interval.unit_s * self._durations.by_chance
+        may_queue = is_slow | (is_late & interval.may_stall)
+        backlog_s[may_queue] = np.minimum(BACKLOG * duration_s, BUSY_MAX_S)
+        busy_period_s[may_queue] = np.minimum(BUSY_PERIOD * np.minimum(duration_s, by_chance_s), BUSY_MAX_S)
+
+        stop_s = np.where(by_chance_s > 0.0, np.minimum(BUSY_PERIOD * by_chance_s, STOP_MAX_S), STOP_MAX_S)
+        busy_period_s[symptom == Symptom.SILENT] = stop_s * (compared.totals[Symptom.SILENT] > 0.0)
+        return backlog_s, busy_period_s
+
+    def _update_verdicts(self, is_due: Bools) -> None:
+        """Update `is_proven` and `is_suspect`. `is_due` has the attempts that are strong and long enough."""
+        scores = self.scores
+        scores.is_proven |= self._exceeds_peers(is_due)
+        # A proof waits until it is clear whether the server has changed, since that decides about its excuse.
+        has_changed = scores.is_proven[AGAINST_OWN_PAST]
+        is_unchanged = scores.nats[AGAINST_OWN_PAST] < SIGN_NATS
+        self.is_proven = scores.is_proven[AGAINST_PEERS] & (self.is_proven | has_changed | is_unchanged)
+
+        self.is_suspect &= scores.nats[AGAINST_OWN_PAST] > 0.0
+        may_be_suspect = (scores.nats >= SUSPECT_NATS) & ~self.is_suspect
+        self.is_suspect |= self._exceeds_peers(may_be_suspect)[AGAINST_OWN_PAST]
 
     def _exceeds_peers(self, attempts: Bools) -> Bools:
-        """These attempts, bool[2, H, N], without those whose share of bad requests is not clearly above the peers'."""
-        tested = np.nonzero(attempts & (self.hypotheses.symptom < Symptom.SLOW)[:, None])
-        if tested[0].size:
-            requests, bad, explained, peers_requests = self.scores.counts[:, tested[0], tested[1], tested[2]]
-            peers_requests += PRESENT_REQUESTS  # they may get none while a server attracts all with quick errors
+        """Of these attempts, bool[TESTS, H, N], drop any with a share of bad requests not clearly above the peers'."""
+        scores = self.scores
+        has_share = self.hypotheses.symptom < Symptom.SLOW
+        tested = attempts & has_share[:, None]
+        if tested.any():
+            requests = scores.requests[tested]
+            bad = scores.bad[tested]
+            explained = scores.explained[tested]
+            # The peers may get no requests while a server attracts all of them with quick errors.
+            peers_requests = scores.peers_requests[tested] + PRESENT_REQUESTS
             nats = nats_between(bad, requests, peers_requests * explained / requests, peers_requests)
             attempts[tested] = (bad > explained) & (nats >= SAME_TIME_NATS)
         return attempts
@@ -230,9 +304,10 @@ class Detector(ServerState):
         """Add the interval to each server's past, unless it may have a fault. Else that would become its habit."""
         was_alike = self._bad.was_alike.copy()
         was_alike[Symptom.SLOW] = self._durations.was_alike
-        differs, has_changed = self.scores.nats
-        learning = _odds_below(LEARNING_NATS, np.where(was_alike[self.hypotheses.symptom], differs, has_changed))
-        learning *= interval.usual
+        # A server that has never been like its peers must learn its difference, so only a change stops it.
+        nats = self.scores.nats
+        suspicion_nats = np.where(was_alike[self.hypotheses.symptom], nats[AGAINST_PEERS], nats[AGAINST_OWN_PAST])
+        learning = _odds_below(LEARNING_NATS, suspicion_nats) * interval.usual
         usual_requests = np.bincount(interval.group, compared.totals[Sum.REQUESTS])[interval.group]
         passed = np.minimum(interval.seconds / PAST_S, usual_requests / group_sizes(interval.group) / PAST_REQUESTS)
         kept = np.exp(-passed * learning)

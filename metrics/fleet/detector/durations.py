@@ -10,9 +10,9 @@ import numpy as np
 from metrics.fleet.detector.interval import Interval
 from metrics.fleet.detector.recent_lags import RecentLags
 from metrics.fleet.detector.references import PRESENT_REQUESTS, WEIGHT_MIN, Comparison
-from metrics.fleet.detector.scores import REQUEST_NATS_MAX
-from metrics.fleet.detector.server_state import ServerState, sums_of_peers
-from metrics.fleet.statistics import TINY, middle_of_others
+from metrics.fleet.detector.scores import REQUEST_NATS_MAX, by_test
+from metrics.fleet.detector.server_state import FadingMean, ServerState, sums_of_peers
+from metrics.fleet.statistics import TINY, middle_of_others, sum_of_others
 from metrics.observation import Bools, Floats, Indices
 
 HABIT_MAX = np.log(1.5)  # the lag that older hardware explains
@@ -22,6 +22,7 @@ WANDER_S = 20.0
 WANDER_MIN = 0.15  # the least variance of the lag in a second, however many requests it has
 PRIOR_INTERVALS = 8.0  # on which a variance must rest, for half of the doubt in it to go
 FAULTY_SHARE = 0.75  # of a slow server's intervals are taken to look slow
+VARIANCE_MAX = 100.0  # prevents an overflow
 DEVIATIONS = 2.0  # by which a duration, or the mean of a server's past, may differ by chance
 
 
@@ -35,10 +36,15 @@ class Durations(ServerState):
     """
 
     def __init__(self, hypotheses: int) -> None:
-        self.was_alike, self.by_chance = np.zeros(0, np.bool_), np.zeros(0)
+        self.was_alike = np.zeros(0, np.bool_)
+        self.by_chance = np.zeros(0)
         self.recent_lags = RecentLags()
-        # Each of these has a fading sum, and its weight.
-        self._habit, self._recent, self._drift, self._scatter, self._wander, self._tail = np.zeros((6, 2, 0))
+        self._habit = FadingMean()  # the lag in the server's past
+        self._present = FadingMean()  # the lag of its latest requests
+        self._scatter = FadingMean()  # the variance from one interval to the next
+        self._drift = FadingMean()  # the sum of the deviations within `WANDER_S`
+        self._wander = FadingMean()  # the variance of that sum
+        self._tail = np.zeros(0)  # the part of these two variances' totals that comes from far outliers
         self._outliers = np.zeros((hypotheses, 0))  # the intervals among those of `_scatter` that spoke for each
         self._lag = np.zeros(0)  # of the latest interval
         self._waited_s = np.zeros(0)  # since the interval before that had a duration
@@ -46,71 +52,105 @@ class Durations(ServerState):
     def evidence(
         self, factor: Floats, compared: Comparison, interval: Interval, trust: Floats, is_new: Bools
     ) -> Floats:
-        """float64[2, H, N], in nats: against the peers alone, and against these and the server's own past.
+        """float64[TESTS, H, N], in nats: against the peers alone, and against these and the server's own past.
 
         `factor` is float64[H, 1]. `learn` must follow.
         """
-        timed, group, faulty = compared.timed, interval.group, np.log(factor)
-        # A peer that is far quicker than all others lowers their mean. Their median lag shows by how much.
-        kept = np.exp(-np.bincount(group, timed)[group] / PRESENT_REQUESTS)
-        self._recent = self._recent * kept + [compared.lag * timed, timed]
-        self._lag = compared.lag - np.fmax(_median_of_peers(self._recent, group) - UNEVEN_LAG, 0.0)
+        timed = compared.timed
+        faulty_lag = np.log(factor)
+        self._lag = self._corrected_lag(compared, interval.group)
         # A lag behind the past may be that of all servers, and one behind the peers may come from a peer's fault.
-        deviation = self._lag - _mean(self._habit)
+        deviation = self._lag - self._habit.mean()
         deviation = np.where(np.abs(deviation) < np.abs(compared.past_lag), deviation, compared.past_lag)
-        with_tail, variance = self._variances(deviation, faulty.max() / 2.0, timed, interval)
-        peers = np.exp(compared.peers_level)
-        np.copyto(self.by_chance, peers * np.expm1(DEVIATIONS * np.sqrt(with_tail.clip(max=100.0))), where=timed > 0.0)
+        self._add_deviation(deviation, faulty_lag, timed, interval.seconds)
+        variance, variance_with_tail = self._variances(interval.group)
+
+        peers_duration = np.exp(compared.peers_level)
+        by_chance = peers_duration * np.expm1(DEVIATIONS * np.sqrt(np.minimum(variance_with_tail, VARIANCE_MAX)))
+        self.by_chance = np.where(timed > 0.0, by_chance, self.by_chance)
+
         self._waited_s += interval.seconds
         precision = timed / (variance + timed * WANDER_MIN / self._waited_s)
         self._waited_s *= timed == 0.0
-        always_tolerated = np.log1p(interval.tolerated / peers)
+        always_tolerated = np.log1p(interval.tolerated / peers_duration)
         self.recent_lags.add(interval, timed, self._lag, always_tolerated, precision)
-        tolerated = np.maximum(faulty / 2.0, always_tolerated)
-        nats = faulty * self._unexplained(compared, variance, tolerated, is_new) * precision
 
-        self._outliers += deviation > faulty / 2.0
-        intervals, *outliers = sums_of_peers(np.vstack([self._scatter[1], self._outliers]) * trust, group)
-        surprise = np.log(np.maximum(FAULTY_SHARE * (intervals + 1.0) / (np.array(outliers) + WEIGHT_MIN), 1.0))
-        lowest, highest = -np.maximum(surprise, REQUEST_NATS_MAX), np.minimum(surprise, REQUEST_NATS_MAX * timed)
-        return np.asarray(np.clip(nats, lowest, highest))
+        # This is the log-likelihood ratio of two normal distributions. It is 0 halfway between their means.
+        tolerated = np.maximum(faulty_lag / 2.0, always_tolerated)
+        nats = faulty_lag * self._unexplained(compared, variance, tolerated, is_new) * precision
+        return self._limit_by_outliers(nats, timed, trust, interval.group)
 
     def learn(self, compared: Comparison, learning: Floats, kept: Floats) -> None:
         """Add the part `learning` of the latest interval to each server's past, of which the part `kept` stays."""
-        self._habit = self._habit * kept + learning * [self._lag * compared.timed, compared.timed]
-        for sums in (self._scatter, self._wander, self._tail, self._outliers):
-            sums *= kept  # noqa: PLW2901 - in place
+        for mean in (self._habit, self._scatter, self._wander):
+            mean.fade(kept)
+        self._tail *= kept
+        self._outliers *= kept
+        self._habit.add(self._lag * compared.timed * learning, compared.timed * learning)
 
     def forget_outliers(self, servers: Indices | Bools, had_fault: Bools) -> None:
-        """Keep the slow intervals of those of these servers that `had_fault` from excusing their peers."""
+        """Forget the slow intervals of these servers if they had a fault, so that these do not excuse a peer."""
         self._outliers[:, servers] *= ~had_fault
 
+    def _corrected_lag(self, compared: Comparison, group: Indices) -> Floats:
+        """Return each server's lag, without the part that comes from a peer that is far quicker than all others.
+
+        Such a peer lowers the peers' mean, so that all others lag behind it. Their median lag shows by how much.
+        """
+        self._present.fade(np.exp(-np.bincount(group, compared.timed)[group] / PRESENT_REQUESTS))
+        self._present.add(compared.lag * compared.timed, compared.timed)
+        common_lag = _median_of_peers(self._present.total, self._present.weight, group)
+        return np.asarray(compared.lag - np.fmax(common_lag - UNEVEN_LAG, 0.0))
+
+    def _add_deviation(self, deviation: Floats, faulty_lag: Floats, timed: Floats, seconds: float) -> None:
+        """Count an interval's deviation from the usual lag towards the variances and the outliers."""
+        per_request = deviation * np.sqrt(timed)
+        intervals = (timed > 0.0).astype(np.float64)
+        self._scatter.add(per_request**2, intervals)
+
+        kept = np.exp(-seconds / WANDER_S)
+        self._drift.total *= kept
+        self._drift.weight *= kept**2  # the variance of a sum fades with the square
+        self._drift.add(per_request, intervals)
+        self._wander.add(intervals * self._drift.total**2 / (self._drift.weight + TINY), intervals)
+
+        tail_from = faulty_lag.max() / 2.0
+        self._tail += np.maximum(deviation**2 - tail_from**2, 0.0) * timed
+        self._outliers += deviation > faulty_lag / 2.0
+
+    def _variances(self, group: Indices) -> tuple[Floats, Floats]:
+        """Return the variance of one request's lag at each server's peers: without its tail, and with it."""
+        squares = np.maximum(self._scatter.total, self._wander.total)
+        intervals = self._scatter.weight
+        doubt = 1.0 / (1.0 + np.bincount(group, intervals)[group] / PRIOR_INTERVALS)
+        without_tail = _median_of_peers(squares - self._tail, intervals, group)
+        with_tail = _median_of_peers(squares, intervals, group)
+        return np.fmax(without_tail, 0.0) + doubt, np.fmax(with_tail, 0.0) + doubt
+
     def _unexplained(self, compared: Comparison, variance: Floats, tolerated: Floats, is_new: Bools) -> Floats:
-        """float64[2, H, N], the lags beyond the `tolerated` ones: with older hardware, and with the server's past."""
-        habit, doubt = _mean(self._habit), DEVIATIONS * np.sqrt(variance / (self._habit[1] + WEIGHT_MIN))
+        """float64[TESTS, H, N], the lag beyond the `tolerated` one that older hardware or the past does not explain."""
+        habit = self._habit.mean()
+        doubt = DEVIATIONS * np.sqrt(variance / (self._habit.weight + WEIGHT_MIN))
         self.was_alike |= habit + doubt <= HABIT_MAX
-        of_hardware = np.clip(habit, 0.0, HABIT_MAX) + tolerated
-        of_past = np.maximum(habit + np.hypot(doubt, tolerated), of_hardware)  # two margins for chance, not their sum
-        changed = self._lag - np.where(self.was_alike | is_new, of_hardware, of_past)
-        return np.array([self._lag - of_hardware, np.minimum(changed, compared.past_lag + PAST_BENEFIT - tolerated)])
+        hardware_lag = habit.clip(0.0, HABIT_MAX) + tolerated
+        usual_lag = np.maximum(habit + np.hypot(doubt, tolerated), hardware_lag)  # two margins for chance
+        beyond_usual = self._lag - np.where(self.was_alike | is_new, hardware_lag, usual_lag)
+        behind_own_past = compared.past_lag + PAST_BENEFIT - tolerated
+        return by_test(
+            against_peers=self._lag - hardware_lag, against_own_past=np.minimum(beyond_usual, behind_own_past)
+        )
 
-    def _variances(self, deviation: Floats, tail_from: float, timed: Floats, interval: Interval) -> Floats:
-        """float64[2, N], the variance of one request's lag at the peers: with its tail, and without."""
-        scaled, is_timed, kept = deviation * np.sqrt(timed), timed > 0.0, np.exp(-interval.seconds / WANDER_S)
-        self._drift = self._drift * [[kept], [kept**2]] + [scaled, is_timed]
-        self._scatter += np.array([scaled**2, is_timed])
-        self._wander += [is_timed * self._drift[0] ** 2 / (self._drift[1] + TINY), is_timed]
-        self._tail[0] += np.maximum(deviation**2 - tail_from**2, 0.0) * timed
-        larger = np.maximum(self._scatter, self._wander)
-        doubt = 1.0 / (1.0 + np.bincount(interval.group, larger[1])[interval.group] / PRIOR_INTERVALS)
-        medians = [_median_of_peers(sums, interval.group) for sums in (larger, larger - self._tail)]
-        return np.asarray(np.fmax(medians, 0.0) + doubt)
-
-
-def _mean(sums: Floats) -> Floats:
-    return np.asarray(sums[0] / (sums[1] + TINY))
+    def _limit_by_outliers(self, nats: Floats, timed: Floats, trust: Floats, group: Indices) -> Floats:
+        """Limit the evidence of an interval by how rarely the peers have such a slow one."""
+        intervals = sum_of_others(self._scatter.weight * trust, group)
+        outliers = sums_of_peers(self._outliers * trust, group)
+        surprise = np.log(np.maximum(FAULTY_SHARE * (intervals + 1.0) / (outliers + WEIGHT_MIN), 1.0))
+        lowest = -np.maximum(surprise, REQUEST_NATS_MAX)
+        highest = np.minimum(surprise, REQUEST_NATS_MAX * timed)
+        return np.asarray(nats.clip(lowest, highest))
 
 
-def _median_of_peers(sums: Floats, group: Indices) -> Floats:
+def _median_of_peers(total: Floats, weight: Floats, group: Indices) -> Floats:
     """float64[N], the upper median of the peers' means; NaN without any."""
-    return middle_of_others(_mean(sums), sums[1] > WEIGHT_MIN, group)[1]
+    _, upper = middle_of_others(total / (weight + TINY), weight > WEIGHT_MIN, group)
+    return upper

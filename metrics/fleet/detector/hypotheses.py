@@ -74,12 +74,16 @@ class Hypotheses(NamedTuple):
 
     @property
     def is_largest(self) -> Bools:
-        """bool[H], the first one of each symptom."""
+        """bool[H], the largest fault of each symptom."""
         return np.asarray(np.diff(self.symptom, prepend=-1) != 0)
+
+    def take(self, rows: Bools) -> "Hypotheses":
+        """Return some of the hypotheses."""
+        return self._make(column[rows] for column in self)
 
     @classmethod
     def of(cls, symptoms: Iterable[Symptom]) -> "Hypotheses":
-        """Those with these symptoms, in the order of `HYPOTHESES`."""
+        """Return the hypotheses with these symptoms, in the order of `HYPOTHESES`."""
         chosen = set(symptoms)
-        table = np.array([own for own in HYPOTHESES if own.symptom in chosen]).reshape(-1, len(cls._fields))
+        table = np.array([row for row in HYPOTHESES if row.symptom in chosen]).reshape(-1, len(cls._fields))
         return cls(table[:, 0].astype(np.intp), *table.T[1:, :, None])

@@ -22,6 +22,7 @@ SLACK = 0.05  # of the service's typical duration, which is added to all so that
 LAG_MAX = np.log(25.0)  # one timeout must not outweigh many ordinary answers
 WEIGHT_MIN = 1e-4  # of requests, below which a memory has faded
 _BITS = 21  # of a key, for each of the group, the route and the server
+_PRESENT, _PAST = 0, 1  # the first axis of the memories
 _DURATIONS = slice(Sum.TIMED, None)
 
 
@@ -49,14 +50,34 @@ class Comparison(NamedTuple):
     past_lag: Floats
 
 
+class _Reference(NamedTuple):
+    """What the peers of n cells did on the same routes.
+
+    Attributes:
+        requests: float64[n], the requests that they are remembered to have had, whether or not they are trusted.
+        share: float64[len(Symptom), n], the higher one of their present and their past share of each symptom.
+        present_level, past_level: float64[n]; each stands in for the other if that is unknown.
+    """
+
+    requests: Floats
+    share: Floats
+    present_level: Floats
+    past_level: Floats
+
+    def take(self, cells: slice) -> "_Reference":
+        return _Reference(*(values[..., cells] for values in self))
+
+
 class References:
     """The memories of all servers. A *cell* is a server's route; those of peers on one route lie side by side."""
 
     def __init__(self) -> None:
-        self._keys = np.zeros(0, np.int64)
+        self._keys = np.zeros(0, np.int64)  # of each cell, ascending
         self._memories = np.zeros((2, ROWS, 0))  # the present and the past
         self._latest = np.zeros((ROWS, 0))  # the sums of the latest interval
-        self._server = self._route = self._route_starts = np.zeros(0, np.intp)
+        self._server = np.zeros(0, np.intp)  # of each cell
+        self._route = np.zeros(0, np.intp)  # of each cell, numbered through all groups
+        self._route_starts = np.zeros(0, np.intp)  # the first cell of each of these routes
 
     def copy(self) -> "References":
         """A copy with memories of its own."""
@@ -77,61 +98,88 @@ class References:
     def usual_levels(self, group: Indices, server: Indices, route: Indices, trust: Floats) -> tuple[Floats, Floats]:
         """The level of the peers on these routes, and the higher one of that and the own past; NaN if it is unknown."""
         cells, wholes = self._cells(group, server, route)
-        peers = np.fmax(*_levels(self._of_peers(self._memories[:, _DURATIONS] * trust[self._server])))
-        slack, own = (peers[wholes] + np.log(SLACK))[server], _levels(self._memories[1, _DURATIONS][:, cells])
-        return _with_slack(peers[cells], slack), _with_slack(np.where(own > peers[cells], own, peers[cells]), slack)
+        peers = self._of_peers(self._memories[:, _DURATIONS] * trust[self._server], np.concatenate([cells, wholes]))
+        levels = np.fmax(_levels(peers[_PRESENT]), _levels(peers[_PAST]))
+        peers_level = levels[: len(cells)]
+        slack = (levels[len(cells) :] + np.log(SLACK))[server]
+        past_level = _levels(self._memories[_PAST, _DURATIONS].take(cells, axis=1))
+        higher_level = np.where(past_level > peers_level, past_level, peers_level)
+        return _with_slack(peers_level, slack), _with_slack(higher_level, slack)
 
     def compare(self, interval: Interval, trust: Floats, has_past: Bools) -> Comparison:
         """Add an interval to the present, and compare it. Servers without `has_past` get the past of their peers."""
-        server, group = interval.server, interval.group
+        server = interval.server
+        group = interval.group
         cells, wholes = self._cells(group, server, interval.route)
         totals = sums_by(server, interval.sums, len(group))
         self._latest = np.zeros(self._memories.shape[1:])
         self._latest[:, cells] = interval.sums
         self._latest[:, wholes] = totals
         self._add_to_present(totals[Sum.REQUESTS], group)
-        needed = np.concatenate([cells, wholes])
-        peers = self._of_peers(self._memories * trust[self._server], needed)
-        own_requests = self._memories[:, Sum.REQUESTS].max(axis=0)
-        peers_requests = self._of_peers(own_requests, needed)
-        routes, whole = slice(len(cells)), slice(len(cells), None)
 
-        shares = (peers[:, BY_SYMPTOM] / np.maximum(peers[:, Sum.REQUESTS, None], WEIGHT_MIN)).max(axis=0)
+        remembered = self._memories[:, Sum.REQUESTS].max(axis=0)
+        reference = self._reference(np.concatenate([cells, wholes]), remembered, trust)
+        by_route = reference.take(slice(len(cells)))
+        overall = reference.take(slice(len(cells), None))
+
         has_route = interval.route != NO_ROUTE
-        shared = np.minimum(peers_requests[routes] / (PEERS_PART * own_requests[cells] + TINY), 1.0)
-        evidence = interval.evidence * np.where(has_route & (own_requests[cells] >= OWN_ROUTE_REQUESTS), shared, 1.0)
-        counts = evidence[: Sum.REQUESTS + 1]
-        expected = sums_by(server, shares[:, routes] * (counts[Sum.REQUESTS] * has_route), len(group))
-        counts = sums_by(server, counts, len(group))
-        peers_share = np.maximum(expected / (counts[Sum.REQUESTS] + TINY), shares[:, whole]).clip(0.0, 1.0)
-        share_doubt = 1.0 / (peers_requests[whole] + 2.0)  # Laplace's rule of succession
+        comparable = np.minimum(by_route.requests / (PEERS_PART * remembered[cells] + TINY), 1.0)
+        may_be_own_route = has_route & (remembered[cells] >= OWN_ROUTE_REQUESTS)
+        evidence = interval.evidence * np.where(may_be_own_route, comparable, 1.0)
+        counts = sums_by(server, evidence[: Sum.REQUESTS + 1], len(group))
+        expected_bad = sums_by(server, by_route.share * (evidence[Sum.REQUESTS] * has_route), len(group))
 
-        present, past = _levels(peers[:, _DURATIONS])
-        present, past = np.where(np.isnan(present), past, present), np.where(np.isnan(past), present, past)
-        slack = (past[whole] + np.log(SLACK))[server]
-        own_past = _levels(self._memories[1, _DURATIONS][:, cells])
-        past = np.where(has_past[server] & np.isfinite(own_past), own_past, past[routes])
-        own, *others = _with_slack(np.array([_levels(interval.evidence[_DURATIONS]), present[routes], past]), slack)
-        lags = np.clip(own - others, -LAG_MAX, LAG_MAX)
-        weighted = np.array([np.ones(len(own)), others[0], *lags]) * evidence[Sum.TIMED]
-        timed, *means = sums_by(server, np.where(np.isnan(lags[0]), 0.0, weighted), len(group))
-        means /= timed + TINY
-        return Comparison(totals, counts[Sum.REQUESTS], counts[BY_SYMPTOM], peers_share, share_doubt, timed, *means)
+        slack = (overall.past_level + np.log(SLACK))[server]
+        own_past = _levels(self._memories[_PAST, _DURATIONS].take(cells, axis=1))
+        past_level = np.where(has_past[server] & np.isfinite(own_past), own_past, by_route.past_level)
+        level = _with_slack(_levels(interval.evidence[_DURATIONS]), slack)
+        peers_level = _with_slack(by_route.present_level, slack)
+        lag = (level - peers_level).clip(-LAG_MAX, LAG_MAX)
+        past_lag = (level - _with_slack(past_level, slack)).clip(-LAG_MAX, LAG_MAX)
+
+        def sum_of_requests(values: Floats | float) -> Floats:
+            weighted = np.where(np.isnan(lag), 0.0, values * evidence[Sum.TIMED])
+            return np.bincount(server, weighted, len(group)).astype(np.float64, copy=False)
+
+        timed = sum_of_requests(1.0)
+        return Comparison(
+            totals=totals,
+            requests=counts[Sum.REQUESTS],
+            bad=counts[BY_SYMPTOM],
+            peers_share=np.maximum(expected_bad / (counts[Sum.REQUESTS] + TINY), overall.share).clip(0.0, 1.0),
+            share_doubt=1.0 / (overall.requests + 2.0),  # Laplace's rule of succession
+            timed=timed,
+            peers_level=sum_of_requests(peers_level) / (timed + TINY),
+            lag=sum_of_requests(lag) / (timed + TINY),
+            past_lag=sum_of_requests(past_lag) / (timed + TINY),
+        )
 
     def learn(self, learning: Floats, kept: Floats) -> None:
         """Add the part `learning` of the latest interval to each server's past, of which the part `kept` stays."""
-        self._memories[1] = self._memories[1] * kept[self._server] + self._latest * learning[self._server]
+        self._memories[_PAST] = self._memories[_PAST] * kept[self._server] + self._latest * learning[self._server]
 
     def _add_to_present(self, requests: Floats, group: Indices) -> None:
-        """The present of a rare route also fades with the requests of all others."""
+        """Add the latest interval to the present. A rare route also fades with the requests of all others."""
         group_requests = np.bincount(group, requests)[group]
         route_requests = np.add.reduceat(self._latest[Sum.REQUESTS], self._route_starts)[self._route]
         passed = (route_requests + group_requests[self._server] / PRESENT_REQUESTS) / PRESENT_REQUESTS
-        self._memories[0] = self._memories[0] * np.exp(-passed) + self._latest
+        self._memories[_PRESENT] = self._memories[_PRESENT] * np.exp(-passed) + self._latest
 
-    def _of_peers(self, values: Floats, cells: Indices | None = None) -> Floats:
-        """For these cells or all, the sums of the values of the other servers on the same route."""
-        cells = np.arange(len(self._keys)) if cells is None else cells
+    def _reference(self, cells: Indices, remembered: Floats, trust: Floats) -> _Reference:
+        """Return what the peers of these cells did. `remembered` has the requests of every cell."""
+        peers = self._of_peers(self._memories * trust[self._server], cells)
+        shares = peers[:, BY_SYMPTOM] / np.maximum(peers[:, Sum.REQUESTS, None], WEIGHT_MIN)
+        present = _levels(peers[_PRESENT, _DURATIONS])
+        past = _levels(peers[_PAST, _DURATIONS])
+        return _Reference(
+            requests=self._of_peers(remembered, cells),
+            share=np.maximum(shares[_PRESENT], shares[_PAST]),
+            present_level=np.where(np.isnan(present), past, present),
+            past_level=np.where(np.isnan(past), present, past),
+        )
+
+    def _of_peers(self, values: Floats, cells: Indices) -> Floats:
+        """Return for each of these cells the sum of the values of the other servers on the same route."""
         totals = np.add.reduceat(values, self._route_starts, axis=-1)
         return np.asarray(totals.take(self._route[cells], axis=-1) - values.take(cells, axis=-1))
 
@@ -143,7 +191,8 @@ class References:
         if (is_new := np.append(self._keys, -1)[cells] != keys).any():
             is_kept = self._memories[:, Sum.REQUESTS].max(axis=0) > WEIGHT_MIN
             is_kept[cells[~is_new]] = True
-            new, known = np.unique(keys[is_new]), self._keys[is_kept]
+            new = np.unique(keys[is_new])
+            known = self._keys[is_kept]
             places = known.searchsorted(new)
             self._arrange(np.insert(known, places, new), np.insert(self._memories[..., is_kept], places, 0.0, axis=-1))
             cells = self._keys.searchsorted(keys)
@@ -151,12 +200,11 @@ class References:
 
     def _arrange(self, keys: Indices, memories: Floats) -> None:
         is_first = np.diff(keys >> _BITS, prepend=-1) > 0
-        self._keys, self._memories = keys, np.ascontiguousarray(memories)
-        self._server, self._route, self._route_starts = (
-            keys % (1 << _BITS),
-            is_first.cumsum() - 1,
-            is_first.nonzero()[0],
-        )
+        self._keys = keys
+        self._memories = np.ascontiguousarray(memories)
+        self._server = keys % (1 << _BITS)
+        self._route = is_first.cumsum() - 1
+        self._route_starts = is_first.nonzero()[0]
 
 
 def _levels(durations: Floats) -> Floats:

@@ -5,12 +5,19 @@ begins. A healthy server reaches x nats in at most one of eˣ attempts, if its i
 not, so a fault must also last.
 """
 
+from typing import NamedTuple
+
 import numpy as np
 
 from metrics.fleet.detector.hypotheses import Hypotheses
 from metrics.fleet.detector.server_state import ServerState
 from metrics.fleet.model import accumulated
 from metrics.observation import Bools, Floats
+
+# Each hypothesis has two tests. These are their indices on the first axis of the scores and of the evidence.
+AGAINST_PEERS = 0  # the server is worse than its peers
+AGAINST_OWN_PAST = 1  # it is worse than its peers, and also worse than it used to be
+TESTS = 2
 
 SCORE_MAX = 16.0  # so that a score falls soon after its fault
 PROOF_NATS = 14.0  # one of 1.2 million attempts
@@ -20,55 +27,96 @@ SIGN_NATS = 6.0  # from which a fault is possible. A proven one is over when its
 REQUEST_NATS_MAX = 3.1  # so that a proof takes five requests
 
 
-class Scores(ServerState):
-    """The current attempts; every array is [2, H, N].
+def by_test(*, against_peers: Floats, against_own_past: Floats) -> Floats:
+    """Stack the values of the two tests on a new first axis."""
+    return np.array([against_peers, against_own_past])
 
-    The first axis has two tests: whether a server is worse than its peers, and whether it is also worse than it was.
+
+class Evidence(NamedTuple):
+    """What one interval says about H hypotheses and N servers. The arrays are [H, N], unless they say otherwise.
+
+    Attributes:
+        seconds: the length of the interval.
+        nats: float64[TESTS, H, N], positive where the interval speaks for a fault.
+        requests, peers_requests: float64[N], the requests of each server and of its peers.
+        bad: the server's requests with the symptom.
+        explained: the bad requests that it would have had with its peers' share.
+        backlog_s: how long an attempt that begins now must last, since the server may be working off a backlog.
+        busy_period_s: how long any attempt must last, since a queue may have built up by chance.
+        is_second: whether the interval before is now known to have had the same evidence.
+    """
+
+    seconds: float
+    nats: Floats
+    requests: Floats
+    peers_requests: Floats
+    bad: Floats
+    explained: Floats
+    backlog_s: Floats
+    busy_period_s: Floats
+    is_second: Bools
+
+
+class Scores(ServerState):
+    """The current attempts; every array is [TESTS, H, N].
 
     Attributes:
         nats: the scores.
         age_s: the length of each attempt.
-        shown_s: the part of that in which the intervals spoke for the fault.
-        needed_s: what that must reach, besides the time that the hypothesis asks for.
-        counts: four such arrays. The server's requests in the attempt, its bad ones, the bad ones that the peers' share
-            explains, and the requests of the peers.
-        is_proven: from the proof of a fault until it is over.
+        shown_s: the part of that time in which the intervals spoke for the fault.
+        needed_s: what `shown_s` must reach, besides the time that the hypothesis asks for.
+        requests, bad, explained, peers_requests: the sums of these fields of `Evidence` over each attempt.
+        is_proven: True from the proof of a fault until it is over.
     """
 
     def __init__(self, hypotheses: Hypotheses) -> None:
-        self._hypotheses, shape = hypotheses, (2, len(hypotheses.symptom), 0)
-        self.nats, self.age_s, self.shown_s, self.needed_s, self._idle_s = np.zeros((5, *shape))
-        self.counts = np.zeros((4, *shape))
+        self._hypotheses = hypotheses
+        shape = (TESTS, len(hypotheses.symptom), 0)
+        self.nats = np.zeros(shape)
+        self.age_s = np.zeros(shape)
+        self.shown_s = np.zeros(shape)
+        self.needed_s = np.zeros(shape)
+        self.requests = np.zeros(shape)
+        self.bad = np.zeros(shape)
+        self.explained = np.zeros(shape)
+        self.peers_requests = np.zeros(shape)
         self.is_proven = np.zeros(shape, np.bool_)
+        self._idle_s = np.zeros(shape)  # the time without evidence, which counts like the next interval with some
 
-    def add(
-        self, seconds: float, evidence: Floats, counts: Floats, times_s: tuple[Floats, Floats], is_second: Bools
-    ) -> Bools:
-        """Take in an interval, and return the attempts that would prove their faults with it.
-
-        The arguments other than `evidence` lack the first axis. `times_s` are needed of attempts that begin now, and of
-        all. Where the evidence `is_second`, an attempt has at least two such intervals.
-        """
-        first_s, needed_s = times_s
-        goes_on, rises = self.nats > 0.0, evidence > 0.0
+    def add(self, evidence: Evidence) -> Bools:
+        """Take in an interval, and return the attempts that are now strong and long enough for a proof."""
+        goes_on = self.nats > 0.0
+        rises = evidence.nats > 0.0
         step_max = PROOF_NATS / (self._hypotheses.intervals - 0.5)  # so many suffice, and one fewer does not
-        steps = np.clip(evidence, -step_max, step_max)
+        steps = np.minimum(np.maximum(evidence.nats, -step_max), step_max)
         self.nats = accumulated(self.nats, steps, SCORE_MAX)
-        self.counts = self.counts * goes_on + counts[:, None]
-        self.age_s = self.age_s * goes_on + seconds
-        self._idle_s = self._idle_s * goes_on + seconds  # an interval without requests counts like the next one
-        self.shown_s = self.shown_s * goes_on + self._idle_s * rises
-        self._idle_s *= evidence == 0.0
-        for total, each in ((self.nats, steps), (self.age_s, seconds), (self.shown_s, seconds)):
-            np.maximum(total, 2.0 * each, out=total, where=is_second & rises)
-        self.needed_s = np.maximum(np.where(goes_on, self.needed_s, first_s), needed_s)
+
+        kept = goes_on.astype(np.float64)
+        self.requests = self.requests * kept + evidence.requests
+        self.bad = self.bad * kept + evidence.bad
+        self.explained = self.explained * kept + evidence.explained
+        self.peers_requests = self.peers_requests * kept + evidence.peers_requests
+        self.age_s = self.age_s * kept + evidence.seconds
+        self._idle_s = self._idle_s * kept + evidence.seconds
+        self.shown_s = self.shown_s * kept + self._idle_s * rises
+        self._idle_s *= evidence.nats == 0.0
+        self.needed_s = np.maximum(np.where(goes_on, self.needed_s, evidence.backlog_s), evidence.busy_period_s)
+
+        if evidence.is_second.any():
+            self._count_twice(evidence.is_second & rises, steps, evidence.seconds)
         if (is_over := self.is_proven & (self.nats <= SIGN_NATS)).any():
-            self._end(is_over, evidence)
+            self._end(is_over, evidence.nats)
         has_lasted = self.shown_s >= np.maximum(self._hypotheses.lasts_s, self.needed_s)
         return np.asarray(rises & has_lasted & (self.nats >= PROOF_NATS) & ~self.is_proven)
 
+    def _count_twice(self, attempts: Bools, steps: Floats, seconds: float) -> None:
+        """Give these attempts at least two intervals like the latest one."""
+        np.maximum(self.nats, 2.0 * steps, out=self.nats, where=attempts)
+        np.maximum(self.age_s, 2.0 * seconds, out=self.age_s, where=attempts)
+        np.maximum(self.shown_s, 2.0 * seconds, out=self.shown_s, where=attempts)
+
     def _end(self, is_over: Bools, evidence: Floats) -> None:
-        """End these faults. Their evidence goes for smaller ones too, whose tests would be slow to see the end."""
+        """End these faults, and lower the scores of smaller ones, since those tests are slow to see the end."""
         self.is_proven &= ~is_over
         is_same = self._hypotheses.symptom[:, None] == self._hypotheses.symptom
         np.minimum(self.nats, SUSPECT_NATS, out=self.nats, where=(is_same @ is_over) & (evidence < 0.0))

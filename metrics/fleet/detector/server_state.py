@@ -6,6 +6,7 @@ from typing import Self
 import numpy as np
 
 from metrics.fleet.positions import rearranged
+from metrics.fleet.statistics import TINY
 from metrics.observation import Bools, Floats, Indices
 
 
@@ -40,6 +41,28 @@ class ServerState:
         for values in vars(self).values():
             if isinstance(values, np.ndarray):
                 values[..., servers] = 0
+
+
+class FadingMean(ServerState):
+    """A weighted mean for each server, in which older values count less."""
+
+    def __init__(self) -> None:
+        self.total = np.zeros(0)
+        self.weight = np.zeros(0)
+
+    def add(self, total: Floats, weight: Floats) -> None:
+        """Add values, given as their weighted sum and their weight."""
+        self.total += total
+        self.weight += weight
+
+    def fade(self, kept: Floats | float) -> None:
+        """Keep only this part of the weight so far."""
+        self.total *= kept
+        self.weight *= kept
+
+    def mean(self) -> Floats:
+        """float64[N]; 0 without any values."""
+        return self.total / (self.weight + TINY)
 
 
 def sums_by(key: Indices, values: Floats, keys: int) -> Floats:

@@ -1,4 +1,4 @@
-"""Has what all sources share when they add the detector's verdicts to their signals.
+"""Shared code for turning the detector's verdicts into signals.
 
 Windows of counts stay beside the detector. They show that a server is healthy, and whether an action has helped.
 """

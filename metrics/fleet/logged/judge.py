@@ -71,8 +71,10 @@ class LogJudge:
         self._open = OpenRequests()
         nothing = np.zeros(0, np.bool_)
         self._servers = LoggedServers((), self._model.group, nothing, nothing, nothing, nothing, nothing, np.zeros(0))
-        self._rejected_s = np.zeros(0)  # when each was last proven to reject requests, or was out or on trial for that
-        self._isolated_s = np.zeros(0)  # when each was last out or on trial
+        self._rejected_s = np.zeros(
+            0
+        )  # when each was last proven to reject requests, or was out or on probation for that
+        self._isolated_s = np.zeros(0)  # when each was last out or on probation
         self._faults: list[Fault] = []
         self._suspects: Mapping[int, Suspect] = {}
         self._streams_s: dict[int, float] = {}
@@ -114,7 +116,7 @@ class LogJudge:
         self._suspects = suspects(self._model, servers, self.windows)
         self._faults = [*self.hangs.faults.values(), *self._model.faults()]
         self._rejected_s[[fault.server for fault in self._faults if fault.kind not in _SIGNALS]] = at_s
-        self._rejected_s[(servers.isolated | servers.partly) & self._has_rejected()] = at_s  # its trial needs them
+        self._rejected_s[(servers.isolated | servers.partly) & self._has_rejected()] = at_s  # its probation needs them
         self._isolated_s[servers.isolated | servers.partly] = at_s
         self._is_displaced = self._displaced()
         self.hangs.unexplained = [own for own in self.hangs.unexplained if not self._is_displaced[own.server]]
@@ -242,10 +244,10 @@ class LogJudge:
         self._servers = servers
 
     def _without_single_clients(self, counts: RequestCounts) -> RequestCounts:
-        """A signal by which no single client decides the trial of a server."""
+        """A signal by which no single client decides the probation of a server."""
         by_client = self.windows[:, Tally.SLOW_BY_CLIENT if counts.kpi == SLOW_RATIO else Tally.FAILED_BY_CLIENT]
-        on_trial = self._isolated_s >= self._at_s - LONGEST_WINDOWS * WINDOWS_S[-1]
-        return replace(counts, bad=np.maximum(counts.bad - by_client * on_trial, 0.0))
+        on_probation = self._isolated_s >= self._at_s - LONGEST_WINDOWS * WINDOWS_S[-1]
+        return replace(counts, bad=np.maximum(counts.bad - by_client * on_probation, 0.0))
 
     def _has_rejected(self) -> Bools:
         return self._rejected_s > self._at_s - WINDOWS_S[-1]

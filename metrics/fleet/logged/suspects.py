@@ -9,6 +9,7 @@ from typing import NamedTuple
 import numpy as np
 
 from metrics.fleet.detector.interval import Symptom
+from metrics.fleet.detector.scores import AGAINST_PEERS
 from metrics.fleet.logged.recent import Tally
 from metrics.fleet.logged.servers import LoggedServers
 from metrics.fleet.requests.faults import milliseconds
@@ -57,9 +58,9 @@ def suspects(model: RequestModel, servers: LoggedServers, windows: Floats) -> di
     is_starved = _starved(servers, windows)
     for hypothesis, index in np.argwhere(is_suspect).tolist():
         symptom = Symptom(detector.hypotheses.symptom[hypothesis])
-        attempt = 0, hypothesis, index
+        attempt = AGAINST_PEERS, hypothesis, index
         if math.isinf(detector.hypotheses.lasts_s[hypothesis, 0]):
-            may_be = detector.scores.counts[1][attempt] >= RARE_MIN and not servers.keeps_clients[index]
+            may_be = detector.scores.bad[attempt] >= RARE_MIN and not servers.keeps_clients[index]
         else:
             may_be = is_starved[index] and symptom in _OF_STARVED and detector.scores.shown_s[attempt] > SPREAD_S
         if may_be and index not in found:

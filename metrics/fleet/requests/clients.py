@@ -22,12 +22,17 @@ class RepeatedClients(ServerState):
 
         `symptom` is negative for a good request. The requests are in the order of time, and already in `latest`.
         """
-        is_repeated, rows = np.zeros(len(requests), np.bool_), np.flatnonzero(symptom >= 0)
+        is_repeated = np.zeros(len(requests), np.bool_)
+        rows = np.flatnonzero(symptom >= 0)
         key = requests.server[rows].astype(np.intp) * len(Symptom) + symptom[rows]
         order = stable_order(key)
-        rows, key = rows[order], key[order]
-        server, client, cells = requests.server[rows], requests.client[rows], (symptom[rows], requests.server[rows])
-        is_first, is_last = np.diff(key, prepend=-1) > 0, np.diff(key, append=-1) != 0
+        rows = rows[order]
+        key = key[order]
+        server = requests.server[rows]
+        client = requests.client[rows]
+        cells = (symptom[rows], requests.server[rows])
+        is_first = np.diff(key, prepend=-1) > 0
+        is_last = np.diff(key, append=-1) != 0
         previous = np.where(is_first, self._clients[0][cells], np.roll(client, 1))
         earlier = np.where(is_first, self._clients[1][cells], np.roll(previous, 1))
         self._clients[:, cells[0][is_last], server[is_last]] = client[is_last], previous[is_last]
@@ -41,11 +46,14 @@ class RepeatedClients(ServerState):
 
 def _is_proxy(sender: Integers, server: Integers, group: Indices, latest: LatestRequests, bits: int) -> Bools:
     """Whether each sender has sent much of what the peers of its server got; one try may be of the same request."""
-    sample, sizes = latest.client[:PROXY_SAMPLE] & bits, np.minimum(latest.count, PROXY_SAMPLE)
+    sample = latest.client[:PROXY_SAMPLE] & bits
+    sizes = np.minimum(latest.count, PROXY_SAMPLE)
     counts = []
     for owner in (group, np.arange(len(group))):
         salt = owner.astype(np.int64) * 0x1E3779B97F4A7C15  # it overflows, and mixes the bits
-        keys, wanted = np.sort(sample ^ salt, axis=None), sender ^ salt[server]
+        keys = np.sort(sample ^ salt, axis=None)
+        wanted = sender ^ salt[server]
         counts.append(keys.searchsorted(wanted, side="right") - keys.searchsorted(wanted))
-    at_peers, peers_requests = counts[0] - counts[1], (np.bincount(group, sizes)[group] - sizes)[server]
+    at_peers = counts[0] - counts[1]
+    peers_requests = (np.bincount(group, sizes)[group] - sizes)[server]
     return np.asarray((at_peers > 1) & (at_peers >= PROXY_SHARE * peers_requests))

@@ -112,7 +112,8 @@ class Fault:
         where = f" for {route_name}" if route_name and self.route != ALL_ROUTES else ""
         if self.kind is FaultKind.SILENT:
             return f"no answer for {duration(self.until_s - self.since_s)}, while its peers answered"
-        own, peers = milliseconds(self.took_ms), milliseconds(self.peers_ms)
+        own = milliseconds(self.took_ms)
+        peers = milliseconds(self.peers_ms)
         if self.kind is FaultKind.SLOW:
             return f"median response time{where} {own}, peers {peers}"
         if self.kind is FaultKind.SLOW_TAIL and self.route != ALL_ROUTES:

@@ -28,22 +28,28 @@ class LatestRequests(ServerState):
     """
 
     def __init__(self) -> None:
-        self.count, self.last_s = np.zeros(0, np.intp), np.zeros(0)
+        self.count = np.zeros(0, np.intp)
+        self.last_s = np.zeros(0)
         self.restarted_s = np.zeros(0)
         self.client, self._route, self._symptoms = np.zeros((3, KEPT, 0), np.int64)
         self._at_s, self._took_ms = np.zeros((2, KEPT, 0))
 
     def add(self, requests: Requests, symptoms: Integers) -> None:
         """Take in requests, the oldest first. `symptoms` has a bit for each `Symptom` of a request."""
-        counts, order = np.bincount(requests.server, minlength=len(self.count)), stable_order(requests.server)
+        counts = np.bincount(requests.server, minlength=len(self.count))
+        order = stable_order(requests.server)
         server = requests.server[order]
         later = counts.cumsum()[server] - 1 - np.arange(len(order))  # of the same server
         self.count = self.count + counts
         is_kept = later < KEPT
-        rows, server, later = order[is_kept], server[is_kept], later[is_kept]
+        rows = order[is_kept]
+        server = server[is_kept]
+        later = later[is_kept]
         cells = (self.count[server] - 1 - later) % KEPT, server
-        self.client[cells], self._route[cells] = requests.client[rows], requests.route[rows]
-        self._at_s[cells], self._took_ms[cells] = requests.at_s[rows], requests.took_ms[rows]
+        self.client[cells] = requests.client[rows]
+        self._route[cells] = requests.route[rows]
+        self._at_s[cells] = requests.at_s[rows]
+        self._took_ms[cells] = requests.took_ms[rows]
         self._symptoms[cells] = symptoms[rows]
         self.last_s[server[later == 0]] = requests.at_s[rows[later == 0]]
 
@@ -64,7 +70,8 @@ class LatestRequests(ServerState):
 
     def described(self, server: int, symptom: Symptom, since_s: float, group: Indices) -> Fault:
         """A fault that shows in the latest requests of a server, compared with those of its peers in that time."""
-        is_filled, is_bad = self._is_filled(), self._symptoms >> symptom & 1 == 1
+        is_filled = self._is_filled()
+        is_bad = self._symptoms >> symptom & 1 == 1
         is_own = is_filled & (np.arange(len(group)) == server)
         is_peers = is_filled & (group == group[server]) & ~is_own
         is_own, is_peers = (_within(rows, self._at_s >= since_s) for rows in (is_own, is_peers))
@@ -74,7 +81,8 @@ class LatestRequests(ServerState):
         share, peers_share = (float(is_bad[rows].sum() / max(rows.sum(), 1)) for rows in (is_own, is_peers))
         is_good = self._symptoms % (1 << Symptom.LATE) == 0
         took_ms = _median(self._took_ms[is_own & (is_bad if symptom is Symptom.LATE else is_good)])
-        peers_ms, at_s = _median(self._took_ms[is_peers & is_good]), float(self.last_s[server])
+        peers_ms = _median(self._took_ms[is_peers & is_good])
+        at_s = float(self.last_s[server])
         return Fault(server, KINDS[symptom], since_s, at_s, at_s, 0, 0, share, peers_share, took_ms, peers_ms, route)
 
     def _is_filled(self) -> Bools:

@@ -11,7 +11,7 @@ import numpy as np
 from metrics.fleet.detector.detector import Detector
 from metrics.fleet.detector.hypotheses import LATE_TIMES, SLOW_TIMES, STUCK_TIMES
 from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
-from metrics.fleet.detector.scores import PROOF_NATS
+from metrics.fleet.detector.scores import AGAINST_PEERS, PROOF_NATS
 from metrics.fleet.detector.starts import PAUSE_S, REFUSED_MIN
 from metrics.fleet.requests.clients import RepeatedClients
 from metrics.fleet.requests.faults import KINDS, Fault, FaultKind
@@ -53,7 +53,8 @@ class RequestModel:
     """
 
     def __init__(self) -> None:
-        self.detector, self.latest = Detector(), LatestRequests()
+        self.detector = Detector()
+        self.latest = LatestRequests()
         self.was_slow: Bools = np.zeros(0, np.bool_)
         self.repeated: Indices = np.zeros(0, np.intp)
         self._clients = RepeatedClients()
@@ -96,12 +97,15 @@ class RequestModel:
         pairs, pair = np.unique(
             (requests.server.astype(np.int64) << 32) + requests.route - NO_ROUTE, return_inverse=True
         )
-        server, route = pairs >> 32, pairs % (1 << 32) + NO_ROUTE
+        server = pairs >> 32
+        route = pairs % (1 << 32) + NO_ROUTE
         symptom, took_ms = _symptoms_and_durations(requests)
         peers_ms, usual_ms = self.detector.usual_durations(self.group, server, route)
-        peers_ms, usual_ms = peers_ms[pair], usual_ms[pair]
+        peers_ms = peers_ms[pair]
+        usual_ms = usual_ms[pair]
         beyond_ms = took_ms - (tolerated_ms[requests.server] if isinstance(tolerated_ms, np.ndarray) else tolerated_ms)
-        is_slow, is_late = took_ms > SLOW_TIMES * peers_ms, (took_ms > LATE_TIMES * usual_ms) & (beyond_ms > usual_ms)
+        is_slow = took_ms > SLOW_TIMES * peers_ms
+        is_late = (took_ms > LATE_TIMES * usual_ms) & (beyond_ms > usual_ms)
         self.was_slow = (took_ms > CLEARLY_SLOW_TIMES * peers_ms) & (beyond_ms > peers_ms)
         symptom[is_slow] = Symptom.SLOW
         symptom[is_late] = Symptom.LATE
@@ -123,15 +127,18 @@ class RequestModel:
         is_stuck[repeated] = False
         stuck = np.bincount(requests.server[is_stuck], minlength=len(self.group)).astype(np.float64)
         interval = Interval(to_s - from_s, self.group, server, route, sums, evidence, knows_clients=True, stuck=stuck)
-        scores_before = self.detector.scores.nats[0].copy()
+        scores_before = self.detector.scores.nats[AGAINST_PEERS].copy()
         self.detector.add(
             interval._replace(unit_s=0.001, tolerated=tolerated_ms, weights=weights, is_overdue=is_overdue)
         )
-        return self._follow_faults(requests, symptoms, np.maximum(scores_before, self.detector.scores.nats[0]))
+        return self._follow_faults(
+            requests, symptoms, np.maximum(scores_before, self.detector.scores.nats[AGAINST_PEERS])
+        )
 
     def faults(self) -> list[Fault]:
         """The faults that the latest requests still show, the one that was proven first in front."""
-        is_showing, symptoms = self.detector.is_showing(), self.detector.hypotheses.symptom
+        is_showing = self.detector.is_showing()
+        symptoms = self.detector.hypotheses.symptom
         return [
             replace(own.fault, excuse=self.detector.excuse(server, symptom))
             for (server, symptom), own in self._open.items()
@@ -179,7 +186,8 @@ class RequestModel:
         `scores` is float64[H, N], the highest in it. A fault only goes on while its score would prove it anew: with few
         requests, the detector needs minutes to rule it out.
         """
-        detector, ended = self.detector, list[Fault]()
+        detector = self.detector
+        ended = list[Fault]()
         proven = {
             (server, Symptom(detector.hypotheses.symptom[row])): row
             for row, server in np.argwhere(detector.is_proven).tolist()[::-1]  # the largest of a symptom counts
@@ -223,7 +231,8 @@ def _symptoms_and_durations(requests: Requests) -> tuple[Integers, Floats]:
 def _sums(pair: Indices, symptom: Integers, took_ms: Floats, pairs: int) -> Floats:
     """float64[ROWS, pairs], as in `Interval.sums`."""
     counts = np.bincount((symptom.astype(np.intp) - _GOOD) * pairs + pair, minlength=(ROWS + 1) * pairs)
-    counts, is_timed = counts.reshape(ROWS + 1, pairs), took_ms > 0.0
+    counts = counts.reshape(ROWS + 1, pairs)
+    is_timed = took_ms > 0.0
     sums = counts[1:].astype(np.float64)
     sums[Sum.REQUESTS] = counts.sum(axis=0)
     sums[Symptom.SLOW] += sums[Symptom.LATE]
@@ -237,7 +246,8 @@ def _extended(state: _OpenFault, at_s: Floats, is_bad: Integers, *, goes_on: boo
     fault = state.fault
     if not at_s.size:
         return state
-    requests, bad = state.later + np.arange(1, len(at_s) + 1), state.later_bad + is_bad.cumsum()
+    requests = state.later + np.arange(1, len(at_s) + 1)
+    bad = state.later_bad + is_bad.cumsum()
     share = min(SHOWING_TIMES * fault.peers_share + SHOWING_MORE, (fault.peers_share + fault.share) / 2.0)
     surplus = bad - (share if fault.route == NO_ROUTE else SHOWING_MORE) * requests
     last = int(surplus.argmax())

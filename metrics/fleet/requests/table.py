@@ -40,8 +40,11 @@ class Answer(IntEnum):
 
 def _answers() -> NDArray[np.uint8]:
     answers = np.full(601, Answer.ERROR, np.uint8)
-    answers[100:300], answers[300:400], answers[400:500] = Answer.GOOD, Answer.REDIRECT, Answer.REJECTED
-    answers[[404, 410]], answers[[401, 403]] = Answer.NOT_FOUND, Answer.DENIED
+    answers[100:300] = Answer.GOOD
+    answers[300:400] = Answer.REDIRECT
+    answers[400:500] = Answer.REJECTED
+    answers[[404, 410]] = Answer.NOT_FOUND
+    answers[[401, 403]] = Answer.DENIED
     answers[[UPGRADED, 304, 429, CLIENT_GAVE_UP]] = (
         Answer.UPGRADED,
         Answer.NOT_MODIFIED,

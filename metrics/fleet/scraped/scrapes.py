@@ -42,5 +42,8 @@ class Standing(NamedTuple):
     has_own_clients: Bools | bool = False
 
     def earlier(self, by_s: float) -> "Standing":
-        """The state so much earlier. A server that was out of service then had no requests, so all count as active."""
+        """Return the state as it was `by_s` seconds ago.
+
+        A server that was out of service then had no requests, so all count as active.
+        """
         return self._replace(is_active=self.is_active | True, evidence_s=self.evidence_s - by_s, up_s=self.up_s - by_s)
