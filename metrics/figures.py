@@ -2,6 +2,70 @@
 
 import math
 from dataclasses import dataclass
+from enum import StrEnum
+
+FAILURES_MIN = 5.0  # requests; fewer show nothing, as for `fleet.bad_min`
+
+
+class BlindSpot(StrEnum):
+    """Why an account may lack failures that users have met."""
+
+    SERVERS_ONLY = "servers_only"  # a request that no server has answered is missing, and so is a user who has left
+    SILENT_SERVER = "silent_server"  # besides that, a server in service reports hardly any requests
+    LATE_ANSWERS = "late_answers"  # requests wait unusually long, and the source does not show whose user has left
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Account:
+    """What the requests of a service got in a window; `fleet/account.py` keeps it.
+
+    Attributes:
+        window_s: the length of the window.
+        good, bad: the requests that were answered, and those that failed.
+        waiting: the requests without an answer at the end of the window; NaN if the source cannot see them.
+        overdue: those of them that have waited unusually long, and may still be answered.
+        past: the bad requests that were sent to a server before it went out of service.
+        rejected: the good answers with a 4xx. They are usually the client's fault, but servers also shed load so.
+        blind_spot: why users may have met more failures; None if the source sees what they got.
+    """
+
+    window_s: float
+    good: float
+    bad: float
+    waiting: float = math.nan
+    overdue: float = 0.0
+    past: float = 0.0
+    rejected: float = 0.0
+    blind_spot: BlindSpot | None = None
+
+    @property
+    def requests(self) -> float:
+        """The requests whose result is known."""
+        return self.good + self.bad
+
+    @property
+    def sees_users(self) -> bool:
+        """Whether it shows what users got. Only then may a service be called healthy, or an action helpful."""
+        return self.blind_spot is None
+
+    @property
+    def share(self) -> float:
+        """The share of failed requests; NaN without requests, and in place of about 0 if some seem to be missing."""
+        lacks_requests = self.blind_spot in (BlindSpot.SILENT_SERVER, BlindSpot.LATE_ANSWERS)
+        if not self.requests or (lacks_requests and self.bad <= FAILURES_MIN):
+            return math.nan
+        return self.bad / self.requests
+
+    @property
+    def ongoing(self) -> float:
+        """The bad requests, without those that have ended with a drain."""
+        return self.bad - self.past
+
+    @property
+    def ongoing_share(self) -> float:
+        """The share of failures that new requests meet; NaN without requests."""
+        requests = self.good + self.ongoing
+        return self.ongoing / requests if requests else math.nan
 
 
 @dataclass(frozen=True, slots=True)
@@ -13,7 +77,7 @@ class NodeFigure:
         own, peers: the node's value and that of its peers.
         share: whether these are shares of bad requests, 0 to 1; otherwise they are in the gauge's unit.
         text: both values in words.
-        everyone: share of bad requests of all serving nodes of the service; NaN for a gauge.
+        everyone: share of bad requests of all nodes of the service, also drained ones; NaN for a gauge.
         without: the same without this node: what clients would meet if it were out.
         kpi: the KPI that this share belongs to; "" for a gauge.
         effect: both in words, where the node makes a difference; else "".
@@ -62,10 +126,10 @@ class SharedFault:
 
 @dataclass(frozen=True, slots=True)
 class FleetFigure:
-    """What the clients of a service met by one signal.
+    """The requests of a service by one signal.
 
     Attributes:
-        share: the share of bad requests of all serving nodes together.
+        share: the share of bad requests of all nodes together, also drained ones.
         requests: how many there were.
         window_s: the time in which they were counted, s.
     """

@@ -23,7 +23,7 @@ import numpy as np
 
 from metrics.errors import BadDataError
 from metrics.excuses import Excuse as Excuse  # noqa: PLC0414 - the type of a field of `Finding`
-from metrics.figures import FleetFigure, NodeFigure, SharedFault
+from metrics.figures import Account, FleetFigure, NodeFigure, SharedFault
 from metrics.observation import (
     NO_COUNTS,
     BalancerNote,
@@ -34,7 +34,6 @@ from metrics.observation import (
     MissingData,
     MissingSource,
     NodeId,
-    ServiceRequests,
 )
 
 SHOWN_CRITICAL = 1.5  # the critical score on the scale that users see: the default of the setting `gravity.critical`
@@ -405,20 +404,30 @@ class Findings(ABC):
         return bad / window_s, total / window_s
 
     def totals(self, service: int = 0) -> dict[str, FleetFigure]:
-        """The requests of the serving nodes of a service together in the middle window, by signal."""
+        """The requests of all nodes of a service together in the middle window, by signal."""
         del service
         return {}
 
     def shares(self) -> dict[tuple[str, str], float]:
-        """The share of bad requests of all serving nodes together, by KPI and signal."""
+        """The share of bad requests of all nodes together, by KPI and signal."""
         return {}
 
     def service_shares(self) -> dict[str, Floats] | None:
-        """float64[S] by KPI: the share of bad requests of each service by its worst signal; None without a fleet."""
+        """float64[S] by KPI: the share of bad requests of each service; None without a fleet."""
         return None
 
-    def service_requests(self) -> ServiceRequests | None:
-        """What the clients of each service got; None if nothing counts failed requests."""
+    def account(self, _service: int, /, window: int | None = None) -> Account | None:
+        """What the users of a service got in the middle window or another; None if nothing counts failures."""
+        del window
+        return None
+
+    def server_account(self, _node: int, /, window: int | None = None) -> Account | None:
+        """The tries at the node at this index, in service or not; None if nothing counts failures."""
+        del window
+        return None
+
+    def remaining_requests(self, _node: int, /) -> Account | None:
+        """The requests that still reach the node at this index although it is out; None if there are none."""
         return None
 
     def releases(self) -> Sequence[SharedFault]:

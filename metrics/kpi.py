@@ -170,6 +170,12 @@ SLOW_TIME = Kpi(
     meaning="time in which requests were slow",
     warning_limit=_at_most(0.25, 0.50),
 )
+# Without a balancer's counters or log, nothing shows the requests that no server has answered.
+REPORTED_ERRORS = replace(
+    FLEET_CATALOGUE[ERROR_RATIO],
+    help="Share of errors among the requests that the servers report. Users may have met more.",
+    meaning="errors that servers report",
+)
 EVERY_KPI: Mapping[str, Kpi] = {**FLEET_CATALOGUE, **CATALOGUE}  # for tools that monitor all kinds of plants
 
 

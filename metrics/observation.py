@@ -271,6 +271,7 @@ class RequestCounts:
         routes: the route that has most of the proven fault of some nodes, by index.
         bounds_s: the duration above which a request is slow, by service, where that is known.
         is_rejection: whether its errors are redirects and 4xx, which a balancer passes on to users like good answers.
+        is_scraped: whether it comes from Prometheus while a balancer counts the same requests.
     """
 
     name: str
@@ -293,6 +294,7 @@ class RequestCounts:
     bounds_s: Mapping[ServiceId, float] = field(default_factory=dict)
     is_rejection: bool = False
     routes: Mapping[int, str] = field(default_factory=dict)
+    is_scraped: bool = False
 
     @property
     def counts_requests(self) -> bool:
@@ -320,6 +322,11 @@ class ServiceRequests:
         queued: float64[S], requests that wait in the balancer now; NaN if that is unknown.
         of_servers: float64[W, S], the failures that are counted for single servers, also those that a retry hides.
         of_nodes: float64[W, N], the same for each node, with answers that came too late; None if that is unknown.
+        rejected: float64[W, S], the answers with a 4xx; None if that is unknown.
+        late: float64[W, S], good answers so late that their users may have left unnoticed; None for none.
+        earlier: float64[W, S], failures that count for no node, since they began before it was drained or readmitted.
+        elsewhere: float64[W, S], failures at addresses that are no nodes. Both are None unless the source is a log.
+        by_servers: bool[S], the services whose counts are only the sums of their servers'; None for none.
     """
 
     windows_s: tuple[float, ...]
@@ -328,14 +335,11 @@ class ServiceRequests:
     queued: Floats
     of_servers: Floats
     of_nodes: Floats | None = None
-
-    def present(self, serving: NDArray[np.bool_], service_of: NDArray[np.int32]) -> tuple[Floats, Floats]:
-        """float64[S] each: failed and all requests in the middle window, less the failures of nodes that are out."""
-        failed, requests = self.failed[self.middle], self.requests[self.middle]
-        if self.of_nodes is None:
-            return failed, requests
-        over = np.minimum(np.bincount(service_of, self.of_nodes[self.middle] * ~serving, len(failed)), failed)
-        return failed - over, requests - over
+    rejected: Floats | None = None
+    late: Floats | None = None
+    earlier: Floats | None = None
+    elsewhere: Floats | None = None
+    by_servers: Bools | None = None
 
     @property
     def middle(self) -> int:
@@ -489,6 +493,8 @@ class Servers:
         open_requests: of the nodes that this controller has drained and that have any; None if that is unknown.
         failing_check: nodes that this controller has drained, and whose latest health check has failed.
         repaired: nodes that this controller is repairing, or has on trial after that.
+        with_sessions: nodes that this controller has drained, and that their balancer can also close to their sessions.
+        in_maintenance: nodes for which it has done that.
     """
 
     admitted: Bools
@@ -514,6 +520,8 @@ class Servers:
     open_requests: Mapping[NodeId, int] | None = None
     failing_check: frozenset[NodeId] = frozenset()
     repaired: frozenset[NodeId] = frozenset()
+    with_sessions: frozenset[NodeId] = frozenset()
+    in_maintenance: frozenset[NodeId] = frozenset()
 
     @classmethod
     def all_serving(cls, count: int) -> Servers:

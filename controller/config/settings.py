@@ -19,7 +19,16 @@ from controller.fleet.signal_settings import SignalKind, SignalSettings
 from controller.system.endpoint import Endpoint
 from controller.system.settings_section import Section, number as _number
 from controller.system.suggestions import suggestion
-from metrics.kpi import CATALOGUE, ERROR_RATIO, FLEET_CATALOGUE, SLOW_RATIO, SLOW_TIME, Kpi, with_limits
+from metrics.kpi import (
+    CATALOGUE,
+    ERROR_RATIO,
+    FLEET_CATALOGUE,
+    REPORTED_ERRORS,
+    SLOW_RATIO,
+    SLOW_TIME,
+    Kpi,
+    with_limits,
+)
 
 
 class IsolationSettings(Section):
@@ -618,6 +627,8 @@ class Config(Section):
             return CATALOGUE
         missing = {ERROR_RATIO, SLOW_RATIO} - self.fleet.kpis
         kpis = {name: kpi for name, kpi in FLEET_CATALOGUE.items() if name not in missing}
+        if ERROR_RATIO in kpis and not self.fleet.counts_at_balancer:
+            kpis[ERROR_RATIO] = REPORTED_ERRORS
         return kpis | {SLOW_RATIO: SLOW_TIME} if self.fleet.counts_at_balancer and SLOW_RATIO in missing else kpis
 
     def catalogue(self) -> Mapping[str, Kpi]:

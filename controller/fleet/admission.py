@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 
 from controller.fleet.balancers.kind import Member
 from metrics.number_text import counted
-from metrics.observation import ANSWER_S, BalancerNote, Floats, NodeId, Obstacle, Prevented, RequestCounts, Topology
+from metrics.observation import BalancerNote, Floats, NodeId, Obstacle, Prevented, RequestCounts
 
 PATIENCE_S = 15.0  # how long a balancer may need to take a node out: 3 checks at intervals of 5 s
 MEMORY_S = 60.0  # after which a check that fails again is a new failure
@@ -226,37 +226,3 @@ def with_open_requests(
         else:
             result[server] = BalancerNote(text, to_do)
     return result
-
-
-_SHARE_MIN = 0.1  # of the usual requests of a serving node; fewer may be health checks
-
-
-def remaining_requests(
-    counts: Sequence[RequestCounts], topology: Topology, admission: Admission, at_s: float
-) -> Mapping[NodeId, BalancerNote]:
-    """A note for each node that IACE has isolated and that still gets requests over open connections.
-
-    `counts` are the nodes' own counters at the time `at_s`, s.
-    """
-    notes: dict[NodeId, BalancerNote] = {}
-    # If the balancer does not report since when a node is out, a window may include earlier requests.
-    isolated = ~(admission.admitted | admission.serving | admission.held) & np.isfinite(admission.since_s)
-    if not isolated.any():
-        return notes
-    # Requests that end now may be old ones that time out. So count those that began, or else those that succeeded.
-    began = [signal for signal in counts if signal.name == "unanswered"]  # its windows end `ANSWER_S` ago
-    for signal in began or counts:
-        new = signal.of if began else signal.of - np.nan_to_num(signal.bad)
-        for requests, window_s in zip(new, signal.windows_s, strict=True):  # the longest suitable window is used
-            reached = isolated & (admission.since_s + window_s + ANSWER_S * bool(began) <= at_s) & (requests > 0.0)
-            if not reached.any():
-                continue
-            serving = requests[admission.serving]
-            usual = float(np.nanmedian(serving)) if np.isfinite(serving).any() else 0.0
-            for index in np.flatnonzero(reached & (usual > 0.0) & (requests > _SHARE_MIN * usual)).tolist():
-                notes[topology.nodes[index]] = BalancerNote(
-                    f"{requests[index]:.0f} requests in the last {window_s:.0f} s still reached it, over connections "
-                    "that were open before, or by a cookie",
-                    "Close idle connections at the server, or restart the clients that keep them open",
-                )
-    return notes

@@ -111,11 +111,10 @@ def _of_service(requests: ServiceRequests | None, topology: Topology, service: S
     if requests is None:
         return None
     column = [topology.services.index(service)]
-    return ServiceRequests(
-        requests.windows_s,
-        requests.requests[:, column],
-        requests.failed[:, column],
-        requests.queued[column],
-        requests.of_servers[:, column],
-        None if requests.of_nodes is None else requests.of_nodes[:, topology.service_of == column[0]],
-    )
+    by_service: dict[str, Any] = {
+        field.name: values[..., column]
+        for field in fields(requests)
+        if field.name != "of_nodes" and isinstance(values := getattr(requests, field.name), np.ndarray)
+    }
+    of_nodes = None if requests.of_nodes is None else requests.of_nodes[:, topology.service_of == column[0]]
+    return replace(requests, **by_service, of_nodes=of_nodes)

@@ -60,6 +60,8 @@ from metrics.observation import (
 WINDOWS_S = USUAL_WINDOWS_S
 SLOW_WORSE_BY = 0.25  # of the seconds
 PATIENCE_MS = 10_000.0  # after which clients are taken to have left, where the balancer does not see that
+DOUBT_MS = 1000.0 * ANSWER_S  # the mean duration from which some may have left,
+DOUBT_TIMES = 2.0  # if it is also so many times the usual one
 
 
 class ActivityEvidence:
@@ -220,7 +222,23 @@ class ActivityEvidence:
         queued = np.bincount(self._service_of, self._counts.latest[Count.SERVICE_QUEUED], services)
         of_nodes = windows[:, Count.ERRORS] + windows[:, Count.GIVEN_UP] + windows[:, -1]
         failed = np.minimum(failed, requests)
-        return ServiceRequests(WINDOWS_S, requests, failed, queued.astype(np.float64), errors + given_up, of_nodes)
+        answered = windows[:, Count.ANSWERED]
+        may_be_late = windows[:, Count.TOOK_MS] > answered * np.fmax(DOUBT_MS, DOUBT_TIMES * self._durations.usual_ms)
+        rejected, doubtful = (
+            np.array([np.bincount(self._service_of, window, services) for window in answers], np.float64)
+            for answers in (windows[:, Count.REJECTED] + windows[:, Count.SERVICE_REJECTED], answered * may_be_late)
+        )
+        return ServiceRequests(
+            WINDOWS_S,
+            requests,
+            failed,
+            queued.astype(np.float64),
+            errors + given_up,
+            of_nodes,
+            rejected=rejected,
+            late=None if sees_clients_leave else doubtful,
+            by_servers=~is_counted & (requests[-1] > 0.0),
+        )
 
     def _judge_reading(self, length_s: float, means: Means, weights: Floats) -> None:
         """Give the latest reading to the detector."""

@@ -14,9 +14,15 @@ def served(fleet: Fleet, counts: RequestCounts, window: int | None = None) -> tu
 
     Nodes without valid counts have 0.
     """
+    bad, total = seen(counts, window)
+    return bad * fleet.servers.serving, total * fleet.servers.serving
+
+
+def seen(counts: RequestCounts, window: int | None = None) -> tuple[Floats, Floats]:
+    """float64[N] each: bad and all requests of each node, in service or not; 0 without valid counts."""
     window = counts.middle if window is None else window
     bad, total = counts.bad[window], counts.of[window]
-    valid = fleet.servers.serving & has_requests(bad, total)
+    valid = has_requests(bad, total)
     return np.where(valid, np.fmin(np.fmax(bad, 0.0), total), 0.0), np.where(valid, total, 0.0)
 
 

@@ -15,9 +15,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.excuses import Excuse
-from metrics.figures import FleetFigure, NodeFigure, SharedFault
+from metrics.figures import Account, FleetFigure, NodeFigure, SharedFault
 from metrics.findings import Finding, Findings, Trial, Unjudged, Verdict
 from metrics.fleet import coverage
+from metrics.fleet.account import Accounts
 from metrics.fleet.comparison import SignalComparison
 from metrics.fleet.detector.signals import response_times
 from metrics.fleet.failing_nodes import failing_nodes
@@ -34,7 +35,6 @@ from metrics.observation import (
     MissingData,
     PerNode,
     ResponseTimes,
-    ServiceRequests,
     Topology,
 )
 
@@ -62,7 +62,8 @@ class PeerFindings(Findings):
         proven: bool[N], servers that look bad, and whose fault is known to last.
         groups: the result for each group as a whole.
         groups_judged: bool[M], groups about which this tick has evidence.
-        by_service: the requests of each service.
+        by_service: the requests of each service by each signal.
+        accounts: what the users of each service got.
         trials: of the servers that have lately returned from a drain, by index.
     """
 
@@ -81,6 +82,7 @@ class PeerFindings(Findings):
     groups: GroupFigures
     groups_judged: Bools
     by_service: ServiceTotals
+    accounts: Accounts
     trials: Mapping[int, Trial] = field(default_factory=dict)
 
     @property
@@ -215,7 +217,7 @@ class PeerFindings(Findings):
         return coverage.served(self.fleet, counts, window)
 
     def totals(self, service: int = 0) -> dict[str, FleetFigure]:
-        """The requests of the serving nodes of a service together in the middle window, by signal."""
+        """The requests of all nodes of a service together in the middle window, by signal."""
         all_bad, all_total = self.by_service.bad[service].tolist(), self.by_service.total[service].tolist()
         return {
             counts.name: FleetFigure(bad / total, total, counts.windows_s[counts.middle])
@@ -224,7 +226,7 @@ class PeerFindings(Findings):
         }
 
     def shares(self) -> dict[tuple[str, str], float]:
-        """The share of bad requests of all serving nodes together, by KPI and signal."""
+        """The share of bad requests of all nodes together, by KPI and signal."""
         bad, total = self.by_service.bad.sum(axis=0), self.by_service.total.sum(axis=0)
         return {
             (counts.kpi, counts.name): float(bad[signal] / total[signal])
@@ -233,33 +235,29 @@ class PeerFindings(Findings):
         }
 
     def service_shares(self) -> dict[str, Floats]:
-        """float64[S] by KPI: the share of bad requests of each service by its worst signal."""
+        """float64[S] by KPI: each service's failures by its account, and its slowness by the worst signal."""
         shares: dict[str, Floats] = {}
         with np.errstate(invalid="ignore", divide="ignore"):
             by_signal = (self.by_service.bad / self.by_service.total).T
         for counts, share in zip(self.counts.requests, by_signal, strict=True):
             shares[counts.kpi] = np.fmax(shares.get(counts.kpi, share), share)
-        if (of_clients := self.counts.service_requests) is not None:
-            failed, requests = of_clients.present(self.fleet.servers.serving, self.topology.service_of)
-            share = failed / np.where(requests > 0.0, requests, np.nan)
-            shares[ERROR_RATIO] = np.fmax(shares.get(ERROR_RATIO, share), share)
+        if self.accounts.latest:
+            shares[ERROR_RATIO] = np.array([account.share for account in self.accounts.latest])
         return shares
 
-    def service_requests(self) -> ServiceRequests | None:
-        """What the clients of each service got; None if nothing counts failed requests.
+    def account(self, service: int, /, window: int | None = None) -> Account | None:
+        """What the users of a service got in the middle window or another; None if nothing counts failures."""
+        if window is None and self.accounts.latest:
+            return self.accounts.latest[service]
+        return self.accounts.of_service(service, window)
 
-        Without a balancer's counters it is what the first signal of errors shows, and the queue is unknown.
-        """
-        counts = next((counts for counts in self.counts.requests if counts.kpi == ERROR_RATIO), None)
-        if self.counts.service_requests is not None or counts is None:
-            return self.counts.service_requests
-        service_of, services = self.topology.service_of, len(self.topology.services)
-        total = np.nan_to_num(counts.of, posinf=0.0).clip(min=0.0)
-        requests, failed = (
-            np.array([np.bincount(service_of, window, services) for window in values], np.float64)
-            for values in (total, np.clip(np.nan_to_num(counts.bad), 0.0, total))
-        )
-        return ServiceRequests(counts.windows_s, requests, failed, np.full(services, np.nan), failed)
+    def server_account(self, node: int, /, window: int | None = None) -> Account | None:
+        """The tries at the node at this index, in service or not; None if nothing counts failures."""
+        return self.accounts.of_server(node, window)
+
+    def remaining_requests(self, node: int, /) -> Account | None:
+        """The requests that still reach the node at this index although it is out; None if there are none."""
+        return self.accounts.remaining(node)
 
     def releases(self) -> Sequence[SharedFault]:
         """The latest release of each service whose new servers fail more than the older ones."""

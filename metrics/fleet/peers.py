@@ -16,6 +16,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.fleet import coverage
+from metrics.fleet.account import Accounts
 from metrics.fleet.comparison import SignalComparison
 from metrics.fleet.detector.starts import is_younger
 from metrics.fleet.evidence import NEGLIGIBLE, compare_counts, proven_excess
@@ -83,6 +84,7 @@ class PeerComparison:
             groups=self._groups.update(fleet, topology, nodes.excess, observation.plant_time_s),
             groups_judged=(takes_part > 0) & is_new,
             by_service=service_totals(fleet, topology),
+            accounts=Accounts(fleet, topology),
         )
 
     def _count(self, tick: int, nodes: tuple[str, ...], has_evidence: Bools) -> Bools:

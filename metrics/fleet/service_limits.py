@@ -1,16 +1,16 @@
 """Finds the services in which more requests fail or are slow than the limits of their KPIs allow."""
 
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 
-from metrics.findings import Findings
+from metrics.figures import FAILURES_MIN, Account
+from metrics.findings import Findings, Unjudged
+from metrics.fleet.coverage import seen
 from metrics.fleet.service_totals import DEVIATIONS
 from metrics.kpi import ERROR_RATIO, Kpi, KpiStatus, Limit
 from metrics.observation import Bools, Floats, NodeId, RequestCounts, ServiceId, Topology
-
-BAD_MIN = 5.0  # requests; fewer show nothing, as for `fleet.bad_min`
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -45,22 +45,24 @@ def over_limits(
 ) -> dict[ServiceId, dict[str, OverLimit]]:
     """The shares that are above their limits now and in the longest window, by service and KPI.
 
-    Only the `active` servers count. In a service that is `deploying`, less evidence is needed, and from only one of the
-    windows, since a bad release must be stopped.
+    Failures are those of the account that no drain has ended, and slowness is that of the `active` servers. In a
+    service that is `deploying`, less evidence is needed, and from only one of the windows, since a bad release must be
+    stopped.
     """
     is_deploying = np.array([service in deploying for service in topology.services])
     by_service: dict[ServiceId, dict[str, OverLimit]] = {}
+    if (limit := _limit(catalogue, ERROR_RATIO)) is not None:
+        for index, service in enumerate(topology.services):
+            if failures := _failures(findings, topology, index, limit, is_deploying=service in deploying):
+                by_service[service] = {ERROR_RATIO: failures}
     for counts in findings.counts.requests:
         limit = _limit(catalogue, counts.kpi)
-        if limit is None:
+        if limit is None or counts.kpi == ERROR_RATIO:
             continue
         for service, over in _of_servers(findings, topology, active, counts, limit, is_deploying):
             by_kpi = by_service.setdefault(service, {})
             if over.is_critical or over.kpi not in by_kpi:
                 by_kpi[over.kpi] = over
-    if (limit := _limit(catalogue, ERROR_RATIO)) is not None:
-        for service, over in _at_balancer(findings, topology, limit):
-            by_service.setdefault(service, {}).setdefault(ERROR_RATIO, over)
     return by_service
 
 
@@ -71,21 +73,15 @@ def _limit(catalogue: Mapping[str, Kpi], kpi: str) -> Limit | None:
 def _of_servers(
     findings: Findings, topology: Topology, active: Bools, counts: RequestCounts, limit: Limit, is_deploying: Bools
 ) -> Iterator[tuple[ServiceId, OverLimit]]:
-    """The services whose servers have too many bad requests by one signal."""
+    """The services whose servers have too many slow requests by one signal."""
 
     def by_service(window: int) -> list[Floats]:
         amounts = findings.requests(counts.name, window)
         return [np.bincount(topology.service_of, own * active, len(is_deploying)).astype(np.float64) for own in amounts]
 
-    (bad, total), (all_bad, all_total) = by_service(counts.middle), by_service(-1)
-    recent, overall = _excess(bad, total, limit.healthy), _excess(all_bad, all_total, limit.healthy)
-    is_above = (overall > DEVIATIONS) & (bad > limit.healthy * total)
-    if counts.counts_requests:
-        is_above |= is_deploying & (np.maximum(recent, overall) > 1.0) & (bad > 0.0)
-    for index in np.flatnonzero(is_above).tolist():
-        service, share = topology.services[index], float(bad[index] / total[index])
-        if share <= limit.healthy:
-            share = float(all_bad[index] / all_total[index])
+    shares = _shares_above(by_service(counts.middle), by_service(-1), limit, is_deploying & counts.counts_requests)
+    for index in np.flatnonzero(shares).tolist():
+        service, share = topology.services[index], float(shares[index])
         over = OverLimit(
             kpi=counts.kpi,
             limit=limit.healthy,
@@ -102,7 +98,9 @@ def _main_source(
     findings: Findings, topology: Topology, counts: RequestCounts, service: int, share_max: float
 ) -> NodeId | None:
     is_member = topology.service_of == service
-    bad, total = (requests * is_member for requests in findings.requests(counts.name, -1))
+    for node in np.flatnonzero(is_member).tolist():  # the failures of a drained server count while they continue
+        is_member[node] = findings.unjudged(node) is not Unjudged.OUT or findings.remaining_requests(node) is not None
+    bad, total = (requests * is_member for requests in seen(counts, -1))
     worst = int(bad.argmax())
     others_bad, others = bad.sum() - bad[worst], total.sum() - total[worst]
     are_others_fine = others > 0.0 and _excess(others_bad, others, share_max) <= DEVIATIONS
@@ -111,24 +109,56 @@ def _main_source(
     return topology.nodes[worst] if are_others_fine and has_most and has_twice_their_share else None
 
 
-def _at_balancer(findings: Findings, topology: Topology, limit: Limit) -> Iterator[tuple[ServiceId, OverLimit]]:
-    """The services whose clients see too many failures, by the balancer's count of whole services."""
-    clients = findings.service_requests()
-    if clients is None:
-        return
-    failed, requests = clients.failed[clients.middle], clients.requests[clients.middle]
-    is_above = _excess(clients.failed[-1], clients.requests[-1], limit.healthy) > DEVIATIONS
-    # The errors of servers are found above, and stay in the windows when these servers are out.
-    is_above &= failed - clients.of_servers[clients.middle] > limit.healthy * requests
-    for index in np.flatnonzero(is_above).tolist():
-        share = float(failed[index] / requests[index])
-        is_critical = limit.status(share) is KpiStatus.CRITICAL
-        over = OverLimit(
-            kpi=ERROR_RATIO, limit=limit.healthy, share=share, is_critical=is_critical, is_at_balancer=True
-        )
-        yield topology.services[index], over
+def _failures(
+    findings: Findings, topology: Topology, service: int, limit: Limit, *, is_deploying: bool
+) -> OverLimit | None:
+    """Too many requests in the account of a service that have failed or are overdue; None within the limit."""
+    recent = findings.account(service)
+    if recent is None or not (recent.ongoing or recent.overdue):
+        return None
+
+    def amounts(account: Account) -> list[Floats]:
+        bad = account.ongoing + account.overdue
+        return [np.array([bad]), np.array([account.good + bad])]
+
+    overall = findings.account(service, -1) or recent
+    share = _shares_above(amounts(recent), amounts(overall), limit, np.array([is_deploying])).item()
+    if not share:
+        return None
+    over = OverLimit(
+        kpi=ERROR_RATIO, limit=limit.healthy, share=share, is_critical=limit.status(share) is KpiStatus.CRITICAL
+    )
+    # The signal that has most of them says what is wrong with them.
+    is_member = topology.service_of == service
+    rates = {
+        counts: float(seen(counts)[0][is_member].sum()) / counts.windows_s[counts.middle]
+        for counts in findings.counts.requests
+        if counts.kpi == ERROR_RATIO
+    }
+    if 2.0 * sum(rates.values()) * recent.window_s < recent.ongoing + recent.overdue:
+        return replace(over, is_at_balancer=True)
+    counts = max(rates, key=rates.__getitem__)
+    return replace(
+        over,
+        meaning=counts.meaning_in(topology.services[service]),
+        main_source=_main_source(findings, topology, counts, service, limit.healthy),
+    )
+
+
+def _shares_above(recent: list[Floats], overall: list[Floats], limit: Limit, is_deploying: Bools) -> Floats:
+    """The share of bad requests of each service that is above the limit, and 0 for the others.
+
+    `recent` has the bad and all requests in the middle window, and `overall` has them in the longest one.
+    """
+    (bad, total), (all_bad, all_total) = recent, overall
+    excess = _excess(all_bad, all_total, limit.healthy)
+    is_above_now = bad > limit.healthy * total
+    is_above = (excess > DEVIATIONS) & is_above_now
+    is_above |= is_deploying & (np.maximum(_excess(bad, total, limit.healthy), excess) > 1.0) & (bad > 0.0)
+    shares = np.where(is_above_now, bad / np.maximum(total, 1e-9), all_bad / np.maximum(all_total, 1e-9))
+    return np.asarray(shares * is_above)
 
 
 def _excess(bad: Floats, total: Floats, share: float) -> Floats:
     """By how many standard deviations the bad requests exceed this share of all; 0 if there are hardly any."""
-    return np.where(bad > BAD_MIN, (bad - share * total) / np.sqrt(np.maximum(share * total, 1e-9)), 0.0)
+    return np.where(bad > FAILURES_MIN, (bad - share * total) / np.sqrt(np.maximum(share * total, 1e-9)), 0.0)

@@ -1,11 +1,12 @@
-"""Adds up the requests of the serving nodes of each service: what its clients meet, and what an isolation changes."""
+"""Adds up the requests of each service by each signal, and derives the KPIs of a fleet."""
 
 import math
 from typing import NamedTuple
 
 import numpy as np
 
-from metrics.fleet.coverage import served
+from metrics.fleet.account import Accounts
+from metrics.fleet.coverage import seen, served
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import Fleet, Floats, Topology
 
@@ -21,15 +22,17 @@ class ServiceTotals(NamedTuple):
 
 
 def service_totals(fleet: Fleet, topology: Topology) -> ServiceTotals:
-    """Add up the requests of each service."""
+    """Add up the requests of each service, also those at nodes that are out of service."""
     service_of, services, signals = topology.service_of, len(topology.services), len(fleet.counts.requests)
     totals = ServiceTotals(
         np.zeros((services, signals)), np.zeros((services, signals)), np.full((len(service_of), signals), np.nan)
     )
     reduced = reduced_nodes(fleet, topology)
     for column, counts in enumerate(fleet.counts.requests):
-        bad, total = served(fleet, counts)
-        if reduced and not counts.counts_requests:  # their seconds would count in full, although they get few requests
+        if counts.counts_requests:
+            bad, total = seen(counts)
+        else:  # the seconds of drained and reduced nodes would count in full, although they get few requests
+            bad, total = served(fleet, counts)
             bad[reduced] = total[reduced] = 0.0
         totals.bad[:, column] = all_bad = np.bincount(service_of, bad, services)
         totals.total[:, column] = all_total = np.bincount(service_of, total, services)
@@ -38,22 +41,27 @@ def service_totals(fleet: Fleet, topology: Topology) -> ServiceTotals:
     return totals
 
 
-def fleet_shares(fleet: Fleet, topology: Topology, totals: ServiceTotals | None = None) -> dict[str, float]:
-    """Share of bad requests for each KPI, over all serving nodes of a service and the middle window.
+def fleet_shares(
+    fleet: Fleet, topology: Topology, totals: ServiceTotals | None = None, accounts: Accounts | None = None
+) -> dict[str, float]:
+    """Share of bad requests for each KPI in the middle window; failures are those of the accounts.
 
     Of several services the worst counts, because the average would hide a failing one. To exclude chance, its share
     is reduced by three standard deviations. If several signals belong to a KPI, the worst counts as well. NaN
-    without requests. What the balancer has counted of whole services is a further signal of failed requests.
+    without requests.
 
-    `totals` saves adding up the requests again.
+    `totals` and `accounts` save adding up the requests again.
     """
     totals = totals or service_totals(fleet, topology)
     by_signal = [
         (counts.kpi, totals.bad[:, column], totals.total[:, column])
         for column, counts in enumerate(fleet.counts.requests)
+        if counts.kpi != ERROR_RATIO
     ]
-    if (of_clients := fleet.counts.service_requests) is not None:
-        by_signal.append((ERROR_RATIO, *of_clients.present(fleet.servers.serving, topology.service_of)))
+    if latest := (accounts or Accounts(fleet, topology)).latest:
+        known = [account for account in latest if not math.isnan(account.share)]
+        failed = np.array([account.bad for account in known])
+        by_signal.append((ERROR_RATIO, failed, np.array([account.requests for account in known])))
     shares: dict[str, float] = {}
     for kpi, bad, total in by_signal:
         share = math.nan

@@ -19,6 +19,7 @@ from typing import NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
+from metrics.fleet.account import SEEN_MIN
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import ANSWER_S, Bools, Floats, NodeId, PerNode, RequestCounts, Topology, columns_of
 from state.governor_inputs import NodeView
@@ -43,7 +44,7 @@ BACKLOG_MIN, BACKLOG_TICKS = 4.0, 5  # open requests that a node has worked off 
 HANGING = 0.9  # share of requests without an answer
 HISTORY_TICKS = 120  # from which the sensitivity is estimated
 ERRORS_EXPECTED = 3.0  # of which chance leaves none in one of twenty cases
-SEEN_MIN = 0.25  # part of a node's errors that a balancer counts if it can see them, although the windows differ
+
 FEWER = 0.8  # share of a peer's answers, below which a node is not merely busy
 MEMORY_MAX_S = 300.0  # for which a sign of queues may keep IACE from confirming a fault, or from acting
 
@@ -386,7 +387,8 @@ def _latest_work(view: NodeView) -> tuple[Floats, Floats | None]:
         return np.asarray(np.bincount(service_of, values, len(service.queued)), np.float64)
 
     part = known[_Row.STARTED] / np.maximum(total(known[_Row.STARTED]), 1e-9)[service_of]
-    refused = np.maximum(service.failed[0] / service.windows_s[0] - total(known[_Row.ERRORS]), 0.0)
+    failed = service.failed[0] - sum(stray[0] for stray in (service.earlier, service.elsewhere) if stray is not None)
+    refused = np.maximum(failed / service.windows_s[0] - total(known[_Row.ERRORS]), 0.0)
     refused[total(known[_Row.OPEN] * ~view.active) > 0.0] = 0.0  # users give up the last requests of a drained node
     work[[_Row.STARTED, _Row.ENDED, _Row.ERRORS]] += part * refused[service_of]
     queued = part * np.nan_to_num(service.queued)[service_of]

@@ -18,6 +18,7 @@ from metrics.observation import (
     Observation,
     RequestCounts,
     Servers,
+    ServiceRequests,
     Topology,
     Traffic,
 )
@@ -180,9 +181,20 @@ class VirtualFleet(Plant):
         )
         up_s = after_s - self._started_s
         traffic = Traffic(1.0, requests, requests, bad["errors"], IDLE_S * requests)
-        fleet = Fleet(servers, Counts(counts, (), evidence_s, load=load, up_s=up_s, traffic=traffic))
+        users = self._users(counts[0])
+        fleet = Fleet(
+            servers, Counts(counts, (), evidence_s, load=load, up_s=up_s, traffic=traffic, service_requests=users)
+        )
         received_s = self.clock.monotonic_s()
         return [Observation(round(self._now_s), self._now_s, received_s, {}, self._topology, fleet=fleet)]
+
+    def _users(self, errors):
+        """What a balancer without retries counts of each service."""
+        requests, failed = (
+            np.array([np.bincount(self._topology.service_of, window) for window in np.nan_to_num(values)])
+            for values in (errors.of, errors.bad)
+        )
+        return ServiceRequests(WINDOWS_S, requests, failed, np.zeros(len(self._topology.services)), failed)
 
     def _windows(self, seconds):
         return np.array([np.sum(seconds[-int(window_s) :], axis=0) for window_s in WINDOWS_S])

@@ -13,16 +13,18 @@ from controller.commands import tables
 from controller.commands.screens.servers import not_judged_lines, obstacle_lines
 from controller.commands.tables import actor, line, number, plain, styled, when
 from controller.views.report.event_text import (
+    bad_shares,
+    blind_spot,
     headline,
 )
 from controller.views.report.fitted_text import ShortLine
-from metrics.number_text import counted, percent
+from metrics.number_text import counted
 
 if TYPE_CHECKING:
     from controller.views.answers.servers import ClusterFields
     from controller.views.answers.services import ServiceCountsFields, ServiceFields
 
-ERRORS_NAMED = 0.02  # share of requests from which a service without a bad server is not called healthy
+ERRORS_NAMED = 0.02  # share of requests from which a service is not called healthy, if an older daemon does not say
 WRAPPED_MAX = 5  # services whose problems may take several lines, so that all fit one screen
 
 
@@ -52,6 +54,10 @@ def overview(
         parts.append(line(f"{counted(int(silent), 'service')} with missing measurements"))
     if unjudged := counts.get("unjudged"):
         parts.append(line(f"{counted(int(unjudged), 'service')} not judged, with too few requests or a single server"))
+    if unconfirmed := counts.get("unconfirmed"):
+        parts.append(
+            line(f"{counted(int(unconfirmed), 'service')} without a bad server, but not known to serve all users")
+        )
     if counts["healthy"]:
         names = f": {', '.join(healthy)}" if healthy else ""
         parts.append(line(f"{counted(int(counts['healthy']), 'service')} healthy{names}", "green"))
@@ -116,6 +122,8 @@ def _condition(service: ServiceFields) -> str:
     unseen = int(service["unseen"])
     if service.get("unjudged"):
         return f"not judged: {service['unjudged']}"
-    errors = service.get("error_ratio") or 0.0
-    healthy = "healthy" if errors < ERRORS_NAMED else f"no bad server, but {percent(errors)} of requests failed"
-    return f"no measurements of {counted(unseen, 'server')}" if unseen else healthy
+    if unseen:
+        return f"no measurements of {counted(unseen, 'server')}"
+    if service.get("is_healthy", (service.get("error_ratio") or 0.0) < ERRORS_NAMED):
+        return "healthy"
+    return "; ".join(["no bad server", *bad_shares({"error_ratio": service["error_ratio"]}, None, blind_spot(service))])

@@ -70,7 +70,8 @@ def tick_line(tick: Current) -> str:
     if "unseen_nodes" in tick and "coherence" not in tick:  # a fleet
         bad = f"{counted(int(tick.get('gravity_well_count') or 0), 'bad server')} in service"
         unseen = [f"{number(tick['unseen_nodes'])} without data"] if tick["unseen_nodes"] else []
-        return plain(f"{at}  {tick.get('phase')}  {'; '.join([*bad_shares(tick), bad, *unseen])}").plain
+        shares = bad_shares(tick, None, tick.get("blind_spot"))
+        return plain(f"{at}  {tick.get('phase')}  {'; '.join([*shares, bad, *unseen])}").plain
     counts = [f"bad nodes {number(tick['gravity_well_count'])}"] if "gravity_well_count" in tick else []
     head = f"{at}  tick {tick.get('tick')}  {tick.get('phase')}"
     return plain(f"{head}  {tick.get('system_health')}  {', '.join([*kpis, *counts])}").plain

@@ -23,6 +23,7 @@ from controller.fleet.live_log.follower import LogProblem
 from controller.fleet.live_log.lines import REMEMBERED_S, LiveLogs, LogReading
 from controller.fleet.live_log.opening import open_logs
 from controller.fleet.live_log.settings import NAME_PREFIX
+from controller.fleet.live_log.strays import StrayFailures
 from controller.fleet.live_log.tries import Tries, TryFinder
 from controller.fleet.prometheus_client import Span
 from controller.fleet.services import Services
@@ -144,6 +145,7 @@ class LogEvidence(EvidenceSource):
         self._counted, self.name = counters, counters.name
         self._finder, self._judge = TryFinder(services.naming), LogJudge()
         self._suspects = SuspectReports()
+        self._strays = StrayFailures()
         self._has_started = False
         self._gap_s = -math.inf  # the latest reading that lacked many lines
         self._arrived_s: dict[tuple[str, str | None], float] = {}  # when each server was first seen at its address
@@ -185,6 +187,7 @@ class LogEvidence(EvidenceSource):
             reading, tries = self._read(admission)
             self._own.counts = None if reading.is_gap else tries.counts()
             (observation,) = self._counted.latest(span, admission, ends_s)
+            observation = self._strays.added_to(observation, tries)
         return [replace(observation, fleet=self._judged(*fleet_of(observation), reading))]
 
     def past(self, span: Span, members: Sequence[Member] | None, ends_s: float) -> Iterator[Observation]:

@@ -185,7 +185,11 @@ class CombinedEvidence(EvidenceSource):
         is_steady &= admission.since_s <= counters.plant_time_s - age_s
         usable_s = np.where(is_steady, metrics.evidence_s, 0.0)
         # The balancer knows better whether a server hangs.
-        by_metrics = [within_evidence(counts, usable_s) for counts in metrics.requests if not counts.is_waiting]
+        by_metrics = [
+            replace(within_evidence(counts, usable_s), is_scraped=True)
+            for counts in metrics.requests
+            if not counts.is_waiting
+        ]
         has_histogram = _have_data([counts for counts in by_metrics if counts.kpi == SLOW_RATIO], topology)
         own_errors = [own for own in by_metrics if own.kpi == ERROR_RATIO and own.name not in self._by_balancer]
         has_errors = _have_data(own_errors, topology)

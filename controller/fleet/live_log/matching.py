@@ -77,6 +77,10 @@ class ServerMatcher:
         members = self._service_members.get(service, set())
         return min(members) if len({self._services[index] for index in members}) == 1 else None
 
+    def is_named(self, service: int) -> bool:
+        """Whether the log's service with this number has a name. Without one, it may include any other upstream."""
+        return bool(self._service_name(service))
+
     def _service_name(self, service: int) -> str:
         """The name of a service of the log; "" if it is a host, which clients choose."""
         name = "" if service in self.names.hosts else self.names.services[service]

@@ -28,6 +28,8 @@ class Tries:
         began_s: when each began, as far as the log tells.
         refused: float64[N], requests that reached no server; those of a service are counted at one of its servers.
         unknown: the number of tries at servers that the balancer does not have.
+        elsewhere: float64[2, N], all and failed requests that ended there, counted like the refused ones.
+        earlier: float64[2, N], all and failed requests that `begun_after` has left out. Their users count all the same.
     """
 
     requests: Requests
@@ -36,6 +38,8 @@ class Tries:
     began_s: Floats
     refused: Floats
     unknown: int
+    elsewhere: Floats
+    earlier: Floats
 
     def take(self, rows: Bools) -> "Tries":
         """Some of the tries."""
@@ -45,7 +49,11 @@ class Tries:
     def begun_after(self, since_s: Floats) -> "Tries":
         """The tries that began after these times, one for each server."""
         is_new = self.began_s >= since_s[self.requests.server]
-        return self if is_new.all() else self.take(is_new)
+        if is_new.all():
+            return self
+        is_earlier = ~is_new & self.is_last
+        earlier = _results(self.requests.server[is_earlier], self.requests.status[is_earlier], len(self.refused))
+        return replace(self.take(is_new), earlier=self.earlier + earlier)
 
     def counts(self) -> Floats:
         """float64[len(Count), N], without the rows of open requests, which a log does not show."""
@@ -68,7 +76,7 @@ class Tries:
         counts = np.zeros((len(Count), servers))
         for row, weight in weights.items():
             counts[row] = np.bincount(requests.server, weight, servers)
-        counts[[Count.SERVICE_REQUESTS, Count.SERVICE_FAILED]] += self.refused
+        counts[[Count.SERVICE_REQUESTS, Count.SERVICE_FAILED]] += self.refused + self.elsewhere + self.earlier
         return counts
 
 
@@ -94,6 +102,7 @@ class TryFinder:
         none, refused, unknown = np.zeros(0, np.intp), np.zeros(len(members)), 0
         tables, streams, lasts = [Requests(np.zeros(0), none, none, none, np.zeros(0), none)], [none], [none > 0]
         beginnings = [np.zeros(0)]
+        elsewhere = np.zeros((2, len(members)))
         for log, stream, logged in blocks:
             matcher = self._matcher(log, logged.names)
             matcher.follow(members)
@@ -102,6 +111,8 @@ class TryFinder:
             is_unknown[rows] = False
             unknown += int(np.count_nonzero(is_unknown))
             is_known, status, took_ms = logged.evidence()
+            is_unknown &= is_known & ~logged.is_retried
+            elsewhere += _at_other_addresses(logged.service[is_unknown], status[is_unknown], matcher, len(members))
             servers = servers[is_known[rows]]
             rows = rows[is_known[rows]]
             routes, clients = self._route_numbers(log, logged.names)[logged.route], logged.client.view(np.int64)
@@ -114,7 +125,14 @@ class TryFinder:
         requests = tables[0].followed_by(*tables[1:])
         requests = replace(requests, resolution_ms=np.where(requests.took_ms % 1.0 > 0.0, FINE_MS, 1.0))
         return Tries(
-            requests, np.concatenate(streams), np.concatenate(lasts), np.concatenate(beginnings), refused, unknown
+            requests,
+            np.concatenate(streams),
+            np.concatenate(lasts),
+            np.concatenate(beginnings),
+            refused,
+            unknown,
+            elsewhere,
+            np.zeros_like(elsewhere),
         )
 
     def _matcher(self, log: str, names: Names) -> ServerMatcher:
@@ -131,6 +149,22 @@ class TryFinder:
         if new:
             numbers = self._log_routes[log] = np.append(numbers, new)
         return numbers
+
+
+def _results(server: Integers, status: Integers, servers: int) -> Floats:
+    """float64[2, servers], all and failed requests, from the server and the status of each."""
+    has_failed = np.isin(answers_of(status), (Answer.ERROR, Answer.GIVEN_UP))
+    return np.array([np.bincount(server, weights, servers) for weights in (None, has_failed)], np.float64)
+
+
+def _at_other_addresses(service: Integers, status: Integers, matcher: ServerMatcher, servers: int) -> Floats:
+    """float64[2, servers], all and failed requests at unknown servers, as far as the log names their service."""
+    results = np.zeros((2, servers))
+    for number in np.unique(service).tolist():
+        if matcher.is_named(number) and (server := matcher.a_server_of(number)) is not None:
+            statuses = status[service == number]
+            results += _results(np.full(len(statuses), server), statuses, servers)
+    return results
 
 
 def _refused(logged: LoggedRequests, matcher: ServerMatcher, servers: int) -> Floats:

@@ -157,10 +157,12 @@ class DaemonQueries(ABC):
             service for service in all_services if service["problem"] or service["pause"] or service["deployment"]
         ]
         quiet = [service for service in all_services if not service["problem"]]
-        healthy = [service["service"] for service in quiet if not service["unseen"] and not service["unjudged"]]
+        judged = [service for service in quiet if not service["unseen"] and not service["unjudged"]]
+        healthy = [service["service"] for service in judged if service["is_healthy"]]
         counts: ServiceCountsFields = {
             "total": len(all_services),
             "healthy": len(healthy),
+            "unconfirmed": len(judged) - len(healthy),
             "unseen": sum(bool(service["unseen"]) for service in quiet),
             "unjudged": sum(bool(service["unjudged"]) for service in quiet),
         }

@@ -15,7 +15,7 @@ from typing import Any
 
 import numpy as np
 
-from controller.fleet.admission import Admission, Admissions, grouped_obstacles, remaining_requests, with_open_requests
+from controller.fleet.admission import Admission, Admissions, grouped_obstacles, with_open_requests
 from controller.fleet.attributes import ServerAttributes
 from controller.fleet.balancers.kind import Actuator, Mark, Member
 from controller.fleet.balancers.weights import Reductions
@@ -397,12 +397,11 @@ class FleetPlant(Plant):
             # A repair is judged at the end of its own warm-up.
             cold = {node for node in self._warm_ups_s if fleet.excuses.get(node) == EXCUSED[Excuse.COLD_CACHE]}
             fleet = replace(fleet, excuses={node: own for node, own in fleet.excuses.items() if node not in cold})
-        remaining = remaining_requests(fleet.counts.requests, topology, standing, at_s) if standing else {}
         excess = self._weighted().notes(fleet.counts.requests, topology, at_s) if standing else {}
         failing = failing_nodes(fleet, WORTH_MOVING) if self._moving_clients else {}
         not_worth_it = self._moving_clients.difference(topology.nodes[index] for index in failing)
         watched_only = {node: MOVES_CLIENTS for node in not_worth_it if not fleet.watched_because(node)}
-        notes = {**remaining, **excess, **fleet.servers.notes, **self._left_notes}
+        notes = {**excess, **fleet.servers.notes, **self._left_notes}
         return replace(
             observation,
             tick=round(at_s / self.info.interval_s) + self._renumbered,

@@ -21,3 +21,17 @@ class NoteFields(TypedDict):
 
     text: Annotated[str, "The remark.", "its health check fails"]
     to_do: Annotated[str, "What the operator should do.", f"Start {SERVER}"]
+
+
+class AccountFields(TypedDict):
+    """What some requests got."""
+
+    window_s: Annotated[float, "The time in which they were counted.", 15.0]
+    good: Annotated[int, "Requests that were answered.", 570]
+    bad: Annotated[int, "Requests that failed.", 30]
+    waiting: Annotated[int | None, "Requests without an answer yet; null if the source cannot see them.", 2]
+    blind_spot: Annotated[
+        str | None,
+        "Why users may have met more failures: servers_only, silent_server or late_answers; else null.",
+        None,
+    ]

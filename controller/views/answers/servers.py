@@ -12,6 +12,7 @@ from controller.views.answers.common import (
     SERVICE,
     SYSTEM,
     WEIGHT_SHARE,
+    AccountFields,
     NoteFields,
 )
 from controller.views.answers.records import ExemptionFields
@@ -83,6 +84,9 @@ class NodeFields(OutFields, total=False):
         str | None, "If its status is reduced: the limit that prevents its isolation, in words.", None
     ]
     exemption: Annotated[ExemptionFields | None, "Its exemption from isolation; null without one.", None]
+    remaining_requests: NotRequired[
+        Annotated[AccountFields, "The requests that still reach it although it is out of service, if there are any."]
+    ]
     not_judged: Annotated[NoteFields | None, NOT_JUDGED, None]
     outlook: Annotated[str | None, "If it is bad and in service: the end of `why`, on its isolation; else null.", None]
     does: Annotated[str, "Only in /api/explain: what IACE does about it.", "watches it"]

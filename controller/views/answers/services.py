@@ -2,7 +2,16 @@
 
 from typing import Annotated, NotRequired, TypedDict
 
-from controller.views.answers.common import AT, BAD, NOT_JUDGED, SERVER, SERVICE, WEIGHT_SHARE, NoteFields
+from controller.views.answers.common import (
+    AT,
+    BAD,
+    NOT_JUDGED,
+    SERVER,
+    SERVICE,
+    WEIGHT_SHARE,
+    AccountFields,
+    NoteFields,
+)
 from controller.views.answers.records import PauseFields
 from controller.views.answers.servers import NodeFields
 
@@ -43,7 +52,9 @@ class ServiceFields(ServiceAdviceFields):
     approvals: Annotated[int, "Isolations that wait for approval.", 0]
     pause: Annotated[PauseFields | None, "Its own pause; null without one."]
     deployment: Annotated[PauseFields | None, "Its announced deployment; null without one."]
-    error_ratio: Annotated[float | None, "Share of failed requests; null: not known."]
+    error_ratio: Annotated[float | None, "Share of failed requests in its `account`; null: not known."]
+    account: NotRequired[Annotated[AccountFields | None, "Its latest requests; null if nothing counts failures."]]
+    is_healthy: NotRequired[Annotated[bool, "Whether it has no problem, and its account shows that users are served."]]
     slow_ratio: Annotated[float | None, "Share of slow requests; null: not known."]
     slow_share_of: NotRequired[
         Annotated[str | None, "What `slow_ratio` is a share of: requests, or the time.", "requests"]
@@ -52,7 +63,7 @@ class ServiceFields(ServiceAdviceFields):
     not_judged: NotRequired[Annotated[NoteFields | None, NOT_JUDGED, None]]
     worst_nodes: Annotated[list[str], "Up to 3 servers that cause its problem.", [SERVER]]
     bad_nodes: NotRequired[Annotated[list[BadNodeFields], "The worst servers that still get requests."]]
-    problem: Annotated[str | None, "Null if it is healthy.", BAD]
+    problem: Annotated[str | None, "Null if none is known.", BAD]
     alert: NotRequired[
         Annotated[str | None, "The alert for a problem of the service as a whole; else null.", "IaceOutage"]
     ]
@@ -89,7 +100,8 @@ class ServiceCountsFields(TypedDict):
     """How many services there are."""
 
     total: Annotated[int, "All services.", 3]
-    healthy: Annotated[int, "Services without a problem whose servers are all judged.", 2]
+    healthy: Annotated[int, "Services with `is_healthy`.", 2]
+    unconfirmed: NotRequired[Annotated[int, "Services without a bad server whose account does not show health.", 0]]
     unseen: NotRequired[Annotated[int, "Services without a problem that lack measurements of some servers.", 0]]
     unjudged: NotRequired[Annotated[int, "Services without a problem whose servers cannot be compared.", 0]]
 

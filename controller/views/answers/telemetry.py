@@ -28,6 +28,9 @@ class Current(TickKpis):
     phase: Annotated[str, "The controller's phase.", "GOVERNING"]
     system_health: Annotated[Health, _HEALTH]
     outdated: NotRequired[Annotated[str | None, OUTDATED, None]]
+    blind_spot: NotRequired[
+        Annotated[str | None, "servers_only if `error_ratio` is their own report; else null.", None]
+    ]
     tick: Annotated[int, "Its number."]
     plant_time_s: Annotated[float, "`timestamp` in plant time."]
     parameters: Annotated[dict[str, float | None], "The parameters of a QECS cluster; empty for a fleet."]

@@ -16,6 +16,7 @@ import numpy as np
 from controller.system.suggestions import did_you_mean, nearest
 from controller.views.api.auth import ApiError
 from controller.views.api.port import Port
+from controller.views.report.event_text import blind_spot_of_kpi
 from metrics.kpi import Kpi, KpiStatus, Limit
 from metrics.store.frame_stream import Frame
 from metrics.store.rollups import HOUR_NS, MINUTE_NS, Aggregate, Sample, Store
@@ -26,7 +27,6 @@ if TYPE_CHECKING:
     from controller.views.answers.telemetry import Current, Health, History, Metric, MetricLimits, TickKpis
     from controller.views.api.models import HistoryQuery
     from controller.views.report.plant_calendar import PlantCalendar
-
 
 NO_DATA: Health = "NO_DATA"  # the health of a system without current measurements
 SCREEN_SAMPLES = 2_000  # about the width of a screen: the default without a step
@@ -63,6 +63,7 @@ def current(frame: Frame, catalogue: Mapping[str, Kpi], calendar: PlantCalendar,
         **cast("TickKpis", ordered),  # the catalogue names these fields
         "system_health": NO_DATA if outdated else health(frame, catalogue),
         "outdated": outdated,
+        "blind_spot": blind_spot_of_kpi(catalogue),
         "tick": frame.tick,
         "plant_time_s": frame.plant_time_s,
         "parameters": {name.removeprefix("parameter."): _known(value) for name, value in parameters.items()},

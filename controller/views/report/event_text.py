@@ -13,7 +13,8 @@ from typing import TYPE_CHECKING, Any
 
 from controller.system.suggestions import joined
 from controller.views.report.former_answers import former_refusal
-from metrics.kpi import ERROR_RATIO, SLOW_RATIO, SLOW_TIME, Kpi
+from metrics.figures import BlindSpot
+from metrics.kpi import ERROR_RATIO, REPORTED_ERRORS, SLOW_RATIO, SLOW_TIME, Kpi
 from metrics.number_text import counted, moment, percent, quantity
 from metrics.time_text import date_time, duration
 from state.journal.records import POLICY
@@ -171,17 +172,34 @@ def errors_moved(source: str, target: str) -> str:
 def headline(service: "ServiceFields") -> str:
     """How many servers of a service are in service, and how many of its requests are bad."""
     in_service, total = int(service["nodes"]) - int(service["out"]), service["nodes"]
-    shares = bad_shares(service, service.get("slow_share_of"))
+    shares = bad_shares(service, service.get("slow_share_of"), blind_spot(service))
     name = f"{service['service']}: " if service["service"] else ""
     return "; ".join([f"{name}{in_service} of {total} servers in service", *shares])
 
 
-def bad_shares(values: Json, share_of: str | None = None) -> Iterator[str]:
-    """Describe `error_ratio` and `slow_ratio` if they are known; the latter is a share of "requests" or "the time"."""
-    if (errors := values.get(ERROR_RATIO)) is not None:
-        yield f"{percent(errors)} of requests failed"
+def bad_shares(values: Json, share_of: str | None = None, unseen: str | None = None) -> Iterator[str]:
+    """Describe `error_ratio` and `slow_ratio` if they are known; the latter is a share of "requests" or "the time".
+
+    `unseen` is the blind spot of the account. With one, the text says only what was measured.
+    """
+    errors = values.get(ERROR_RATIO)
+    case = "unknown" if errors is None else "some" if errors else "none"
+    if template := texts()["failures"].get(unseen or "users", {}).get(case):
+        yield template.format(percent(errors or 0.0))
     if (slow := values.get(SLOW_RATIO)) is not None:
         yield _SLOW.get(share_of or "", "{} slow").format(percent(slow))
+
+
+def blind_spot(service: "ServiceFields") -> str | None:
+    """Why the users of a service may have met more failures than its account has; None if they have not."""
+    account = service.get("account")
+    return account["blind_spot"] if account else None
+
+
+def blind_spot_of_kpi(catalogue: Mapping[str, Kpi]) -> str | None:
+    """The blind spot that `error_ratio` always has with the configured sources; None if they see what users get."""
+    is_reported = ERROR_RATIO in catalogue and catalogue[ERROR_RATIO].meaning == REPORTED_ERRORS.meaning
+    return BlindSpot.SERVERS_ONLY if is_reported else None
 
 
 def slow_share_of(catalogue: Mapping[str, Kpi]) -> str:

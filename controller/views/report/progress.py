@@ -23,6 +23,7 @@ from controller.views.report import run_summary
 from controller.views.report.event_text import (
     Vocabulary,
     bad_shares,
+    blind_spot_of_kpi,
     named,
     printable,
     slow_share_of,
@@ -281,7 +282,8 @@ def _fleet_status(status: RunStatus) -> str:
     latest = {name: series[-1] for name, series in values.items() if series and math.isfinite(series[-1])}
     parts = [f"{activity}, {status.done} of {status.total} measurements" if status.total else activity]
     out = [f"out of service: {printable(named(status.isolated))}"] if status.isolated else []
-    return "; ".join([*parts, *bad_shares(latest, slow_share_of(status.catalogue)), *out])
+    shares = bad_shares(latest, slow_share_of(status.catalogue), blind_spot_of_kpi(status.catalogue))
+    return "; ".join([*parts, *shares, *out])
 
 
 def summary(record: RunRecord, paths: Sequence[Path], *, is_fleet: bool = False) -> RenderableType:

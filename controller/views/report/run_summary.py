@@ -13,6 +13,7 @@ from itertools import pairwise
 from controller.views.report.documents import AnomalyGroup, KpiSummary, ProposalSummary, RunReport
 from controller.views.report.event_text import (
     bad_shares,
+    blind_spot_of_kpi,
     changes,
     named,
     printable,
@@ -247,7 +248,8 @@ def fleet_result(record: RunRecord, outcome: Outcome) -> list[str]:
         if kpi.limit is not None and math.isfinite(values[-1]):
             relation = "within" if kpi.limit.status(values[-1]) is KpiStatus.HEALTHY else above
             limit = f"{relation} the limit of {percent(kpi.limit.healthy)}"
-            lines += [f"at the end {text}, {limit}" for text in bad_shares({name: values[-1]}, "requests")]
+            shares = bad_shares({name: values[-1]}, "requests", blind_spot_of_kpi(record.catalogue))
+            lines += [f"at the end {text}, {limit}" for text in shares]
     if record.unseen:
         lines.append(f"no data on {named(record.unseen)}")
     if outcome.code not in (ExitCode.COHERENT_LOCK, ExitCode.CRITICAL_DISSONANCE, ExitCode.ISOLATION_BLOCKED):

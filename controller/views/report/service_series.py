@@ -5,10 +5,8 @@ the users of one service got.
 """
 
 import math
-from typing import cast
 
 from metrics.assessment import Assessment
-from metrics.fleet.peer_findings import PeerFindings
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Observation
 
@@ -34,13 +32,9 @@ def service_points(observation: Observation, assessment: Assessment) -> dict[str
         return {}
     if not 0 < len(topology.services) <= SERVICES_MAX or not topology.short_name(0):
         return {}
-    totals = cast("PeerFindings", assessment.findings).by_service
-    points: dict[str, float] = {}
-    for column, counts in enumerate(fleet.counts.requests):
-        if counts.kpi not in (ERROR_RATIO, SLOW_RATIO):
-            continue
-        for service, bad, total in zip(topology.services, totals.bad[:, column], totals.total[:, column], strict=True):
-            if total > 0.0 and math.isfinite(share := float(bad / total)):
-                name = series_name(service, counts.kpi)
-                points[name] = max(share, points.get(name, 0.0))
-    return points
+    return {
+        series_name(service, kpi): share
+        for kpi, shares in (assessment.findings.service_shares() or {}).items()
+        for service, share in zip(topology.services, shares.tolist(), strict=True)
+        if kpi in (ERROR_RATIO, SLOW_RATIO) and math.isfinite(share)
+    }

@@ -46,9 +46,10 @@ def cluster(fields: ClusterFields) -> ClusterFields:
 
 def service(fields: ServiceFields) -> ServiceFields:
     """A service as in `/api/services`."""
-    withdrawn: ServiceFields = {**fields, "unseen": fields["nodes"] - fields["out"]}
+    withdrawn: ServiceFields = {**fields, "unseen": fields["nodes"] - fields["out"], "is_healthy": False}
     if not fields["problem"]:
         withdrawn["error_ratio"] = None
+        withdrawn["account"] = None
         withdrawn["slow_ratio"] = None
         withdrawn["unjudged"] = None
     return withdrawn

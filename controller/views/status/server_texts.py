@@ -4,7 +4,7 @@ This module only chooses rows. A guard without a row of its own gets that of its
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any
 
@@ -14,6 +14,7 @@ from controller.views.alerting.alerts import by_name
 from controller.views.report.event_text import errors_moved, named, plain_reason, reduced_node, texts, why_refused
 from controller.views.status.daemon_status import DaemonStatus
 from controller.views.status.repairs import repair_case, repair_text
+from metrics.figures import FAILURES_MIN
 from metrics.findings import Verdict
 from metrics.fleet.common_causes import Attribute
 from metrics.number_text import percent
@@ -58,7 +59,8 @@ class ServerTexts:
         server: its status.
         is_active: whether it gets requests.
         evidence: its latest measurements in words; None in a QECS cluster.
-        note: what its balancer says about it.
+        remaining: the requests that still reach it although it is out of service.
+        note: what its balancer says about it, and what becomes of these requests.
         isolation: the data of the event that began its present isolation; empty without one.
     """
 
@@ -72,6 +74,13 @@ class ServerTexts:
         is_held_out = self.state in HELD_OUT
         self.isolation: Mapping[str, Any] = status.isolations.get(self.name, {}) if is_held_out else {}
         self._fields = _Fields(self)
+        self.remaining = view.findings.remaining_requests(index)
+        if self.remaining is not None and self.state is ServerState.ISOLATED:
+            text = self.clause("remaining")
+            if self.note is None:
+                self.note = BalancerNote(text, self.clause("end_remaining"))
+            else:
+                self.note = replace(self.note, text=f"{text}; {self.note.text}")
 
     @cached_property
     def state(self) -> ServerState:
@@ -187,6 +196,8 @@ class ServerTexts:
                 yield "partial_load"
         if self.isolation:
             yield "isolation_reason"
+        if self.remaining is not None:
+            yield "still_reached"
         if self.limited_by is not None:
             yield "limited_by"
         if repair_case(server) is not None:
@@ -207,6 +218,7 @@ class ServerTexts:
             case ServerState.ISOLATED:
                 cases = {
                     "under_repair": server.repair is not None and server.repair.stage in UNDER_WAY,
+                    "still_failing": self.remaining is not None and self.remaining.bad > FAILURES_MIN,
                     "flapping": server.is_flapping,
                     "by_operator": server.by != POLICY,
                     "disposable": self.name in self.view.servers.disposable,
@@ -391,6 +403,9 @@ _FIELDS: Mapping[str, Callable[[Any], object]] = {
     "evidence": lambda own: own.evidence,
     "failing_share": lambda own: percent(own.server.failing_share),
     "isolation_reason": lambda own: own.isolation["reason"],
+    "remaining": lambda subject: subject.remaining,
+    "remaining_text": lambda subject: subject.clause("remaining"),
+    "end_remaining": lambda subject: subject.clause("end_remaining"),
     "score": lambda own: own.view.findings.shown_score(own.index),
     # What keeps it in its state.
     "errors_moved": lambda own: errors_moved(*own.server.moved_errors),

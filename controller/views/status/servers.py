@@ -6,7 +6,7 @@ from collections.abc import Sequence
 import numpy as np
 from numpy.typing import NDArray
 
-from controller.views.answers.common import NoteFields
+from controller.views.answers.common import AccountFields, NoteFields
 from controller.views.answers.events import ChangeFields
 from controller.views.answers.explanation import ExplanationFields
 from controller.views.answers.problems import NotDoneFields
@@ -20,7 +20,7 @@ from controller.views.status.repairs import repair_fields
 from controller.views.status.server_texts import ServerTexts
 from controller.views.telemetry.counters import REASONS, heaviest
 from controller.views.telemetry.server_states import OUT_ELSEWHERE, shown_status
-from metrics.figures import NodeFigure
+from metrics.figures import Account, NodeFigure
 from metrics.observation import BalancerNote, NodeId
 from state.governor_inputs import NodeView
 from state.machine.event import EventKind
@@ -124,7 +124,20 @@ def node_fields(texts: ServerTexts) -> NodeFields:
     }
     if (repair := repair_fields(server)) is not None:
         fields["repair"] = repair
+    if texts.remaining is not None:
+        fields["remaining_requests"] = account_fields(texts.remaining)
     return fields
+
+
+def account_fields(account: Account) -> AccountFields:
+    """An account as JSON fields."""
+    return {
+        "window_s": account.window_s,
+        "good": round(account.good),
+        "bad": round(account.bad),
+        "waiting": round(account.waiting) if math.isfinite(account.waiting) else None,
+        "blind_spot": account.blind_spot,
+    }
 
 
 def note_fields(note: BalancerNote | None) -> NoteFields | None:

@@ -12,10 +12,11 @@ from controller.views.report.event_text import reduced_node, slow_share_of, voca
 from controller.views.status.daemon_status import SEPARATOR, DaemonStatus
 from controller.views.status.records import approval_fields, pause_fields
 from controller.views.status.server_texts import ServerTexts, start_advice, why_idle
-from controller.views.status.servers import node_fields, note_fields
+from controller.views.status.servers import account_fields, node_fields, note_fields
 from controller.views.status.service_problems import TRAFFIC_REDUCED, WAITING, Cause, ServiceProblem, service_problems
 from controller.views.telemetry.server_states import service_samples
 from metrics.export.snapshot import ServiceSample
+from metrics.figures import Account
 from metrics.findings import Verdict
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import BalancerNote
@@ -43,6 +44,8 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
     summaries = []
     for index, (name, sample) in enumerate(samples.items()):
         fields = _fields(status, status.decided.services[name], sample)
+        if account := view.findings.account(index):
+            fields["account"] = account_fields(account)
         if index in notes:
             fields["not_judged"] = note_fields(notes[index])
         if name in problems or sample.has_problem:
@@ -55,8 +58,18 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
         if fields["pause"] and fields["pause"]["by"] == POLICY:  # the balancer did not do what IACE requested
             resume = iace_command("resume", sample.service)
             fields = {**fields, **advice_fields([f"Find the cause with `iace doctor`, then: {resume}"])}
+        fields["is_healthy"] = _is_healthy(status, fields, account)
         summaries.append(fields)
     return sorted(summaries, key=_urgency)
+
+
+def _is_healthy(status: DaemonStatus, fields: ServiceFields, account: Account | None) -> bool:
+    """Whether all servers of a service are judged to be good, and its account shows that users are served."""
+    if fields["problem"] or fields["unseen"] or fields["unjudged"] or account is None or not account.sees_users:
+        return False
+    kpi = status.record.catalogue.get(ERROR_RATIO)
+    limit = None if kpi is None else kpi.alert_limit
+    return limit is not None and account.share <= limit.healthy
 
 
 def _first_notes(view: NodeView) -> dict[int, BalancerNote]:
@@ -119,6 +132,7 @@ def _fields(status: DaemonStatus, service: ServiceStatus, sample: ServiceSample)
         "pause": None if service.pause is None else pause_fields(service.pause, status.calendar),
         "deployment": None if service.deployment is None else pause_fields(service.deployment, status.calendar),
         "error_ratio": _share(sample, ERROR_RATIO),
+        "account": None,
         "slow_ratio": _share(sample, SLOW_RATIO),
         "slow_share_of": slow_share_of(status.record.catalogue),
         "unjudged": None,
@@ -215,7 +229,9 @@ def _server_text(node: NodeFields) -> str:
         return f"{name} {reduced_node(node)} ({node['reason']}, when it was found){because}"
     if node["status"] == NodeStatus.ISOLATED and node["by"] == POLICY:
         repair = f"; {node['repair']['text']}" if "repair" in node else ""
-        return f"{name} is isolated by IACE ({node['reason']}, when it was found){repair}"
+        note = node["balancer_note"]
+        reached = f"; {note['text']}" if note and "remaining_requests" in node else ""
+        return f"{name} is isolated by IACE ({node['reason']}, when it was found){repair}{reached}"
     if node["status"] == NodeStatus.SUSPECT:
         return f"{name} looks bad, and is not isolated ({node['why']})"
     if node["status"] == NodeStatus.HEALTHY:

@@ -213,7 +213,7 @@ def test_requests_that_the_balancer_refuses_are_failures():
     reading = PeerComparison().update(Observation(1, 1.0, 1.0, {}, topology, fleet=signals))
     assert reading.service_shares()["error_ratio"].tolist() == [0.19]
     assert fleet_shares(signals, topology)["error_ratio"] == 0.19
-    assert reading.service_requests().queued.tolist() == [7]
+    assert reading.counts.service_requests.queued.tolist() == [7]
 
 
 def test_a_server_that_refused_all_connections_has_been_restarted():

@@ -1,0 +1,241 @@
+"""Keeps the account of each service: every request that a source has seen, wherever it went.
+
+Everything that says how a service is, or whether an action has helped, reads this account. It includes the requests at
+drained servers, at unknown addresses and at no server, so no action can improve it by moving requests out of sight.
+
+A balancer's counters or log show what users got, and count a retried request once. The account adds the failures that
+a balancer does not notice: requests at a server that hangs, wrong answers such as 404, and errors that only the servers
+report, as with gRPC. Without a balancer's counts it has only the servers' own reports, and says so.
+
+Source: docs/account.md.
+"""
+
+from collections.abc import Iterable, Sequence
+from functools import cached_property
+from typing import NamedTuple
+
+import numpy as np
+
+from metrics.figures import FAILURES_MIN, Account, BlindSpot
+from metrics.fleet.statistics import has_requests
+from metrics.kpi import ERROR_RATIO
+from metrics.observation import ANSWER_S, Bools, Fleet, Floats, RequestCounts, Topology
+
+HANGING_SHARE = 0.5  # of a server's requests; if more are overdue, they count as failed before they time out
+LATE_SHARE_MAX = 0.02  # of a service's requests; if more are late, it is unknown how many users have left
+SEEN_MIN = 0.25  # part of the reported errors that a balancer counts if it can see them, although the windows differ
+SILENT_SHARE = 0.2  # of its peers' requests; a server that reports fewer may only answer its health checks
+BUSY_MIN = 20.0  # requests of a server in a window, so that a peer does not lack most of them by chance
+TIMEOUT_S = 30.0  # after which the requests from before a drain are taken to have ended
+CHECKS_SHARE = 0.1  # of a serving server's requests; fewer in the metrics of a drained one may be health checks
+
+
+class _ServerCounts(NamedTuple):
+    """The requests of each server by all signals of failures; float64[W, N] each."""
+
+    requests: Floats
+    errors: Floats
+    wrong: Floats  # redirects and 4xx in place of the usual answers
+    unanswered: Floats  # given up, or overdue
+    began: Floats | None  # None if the source only sees requests end
+
+    @property
+    def bad(self) -> Floats:
+        return np.minimum(self.errors + self.wrong + self.unanswered, self.requests)
+
+
+class _ServiceCounts(NamedTuple):
+    """The fields of `Account` for all services; float64[W, S] each."""
+
+    good: Floats
+    bad: Floats
+    past: Floats
+    overdue: Floats
+    rejected: Floats
+
+
+class Accounts:
+    """The accounts of all services at one tick. Nothing is computed until one is read.
+
+    Attributes:
+        windows_s: the length of each window; empty if nothing counts failed requests.
+        middle: the index of the usual window.
+    """
+
+    def __init__(self, fleet: Fleet, topology: Topology) -> None:
+        self._fleet = fleet
+        self._topology = topology
+        signals = [counts for counts in fleet.counts.requests if counts.kpi == ERROR_RATIO]
+        users = fleet.counts.service_requests
+        self._users = users if users is not None and len(users.queued) == len(topology.services) else None
+        self._reported = [counts for counts in signals if counts.is_scraped and self._users is not None]
+        self.windows_s = self._users.windows_s if self._users else signals[0].windows_s if signals else ()
+        self.middle = len(self.windows_s) // 2
+        self._signals = [
+            counts for counts in signals if counts not in self._reported and counts.windows_s == self.windows_s
+        ]
+
+    def of_service(self, service: int, window: int | None = None) -> Account | None:
+        """The account of the service at this index; None if nothing counts failed requests."""
+        if not self.windows_s:
+            return None
+        window = self.middle if window is None else window
+        counts = self._services
+        return Account(
+            window_s=self.windows_s[window],
+            good=counts.good.item(window, service),
+            bad=counts.bad.item(window, service),
+            waiting=self._waiting.item(service),
+            overdue=counts.overdue.item(window, service),
+            past=counts.past.item(window, service),
+            rejected=counts.rejected.item(window, service),
+            blind_spot=self._blind_spots[service],
+        )
+
+    @cached_property
+    def latest(self) -> Sequence[Account]:
+        """The account of each service in the middle window; empty if nothing counts failed requests."""
+        return list(filter(None, map(self.of_service, range(len(self._topology.services)))))
+
+    def of_server(self, node: int, window: int | None = None) -> Account | None:
+        """The tries at the server at this index, also those that a balancer has repeated elsewhere."""
+        if not self.windows_s:
+            return None
+        window = self.middle if window is None else window
+        bad = self._servers.bad.item(window, node)
+        return Account(window_s=self.windows_s[window], good=self._servers.requests.item(window, node) - bad, bad=bad)
+
+    def remaining(self, node: int) -> Account | None:
+        """The requests that still reach a server that is out of service; None if there are none.
+
+        They are those of the middle window, or of the shortest one while the server has not been out for so long.
+        """
+        if not self.windows_s or self._fleet.servers.serving[node]:
+            return None
+        requests, bad = (values[: self.middle + 1, node] for values in self._since_drain)
+        window = max(np.flatnonzero(requests).tolist(), default=0)
+        service = self._topology.service_of[node]
+        checks = 0.0 if self._users else CHECKS_SHARE * self._usual_requests[window, service]
+        if requests[window] <= checks:
+            return None
+        return Account(
+            window_s=self.windows_s[window],
+            good=float(requests[window] - bad[window]),
+            bad=float(bad[window]),
+            blind_spot=None if self._users else BlindSpot.SERVERS_ONLY,
+        )
+
+    @cached_property
+    def _servers(self) -> _ServerCounts:
+        nothing = np.zeros((len(self.windows_s), len(self._topology.nodes)))
+        bad = {counts: _valid(counts, counts.bad) for counts in self._signals}
+        waiting = [counts for counts in self._signals if counts.is_waiting]
+
+        def largest(arrays: Iterable[Floats]) -> Floats:  # several signals may count the same requests
+            return np.asarray(np.maximum.reduce([nothing, *arrays]))
+
+        return _ServerCounts(
+            requests=largest(_valid(counts, counts.of) for counts in self._signals),
+            errors=largest(bad[counts] for counts in bad if not counts.is_waiting and not counts.is_rejection),
+            wrong=largest(bad[counts] for counts in bad if counts.is_rejection),
+            unanswered=largest(bad[counts] for counts in waiting),
+            began=largest(_valid(counts, counts.of) for counts in waiting) if waiting and self._users else None,
+        )
+
+    @cached_property
+    def _since_drain(self) -> tuple[Floats, Floats]:
+        """float64[W, N] each: all and bad requests that began after a server went out; 0 in longer windows."""
+        servers = self._servers
+        out_before_s = self._fleet.counts.evidence_s - np.array(self.windows_s)[:, None]
+        if servers.began is not None:  # its windows end `ANSWER_S` ago
+            requests = servers.began * (out_before_s >= ANSWER_S)
+            bad = np.minimum(servers.bad, requests)
+        else:
+            bad = servers.bad * (out_before_s >= TIMEOUT_S)
+            requests = (servers.requests - servers.bad + bad) * (out_before_s >= 0.0)
+        is_reached = ~self._fleet.servers.serving & (requests[0] > 0.0)
+        return requests * is_reached, bad * is_reached
+
+    @cached_property
+    def _services(self) -> _ServiceCounts:
+        servers = self._servers
+        users = self._users
+        if users is None:
+            bad = self._by_service(servers.bad)
+            nothing = np.zeros_like(bad)
+            good = self._by_service(servers.requests) - bad
+            return _ServiceCounts(good, bad, self._past(servers.bad), nothing, nothing)
+        counted = servers.errors if users.of_nodes is None else users.of_nodes
+        overdue = np.clip(servers.errors + servers.unanswered - counted, 0.0, servers.unanswered)
+        hangs = (servers.unanswered > HANGING_SHARE * servers.requests).any(axis=0)
+        lost = overdue * hangs
+        unnoticed = servers.wrong + self._only_reported()
+        good = np.maximum(users.requests - users.failed - self._by_service(unnoticed), 0.0)
+        bad = users.requests - good + self._by_service(lost)
+        past = self._past(counted + unnoticed + lost) + (0.0 if users.earlier is None else users.earlier)
+        rejected = 0.0 if users.rejected is None else users.rejected - self._by_service(servers.wrong)
+        return _ServiceCounts(
+            good, bad, np.minimum(past, bad), self._by_service(overdue - lost), np.clip(rejected, 0.0, good)
+        )
+
+    def _past(self, bad: Floats) -> Floats:
+        """float64[W, S], those of these failures, float64[W, N], that were sent to a server before it went out."""
+        if self._fleet.servers.serving.all():
+            return np.zeros((len(bad), len(self._topology.services)))
+        continued = np.maximum.accumulate(self._since_drain[1])
+        return self._by_service(np.maximum(bad - continued, 0.0) * ~self._fleet.servers.serving)
+
+    def _only_reported(self) -> Floats:
+        """float64[W, N], the errors in the servers' own metrics that the balancer takes for good answers."""
+        servers = self._servers
+        share = np.zeros(len(self._topology.nodes))
+        for counts in self._reported:
+            bad = _valid(counts, counts.bad)[0]
+            is_unseen = servers.bad[-1] < SEEN_MIN * bad * min(1.0, self.windows_s[-1] / counts.windows_s[0])
+            share = np.maximum(share, is_unseen * bad / np.maximum(_valid(counts, counts.of)[0], 1.0))
+        return np.asarray(share * (servers.requests - servers.bad))
+
+    @cached_property
+    def _waiting(self) -> Floats:
+        """float64[S], the requests that wait at a server or in the balancer now; NaN if the source cannot see them."""
+        traffic = self._fleet.counts.traffic
+        if self._users is None or traffic is None or traffic.waiting is None:
+            return np.full(len(self._topology.services), np.nan)
+        return np.asarray(self._by_service(np.nan_to_num(traffic.waiting)[None])[0] + self._users.queued)
+
+    @cached_property
+    def _blind_spots(self) -> Sequence[BlindSpot | None]:
+        users = self._users
+        if users is None:
+            return [BlindSpot.SILENT_SERVER if silent else BlindSpot.SERVERS_ONLY for silent in self._has_silent()]
+        late = self._services.overdue[self.middle] + (0.0 if users.late is None else users.late[self.middle])
+        is_late = late > np.maximum(FAILURES_MIN, LATE_SHARE_MAX * users.requests[self.middle])
+        spots: list[BlindSpot | None] = [BlindSpot.LATE_ANSWERS if flag else None for flag in is_late.tolist()]
+        for service in () if users.by_servers is None else np.flatnonzero(users.by_servers).tolist():
+            spots[service] = BlindSpot.SERVERS_ONLY
+        return spots
+
+    def _has_silent(self) -> Bools:
+        """bool[S], the services in which a server with its full weight reports hardly any requests, unlike others."""
+        servers = self._fleet.servers
+        is_due = servers.active() if servers.partly is None else servers.active() & ~servers.partly
+        usual = self._usual_requests[:, self._topology.service_of]
+        is_silent = is_due & (usual >= BUSY_MIN) & (self._servers.requests < SILENT_SHARE * usual)
+        is_silent &= ~(self._fleet.counts.evidence_s < np.array(self.windows_s)[:, None])
+        return np.asarray(self._by_service(is_silent[: self.middle + 1]).any(axis=0))
+
+    @cached_property
+    def _usual_requests(self) -> Floats:
+        """float64[W, S], the mean requests of a serving server."""
+        serving = self._fleet.servers.serving
+        return self._by_service(self._servers.requests * serving) / np.maximum(self._by_service(serving[None]), 1.0)
+
+    def _by_service(self, values: Floats | Bools) -> Floats:
+        """float64[W, S], the sums of float64[W, N]."""
+        topology = self._topology
+        return np.array([np.bincount(topology.service_of, row, len(topology.services)) for row in values], np.float64)
+
+
+def _valid(counts: RequestCounts, values: Floats) -> Floats:
+    """The bad or all requests of a signal, with 0 where it has no valid counts."""
+    return np.where(has_requests(counts.bad, counts.of), np.fmin(np.fmax(values, 0.0), counts.of), 0.0)
