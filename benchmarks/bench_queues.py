@@ -14,8 +14,8 @@ if any is.
 
 The *oracle* knows the bad servers and the time of their fault, and gives them the best of five weights, chosen
 afterwards; without weights it can only drain them. Where it gains more than 2 % and 5 ms, IACE's *share* is the part of
-that gain that it reaches. The figure is the mean over these fleets. *Changes* are those of any weight, in the median
-fleet with a fault; `--reloads` simulates a balancer such as nginx, at which each costs a reload.
+that gain that it reaches, and at most 100 %. The figure is the mean over these fleets. *Changes* are those of any
+weight, in the median fleet with a fault; `--reloads` simulates a balancer at which each costs a reload.
 
 A server is *suspect* if its status says so in any tick, and *named* once IACE reports that it is bad or may hang. It is
 *shown* if it is named, or if `iace status` lists it as slower than its peers, which raises no alert. A bad server
@@ -246,7 +246,7 @@ class Comparison:
         before_s = self.without.cost_s
         if before_s - self.oracle_s <= max(TOLERATED * before_s, TOLERATED_MIN_S):
             return None
-        return (before_s - self.with_iace.cost_s) / (before_s - self.oracle_s)
+        return min(1.0, (before_s - self.with_iace.cost_s) / (before_s - self.oracle_s))
 
     @property
     def is_worse(self) -> bool:

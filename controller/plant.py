@@ -174,6 +174,11 @@ class Plant(Protocol):
         del node, key, epoch, ttl_s, reason
         raise UnsupportedError(Capability.ISOLATE)
 
+    def move_sessions(self, node: NodeId, *, key: str, epoch: int, ttl_s: float) -> None:
+        """Renew the isolation of a drained node, and close it also to the clients that stay with it."""
+        del node, key, epoch, ttl_s
+        raise UnsupportedError(Capability.ISOLATE)
+
     def reduce(
         self, node: NodeId, share: float, *, key: str, epoch: int, ttl_s: float, is_precaution: bool = False
     ) -> None:

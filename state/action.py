@@ -195,7 +195,8 @@ class IsolateNode:
     """Isolate `node` for at most `ttl_s` plant seconds; renews the limit if it is already isolated.
 
     With a `weight_share` the node is not drained: it keeps this share of its usual requests, by a lower weight. If that
-    `is_precaution`, it is no isolation, and the plant ends it after `ttl_s`.
+    `is_precaution`, it is no isolation, and the plant ends it after `ttl_s`. A renewal that `moves_sessions` also
+    closes a drained node to the clients that stay with it.
     """
 
     key: str
@@ -204,6 +205,7 @@ class IsolateNode:
     reason: str = field(default="", compare=False)  # for operators; "" for a renewal
     weight_share: float | None = None
     is_precaution: bool = False
+    moves_sessions: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -82,6 +82,8 @@ class ActionExecutor:
         match action:
             case IsolateNode(node=node, ttl_s=ttl_s, weight_share=float(share), is_precaution=is_precaution):
                 self.plant.reduce(node, share, key=key, epoch=self.epoch, ttl_s=ttl_s, is_precaution=is_precaution)
+            case IsolateNode(moves_sessions=True):
+                self.plant.move_sessions(action.node, key=key, epoch=self.epoch, ttl_s=action.ttl_s)
             case IsolateNode():
                 self.plant.isolate(action.node, key=key, epoch=self.epoch, ttl_s=action.ttl_s, reason=action.reason)
             case RestoreNode():

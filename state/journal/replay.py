@@ -212,7 +212,7 @@ def _isolation_judged(state: DurableState, event: Event) -> None:
     signals = list(record.signals or [data["signal"]])  # it may have been judged before, and its figures forgotten
     _forget_figures(record)
     spared = data.get("others", ())  # a client's errors may have moved to them, even if it has helped
-    if not data["helped"]:
+    if data["helped"] is False:  # None says that no source shows whether users have gained
         record.offences, record.flapping = max(0, record.offences - 1), False
         spared = (node, *spared)
     for name in spared:

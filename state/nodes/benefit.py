@@ -1,7 +1,8 @@
 """Reverts isolations that did not help, and keeps such nodes in service afterwards.
 
-`benefit_verdict.py` compares the service's share of bad requests before and after an isolation. It covers a window of
-time, so it is compared only after the same nodes have served for a whole window.
+`benefit_verdict.py` tells whether the signal for which a node was isolated has improved, and `user_gain.py` what users
+got from that. An isolation has helped only if both agree. Both cover a window of time, so they are asked only after the
+same nodes have served for a whole window.
 
 A node whose isolation did not help returns without waiting for its back-off. The others follow one at a time, because
 the first return shows whether the verdict was right: if the share grows by the node's part, the node was the cause
@@ -14,21 +15,25 @@ Only fleets count the requests of all nodes together; for other plants this modu
 
 import math
 from collections.abc import Iterator, Mapping
+from dataclasses import replace
+from itertools import compress
 
 import numpy as np
 
-from metrics.figures import FleetFigure
+from metrics.figures import Account, BlindSpot, FleetFigure
 from metrics.observation import NodeId, ServiceId
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY, IneffectiveIsolation, IntentKind, NodeRecord, NodeStatus
 from state.machine.event import EventKind
+from state.nodes import user_gain
 from state.nodes.benefit_verdict import ENOUGH, ExpectedEffect, Share, Verdict, by_node, healthy_share, is_cause, judge
 from state.nodes.evidence import Evidence
 from state.nodes.isolation import LAG_TICKS, TICK_MAX_S, IsolationPolicy
 from state.nodes.moved_errors import MovedErrors
+from state.nodes.user_gain import Baseline, SessionMove
 
 NOT_EFFECTIVE = "isolating it did not help"
-LOOKS = 3  # number of windows after a return in which it still shows whether the node is the cause
+LOOKS = 3  # number of windows after an action or a return in which a change is taken for its effect
 
 
 def bad_signals(view: NodeView, index: int, critical: float) -> list[str]:
@@ -74,6 +79,8 @@ class BenefitWatch:
         self._recovered_since_s: dict[str, float] = {}  # of nodes that are kept in service
         self._healthy_before: dict[NodeId, Share] = {}  # at healthy nodes, before each isolation that is not judged yet
         self._moved_errors = MovedErrors(evidence)
+        self._baselines: dict[NodeId, Baseline] = {}  # of the isolations that this process has begun
+        self._session_moves: dict[NodeId, SessionMove] = {}  # until their effect is known
 
     def advance(self, draft: Draft, part: ServicePart, *, has_price: bool = False) -> None:
         """Judge the isolations that can be judged, and end the protection of nodes that need none any more.
@@ -84,7 +91,10 @@ class BenefitWatch:
         waiting = [node for node, record in part.nodes(draft.state).items() if record.signals]
         self._healthy_before = {node: share for node, share in self._healthy_before.items() if node in waiting}
         self._moved_errors.keep_only(part.view, waiting, draft.now_s)
-        if not waiting and not part.left_in(draft.state):
+        if self._baselines:
+            out = {node for node in draft.state.out_of_service() if draft.state.nodes[node].by == POLICY}
+            self._baselines = {node: before for node, before in self._baselines.items() if node in out}
+        if not waiting and not self._baselines and not part.left_in(draft.state):
             return
         totals = part.view.findings.totals(part.index)
         window_s = max((total.window_s for total in totals.values()), default=0.0)
@@ -96,6 +106,7 @@ class BenefitWatch:
             draft.record(EventKind.LEFT_IN_ENDED, node=node, reason=reason)
             self._recovered_since_s.pop(node, None)
         if quiet:
+            self._undo_without_gain(draft, part, totals)
             for signal, total in totals.items():
                 self._judge(draft, part, signal, total)
 
@@ -112,7 +123,22 @@ class BenefitWatch:
             return {}
         self._healthy_before[node] = healthy_share(part, worst.signal, self.policy.readmit_gravity)
         self._moved_errors.begin(view, node, worst.signal)
+        self._session_moves.pop(node, None)
+        if before := user_gain.baseline(part, index, worst.signal, draft.now_s):
+            self._baselines[node] = before
         return {"signals": signals, "share_before": worst.everyone, "share_without": worst.without}
+
+    def note_session_move(self, draft: Draft, part: ServicePart, node: NodeId, sessions: Account) -> None:
+        """Note how the service is before the sessions of a drained node, which have these requests, are moved."""
+        view = part.view
+        self._moved_errors.note_session_move(node, draft.now_s)
+        if (account := view.findings.account(part.index)) and (before := self._baselines.get(node)):
+            is_healthy = part.of(view.active & ~view.reduced & ~self._evidence.detector.looking_bad)
+            peers = frozenset(compress(view.topology.nodes, is_healthy))
+            self._session_moves[node] = SessionMove(
+                sessions, peers, user_gain.at_servers(view, peers, account.window_s)
+            )
+            self._baselines[node] = replace(before, at_s=draft.now_s)
 
     def was_ineffective(self, draft: Draft, node: str, record: NodeRecord) -> str | None:
         """Why an isolated node may return before its back-off is over; None if it may not."""
@@ -169,8 +195,62 @@ class BenefitWatch:
         source = self._moved_errors.find_source(draft, view, index, signal, totals[signal].window_s)
         if source is not None:
             verdict = _ineffective(source, draft.state.nodes[source])
-            verdict = verdict._replace(helped=self._moved_errors.has_own_fault(source))
+            if self._moved_errors.has_own_fault(source):
+                verdict = verdict._replace(helped=self._has_gained(part, source) or None)
             self._record_verdict(draft, view, verdict, index, signal, totals[signal].share, moved_to=node)
+
+    def _undo_without_gain(self, draft: Draft, part: ServicePart, totals: Mapping[str, FleetFigure]) -> None:
+        """Record which isolations have cost users good answers, or have left a client's failures as they were."""
+        after = part.view.findings.account(part.index)
+        for node, before in sorted(self._baselines.items()):
+            if not after or not part.has(node) or before.signal not in totals or node in draft.state.held_for_repair():
+                continue
+            if facts := self._loss(draft, part, before, after) or self._client_failures(part, node, after):
+                share = totals[before.signal].share
+                verdict = Verdict(node, helped=False, cause_gone_below=ENOUGH * share)
+                facts["before"] = user_gain.unserved_share(before.account)
+                index = part.view.topology.index[node]
+                self._record_verdict(draft, part.view, verdict, index, before.signal, share, **facts)
+
+    def _loss(self, draft: Draft, part: ServicePart, before: Baseline, after: Account) -> dict[str, object]:
+        """The useful answers a second before a recent action and now, if users have lost by it; else empty."""
+        view = part.view
+        # Where servers report their durations, these tell an overload from a fall in demand: see `capacity.py`.
+        has_better_test = after.blind_spot is BlindSpot.SERVERS_ONLY and view.findings.counts.traffic is not None
+        if has_better_test or draft.now_s - before.at_s > LOOKS * self._wait_s:
+            return {}
+        is_bad = part.of(self._evidence.detector.looking_bad | view.reduced | ~view.active)
+        at_bad_servers = user_gain.at_servers(view, compress(view.topology.nodes, is_bad), after.window_s)
+        if not user_gain.has_lost(before, after, max(0.0, at_bad_servers.bad - after.past)):
+            return {}
+        return {"good_before": before.useful_rate, "good_after": user_gain.useful_answers(after) / after.window_s}
+
+    def _client_failures(self, part: ServicePart, node: NodeId, after: Account) -> dict[str, object]:
+        """Whether a client's failures have "stayed" at an isolated node or "followed" its sessions; else empty."""
+        view = part.view
+        index = view.topology.index[node]
+        if move := self._session_moves.pop(node, None):
+            have_followed = user_gain.failures_follow(move, user_gain.at_servers(view, move.peers, after.window_s))
+            return {"failures": "followed"} if have_followed else {}
+        is_drained = not view.active[index]
+        at_server = view.findings.remaining_requests(index) if is_drained else view.findings.server_account(index)
+        if at_server is None or not after.sees_users:
+            return {}
+        have_stayed = user_gain.failures_stay(self._baselines[node], at_server, is_drained=is_drained)
+        return {"failures": "stayed"} if have_stayed else {}
+
+    def _has_gained(self, part: ServicePart, node: NodeId) -> bool:
+        """Whether the account shows that users have gained since the isolation of a node began."""
+        before, after = self._baselines.get(node), part.view.findings.account(part.index)
+        if before is None or after is None:
+            return False
+        return user_gain.has_gained(before, after, user_gain.at_servers(part.view, [node], after.window_s))
+
+    def _has_ended_most_failures(self, part: ServicePart, node: NodeId) -> bool:
+        before, after = self._baselines.get(node), part.view.findings.account(part.index)
+        if before is None or after is None or before.good_rate >= ENOUGH * before.peer_good_rate:
+            return False
+        return user_gain.has_ended_most_failures(before, after)
 
     def _judge(self, draft: Draft, part: ServicePart, signal: str, total: FleetFigure) -> None:
         view = part.view
@@ -198,22 +278,37 @@ class BenefitWatch:
         healthy = healthy_share(part, signal, self.policy.readmit_gravity, before)
         since = _total_share(part, signal, total)
         for verdict in judge(effects, since, healthy, before):
-            if not (verdict.helped and self._has_price):
+            if not verdict.helped and not self._has_ended_most_failures(part, verdict.node):
                 self._record_verdict(draft, view, verdict, view.topology.index[verdict.node], signal, since.share)
+            elif verdict.helped and not self._has_price:
+                self._record_improvement(draft, part, verdict, signal, since.share)
+
+    def _record_improvement(self, draft: Draft, part: ServicePart, verdict: Verdict, signal: str, share: float) -> None:
+        """Record that a signal has improved to this share. That has helped only if the account shows a gain."""
+        facts: dict[str, object] = {}
+        account = part.view.findings.account(part.index)
+        if account is None or not self._has_gained(part, verdict.node):
+            verdict = verdict._replace(helped=None)
+        elif not (before := self._baselines[verdict.node]).is_slowness:
+            facts["before"] = user_gain.unserved_share(before.account)
+            share = user_gain.unserved_share(account)
+        self._record_verdict(draft, part.view, verdict, part.view.topology.index[verdict.node], signal, share, **facts)
 
     def _record_verdict(
-        self, draft: Draft, view: NodeView, verdict: Verdict, index: int, signal: str, after: float, **moved: str
+        self, draft: Draft, view: NodeView, verdict: Verdict, index: int, signal: str, after: float, **facts: object
     ) -> None:
         """Record a verdict by this signal; if the isolation did not help, its peers with the same problem stay, too.
 
-        `index` is that of a node of the group that has the problem now, and `moved` names it if errors have moved.
+        `index` is that of a node of the group that has the problem now. `facts` are journaled too; of these,
+        `moved_to` names that node if errors have moved.
         """
         record, cluster_of = draft.state.nodes[verdict.node], view.topology.cluster_of
-        details: dict[str, object] = {}
-        if moved or not verdict.helped:
+        details = {"before": record.share_before or 0.0, **facts}
+        if "moved_to" in facts or verdict.helped is False:
+            self._baselines.pop(verdict.node, None)
             alike = self._evidence.detector.looking_bad & (cluster_of == cluster_of[index])
             peers = [peer for peer in np.flatnonzero(alike).tolist() if self._signals(view, peer)[:1] == [signal]]
-            details |= {"others": [view.topology.nodes[peer] for peer in peers], **moved}
+            details |= {"others": [view.topology.nodes[peer] for peer in peers]}
             for_s = self.policy.forgive_s if record.is_reduced else self.policy.backoff_max_s  # less is at stake
             details |= {"until_s": draft.now_s + for_s, "well_below": verdict.cause_gone_below}
         draft.record(
@@ -222,7 +317,6 @@ class BenefitWatch:
             cluster=view.topology.clusters[cluster_of[index]],
             signal=signal,
             helped=verdict.helped,
-            before=record.share_before or 0.0,
             without=record.share_without or 0.0,
             after=after,
             **record.reduction,

@@ -56,12 +56,12 @@ class Verdict(NamedTuple):
 
     Attributes:
         node: the isolated node.
-        helped: whether the share has improved as expected.
+        helped: whether the share has improved as expected; None if it has, but the account shows no gain.
         cause_gone_below: the share below which a shared cause counts as gone.
     """
 
     node: str
-    helped: bool
+    helped: bool | None
     cause_gone_below: float
 
 

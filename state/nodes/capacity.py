@@ -8,7 +8,7 @@ After an action: it is undone as soon as it costs the users of the other nodes m
 one. No back-off and no doubt about the evidence delays that. For a while, the service then stays below that load.
 
 Both compare `Work.harm_s`, what a request costs its user. Without a measurement of durations nothing would show an
-overload, so the others get a single step, and no further one.
+overload, so a node that still does most of its work keeps all of it. Otherwise the others get a single step.
 
 Source: docs/capacity.md.
 """
@@ -199,6 +199,8 @@ class CapacityWatch:
             if self.policy.load_max is not None:  # a gauge says more
                 return target
             failed = 1.0 if hanging(view)[index] else _judged_error_share(view, index)
+            if failed < USELESS_ERRORS and view.findings.counts.requests:  # gauges do not tell how much work it does
+                return None
             step = STEP if is_adjustable else min(max(1.0 + failed, STEP), BLIND_STEP)
             return _step(load.share_for(step * load.at(1.0)), present, target, is_adjustable=is_adjustable)
         # If retries hide its errors, users gain so little that even short queues at the others may outweigh it.

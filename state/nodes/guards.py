@@ -191,6 +191,18 @@ def _overloads_others(candidate: Candidate) -> Objection:
     return remaining is not None and remaining > limit and Figures(remaining, limit)
 
 
+def _has_silent_peers(candidate: Candidate) -> Objection:
+    """So many peers have stopped reporting requests that the server's users might fare worse with them."""
+    view = candidate.view
+    is_peer = view.active & view.group_of(candidate.index) & ~view.among([candidate.server])
+    missing = view.among(node for item in view.findings.counts.missing_data for node in item.nodes)
+    accounts = (view.findings.server_account(peer, 0) for peer in np.flatnonzero(is_peer & missing).tolist())
+    silent = sum(account is not None and not account.good for account in accounts)
+    harm = isolation.harm(view.findings, candidate.index) if silent else None
+    peers = int(np.count_nonzero(is_peer))
+    return harm is not None and harm < silent / peers and Figures(silent, peers)
+
+
 def _follows_peer(candidate: Candidate) -> Objection:
     """A peer is being isolated, and the server must be confirmed again unless it has twice the critical score."""
     limit = PULLED_MAX * candidate.policy.gravity_critical
@@ -416,6 +428,7 @@ class Guard(StrEnum):
     RATE = Row("rate_limit", budget=_exceeds_rate)
     LOAD_UNKNOWN = Row("load_unknown", _is_load_unknown, kind=Kind.SAFETY)
     LOAD = Row("load", _overloads_others, kind=Kind.LIMIT)
+    SILENT_PEERS = Row("silent_peers", _has_silent_peers, kind=Kind.SAFETY, exempt=_BY_A_PERSON, because=_DECIDED)
     LOOK_AGAIN = Row("look_again", _follows_peer)
 
     # The health of a server that is to return.

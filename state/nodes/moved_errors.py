@@ -53,6 +53,7 @@ class MovedErrors:
         self._evidence = evidence
         self._before: dict[NodeId, _Rates] = {}  # of each isolation that is not judged yet
         self._resumed_s: dict[NodeId, float] = {}  # when this process took over such an isolation from an earlier one
+        self._sessions_moved_s: dict[NodeId, float] = {}  # a client with a cookie moves only then
         self._moved: dict[NodeId, float] = {}  # bad requests a second that have moved away, by the node they left
         self._before_fault: dict[NodeId, float] = {}  # errors a second, of the nodes that now fail themselves
 
@@ -65,6 +66,10 @@ class MovedErrors:
             bad[view.topology.index[node]] = self._before_fault.pop(node)
         self._before[node] = _Rates(signal, by_node(view, bad), by_node(view, requests), has_own_fault)
 
+    def note_session_move(self, node: NodeId, now_s: float) -> None:
+        """Note that the clients that have stayed with a drained node are sent to others now."""
+        self._sessions_moved_s[node] = now_s
+
     def has_own_fault(self, node: NodeId) -> bool:
         """Whether an isolated node has failed itself, besides the errors that may move."""
         return node in self._before and self._before[node].has_own_fault
@@ -76,6 +81,7 @@ class MovedErrors:
             if index is None or not self._evidence.detector.looking_bad[index]:
                 del self._before_fault[node]
         self._before = {node: rates for node, rates in self._before.items() if node in nodes}
+        self._sessions_moved_s = {node: at_s for node, at_s in self._sessions_moved_s.items() if node in nodes}
         self._resumed_s = {node: self._resumed_s.get(node, now_s) for node in nodes if node not in self._before}
 
     def find_source(self, draft: Draft, view: NodeView, index: int, signal: str, window_s: float) -> NodeId | None:
@@ -87,7 +93,8 @@ class MovedErrors:
             return None
         for source in self._before | self._resumed_s:
             isolation = draft.state.nodes[source]
-            isolated_for_s = draft.now_s - self._resumed_s.get(source, isolation.isolated_s)
+            drained_s = self._resumed_s.get(source, isolation.isolated_s)
+            isolated_for_s = draft.now_s - self._sessions_moved_s.get(source, drained_s)
             is_recent = isolation.status is NodeStatus.ISOLATED and isolated_for_s <= window_s
             if not is_recent or signal not in (isolation.signals or ())[:1] or source not in view.topology.index:
                 continue

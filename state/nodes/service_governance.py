@@ -32,6 +32,7 @@ from state.nodes.readmission import Readmission, returns_in_outage
 from state.nodes.reduction import ReductionWatch
 from state.nodes.repair.service import ServiceRepairs
 from state.nodes.return_causes import ReturnCause
+from state.nodes.sessions import SessionWatch
 
 FAR_WORSE = 6.0  # times the harm; nodes that are about equally bad never take turns
 TRIAL_S = 60.0  # for which a readmitted node keeps its place among the isolated ones, in case it fails again
@@ -56,6 +57,7 @@ class ServiceGovernance:
         self._reductions = ReductionWatch(policy, evidence)
         self._benefit = BenefitWatch(policy, service, evidence)
         self._capacity = CapacityWatch(policy, evidence)
+        self._sessions = SessionWatch(self._benefit)
         self._precautions = Precautions()
         self.readmission = Readmission(policy, evidence, self._benefit)
         self.repairs = ServiceRepairs(policy, evidence, self._drain_for_repair)
@@ -85,6 +87,7 @@ class ServiceGovernance:
             self._propose_confirmed(situation)
             self._refuse_clusters(situation)
         if stopped_by is None and not self._is_simulated(stopped_by):
+            self._sessions.advance(draft, part)
             self._propose_reduced(draft, part)
             if draft.state.zones or self._detector.confirmed_clusters().size:
                 self._propose_zones(draft, part)

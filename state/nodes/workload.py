@@ -390,6 +390,9 @@ def _latest_work(view: NodeView) -> tuple[Floats, Floats | None]:
     failed = service.failed[0] - sum(stray[0] for stray in (service.earlier, service.elsewhere) if stray is not None)
     refused = np.maximum(failed / service.windows_s[0] - total(known[_Row.ERRORS]), 0.0)
     refused[total(known[_Row.OPEN] * ~view.active) > 0.0] = 0.0  # users give up the last requests of a drained node
+    refused[total(np.where(np.isnan(work[_Row.ERRORS]) & ~view.active, 1.0, 0.0)) > 0.0] = (
+        0.0  # or they were its errors
+    )
     work[[_Row.STARTED, _Row.ENDED, _Row.ERRORS]] += part * refused[service_of]
     queued = part * np.nan_to_num(service.queued)[service_of]
     work[_Row.OPEN] += queued

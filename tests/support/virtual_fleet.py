@@ -119,6 +119,8 @@ class VirtualFleet(Plant):
         return frozenset(self._out)
 
     def isolate(self, node, **_):
+        if node not in self._out:
+            self._in_since_s[self._topology.index[node]] = self._now_s  # its evidence begins again, as in `Admissions`
         self._out[node] = self._now_s - 1000.0
 
     def restore(self, node, **_):

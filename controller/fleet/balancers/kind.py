@@ -86,6 +86,8 @@ class Member:
     weight: float = 1.0  # as configured, if the balancer tells
     turns: float = 0.0  # its present weight if the balancer is known to deal each single request by weight; else 0
     open_requests: int = 0  # of a drained server, such as WebSockets, as far as the balancer tells
+    keeps_sessions: bool = False  # we have drained it, and `Actuator.move_sessions` would close it to cookies too
+    is_in_maintenance: bool = False  # we have done that
 
 
 @dataclass(frozen=True, slots=True)
@@ -243,6 +245,15 @@ class Actuator(Protocol):
         Raises:
             HeldByOthersError: it was drained by others.
         """
+
+    def move_sessions(self, node: str, mark: Mark, deadline_s: float) -> None:
+        """Close a node with `Member.keeps_sessions` to all requests until `restore`, and renew its mark.
+
+        Raises:
+            HeldByOthersError: others have changed its state since our drain.
+        """
+        del mark, deadline_s
+        raise BalancerRefusedError(f"to move the sessions of {node!r}", "it can only drain servers")
 
     def restore(self, node: str, mark: Mark, deadline_s: float) -> None:
         """End our isolation of the node; the caller guarantees that it is ours. A node in service is not changed.

@@ -283,6 +283,14 @@ class FleetPlant(Plant):
         self._balancer().isolate(node, Mark(key, epoch, time.time() + ttl_s, reason), self._deadline_s)
         self._weighted().end(node, self._deadline_s)
 
+    def move_sessions(self, node: NodeId, *, key: str, epoch: int, ttl_s: float) -> None:
+        """Renew the isolation of a drained node, and close it also to the clients that stay with it.
+
+        Raises:
+            HeldByOthersError: others have changed its state since the drain.
+        """
+        self._balancer().move_sessions(node, Mark(key, epoch, time.time() + ttl_s), self._deadline_s)
+
     def reduce(
         self, node: NodeId, share: float, *, key: str, epoch: int, ttl_s: float, is_precaution: bool = False
     ) -> None:
@@ -355,6 +363,8 @@ class FleetPlant(Plant):
             "addresses": {member.name: member.address for member in in_use if member.address},
             "open_requests": self._open_requests if self._actuator.reports_open_requests else None,
             "failing_check": frozenset(m.name for m in in_use if m.drained and m.passes_check is False),
+            "with_sessions": frozenset(member.name for member in in_use if member.keeps_sessions),
+            "in_maintenance": frozenset(member.name for member in in_use if member.is_in_maintenance),
             "repaired": frozenset(self._warm_ups_s),
         }
         self._moving_clients = frozenset(own.name for own in members if own.drain_moves_clients)

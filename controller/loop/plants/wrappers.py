@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 READING = ("connect", "epoch_seen", "observe", "past", "isolated", "parameters", "ledger", "blocks", "balance")
-CHANGING = ("isolate", "reduce", "restore", "apply", "keep_trial", "inject", "clear", "commit")
+CHANGING = ("isolate", "move_sessions", "reduce", "restore", "apply", "keep_trial", "inject", "clear", "commit")
 
 
 class WrappedPlant(Plant):

@@ -12,7 +12,7 @@ class IsolationFields(TypedDict):
     at: Annotated[str | None, "When it began.", AT]
     by: Annotated[str, "policy, or the operator who requested or approved it.", "policy"]
     reason: Annotated[str, "The server's problem.", BAD]
-    helped: Annotated[bool | None, "Whether the service as a whole got better; null if that was not judged."]
+    helped: Annotated[bool | None, "Whether the users of the service gained; null if that is not known."]
     weight_share: Annotated[float | None, f"{WEIGHT_SHARE}; null for a drain.", None]
     harm: NotRequired[Annotated[str, "How users fared worse, if IACE undid it for that reason."]]
     undone_at: NotRequired[Annotated[str | None, "When IACE undid it.", LATER]]

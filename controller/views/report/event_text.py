@@ -147,10 +147,17 @@ def changes(old: Mapping[str, float], new: Mapping[str, float]) -> str:
 
 def benefit(data: Mapping[str, Any]) -> str:
     """Whether an isolation has helped, with the figures of the whole fleet, from the data of ISOLATION_JUDGED."""
-    if data["helped"] and "moved_to" in data:
+    if "good_after" in data:
+        rates = f"{quantity(data['good_after'])} good answers a second instead of {quantity(data['good_before'])}"
+        return f"did not help: its service gave {rates}"
+    if "failures" in data:
+        return str(texts()["client_failures"][data["failures"]])
+    if data["helped"] is not False and "moved_to" in data:
         return f"ended its own errors, but other errors moved to {data['moved_to']}: look for a client that causes them"
     share_before, share_after = percent(data["before"]), percent(data["after"])
     figures = f"{data['signal']}: {share_before} of its service's requests before, {share_after} after"
+    if data["helped"] is None:
+        return f"has improved the servers' figures ({figures}), but IACE cannot tell whether users gained"
     if not data["helped"] and data["after"] < _UNCHANGED * data["before"]:
         figures = f"{data['signal']}: servers that were healthy have become worse"
     moved = f": {errors_moved(data['node'], data['moved_to'])}" if "moved_to" in data else ""

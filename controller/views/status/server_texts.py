@@ -198,6 +198,8 @@ class ServerTexts:
             yield "isolation_reason"
         if self.remaining is not None:
             yield "still_reached"
+        if self.name in self.view.servers.in_maintenance:
+            yield "in_maintenance"
         if self.limited_by is not None:
             yield "limited_by"
         if repair_case(server) is not None:

@@ -55,17 +55,32 @@ class ServiceProblem:
     shared_with: tuple[str, ...] = ()
 
 
-def service_problems(
+def exceeded_limits(
     status: DaemonStatus, view: NodeView, samples: Mapping[ServiceId, ServiceSample]
-) -> dict[ServiceId, ServiceProblem]:
-    """The most specific problem of each service that has one as a whole."""
+) -> Mapping[ServiceId, Mapping[str, OverLimit]]:
+    """The shares of bad requests that are above their limits, by service and KPI; none while IACE starts."""
+    if status.phase in BEFORE_GOVERNING:
+        return {}
     deploying = {name for name, sample in samples.items() if sample.deploying}
+    return over_limits(view.findings, view.topology, view.active, status.record.catalogue, deploying)
+
+
+def failures_problem(errors: OverLimit) -> ServiceProblem:
+    """Too many failed requests, for a service whose servers give no other reason to act."""
+    server = errors.main_source
+    to_do = "Look at its servers: iace nodes" if server is None else _look_at(server)
+    return ServiceProblem(kpi_alert(errors.kpi, "Unhealthy"), _limit_text(errors), to_do)
+
+
+def service_problems(
+    status: DaemonStatus,
+    view: NodeView,
+    samples: Mapping[ServiceId, ServiceSample],
+    limits: Mapping[ServiceId, Mapping[str, OverLimit]] | None = None,
+) -> dict[ServiceId, ServiceProblem]:
+    """The most specific problem of each service that has one as a whole; `limits` are the `exceeded_limits`."""
     is_starting = status.phase in BEFORE_GOVERNING
-    limits = (
-        {}
-        if is_starting
-        else over_limits(view.findings, view.topology, view.active, status.record.catalogue, deploying)
-    )
+    limits = exceeded_limits(status, view, samples) if limits is None else limits
     with_suspects = {status.decided.servers[name].service for name in bad_nodes(status)}
     problems = {}
     for name, sample in samples.items():
@@ -166,9 +181,13 @@ def _over_limit(by_kpi: Mapping[str, OverLimit], sample: ServiceSample, *, has_s
     if worst.is_at_balancer:
         return ServiceProblem(alert, text, _CHECK_BALANCER)
     if (server := worst.main_source) is not None:
-        return ServiceProblem(alert, text, f"Look at {server}: {iace_command('explain', server)}")
+        return ServiceProblem(alert, text, _look_at(server))
     has_single_cause = any(own.is_at_balancer or own.main_source is not None for own in by_kpi.values())
     return _shared(alert, text if has_single_cause else f"{text}, and no single server is the cause")
+
+
+def _look_at(server: str) -> str:
+    return f"Look at {server}: {iace_command('explain', server)}"
 
 
 def _limit_text(over: OverLimit) -> str:

@@ -13,7 +13,15 @@ from controller.views.status.daemon_status import SEPARATOR, DaemonStatus
 from controller.views.status.records import approval_fields, pause_fields
 from controller.views.status.server_texts import ServerTexts, start_advice, why_idle
 from controller.views.status.servers import account_fields, node_fields, note_fields
-from controller.views.status.service_problems import TRAFFIC_REDUCED, WAITING, Cause, ServiceProblem, service_problems
+from controller.views.status.service_problems import (
+    TRAFFIC_REDUCED,
+    WAITING,
+    Cause,
+    ServiceProblem,
+    exceeded_limits,
+    failures_problem,
+    service_problems,
+)
 from controller.views.telemetry.server_states import service_samples
 from metrics.export.snapshot import ServiceSample
 from metrics.figures import Account
@@ -38,7 +46,8 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
     if view is None or not all_samples:
         return []
     samples = dict(zip(view.topology.services, all_samples, strict=True))
-    problems = service_problems(status, view, samples)
+    limits = exceeded_limits(status, view, samples)
+    problems = service_problems(status, view, samples, limits)
     incomparable = np.bincount(view.topology.service_of, view.findings.incomparable(), len(samples))
     notes = _first_notes(view)
     summaries = []
@@ -48,9 +57,12 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
             fields["account"] = account_fields(account)
         if index in notes:
             fields["not_judged"] = note_fields(notes[index])
-        if name in problems or sample.has_problem:
+        errors = limits.get(name, {}).get(ERROR_RATIO)
+        if name in problems or sample.has_problem or errors:
             members = np.flatnonzero(view.topology.service_of == index).tolist()
             fields = _with_problem(fields, status, view, members, sample, problems.get(name))
+            if errors and name not in problems and not _needs_action(status, view, members):
+                fields = _with_failures(fields, failures_problem(errors))
         if not fields["problem"] and incomparable[index]:
             fields["unjudged"] = "too few requests" if sample.servers > 1 else "a single server, which has no peers"
         elif not fields["problem"] and sample.unmeasured == sample.servers:
@@ -188,6 +200,18 @@ def _with_problem(
     shared_with = () if shared is None else shared.shared_with
     advice = advice_fields(_with_rollback(steps, status, view, members, shared), shared_with)
     return {**fields, "problem": "; ".join(texts), **advice}
+
+
+def _needs_action(status: DaemonStatus, view: NodeView, members: Sequence[int]) -> bool:
+    """Whether the advice about these servers asks an operator to do anything."""
+    indices = _notable_servers(status, view, members)[:DESCRIBED_MAX]
+    return any(ServerTexts(status, view, index).advice().needs_action for index in indices)
+
+
+def _with_failures(fields: ServiceFields, failures: ServiceProblem) -> ServiceFields:
+    """A service whose users meet too many failures always has something to do. The alert is that of its bad server."""
+    problem = "; ".join(filter(None, (fields["problem"], failures.text)))
+    return {**fields, "problem": problem, **advice_fields([failures.to_do])}
 
 
 def _bad_node(node: NodeFields) -> BadNodeFields:

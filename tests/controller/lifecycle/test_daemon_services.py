@@ -264,7 +264,13 @@ def test_a_service_without_requests_lacks_no_measurements(governing):
     assert re.search(r"shop +8 of 8 in service +healthy", status)
     assert re.search(r"api +8 of 8 in service +not judged: too few requests", status)
     assert "to do" not in status
-    assert fleet.daemon.state()["service_counts"] == {"total": 2, "healthy": 1, "unseen": 0, "unjudged": 1}
+    assert fleet.daemon.state()["service_counts"] == {
+        "total": 2,
+        "healthy": 1,
+        "unconfirmed": 0,
+        "unseen": 0,
+        "unjudged": 1,
+    }
     assert "not judged: too few requests" in text(one_service(fleet.daemon.service("api")))
     assert fleet.node("api/web-1")["unjudged"] == "no_requests"
     assert "unless it should get requests" in text(explanation_screen(fleet.daemon.explain("api/web-1")))

@@ -116,7 +116,7 @@ def test_report_and_console_use_the_terms_of_a_fleet(config, tmp_path):
     assert re.search(r"\| s3 \| shop \| slow: \d+ % of requests over 100 ms, peers 0.4 %; it helped \(slow: ", page)
     assert "the isolation of s3 helped (slow: " in output
     assert "8 servers in 1 group" in page
-    assert "error_ratio (requests that failed)" in page
+    assert "error_ratio (errors that servers report)" in page
     assert "s3 was isolated from " in output
     assert FOREIGN.findall(output) == []
     assert FOREIGN.findall(page) == []

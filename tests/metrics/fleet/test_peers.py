@@ -297,14 +297,14 @@ def test_shares_are_told_with_two_digits(bad, expected):
 # --- the whole fleet ---
 
 
-def test_fleet_shares_are_those_of_the_nodes_that_serve():
-    """The middle window counts, of nodes that serve, with the worst of the signals that share a KPI."""
+def test_fleet_shares_include_the_nodes_that_are_out():
+    """The middle window counts, with each node's worst of the signals that share a KPI."""
     bad, total = [[0, 0, 0], [10, 0, 90], [50, 50, 90]], [[50] * 3, [100] * 3, [500] * 3]
     other = errors([1, math.nan, 1], [10, 10, 10], name="timeouts")
     unknown = errors([0] * 3, [0] * 3, name="resets")
     observation = seen(errors(bad, total), other, unknown, slow([0] * 3, [0] * 3), serving=[True, True, False])
     shares = fleet_shares(observation.fleet, observation.topology)
-    assert shares == {"error_ratio": pytest.approx(0.05), "slow_ratio": pytest.approx(math.nan, nan_ok=True)}
+    assert shares == {"error_ratio": pytest.approx(1 / 3), "slow_ratio": pytest.approx(math.nan, nan_ok=True)}
 
 
 def test_the_worst_of_several_services_counts():
@@ -328,14 +328,14 @@ def test_a_node_is_weighed_against_its_own_service():
 
 
 def test_what_is_left_without_a_node_is_what_the_others_do():
-    """The share of all serving nodes, and the share without each node; nodes out of service do not count."""
+    """The share of all nodes, and the share without each node; nodes out of service count too."""
     reading = read(
         errors([30, 2, 0, 50], [100, 100, 200, 50]), slow([0] * 4, [0] * 4), serving=[True, True, True, False]
     )
-    assert reading.shares() == {("error_ratio", "errors"): pytest.approx(0.08)}
+    assert reading.shares() == {("error_ratio", "errors"): pytest.approx(82 / 450)}
     without = [{figure.signal: figure.without for figure in reading.figures(node)} for node in range(3)]
-    assert [figures["errors"] for figures in without] == pytest.approx([2 / 300, 0.1, 0.16])
-    alone = read(errors([5, 0], [10, 10], name="errors"), serving=[True, False])
+    assert [figures["errors"] for figures in without] == pytest.approx([52 / 350, 80 / 350, 82 / 250])
+    alone = read(errors([5, 0], [10, 0], name="errors"), serving=[True, False])
     assert alone.totals()["errors"].share == 0.5
     assert math.isnan(alone.by_service.without[0, 0])
 

@@ -1,7 +1,7 @@
 """Drains servers behind HAProxy, and restores them, over the runtime API.
 
 It only changes servers that are fully in service, or that are drained and recorded as ours in the caller's journal.
-Maintenance, a weight of 0 and manual drains are never changed. HAProxy has no compare-and-set, so a manual change in
+An operator's maintenance, weight of 0 or drain is never changed. HAProxy has no compare-and-set, so a manual change in
 the milliseconds between reading and our command is overwritten.
 
 Several balancers that share the work are treated as one: all are read before any is changed, and a server must have the
@@ -31,13 +31,14 @@ from controller.fleet.balancers.driver import Order
 from controller.fleet.balancers.fan_out import ask_each
 from controller.fleet.balancers.haproxy import servers as answers
 from controller.fleet.balancers.haproxy.ejections import Ejections
+from controller.fleet.balancers.haproxy.maintenance import Maintenance
 from controller.fleet.balancers.haproxy.routing import BY_RULES, Routing
 from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 from controller.fleet.balancers.haproxy.servers import CheckStatus, Server, ServerStatistics
 from controller.fleet.balancers.haproxy.standbys import IdleBackends, Standbys
 from controller.fleet.balancers.haproxy.variables import SavedNotes, ServerVariables
 from controller.fleet.balancers.haproxy.weights import WEIGHT_MAX, ServerWeights
-from controller.fleet.balancers.kind import Actuator, BalancerRefusedError, Mark, Member, WeightTable
+from controller.fleet.balancers.kind import Actuator, BalancerRefusedError, HeldByOthersError, Mark, Member, WeightTable
 from controller.fleet.balancers.plan import Goal, Step, plan
 from controller.system.doctor_findings import listed
 from metrics.errors import ConfigInvalidError, PlantError, PlantUnavailableError
@@ -70,6 +71,7 @@ class Balancer:
         self.socket = StatsSocket(address)
         self.saved = SavedNotes()
         self.weights = ServerWeights(self.socket, backends, self.saved)
+        self.maintenance = Maintenance(self.socket, backends, self.saved)
         self._former_share: float | None = readmit_share  # None once the trials of an earlier release were looked for
         self.servers: Mapping[str, Server] = {}  # as it had them when it last answered
         self.is_away = False  # it did not answer when it was last asked
@@ -165,6 +167,8 @@ class Balancer:
                 has_weight=has_weight and not server.agent,  # an agent may set the weight
                 returns_by_weight=is_ours and has_weight and name not in backups and self._keeps_marks is not False,
                 open_requests=self._open_requests(name) if is_ours else 0,
+                keeps_sessions=is_ours and server.own_bit == answers.DRAIN,
+                is_in_maintenance=is_ours and server.own_bit == answers.MAINTENANCE,
             )
         return members
 
@@ -247,6 +251,8 @@ class Balancer:
 
     def set_state(self, server: str, state: str, ends_s: float) -> str:
         """Set a server's state, "drain" or "ready"; returns HAProxy's reason for a refusal, else ""."""
+        if state == "drain":
+            self.maintenance.forget(server, ends_s)
         refused = self.socket.ask(f"set server {self._backends.path(server)} state {state}", ends_s)
         self._drained_s.pop(server, None)
         if state == "drain" and not refused:
@@ -259,6 +265,8 @@ class Balancer:
         """Set a server's mark, with None an empty one, if this HAProxy supports variables."""
         self._once_ours.add(server)
         self._keeps_marks = not self._marks.write(server, "" if mark is None else mark.text, ends_s)
+        if mark is None:
+            self.maintenance.forget(server, ends_s)
         if mark is None and server in self._unsaved:
             key = f"drains of {self._backends.path(server)}"
             drains = [*self.saved.get(key, "").split(), self._unsaved.pop(server)]
@@ -333,6 +341,8 @@ class Balancer:
                 raise PlantUnavailableError(
                     f"{self.socket.address}: expected HAProxy's table of servers, got {answer[:80]!r}"
                 ) from error
+        needed = {node: server for node, server in servers.items() if server.manual or node in (nodes or ())}
+        servers |= self.maintenance.recognised(needed, ends_s)
         marks = self._marks.read(
             [node for node, own in servers.items() if own.drained or node in (nodes or ())], ends_s
         )
@@ -514,6 +524,20 @@ class HAProxy(Actuator):
         for balancer in answering:
             del balancer.missed[node]
 
+    def move_sessions(self, node: str, mark: Mark, deadline_s: float) -> None:
+        """Turn our drain into maintenance at every balancer that answers; clients with a cookie then go elsewhere."""
+        order = Order(node, Goal.DRAINED, mark, time.monotonic() + deadline_s)
+        answering = self._find(order)
+        for balancer in answering:
+            if balancer.step(order, is_ours=node in self._ours) is Step.DRAIN:
+                raise HeldByOthersError(order.request, "it is back in service")
+            if problem := balancer.socket.missing_level(order.deadline):
+                raise BalancerRefusedError(order.request, problem)
+        self._isolated[node] = mark
+        for balancer in answering:
+            balancer.write_mark(node, mark, order.deadline)
+            balancer.maintenance.begin(node, order.deadline)
+
     def restore(self, node: str, mark: Mark, deadline_s: float) -> None:
         """End the drain at every balancer that has one."""
         order = Order(node, Goal.IN_SERVICE, mark, time.monotonic() + deadline_s)
@@ -646,6 +670,8 @@ def _merged(members: Sequence[Member]) -> Member:
         still_runs=False in checks and all(own.still_runs for own in members if own.passes_check is False),
         check_hangs=False in checks and all(own.check_hangs for own in members if own.passes_check is False),
         drain_moves_clients=any(member.drain_moves_clients for member in members),
+        keeps_sessions=any(member.keeps_sessions for member in members),
+        is_in_maintenance=all(member.is_in_maintenance for member in members),
         open_requests=sum(member.open_requests for member in members),
         drain_problem=next((member.drain_problem for member in members if member.drain_problem), ""),
     )

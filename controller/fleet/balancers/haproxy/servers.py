@@ -78,6 +78,7 @@ class Server:
     mark: str | None = None  # the text of IACE's mark; None if it has had none since HAProxy's start, or was not read
     check_status: int = 0  # the result of its latest health check, see `CheckStatus`
     has_dns_record: bool = False  # whether an SRV record gives it its address and weight
+    own_bit: int = DRAIN  # by which IACE would keep it out: `MAINTENANCE` once it has moved its sessions
 
     @property
     def is_up(self) -> bool:
@@ -106,8 +107,13 @@ class Server:
 
     @property
     def drained(self) -> bool:
-        """Out of service only because of `state drain`."""
-        return self.manual == DRAIN
+        """Out of service only because of `state drain`, or of the maintenance that IACE has put in its place."""
+        return self.manual == self.own_bit
+
+    @property
+    def is_disabled_in_file(self) -> bool:
+        """Whether HAProxy's configuration starts it in maintenance."""
+        return bool(self.admin & _DISABLED_IN_FILE)
 
     @property
     def state(self) -> ServerState:
@@ -118,13 +124,13 @@ class Server:
     def commanded_state(self) -> ServerState:
         """The part of its state that `state ready` changes: neither a weight of 0, nor what it inherits by `track`."""
         commanded = self.manual & ~INHERITED
-        return ServerState(bool(commanded), is_marked=commanded == DRAIN and self.mark != "")
+        return ServerState(bool(commanded), is_marked=commanded == self.own_bit and self.mark != "")
 
     @property
     def is_off_by_configuration(self) -> bool:
         """Out of service as configured, and not by a command since."""
         if self.manual == MAINTENANCE:
-            return bool(self.admin & _DISABLED_IN_FILE)
+            return self.is_disabled_in_file and not self.drained
         return not self.manual and self.weight == self.configured == 0
 
 

@@ -1,0 +1,68 @@
+"""Moves the sessions of a drained server if most of their requests fail.
+
+A drain keeps only new users away. HAProxy still sends the server all who have its cookie, until it is in maintenance.
+They lose their sessions by that, so a few failures are no reason.
+
+The step is a renewal of the isolation, and ends with it. The balancer shows whether it was taken, so a step that a
+reload has undone is decided again. `benefit.py` returns the server if the failures move with the users.
+
+Source: docs/isolation.md.
+"""
+
+import math
+
+import numpy as np
+
+from metrics.figures import Account
+from metrics.observation import NodeId
+from state.action import IsolateNode
+from state.governor_inputs import Draft, ServicePart
+from state.journal.records import POLICY
+from state.machine.event import EventKind
+from state.nodes.benefit import BenefitWatch
+from state.nodes.workload import least_share
+
+FAILURES_REQUIRED = 10.0
+MOST = 0.5
+RETRY_S = 30.0  # after an attempt without effect
+
+
+def must_move(remaining: Account, service: Account) -> bool:
+    """Whether most `remaining` requests of a drained server fail, and no retry hides that from the service's users."""
+    if remaining.bad < FAILURES_REQUIRED or not remaining.sees_users:
+        return False
+    return least_share(remaining.share, remaining.bad) > MOST and service.ongoing >= MOST * remaining.bad
+
+
+class SessionWatch:
+    """The drained servers of one service; its attributes are volatile."""
+
+    def __init__(self, benefit: BenefitWatch) -> None:
+        self._benefit = benefit
+        self._tried_at: dict[NodeId, float] = {}
+
+    def advance(self, draft: Draft, part: ServicePart) -> None:
+        """Move the sessions that must move. A drain that an operator has ordered stays as it is."""
+        view = part.view
+        if not view.servers.with_sessions or not np.count_nonzero(part.of(view.active)):
+            return
+        service = view.findings.account(part.index)
+        for node, record in sorted(draft.state.settled_isolations().items()):
+            if node not in view.servers.with_sessions or not part.has(node) or record.by != POLICY:
+                continue
+            left = draft.state.left_in.get(node)
+            is_returning = draft.now_s >= record.until_s or (left is not None and left.since_s >= record.isolated_s)
+            was_tried = draft.now_s - self._tried_at.get(node, -math.inf) < RETRY_S
+            remaining = view.findings.remaining_requests(view.topology.index[node])
+            if remaining and service and not is_returning and not was_tried and must_move(remaining, service):
+                self._move(draft, part, node, remaining)
+
+    def _move(self, draft: Draft, part: ServicePart, node: NodeId, remaining: Account) -> None:
+        key = f"renew-{draft.state.actions + 1}"
+        until_s = draft.state.nodes[node].until_s
+        self._tried_at[node] = draft.now_s
+        self._benefit.note_session_move(draft, part, node, remaining)
+        figures = {"failed": round(remaining.bad), "requests": round(remaining.requests)}
+        draft.record(EventKind.MAINTENANCE_INTENDED, node=node, **figures)
+        draft.record(EventKind.RENEWAL_INTENDED, key=key, node=node, until_s=until_s)
+        draft.act(IsolateNode(key, node, until_s - draft.now_s, moves_sessions=True))
