@@ -1,0 +1,79 @@
+"""Audits what IACE says and does in random situations, by the clients' own records and by a run without IACE.
+
+    python benchmarks/bench_audit.py --situations 300 --seed 5000    # in simulation
+    python benchmarks/bench_audit.py --only 17 23                    # with all that IACE did
+
+The exit code is 1 if a claim was untrue or an action did harm. `tests/support/audit/` has the situations and the rules.
+"""
+
+from __future__ import annotations
+
+import argparse
+import logging
+import os
+import sys
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+
+os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # before numpy is imported
+sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "support"))
+import figures
+import numpy as np
+from audit import simulated
+from audit.checks import violations
+from audit.record import Record
+from audit.situations import Setup, draw
+
+from state.machine.event import EventKind
+
+SHOWN_FACTS = ("node", "weight_share", "reason", "helped", "before", "after", "moved_to", "guard")
+
+
+def main() -> int:
+    """Print each violation, then the figures."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--situations", type=int, default=60, help="how many are run (default 60)")
+    parser.add_argument("--seed", type=int, default=0, help="that of the first situation (default 0)")
+    parser.add_argument("--only", type=int, nargs="+", metavar="SEED", help="run these, and list what IACE did")
+    figures.add_save_option(parser)
+    options = parser.parse_args()
+    logging.disable(logging.WARNING)  # IACE's log
+    situations = [draw(seed) for seed in options.only or range(options.seed, options.seed + options.situations)]
+    rows, failed = [], 0
+    for setup in Setup:
+        if records := simulated.run([situation for situation in situations if situation.setup is setup]):
+            wrong = sum(_report(record, is_wanted=bool(options.only)) for record in records)
+            rows.append([setup, len(records), wrong, *_figures(records)])
+            failed += wrong
+            print(f"{setup}: {wrong} of {len(records)} situations have a violation", file=sys.stderr, flush=True)
+    header = ["source", "situations", "untrue or harmful", "ticks without a blind spot", "isolations", "said to help"]
+    figures.publish("audit", {"sources": [[*header, "failed without / with IACE"], *rows]}, options.save)
+    return int(failed > 0)
+
+
+def _report(record: Record, *, is_wanted: bool) -> bool:
+    """Print a situation if it has violations or is wanted; returns whether it has any."""
+    problems = violations(record)
+    if problems or is_wanted:
+        print(record.situation, *(f"  WRONG, {problem.rule}: {problem.text}" for problem in problems), sep="\n")
+        for event in record.events:
+            if not event.kind.endswith("_VERIFIED"):
+                facts = [event.data[name] for name in SHOWN_FACTS if name in event.data]
+                texts = (f"{fact:.3g}" if isinstance(fact, float) else fact for fact in facts)
+                print(f"  {event.at_s:5.0f} s {event.kind}", *texts, flush=True)
+    return bool(problems)
+
+
+def _figures(records: Sequence[Record]) -> Iterator[object]:
+    """How much IACE has claimed and done, since an IACE that says and does nothing would pass the audit too."""
+    claims = [claim for record in records for claim in record.claims]
+    yield f"{100 * np.mean([claim.error_ratio is not None and not claim.admits_blind_spot for claim in claims]):.0f} %"
+    events = [event for record in records for event in record.events]
+    yield sum(event.kind is EventKind.ISOLATION_INTENDED and "is_next_step" not in event.data for event in events)
+    yield sum(event.kind is EventKind.ISOLATION_JUDGED and bool(event.data["helped"]) for event in events)
+    shares = [(record.unaided.has_failed.mean(), record.results.has_failed.mean()) for record in records]
+    yield "{:.1f} / {:.1f} %".format(*100 * np.mean(shares, axis=0))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
