@@ -35,7 +35,7 @@ class _ServerCounts(NamedTuple):
 
     requests: Floats
     errors: Floats
-    wrong: Floats  # redirects and 4xx in place of the usual answers
+    wrong: Floats  # answers that the balancer takes for good ones: unusual 3xx and 4xx, or gRPC errors
     unanswered: Floats  # given up, or overdue
     began: Floats | None  # None if the source only sees requests end
 
@@ -134,13 +134,14 @@ class Accounts:
         def largest(arrays: Iterable[Floats]) -> Floats:  # several signals may count the same requests
             return np.asarray(np.maximum.reduce([nothing, *arrays]))
 
-        return _ServerCounts(
+        servers = _ServerCounts(
             requests=largest(_valid(counts, counts.of) for counts in self._signals),
             errors=largest(bad[counts] for counts in bad if not counts.is_waiting and not counts.is_rejection),
             wrong=largest(bad[counts] for counts in bad if counts.is_rejection),
             unanswered=largest(bad[counts] for counts in waiting),
             began=largest(_valid(counts, counts.of) for counts in waiting) if waiting and self._users else None,
         )
+        return servers._replace(wrong=servers.wrong + self._only_reported(servers)) if self._reported else servers
 
     @cached_property
     def _since_drain(self) -> tuple[Floats, Floats]:
@@ -169,11 +170,11 @@ class Accounts:
         overdue = np.clip(servers.errors + servers.unanswered - counted, 0.0, servers.unanswered)
         hangs = (servers.unanswered > HANGING_SHARE * servers.requests).any(axis=0)
         lost = overdue * hangs
-        unnoticed = servers.wrong + self._only_reported()
-        good = np.maximum(users.requests - users.failed - self._by_service(unnoticed), 0.0)
+        wrong = self._by_service(servers.wrong)
+        good = np.maximum(users.requests - users.failed - wrong, 0.0)
         bad = users.requests - good + self._by_service(lost)
-        past = self._past(counted + unnoticed + lost) + (0.0 if users.earlier is None else users.earlier)
-        rejected = 0.0 if users.rejected is None else users.rejected - self._by_service(servers.wrong)
+        past = self._past(counted + servers.wrong + lost) + (0.0 if users.earlier is None else users.earlier)
+        rejected = 0.0 if users.rejected is None else users.rejected - wrong
         return _ServiceCounts(
             good, bad, np.minimum(past, bad), self._by_service(overdue - lost), np.clip(rejected, 0.0, good)
         )
@@ -185,9 +186,8 @@ class Accounts:
         continued = np.maximum.accumulate(self._since_drain[1])
         return self._by_service(np.maximum(bad - continued, 0.0) * ~self._fleet.servers.serving)
 
-    def _only_reported(self) -> Floats:
+    def _only_reported(self, servers: _ServerCounts) -> Floats:
         """float64[W, N], the errors in the servers' own metrics that the balancer takes for good answers."""
-        servers = self._servers
         share = np.zeros(len(self._topology.nodes))
         for counts in self._reported:
             bad = _valid(counts, counts.bad)[0]

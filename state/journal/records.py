@@ -153,6 +153,7 @@ class IneffectiveIsolation:
         well_below: the share below which the cause counts as gone; journals have it under this name.
         back_s: when the node returned; None before that, and for a node that was never isolated.
         moved_from: the node from which the errors moved to this one when it was drained; None if they were shared.
+        good_after: the good answers a second to which the isolation had lowered the service; None without such harm.
     """
 
     cluster: str
@@ -164,6 +165,7 @@ class IneffectiveIsolation:
     well_below: float
     back_s: float | None = None
     moved_from: str | None = None
+    good_after: float | None = None
 
 
 @dataclass(slots=True)

@@ -338,6 +338,7 @@ class BenefitWatch:
             if quiet
             and left.back_s == latest_return_s
             and node not in sources
+            and left.good_after is None  # after harm, it is needed even if it is the cause
             and self._is_cause(view, node, left, totals.get(left.signals[0]), now_s)
         ]
         own_faults = dict(self._moved_errors.own_faults(draft, part, LOOKS * self._wait_s))

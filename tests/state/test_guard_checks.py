@@ -12,7 +12,8 @@ import pytest
 from governor_stage import topology_of
 
 from controller.simulation.world import SimulatedServers, reading_of
-from metrics.observation import NO_SERVERS
+from metrics.figures import Account
+from metrics.observation import NO_SERVERS, MissingData
 from state.action import ExemptionKind
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import (
@@ -50,6 +51,7 @@ def isolation(
     bad_ticks=3,
     up_s=math.inf,
     load=None,
+    silent_peers=0,
     is_fleet=True,
     has_room=True,
     knows_load=True,
@@ -69,11 +71,22 @@ def isolation(
         def load(self):
             return load and np.array(load)
 
+        @property
+        def counts(self):
+            silent = frozenset(f"n{number + 1}" for number in range(silent_peers))
+            return replace(super().counts, missing_data=(MissingData(silent, "no answers", ""),))
+
+        def server_account(self, _node, _window):
+            return Account(window_s=5.0, good=0.0, bad=0.0)
+
+        def latest_rates(self, _signal):
+            return np.array([3.0]), np.array([10.0])
+
         def parts(self, _node):
             return {"errors": score}
 
         def figures(self, _node):
-            return (SimpleNamespace(signal="errors", share=True, own=0.3, kpi=""),)
+            return (SimpleNamespace(signal="errors", share=True, own=0.3, peers=0.0, kpi="error_ratio"),)
 
     count = servers * services
     topology = topology_of(count, services)
@@ -202,6 +215,7 @@ CASES = [
     (Guard.LOAD_UNKNOWN, isolation, loads(0.1, missing=5), loads(0.1, missing=4)),
     (Guard.LOAD, isolation, loads(0.57), loads(0.5625)),
     (Guard.LOAD, isolation, loads(0.57, missing=4), loads(0.5625, missing=4)),
+    (Guard.SILENT_PEERS, isolation, {"silent_peers": 3}, {"silent_peers": 2}),
     (Guard.LOOK_AGAIN, isolation, {"follows_peer": True, "score": 3.0}, {"score": 3.01}),
     (Guard.LOOK_AGAIN, isolation, {"has_room": False, "is_settling": True}, {"has_room": True}),
     (Guard.OBSERVE_ONLY, isolation, {"mode": Mode.OBSERVE}, ORDERED),

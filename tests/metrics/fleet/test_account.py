@@ -1,0 +1,110 @@
+"""The account of a service has every request, and says what it cannot see."""
+
+import math
+from dataclasses import replace
+
+import numpy as np
+import pytest
+from fleet_nodes import WINDOWS_S, errors, seen
+
+from controller.views.report.event_text import bad_shares
+from metrics.figures import BlindSpot
+from metrics.fleet.account import Accounts
+from metrics.observation import ServiceRequests
+
+EVEN = [50, 50, 50, 50]
+NONE = [0, 0, 0, 0]
+FIRST_IS_OUT = [False, True, True, True]
+LONGER = np.array(WINDOWS_S)[:, None] / WINDOWS_S[0]
+
+
+def balancer(requests, failed, **fields):
+    """What a balancer has counted in the shortest window; the longer ones have the same rates."""
+    return ServiceRequests(WINDOWS_S, requests * LONGER, failed * LONGER, np.zeros(1), failed * LONGER, **fields)
+
+
+def unanswered(overdue, began):
+    return errors(overdue, began, name="unanswered", is_waiting=True)
+
+
+def accounts(*signals, users=None, **changes):
+    observation = seen(*signals, **changes)
+    return Accounts(observation.fleet.with_counts(service_requests=users), observation.topology)
+
+
+@pytest.mark.parametrize(
+    ("signals", "users", "share"),
+    [
+        pytest.param([errors([20, 0, 0, 0], EVEN)], balancer(200, 20), 0.1, id="errors"),
+        pytest.param([errors([20, 0, 0, 0], EVEN)], balancer(180, 0), 0.0, id="retries hide them"),
+        pytest.param([errors(NONE, EVEN)], balancer(250, 50), 0.2, id="at no server"),
+        pytest.param([errors([20, 0, 0, 0], EVEN, is_rejection=True)], balancer(200, 0), 0.1, id="wrong answers"),
+        pytest.param([unanswered([50, 0, 0, 0], EVEN)], balancer(150, 0), 0.25, id="a hang"),
+        pytest.param(
+            [errors(NONE, EVEN), errors([20, 0, 0, 0], EVEN, is_scraped=True)], balancer(200, 0), 0.1, id="gRPC"
+        ),
+        pytest.param(
+            [errors([20, 0, 0, 0], EVEN), errors([20, 0, 0, 0], EVEN, is_scraped=True)],
+            balancer(200, 20),
+            0.1,
+            id="two sources",
+        ),
+    ],
+)
+@pytest.mark.parametrize("serving", [[True] * 4, FIRST_IS_OUT], ids=["in service", "drained"])
+def test_the_share_is_what_users_got(signals, users, share, serving):
+    """Each failure counts once, whether or not IACE takes its server to be in service."""
+    account = accounts(*signals, users=users, serving=serving).of_service(0)
+    assert (account.share, account.ongoing_share) == pytest.approx((share, share))
+    assert account.sees_users
+
+
+@pytest.mark.parametrize(
+    ("signal", "users", "blind_spot", "share"),
+    [
+        (errors(NONE, EVEN), None, BlindSpot.SERVERS_ONLY, 0.0),
+        (errors(NONE, EVEN), balancer(200, 0, by_servers=np.ones(1, bool)), BlindSpot.SERVERS_ONLY, 0.0),
+        (errors(NONE, [0, 50, 50, 50]), None, BlindSpot.SILENT_SERVER, math.nan),
+        (errors(NONE, [math.nan, 50, 50, 50]), None, BlindSpot.SILENT_SERVER, math.nan),
+        (errors([0, 15, 0, 0], [0, 50, 50, 50]), None, BlindSpot.SILENT_SERVER, 0.1),
+        (errors(NONE, EVEN), balancer(200, 0, late=50 * LONGER), BlindSpot.LATE_ANSWERS, math.nan),
+        (unanswered([10, 10, 0, 0], EVEN), balancer(180, 0), BlindSpot.LATE_ANSWERS, math.nan),
+    ],
+)
+def test_unknown_is_not_zero(signal, users, blind_spot, share):
+    """An account that may lack failures names the reason, and no text says that none of the requests failed."""
+    account = accounts(signal, users=users).of_service(0)
+    assert (account.blind_spot, account.share) == (blind_spot, pytest.approx(share, nan_ok=True))
+    (text,) = bad_shares({"error_ratio": None if math.isnan(share) else share}, None, blind_spot)
+    assert "of requests failed" not in text
+
+
+@pytest.mark.parametrize(("out_for_s", "expected"), [(3, None), (7, (5, 40, 30)), (70, (15, 120, 90))])
+def test_remaining_requests_began_after_the_drain(out_for_s, expected):
+    """Only a window that lies after the drain counts."""
+    signals = errors([30, 0, 0, 0], [40, 50, 50, 50]), unanswered(NONE, [40, 50, 50, 50])
+    all_accounts = accounts(*signals, users=balancer(190, 30), serving=FIRST_IS_OUT, evidence_s=[out_for_s, 99, 99, 99])
+    remaining = all_accounts.remaining(0)
+    assert (remaining and (remaining.window_s, remaining.requests, remaining.bad)) == expected
+    assert all_accounts.remaining(1) is None
+
+
+def test_requests_that_time_out_after_the_drain_are_not_new():
+    """They count as failures of the service, but new requests do not meet them."""
+    signals = errors([50, 0, 0, 0], EVEN), unanswered(NONE, [0, 50, 50, 50])
+    all_accounts = accounts(*signals, users=balancer(200, 50), serving=FIRST_IS_OUT)
+    account = all_accounts.of_service(0)
+    assert (all_accounts.remaining(0), account.share, account.ongoing_share) == (None, 0.25, 0.0)
+    by_log = accounts(errors(NONE, EVEN), users=replace(balancer(250, 50), earlier=50 * LONGER)).of_service(0)
+    assert (by_log.share, by_log.ongoing_share) == (0.2, 0.0)
+
+
+@pytest.mark.parametrize(
+    ("bad", "requests", "out_for_s", "is_reached"),
+    [(0, 2, 70, False), (0, math.nan, 70, False), (0, 40, 6, True), (40, 40, 20, False), (40, 40, 70, True)],
+)
+def test_remaining_requests_in_a_servers_own_metrics(bad, requests, out_for_s, is_reached):
+    """A few may be health checks, and early errors may be those of old requests."""
+    signal = errors([bad, 0, 0, 0], [requests, 50, 50, 50])
+    remaining = accounts(signal, serving=FIRST_IS_OUT, evidence_s=[out_for_s, 99, 99, 99]).remaining(0)
+    assert (remaining is not None) == is_reached

@@ -1,0 +1,146 @@
+"""The account decides whether an isolation has helped, has done harm, or must move sessions."""
+
+from dataclasses import replace
+
+import pytest
+from fleet_stage import FleetStage
+from virtual_fleet import ServerFault
+
+from metrics.figures import Account, BlindSpot
+from state.machine.event import EventKind
+from state.nodes import user_gain
+from state.nodes.sessions import must_move
+
+
+def account(good, bad=0, **fields):
+    return Account(window_s=15.0, good=good, bad=bad, **fields)
+
+
+# One of six servers with 10 requests a second each fails 30 % of them.
+BEFORE = user_gain.Baseline(
+    at_s=0.0,
+    signal="errors",
+    is_slowness=False,
+    account=account(855, 45),
+    request_rate=10.0,
+    failure_rate=3.0,
+    good_rate=7.0,
+    peer_good_rate=10.0,
+)
+SLOW = replace(BEFORE, signal="slow", is_slowness=True, account=account(900), failure_rate=0.0)
+CLIENT = replace(BEFORE, request_rate=13.0, good_rate=10.0)
+REPORTED = {"blind_spot": BlindSpot.SERVERS_ONLY}
+
+
+@pytest.mark.parametrize(
+    ("before", "after", "at_server", "expected"),
+    [
+        pytest.param(BEFORE, account(900), 0, True, id="the failures have ended"),
+        pytest.param(BEFORE, account(900, 60, past=60), 0, True, id="old requests time out"),
+        pytest.param(BEFORE, account(858, 42), 140, False, id="they continue"),
+        pytest.param(BEFORE, account(850, overdue=50), 0, False, id="requests wait instead"),
+        pytest.param(BEFORE, account(900, **REPORTED), 0, False, id="only the servers say so"),
+        pytest.param(replace(BEFORE, account=account(900)), account(900), 0, False, id="retries had hidden them"),
+        pytest.param(SLOW, account(900), 0, True, id="a slow server gets no requests"),
+        pytest.param(SLOW, account(900), 150, False, id="it still gets them"),
+        pytest.param(SLOW, account(870, 30), 0, False, id="requests fail instead"),
+    ],
+)
+def test_a_gain_must_show_in_the_account(before, after, at_server, expected):
+    """What the servers' signals say is not enough."""
+    assert user_gain.has_gained(before, after, account(at_server)) is expected
+
+
+@pytest.mark.parametrize(
+    ("after", "explained", "expected"),
+    [
+        pytest.param(account(900), 0, False, id="all are answered"),
+        pytest.param(account(600, overdue=300), 0, True, id="requests pile up"),
+        pytest.param(account(900, rejected=300), 0, True, id="servers shed load with 429"),
+        pytest.param(account(1500, rejected=600), 0, False, id="a scanner gets 404"),
+        pytest.param(account(400), 0, False, id="the demand has fallen"),
+        pytest.param(account(720, 180), 180, False, id="another server has failed"),
+        pytest.param(account(500, **REPORTED), 0, True, id="the servers report fewer answers"),
+        pytest.param(account(500, blind_spot=BlindSpot.SILENT_SERVER), 0, False, id="reports are missing"),
+        pytest.param(account(0, **REPORTED), 0, False, id="all reports are missing"),
+    ],
+)
+def test_fewer_good_answers_are_harm(after, explained, expected):
+    """No error needs to be counted for that."""
+    assert user_gain.has_lost(BEFORE, after, explained) is expected
+
+
+@pytest.mark.parametrize(
+    ("before", "at_server", "is_drained", "expected"),
+    [
+        pytest.param(CLIENT, account(15, 45), False, True, id="a client stays at a reduced server"),
+        pytest.param(CLIENT, account(135, 45), True, True, id="a client and most users stay at a drained one"),
+        pytest.param(BEFORE, account(52, 22), True, False, id="half of the users stay at a faulty one"),
+        pytest.param(BEFORE, account(95, 41), True, False, id="most users stay at a faulty one"),
+        pytest.param(replace(BEFORE, good_rate=2.0), account(0, 90), True, False, id="it did hardly any work"),
+    ],
+)
+def test_failures_that_stay_are_a_clients(before, at_server, is_drained, expected):
+    """The failures of a server's own fault become fewer with its requests."""
+    assert user_gain.failures_stay(before, at_server, is_drained=is_drained) is expected
+
+
+@pytest.mark.parametrize(("earlier", "later", "expected"), [(0, 40, True), (0, 10, False), (40, 45, False)])
+def test_failures_that_follow_the_sessions_are_a_clients(earlier, later, expected):
+    """The healthy servers must have gained at least half of them."""
+    move = user_gain.SessionMove(account(0, 45), frozenset(), account(800, earlier))
+    assert user_gain.failures_follow(move, account(800, later)) is expected
+
+
+@pytest.mark.parametrize(
+    ("remaining", "failed_for_users", "expected"),
+    [
+        pytest.param(account(2, 15), 15, True, id="most fail"),
+        pytest.param(account(0, 6), 6, False, id="a few fail"),
+        pytest.param(account(70, 30), 30, False, id="most succeed"),
+        pytest.param(account(9, 11), 11, False, id="it may be chance"),
+        pytest.param(account(0, 50), 0, False, id="retries hide them"),
+        pytest.param(account(0, 50, **REPORTED), 50, False, id="they may be health checks"),
+    ],
+)
+def test_sessions_move_only_if_most_of_their_requests_fail(remaining, failed_for_users, expected):
+    """Users lose their sessions by that."""
+    assert must_move(remaining, account(800, failed_for_users)) is expected
+
+
+def drained_stage(change_counts):
+    """A fleet in which s1 has just been drained for its errors; from now on, its counts are changed."""
+    stage = FleetStage(6, faults=[ServerFault(20, 1e9, "errors", ["s1"], share=0.3)])
+    stage.until(EventKind.ISOLATION_VERIFIED)
+    observe = stage.plant.observe
+
+    def changed(*_):
+        (observation,) = observe()
+        return [replace(observation, fleet=observation.fleet.with_counts(**change_counts(observation.fleet.counts)))]
+
+    stage.plant.observe = changed
+    return stage
+
+
+@pytest.mark.proof
+def test_harm_is_undone_and_not_repeated():
+    """The other servers answer a third of their requests with 429, which no signal counts."""
+
+    def shed_load(counts):
+        users = counts.service_requests
+        return {"service_requests": replace(users, rejected=users.requests / 3 * bool(stage.plant.isolated()))}
+
+    stage = drained_stage(shed_load)
+    verdict = stage.until(EventKind.ISOLATION_JUDGED).data
+    assert (verdict["helped"], verdict["good_after"] < verdict["good_before"]) == (False, True)
+    stage.tick(120)
+    assert (stage.isolated(), stage.plant.isolated()) == (["s1"], frozenset())
+
+
+@pytest.mark.proof
+def test_the_servers_own_reports_prove_no_help():
+    """The verdict is open, and the server stays out."""
+    stage = drained_stage(lambda _: {"service_requests": None})
+    assert stage.until(EventKind.ISOLATION_JUDGED).data["helped"] is None
+    stage.tick(5)
+    assert (stage.plant.isolated(), stage.state.left_in) == ({"s1"}, {})
