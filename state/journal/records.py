@@ -459,7 +459,7 @@ class TunedParameter:
     healed: float  # the value that healing has left it at
 
 
-STATE_VERSION = 7  # of the fields and the effect of events; snapshots of other versions cannot be compared
+STATE_VERSION = 8  # of the fields and the effect of events; snapshots of other versions cannot be compared
 
 
 @dataclass(slots=True)

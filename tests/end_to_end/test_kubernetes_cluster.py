@@ -310,7 +310,7 @@ def test_daemon_governs_services_that_opt_in(new_shop, plane, start_iace, tmp_pa
         bad = {}
         for shop in (governed, observed):
             bad[shop] = min(shop.pods())
-            shop.patch("v1", "pods", bad[shop], {"metadata": {"annotations": {"errors": "0.4"}}})
+            shop.patch("v1", "pods", bad[shop], {"metadata": {"annotations": {"errors": "0.9"}}})
         until(lambda: len(governed.endpoints() - {bad[governed]}) == 6, (daemon.cwd / "stderr").read_text)
         assert bad[governed] not in governed.endpoints()
         assert bad[governed] in governed.pods()
@@ -341,7 +341,7 @@ def test_bad_node_is_named_across_services(new_shop, plane, start_iace, tmp_path
             return "kubectl drain node-2 --ignore-daemonsets" in capsys.readouterr().out
 
         for name in names:
-            shop.patch("v1", "pods", f"{name}-0", {"metadata": {"annotations": {"errors": "0.4"}}})
+            shop.patch("v1", "pods", f"{name}-0", {"metadata": {"annotations": {"errors": "0.9"}}})
         until(lambda: names_node("status"), (daemon.cwd / "stderr").read_text)
         until(lambda: names_node("explain", "cart-0"))
         assert not names_node("explain", "cart-1")

@@ -87,11 +87,12 @@ def test_the_check_can_be_turned_off():
         (5, "only errors", False, []),
         (6, "only errors", False, [0.0]),
         (6, "5 % errors", False, []),
-        (10, "30 % errors", True, [0.0]),
+        (10, "30 % errors", True, []),
+        (10, "only errors", True, [0.0]),
     ],
 )
 def test_missing_figures_on_load_allow_a_single_step(monkeypatch, servers, fault, has_weights, expected):
-    """The peers get an eighth more, or without weights up to the fifth that fails. A refusal names what is missing."""
+    """Only a server that mostly fails gives its peers more: an eighth, or without weights a fifth. Refusals say why."""
     monkeypatch.setattr(ActivityEvidence, "traffic", lambda _: None)
     service = Service(servers=servers, load=0.1, rate=40.0, fault=fault, has_weights=has_weights, fault_s=(30.0, 90.0))
     governed = GovernedQueues(service).run(70.0)
