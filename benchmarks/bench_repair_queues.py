@@ -17,7 +17,9 @@ from bench_queues import draw_fleet
 from governed_queues import GovernedQueues
 from queueing_servers import HEALTHY
 from repaired_fleet import PROGRAM_S, Servers
+from simulated_programs import SimulatedPrograms
 
+from state.action import RunProgram
 from state.governor_inputs import ProgramEnded
 from state.machine.event import EventKind
 from state.nodes.repair.policy import RepairPolicy
@@ -40,14 +42,17 @@ def run(seed: int) -> Result:
     faulty = {f"web{index + 1}" for index in range(service.faulty)} if service.fault else set()
     restarts: dict[str, float] = {}
     with closing(GovernedQueues(service, simulate=Servers)) as governed:
+        servers = governed.servers
+
+        def restart(program: RunProgram) -> ProgramEnded:
+            restarts.setdefault(program.node, servers.now_s)
+            servers.stop_briefly(program.node)
+            servers.schedule(servers.now_s + PROGRAM_S, HEALTHY, program.node)
+            return ProgramEnded(program.key, 0, PROGRAM_S)
+
         governed.governor.configure(governed.settings.with_isolation(repair=RepairPolicy((("restart",),))))
-        while governed.servers.now_s < service.fault_s[1]:
-            governed.run(governed.servers.now_s + 1.0)
-            now_s = governed.servers.now_s
-            for server, repair in list(governed.governor.state.repairs.items()):
-                if repair.key and now_s >= restarts.setdefault(server, now_s) + PROGRAM_S:
-                    governed.servers.suffer(HEALTHY, server)
-                    governed.submit(ProgramEnded(repair.key, 0, PROGRAM_S))
+        governed.use_programs(SimulatedPrograms(lambda: servers.now_s, restart, servers.readiness))
+        governed.run(service.fault_s[1])
         started = [event.data["node"] for event in governed.of(EventKind.REPAIR_PROGRAM_INTENDED)]
     delays_s = [at_s - service.fault_s[0] for server, at_s in restarts.items() if server in faulty]
     # A faulty server is healthy before its fault, and after its restart.

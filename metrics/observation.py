@@ -491,7 +491,9 @@ class Servers:
         obstacles: what keeps the controller from acting at present.
         addresses: "host:port" of each node, if its balancers agree on one.
         open_requests: of the nodes that this controller has drained and that have any; None if that is unknown.
-        failing_check: nodes that this controller has drained, and whose latest health check has failed.
+        failing_check: nodes whose latest health check has failed, except those that others have drained.
+        stopped, hanging_check: those of them for which it has found no process, and for which it has timed out.
+        keeping_clients: nodes whose clients stay with them, as far as their balancer's settings show that.
         repaired: nodes that this controller is repairing, or has on trial after that.
         with_sessions: nodes that this controller has drained, and that their balancer can also close to their sessions.
         in_maintenance: nodes for which it has done that.
@@ -522,6 +524,9 @@ class Servers:
     repaired: frozenset[NodeId] = frozenset()
     with_sessions: frozenset[NodeId] = frozenset()
     in_maintenance: frozenset[NodeId] = frozenset()
+    stopped: frozenset[NodeId] = frozenset()
+    hanging_check: frozenset[NodeId] = frozenset()
+    keeping_clients: frozenset[NodeId] = frozenset()
 
     @classmethod
     def all_serving(cls, count: int) -> Servers:

@@ -162,6 +162,7 @@ class Refusal:
         limit: the limit of the guard.
         at_s: plant time.
         servers: for a guard on a share of the nodes, the number of all; else 0. Only for messages.
+        neighbour: for a repair, the other server that it reaches and that the guard keeps in service; else "".
     """
 
     rule: str
@@ -171,6 +172,7 @@ class Refusal:
     limit: float = field(compare=False)
     at_s: float = field(compare=False)
     servers: int = field(default=0, compare=False)
+    neighbour: str = field(default="", compare=False)
 
 
 class Reply(StrEnum):
@@ -236,7 +238,6 @@ class RunProgram:
         command: as configured.
         node, service, address: of the server; its address is "" if it is unknown.
         timeout_s: its time limit.
-        start_timeout_s: for how long the server may be down afterwards; 0 for a program that does not stop it.
     """
 
     key: str
@@ -245,4 +246,31 @@ class RunProgram:
     service: ServiceId
     address: str
     timeout_s: float
-    start_timeout_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class ProbeServer:
+    """Keep asking a server directly whether it is ready.
+
+    Attributes:
+        address, peer_address: its own, and that of a healthy peer to compare it with; "" without one.
+        path: what to request; "" to only connect.
+        awaits_stop: whether a program is about to stop it, which must not be missed.
+    """
+
+    address: str
+    peer_address: str
+    path: str
+    awaits_stop: bool = False
+
+
+class Readiness(StrEnum):
+    """The result of a probe."""
+
+    UNKNOWN = "unknown"  # it is not probed, or a healthy peer gives the same result
+    UNREACHABLE = "unreachable"
+    REFUSES = "refuses"  # the connection
+    LOADING = "loading"  # it answers 502, 503 or 504, or closes the connection
+    HANGS = "hangs"
+    FAILS = "fails"  # with another 5xx
+    ANSWERS = "answers"

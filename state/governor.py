@@ -14,11 +14,11 @@ from typing import Self
 from metrics.assessment import Assessment
 from metrics.observation import Capability, ServiceId
 from state import governor_inputs as inputs
-from state.action import RELOAD, ExemptionKind, Refusal
+from state.action import RELOAD, ExemptionKind, ProbeServer, Refusal
 from state.governor_inputs import Decision, Draft, known
 from state.healing import HealingPolicy, Trials
 from state.journal.records import STATE_VERSION, DurableState
-from state.journal.repair_records import RepairStage
+from state.journal.repair_records import AFTER_PROGRAM_BEGAN
 from state.journal.replay import RETRIED, SELF_ENDING
 from state.machine.event import BEFORE_GOVERNING, EventKind, Phase
 from state.machine.state_machine import EXCURSIONS, PhaseMachine
@@ -26,7 +26,7 @@ from state.nodes.guards import SAFETY_GUARDS, AllowedActions, Conditions, Guard,
 from state.nodes.intents import restore
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
 from state.nodes.node_governance import NodeGovernance
-from state.nodes.repair.stages import program_ended
+from state.nodes.repair.programs import program_ended
 from state.nodes.statuses import with_service_name
 from state.operator_commands import OperatorCommands, ProposalGovernance
 from state.status import Status
@@ -148,9 +148,13 @@ class Governor:
         return {
             name: record.warm_up_s
             for node, record in self.state.repairs.items()
-            if record.stage in (RepairStage.RUNNING, RepairStage.STARTING, RepairStage.ON_TRIAL)
-            for name in (node, *record.also)
+            if record.stage in AFTER_PROGRAM_BEGAN
+            for name in record.unit(node)
         }
+
+    def repair_probes(self) -> dict[str, ProbeServer]:
+        """The servers that are to be probed, because they are being repaired or may be soon."""
+        return self._nodes.repair_probes(self.state)
 
     def snapshot(self) -> bytes:
         """The durable state as canonical bytes."""
@@ -180,9 +184,8 @@ class Governor:
                 governance.replied(draft, key, reply, reason, received_s)
             case inputs.ProgramEnded():
                 program_ended(draft, stimulus)
-            case inputs.ServerListens(node, is_listening):
-                not_listening = self._nodes.evidence.not_listening
-                (not_listening.discard if is_listening else not_listening.add)(node)
+            case inputs.ServerProbed(node, readiness):
+                self._nodes.evidence.starts.probed(node, readiness)
             case inputs.Commanded():
                 self._commanded(draft, stimulus)
             case inputs.Started(epoch, capabilities, facts):

@@ -15,7 +15,7 @@ from metrics.assessment import Assessment
 from metrics.errors import BadDataError, InvariantBreachError
 from metrics.findings import Findings
 from metrics.observation import NO_SERVERS, BalancerNote, Capability, NodeId, Parameters, Servers, ServiceId, Topology
-from state.action import RESTART, Action, Command, Refusal, Reply, RunProgram
+from state.action import RESTART, Action, Command, Readiness, Refusal, Reply, RunProgram
 from state.exit_codes import Outcome, PhaseResult
 from state.journal.records import Actor, DurableState, IneffectiveIsolation, Intent, NodeRecord, ServiceRecord, operator
 from state.journal.replay import apply
@@ -172,11 +172,11 @@ class ProgramEnded(Stimulus):
 
 
 @dataclass(frozen=True, slots=True)
-class ServerListens(Stimulus):
-    """Whether a repaired server accepts connections."""
+class ServerProbed(Stimulus):
+    """The probes of a server have a new result."""
 
     node: NodeId
-    is_listening: bool
+    readiness: Readiness
 
 
 @dataclass(frozen=True, slots=True)
@@ -496,6 +496,8 @@ class Answer:
         if self.refusal is None:
             return None
         fields = {**asdict(self.refusal), "advice": self.advice}
+        if not self.refusal.neighbour:
+            del fields["neighbour"]
         return {name: own for name, own in fields.items() if not isinstance(own, float) or math.isfinite(own)}
 
     @classmethod

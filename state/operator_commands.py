@@ -397,7 +397,8 @@ class OperatorCommands:
         first = "drained and " if record.has_own_drain else ""
         then = "stays isolated" if stays_out else "returns on probation"
         program = candidate.repair.steps[step - 1][0]
-        return _accepted(f"{node} will be {first}repaired by {program}; it then {then}")
+        others = f". The program also reaches {', '.join(candidate.others)}" if candidate.others else ""
+        return _accepted(f"{node} will be {first}repaired by {program}; it then {then}{others}")
 
     def _restore(self, draft: Draft, command: cmd.Restore, commanded: Commanded, allowed: AllowedActions) -> Answer:
         node, state = command.node, draft.state
@@ -573,7 +574,7 @@ def _advice(state: DurableState, refusal: Refusal) -> str:
         case Guard.IN_FLIGHT:
             return "it is out of service already, or an earlier action on it is still in progress"
         case Guard.VETO:
-            return f"end the exemption first ({iace_command('exempt', refusal.subject, '--end')})"
+            return f"end the exemption first ({iace_command('exempt', refusal.neighbour or refusal.subject, '--end')})"
         case Guard.STATE if state.phase is Phase.SAFE_MODE:
             way_out = "remove the cause and clear SAFE_MODE, or wait if it ends automatically"
             return f"the controller is in SAFE_MODE ({state.safe_mode}); {way_out}"

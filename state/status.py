@@ -13,7 +13,7 @@ from metrics.findings import Finding, Verdict
 from metrics.observation import NodeId, ServiceId, ServiceNaming
 from state.action import Refusal
 from state.journal.records import POLICY, Actor, Exemption, IsolationRequest, PauseRecord, ZoneShift
-from state.journal.repair_records import UNDER_WAY, RepairRecord
+from state.journal.repair_records import UNDER_WAY, FailedProgram, RepairRecord
 from state.nodes.isolation import Mode
 
 
@@ -70,6 +70,7 @@ class ServerStatus:
         moved_errors: the server that was drained and the one that its errors moved to, if it is one of them.
         repair: its latest repair, while that concerns its present fault; else None.
         repair_refusal: what forbids its repair now; None if nothing does, or if none is due.
+        for_repair_of: the other server whose repair it is drained for, or on probation after; else None.
     """
 
     server: NodeId
@@ -94,11 +95,13 @@ class ServerStatus:
     moved_errors: tuple[NodeId, NodeId] | None = None
     repair: RepairRecord | None = None
     repair_refusal: Refusal | None = None
+    for_repair_of: NodeId | None = None
 
     @property
     def needs_person(self) -> bool:
         """Whether no step of its repair has helped, and its fault lasts."""
-        is_bad = self.state in (*HELD_OUT, ServerState.BAD, ServerState.PROBATION)
+        is_bad = self.state in (*HELD_OUT, ServerState.BAD, ServerState.PROBATION) and self.for_repair_of is None
+        is_bad |= self.repair_refusal is not None  # as for a server that is down
         return is_bad and self.repair is not None and self.repair.is_exhausted and self.repair.stage not in UNDER_WAY
 
     @property
@@ -163,6 +166,7 @@ class Status:
         requests: the isolations and repairs that wait for approval, by server or zone.
         zones: the zones that requests are moved away from.
         exemptions: the exemptions from isolation, by server or zone; they may begin later.
+        failed_programs: the configured programs of repairs that have failed, and have not worked since.
     """
 
     servers: Mapping[NodeId, ServerStatus] = field(default_factory=dict)
@@ -175,6 +179,7 @@ class Status:
     requests: Mapping[str, IsolationRequest] = field(default_factory=dict)
     zones: Mapping[str, ZoneShift] = field(default_factory=dict)
     exemptions: Mapping[str, Exemption] = field(default_factory=dict)
+    failed_programs: tuple[FailedProgram, ...] = ()
 
     def in_state(self, *states: ServerState) -> dict[NodeId, ServerStatus]:
         """The servers that have one of these states, which must be neither HEALTHY nor NO_DATA."""

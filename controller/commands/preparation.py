@@ -14,7 +14,7 @@ CHECKS = (
     "permissions", "stores", "journal", "plant", "api", "tokens", "notify", "influxdb", "prometheus", "grafana",
     "clock", "fleet.counters", "fleet.prometheus", "fleet.balancer", "fleet.log", "fleet.reload", "fleet.tuning",
     "fleet.selectors", "fleet.signals", "fleet.servers", "fleet.services", "fleet.groups", "fleet.traffic",
-    "fleet.load", "fleet.quiet",
+    "fleet.load", "fleet.quiet", "repair",
 )  # fmt: skip
 
 

@@ -66,7 +66,7 @@ def _repair_policy(config: Config, service: ServiceId) -> RepairPolicy | None:
     if not settings.command:
         return None
     limits = settings.model_dump(exclude={"command", "further_commands", "evidence_command"})
-    return RepairPolicy((settings.command, *settings.further_commands), settings.evidence_command, **limits)
+    return RepairPolicy(settings.steps, settings.evidence_command, **limits)
 
 
 def assessor(config: Config) -> PlantAssessor:

@@ -6,7 +6,6 @@ from pydantic import Field, Strict
 
 from controller.system.settings_section import Section, number
 
-PLACEHOLDERS = ("name", "service", "server", "address", "host", "port")  # each in double braces
 Program = Annotated[tuple[str, ...], Strict(strict=False), Field(min_length=1)]
 
 
@@ -17,7 +16,8 @@ class RepairSettings(Section):
     """Program that repairs a server, such as `["/etc/iace/restart"]`. It gets the server's name and its address as two
     further arguments, unless it has [placeholders](repair.md#the-program). Empty: no repairs."""
     further_commands: tuple[Program, ...] = Field(default=(), strict=False)
-    """Programs for the next steps, such as `[["/etc/iace/reboot"]]`. Each runs if the one before has not helped."""
+    """Programs for the next steps, such as `[["/etc/iace/reboot"]]`. Each runs if the one before has restarted the
+    server, and that has not helped."""
     evidence_command: tuple[str, ...] = Field(default=(), strict=False)
     """Program that saves evidence before each step, such as a thread dump. Its output is kept."""
     mode: Literal["observe", "approve", "act"] = "act"
@@ -28,10 +28,18 @@ class RepairSettings(Section):
     requests_timeout_s: float = number(15.0, "s", ge=0, le=86_400)
     """Longest wait for open requests after the drain. The repair then ends those that remain, such as WebSockets."""
     start_timeout_s: float = number(300.0, "s", gt=0, le=86_400)
-    """Longest wait until the server is up after the program; otherwise the step has not helped."""
+    """How long a server may take to [start](repair.md#starting-is-not-failing), whoever has started it. IACE also waits
+    so long for the supervisor of a server that has crashed."""
+    probe_path: str = Field(default="/", pattern=r"^(/[!-~]*)?$")
+    """Path that IACE requests from a bad or repaired server, to see whether it is starting. Empty: it only connects."""
     warm_up_s: float = number(120.0, "s", ge=0, le=86_400)
     """For how long a repaired server may be slow. Not set: at least `fleet.warm_up_s`, if that is set."""
     service_per_hour: int = number(10, "repairs", ge=1)
     """Most repairs in a service within any hour."""
     server_per_hour: int = number(3, "repairs", ge=1, le=100)
     """Most repairs of one server within any hour."""
+
+    @property
+    def steps(self) -> tuple[tuple[str, ...], ...]:
+        """The programs in the order in which they are tried; none if repairs are off."""
+        return (self.command, *self.further_commands) if self.command else ()

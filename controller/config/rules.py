@@ -4,13 +4,13 @@ import operator
 import re
 from collections.abc import Iterator
 
-from controller.config.repair_settings import PLACEHOLDERS
 from controller.config.settings import Config, IsolationSettings, merged
 from controller.fleet.settings import fleet_problems
 from controller.system.clock import utc_ns
 from controller.system.endpoint import is_service_url, parse_endpoint, parse_webhook
 from metrics.errors import ConfigInvalidError
 from metrics.kpi import Side
+from state.nodes.repair.policy import PLACEHOLDERS
 
 _HEADER = re.compile(r"[A-Za-z0-9-]+")
 

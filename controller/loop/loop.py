@@ -12,7 +12,7 @@ from controller.incidents.recorder import IncidentRecorder
 from controller.loop.executor import ActionExecutor
 from controller.loop.plant_time import PlantTime
 from controller.loop.publisher import Publisher
-from controller.loop.repair_programs import RepairPrograms
+from controller.loop.repair.programs import RepairPrograms
 from controller.plant import Plant
 from controller.system.clock import Clock
 from controller.views.report.run_record import Recorded
@@ -117,10 +117,14 @@ class Loop:
             StoreFailedError: a decision could not be made durable; nothing was done.
             InvariantBreachError: a bug; nothing was done.
         """
-        for report in () if self.programs is None else self.programs.reports():
-            self.submit(report)
+        if self.programs is not None:
+            awaited = [repair.key for repair in self.governor.state.repairs.values() if repair.key]
+            for report in self.programs.reports(awaited):
+                self.submit(report)
         for observation, lag_s in self._new_ticks():
             yield self._process_tick(observation, lag_s)
+        if self.programs is not None:
+            self.programs.probe(self.governor.repair_probes())
         state = self.governor.state
         if any(state.nodes[node].is_needed for node in state.in_flight() & state.nodes.keys()):
             # Its peers are overloaded, so it must not wait on probation until the next tick.
@@ -217,6 +221,7 @@ class Loop:
         """Start a program of a repair, unless another controller may be acting."""
         doubt = None if self.effector.lease is None else self.effector.lease.in_doubt()
         if self.programs is not None and not doubt:
+            self.programs.probe(self.governor.repair_probes())
             self.programs.start(program, wait=self.waits_for_programs)
             return
         problem = f"it was not started: {doubt or 'this controller runs no programs'}"

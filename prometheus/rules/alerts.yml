@@ -496,6 +496,25 @@ groups:
           to_do: '{{ $labels.to_do }}'
           command: '{{ or $labels.command "iace status" }}'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceRepairFailed.md'
+      - alert: IaceRepairProgramFailed
+        expr: |-
+          problem:iace_problem:held{job="iace",alert="IaceRepairProgramFailed"}
+        for: 0s
+        keep_firing_for: 0s
+        labels:
+          severity: 'warning'
+          scope: 'controller'
+          alert: ''
+          command: ''
+          description: ''
+          instance: ''
+          to_do: ''
+        annotations:
+          summary: 'A repair program is missing, is refused or fails, so IACE cannot rely on it.'
+          description: '{{ $labels.description }}'
+          to_do: '{{ $labels.to_do }}'
+          command: '{{ or $labels.command "iace status" }}'
+          runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceRepairProgramFailed.md'
       - alert: IaceApprovalWaiting
         expr: |-
           problem:iace_problem:held{job="iace",alert="IaceApprovalWaiting"}

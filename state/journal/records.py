@@ -12,7 +12,7 @@ from enum import StrEnum
 from typing import Any, NewType, Self
 
 from state.action import ExemptionKind, Reply
-from state.journal.repair_records import OUT_OF_SERVICE, RepairRecord
+from state.journal.repair_records import OUT_OF_SERVICE, UNDER_WAY, FailedProgram, RepairRecord
 from state.machine.event import EventKind, Phase
 from state.machine.state_machine import PhaseMachine
 
@@ -95,6 +95,7 @@ class NodeRecord:
         to_backup: True if it served alone, and was drained in favour of a backup; else None.
         is_needed: True if it has returned because the others were overloaded, and so gets all of its requests at once.
         earned_share: the share of its usual requests that it has earned on probation; None before the first step.
+        for_repair_of: the other server whose repair it was drained for; None if it was isolated for itself.
     """
 
     status: NodeStatus
@@ -119,6 +120,7 @@ class NodeRecord:
     to_backup: bool | None = None
     is_needed: bool | None = None
     earned_share: float | None = None
+    for_repair_of: str | None = None
 
     @property
     def has_other_services(self) -> bool:
@@ -448,6 +450,12 @@ ADDED = (  # to records since version 4
     "zone",
     "servers",
     "to_backup",
+    "for_repair_of",
+    "neighbours",
+    "start_timeout_s",
+    "ran_s",
+    "has_worked",
+    "has_restarted",
 )
 
 
@@ -504,6 +512,7 @@ class DurableState:
         tuned: the parameters that healing has moved away from their usual values, by name.
         repairs: the repairs of each node that has had one lately, by name.
         limits: the load that last overloaded each group of servers, by its name.
+        failed_programs: the programs of repairs that have failed, and have not worked since.
     """
 
     machine: PhaseMachine
@@ -544,6 +553,7 @@ class DurableState:
     tuned: dict[str, TunedParameter] = field(default_factory=dict)
     repairs: dict[str, RepairRecord] = field(default_factory=dict)
     limits: dict[str, LoadLimit] = field(default_factory=dict)
+    failed_programs: dict[str, FailedProgram] = field(default_factory=dict)
 
     @property
     def phase(self) -> Phase:
@@ -567,7 +577,17 @@ class DurableState:
     def as_plain(self) -> dict[str, Any]:
         """The state as JSON values; `restored` is the way back."""
         values = {item.name: plain(getattr(self, item.name)) for item in fields(self)[1:]}
-        for name in ("left_in", "services", "requests", "zones", "precautions", "tuned", "repairs", "limits"):
+        for name in (
+            "left_in",
+            "services",
+            "requests",
+            "zones",
+            "precautions",
+            "tuned",
+            "repairs",
+            "limits",
+            "failed_programs",
+        ):
             if not values[name]:  # added since version 4, and omitted so that older journals give the same bytes
                 del values[name]
         commands = [{"key": key, **command} for key, command in self.commands.items()]
@@ -601,18 +621,22 @@ class DurableState:
         return {name: own for name, own in self.nodes.items() if own.status is NodeStatus.ISOLATED and name not in busy}
 
     def repair_of(self, node: str) -> RepairRecord | None:
-        """The latest repair of a node, also under its name in another service."""
-        records = (record for name, record in self.repairs.items() if name == node or node in record.also)
-        return max(records, key=lambda record: record.since_s, default=None)
+        """The repair under way that reaches a node, or else its latest one, also under its name in another service."""
+        records = (
+            record
+            for name, record in self.repairs.items()
+            if node in (record.unit(name) if record.stage in UNDER_WAY else (name, *record.also))
+        )
+        return max(records, key=lambda record: (record.stage in UNDER_WAY, record.since_s), default=None)
 
     def under_repair(self) -> set[str]:
         """Nodes that are out of service for a repair."""
         repairs = ((node, record) for node, record in self.repairs.items() if record.stage in OUT_OF_SERVICE)
-        return {name for node, record in repairs for name in (node, *record.also)}
+        return {name for node, record in repairs for name in record.unit(node)}
 
     def held_for_repair(self) -> set[str]:
         """The nodes under repair that do not even return if their peers lack capacity."""
-        return {name for node, record in self.repairs.items() if record.holds_server for name in (node, *record.also)}
+        return {name for node, record in self.repairs.items() if record.holds_server for name in record.unit(node)}
 
     def reduced(self) -> set[str]:
         """Nodes that are isolated by a lower weight; the budgets of drains do not count them."""

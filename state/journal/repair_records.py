@@ -40,6 +40,7 @@ class Purpose(StrEnum):
 WITH_PROGRAM = frozenset({RepairStage.SAVING_EVIDENCE, RepairStage.RUNNING})
 OUT_OF_SERVICE = WITH_PROGRAM | {RepairStage.DRAINING, RepairStage.READY, RepairStage.STARTING}
 UNDER_WAY = OUT_OF_SERVICE | {RepairStage.ON_TRIAL}
+AFTER_PROGRAM_BEGAN = frozenset({RepairStage.RUNNING, RepairStage.STARTING, RepairStage.ON_TRIAL})
 
 
 @dataclass(slots=True)
@@ -51,7 +52,7 @@ class RepairRecord:
         stage, since_s: of the latest repair, and when that stage began.
         started_s: when the latest repair began.
         step, steps: its step, from 1 on, and how many are configured.
-        failed_steps: the steps up to this one have not helped against the present fault.
+        failed_steps: the steps up to this one have not helped against the present fault, or are left to a person.
         by: the policy, or the operator who has ordered or approved it.
         is_approved: whether that operator has only approved it.
         has_fault: False if an operator repairs a server that did not look bad.
@@ -64,6 +65,11 @@ class RepairRecord:
         problem: how the latest repair program has failed; "" if it has not.
         runs_s: when the latest repair programs were started, oldest first.
         cures_s: the same for repairs that have ended a fault.
+        neighbours: the other processes that its command reaches. This and the next fields are None in older journals.
+        start_timeout_s: how long the servers may take to start.
+        ran_s: when the repair program ended.
+        has_worked: whether it ended without a problem; None if that is unknown.
+        has_restarted: whether the server was seen to restart before its trial.
     """
 
     service: str
@@ -86,6 +92,15 @@ class RepairRecord:
     problem: str = ""
     runs_s: Sequence[float] = ()
     cures_s: Sequence[float] = ()
+    neighbours: Sequence[str] | None = None
+    start_timeout_s: float | None = None
+    ran_s: float | None = None
+    has_worked: bool | None = None
+    has_restarted: bool | None = None
+
+    def unit(self, node: str) -> tuple[str, ...]:
+        """All servers that the repair of `node` reaches, beginning with itself."""
+        return (node, *self.also, *(self.neighbours or ()))
 
     @property
     def is_exhausted(self) -> bool:
@@ -108,7 +123,41 @@ class RepairRecord:
         return is_over and isolated_s <= self.started_s
 
 
+@dataclass(frozen=True, slots=True)
+class FailedProgram:
+    """A program of a service's repairs that has failed, and has not worked since.
+
+    Attributes:
+        service: as the journal names it.
+        step: from 1 on; 0 for the program that saves evidence.
+        node, problem, output: of its latest run: the server, how it has failed, and its last line.
+        since_s: when it first failed.
+    """
+
+    service: str
+    step: int
+    node: str
+    problem: str
+    output: str
+    since_s: float
+
+
 Repairs = dict[str, RepairRecord]  # by server
+
+
+def note_program_result(failed: dict[str, FailedProgram], event: Event) -> None:
+    """Add a program that has failed to `failed`, or remove one that has worked; other events change nothing."""
+    data = event.data
+    if event.kind is not EventKind.REPAIR_PROGRAM_ENDED or "has_worked" not in data:
+        return
+    step = data["step"] if data["purpose"] == Purpose.REPAIR else 0
+    key = f"{step}/{data['service']}"
+    earlier = failed.pop(key, None)
+    if not data["has_worked"]:
+        since_s = event.at_s if earlier is None else earlier.since_s
+        failed[key] = FailedProgram(
+            data["service"], step, data["node"], data["problem"], data.get("output", ""), since_s
+        )
 
 
 def _requested(repairs: Repairs, event: Event) -> None:
@@ -136,6 +185,9 @@ def _started(repairs: Repairs, event: Event) -> None:
     record.has_own_drain = event.data["has_own_drain"]
     record.warm_up_s = event.data["warm_up_s"]
     record.problem = ""
+    record.neighbours = event.data.get("neighbours")
+    record.start_timeout_s = event.data.get("start_timeout_s")
+    record.ran_s = record.has_worked = record.has_restarted = None
 
 
 def _program_intended(repairs: Repairs, event: Event) -> None:
@@ -156,13 +208,22 @@ def _program_ended(repairs: Repairs, event: Event) -> None:
     record.key = ""
     if is_repair:
         record.problem = event.data.get("problem", "")
+        record.has_worked = event.data.get("has_worked")
+        record.ran_s = None if record.start_timeout_s is None else event.at_s
+
+
+def _trial_began(repairs: Repairs, event: Event) -> None:
+    record = repairs[event.data["node"]]
+    _move(record, RepairStage.ON_TRIAL, event)
+    record.has_restarted = event.data.get("has_restarted")
 
 
 def _judged(repairs: Repairs, event: Event) -> None:
     record = repairs[event.data["node"]]
     helped = event.data["helped"]
     _move(record, RepairStage.HELPED if helped else RepairStage.NOT_HELPED, event)
-    record.failed_steps = 0 if helped else max(record.failed_steps, record.step)
+    last_step = record.steps if event.data.get("needs_person") else record.step
+    record.failed_steps = 0 if helped else max(record.failed_steps, last_step)
     if helped and record.has_fault:
         record.cures_s = [*record.cures_s, record.started_s][-RUNS_KEPT:]
 
@@ -171,8 +232,8 @@ def _fault_ended(repairs: Repairs, event: Event) -> None:
     repairs[event.data["node"]].failed_steps = 0
 
 
-def _moves_to(stage: RepairStage) -> Callable[[Repairs, Event], None]:
-    return lambda repairs, event: _move(repairs[event.data["node"]], stage, event)
+def _abandoned(repairs: Repairs, event: Event) -> None:
+    _move(repairs[event.data["node"]], RepairStage.ABANDONED, event)
 
 
 def _move(record: RepairRecord, stage: RepairStage, event: Event) -> None:
@@ -185,8 +246,8 @@ EFFECTS: Mapping[EventKind, Callable[[Repairs, Event], None]] = {
     EventKind.REPAIR_STARTED: _started,
     EventKind.REPAIR_PROGRAM_INTENDED: _program_intended,
     EventKind.REPAIR_PROGRAM_ENDED: _program_ended,
-    EventKind.REPAIR_TRIAL_BEGAN: _moves_to(RepairStage.ON_TRIAL),
+    EventKind.REPAIR_TRIAL_BEGAN: _trial_began,
     EventKind.REPAIR_JUDGED: _judged,
-    EventKind.REPAIR_ABANDONED: _moves_to(RepairStage.ABANDONED),
+    EventKind.REPAIR_ABANDONED: _abandoned,
     EventKind.REPAIR_FAULT_ENDED: _fault_ended,
 }

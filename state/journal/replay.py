@@ -119,7 +119,7 @@ def _action_intended(state: DurableState, event: Event) -> None:
     _note_limit(state, event)
     if kind is not IntentKind.ISOLATE:
         return
-    is_offence = data["by"] == POLICY and not data.get("is_next_step")
+    is_offence = data["by"] == POLICY and not data.get("is_next_step") and not data.get("is_excused")
     offences = (state.nodes[node].offences if node in state.nodes else 0) + is_offence
     times = {"since_s": event.at_s, "isolated_s": event.at_s}
     state.nodes[node] = _record(NodeRecord, event, status=NodeStatus.ISOLATING, offences=offences, **times)
@@ -273,6 +273,7 @@ def _flapping(state: DurableState, event: Event) -> None:
 def _repair_changed(state: DurableState, event: Event) -> None:
     repair_records.EFFECTS[event.kind](state.repairs, event)
     state.actions += event.kind is E.REPAIR_PROGRAM_INTENDED
+    repair_records.note_program_result(state.failed_programs, event)
 
 
 @_on(E.TRIAL_STARTED)

@@ -41,12 +41,14 @@ class IsolationOrder:
         reason: "" to take the reason from the evidence.
         for_s: duration; None for the policy's own.
         approver: the operator who approved an isolation by the policy.
+        for_repair_of: the other server whose repair reaches this one; None if the server is drained for itself.
     """
 
     actor: Actor = POLICY
     reason: str = ""
     for_s: float | None = None
     approver: Actor | None = None
+    for_repair_of: NodeId | None = None
 
 
 @dataclass(frozen=True, slots=True)

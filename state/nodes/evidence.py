@@ -9,6 +9,7 @@ import numpy as np
 from metrics.observation import Bools, NodeId, ServiceId
 from state.governor_inputs import NodeView, ServicePart
 from state.nodes.bad_nodes import BadNodeDetector
+from state.nodes.repair.start_watch import StartWatch
 from state.nodes.workload import Workload
 
 
@@ -73,7 +74,8 @@ class Evidence:
         changes: since when the same nodes serve.
         workload: how much work the nodes of a fleet have.
         renewals_due: isolated nodes whose remaining time is unknown.
-        not_listening: repaired nodes that accept no connections yet.
+        starts: which servers are down or starting.
+        replaced: isolated nodes whose name now belongs to another machine.
         unhealthy_kpis: how many KPIs were persistently outside their limits in the latest tick whose KPIs are known.
         tick_s: length of a tick in plant time.
     """
@@ -84,7 +86,8 @@ class Evidence:
     renewals_due: set[NodeId] = field(default_factory=set)
     unhealthy_kpis: int = 0
     tick_s: float = 1.0
-    not_listening: set[NodeId] = field(default_factory=set)
+    starts: StartWatch = field(default_factory=StartWatch)
+    replaced: frozenset[NodeId] = frozenset()
 
     def bad_clusters(self, part: ServicePart) -> list[int]:
         """The clusters of a service that are confirmed to be bad as a whole."""

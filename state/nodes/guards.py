@@ -483,6 +483,7 @@ class Guard(StrEnum):
     WORSE = Row("worse_since_return", readmission=_is_worse_since_return)
 
     # A repair. The guards of the controller, above, forbid it too.
+    EMPTY_PLACEHOLDER = Row("empty_placeholder", repair=repair_checks.has_empty_placeholder)
     UNSAFE_NAME = Row("unsafe_name", repair=repair_checks.has_unsafe_name)
     REPAIR_NO_HELP = Row("repair_no_help", repair=repair_checks.has_no_step_left)
     LEFT_TO_OPERATOR = Row(
@@ -493,6 +494,17 @@ class Guard(StrEnum):
         "repair_in_deployment", repair=repair_checks.is_in_deployment, exempt=_ORDERED, because=_DECIDED
     )
     SHARED_CAUSE = Row("shared_cause", repair=repair_checks.has_shared_cause, exempt=_ORDERED, because=_DECIDED)
+    REPAIR_GIVEN_UP = Row("repair_given_up", repair=repair_checks.was_given_up, exempt=_ORDERED, because=_DECIDED)
+    NOT_CRASHED = Row("not_crashed", repair=repair_checks.has_not_crashed, exempt=_ORDERED, because=_DECIDED)
+    AWAITS_SUPERVISOR = Row(
+        "awaits_supervisor", repair=repair_checks.awaits_supervisor, exempt=_ORDERED, because=_DECIDED
+    )
+    STARTING = Row("starting", repair=repair_checks.may_be_starting, exempt=_ORDERED, because=_DECIDED)
+    STILL_USED = Row("still_used", repair=repair_checks.is_still_used, exempt=_ORDERED, because=_DECIDED)
+    DRAIN_NOT_JUDGED = Row(
+        "drain_not_judged", repair=repair_checks.awaits_verdict_on_drain, exempt=_ORDERED, because=_DECIDED
+    )
+    MAY_BE_CLIENT = Row("may_be_client", repair=repair_checks.may_follow_client, exempt=_ORDERED, because=_DECIDED)
     OTHER_REPAIR = Row("other_repair", repair=repair_checks.follows_other_repair)
     SERVER_REPAIRS = Row(
         "server_repairs", repair=repair_checks.exceeds_server_repairs, exempt=_ORDERED, because=_DECIDED

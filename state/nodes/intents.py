@@ -26,7 +26,9 @@ def isolate(candidate: Candidate, benefit: BenefitWatch) -> None:
     situation.capacity.begin(draft, view, index, candidate.target_share)
     record = draft.state.nodes.get(node)
     offence = record.offences if record else 0
-    if order.actor == POLICY and not is_next_step:
+    is_starting = situation.evidence.starts.excuses_isolation(node, draft.now_s, draft.now_s)
+    is_excused = order.for_repair_of is not None or (is_starting and offence > 0)
+    if order.actor == POLICY and not is_next_step and not is_excused:
         offence += 1
     window_s = _window_s(candidate) if planned is None else 0.0
     backoff_s = candidate.policy.backoff_s(node, offence, window_s, situation.evidence.tick_s)
@@ -53,6 +55,7 @@ def isolate(candidate: Candidate, benefit: BenefitWatch) -> None:
         **known(service=situation.part.journal_name or None, approved_by=order.approver),
         **({} if planned is None else known(**planned._asdict())),
         **known(to_backup=candidate.has_backup or None),
+        **known(for_repair_of=order.for_repair_of, is_excused=is_excused or None),
         **({} if order.for_s is None else draft.on_clock(until=order.for_s)),
         **_figures_to_judge(candidate, benefit),
     )

@@ -13,9 +13,9 @@ import numpy as np
 from metrics.assessment import Assessment
 from metrics.findings import TrialResult
 from metrics.observation import NodeId, ServiceId
-from state.action import RESTART, Refusal, Reply
+from state.action import RESTART, ProbeServer, Refusal, Reply
 from state.governor_inputs import Draft, NodeView, ServicePart, parts, view_nodes
-from state.journal.records import POLICY, Actor, Intent, IntentKind, NodeStatus
+from state.journal.records import POLICY, Actor, DurableState, Intent, IntentKind, NodeStatus
 from state.machine.event import EventKind
 from state.nodes import precautions
 from state.nodes.bad_nodes import PULLED_MAX, BadNodeDetector
@@ -25,6 +25,9 @@ from state.nodes.evidence import Evidence
 from state.nodes.guards import AllowedActions, Guard
 from state.nodes.isolation import Mode, ServicePolicies, lasting_ticks
 from state.nodes.repair.candidate import RepairCandidate
+from state.nodes.repair.drains import UnitDrains
+from state.nodes.repair.probes import wanted_probes
+from state.nodes.repair.returns import REPLACED
 from state.nodes.service_governance import ServiceGovernance, allowed_in_service, worst_first
 from state.nodes.statuses import StatusKeeper, observed_status
 from state.nodes.verification import ActionVerification
@@ -46,7 +49,7 @@ class NodeGovernance:
         self._maintained: frozenset[str] = frozenset()
         self._services: dict[ServiceId, ServiceGovernance] = {}
         self._view: NodeView | None = None
-        self._replaced: frozenset[str] = frozenset()  # machines whose records are to be deleted
+        self._drains = UnitDrains(policies, self._service_of_node)
         self._latest_tick: tuple[int, float] | None = None  # tick and plant time
         self._latest_step_s: float | None = None  # length of the latest tick
 
@@ -152,23 +155,31 @@ class NodeGovernance:
             self._detector.restart_node(index[node])
 
     def _forget_replaced(self, draft: Draft, view: NodeView) -> None:
-        """Delete the records of machines whose name now belongs to another one, once no action is in flight."""
-        replaced = (self._replaced | view.replaced) & draft.state.nodes.keys()
-        self._replaced = replaced & draft.state.in_flight()
-        for node in sorted(replaced - self._replaced):
-            draft.record(EventKind.NODE_FORGOTTEN, node=node, reason="a new server has the same name")
+        """Delete the records of machines whose name now belongs to another one, once IACE's drain of it has ended.
+
+        A server that comes back from its repair at a new address is still the same one.
+        """
+        state = draft.state
+        replaced = (self.evidence.replaced | (view.replaced - view.servers.repaired)) & state.nodes.keys()
+        drained = {node for node in replaced if view.is_admitted(node) is False and not view.is_drained(node)}
+        self.evidence.replaced = replaced & (state.in_flight() | (drained & state.out_of_service()))
+        for node in sorted(replaced - self.evidence.replaced):
+            draft.record(EventKind.NODE_FORGOTTEN, node=node, reason=REPLACED)
 
     def _notice_flapping(self, draft: Draft, intent: Intent) -> None:
         """Mark a node as flapping if the policy has isolated it too often; only a person can restore it then."""
         record = draft.state.nodes.get(intent.node)
         if record is None or intent.kind is not IntentKind.ISOLATE or record.status is not NodeStatus.ISOLATED:
             return
-        if record.by == POLICY and not record.is_reduced and record.offences >= self._policy.flap_offences:
+        is_for_fault = record.by == POLICY and record.for_repair_of is None
+        if is_for_fault and not record.is_reduced and record.offences >= self._policy.flap_offences:
             draft.record(EventKind.NODE_FLAPPING, node=intent.node, offences=record.offences)
 
     def govern(self, draft: Draft, assessment: Assessment, allowed: AllowedActions) -> None:
         """Confirm bad nodes and start actions; in a storm nothing is confirmed, and refusals name the nodes."""
         view = view_nodes(assessment)
+        if view is not None and view.has_balancer:
+            self.evidence.starts.update(draft, view, self._policies, self._detector, self.evidence.tick_s)
         if view is None or not allowed.armed:
             return
         if not self._detector.suspect.all():
@@ -191,6 +202,7 @@ class NodeGovernance:
         services = {view.topology.cluster_service(cluster) for cluster in self._detector.confirmed_clusters().tolist()}
         services |= {int(view.topology.service_of[index[node]]) for node in view.findings.counts.early_signs}
         services |= set(view.topology.service_of[self._detector.maybe_queued()].tolist())
+        services |= {int(view.topology.service_of[index[node]]) for node in self.evidence.starts.down}
         simulated = {name for name, service in self._services.items() if service.has_dry_run_isolations}
         shifting = {shift.service for shift in state.zones.values()}
         repairing = {record.service for record in state.repairs.values() if record.is_open}
@@ -202,7 +214,7 @@ class NodeGovernance:
         """The governance of a service, with its current policy."""
         policy, service = self._policies.of(part), self._services.get(part.name)
         if service is None:
-            service = self._services[part.name] = ServiceGovernance(policy, part.name, self.evidence)
+            service = self._services[part.name] = ServiceGovernance(policy, part.name, self.evidence, self._drains)
         elif service.policy is not policy:
             service.change_policy(policy)
         return part, service
@@ -306,6 +318,12 @@ class NodeGovernance:
         # Doubts about the evidence stop no drain that an operator orders, but they do stop a repair.
         stopped_by = stopped_by or next(iter(allowed.overruled), None) or (None if allowed.may_repair else Guard.STATE)
         return service.repairs.candidate(draft, part, node, stopped_by)
+
+    def repair_probes(self, state: DurableState) -> dict[NodeId, ProbeServer]:
+        """How each server is to be probed from now on."""
+        if self._view is None or not self._view.has_balancer:
+            return {}
+        return wanted_probes(state, self._view, self._policies, self.evidence)
 
     def start_repair(
         self, candidate: RepairCandidate, actor: Actor, reason: str, *, is_approval: bool

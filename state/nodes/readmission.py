@@ -28,7 +28,6 @@ from metrics.observation import NodeId
 from state.action import IsolateNode, Refusal
 from state.governor_inputs import Draft, NodeView, ServicePart, known, parts
 from state.journal.records import POLICY, Actor, DurableState, IntentKind, NodeRecord, NodeStatus
-from state.journal.repair_records import RepairStage
 from state.machine.event import EventKind, Phase
 from state.nodes import guards, isolation, reduction
 from state.nodes.benefit import NOT_EFFECTIVE, BenefitWatch
@@ -39,11 +38,11 @@ from state.nodes.evidence import Evidence
 from state.nodes.guards import AllowedActions, Guard
 from state.nodes.intents import restore
 from state.nodes.isolation import PROBATION_TICKS, RENEW_BEFORE_S, TICK_MAX_S, IsolationPolicy, ServicePolicies
+from state.nodes.repair import returns as repair_returns
 from state.nodes.return_causes import ReturnCause
 
 PROBATIONS_MAX = 2.0  # longest time on partial load, as a multiple of the shortest probation
 EARNED_SHARES = {TrialResult.RARELY_BAD: 0.5, TrialResult.MOSTLY_GOOD: 0.5, TrialResult.PASSED: 1.0}
-REPAIRED = "its repair has ended"
 
 
 class ReadmissionCandidate(NamedTuple):
@@ -110,7 +109,10 @@ class Readmission:
 
     def _return_of(self, draft: Draft, node: str, allowed: AllowedActions) -> ReturnCandidate:
         """The return of a node that need not prove its health."""
-        return ReturnCandidate(node, draft.state.nodes[node], self.policy, draft.now_s, allowed.forbidden_by)
+        record = draft.state.nodes[node]
+        if node in self._evidence.replaced:  # it was another machine that flapped
+            record = replace(record, flapping=False)
+        return ReturnCandidate(node, record, self.policy, draft.now_s, allowed.forbidden_by)
 
     def _candidates(self, draft: Draft, part: ServicePart, allowed: AllowedActions) -> Iterator[ReadmissionCandidate]:
         """The nodes that may return as soon as the rate allows it."""
@@ -152,6 +154,8 @@ class Readmission:
         has_served = clean >= self._probation_ticks or (clean > 0 and self._may_end_early(draft, view, node))
         if has_served and not may_be_bad:
             draft.record(EventKind.NODE_READMITTED, node=node)
+        elif repair_returns.needs_no_proof(draft, node, view, self._probation_ticks * self._evidence.tick_s):
+            draft.record(EventKind.NODE_READMITTED, node=node, reason=repair_returns.ONLY_FOR_REPAIR)
         elif node in draft.state.left_in:  # it stays in service although it is bad
             draft.record(EventKind.NODE_READMITTED, node=node, reason=NOT_EFFECTIVE)
         elif trial is not None and view.servers.gets_part(index) and allowed.forbidden_by is None:
@@ -171,11 +175,13 @@ class Readmission:
 
     def _return_reason(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> str | None:
         """Why an isolated node may return; None if it stays isolated, which is recorded and renewed if necessary."""
-        if node in draft.state.under_repair():
+        if repair_returns.must_stay_out(draft, node, self._evidence):
             self._stay_for_repair(draft, node, allowed)
             return None
-        after_repair = self._return_after_repair(draft, node, view, allowed)
-        return after_repair or self._usual_return_reason(draft, node, view, allowed)
+        reason = repair_returns.early_return_reason(draft, node, view, self._evidence)
+        if reason is not None and guards.forbid_return(self._return_of(draft, node, allowed)) is None:
+            return reason
+        return self._usual_return_reason(draft, node, view, allowed)
 
     def _usual_return_reason(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> str | None:
         """Why an isolated node may return whose isolation no repair prolongs or ends; None if it may not."""
@@ -197,7 +203,7 @@ class Readmission:
         candidate = replace(
             self._return_of(draft, node, allowed),
             isolated_min_s=0.0
-            if is_new or _is_repaired(draft, node)
+            if is_new or repair_returns.is_repaired(draft, node)
             else self._benefit.min_isolation_s(record, isolated_s),
             is_clean=is_blind or (trusted and clean_s >= clean_min_s),
             clean_s=clean_s,
@@ -212,18 +218,6 @@ class Readmission:
         if refusal.guard != allowed.forbidden_by or allowed.static:
             self._renew_if_due(draft, node, allowed, trusted=trusted)
         return None
-
-    def _return_after_repair(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> str | None:
-        """Why a server may return for the trial of its repair; None if it may not. A QECS node must be clean first."""
-        repair = draft.state.repair_of(node)
-        if repair is None or not _is_repaired(draft, node):
-            return None
-        is_on_trial = repair.stage is RepairStage.ON_TRIAL
-        if view.findings.sees_isolated and draft.state.nodes[node].by == POLICY:
-            return None
-        if guards.forbid_return(self._return_of(draft, node, allowed)) is not None:
-            return None
-        return REPAIRED if is_on_trial else "it was only drained for a repair"
 
     def _stay_for_repair(self, draft: Draft, node: str, allowed: AllowedActions) -> None:
         """Keep a node isolated until its repair is over, however long its isolation was to last."""
@@ -372,15 +366,6 @@ def earned_shares(state: DurableState, with_partial_load: Iterable[NodeId]) -> d
     """The share of its usual load of each of these nodes that gets more than it did at first."""
     records = {node: state.nodes[node] for node in with_partial_load if node in state.nodes}
     return {node: own.earned_share for node, own in records.items() if own.earned_share and _is_on_trial(own)}
-
-
-def _is_repaired(draft: Draft, node: str) -> bool:
-    """Whether a repair has ended the node's isolation; that of an operator only if it was for the repair."""
-    repair = draft.state.repair_of(node)
-    record = draft.state.nodes[node]
-    if repair is None or not repair.ends_isolation(record.isolated_s):
-        return False
-    return record.by == POLICY or (repair.has_own_drain and node not in repair.also)
 
 
 def _is_on_trial(record: NodeRecord) -> bool:

@@ -30,6 +30,7 @@ from state.nodes.isolation import BudgetState, IsolationPolicy, Mode
 from state.nodes.precautions import Precautions
 from state.nodes.readmission import Readmission, returns_in_outage
 from state.nodes.reduction import ReductionWatch
+from state.nodes.repair.drains import UnitDrains
 from state.nodes.repair.service import ServiceRepairs
 from state.nodes.return_causes import ReturnCause
 from state.nodes.sessions import SessionWatch
@@ -47,9 +48,10 @@ class ServiceGovernance:
         policy: that of the service.
         service: its name.
         evidence: counted for all services.
+        drains: drains the servers that a repair reaches, in any service.
     """
 
-    def __init__(self, policy: IsolationPolicy, service: ServiceId, evidence: Evidence) -> None:
+    def __init__(self, policy: IsolationPolicy, service: ServiceId, evidence: Evidence, drains: UnitDrains) -> None:
         self.policy = policy
         self._evidence = evidence
         self._detector = evidence.detector
@@ -60,7 +62,7 @@ class ServiceGovernance:
         self._sessions = SessionWatch(self._benefit)
         self._precautions = Precautions()
         self.readmission = Readmission(policy, evidence, self._benefit)
-        self.repairs = ServiceRepairs(policy, evidence, self._drain_for_repair)
+        self.repairs = ServiceRepairs(policy, evidence, drains)
 
     def change_policy(self, policy: IsolationPolicy) -> None:
         """Apply another policy, since the size of the service has changed."""
@@ -118,10 +120,18 @@ class ServiceGovernance:
             self._start(candidate)
         return refusal
 
-    def _drain_for_repair(self, draft: Draft, part: ServicePart, index: int, order: IsolationOrder) -> Refusal | None:
-        """Drain a node for its repair alone; returns the refusal if a guard forbids that."""
-        origin = Origin.REPAIR if order.actor == POLICY else Origin.OPERATOR
-        return self._propose(Candidate(self._situation(draft, part), index, origin, order=order))
+    def situation_for_repair(self, draft: Draft, part: ServicePart) -> Situation:
+        """What the guards of a drain need to know. The repair itself has passed the guards of the controller."""
+        allowed = allowed_in_service(part.record(draft.state), AllowedActions(armed=True))
+        return self._situation(draft, part, allowed.forbidden_by)
+
+    def drain_for_repair(self, candidate: Candidate) -> None:
+        """Start a drain that has passed the guards."""
+        self._start(candidate)
+
+    def move_sessions_for_repair(self, draft: Draft, part: ServicePart, node: NodeId) -> None:
+        """Close a drained server to its sessions too, where its balancer can."""
+        self._sessions.move_for_repair(draft, part, node)
 
     def foresee(self, draft: Draft, part: ServicePart, index: int, allowed: AllowedActions) -> Refusal | None:
         """What would forbid the isolation of a node that was no candidate in this tick; it changes nothing.

@@ -57,12 +57,23 @@ class SessionWatch:
             if remaining and service and not is_returning and not was_tried and must_move(remaining, service):
                 self._move(draft, part, node, remaining)
 
-    def _move(self, draft: Draft, part: ServicePart, node: NodeId, remaining: Account) -> None:
+    def move_for_repair(self, draft: Draft, part: ServicePart, node: NodeId) -> None:
+        """Move the sessions of a drained server that is about to be restarted, if there are any."""
+        remaining = part.view.findings.remaining_requests(part.view.topology.index[node])
+        was_tried = draft.now_s - self._tried_at.get(node, -math.inf) < RETRY_S
+        if (
+            remaining
+            and not was_tried
+            and node in part.view.servers.with_sessions & draft.state.settled_isolations().keys()
+        ):
+            self._move(draft, part, node, remaining, repaired=node)
+
+    def _move(self, draft: Draft, part: ServicePart, node: NodeId, remaining: Account, **facts: object) -> None:
         key = f"renew-{draft.state.actions + 1}"
         until_s = draft.state.nodes[node].until_s
         self._tried_at[node] = draft.now_s
         self._benefit.note_session_move(draft, part, node, remaining)
         figures = {"failed": round(remaining.bad), "requests": round(remaining.requests)}
-        draft.record(EventKind.MAINTENANCE_INTENDED, node=node, **figures)
+        draft.record(EventKind.MAINTENANCE_INTENDED, node=node, **figures, **facts)
         draft.record(EventKind.RENEWAL_INTENDED, key=key, node=node, until_s=until_s)
         draft.act(IsolateNode(key, node, until_s - draft.now_s, moves_sessions=True))

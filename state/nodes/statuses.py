@@ -15,7 +15,7 @@ from metrics.observation import NodeId, ServiceId, ServiceNaming
 from state.action import Refusal
 from state.governor_inputs import Draft, NodeView
 from state.journal.records import OUT, POLICY, DurableState, NodeRecord, NodeStatus
-from state.journal.repair_records import UNDER_WAY, RepairRecord, RepairStage
+from state.journal.repair_records import UNDER_WAY, FailedProgram, RepairRecord, RepairStage
 from state.nodes.evidence import Evidence
 from state.nodes.guards import AllowedActions, Guard
 from state.nodes.intents import APPROVAL_MAX_S
@@ -113,7 +113,16 @@ class StatusKeeper:
             requests={**_repair_requests(servers, view), **state.requests},
             zones=dict(state.zones),
             exemptions=dict(state.exemptions),
+            failed_programs=tuple(item for item in state.failed_programs.values() if self._is_configured(item, view)),
         )
+
+    def _is_configured(self, program: FailedProgram, view: NodeView | None) -> bool:
+        """Whether the service of a program still exists, and has such a step; that is assumed before the first tick."""
+        if view is None:
+            return True
+        service = view.topology.naming.full(program.service)
+        repair = self._policies.of_size(service, 1).repair if service in view.topology.services else None
+        return repair is not None and program.step <= len(repair.steps) and bool(program.step or repair.evidence)
 
     def _servers(self, draft: Draft, view: NodeView, foresee: Foresight) -> dict[NodeId, ServerStatus]:
         """The servers of the tick that are neither simply healthy nor simply without data, as thousands may be."""
@@ -290,6 +299,7 @@ def _with_record(status: ServerStatus, record: NodeRecord) -> ServerStatus:
         by=record.by,
         offences=record.offences,
         is_flapping=record.flapping,
+        for_repair_of=None if record.status is NodeStatus.HEALTHY else record.for_repair_of,
         has_backup=status.has_backup or bool(record.to_backup),
         was_reduced=record.status is NodeStatus.PROBATION and record.weight_share is not None,
     )

@@ -3,36 +3,44 @@
 import getpass
 import json
 import os
+import pwd
 import re
-import socket
 import subprocess
 import sys
+import tempfile
 import tomllib
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 from real_servers import free_port
-from repository import DOCS
+from repository import DOCS, ROOT
 from waiting import until
 
 from controller.config import loader
 from controller.config.service_texts import annotation_problem
-from controller.loop import repair_programs
-from controller.loop.repair_programs import RepairPrograms, arguments
+from controller.loop.repair import programs as repair_programs, runner
+from controller.loop.repair.programs import RepairPrograms, arguments
 from metrics.errors import ConfigInvalidError
 from state.action import RunProgram
-from state.governor_inputs import ProgramEnded, ServerListens
+from state.governor_inputs import ProgramEnded
 
+MANUAL = (DOCS / "repair.md").read_text(encoding="utf-8")
+USER = pwd.getpwuid(os.geteuid()) if os.geteuid() else pwd.getpwnam("nobody")  # in place of the user iace
+AS_USER = (
+    ()
+    if os.geteuid()
+    else ("setpriv", f"--reuid={USER.pw_uid}", f"--regid={USER.pw_gid}", "--clear-groups", "--no-new-privs")
+)
 EXAMPLES = {
     command[0]: command
-    for text in re.findall(r"```toml\n(.*?)```", (DOCS / "repair.md").read_text(encoding="utf-8"), re.DOTALL)
+    for text in re.findall(r"```toml\n(.*?)```", MANUAL, re.DOTALL)
     if (command := tomllib.loads(text)["repair"]["command"])
 }
 
 
 def program(*command, address="", timeout_s=60.0):
-    return RunProgram("repair-1", command, "shop/web3", "shop", address, timeout_s, 60.0)
+    return RunProgram("repair-1", command, "shop/web3", "shop", address, timeout_s)
 
 
 def python(code, **fields):
@@ -70,10 +78,10 @@ def test_a_program_is_killed_at_its_time_limit(tmp_path):
 
 
 def test_output_is_limited(tmp_path, monkeypatch):
-    """The journal gets its end."""
+    """The result has its end."""
     monkeypatch.setattr(repair_programs, "OUTPUT_MAX_BYTES", 10_000)
-    ended = run(tmp_path, python("print('x' * 100_000)"))
-    assert (len(ended.output), Path(ended.output_file).stat().st_size) == (repair_programs.JOURNAL_BYTES, 10_000)
+    ended = run(tmp_path, python("print('x' * 100_000, end='')"))
+    assert (len(ended.output), Path(ended.output_file).stat().st_size) == (runner.TAIL_BYTES, 10_000)
 
 
 def test_a_server_that_the_program_starts_keeps_running(tmp_path):
@@ -83,18 +91,73 @@ def test_a_server_that_the_program_starts_keeps_running(tmp_path):
     assert (ended.exit_code, ended.problem) == (0, "")
 
 
-def test_a_port_shows_when_its_server_is_up_again(tmp_path):
-    """Not every balancer has health checks."""
-    port, programs, reports = free_port(), RepairPrograms(tmp_path / "repairs"), []
-    wait = f"import os, time\nwhile not os.path.exists({str(tmp_path / 'stopped')!r}): time.sleep(0.02)"
-    with socket.create_server(("127.0.0.1", port)) as server:
-        programs.start(python(wait, address=f"127.0.0.1:{port}"))
-        server.accept()[0].close()
-    (tmp_path / "stopped").touch()
-    until(lambda: reports.extend(programs.reports()) or len(reports) == 2)
-    with socket.create_server(("127.0.0.1", port)):
-        until(lambda: reports.extend(programs.reports()) or len(reports) == 3)
-    assert [report.is_listening for report in reports if isinstance(report, ServerListens)] == [False, True]
+def after_file(path, code):
+    """Code that waits for a file first."""
+    return f"import os, time\nwhile not os.path.exists({str(path)!r}): time.sleep(0.01)\n{code}"
+
+
+def test_the_output_of_such_a_server_is_limited_and_private(tmp_path, monkeypatch):
+    """Its writes still succeed."""
+    monkeypatch.setattr(repair_programs, "OUTPUT_MAX_BYTES", 10_000)
+    server = after_file(tmp_path / "go", f"print('x' * 1_000_000, flush=True); os.mkdir({str(tmp_path / 'done')!r})")
+    ended = run(tmp_path, python(f"import os\nif os.fork(): os._exit(0)\n{server}"))
+    (tmp_path / "go").touch()
+    until((tmp_path / "done").exists)
+    assert Path(ended.output_file).stat().st_size == 10_000
+    assert {file.stat().st_mode & 0o777 for file in (tmp_path / "repairs").iterdir()} == {0o600}
+
+
+def test_a_program_does_not_inherit_secrets(tmp_path, monkeypatch):
+    """It keeps the other variables."""
+    for name in ("IACE_NOTIFY__URL", "PGPASSWORD", "AWS_SECRET_ACCESS_KEY", "AWS_PROFILE"):
+        monkeypatch.setenv(name, "marked")
+    monkeypatch.setenv("DATABASE", "postgresql://iace:marked@db/iace")
+    ended = run(
+        tmp_path, python("import os; print(*(name for name, value in os.environ.items() if 'marked' in value))")
+    )
+    assert ended.output == "AWS_PROFILE"
+
+
+@pytest.mark.parametrize(
+    ("code", "problem"),
+    [
+        ("pass", ""),
+        ("os._exit(3)", "it ended with exit code 3"),
+        ("os.kill(os.getppid(), 15)", ""),
+        ("os.kill(os.getppid(), 9)", repair_programs.INTERRUPTED),
+    ],
+)
+def test_the_next_controller_learns_the_result(tmp_path, code, problem):
+    """It waits while the program runs. The process beside the program outlasts a SIGTERM."""
+    RepairPrograms(tmp_path).start(python(after_file(tmp_path / "go", code)))
+    successor = RepairPrograms(tmp_path)
+    assert list(successor.reports(["repair-1", "repair-elsewhere"])) == []
+    (tmp_path / "go").touch()
+    until(lambda: list(successor.reports(["repair-1"])))
+    assert [ended.problem for ended in successor.reports(["repair-1"])] == [problem]
+
+
+@pytest.mark.proof
+def test_the_time_limit_outlasts_a_killed_controller(tmp_path):
+    """The shipped unit leaves the process alone that enforces it."""
+    hanging = python("import time; time.sleep(60)", timeout_s=1.0)
+    controller = (
+        "import os, pathlib; from controller.loop.repair.programs import RepairPrograms, RunProgram\n"
+        f"RepairPrograms(pathlib.Path({str(tmp_path)!r})).start({hanging!r})\n"
+        "os.kill(os.getpid(), 9)"
+    )
+    assert subprocess.run([sys.executable, "-c", controller], check=False).returncode == -9
+    successor = RepairPrograms(tmp_path)
+    until(lambda: list(successor.reports(["repair-1"])))
+    assert ["time limit" in ended.problem for ended in successor.reports(["repair-1"])] == [True]
+    assert "KillMode=process" in (ROOT / "deploy" / "iace.service").read_text().splitlines()
+
+
+def test_a_program_runs_without_room_for_its_files(tmp_path):
+    """Its own controller still gets the result."""
+    (tmp_path / "repairs").touch()
+    ended = run(tmp_path, python("print('done')"))
+    assert (ended.exit_code, ended.output, ended.output_file) == (0, "done", "")
 
 
 def test_only_the_configuration_file_names_programs():
@@ -121,46 +184,62 @@ def started(stack, *command):
     stack.callback(process.terminate)
 
 
-def test_the_example_for_supervisord_restarts_a_process(tmp_path, need_programs):
-    """The process has another id afterwards."""
+@pytest.fixture
+def folder():
+    """One that other users can read."""
+    with tempfile.TemporaryDirectory() as path:
+        Path(path).chmod(0o755)
+        yield Path(path)
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize(("has_permission", "group"), [(True, ""), (True, "shop"), (False, "")])
+def test_the_example_for_supervisord_restarts_a_process(folder, need_programs, has_permission, group):
+    """It runs without privileges, and works with the permissions that the manual names, but not with Debian's."""
     need_programs("supervisord", "supervisorctl")
-    config, port, ids = tmp_path / "supervisord.conf", free_port(), tmp_path / "ids"
+    if not has_permission and not AS_USER:
+        pytest.skip("only root can start supervisord as another user than the program's")
+    config, ids = folder / "supervisord.conf", folder / "ids"
+    permissions = "\n".join(re.findall(r"`(ch(?:own|mod)=.*?)`", MANUAL)).replace(
+        "root:iace", f"{os.geteuid()}:{USER.pw_gid}"
+    )
     config.write_text(
-        f"[supervisord]\nnodaemon=true\nlogfile={tmp_path}/log\npidfile={tmp_path}/pid\nchildlogdir={tmp_path}\n"
-        f"[inet_http_server]\nport=127.0.0.1:{port}\n[supervisorctl]\nserverurl=http://127.0.0.1:{port}\n"
+        f"[supervisord]\nnodaemon=true\nlogfile={folder}/log\npidfile={folder}/pid\nchildlogdir={folder}\n"
+        f"[unix_http_server]\nfile={folder}/socket\n{permissions if has_permission else 'chmod=0700'}\n"
+        f"[supervisorctl]\nserverurl=unix://{folder}/socket\n"
         "[rpcinterface:supervisor]\nsupervisor.rpcinterface_factory=supervisor.rpcinterface:make_main_rpcinterface\n"
         f"[program:web3]\ncommand=sh -c 'echo $$ >>{ids}; exec sleep 300'\n"
+        + (f"[group:{group}]\nprograms=web3\n" if group else "")
     )
+    *command, name = (str(config) if word.endswith(".conf") else word for word in EXAMPLES["supervisorctl"])
     with ExitStack() as stack:
         started(stack, "supervisord", "-c", config)
         until(ids.exists)
-        ended = run(
-            tmp_path, program(*(str(config) if word.endswith(".conf") else word for word in EXAMPLES["supervisorctl"]))
-        )
-        assert ended.exit_code == 0, ended.output
-        until(lambda: len(set(ids.read_text().split())) == 2)
+        ended = run(folder, program(*AS_USER, *command, f"{group}:{name}" if group else name))
+        assert (not ended.problem) == has_permission, ended.output
+        until(lambda: len(set(ids.read_text().split())) == 1 + has_permission)
 
 
-def test_the_example_for_ssh_reaches_the_servers_host(tmp_path, need_programs):
-    """The test's sshd only prints the command that it gets."""
+@pytest.mark.proof
+def test_the_example_for_ssh_reaches_the_servers_host(folder, need_programs):
+    """It runs without privileges. The test's sshd only prints the command that it gets."""
     need_programs("ssh", "sshd", "ssh-keygen")
-    port, key, server, client = free_port(), tmp_path / "key", tmp_path / "sshd_config", tmp_path / "ssh_config"
+    port, key, server, client = free_port(), folder / "key", folder / "sshd_config", folder / "ssh_config"
     subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", key], check=True)
+    os.chown(key, USER.pw_uid, USER.pw_gid)
     server.write_text(
         f"ListenAddress 127.0.0.1:{port}\nHostKey {key}\nAuthorizedKeysFile {key}.pub\nStrictModes no\nPidFile none\n"
         'PasswordAuthentication no\nUsePAM yes\nForceCommand echo "$SSH_ORIGINAL_COMMAND"\n'
     )
-    (tmp_path / "known").write_text(f"[127.0.0.1]:{port} {key.with_suffix('.pub').read_text()}")
-    client.write_text(
-        f"Port {port}\nUser {getpass.getuser()}\nIdentityFile {key}\nUserKnownHostsFile {tmp_path}/known\n"
-    )
+    (folder / "known").write_text(f"[127.0.0.1]:{port} {key.with_suffix('.pub').read_text()}")
+    client.write_text(f"Port {port}\nUser {getpass.getuser()}\nIdentityFile {key}\nUserKnownHostsFile {folder}/known\n")
     if os.geteuid() == 0:
         Path("/run/sshd").mkdir(exist_ok=True)  # which root's sshd needs, and its service would make
-    command = [str(client) if word.endswith("ssh_config") else word for word in EXAMPLES["ssh"]]
+    command = [*AS_USER, *(str(client) if word.endswith("ssh_config") else word for word in EXAMPLES["ssh"])]
     with ExitStack() as stack:
         started(stack, "/usr/sbin/sshd", "-D", "-f", server)
-        until(lambda: run(tmp_path, program(*command, address=f"127.0.0.1:{port}")).exit_code == 0)
-        ended = run(tmp_path, program(*command, address=f"127.0.0.1:{port}"))
+        until(lambda: run(folder, program(*command, address=f"127.0.0.1:{port}")).exit_code == 0)
+        ended = run(folder, program(*command, address=f"127.0.0.1:{port}"))
     assert ended.output.splitlines()[-1] == "sudo systemctl restart shop"
 
 

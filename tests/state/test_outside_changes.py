@@ -232,11 +232,14 @@ def test_a_node_restored_by_others_goes_on_probation(stage):
 
 
 def test_a_machine_that_takes_over_a_name_starts_with_a_clean_record(stage):
-    """Isolation and offences belong to the machine that had the name before."""
+    """Isolation and offences belong to the machine that had the name before, so its drain ends first."""
     assert stage.state.nodes["n3"].offences
     stage.replaced.add("n3")
+    stage.make_good("n3")
     stage.tick()
-    assert "n3" not in stage.state.nodes
+    stage.replaced.clear()
+    stage.tick(2)
+    assert ("n3" in stage.state.nodes, "n3" in stage.plant.out) == (False, False)
 
 
 def test_a_node_restored_before_its_verification_is_no_failure(stage):

@@ -54,7 +54,7 @@ def test_a_restart_returns_the_full_capacity_at_once(repaired, fault):
     full = next(event for event in fleet.of(E.PROBATION_ADVANCED) if event.data["earned_share"] == 1.0)
     programs = fleet.of(E.REPAIR_PROGRAM_ENDED)
     assert full.at_s - proof.at_s <= 45.0 + sum(event.data["took_s"] for event in programs)
-    assert [event.data["output"] for event in programs] == ["dump is done", "restart is done"]
+    assert [event.data.get("output") for event in programs] == [None, None]
 
 
 def test_steps_escalate_and_none_is_repeated(repaired_soon):
@@ -274,7 +274,7 @@ def test_a_repair_runs_once_whenever_the_controller_is_killed(repaired_soon, las
 
 @pytest.mark.parametrize(
     ("address", "guard"),
-    [("-oProxyCommand=x:80", "unsafe_name"), ("a;reboot:80", "unsafe_name"), ("web3:80", "serves_elsewhere")],
+    [("-oProxyCommand=x:80", "unsafe_name"), ("a;reboot:80", "unsafe_name"), ("web3:80", "budget_fraction")],
 )
 def test_an_address_may_forbid_a_repair(repaired_soon, address, guard):
     """Not even an operator's order passes these guards."""
@@ -383,14 +383,52 @@ def test_a_lower_weight_does_not_count_as_the_drain_for_a_repair(repaired_soon):
     assert (fleet.submit(Repair("web2")).guard, fleet.of(E.REPAIR_STARTED)) == ("budget_cluster", [])
 
 
-def test_a_program_that_cannot_start_is_followed_by_the_next_step(repaired_soon):
-    """The server gets no trial between the two."""
+@pytest.mark.proof
+def test_a_program_that_cannot_start_is_a_problem_of_iace(repaired_soon):
+    """No further step follows, and the status and a message have the problem until the program has worked."""
     fleet = repaired_soon(further_commands=[["reboot"]])
     fleet.not_started["restart"] = {"problem": "not found"}
     fleet.servers.suffer(ERRORS, "web2")
-    assert fleet.until_event(E.REPAIR_JUDGED).data["helped"] is False
-    fleet.ticks(5)
-    assert (fleet.calls, fleet.of(E.RESTORATION_INTENDED)) == ([("reboot", "web2", True)], [])
+    fleet.until_event(E.REPAIR_ABANDONED)
+    fleet.restart()
+    fleet.ticks(10)
+    assert (fleet.calls, fleet.of(E.REPAIR_JUDGED)) == ([], [])
+    notices = Notices(fleet.daemon, {})
+    for now_s in (0.0, 10.0):
+        notices.follow(fleet.daemon.state(), now_s)
+    assert "not found" in {r.sample.alert: r.sample.description for r in notices.reports}["IaceRepairProgramFailed"]
+    fleet.not_started.clear()
+    assert fleet.submit(Repair("web2")).accepted
+    fleet.until_event(E.REPAIR_TRIAL_BEGAN)
+    assert "IaceRepairProgramFailed" not in [problem["alert"] for problem in fleet.daemon.state()["problems"]]
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("last", [E.REPAIR_STARTED, E.REPAIR_PROGRAM_INTENDED])
+def test_no_drain_is_left_at_a_new_address(repaired_soon, last):
+    """After the program it is the same server, and gets its verdict. Before the program it is another one."""
+    fleet = repaired_soon(settings={"isolation": {"probation_ticks": 5}})
+    fleet.servers.suffer(ERRORS, "web2")
+    fleet.until_event(last)
+    fleet.cure("web2")
+    fleet.servers.fields["web2"] = {"address": "moved:80"}
+    fleet.ticks(35)
+    verdicts = [event.data["helped"] for event in fleet.of(E.REPAIR_JUDGED)]
+    assert (fleet.calls, verdicts) == (([], []) if last is E.REPAIR_STARTED else (RESTARTED, [True]))
+    assert not fleet.servers.named["web2"].drained
+
+
+@pytest.mark.proof
+def test_a_crashed_server_is_repaired_after_a_wait_for_its_supervisor(repaired_soon):
+    """The status says why IACE waits, and asks for a person if the server stays down."""
+    fleet = repaired_soon(start_timeout_s=15)
+    fleet.effects = {}
+    fleet.servers.suffer(Fault(is_down=True), "web2")
+    fleet.ticks(14)
+    assert (fleet.calls, fleet.node("web2")["repair"]["guard"]) == ([], "awaits_supervisor")
+    assert fleet.until_event(E.REPAIR_JUDGED, 40).data["helped"] is False
+    fleet.ticks(25)
+    assert (fleet.calls, fleet.node("web2")["repair"]["needs_person"]) == (RESTARTED, True)
 
 
 def test_a_missing_program_for_the_evidence_does_not_stop_the_repair(repaired_soon):

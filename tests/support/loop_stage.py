@@ -140,6 +140,10 @@ class LoopStage:
         """Give an operator's command, and return the answer."""
         return self.submit(Commanded(command, by, "because")).answer
 
+    def use_programs(self, programs) -> None:
+        """Let these `SimulatedPrograms` run the programs of repairs; without any, each is withheld."""
+        self._loop.programs = programs
+
     def restart(self) -> None:
         """Continue with a new governor from the journal."""
         self._loop.governor = Governor(self.settings, restored(self.state.as_plain(), daemon=True))

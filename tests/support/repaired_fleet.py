@@ -6,6 +6,7 @@ from child_process import Governing
 from governed_queues import BY_COUNTERS
 from loop_stage import DEADLINE_S
 from queueing_servers import HEALTHY, Service, SimulatedHAProxy
+from simulated_programs import SimulatedPrograms
 
 from controller.config import loader
 from controller.fleet.detection.by_counters import BalancerEvidence
@@ -13,6 +14,7 @@ from controller.fleet.services import Services
 from controller.loop.lifecycle import plant_connection
 from controller.loop.plants.fleet_plant import FleetPlant
 from controller.system.clock import SteadyClock, SystemClock
+from state.action import Readiness
 from state.governor_inputs import ProgramEnded
 from state.machine.event import EventKind
 
@@ -35,6 +37,17 @@ class Servers(SimulatedHAProxy):
     def __init__(self, service):
         super().__init__(service)
         self.down, self.streams, self.fields = set(), {}, {}
+        self._stopped_until_s = {}
+
+    def stop_briefly(self, name):
+        """Let a server refuse probes while a program restarts it; its health check misses that."""
+        self._stopped_until_s[name] = self.now_s + PROGRAM_S
+
+    def readiness(self, name):
+        """What a probe of a server finds."""
+        if name in self.down or self.now_s < self._stopped_until_s.get(name, 0.0):
+            return Readiness.REFUSES
+        return Readiness.FAILS if self.named[name].fault.errors else Readiness.ANSWERS
 
     def nodes(self, *_):
         return [
@@ -73,7 +86,7 @@ class RepairedFleet(Governing):
         monkeypatch.setattr(SteadyClock, "now_s", lambda _: EPOCH_S + self.servers.now_s)
         monkeypatch.setattr(plant_connection, "make_plant", self._make_plant)
         monkeypatch.setattr(plant_connection, "make_lease_keeper", lambda *_: None)
-        monkeypatch.setattr(plant_connection, "RepairPrograms", lambda _: _Programs(self))
+        monkeypatch.setattr(plant_connection, "RepairPrograms", self._make_programs)
         monkeypatch.setattr(plant_connection.cleanup, "ReadmissionProcess", lambda *_, **__: None)
         super().__init__(directory)
         self.governing()
@@ -117,26 +130,15 @@ class RepairedFleet(Governing):
         """The guards that have refused a repair so far."""
         return [event.data["guard"] for event in self.of(EventKind.REPAIR_BLOCKED)]
 
+    def _make_programs(self, _directory):
+        return SimulatedPrograms(lambda: self.servers.now_s, self._run_program, self.servers.readiness)
 
-class _Programs:
-    """Stands in for the programs of one controller; their results are lost with it."""
-
-    def __init__(self, fleet):
-        self._fleet, self._running = fleet, []
-
-    def start(self, program, **_):
-        servers, name = self._fleet.servers, program.command[0]
-        if name in self._fleet.not_started:
-            ended = ProgramEnded(program.key, has_run=False, **self._fleet.not_started[name])
-            self._running.append((servers.now_s, ended))
-            return
-        is_drained = next(server.drained for server in servers.servers if server.name == program.node)
-        self._fleet.calls.append((name, program.node, is_drained))
-        self._fleet.effects.get(name, lambda _: None)(program.node)
-        self._running.append(
-            (servers.now_s + PROGRAM_S, ProgramEnded(program.key, 0, PROGRAM_S, output=f"{name} is done"))
-        )
-
-    def reports(self):
-        while self._running and self._running[0][0] <= self._fleet.servers.now_s:
-            yield self._running.pop(0)[1]
+    def _run_program(self, program):
+        name = program.command[0]
+        if name in self.not_started:
+            return ProgramEnded(program.key, has_run=False, **self.not_started[name])
+        self.calls.append((name, program.node, self.servers.named[program.node].drained))
+        if program.key.startswith("repair"):
+            self.servers.stop_briefly(program.node)
+        self.effects.get(name, lambda _: None)(program.node)
+        return ProgramEnded(program.key, 0, PROGRAM_S, output=f"{name} is done")

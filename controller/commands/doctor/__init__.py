@@ -13,6 +13,7 @@ from controller.commands.doctor import fleet_checks, own_checks
 from controller.commands.doctor.log_check import check_log
 from controller.commands.doctor.own_checks import fetch, shared_journal
 from controller.commands.doctor.readings import Doctor
+from controller.commands.doctor.repair_check import check_repair
 from controller.commands.plant_options import balancer_overrides
 from controller.config import loader as configuration
 from controller.fleet.balancers.kind import MissingLogError
@@ -43,9 +44,10 @@ def examine(options: argparse.Namespace) -> int:
 def _irrelevant_checks(doctor: Doctor) -> set[str]:
     """The checks that the text leaves out, since they are about something that this installation does not have."""
     plant = doctor.config.plant
+    names = set() if doctor.config.repair_steps else {"repair"}
     if plant.kind != "fleet":
-        return set()
-    names = {"plant"}  # a fleet has checks of other names
+        return names
+    names.add("plant")  # a fleet has checks of other names
     if doctor.options.prometheus is None:
         names.add("prometheus")
     if plant.url is None:
@@ -131,4 +133,5 @@ CHECKS: Mapping[str, tuple[Callable[[Doctor], str], *tuple[str, ...]]] = {
     "fleet.traffic": (fleet_checks.check_traffic, *_SURVEYED, "fleet.servers"),
     "fleet.load": (fleet_checks.check_load, *_SURVEYED),
     "fleet.quiet": (fleet_checks.check_quiet, *_SURVEYED),
+    "repair": (check_repair,),
 }

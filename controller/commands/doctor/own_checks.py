@@ -42,12 +42,7 @@ _DEADLINE_S = 5.0
 
 
 def check_permissions(doctor: Doctor) -> str:
-    """Check that the data directory can be written and has room, and that the programs of repairs can be run."""
-    config = doctor.config
-    for repair in (config.repair, *map(config.repair_of, config.services)):
-        for command in filter(None, (repair.command, repair.evidence_command, *repair.further_commands)):
-            to_do = f"install it, or make it executable for uid {os.geteuid()}"
-            require(shutil.which(command[0]), f"the repair program {command[0]} cannot be run", to_do)
+    """Check that the data directory can be written and has room."""
     directory = doctor.options.data_dir
     existing = next(path for path in (directory, *directory.absolute().parents) if path.exists())
     writable = f"chown it to uid {os.geteuid()}, or choose another --data-dir"

@@ -121,6 +121,8 @@ def _out(node: OutFields, *, is_fleet: bool) -> Iterator[RenderableType]:
     isolated_by = _isolated_by(node)
     if not isolated_by:
         yield line(f"{name} is out of service: {(note and note.get('text')) or node.get('why')}")
+        if note and (repair := node.get("repair")):  # `why` has it already
+            yield line(repair["text"], indent=4)
         return
     yield line(f"{name} is isolated {isolated_by}")
     suffix = _FOUND if is_fleet and node.get("by") == POLICY and node.get("reason") else ""

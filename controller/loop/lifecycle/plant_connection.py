@@ -32,7 +32,7 @@ from controller.loop.plant_time import PlantTime
 from controller.loop.plants.factory import make_lease_keeper, make_plant
 from controller.loop.plants.wrappers import BoundedPlant, MeteredPlant, ReadOnlyPlant
 from controller.loop.publisher import Publisher
-from controller.loop.repair_programs import RepairPrograms
+from controller.loop.repair.programs import RepairPrograms
 from controller.plant import Plant, PlantInfo
 from controller.system.clock import Clock, SteadyClock, SystemClock, VirtualClock
 from controller.system.data_dir import REPAIRS, settle_run

@@ -359,12 +359,16 @@ class FleetPlant(Plant):
         self._present = {"reduced": reduced, "reweighted": reweighted, "has_backup": has_backup}
         self._drain_problems = {own.name: own.drain_problem for own in members if own.drain_problem}
         self._open_requests = {own.name: own.open_requests for own in members if own.open_requests and not own.held}
+        failing = [member for member in in_use if member.passes_check is False and not member.held]
         self._present |= {
             "addresses": {member.name: member.address for member in in_use if member.address},
             "open_requests": self._open_requests if self._actuator.reports_open_requests else None,
-            "failing_check": frozenset(m.name for m in in_use if m.drained and m.passes_check is False),
             "with_sessions": frozenset(member.name for member in in_use if member.keeps_sessions),
             "in_maintenance": frozenset(member.name for member in in_use if member.is_in_maintenance),
+            "failing_check": frozenset(member.name for member in failing),
+            "stopped": frozenset(member.name for member in failing if not member.still_runs),
+            "hanging_check": frozenset(member.name for member in failing if member.check_hangs),
+            "keeping_clients": frozenset(m.name for m in in_use if m.keeps_clients and not m.goes_by_times),
             "repaired": frozenset(self._warm_ups_s),
         }
         self._moving_clients = frozenset(own.name for own in members if own.drain_moves_clients)

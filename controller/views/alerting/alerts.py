@@ -20,7 +20,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
-from controller.views.report.event_text import named, refused_action, times
+from controller.views.report.event_text import failed_program_text, named, refused_action, times
 from metrics.kpi import CATALOGUE, EVERY_KPI, Kpi, KpiStatus, Limit, Side
 from metrics.number_text import percent, quantity
 from metrics.shell_text import iace_command, with_name
@@ -479,6 +479,18 @@ def _failed_repairs(now: LiveStatus) -> Matches:
             yield {"subject": name, "server": name, "names": name, "since_s": now.unix_s(server.repair.since_s)}
 
 
+def _failed_programs(now: LiveStatus) -> Matches:
+    for program in now.decided.failed_programs:
+        step = ("--step", str(program.step)) if program.step > 1 else ()
+        test = iace_command("repair", program.node, *step, "--reason", "TEXT")
+        yield {
+            "subject": f"{program.service} {f'step {program.step}' if program.step else 'evidence'}".strip(),
+            "what": failed_program_text(program),
+            "to_do": f"Correct the program or its permissions, then test it: {test}",
+            "since_s": now.unix_s(program.since_s),
+        }
+
+
 def _of_service(fault: SharedFault, now: LiveStatus) -> dict[str, str]:
     """The common values of faults that servers of a service share; the service is named if there are several."""
     short = now.decided.naming.short(fault.service)
@@ -547,6 +559,7 @@ CHECKS: Mapping[str, Callable[[LiveStatus], Matches]] = {
     "IaceHealingExhausted": lambda now: when(now.metrics.healing_exhausted),
     "IaceRollbackFailed": _rollback_failed,
     "IaceRepairFailed": _failed_repairs,
+    "IaceRepairProgramFailed": _failed_programs,
     "IaceGravityWell": _bad,
     "IaceNodeIsolated": _out,
     "IaceTrafficReduced": _reduced,

@@ -38,6 +38,7 @@ BAD, BLOCKED, APPROVAL = "IaceGravityWell", "IaceIsolationBlocked", "IaceApprova
 ISOLATED, OUT_LONG, REDUCED = "IaceNodeIsolated", "IaceNodeOutLong", "IaceTrafficReduced"
 COMMON_CAUSE = "IaceCommonCause"
 REPAIR_FAILED = "IaceRepairFailed"
+PROGRAM_FAILED = "IaceRepairProgramFailed"
 _NO_DATA = "there are no data about it"
 _OF_SERVERS = (BAD, BLOCKED, APPROVAL, ISOLATED, OUT_LONG, REDUCED, COMMON_CAUSE, REPAIR_FAILED)
 _OF_SERVICES = (
@@ -244,7 +245,7 @@ class Notices:
                 reported.setdefault(key, []).append(notice.alert)
 
         def is_new(key: str, notice: Notice) -> bool:
-            has_rule = not notice.is_of_controller  # other problems have metrics of their own
+            has_rule = not notice.is_of_controller or notice.alert == PROGRAM_FAILED  # others have their own metrics
             return has_rule and not notice.is_covered_by(reported.get(key, ()))
 
         due = sorted(self.due(is_new, now_s), key=lambda keys: -_urgency(self.by_key[keys[0]].alert))
@@ -309,10 +310,13 @@ def _continued(notice: Notice, current: Notice) -> Notice:
 
 
 def _of_controller(state: StateFields, now_s: float) -> Iterator[tuple[str, Notice]]:
-    """The critical problems that concern no single server or service."""
+    """The critical problems that concern no single server or service, and repair programs that fail."""
     for problem in state["problems"]:
         alert, subject = problem["alert"], problem["subject"]
-        if problem["severity"] == Severity.CRITICAL and alert not in (*_OF_SERVERS, *_OF_SERVICES):
+        if alert == PROGRAM_FAILED:
+            notice = Notice(alert, subject, "", now_s, now_s, problem["what"], problem["to_do"], wait_s=TOGETHER_S)
+            yield f"{alert} {subject}", notice
+        elif problem["severity"] == Severity.CRITICAL and alert not in (*_OF_SERVERS, *_OF_SERVICES):
             yield f"{alert} {subject}", Notice(alert, subject, subject, now_s, now_s, problem["what"], problem["to_do"])
 
 

@@ -104,9 +104,9 @@ def as_text(document: Explanation) -> str:
 def _outputs(events: Sequence[EventFields]) -> Iterator[str]:
     for event in events:
         data = event["data"]
-        if event["kind"] == EventKind.REPAIR_PROGRAM_ENDED and "output" in data:
+        if event["kind"] == EventKind.REPAIR_PROGRAM_ENDED and data.keys() & {"output", "output_file"}:
             yield printable(f"{data['purpose']}, step {data['step']}: {data.get('output_file', '')}")
-            yield from (f"  {visible(line)}" for line in data["output"].splitlines())
+            yield from (f"  {visible(line)}" for line in data.get("output", "").splitlines())
 
 
 def saved_text(saved: SavedIncident) -> str:

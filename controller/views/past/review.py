@@ -9,10 +9,12 @@ from itertools import pairwise
 from controller.views.past.disturbances import BadTime, bad_times, failing_times
 from controller.views.past.episodes import ROUTINE, Episode, episodes_by_server
 from controller.views.past.events import PastEvent
+from controller.views.past.repairs import failed_programs
 from controller.views.past.service_counts import Course, Instant, StoredCounts, service_of_server
 from controller.views.report.isolation_history import Isolation
 from controller.views.report.page import Span
 from controller.views.report.plant_calendar import PlantCalendar
+from state.journal.repair_records import FailedProgram
 from state.machine.event import EventKind
 
 E = EventKind
@@ -102,6 +104,7 @@ class Review:
         gaps: the Unix times in which IACE did not run, or had no connection.
         other_events: those that belong to no incident and no disturbance.
         instants: the events' plant times with their Unix times.
+        failed_programs: the programs of repairs that have failed, also before the period, and have not worked since.
     """
 
     start: Instant
@@ -117,6 +120,7 @@ class Review:
     gaps: Sequence[Span]
     other_events: Sequence[PastEvent]
     instants: Mapping[float, Instant]
+    failed_programs: Sequence[FailedProgram] = ()
 
     def instant(self, plant_s: float | None) -> Instant:
         """The time of an event of the history; for None, which has not happened, the end of the records."""
@@ -188,6 +192,7 @@ def review_of(
             and is_shown(past.event.data.get("service") or service_of_server(past.server), instant_of(past))
         ],
         instants={past.event.at_s: instant_of(past) for past in reversed(events)},
+        failed_programs=[program for program in failed_programs(events) if is_shown(program.service, end)],
     )
 
 

@@ -7,6 +7,7 @@ import numpy as np
 
 from controller.views.past.events import PastEvent
 from controller.views.past.explanation import finding_rows
+from controller.views.past.repairs import repair_outcome, repair_sentences
 from controller.views.past.review import Disturbance, Incident, Review, instant_of
 from controller.views.past.review_charts import milliseconds, timeline_svg
 from controller.views.past.service_counts import Course, Instant, Served, StoredCounts
@@ -76,7 +77,10 @@ def headline(review: Review) -> str:
         sentences.append("It found none that was worse than its peers.")
     if review.disturbances:
         sentences.append(f"A whole service was disturbed {times(len(review.disturbances))}.")
-    return " ".join(sentences)
+    repairs = {
+        incident.server: outcome for incident in review.incidents if (outcome := repair_outcome(incident.events))
+    }
+    return " ".join([*sentences, *repair_sentences(repairs, review.failed_programs)])
 
 
 def _caveats(review: Review, counts: StoredCounts) -> Iterator[str]:
@@ -143,6 +147,8 @@ def _outcome(review: Review, incident: Incident) -> str:
         done += f" in {len(last.steps)} steps"
     if len(isolations) > 1:
         done += f" ({len(isolations)} isolations in a row)"
+    if repair := repair_outcome(incident.events):
+        done += f"; {repair}"
     return f"{done}; {texts()['endings'][last.ending or 'none']}"
 
 

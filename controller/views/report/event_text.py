@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from controller.views.answers.services import ServiceFields
     from controller.views.report.blocked import Blocked
     from state.action import Refusal
+    from state.journal.repair_records import FailedProgram
 
 Json = Mapping[str, Any]
 _ROUNDING = 1.0015  # an answer has a third as 0.333
@@ -83,11 +84,17 @@ def refused_command(answer: str, refusal: Json | None = None) -> str:
     refusal = refusal or former_refusal(answer)
     if refusal is None:
         return answer
+    note = neighbour_note(refusal.get("neighbour", ""))
     if refusal.get("advice"):
-        return str(refusal["advice"])
+        return note + str(refusal["advice"])
     if "observed" in refusal and "limit" in refusal:
-        return because(refusal["guard"], refusal["observed"], refusal["limit"], refusal.get("servers", 0))
-    return plain_reason(refusal["guard"])
+        return note + because(refusal["guard"], refusal["observed"], refusal["limit"], refusal.get("servers", 0))
+    return note + plain_reason(refusal["guard"])
+
+
+def neighbour_note(neighbour: str) -> str:
+    """What precedes the reason against a repair, if that reason is about another server; else ""."""
+    return f"its program also reaches {neighbour}, which cannot be drained: " if neighbour else ""
 
 
 def refused_action(rule: str, subjects: Sequence[str]) -> str:
@@ -306,9 +313,19 @@ def _repair_verdict(data: Json) -> str:
     node = data["node"]
     subject = f"the repair of {node}" if data["steps"] == 1 else f"repair step {data['step']} of {node}"
     if data["helped"]:
-        return f"{subject} helped" if data["has_fault"] else f"{node} is healthy after its repair"
-    then = "the next step follows" if data["step"] < data["steps"] else f"a person has to look at {node}"
+        doubt = ", but IACE has not seen it restart" if data.get("has_restarted") is False else ""
+        return (f"{subject} helped" if data["has_fault"] else f"{node} is healthy after its repair") + doubt
+    may_go_on = data["step"] < data["steps"] and not data.get("needs_person")
+    then = "the next step follows" if may_go_on else f"a person has to look at {node}"
     return f"{subject} did not help ({data['reason']}), so {then}"
+
+
+def failed_program_text(program: "FailedProgram") -> str:
+    """A sentence on a program of repairs that does not work, without a full stop."""
+    name = {0: "program that saves evidence", 1: "repair program"}.get(
+        program.step, f"program of repair step {program.step}"
+    )
+    return f"The {name} has failed for {program.node}: {program.problem}{_output_note({'output': program.output})}"
 
 
 def _program_purpose(data: Json) -> str:
@@ -341,6 +358,7 @@ _COMPUTED: Mapping[str, Callable[[Json], str]] = {
     "kept_share": lambda data: percent(float(data["weight_share"])),
     "measured_text": _measured_text,
     "reduced_node": lambda data: data["kept_share"] and data["node"],  # missing unless only its weight is lower
+    "neighbour_note": lambda data: neighbour_note(data.get("neighbour", "")),
     "output_note": _output_note,
     "owner_note": _owner_note,
     "plain_guard_reason": lambda data: plain_reason(data["guard"]),

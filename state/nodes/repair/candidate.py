@@ -1,30 +1,30 @@
 """Defines a proposed repair, with what the guards need to know about it."""
 
-import re
 from dataclasses import dataclass
+from functools import cached_property, lru_cache
 
 import numpy as np
 
 from metrics.fleet.common_causes import SERVERS_MIN, Attribute, common_causes
-from metrics.observation import Bools, NodeId
+from metrics.observation import Bools, NodeId, ServiceId
 from metrics.time_text import HOUR_S
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY, DurableState
-from state.journal.repair_records import RepairRecord, RepairStage
+from state.journal.repair_records import UNDER_WAY, RepairRecord, RepairStage
 from state.nodes.candidate import Origin
 from state.nodes.evidence import Evidence
-from state.nodes.isolation import IsolationPolicy, Mode
-from state.nodes.repair.policy import RepairPolicy
+from state.nodes.isolation import IsolationPolicy, Mode, ServicePolicies
+from state.nodes.repair.command_line import Target
+from state.nodes.repair.policy import Program, RepairPolicy
+from state.nodes.repair.reach import Reach
 
 SHARED_SHARE = 0.5  # of a group; so many servers hardly fail independently
 TOGETHER_S = 600.0  # servers whose repairs are due within this time of each other may have the same fault
 ROLLOUT_S = 60.0  # a server that has started so lately, among older ones, is a sign of a rolling deployment
-# No part between slashes begins like an option or leaves a folder, and no shell behind ssh finds anything to interpret.
-_PLAIN_PART = re.compile(r"(?!-|\.\.$)[\w.:@+=,\[\]-]*")
 _NO_CAUSES = (Attribute.ADDRESS, Attribute.STARTED)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)
 class RepairCandidate:
     """A proposed repair of one server.
 
@@ -33,6 +33,7 @@ class RepairCandidate:
         part: the servers of its service in the latest tick.
         index: of the server in the arrays of `view`.
         policy, repair: the settings of its service.
+        policies: those of all services.
         evidence: what is counted over several ticks.
         stopped_by: the guard that forbids every new action in its service; None if none does.
         step: the step to run, from 1 on.
@@ -45,6 +46,7 @@ class RepairCandidate:
     index: int
     policy: IsolationPolicy
     repair: RepairPolicy
+    policies: ServicePolicies
     evidence: Evidence
     stopped_by: str | None
     step: int
@@ -78,16 +80,70 @@ class RepairCandidate:
         return sorted(name for name, address in addresses if address == self.address and name != self.server)
 
     @property
+    def target(self) -> Target:
+        """What its programs are told of the server."""
+        return Target(self.server, self.part.name, self.address)
+
+    @property
+    def program(self) -> Program:
+        """The program of its step, or the last one if no step is left."""
+        return self.repair.steps[min(self.step, len(self.repair.steps)) - 1]
+
+    @cached_property
+    def others(self) -> list[NodeId]:
+        """The other servers that its program reaches, in any service."""
+        topology = self.view.topology
+        services = [topology.services[number] for number in topology.service_of.tolist()]
+        addresses = [self.view.servers.addresses.get(node, "") for node in topology.nodes]
+        repairs = {service: self.policies.of_size(service, 1).repair for service in topology.services}
+        steps = tuple((service, repair.steps) for service, repair in repairs.items() if repair is not None)
+        return _reach(self.program, tuple(map(Target, topology.nodes, services, addresses)), steps).others(self.target)
+
+    @property
+    def neighbours(self) -> list[NodeId]:
+        """Those of them that are other processes."""
+        return sorted(set(self.others) - set(self.other_names))
+
+    @property
+    def unit(self) -> tuple[NodeId, ...]:
+        """All servers that its program reaches, beginning with itself."""
+        return (self.server, *self.others)
+
+    def part_of(self, node: NodeId) -> ServicePart:
+        """The service of a server of its unit."""
+        topology = self.view.topology
+        return ServicePart(self.view, int(topology.service_of[topology.index[node]]))
+
+    @property
     def mode(self) -> Mode:
-        """The more cautious of the service's mode and that of its repairs."""
-        modes = {self.policy.mode, Mode(self.repair.mode)}
+        """The most cautious mode of the services that it reaches, and of their repairs."""
+        policies = [self.policy, *(self.policies.of(self.part_of(node)) for node in self.others)]
+        modes = {policy.mode for policy in policies} | {
+            Mode((policy.repair or self.repair).mode) for policy in policies
+        }
         return next(mode for mode in (Mode.OBSERVE, Mode.APPROVE, Mode.ACT) if mode in modes)
 
     @property
-    def has_plain_names(self) -> bool:
-        """Whether its name and address are safe as arguments of a program."""
-        words = (self.server, self.address, self.part.name)
-        return all(_PLAIN_PART.fullmatch(part) for word in words for part in word.split("/"))
+    def is_under_way(self) -> bool:
+        """Whether the repair has begun, so that the guards are asked before one of its programs."""
+        record = self.state.repairs.get(self.server)
+        return record is not None and record.stage in UNDER_WAY
+
+    @property
+    def fails_probe(self) -> bool:
+        """Whether the server has lately failed IACE's own request, so that its fault is not that of a client."""
+        return self.evidence.starts.fails_probe(self.server, self.draft.now_s)
+
+    def is_idle(self, node: NodeId) -> bool:
+        """Whether the service of a server is known to have had no request in the longest window."""
+        account = self.view.findings.account(self.part_of(node).index, -1)
+        is_measured = account is not None and account.sees_users and not self.view.findings.missing_sources()
+        return account is not None and is_measured and not account.requests and not account.waiting > 0.0
+
+    def keeps_clients(self, node: NodeId) -> bool:
+        """Whether the clients of a server stay with it, as by a cookie or a hash."""
+        traits = self.view.findings.counts.traits
+        return node in self.view.servers.keeping_clients or (traits is not None and node in traits.with_own_clients)
 
     def repairs_in_service(self) -> dict[NodeId, RepairRecord]:
         """The records of the repairs in its service, including its own."""
@@ -104,7 +160,7 @@ class RepairCandidate:
         if up_s is None:
             return False
         repaired = [node for node, record in self.state.repairs.items() if self.runs_in_last_hour(record)]
-        repaired += [name for node in repaired for name in self.state.repairs[node].also]
+        repaired += [name for node in repaired for name in self.state.repairs[node].unit(node)]
         serving = self.part.of(self.view.active & ~self.view.among([*repaired, self.server]))
         young = np.count_nonzero(serving & (up_s < ROLLOUT_S))
         return bool(0 < young <= np.count_nonzero(serving) / 2)
@@ -118,9 +174,11 @@ class RepairCandidate:
         return self._is_group_at_fault(is_bad) or self._has_failed_for_peer(is_bad) or self._shares_attribute(is_bad)
 
     def _bad_servers(self) -> Bools:
-        """bool[N], the servers that are confirmed to be bad, or that the policy has isolated."""
-        isolated = [node for node in self.state.out_of_service() if self.state.nodes[node].by == POLICY]
-        return self.view.among([*isolated, *self.state.wells, self.server])
+        """bool[N], the servers that are confirmed to be bad, have gone down, or are isolated for a fault."""
+        records = {node: self.state.nodes[node] for node in self.state.out_of_service()}
+        isolated = [node for node, record in records.items() if record.by == POLICY and record.for_repair_of is None]
+        down = [node for node, downtime in self.evidence.starts.down.items() if downtime.has_served]
+        return self.view.among([*isolated, *down, *self.state.wells, self.server])
 
     def _is_group_at_fault(self, is_bad: Bools) -> bool:
         findings = self.view.findings
@@ -165,3 +223,10 @@ class RepairCandidate:
                 if attribute not in _NO_CAUSES:
                     values.setdefault(attribute, {})[node] = value
         return any(self.server in cause.servers for cause in common_causes(values, bad, service_of))
+
+
+@lru_cache(maxsize=8)  # a repair that is refused is proposed again in every tick
+def _reach(
+    program: Program, servers: tuple[Target, ...], steps: tuple[tuple[ServiceId, tuple[Program, ...]], ...]
+) -> Reach:
+    return Reach(program, servers, dict(steps))

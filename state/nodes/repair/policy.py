@@ -2,6 +2,7 @@
 
 from dataclasses import dataclass
 
+PLACEHOLDERS = ("name", "service", "server", "address", "host", "port")  # each in double braces
 Program = tuple[str, ...]  # an operator's program, with its arguments as configured
 
 
@@ -15,9 +16,10 @@ class RepairPolicy:
         mode: "observe", "approve" or "act"; the service's own mode applies if it is more cautious.
         timeout_s: the time limit of a program.
         requests_timeout_s: the longest wait for open requests after the drain.
-        start_timeout_s: the longest wait until the server is up again.
+        start_timeout_s: how long a server may take to start, whoever has started it.
         warm_up_s: for how long a repaired server may be slow.
         service_per_hour, server_per_hour: the most repairs within any hour.
+        probe_path: what IACE requests to see whether a server is ready; "" to only connect.
     """
 
     steps: tuple[Program, ...]
@@ -29,3 +31,4 @@ class RepairPolicy:
     warm_up_s: float = 120.0
     service_per_hour: int = 10
     server_per_hour: int = 3
+    probe_path: str = "/"

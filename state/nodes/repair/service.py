@@ -2,22 +2,21 @@
 
     find ─▶ drain ─▶ repair ─▶ verify ─▶ return
 
-A server is proposed once its drain is verified. One that its peers cannot spare for long is drained for the repair
-alone: see `gain.py`. `stages.py` takes a repair from its start to its verdict. A step that did not help
-is followed by the next one, and counts again only after the fault has ended.
+A server is proposed once its drain is verified, or once it is down. One that its peers cannot spare for long is drained
+for the repair alone: see `gain.py`. `drains.py` drains all that the program reaches, and `stages.py` takes a repair
+from its start to its verdict. A step that did not help counts again only after the fault has ended.
 
 Source: docs/repair.md.
 """
 
-from collections.abc import Callable
 from dataclasses import replace
 
 import numpy as np
 
 from metrics.observation import NodeId
 from state.action import Refusal
-from state.governor_inputs import Draft, ServicePart
-from state.journal.records import POLICY, Actor, NodeStatus
+from state.governor_inputs import Draft, ServicePart, known
+from state.journal.records import POLICY, Actor, NodeRecord, NodeStatus
 from state.journal.repair_records import UNDER_WAY, RepairStage
 from state.machine.event import EventKind
 from state.nodes import guards
@@ -27,24 +26,24 @@ from state.nodes.guards import Guard
 from state.nodes.intents import APPROVAL_MAX_S
 from state.nodes.isolation import IsolationPolicy
 from state.nodes.repair.candidate import RepairCandidate
+from state.nodes.repair.drains import UnitDrains
 from state.nodes.repair.gain import RepairGain
 from state.nodes.repair.policy import RepairPolicy
 from state.nodes.repair.stages import RepairStages
 
-# Starts the drain of the server at an index for its repair; returns the refusal if a guard forbids that.
-Drain = Callable[[Draft, ServicePart, int, IsolationOrder], Refusal | None]
 FOR_REPAIR = "it is drained for its repair"
+_NOT_JOURNALED = (Guard.REPAIR_NO_HELP, Guard.AWAITS_SUPERVISOR, Guard.DRAIN_NOT_JUDGED)  # these are no news
 
 
 class ServiceRepairs:
     """The repairs of one service. Its attributes are volatile; every durable change goes through the draft."""
 
-    def __init__(self, policy: IsolationPolicy, evidence: Evidence, drain: Drain) -> None:
+    def __init__(self, policy: IsolationPolicy, evidence: Evidence, drains: UnitDrains) -> None:
         self.policy = policy
         self._evidence = evidence
-        self._drain = drain
+        self._drains = drains
         self._gain = RepairGain(evidence)
-        self._stages = RepairStages(evidence)
+        self._stages = RepairStages(evidence, drains)
         self._refused_by: dict[NodeId, str] = {}  # the latest refusal of each server that the journal has
 
     def advance(self, draft: Draft, part: ServicePart, stopped_by: str | None) -> None:
@@ -61,15 +60,19 @@ class ServiceRepairs:
             return
         drained, needed = _bad_servers(draft, part)
         self._gain.count(part.view, self._suspects(draft, part))
-        self._refused_by = {node: guard for node, guard in self._refused_by.items() if node in state.nodes}
-        for node in (*drained, *filter(self._gain.is_worth_a_drain, needed)):
+        down = self._evidence.starts.down
+        self._refused_by = {
+            node: guard for node, guard in self._refused_by.items() if node in state.nodes or node in down
+        }
+        to_drain = [*filter(self._gain.is_worth_a_drain, needed), *filter(part.has, sorted(down))]
+        for node in dict.fromkeys((*drained, *to_drain)):
             candidate = self._candidate(draft, part, node, self.policy.repair, stopped_by)
-            self._propose(replace(candidate, has_own_drain=node in needed))
+            self._propose(replace(candidate, has_own_drain=node not in drained))
 
     def _suspects(self, draft: Draft, part: ServicePart) -> list[NodeId]:
         """The servers that look bad or have a fault, whatever the policy has done to them; not those under repair."""
         view = part.view
-        with_fault = [node for node in (*draft.state.nodes, *draft.state.wells) if _has_fault(draft, node)]
+        with_fault = [node for node in (*draft.state.nodes, *draft.state.wells) if self._has_fault(draft, node)]
         is_suspect = part.of(self._evidence.detector.looking_bad | view.among(with_fault))
         is_suspect &= ~view.among(draft.state.under_repair())
         return [view.topology.nodes[index] for index in np.flatnonzero(is_suspect).tolist()]
@@ -98,7 +101,9 @@ class ServiceRepairs:
         record = draft.state.repair_of(node)
         step = 1 if record is None else record.failed_steps + 1
         index = part.view.topology.index[node]
-        return RepairCandidate(draft, part, index, self.policy, repair, self._evidence, stopped_by, step)
+        return RepairCandidate(
+            draft, part, index, self.policy, repair, self._drains.policies, self._evidence, stopped_by, step
+        )
 
     def _continued(
         self, draft: Draft, part: ServicePart, node: NodeId, stopped_by: str | None
@@ -123,17 +128,20 @@ class ServiceRepairs:
         if refusal.guard is Guard.REPAIR_APPROVAL:
             if record is None or record.stage is not RepairStage.REQUESTED:
                 draft.record(EventKind.REPAIR_REQUESTED, **self._described(candidate))
-        elif refusal.guard is not Guard.REPAIR_NO_HELP and self._refused_by.get(candidate.server) != refusal.guard:
+        elif refusal.guard not in _NOT_JOURNALED and self._refused_by.get(candidate.server) != refusal.guard:
             self._refused_by[candidate.server] = refusal.guard
-            figures = {"observed": refusal.observed, "limit": refusal.limit, "servers": refusal.servers}
+            figures: dict[str, object] = {
+                "observed": refusal.observed,
+                "limit": refusal.limit,
+                "servers": refusal.servers,
+            }
+            figures |= known(neighbour=refusal.neighbour or None)
             draft.record(EventKind.REPAIR_BLOCKED, node=candidate.server, guard=refusal.guard, **figures)
 
     def _start(self, candidate: RepairCandidate, order: IsolationOrder) -> Refusal | None:
         """Begin a repair that has passed its guards; returns the refusal if it needs a drain that is forbidden."""
         described = self._described(candidate)
-        if candidate.has_own_drain and (
-            refusal := self._drain(candidate.draft, candidate.part, candidate.index, order)
-        ):
+        if refusal := self._drains.start(candidate, order):
             return refusal
         self._refused_by.pop(candidate.server, None)
         candidate.draft.record(
@@ -143,6 +151,8 @@ class ServiceRepairs:
             is_approved=order.approver is not None,
             address=candidate.address,
             also=candidate.other_names,
+            neighbours=candidate.neighbours,
+            start_timeout_s=candidate.repair.start_timeout_s,
             has_own_drain=candidate.has_own_drain,
             warm_up_s=candidate.repair.warm_up_s,
         )
@@ -155,17 +165,17 @@ class ServiceRepairs:
             "service": candidate.part.journal_name,
             "step": candidate.step,
             "steps": len(candidate.repair.steps),
-            "has_fault": _has_fault(candidate.draft, candidate.server),
+            "has_fault": self._has_fault(candidate.draft, candidate.server),
         }
 
     def _notice_recovery(self, draft: Draft, part: ServicePart, node: NodeId) -> None:
         """End a request for approval that is no longer needed, and count the steps anew once the fault has ended."""
         record = draft.state.repairs[node]
-        if record.stage is RepairStage.REQUESTED and not _has_fault(draft, node):
+        if record.stage is RepairStage.REQUESTED and not self._has_fault(draft, node):
             draft.record(EventKind.REPAIR_ABANDONED, node=node, step=record.step, reason="the server has recovered")
         if record.stage is RepairStage.REQUESTED and draft.now_s - record.since_s >= APPROVAL_MAX_S:
             draft.record(EventKind.REPAIR_ABANDONED, node=node, step=record.step, reason="it was not approved in time")
-        if not record.failed_steps or _has_fault(draft, node):
+        if not record.failed_steps or self._has_fault(draft, node):
             return
         if part.has(node):
             calm_s = self._evidence.detector.nodes.calm[part.view.topology.index[node]] * self._evidence.tick_s
@@ -175,12 +185,15 @@ class ServiceRepairs:
         if is_over:
             draft.record(EventKind.REPAIR_FAULT_ENDED, node=node)
 
+    def _has_fault(self, draft: Draft, node: NodeId) -> bool:
+        """Whether a server is down, is confirmed to be bad, or has not passed its probation after a fault."""
+        record = draft.state.nodes.get(node)
+        is_isolated = record is not None and _is_for_fault(record) and record.status is not NodeStatus.HEALTHY
+        return is_isolated or node in draft.state.wells or not self._evidence.starts.is_ready(node)
 
-def _has_fault(draft: Draft, node: NodeId) -> bool:
-    """Whether a server is confirmed to be bad, or has not passed its probation since the policy isolated it."""
-    record = draft.state.nodes.get(node)
-    is_isolated = record is not None and record.by == POLICY and record.status is not NodeStatus.HEALTHY
-    return is_isolated or node in draft.state.wells
+
+def _is_for_fault(isolation: NodeRecord) -> bool:
+    return isolation.by == POLICY and isolation.for_repair_of is None
 
 
 def _bad_servers(draft: Draft, part: ServicePart) -> tuple[list[NodeId], list[NodeId]]:
@@ -190,13 +203,17 @@ def _bad_servers(draft: Draft, part: ServicePart) -> tuple[list[NodeId], list[No
     isolated = {
         node: record
         for node, record in state.settled_isolations().items()
-        if part.has(node) and record.by == POLICY and node not in view.servers.disposable
+        if part.has(node) and _is_for_fault(record) and node not in view.servers.disposable
     }
     # One that somebody else has restarted gets its trial first.
     drained = [node for node in isolated if not isolated[node].is_reduced and node not in view.servers.restarted]
     blocked = {node for node, guard in state.blocked.items() if guard == Guard.CAPACITY}
     records = part.nodes(state).items()
-    returned = {node for node, record in records if record.is_needed and record.status is NodeStatus.PROBATION}
+    returned = {
+        node
+        for node, record in records
+        if record.is_needed and _is_for_fault(record) and record.status is NodeStatus.PROBATION
+    }
     in_service = {node for node in blocked | returned if part.has(node)} - state.out_of_service() - state.in_flight()
     needed = in_service | {node for node in isolated if isolated[node].is_reduced}
     return sorted(drained, key=lambda node: (isolated[node].isolated_s, node)), sorted(needed)

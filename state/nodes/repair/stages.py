@@ -1,8 +1,7 @@
 """Takes one repair from its start to its verdict, a stage at a time.
 
-The guards are asked again before each program. A program is journaled before it runs, and nothing here repeats one:
-if its result is lost, as when the controller is killed, the repair goes on after the program's time limit. The
-program's exit code decides nothing. Only the server's trial shows whether the repair has helped.
+The guards are asked again before each program. Only the server's trial shows whether the repair has helped. A further
+step may follow only if the program has worked and the server was seen to restart; otherwise a person has to look.
 
 Source: docs/repair.md.
 """
@@ -12,31 +11,35 @@ import numpy as np
 from metrics.findings import TrialResult
 from metrics.observation import NodeId
 from metrics.time_text import duration
-from state.action import RunProgram
-from state.governor_inputs import Draft, ProgramEnded, ServicePart, known
-from state.journal.records import POLICY, NodeStatus, left_s
+from state.action import Refusal
+from state.governor_inputs import Draft, ServicePart, known
+from state.journal.records import POLICY, NodeStatus
 from state.journal.repair_records import WITH_PROGRAM, Purpose, RepairRecord, RepairStage
 from state.machine.event import EventKind
 from state.nodes import guards
+from state.nodes.candidate import Origin
 from state.nodes.evidence import Evidence
 from state.nodes.isolation import LAG_TICKS, IsolationPolicy, lasting_ticks
 from state.nodes.repair.candidate import RepairCandidate
+from state.nodes.repair.drains import UnitDrains
+from state.nodes.repair.programs import PROGRAM_FAILED, abandon, end_if_lost, start_program
 
 DRAINED_MIN_S = 3.0  # in which the balancer reports the open requests
 SPREAD_S = 12.0  # in which a fault that spreads, or that moves with its clients, shows at another server
 SPREAD_MAX_S = 20.0  # the same while another server has begun to look bad
 GUARDS_WAIT_S = 10.0  # for which a drained server waits for a guard that has begun to refuse
 CHECK_S = 3.0  # after a program, in which a health check notices that the server is down
-RESULT_GRACE_S = 5.0  # after a program's time limit, before its result counts as lost
+STOP_WAIT_S = 12.0  # after a program, for a server that was not seen to stop: the program may have returned early
+STOP_WAIT_MAX_S = 45.0  # the same while probes still get errors from the old process
 TRIAL_MAX_S = 900.0  # after the warm-up; a trial without enough requests then ends without a verdict
-LOST = "its result is unknown, as the controller has changed or was restarted"
 _IN_DOUBT = (TrialResult.FAILED, TrialResult.DOUBTFUL, TrialResult.RARELY_BAD)
 
 
 class RepairStages:
     """Decides on the next stage of repairs; it keeps nothing itself."""
 
-    def __init__(self, evidence: Evidence) -> None:
+    def __init__(self, evidence: Evidence, drains: UnitDrains) -> None:
+        self._drains = drains
         self._evidence = evidence
 
     def advance(
@@ -45,13 +48,12 @@ class RepairStages:
         """Continue the repair of `node`; `candidate` is None if the server or its step no longer exists."""
         record = draft.state.repairs[node]
         if record.stage in WITH_PROGRAM:
-            if left_s(record.until_s, record.until_clock_s, draft.now_s, draft.clock_s) <= 0.0:
-                _record_end(draft, node, ProgramEnded(record.key, problem=LOST))
+            end_if_lost(draft, node)
         elif candidate is None:
             # A server may be missing at its balancer while it restarts.
             has_time = policy.repair is not None and draft.now_s - record.since_s < policy.repair.start_timeout_s
             if part.has(node) or record.stage is not RepairStage.STARTING or not has_time:
-                _abandon(draft, node, "its settings have changed" if part.has(node) else "it no longer exists")
+                abandon(draft, node, "its settings have changed" if part.has(node) else "it no longer exists")
         elif record.stage is RepairStage.STARTING:
             self._await_start(candidate, record)
         elif record.stage is RepairStage.ON_TRIAL:
@@ -64,39 +66,55 @@ class RepairStages:
         draft = candidate.draft
         node = candidate.server
         isolation = draft.state.nodes.get(node)
-        if node in draft.state.in_flight():
+        if candidate.address != record.address:
+            self._evidence.starts.begin(node, draft.now_s, candidate.repair.start_timeout_s)
+            abandon(draft, node, "its name now belongs to another address")
+            return
+        if draft.state.in_flight().intersection(record.unit(node)):
             return
         if isolation is None or isolation.status is not NodeStatus.ISOLATED or isolation.is_reduced:
-            _abandon(draft, node, "IACE no longer has it drained")
+            abandon(draft, node, "IACE no longer has it drained")
             return
         if record.by == POLICY and candidate.view.has_restarted(candidate.index):
-            _abandon(draft, node, "it was restarted meanwhile")
+            abandon(draft, node, "it was restarted meanwhile")
             return
-        drained_s = draft.now_s - isolation.since_s
+        drained = draft.state.out_of_service().intersection(record.unit(node))
+        drained_s = draft.now_s - max(draft.state.nodes[name].since_s for name in drained)
         if self._awaits_requests(candidate, drained_s) or self._awaits_peers(candidate, drained_s):
             return
         refusal = guards.forbid_repair(candidate)
         if refusal is None:
             saves_evidence = bool(candidate.repair.evidence) and record.stage is RepairStage.DRAINING
-            _start_program(candidate, Purpose.EVIDENCE if saves_evidence else Purpose.REPAIR)
+            start_program(candidate, Purpose.EVIDENCE if saves_evidence else Purpose.REPAIR)
             return
+        self._await_guard(candidate, record, refusal)
+
+    def _await_guard(self, candidate: RepairCandidate, record: RepairRecord, refusal: Refusal) -> None:
+        """Wait a little for a guard that has begun to refuse, and then give the repair up."""
+        draft = candidate.draft
         draft.note(refusal)
-        if draft.now_s - record.since_s >= max(candidate.repair.requests_timeout_s, SPREAD_MAX_S) + GUARDS_WAIT_S:
-            _abandon(draft, node, "a guard forbids it now", guard=refusal.guard)
+        if refusal.guard is guards.Guard.STILL_USED and candidate.fails_probe:
+            self._drains.move_sessions(candidate)
+        patience_s = max(candidate.repair.requests_timeout_s, SPREAD_MAX_S) + GUARDS_WAIT_S
+        if refusal.guard is guards.Guard.STARTING or draft.now_s - record.since_s >= patience_s:
+            abandon(draft, candidate.server, "a guard forbids it now", guard=refusal.guard)
 
     def _awaits_requests(self, candidate: RepairCandidate, drained_s: float) -> bool:
-        """Whether requests may still be open at a drained server."""
+        """Whether requests may still be open at the drained servers, or the first probes are still under way."""
         view = candidate.view
+        if view.has_balancer and candidate.draft.now_s - self._evidence.starts.since_s < CHECK_S:
+            return True
         if drained_s < max(DRAINED_MIN_S, LAG_TICKS * self._evidence.tick_s):
             return True
         open_requests = view.servers.open_requests
-        may_be_open = view.has_balancer and (open_requests is None or candidate.server in open_requests)
+        may_be_open = view.has_balancer and (open_requests is None or bool(open_requests.keys() & candidate.unit))
         return may_be_open and drained_s < candidate.repair.requests_timeout_s
 
     def _awaits_peers(self, candidate: RepairCandidate, drained_s: float) -> bool:
         """Whether a shared cause may still show. That of a server with its own drain would have shown before it."""
-        if candidate.has_own_drain:
-            return False
+        if candidate.has_own_drain:  # it only waits to see whether clients still reach it
+            is_sticky = candidate.origin is not Origin.OPERATOR and any(map(candidate.keeps_clients, candidate.unit))
+            return is_sticky and drained_s < SPREAD_S
         suspects = self._evidence.detector.looking_bad & ~candidate.view.among(candidate.state.wells)
         return drained_s < (SPREAD_MAX_S if np.count_nonzero(candidate.part.of(suspects)) else SPREAD_S)
 
@@ -104,36 +122,77 @@ class RepairStages:
         """Begin the trial once the server is up; one that stays down has not been helped."""
         draft = candidate.draft
         node = candidate.server
+        starts = self._evidence.starts
         waited_s = draft.now_s - record.since_s
-        if node not in candidate.view.servers.failing_check and node not in self._evidence.not_listening:
-            if waited_s >= CHECK_S:
-                draft.record(EventKind.REPAIR_TRIAL_BEGAN, node=node, step=record.step)
-        elif waited_s >= candidate.repair.start_timeout_s:
-            _record_verdict(draft, node, helped=False, reason=f"the server is not up after {duration(waited_s)}")
+        if not starts.is_ready(node):
+            if waited_s >= candidate.repair.start_timeout_s:
+                self._record_failure(candidate, f"the server is not up after {duration(waited_s)}")
+            return
+        has_restarted = self._has_restarted(candidate)
+        wait_s = CHECK_S
+        if not has_restarted:
+            wait_s = STOP_WAIT_MAX_S if candidate.fails_probe or starts.hangs(node) else STOP_WAIT_S
+        if waited_s < wait_s:
+            return
+        if record.has_worked is False and not has_restarted:
+            for name in filter(starts.is_ready, record.unit(node)):
+                starts.forget(name)
+            abandon(draft, node, PROGRAM_FAILED)
+        else:
+            draft.record(EventKind.REPAIR_TRIAL_BEGAN, node=node, step=record.step, has_restarted=has_restarted)
+
+    def _has_restarted(self, candidate: RepairCandidate) -> bool:
+        """Whether the old process was seen to end. Of a QECS node, only the program can tell."""
+        if not candidate.view.has_balancer:
+            return candidate.state.repairs[candidate.server].has_worked is not False
+        start = self._evidence.starts.of(candidate.server)
+        return start is not None and start.has_restarted
 
     def _judge(self, candidate: RepairCandidate, record: RepairRecord) -> None:
         """Record the verdict on a repair once the server's trial has one."""
         draft = candidate.draft
         node = candidate.server
-        isolation = draft.state.nodes.get(node)
-        is_isolated_again = isolation is not None and isolation.isolated_s > record.since_s
         elapsed_s = draft.now_s - record.since_s
-        is_warm = elapsed_s >= candidate.repair.warm_up_s
-        findings = candidate.view.findings
-        # An isolated QECS node is still measured, and returns only once it is healthy.
         is_out = not candidate.view.active[candidate.index]
-        is_bad_outside = findings.sees_isolated and is_out and self._evidence.detector.confirmed()[candidate.index]
-        if node in draft.state.wells or (is_isolated_again and _is_by_policy(draft, node)):
-            reason = findings.reason(candidate.index) or "the server is still bad"
-            _record_verdict(draft, node, helped=False, reason=reason)
-        elif is_bad_outside and is_warm:
-            _record_verdict(draft, node, helped=False, reason="the node is still bad")
+        if fault := self._remaining_fault(candidate, record):
+            self._record_failure(candidate, fault)
         elif self._has_passed(candidate, elapsed_s):
-            _record_verdict(draft, node, helped=True, reason="it has passed its trial")
-        elif is_out and (candidate.view.is_drained(node) or (isolation and _is_kept_out(draft, node, record))):
-            _abandon(draft, node, "an operator keeps the server out of service, so it has no trial")
-        elif elapsed_s >= candidate.repair.warm_up_s + TRIAL_MAX_S:
-            _abandon(draft, node, "its trial has had no result")
+            has_restarted = self._has_restarted(candidate)
+            _record_verdict(draft, node, helped=True, reason="it has passed its trial", has_restarted=has_restarted)
+        elif is_out and (candidate.view.is_drained(node) or _is_kept_out(draft, node, record)):
+            abandon(draft, node, "an operator keeps the server out of service, so it has no trial")
+        elif elapsed_s >= max(candidate.repair.warm_up_s, candidate.repair.start_timeout_s) + TRIAL_MAX_S:
+            abandon(draft, node, "its trial has had no result")
+
+    def _remaining_fault(self, candidate: RepairCandidate, record: RepairRecord) -> str | None:
+        """What is wrong with a server on trial; None if nothing is, or if it may still be starting."""
+        draft = candidate.draft
+        node = candidate.server
+        findings = candidate.view.findings
+        if self._evidence.starts.may_be_starting(node, draft.now_s):
+            return None
+        if node in self._evidence.starts.down:
+            return "the server is down"
+        isolation = draft.state.nodes[node] if node in draft.state.out_of_service() else None
+        is_isolated_again = isolation is not None and isolation.by == POLICY and isolation.isolated_s > record.since_s
+        if node in draft.state.wells or is_isolated_again:
+            return (
+                candidate.view.active[candidate.index] and findings.reason(candidate.index)
+            ) or "the server is still bad"
+        # An isolated QECS node is still measured, and returns only once it is healthy.
+        is_bad_outside = findings.sees_isolated and self._evidence.detector.confirmed()[candidate.index]
+        is_warm = draft.now_s - record.since_s >= candidate.repair.warm_up_s
+        return "the node is still bad" if is_bad_outside and is_warm else None
+
+    def _record_failure(self, candidate: RepairCandidate, fault: str) -> None:
+        """Record that a step has not helped, and whether the next one may follow."""
+        node = candidate.server
+        record = candidate.state.repairs[node]
+        doubt = doubt_about_step(has_worked=record.has_worked, has_restarted=self._has_restarted(candidate))
+        reason = f"{fault}; {doubt}" if doubt else fault
+        _record_verdict(candidate.draft, node, helped=False, reason=reason, **known(needs_person=bool(doubt) or None))
+        for name in filter(self._evidence.starts.is_ready, (node, *record.also)):
+            self._evidence.starts.forget(name)
 
     def _has_passed(self, candidate: RepairCandidate, elapsed_s: float) -> bool:
         """Whether a server has served well for a whole probation, and no warm-up hides that it is slow."""
@@ -149,54 +208,16 @@ class RepairStages:
         return view.findings.sees_isolated or elapsed_s >= candidate.repair.warm_up_s + ticks * tick_s
 
 
-def program_ended(draft: Draft, ended: ProgramEnded) -> None:
-    """Record the result of a program, unless it has already counted as lost."""
-    for node, record in draft.state.repairs.items():
-        if record.key != ended.key or record.stage not in WITH_PROGRAM:
-            continue
-        is_repair = record.stage is RepairStage.RUNNING
-        _record_end(draft, node, ended)
-        if ended.is_withheld:
-            _abandon(draft, node, ended.problem)
-        elif is_repair and not ended.has_run:
-            _record_verdict(draft, node, helped=False, reason=ended.problem)
+def doubt_about_step(*, has_worked: bool | None, has_restarted: bool) -> str:
+    """Why a step that has not helped is no reason for a stronger one; "" if it is one."""
+    if has_worked is None:
+        return "the result of its program is unknown"
+    if not has_worked:
+        return PROGRAM_FAILED
+    return "" if has_restarted else "IACE has not seen it restart"
 
 
-def _start_program(candidate: RepairCandidate, purpose: Purpose) -> None:
-    draft = candidate.draft
-    repair = candidate.repair
-    program = repair.evidence if purpose is Purpose.EVIDENCE else repair.steps[candidate.step - 1]
-    key = f"{purpose}-{draft.state.actions + 1}"
-    lost_after_s = repair.timeout_s + RESULT_GRACE_S
-    draft.record(
-        EventKind.REPAIR_PROGRAM_INTENDED,
-        key=key,
-        node=candidate.server,
-        step=candidate.step,
-        purpose=purpose,
-        program=program[0],  # its arguments may hold a secret
-        until_s=draft.now_s + lost_after_s,
-        **draft.on_clock(until=lost_after_s),
-    )
-    start_timeout_s = repair.start_timeout_s if purpose is Purpose.REPAIR else 0.0
-    target = (candidate.server, candidate.part.name, candidate.address)
-    draft.programs.append(RunProgram(key, program, *target, repair.timeout_s, start_timeout_s))
-
-
-def _record_end(draft: Draft, node: NodeId, ended: ProgramEnded) -> None:
-    record = draft.state.repairs[node]
-    draft.record(
-        EventKind.REPAIR_PROGRAM_ENDED,
-        key=ended.key,
-        node=node,
-        step=record.step,
-        purpose=Purpose.REPAIR if record.stage is RepairStage.RUNNING else Purpose.EVIDENCE,
-        **known(exit_code=ended.exit_code, took_s=ended.took_s, problem=ended.problem or None),
-        **known(output=ended.output or None, output_file=ended.output_file or None),
-    )
-
-
-def _record_verdict(draft: Draft, node: NodeId, *, helped: bool, reason: str) -> None:
+def _record_verdict(draft: Draft, node: NodeId, *, helped: bool, reason: str, **facts: object) -> None:
     record = draft.state.repairs[node]
     draft.record(
         EventKind.REPAIR_JUDGED,
@@ -207,18 +228,13 @@ def _record_verdict(draft: Draft, node: NodeId, *, helped: bool, reason: str) ->
         helped=helped,
         has_fault=record.has_fault,
         reason=reason,
+        **facts,
     )
-
-
-def _abandon(draft: Draft, node: NodeId, reason: str, **facts: object) -> None:
-    draft.record(EventKind.REPAIR_ABANDONED, node=node, step=draft.state.repairs[node].step, reason=reason, **facts)
-
-
-def _is_by_policy(draft: Draft, node: NodeId) -> bool:
-    return draft.state.nodes[node].by == POLICY
 
 
 def _is_kept_out(draft: Draft, node: NodeId, record: RepairRecord) -> bool:
     """Whether an operator has isolated the server, and not only for this repair."""
-    is_for_repair = record.has_own_drain and record.ends_isolation(draft.state.nodes[node].isolated_s)
-    return node in draft.state.out_of_service() and not _is_by_policy(draft, node) and not is_for_repair
+    if node not in draft.state.out_of_service():
+        return False
+    isolation = draft.state.nodes[node]
+    return isolation.by != POLICY and not (record.has_own_drain and record.ends_isolation(isolation.isolated_s))

@@ -24,7 +24,7 @@ from state import action as cmd
 from state.action import ExemptionKind
 from state.exit_codes import ExitCode
 from state.journal.records import IsolationRequest, NodeRecord, NodeStatus
-from state.journal.repair_records import RepairRecord, RepairStage
+from state.journal.repair_records import FailedProgram, RepairRecord, RepairStage
 from state.machine.event import Phase
 from state.nodes.guards import Guard
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
@@ -83,6 +83,7 @@ WRONG = {
     "IacePlantDown": {"plant_up": False},
     "IaceReleaseFailing": {"release_failing": True},
     "IaceRepairFailed": {},
+    "IaceRepairProgramFailed": {},
     "IaceSourceMissing": {"sources_missing": 1},
     "IaceRollbackFailed": {"trials": {("lambda1", "rollback_failed"): 1}},
     "IaceSafeMode": {"safe_mode": True},
@@ -150,6 +151,8 @@ def test_a_problem_is_reported_while_it_exists(alert):
     if alert == "IaceRepairFailed":
         repair = RepairRecord("", RepairStage.NOT_HELPED, 5.0, failed_steps=1)
         state = {"nodes": {"web-1": NodeRecord(NodeStatus.ISOLATED, 5.0)}, "repairs": {"web-1": repair}}
+    if alert == "IaceRepairProgramFailed":
+        state = {"failed_programs": {"1/": FailedProgram("", 1, "web-1", "it ended with exit code 1", "", 5.0)}}
     causes = [{"value": "a", "text": "All 3 bad servers are in the zone a"}] if alert == "IaceCommonCause" else []
     still = alert == "IaceObservationStale"
     assert detector.detect(status_after(0), replace(WELL, stores=stored()), NOON) == ()

@@ -1,0 +1,1 @@
+"""Runs the programs of repairs, and probes their servers."""

@@ -1,0 +1,45 @@
+"""Words the results of repairs for the top of the page of `iace report --html`."""
+
+from collections.abc import Iterable, Iterator, Mapping
+
+from controller.views.past.events import PastEvent
+from controller.views.report.event_text import failed_program_text, named
+from state.journal.repair_records import FailedProgram, Purpose, note_program_result
+from state.machine.event import EventKind
+
+HELPED = "its repair helped"
+NOT_HELPED = "its repair did not help"
+PROGRAM_FAILED = "its repair program failed"
+NO_VERDICT = "a repair has run"
+
+
+def failed_programs(events: Iterable[PastEvent]) -> list[FailedProgram]:
+    """The programs that have failed and have not worked since, at the end of a whole journal."""
+    failed: dict[str, FailedProgram] = {}
+    for past in events:
+        if past.event.kind is EventKind.SNAPSHOT:  # the events before it may have been deleted
+            stored = past.event.data.get("state", {}).get("failed_programs", {})
+            failed = {key: FailedProgram(**fields) for key, fields in stored.items()}
+        note_program_result(failed, past.event)
+    return list(failed.values())
+
+
+def repair_outcome(events: Iterable[PastEvent]) -> str:
+    """The result of the last repair among the events of one server; "" if no program has run."""
+    outcome = ""
+    for past in events:
+        data = past.event.data
+        if past.event.kind is EventKind.REPAIR_PROGRAM_ENDED and data["purpose"] == Purpose.REPAIR:
+            outcome = PROGRAM_FAILED if data.get("problem") else NO_VERDICT
+        elif past.event.kind is EventKind.REPAIR_JUDGED and (data["has_fault"] or not data["helped"]):
+            outcome = HELPED if data["helped"] else NOT_HELPED
+    return outcome
+
+
+def repair_sentences(outcomes: Mapping[str, str], programs: Iterable[FailedProgram]) -> Iterator[str]:
+    """Sentences on the last repair of each server, and on the programs that do not work."""
+    for wanted, verb in ((NOT_HELPED, "did not help"), (HELPED, "helped")):
+        if servers := [server for server, outcome in outcomes.items() if outcome == wanted]:
+            yield f"The repair of {named(servers)} {verb}."
+    for program in programs:
+        yield f"{failed_program_text(program)}. It has not worked since."

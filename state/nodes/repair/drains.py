@@ -1,0 +1,115 @@
+"""Drains all servers that a repair reaches, each within the limits of its own service, or none of them."""
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Protocol
+
+import numpy as np
+
+from metrics.observation import NodeId, ServiceId
+from state.action import Refusal
+from state.governor_inputs import Draft, NodeView, ServicePart
+from state.journal.records import POLICY
+from state.nodes import guards
+from state.nodes.candidate import Candidate, IsolationOrder, Origin, Situation
+from state.nodes.guards import BUDGET_GUARDS, Guard
+from state.nodes.isolation import ServicePolicies
+from state.nodes.repair.candidate import RepairCandidate
+from state.nodes.workload import IDLE_MAX
+
+# These doubt that a comparison has found the right server. A neighbour, or a server that is down, was not compared.
+_OF_COMPARISONS = frozenset({Guard.EVIDENCE_NODES, Guard.NO_HELP})
+
+
+class Isolator(Protocol):
+    """Isolates the servers of one service."""
+
+    def situation_for_repair(self, draft: Draft, part: ServicePart) -> Situation:
+        """What the guards of a drain need to know of the service."""
+
+    def drain_for_repair(self, candidate: Candidate) -> None:
+        """Start a drain that has passed the guards."""
+
+    def move_sessions_for_repair(self, draft: Draft, part: ServicePart, node: NodeId) -> None:
+        """Close a drained server to its sessions too, where its balancer can."""
+
+
+class UnitDrains:
+    """Drains servers in any service.
+
+    Args:
+        policies: those of all services.
+        service_of: returns the service of a server, and what isolates its servers.
+    """
+
+    def __init__(
+        self, policies: ServicePolicies, service_of: Callable[[NodeView, NodeId], tuple[ServicePart, Isolator]]
+    ) -> None:
+        self.policies = policies
+        self._service_of = service_of
+
+    def start(self, repair: RepairCandidate, order: IsolationOrder) -> Refusal | None:
+        """Start the drains that a repair needs; returns the refusal if a guard forbids one of them."""
+        drained = repair.state.out_of_service() - repair.state.reduced()
+        others = [node for node in repair.others if node not in drained and not repair.view.is_drained(node)]
+        situations: dict[ServiceId, Situation] = {}  # their budgets include the drains that are planned
+        planned = []
+        for node in [repair.server, *others] if repair.has_own_drain else others:
+            part, isolator = self._service_of(repair.view, node)
+            situation = situations.setdefault(part.name, isolator.situation_for_repair(repair.draft, part))
+            drain = _drain_of(repair, node, situation, order)
+            refusal = _forbid(repair, drain)
+            if refusal is None:
+                situation.budget.add_isolated(drain.index)
+                planned.append((isolator, drain))
+            elif node == repair.server:
+                return refusal
+            elif refusal.guard not in BUDGET_GUARDS or not repair.is_idle(node):
+                return replace(refusal, subject=repair.server, neighbour=node)
+        for isolator, drain in planned:
+            situation = isolator.situation_for_repair(repair.draft, drain.situation.part)
+            isolator.drain_for_repair(replace(drain, situation=situation))
+        return None
+
+    def move_sessions(self, repair: RepairCandidate) -> None:
+        """Move the users that a drain has left at the servers of a repair, before the restart fails their requests."""
+        for node in repair.unit:
+            part, isolator = self._service_of(repair.view, node)
+            isolator.move_sessions_for_repair(repair.draft, part, node)
+
+
+def _drain_of(repair: RepairCandidate, node: NodeId, situation: Situation, order: IsolationOrder) -> Candidate:
+    index = repair.view.topology.index[node]
+    if situation.budget.not_serving is not None:
+        situation.budget.not_serving[index] = False  # or a server that is down would be subtracted twice
+    if node != repair.server:
+        order = IsolationOrder(reason=f"the repair of {repair.server} reaches it too", for_repair_of=repair.server)
+    is_ordered = order.actor != POLICY and repair.view.active[index]
+    return Candidate(situation, index, Origin.OPERATOR if is_ordered else Origin.REPAIR, order=order)
+
+
+def _forbid(repair: RepairCandidate, drain: Candidate) -> Refusal | None:
+    is_compared = drain.server == repair.server and repair.view.active[drain.index]
+    ignored = set() if is_compared else set(_OF_COMPARISONS)
+    if repair.origin is Origin.OPERATOR and drain.server not in repair.view.servers.not_drainable:
+        ignored |= {guard for guard in Guard if Origin.OPERATOR in guard.row.exempt}
+    refusal = guards.forbid(drain, ignoring=ignored)
+    if refusal is None and Guard.CAPACITY not in ignored and drain.server in repair.neighbours and _is_needed(drain):
+        return guards.refusal_by(Guard.CAPACITY, drain)
+    return refusal
+
+
+def _is_needed(drain: Candidate) -> bool:
+    """Whether requests may queue at the peers of a healthy server if it is drained."""
+    view = drain.view
+    workload = drain.situation.evidence.workload
+    if not drain.policy.checks_capacity or not workload.covers(view) or not view.active[drain.index]:
+        return False
+    serving = view.active & view.group_of(drain.index)
+    staying = serving & ~drain.situation.budget.out
+    staying[drain.index] = False
+    usual = workload.usual(staying)
+    if usual is None:
+        return False
+    open_requests = usual.open * np.count_nonzero(serving) / np.count_nonzero(staying)
+    return bool(open_requests > IDLE_MAX and workload.sensitivity(staying).may_queue)

@@ -1,0 +1,45 @@
+"""Chooses the servers that IACE probes itself: those that it is repairing, or may repair soon."""
+
+import numpy as np
+
+from metrics.observation import NodeId
+from state.action import ProbeServer
+from state.governor_inputs import NodeView
+from state.journal.records import POLICY, DurableState
+from state.journal.repair_records import UNDER_WAY, RepairStage
+from state.nodes.evidence import Evidence
+from state.nodes.isolation import Mode, ServicePolicies
+from state.nodes.repair.start_watch import repair_policy
+
+PROBED_MAX = 32  # servers at a time; those under repair come first
+
+
+def wanted_probes(
+    state: DurableState, view: NodeView, policies: ServicePolicies, evidence: Evidence
+) -> dict[NodeId, ProbeServer]:
+    """How each server is to be probed from now on."""
+    repairs = {
+        name: record
+        for node, record in state.repairs.items()
+        for name in record.unit(node)
+        if record.stage in UNDER_WAY
+    }
+    isolated = sorted(node for node in state.out_of_service() if state.nodes[node].by == POLICY)
+    not_ready = sorted(node for node in state.nodes if not evidence.starts.is_ready(node))
+    looks_bad = evidence.detector.looking_bad
+    suspects = [view.topology.nodes[index] for index in np.flatnonzero(looks_bad & ~evidence.detector.suspect).tolist()]
+    addresses = view.servers.addresses
+    probes: dict[NodeId, ProbeServer] = {}
+    for node in dict.fromkeys([*repairs, *isolated, *not_ready, *suspects, *view.findings.counts.early_signs]):
+        repair = repair_policy(policies, view, node) if node in addresses and node in view.topology.index else None
+        if repair is None or len(probes) >= PROBED_MAX or (repair.mode == Mode.OBSERVE and node not in repairs):
+            continue
+        is_peer = view.active & view.group_of(view.topology.index[node]) & ~looks_bad & ~view.among([node, *repairs])
+        peer = addresses.get(view.topology.nodes[int(np.argmax(is_peer))], "") if is_peer.any() else ""
+        start = evidence.starts.of(node)
+        is_restarting = node in repairs and repairs[node].stage in (RepairStage.RUNNING, RepairStage.STARTING)
+        has_stopped = (
+            is_restarting and start is not None and start.has_restarted and start.repair_s in repairs[node].runs_s[-1:]
+        )
+        probes[node] = ProbeServer(addresses[node], peer, repair.probe_path, is_restarting and not has_stopped)
+    return probes

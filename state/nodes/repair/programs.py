@@ -1,0 +1,76 @@
+"""Journals the start and the end of a repair's programs.
+
+A program is journaled before it runs, and nothing here repeats one. Its result outlasts the controller on the same
+machine. A controller on another machine goes on after the program's time limit.
+"""
+
+from metrics.observation import NodeId
+from state.action import RunProgram
+from state.governor_inputs import Draft, ProgramEnded, known
+from state.journal.records import left_s
+from state.journal.repair_records import WITH_PROGRAM, Purpose, RepairStage
+from state.machine.event import EventKind
+from state.nodes.repair.candidate import RepairCandidate
+
+RESULT_GRACE_S = 5.0  # after a program's time limit, before its result counts as lost
+LAST_LINE_MAX = 200  # characters of a failed program's output that the journal gets; only operators may read the rest
+PROGRAM_FAILED = "its program has failed"
+
+
+def start_program(candidate: RepairCandidate, purpose: Purpose) -> None:
+    """Record that a program is to run, and add it to the decision."""
+    draft = candidate.draft
+    repair = candidate.repair
+    program = repair.evidence if purpose is Purpose.EVIDENCE else candidate.program
+    key = f"{purpose}-{draft.state.actions + 1}"
+    lost_after_s = repair.timeout_s + RESULT_GRACE_S
+    draft.record(
+        EventKind.REPAIR_PROGRAM_INTENDED,
+        key=key,
+        node=candidate.server,
+        step=candidate.step,
+        purpose=purpose,
+        program=program[0],  # its arguments may hold a secret
+        until_s=draft.now_s + lost_after_s,
+        **draft.on_clock(until=lost_after_s),
+    )
+    draft.programs.append(RunProgram(key, program, *candidate.target, repair.timeout_s))
+
+
+def program_ended(draft: Draft, ended: ProgramEnded) -> None:
+    """Record the result of a program, unless it has already counted as lost."""
+    for node, record in draft.state.repairs.items():
+        if record.key != ended.key or record.stage not in WITH_PROGRAM:
+            continue
+        is_repair = record.stage is RepairStage.RUNNING
+        last_line = ended.output.rpartition("\n")[2][:LAST_LINE_MAX] if ended.problem else ""
+        _record_end(
+            draft,
+            node,
+            **known(exit_code=ended.exit_code, took_s=ended.took_s, problem=ended.problem or None),
+            **known(output=last_line or None, output_file=ended.output_file or None),
+            **known(has_worked=None if ended.is_withheld else not ended.problem),
+        )
+        if ended.is_withheld:
+            abandon(draft, node, ended.problem)
+        elif is_repair and not ended.has_run:
+            abandon(draft, node, PROGRAM_FAILED)
+
+
+def end_if_lost(draft: Draft, node: NodeId) -> None:
+    """Stop waiting for the result of a program once its time limit has passed."""
+    record = draft.state.repairs[node]
+    if left_s(record.until_s, record.until_clock_s, draft.now_s, draft.clock_s) <= 0.0:
+        _record_end(draft, node, is_lost=True)
+
+
+def abandon(draft: Draft, node: NodeId, reason: str, **facts: object) -> None:
+    """End a repair without a verdict."""
+    draft.record(EventKind.REPAIR_ABANDONED, node=node, step=draft.state.repairs[node].step, reason=reason, **facts)
+
+
+def _record_end(draft: Draft, node: NodeId, **result: object) -> None:
+    record = draft.state.repairs[node]
+    purpose = Purpose.REPAIR if record.stage is RepairStage.RUNNING else Purpose.EVIDENCE
+    program = {"key": record.key, "node": node, "service": record.service, "step": record.step, "purpose": purpose}
+    draft.record(EventKind.REPAIR_PROGRAM_ENDED, **program, **result)

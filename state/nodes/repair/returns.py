@@ -1,0 +1,62 @@
+"""Decides when a repair or a start keeps a drained server out of service, and when it ends the drain early."""
+
+from metrics.observation import NodeId
+from state.governor_inputs import Draft, NodeView
+from state.journal.records import POLICY
+from state.journal.repair_records import OUT_OF_SERVICE, RepairStage
+from state.nodes.evidence import Evidence
+
+REPAIRED = "its repair has ended"
+ONLY_FOR_REPAIR = "it was only drained for a repair"
+REPLACED = "a new server has the same name"
+MAY_HAVE_STARTED = "it may have finished starting"
+
+
+def must_stay_out(draft: Draft, node: NodeId, evidence: Evidence) -> bool:
+    """Whether a drained server waits for a repair, or for its start after one.
+
+    A neighbour that is up again does not wait for the server that the repair was for.
+    """
+    repair = draft.state.repair_of(node)
+    start = evidence.starts.of(node)
+    if start is not None and start.repair_s is not None and start.is_awaited(draft.now_s):
+        return not draft.state.nodes[node].is_reduced
+    if repair is None or repair.stage not in OUT_OF_SERVICE:
+        return False
+    is_up_again = repair.stage is RepairStage.STARTING and start is not None and start.has_restarted
+    return not (is_up_again and node in (repair.neighbours or ()))
+
+
+def early_return_reason(draft: Draft, node: NodeId, view: NodeView, evidence: Evidence) -> str | None:
+    """Why a server that need not stay out returns before its back-off is over; None if it does not."""
+    record = draft.state.nodes[node]
+    if node in evidence.replaced and record.by == POLICY:
+        return REPLACED
+    if record.for_repair_of is not None:
+        return ONLY_FOR_REPAIR
+    if view.findings.sees_isolated and record.by == POLICY:  # a QECS node must be clean first
+        return None
+    repair = draft.state.repair_of(node)
+    if repair is not None and is_repaired(draft, node):
+        return REPAIRED if repair.stage is RepairStage.ON_TRIAL else ONLY_FOR_REPAIR
+    start = evidence.starts.of(node)
+    if start is None or record.by != POLICY or record.is_reduced:
+        return None
+    is_excused = evidence.starts.excuses_isolation(node, draft.now_s, record.isolated_s)
+    return MAY_HAVE_STARTED if is_excused and start.is_retry_due(draft.now_s, record.isolated_s) else None
+
+
+def needs_no_proof(draft: Draft, node: NodeId, view: NodeView, probation_s: float) -> bool:
+    """Whether a probation ends without requests, as in an idle backend, because the server never looked bad."""
+    record = draft.state.nodes[node]
+    is_due = record.for_repair_of is not None and draft.now_s - record.since_s >= probation_s
+    return is_due and bool(view.findings.unseen()[view.topology.index[node]])
+
+
+def is_repaired(draft: Draft, node: NodeId) -> bool:
+    """Whether a repair has ended the node's isolation; that of an operator only if it was for the repair."""
+    repair = draft.state.repair_of(node)
+    record = draft.state.nodes[node]
+    if repair is None or not repair.ends_isolation(record.isolated_s):
+        return False
+    return record.by == POLICY or (repair.has_own_drain and draft.state.repairs.get(node) is repair)

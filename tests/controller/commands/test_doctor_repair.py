@@ -1,0 +1,51 @@
+"""`iace doctor` checks repair programs without running them."""
+
+import os
+import sys
+from types import SimpleNamespace
+
+import pytest
+
+from controller.commands.doctor import run_check
+from controller.commands.doctor.repair_check import can_run
+from controller.config import loader
+from controller.fleet.balancers.kind import Member
+
+HAPROXY = {"kind": "haproxy", "sockets": ["/none"], "backends": "all"}
+
+
+@pytest.mark.parametrize(
+    ("command", "address", "standing", "text"),
+    [
+        ([], "b:80", "skipped", "no repair program"),
+        (["/none/restart"], "b:80", "finding", "/none/restart cannot be run"),
+        ([sys.executable, "{{host}}"], None, "finding", "shop/web2 has no value for {{host}}"),
+        ([sys.executable, "{{host}}"], "[-x]:80", "finding", "shop/web2 is not safe"),
+        ([sys.executable, "{{host}}"], "a:81", "ok", "reaches shop/web1, shop/web2"),
+        ([sys.executable, "{{address}}"], "a:81", "ok", "reaches one of 2 servers"),
+    ],
+)
+def test_the_program_its_arguments_and_its_reach_are_checked(tmp_path, command, address, standing, text):
+    """The second server has this address."""
+    settings = {"plant": {"kind": "fleet"}, "fleet": {"actuator": HAPROXY}, "repair": {"command": command}}
+    members = [
+        Member(name, own_address, None, admitted=True, serving=True, held=False, drained=False, service="shop")
+        for name, own_address in {"shop/web1": "a:80", "shop/web2": address}.items()
+    ]
+    options = SimpleNamespace(data_dir=tmp_path, skip=())
+    result = run_check(
+        SimpleNamespace(config=loader.load(None, settings, {}), members=members, options=options), "repair"
+    )
+    assert (result["standing"], text in result["text"]) == (standing, True), result
+
+
+def test_a_program_must_be_executable_for_the_daemons_user(tmp_path):
+    """Root may run the check for that user."""
+    private = tmp_path / "restart"
+    private.touch(0o700)
+    other = os.geteuid() + 1
+    assert [can_run(str(private), os.geteuid()), can_run(str(private), other), can_run("/bin/sh", other)] == [
+        True,
+        False,
+        True,
+    ]
