@@ -27,6 +27,7 @@ from state.nodes.intents import restore
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
 from state.nodes.node_governance import NodeGovernance
 from state.nodes.repair.programs import program_ended
+from state.nodes.repair.start_watch import StartWatch
 from state.nodes.statuses import with_service_name
 from state.operator_commands import OperatorCommands, ProposalGovernance
 from state.status import Status
@@ -85,6 +86,7 @@ class Governor:
 
     def __init__(self, settings: GovernorSettings, state: DurableState | None = None) -> None:
         self.state = state or DurableState(PhaseMachine(daemon=settings.daemon))
+        self._starts = StartWatch()  # what has started or crashed does not depend on the settings
         self.configure(settings)
         self._assessment: Assessment | None = None
         self._lag_s = 0.0
@@ -99,7 +101,7 @@ class Governor:
         """Replace the settings; the caller must follow up with ConfigReloaded or Restarted, which resets the rest."""
         self._settings = settings
         self.policies = ServicePolicies(settings.isolation, settings.own_isolation)
-        self._nodes = NodeGovernance(self.policies)
+        self._nodes = NodeGovernance(self.policies, self._starts)
         self._trials = _trials(settings)
         self._proposals = ProposalGovernance(self._trials)
         self._operators = OperatorCommands(self._nodes, self._trials, self._proposals)
@@ -185,7 +187,7 @@ class Governor:
             case inputs.ProgramEnded():
                 program_ended(draft, stimulus)
             case inputs.ServerProbed(node, readiness):
-                self._nodes.evidence.starts.probed(node, readiness)
+                self._starts.probed(node, readiness)
             case inputs.Commanded():
                 self._commanded(draft, stimulus)
             case inputs.Started(epoch, capabilities, facts):

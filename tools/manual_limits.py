@@ -19,6 +19,7 @@ from controller.fleet.live_log import files as live_files, follower, lines, sysl
 from controller.fleet.logs import files, formats, layouts, masking, parser, recognition, routes, servers, streams, tries
 from controller.incidents import incident
 from controller.leadership import journal_access
+from controller.loop.repair import runner
 from controller.proposals import builder
 from controller.recordings import json_reader, recording, samples, sections, tables
 from controller.system import documents, http_client, pipes, processes, strict_json, text
@@ -148,6 +149,7 @@ def stored_versions() -> str:
         ("`weights-*.json`", variables.NOTES_VERSION, in_json),
         ("`shared-journal.json`", journal_access._POINTER_VERSION, in_json),
         ("`balancer.json`", readmission_process.FILE_VERSION, in_json),
+        ("`repairs/*.json`", runner.RESULT_VERSION, in_json),
         ("the files in the shared folder of several nginx", shared_folder.VERSION, in_json),
         ("`report.json`", report_files.SCHEMA_VERSION, in_json),
         ("`backtest.json`", backtest.SCHEMA_VERSION, in_json),

@@ -41,6 +41,7 @@ class Outcome(StrEnum):
 
 
 HELD_S = 30.0  # after which the process of an ended controller looks again whether another one governs
+RENAMED_S = 30.0  # for which a server stays drained under a new name, as it may be starting
 _NO_LIMITS: Mapping[str, float] = MappingProxyType({})
 
 
@@ -276,11 +277,15 @@ class LeftIsolations:
 
     That happens if the data directory is another one, or if servers have other names, as with `backends` instead of
     `backend`. Their time limits are not renewed, so they end there. Nothing shows whether the nodes have recovered.
+
+    Where a server is named by its address, a repair may also rename one with its drain. That drain ends sooner.
     """
 
     def __init__(self, actuator: Actuator) -> None:
         self._actuator = actuator
         self._marks: dict[NodeId, Mark] = {}
+        self._drained: set[NodeId] = set()  # at the last look
+        self._may_be_renamed: set[NodeId] = set()
 
     def read(self, deadline_s: float) -> Collection[Mark]:
         """Read the marks of all isolations, when a controller takes over the fleet."""
@@ -289,12 +294,15 @@ class LeftIsolations:
 
     def look(self, members: Sequence[Member], ours: Collection[NodeId]) -> Mapping[NodeId, BalancerNote]:
         """Forget nodes that are in service again or in the journal (`ours`); return notes on the others."""
-        if self._marks:
-            drained = {member.name for member in members if member.drained and member.name not in ours}
-            self._marks = {node: mark for node, mark in self._marks.items() if node in drained and mark.until_s}
+        drained = {member.name for member in members if member.drained and member.name not in ours}
+        new = drained - self._drained - self._marks.keys()
+        if new and set(ours).difference(member.name for member in members):
+            self._may_be_renamed |= new
+        self._drained = drained
+        self._marks = {node: mark for node, mark in self._marks.items() if node in drained and mark.until_s}
         return {
             node: BalancerNote(
-                "isolated by an earlier IACE, which is not in this journal",
+                "isolated by an earlier IACE, or under another name",
                 f"Nothing: IACE readmits it at {date_time(mark.until_s or 0.0)}",
                 needs_action=False,
             )
@@ -303,13 +311,21 @@ class LeftIsolations:
 
     def end_expired(self, deadline_s: float) -> None:
         """Readmit the nodes whose time limit has passed; a node that others have taken over stays out."""
+        if self._may_be_renamed:
+            with suppress(PlantUnavailableError):  # retried at the next tick
+                marks = self._actuator.marks(deadline_s)
+                until_s = time.time() + RENAMED_S
+                self._marks |= {
+                    node: replace(marks[node], until_s=until_s) for node in self._may_be_renamed & marks.keys()
+                }
+                self._may_be_renamed = set()
         for node, mark in list(self._marks.items()):
             if mark.until_s is None or time.time() < mark.until_s:
                 continue
             with suppress(PlantUnavailableError):  # retried at the next tick
                 try:
                     self._actuator.restore(node, Mark(f"{mark.key}/release", mark.epoch), deadline_s)
-                    _log.info("%s is readmitted: the time limit of an earlier controller has passed", node)
+                    _log.info("%s is readmitted: the time limit of its earlier isolation has passed", node)
                 except PlantRefusedError as refused:
                     _log.warning("%s", refused)
                 del self._marks[node]

@@ -96,6 +96,7 @@ class NodeRecord:
         is_needed: True if it has returned because the others were overloaded, and so gets all of its requests at once.
         earned_share: the share of its usual requests that it has earned on probation; None before the first step.
         for_repair_of: the other server whose repair it was drained for; None if it was isolated for itself.
+        was_starting: True if a start may have caused this isolation; else None.
     """
 
     status: NodeStatus
@@ -121,6 +122,7 @@ class NodeRecord:
     is_needed: bool | None = None
     earned_share: float | None = None
     for_repair_of: str | None = None
+    was_starting: bool | None = None
 
     @property
     def has_other_services(self) -> bool:
@@ -451,6 +453,7 @@ ADDED = (  # to records since version 4
     "servers",
     "to_backup",
     "for_repair_of",
+    "was_starting",
     "neighbours",
     "start_timeout_s",
     "ran_s",

@@ -269,6 +269,12 @@ def _flapping(state: DurableState, event: Event) -> None:
     state.nodes[event.data["node"]].flapping = True
 
 
+@_on(E.REPAIR_BLOCKED)
+def _repair_blocked(state: DurableState, event: Event) -> None:
+    if event.data.get("is_starting") and event.data["node"] in state.nodes:
+        state.nodes[event.data["node"]].was_starting = True
+
+
 @_on(*repair_records.EFFECTS)
 def _repair_changed(state: DurableState, event: Event) -> None:
     repair_records.EFFECTS[event.kind](state.repairs, event)

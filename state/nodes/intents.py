@@ -55,7 +55,7 @@ def isolate(candidate: Candidate, benefit: BenefitWatch) -> None:
         **known(service=situation.part.journal_name or None, approved_by=order.approver),
         **({} if planned is None else known(**planned._asdict())),
         **known(to_backup=candidate.has_backup or None),
-        **known(for_repair_of=order.for_repair_of, is_excused=is_excused or None),
+        **known(for_repair_of=order.for_repair_of, is_excused=is_excused or None, was_starting=is_starting or None),
         **({} if order.for_s is None else draft.on_clock(until=order.for_s)),
         **_figures_to_judge(candidate, benefit),
     )

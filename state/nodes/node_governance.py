@@ -28,6 +28,7 @@ from state.nodes.repair.candidate import RepairCandidate
 from state.nodes.repair.drains import UnitDrains
 from state.nodes.repair.probes import wanted_probes
 from state.nodes.repair.returns import REPLACED
+from state.nodes.repair.start_watch import StartWatch
 from state.nodes.service_governance import ServiceGovernance, allowed_in_service, worst_first
 from state.nodes.statuses import StatusKeeper, observed_status
 from state.nodes.verification import ActionVerification
@@ -39,10 +40,10 @@ NO_EVIDENCE = "nothing shows that it is healthy"
 class NodeGovernance:
     """The nodes of one plant. Its counters are volatile; every durable change goes through the draft."""
 
-    def __init__(self, policies: ServicePolicies) -> None:
+    def __init__(self, policies: ServicePolicies, starts: StartWatch | None = None) -> None:
         self._policies = policies
         self._policy = policy = policies.common
-        self.evidence = Evidence(BadNodeDetector(policy))
+        self.evidence = Evidence(BadNodeDetector(policy), starts=starts or StartWatch())
         self.doubts = EvidenceDoubts(policy)
         self._verification = ActionVerification(policy.verify_s)
         self.statuses = StatusKeeper(policies, self.evidence)

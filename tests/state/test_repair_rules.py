@@ -76,10 +76,18 @@ def test_a_server_that_is_down_is_drained_for_its_repair():
     assert scene(sizes=(4, 4), state={"nodes": {}}, **facts).advance() == [E.ISOLATION_INTENDED, E.REPAIR_STARTED]
 
 
-@pytest.mark.parametrize(("probe", "stays_out"), [(Readiness.LOADING, True), (Readiness.ANSWERS, False)])
-def test_a_neighbour_returns_once_it_is_up_itself(probe, stays_out):
-    """It has no back-off."""
-    record = repair(RepairStage.ON_TRIAL, 5, [9], neighbours=["n1"])
+@pytest.mark.parametrize(
+    ("probe", "after_s", "stays_out"),
+    [
+        (Readiness.LOADING, 299, True),
+        (Readiness.LOADING, 300, False),
+        (Readiness.ANSWERS, 11, True),
+        (Readiness.ANSWERS, 12, False),
+    ],
+)
+def test_a_neighbour_returns_once_it_is_up_itself(probe, after_s, stays_out):
+    """It has no back-off, but waits a little if it was not seen to stop."""
+    record = repair(RepairStage.ON_TRIAL, after_s, [after_s], neighbours=["n1"])
     now = scene(state={"repairs": {"n0": record}, "nodes": {"n1": drained(for_repair_of="n0")}}, probes={"n1": probe})
     assert returns.must_stay_out(now.draft, "n1", now.evidence) == stays_out
     assert returns.early_return_reason(now.draft, "n1", now.view, now.evidence) == returns.ONLY_FOR_REPAIR
@@ -93,6 +101,15 @@ def test_a_program_is_journaled_with_its_decision_and_never_repeated():
     after = scene(state={"repairs": stored.repairs})
     assert (after.advance(), after.draft.programs, stored.repairs["n0"].runs_s) == ([], [], [NOW_S])
     assert (returns.must_stay_out(after.draft, "n0", after.evidence), stored.held_for_repair()) == (True, {"n0"})
+
+
+def test_a_start_outlasts_the_controller():
+    """The next one finds a drained server that has loaded meanwhile, and does not restart it."""
+    before = scene(probes={"n0": Readiness.LOADING})
+    before.advance()
+    stored = restored(before.draft.state.as_plain(), daemon=True)
+    after = scene(state={"nodes": stored.nodes}, probes={"n0": Readiness.ANSWERS})
+    assert (after.advance(), after.draft.noted[0].guard) == ([E.REPAIR_BLOCKED], Guard.STARTING)
 
 
 @pytest.mark.parametrize(("watched_s", "programs"), [(2.9, 0), (3.0, 1)])

@@ -5,6 +5,7 @@ from state.governor_inputs import Draft, NodeView
 from state.journal.records import POLICY
 from state.journal.repair_records import OUT_OF_SERVICE, RepairStage
 from state.nodes.evidence import Evidence
+from state.nodes.repair.start import STOP_WAIT_S
 
 REPAIRED = "its repair has ended"
 ONLY_FOR_REPAIR = "it was only drained for a repair"
@@ -19,8 +20,10 @@ def must_stay_out(draft: Draft, node: NodeId, evidence: Evidence) -> bool:
     """
     repair = draft.state.repair_of(node)
     start = evidence.starts.of(node)
-    if start is not None and start.repair_s is not None and start.is_awaited(draft.now_s):
-        return not draft.state.nodes[node].is_reduced
+    if start is not None and start.repair_s is not None and not draft.state.nodes[node].is_reduced:
+        may_stop_yet = not start.has_restarted and draft.now_s - start.at_s < STOP_WAIT_S
+        if may_stop_yet or start.is_awaited(draft.now_s):
+            return True
     if repair is None or repair.stage not in OUT_OF_SERVICE:
         return False
     is_up_again = repair.stage is RepairStage.STARTING and start is not None and start.has_restarted

@@ -135,7 +135,8 @@ class ServiceRepairs:
                 "limit": refusal.limit,
                 "servers": refusal.servers,
             }
-            figures |= known(neighbour=refusal.neighbour or None)
+            is_starting = self._evidence.starts.may_be_starting(candidate.server, draft.now_s)
+            figures |= known(neighbour=refusal.neighbour or None, is_starting=is_starting or None)
             draft.record(EventKind.REPAIR_BLOCKED, node=candidate.server, guard=refusal.guard, **figures)
 
     def _start(self, candidate: RepairCandidate, order: IsolationOrder) -> Refusal | None:

@@ -23,14 +23,14 @@ from state.nodes.isolation import LAG_TICKS, IsolationPolicy, lasting_ticks
 from state.nodes.repair.candidate import RepairCandidate
 from state.nodes.repair.drains import UnitDrains
 from state.nodes.repair.programs import PROGRAM_FAILED, abandon, end_if_lost, start_program
+from state.nodes.repair.start import STOP_WAIT_S
 
 DRAINED_MIN_S = 3.0  # in which the balancer reports the open requests
 SPREAD_S = 12.0  # in which a fault that spreads, or that moves with its clients, shows at another server
 SPREAD_MAX_S = 20.0  # the same while another server has begun to look bad
 GUARDS_WAIT_S = 10.0  # for which a drained server waits for a guard that has begun to refuse
 CHECK_S = 3.0  # after a program, in which a health check notices that the server is down
-STOP_WAIT_S = 12.0  # after a program, for a server that was not seen to stop: the program may have returned early
-STOP_WAIT_MAX_S = 45.0  # the same while probes still get errors from the old process
+STOP_WAIT_MAX_S = 45.0  # in place of `STOP_WAIT_S`, while the old process still fails its probes
 TRIAL_MAX_S = 900.0  # after the warm-up; a trial without enough requests then ends without a verdict
 _IN_DOUBT = (TrialResult.FAILED, TrialResult.DOUBTFUL, TrialResult.RARELY_BAD)
 
@@ -165,11 +165,13 @@ class RepairStages:
             abandon(draft, node, "its trial has had no result")
 
     def _remaining_fault(self, candidate: RepairCandidate, record: RepairRecord) -> str | None:
-        """What is wrong with a server on trial; None if nothing is, or if it may still be starting."""
+        """What is wrong with a server on trial; None if nothing is, or if a start or a client may explain it."""
         draft = candidate.draft
         node = candidate.server
         findings = candidate.view.findings
-        if self._evidence.starts.may_be_starting(node, draft.now_s):
+        if self._evidence.starts.may_be_starting(node, draft.now_s) or (
+            node in draft.state.left_in and not candidate.fails_probe
+        ):
             return None
         if node in self._evidence.starts.down:
             return "the server is down"

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 RETRY_MIN_S = 20.0  # for which a server is drained if it was not ready for its requests
 RETRY_MAX_S = 90.0
+STOP_WAIT_S = 12.0  # after a program, for a server that was not seen to stop: the program may have returned early
 
 
 @dataclass(slots=True)

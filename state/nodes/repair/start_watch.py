@@ -104,6 +104,8 @@ class StartWatch:
         """Take in a tick."""
         now_s = draft.now_s
         self.since_s = min(self.since_s, now_s)
+        if self._previous is None:
+            self._resume(draft, view, policies)
         probes = self._take_probes(now_s)
         self._note_downtimes(draft, view, policies)
         repaired = self._note_repairs(draft)
@@ -123,6 +125,13 @@ class StartWatch:
             self._note_requests(view, policies.common.gravity_critical, now_s)
             self._forget_started(draft, view, detector, tick_s)
         self._previous = view
+
+    def _resume(self, draft: Draft, view: NodeView, policies: ServicePolicies) -> None:
+        """Take over the starts that an earlier controller has seen."""
+        for node, record in draft.state.nodes.items():
+            is_open = record.was_starting and record.status is not NodeStatus.HEALTHY and node in view.topology.index
+            if is_open and (repair := repair_policy(policies, view, node)):
+                self.begin(node, record.isolated_s, repair.start_timeout_s)
 
     def _take_probes(self, now_s: float) -> defaultdict[NodeId, set[Readiness]]:
         """The results of each server since the last tick, or else its latest one."""

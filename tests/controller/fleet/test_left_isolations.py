@@ -60,3 +60,14 @@ def test_a_failed_return_is_repeated_unless_others_hold_the_server(failure, rest
     for _ in range(3):
         left.end_expired(1.0)
     assert balancer.restored == restored
+
+
+@pytest.mark.parametrize(("listed", "restored"), [([], ["renamed"]), (["ours"], [])])
+def test_a_drain_that_has_moved_to_a_new_name_ends_early(monkeypatch, listed, restored):
+    """That needs IACE's mark, and a server of the journal that is no longer listed."""
+    monkeypatch.setattr("controller.fleet.release.RENAMED_S", 0.0)
+    balancer = Balancer(renamed=time.time() + 600)
+    left = LeftIsolations(balancer)
+    left.look([member(name) for name in (*listed, "renamed", "by a person")], {"ours"})
+    left.end_expired(1.0)
+    assert balancer.restored == restored

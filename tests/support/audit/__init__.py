@@ -7,6 +7,7 @@
 | `real_traffic.py`, `real.py` | run it at a real balancer, beside `iace govern` |
 | `record.py` | keeps what clients got, and reads IACE's claims from the fields that users get |
 | `checks.py` | compares the two |
+| `repair_situations.py`, `repair_world.py`, `repairs.py` | the same for repairs: see `bench_repair_audit.py` |
 
 `benchmarks/bench_audit.py` runs any number of situations, and `tests/situations/test_audit.py` runs a sample.
 """

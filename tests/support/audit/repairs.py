@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import random
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from functools import partial
@@ -11,7 +12,7 @@ from governed_together import INDEPENDENT, GovernedEstate, estate_by_counters
 from logging_servers import by_log
 from simulated_programs import SimulatedPrograms
 
-from audit.repair_situations import LENGTH_S, SETTINGS, SETUPS, Program, RepairSituation
+from audit.repair_situations import BEGIN_S, LENGTH_S, SETTINGS, SETUPS, Program, RepairSituation
 from audit.repair_world import RepairWorld
 from audit.simulated import AuditedEstate
 from audit.situations import Setup
@@ -30,12 +31,15 @@ class Outcome(NamedTuple):
 
 
 def run(situations: Sequence[RepairSituation]) -> Iterator[Outcome]:
-    """Govern the situations; those with the same setup are the services of one daemon."""
+    """Govern the situations; those with the same setup are the services of one daemon, which restarts once."""
     for setup in SETUPS:
         plans = [plan for plan in situations if plan.base.setup is setup]
         if outcomes := {f"s{plan.base.service.seed}": Outcome(RepairWorld(plan), []) for plan in plans}:
+            restart_s = BEGIN_S + random.Random(plans[0].base.service.seed).randrange(10, 120)
             with closing(_RepairingDaemon(outcomes, setup)) as daemon:
                 while daemon.servers.now_s < LENGTH_S:
+                    if daemon.servers.now_s == restart_s:
+                        daemon.restart()
                     daemon.tick()
                     daemon.check_drains()
                 daemon.check_problems()
@@ -51,7 +55,8 @@ class _RepairingDaemon(GovernedEstate):
         estate.advance_to(1.0)
         evidence, config = source(estate, {**INDEPENDENT, "repair": SETTINGS})
         super().__init__(estate, lambda _: (evidence, config))
-        self.governor.configure(governor_settings(config, dry_run=False, daemon=True, repairs=True))
+        self.settings = governor_settings(config, dry_run=False, daemon=True, repairs=True)
+        self.governor.configure(self.settings)
         self.use_programs(
             SimulatedPrograms(
                 lambda: estate.now_s, lambda program: outcomes[program.service].world.run(program), self._readiness
