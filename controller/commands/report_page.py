@@ -7,6 +7,7 @@ import time
 from contextlib import ExitStack, closing
 
 from controller.commands import parser as cli
+from controller.commands.progress import progress_bar
 from controller.leadership.journal_access import open_stored
 from controller.system.data_dir import DAEMON, SERVERS, TELEMETRY, has_journal, journal_path, run_numbers
 from controller.system.files import write_atomically
@@ -46,7 +47,8 @@ def write_page(options: argparse.Namespace, service: str | None) -> int:
                 telemetry = stack.enter_context(closing(SqliteStore(path.with_name(TELEMETRY))))
         except IaceError as error:
             problems.append(str(error))
-        counts = StoredCounts(ActivityStore(options.data_dir / SERVERS, retention_s=0.0), telemetry, calendar)
+        counters = ActivityStore(options.data_dir / SERVERS, retention_s=0.0)
+        counts = StoredCounts(counters, telemetry, calendar, stack.enter_context(progress_bar(total=1.0)))
         counts.problems += problems
         review = review_of(
             events, counts, calendar, (now_s - options.last, now_s), daemon=run == DAEMON, service=service

@@ -5,15 +5,16 @@ may read the file while others write it. Counts that two processes have stored f
 """
 
 import json
-import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from pathlib import Path
+from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
+from zlib_ng import zlib_ng  # it has the format of zlib, and decompresses these counts five times as fast
 
-from metrics.observation import Activity, Count, Floats
+from metrics.observation import Activity, Count, Floats, Indices
 from metrics.store.sqlite import DiskSpace, errors_explained, open_database, reading
 
 APPLICATION_ID = 0x49414341  # "IACA", in the header of every file of ours
@@ -31,6 +32,52 @@ _TABLES = (
 )
 # Schema 1 has the first seven rows of `Count`. Its counts stay as they are, and the further rows are read as 0.
 _UPGRADES = (_TABLES, ())
+_ROWS_AT_ONCE = 20  # so that a reader does not block writers for long
+# The newest row may have grown since its key was read.
+_ROW_BY_KEY = (
+    "SELECT servers, counts FROM activity JOIN fleets ON id = fleet_id "
+    "WHERE last_s >= ? AND first_s = ? AND fleet_id = ? ORDER BY last_s LIMIT 1"
+)
+
+
+class Row(NamedTuple):
+    """The compressed counts of some servers in T seconds."""
+
+    servers: tuple[str, ...]
+    packed: bytes
+
+    def unpacked(self) -> tuple[Floats, NDArray[np.float32]]:
+        """The end and the length of each second, float64[T, 2], and its counts, float32[len(Count), N, T]."""
+        times, planes = self._planes()
+        integers = np.moveaxis(planes, 0, -1).copy().view("<i4")[..., 0]
+        counts = np.where(integers == _UNKNOWN, np.nan, integers).astype(np.float32)
+        further = np.where(np.isnan(counts[:1]), counts[:1], np.float32(0.0))
+        return times, np.concatenate([counts, *[further] * (len(Count) - len(counts))])
+
+    def group_sums(self, kinds: Sequence[Count], group_of: Indices) -> tuple[Floats, Floats]:
+        """The end of each second, float64[T], and the sums of G groups of servers, float64[len(kinds), G, T].
+
+        Unknown counts are left out. Most stored bytes are 0 and can be skipped, so this is far quicker than `unpacked`.
+        """
+        times, planes = self._planes()
+        groups = [np.flatnonzero(group_of == group) for group in range(group_of.max(initial=-1) + 1)]
+        counts = np.zeros((len(self.servers), len(kinds), len(times)), np.int32)
+        for position, kind in enumerate(kinds):
+            for rank, plane in enumerate(planes[:, kind] if kind < planes.shape[1] else ()):
+                if plane.max(initial=0):
+                    counts[:, position] |= plane.astype(np.int32) << 8 * rank
+        counts[counts == _UNKNOWN] = 0
+        sums = np.zeros((len(kinds), len(groups), len(times)))
+        for group, members in enumerate(groups):
+            sums[:, group] = counts[members].sum(axis=0)
+        return times[:, 0].copy(), sums
+
+    def _planes(self) -> tuple[Floats, NDArray[np.uint8]]:
+        """The times as in `unpacked`, and the four bytes of each count, lowest first, uint8[4, kinds, N, T]."""
+        ticks = int.from_bytes(self.packed[:4], "little")
+        content = zlib_ng.decompress(self.packed[4:], bufsize=ticks * (16 + 4 * len(Count) * len(self.servers)))
+        times = np.frombuffer(content, dtype="<f8", count=2 * ticks).reshape(ticks, 2)
+        return times, np.frombuffer(content, np.uint8, offset=times.nbytes).reshape(4, -1, len(self.servers), ticks)
 
 
 class ActivityStore:
@@ -81,37 +128,37 @@ class ActivityStore:
             NotPermittedError: the operating system forbids it.
         """
         latest_s = from_s
-        for servers, times, counts in self._rows(from_s, to_s):
+        for row in self.rows(from_s, to_s):
+            times, counts = row.unpacked()
             for tick, (at_s, length_s) in enumerate(times.tolist()):
                 if latest_s < at_s <= to_s:
-                    yield Activity(at_s, length_s, servers, counts[:, :, tick])
+                    yield Activity(at_s, length_s, row.servers, counts[:, :, tick])
                     latest_s = at_s
 
     def totals(self, from_s: float, to_s: float, step_s: float) -> Iterator[Activity]:
         """The same added up in steps, at the beginning of each; a step may come in several parts. Errors as above."""
-        for servers, times, counts in self._rows(from_s, to_s):
+        for row in self.rows(from_s, to_s):
+            times, counts = row.unpacked()
             steps, first = np.unique(times[:, 0] // step_s, return_index=True)
             sums = np.add.reduceat(np.nan_to_num(counts), first, axis=2)
             for number, step in enumerate(steps.tolist()):
-                yield Activity(step * step_s, step_s, servers, sums[:, :, number])
+                yield Activity(step * step_s, step_s, row.servers, sums[:, :, number])
 
-    def _rows(self, from_s: float, to_s: float) -> Iterator[tuple[tuple[str, ...], Floats, NDArray[np.float32]]]:
-        """The rows with counts of this time; a few at a time, so that writers are not blocked."""
-        after: tuple[float, int] = (-np.inf, -1)
-        while self.path.exists():
-            with reading(self.path, len(_UPGRADES)) as connection:
-                rows = connection.execute(
-                    "SELECT servers, counts, first_s, activity.rowid FROM activity JOIN fleets ON id = fleet_id "
-                    "WHERE last_s > ? AND first_s <= ? AND (first_s, activity.rowid) > (?, ?) "
-                    "ORDER BY first_s, activity.rowid LIMIT 20",
-                    (from_s, to_s, *after),
-                ).fetchall()
-            if not rows:
-                return
-            for text, packed, *_ in rows:
-                servers = tuple(json.loads(text))
-                yield servers, *_unpacked(servers, packed)
-            after = rows[-1][2:]
+    def rows(self, from_s: float, to_s: float) -> Iterator[Row]:
+        """The rows with counts of this time, oldest first. Rows of two processes may overlap. Errors as for `read`."""
+        if not self.path.exists():
+            return
+        with reading(self.path, len(_UPGRADES)) as connection:
+            keys = connection.execute(
+                "SELECT last_s, first_s, fleet_id FROM activity WHERE last_s > ? AND first_s <= ? "
+                "ORDER BY first_s, rowid",
+                (from_s, to_s),
+            ).fetchall()
+        for first in range(0, len(keys), _ROWS_AT_ONCE):
+            with reading(self.path) as connection:
+                rows = [connection.execute(_ROW_BY_KEY, key).fetchone() for key in keys[first : first + _ROWS_AT_ONCE]]
+            for servers, packed in filter(None, rows):  # a row may have expired meanwhile
+                yield Row(tuple(json.loads(servers)), packed)
 
 
 def _packed(activities: Sequence[Activity]) -> bytes:
@@ -120,15 +167,4 @@ def _packed(activities: Sequence[Activity]) -> bytes:
     counts = np.array([activity.counts for activity in activities], dtype=np.float64)
     integers = np.where(np.isnan(counts), _UNKNOWN, np.rint(counts)).astype("<i4")
     planes = np.moveaxis(integers, 0, -1).copy().view(np.uint8).reshape(-1, 4).T
-    return len(activities).to_bytes(4, "little") + zlib.compress(times.tobytes() + planes.tobytes(), 6)
-
-
-def _unpacked(servers: tuple[str, ...], packed: bytes) -> tuple[Floats, NDArray[np.float32]]:
-    """The end and the length of each second, float64[T, 2], and its counts, float32[len(Count), N, T]."""
-    ticks, content = int.from_bytes(packed[:4], "little"), zlib.decompress(packed[4:])
-    times = np.frombuffer(content, dtype="<f8", count=2 * ticks).reshape(ticks, 2)
-    planes: NDArray[np.uint8] = np.frombuffer(content, dtype=np.uint8, offset=times.nbytes).reshape(4, -1)
-    integers = planes.T.copy().view("<i4").reshape(-1, len(servers), ticks)
-    counts = np.where(integers == _UNKNOWN, np.nan, integers).astype(np.float32)
-    further = np.where(np.isnan(counts[:1]), counts[:1], np.float32(0.0))
-    return times, np.concatenate([counts, *[further] * (len(Count) - len(counts))])
+    return len(activities).to_bytes(4, "little") + zlib_ng.compress(times.tobytes() + planes.tobytes(), 6)

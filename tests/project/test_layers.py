@@ -47,6 +47,7 @@ HOMES = {
         "controller/fleet/balancers/",
         "controller/fleet/watched_file.py",
     ),
+    "zlib_ng": ("metrics/store/activity_store.py",),
 }
 IMPURE = {"time", "datetime", "random", "threading", "socket", "subprocess", "os", "fcntl"}
 # What may touch the outside world in the two packages that measure and decide.

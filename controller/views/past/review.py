@@ -6,11 +6,12 @@ from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
 
+from controller.views.past.counter_sums import service_of_server
 from controller.views.past.disturbances import BadTime, bad_times, failing_times
 from controller.views.past.episodes import ROUTINE, Episode, episodes_by_server
 from controller.views.past.events import PastEvent
 from controller.views.past.repairs import failed_programs
-from controller.views.past.service_counts import Course, Instant, StoredCounts, service_of_server
+from controller.views.past.service_counts import Course, Instant, StoredCounts
 from controller.views.report.isolation_history import Isolation
 from controller.views.report.page import Span
 from controller.views.report.plant_calendar import PlantCalendar

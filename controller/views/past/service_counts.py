@@ -1,32 +1,22 @@
 """Reads what the users of each service got, from a balancer's stored counters or else from the telemetry."""
 
 import math
-import re
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from typing import NamedTuple, Self
 
 import numpy as np
 
+from controller.views.past.counter_sums import CounterSums, Sums
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.service_series import series_name, service_in
 from metrics.errors import IaceError
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
-from metrics.observation import Count, Floats, Indices
+from metrics.observation import Floats
 from metrics.store.activity_store import ActivityStore
 from metrics.store.rollups import NS_PER_S, Aggregate, Reader, Sample
 
-STEPS_MAX = 400  # in a chart, or in a window that is added up
-_ADDRESS = re.compile(r"unix:|\w+://")  # from here on, a slash belongs to the server's name
-_ROWS = (
-    Count.ENDED,
-    Count.ERRORS,
-    Count.ANSWERED,
-    Count.TOOK_MS,
-    Count.REJECTED,
-    Count.SERVICE_REQUESTS,
-    Count.SERVICE_FAILED,
-)
+STEPS_MAX = 400  # in a chart
 
 
 class Instant(NamedTuple):
@@ -74,11 +64,6 @@ class Course:
         return float(self.times_s()[has_data].max(initial=self.from_s))
 
 
-def service_of_server(server: str) -> str:
-    """The service in a server's name; "" where IACE governs a single one."""
-    return _ADDRESS.split(server)[0].rpartition("/")[0]
-
-
 class StoredCounts:
     """The counts in a data directory. A store that cannot be read counts as empty.
 
@@ -86,14 +71,22 @@ class StoredCounts:
         counters: what balancers have counted.
         telemetry: the store beside the journal; None without one.
         calendar: converts the telemetry's times.
+        on_progress: gets the share of the counters that `courses` has read.
 
     Attributes:
         problems: why stores could not be read.
     """
 
-    def __init__(self, counters: ActivityStore, telemetry: Reader | None, calendar: PlantCalendar) -> None:
+    def __init__(
+        self,
+        counters: ActivityStore,
+        telemetry: Reader | None,
+        calendar: PlantCalendar,
+        on_progress: Callable[[float], None] = lambda _share: None,
+    ) -> None:
         self.problems: list[str] = []
-        self._counters = counters
+        self._counters = CounterSums(counters, self._note)
+        self._on_progress = on_progress
         self._telemetry = telemetry
         self._calendar = calendar
         self._series: frozenset[str] = frozenset()
@@ -118,8 +111,8 @@ class StoredCounts:
 
     def courses(self, start: Instant, end: Instant, step_s: float) -> dict[str, Course]:
         """The course of every service with counts in that time, by its short name."""
-        first_s, sums = self._sums(start.unix_s - step_s, end.unix_s + step_s, step_s)
-        courses = {service: _counted_course(first_s, step_s, counts) for service, counts in sums.items()}
+        sums = self._counters.overview(start.unix_s - step_s, end.unix_s + step_s, step_s, self._on_progress)
+        courses = {service: _counted_course(sums, service) for service in sums.by_service}
         measured = sorted({service for name in self._series if (service := service_in(name))} - courses.keys())
         for service in measured if measured or courses else [""]:
             if (course := self._measured_course(service, start, end, step_s)) is not None:
@@ -129,9 +122,9 @@ class StoredCounts:
     def course(self, service: str, start: Instant, end: Instant) -> Course | None:
         """The course of one service, in steps that suit a chart; None without counts."""
         step_s = _step_s(start, end)
-        first_s, sums = self._sums(start.unix_s, end.unix_s, step_s)
-        if service in sums:
-            return _counted_course(first_s, step_s, sums[service])
+        sums = self._counters.in_steps(start.unix_s, end.unix_s, step_s)
+        if service in sums.by_service:
+            return _counted_course(sums, service)
         return self._measured_course(service, start, end, step_s)
 
     def served(self, service: str, start: Instant, end: Instant, *, at_worst: bool = False) -> Served | None:
@@ -139,11 +132,9 @@ class StoredCounts:
 
         The telemetry's moving averages lag behind a fault, so `at_worst` takes their peak instead of their mean.
         """
-        _, sums = self._sums(start.unix_s, end.unix_s, _step_s(start, end))
-        if service in sums:
-            counts = sums[service]
-            requests, failed = (float(np.nansum(values)) for values in _of_users(counts))
-            ended, errors, answered, took_ms, rejected, _, _ = np.nansum(counts, axis=1).tolist()
+        if (counts := self._counters.total(service, start.unix_s, end.unix_s)) is not None:
+            requests, failed = map(float, _of_users(counts))
+            ended, errors, answered, took_ms, rejected, _, _ = counts.tolist()
             return Served(
                 failed=_ratio(failed, requests),
                 requests=requests,
@@ -160,32 +151,6 @@ class StoredCounts:
         if failed_share is None and slow_share is None:
             return None
         return Served(failed_share, slow=slow_share, is_worst_service=self._is_worst_service(service))
-
-    def _sums(self, from_s: float, until_s: float, step_s: float) -> tuple[float, dict[str, Floats]]:
-        """The start of the first whole step in that time, and float64[len(_ROWS), T] for each service with counters."""
-        first_s = (from_s // step_s + 1.0) * step_s
-        steps = int((until_s + 1.0 - first_s) // step_s)  # a second is stored by its end
-        sums: dict[str, Floats] = {}
-        servers: tuple[str, ...] = ()
-        services: list[str] = []
-        service_of: Indices = np.zeros(0, np.intp)
-        try:
-            for activity in self._counters.totals(from_s, until_s, step_s) if steps > 0 else ():
-                step = round((activity.at_s - first_s) / step_s)
-                if not 0 <= step < steps:
-                    continue
-                if activity.servers != servers:
-                    servers = activity.servers
-                    names, service_of = np.unique(list(map(service_of_server, servers)), return_inverse=True)
-                    services = names.tolist()
-                    sums |= {name: np.full((len(_ROWS), steps), np.nan) for name in services if name not in sums}
-                totals = np.array([np.bincount(service_of, activity.counts[row]) for row in _ROWS])
-                for service, counts in zip(services, totals.T, strict=True):
-                    column = sums[service][:, step]
-                    column[:] = counts if math.isnan(column[0]) else column + counts
-        except IaceError as error:
-            self._note(error)
-        return first_s - 1.0, sums
 
     def _measured_course(self, service: str, start: Instant, end: Instant, step_s: float) -> Course | None:
         times_s = np.arange(start.unix_s, end.unix_s, step_s, dtype=np.float64) + step_s / 2
@@ -244,12 +209,13 @@ def _of_users(counts: Floats) -> tuple[Floats, Floats]:
     return (service_requests, service_failed) if np.nansum(service_requests) else (ended, errors)
 
 
-def _counted_course(from_s: float, step_s: float, counts: Floats) -> Course:
+def _counted_course(sums: Sums, service: str) -> Course:
+    counts = sums.by_service[service]
     requests, failed = _of_users(counts)
     _, _, answered, took_ms, *_ = counts
     share = np.minimum(failed / np.where(requests > 0.0, requests, np.nan), 1.0)
     mean_s = took_ms / 1000.0 / np.where((answered > 0.0) & (np.nansum(took_ms) > 0.0), answered, np.nan)
-    return Course(from_s, step_s, share, mean_s, requests)
+    return Course(sums.from_s, sums.step_s, share, mean_s, requests)
 
 
 def _ratio(part: float, total: float) -> float | None:
