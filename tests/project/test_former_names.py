@@ -1,12 +1,14 @@
 """All names that could be imported from an earlier release can still be imported."""
 
 import importlib
+import json
 import subprocess
 import sys
 from pkgutil import resolve_name
 from types import ModuleType
 
 import pytest
+from pydantic import BaseModel
 from repository import RELEASED
 
 from metrics import former_names
@@ -75,6 +77,17 @@ def test_no_former_class_leads_to_a_function():
     paths = {old: new for old, new in MOVED.items() if not isinstance(resolve_name(new), ModuleType)}
     starts_upper = {path: path.rpartition(".")[2].lstrip("_")[0].isupper() for pair in paths.items() for path in pair}
     assert {old: new for old, new in paths.items() if starts_upper[old] != starts_upper[new]} == {}
+
+
+@pytest.mark.filterwarnings("ignore::DeprecationWarning")
+def test_the_former_models_of_answers_are_still_models():
+    """They validate an answer, and have its fields as attributes, with their former defaults."""
+    models = importlib.import_module("controller.views.api.models")
+    names = json.loads((RELEASED / "75d583df" / "names.json").read_text(encoding="utf-8"))[models.__name__]
+    assert [name for name in names if name[0].isupper() and not issubclass(getattr(models, name), BaseModel)] == []
+    error = models.Error.model_validate_json('{"status": "error", "message": "no such node"}')
+    assert (error.message, error.problems, error.model_dump()["repeated"]) == ("no such node", [], False)
+    assert models.CommandAnswer(status="success", text="done", repeated=False, seq=1, hash="ab").status == "success"
 
 
 def test_an_old_path_can_be_run():

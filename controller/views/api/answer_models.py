@@ -1,6 +1,6 @@
 """Turns the types of `controller.views.answers` into pydantic models, from which the OpenAPI document is generated.
 
-The models only describe answers. They validate none: mypy checks the code that produces them, and tests the JSON.
+The daemon validates no answer with them: mypy checks the code that produces them, and tests the JSON.
 """
 
 import operator
@@ -84,8 +84,7 @@ def _kpi_hint(description: str) -> object:
 
 
 def _model(name: str, description: str | None, hints: Mapping[str, object], base: type[BaseModel]) -> type[BaseModel]:
-    # By aliases, since a field may have the name of a keyword, or of an attribute of pydantic.
-    fields: dict[str, Any] = {f"field_{key}": _field(key, hint) for key, hint in hints.items()}
+    fields: dict[str, Any] = {key: _field(key, hint) for key, hint in hints.items()}
     return create_model(name, __base__=base, __doc__=description, **fields)
 
 
@@ -97,7 +96,7 @@ def _field(key: str, hint: object) -> tuple[object, object]:
         (hint,) = get_args(hint)
     kind, description, *examples = get_args(hint) if get_origin(hint) is Annotated else (hint, None)
     title = key.title().replace("_", " ")
-    return Annotated[_with_models(kind), about(description, *examples)], Field(default, alias=key, title=title)
+    return Annotated[_with_models(kind), about(description, *examples)], Field(default, title=title)
 
 
 def _with_models(kind: Any) -> Any:  # noqa: ANN401 - any annotation
