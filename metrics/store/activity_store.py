@@ -20,6 +20,7 @@ from metrics.store.sqlite import DiskSpace, errors_explained, open_database, rea
 APPLICATION_ID = 0x49414341  # "IACA", in the header of every file of ours
 ROW_S = 300.0  # of counts in a row: a longer one compresses hardly better
 _UNKNOWN = np.iinfo(np.int32).min  # NaN
+_HIGHEST_RANK = 3  # of the four bytes of a count
 _TABLES = (
     "CREATE TABLE fleets (id INTEGER PRIMARY KEY, servers TEXT NOT NULL UNIQUE)",  # a JSON list of names
     """CREATE TABLE activity (
@@ -60,22 +61,22 @@ class Row(NamedTuple):
         Unknown counts are left out. Most stored bytes are 0 and can be skipped, so this is far quicker than `unpacked`.
         """
         times, planes = self._planes()
-        groups = [np.flatnonzero(group_of == group) for group in range(group_of.max(initial=-1) + 1)]
-        counts = np.zeros((len(self.servers), len(kinds), len(times)), np.int32)
-        for position, kind in enumerate(kinds):
-            for rank, plane in enumerate(planes[:, kind] if kind < planes.shape[1] else ()):
-                if plane.max(initial=0):
-                    counts[:, position] |= plane.astype(np.int32) << 8 * rank
-        counts[counts == _UNKNOWN] = 0
-        sums = np.zeros((len(kinds), len(groups), len(times)))
-        for group, members in enumerate(groups):
-            sums[:, group] = counts[members].sum(axis=0)
+        positions, ranks = np.nonzero([planes[:, kind : kind + 1].max(axis=(1, 2, 3), initial=0) for kind in kinds])
+        used = planes[ranks, np.take(kinds, positions)].astype(np.int16)
+        # The highest byte has the sign, since an estimated duration can be negative. Its lowest value means unknown.
+        highest = used[ranks == _HIGHEST_RANK].astype(np.int8)
+        used[ranks == _HIGHEST_RANK] = np.where(highest == np.iinfo(np.int8).min, 0, highest)
+        by_group = [used[:, group_of == group].sum(axis=1, dtype=np.int32) for group in range(group_of.max() + 1)]
+        sums = np.zeros((len(kinds), len(by_group), len(times)))
+        for position, rank, byte_sums in zip(positions, ranks, np.stack(by_group, axis=1), strict=True):
+            sums[position] += byte_sums * 256.0**rank
         return times[:, 0].copy(), sums
 
     def _planes(self) -> tuple[Floats, NDArray[np.uint8]]:
         """The times as in `unpacked`, and the four bytes of each count, lowest first, uint8[4, kinds, N, T]."""
         ticks = int.from_bytes(self.packed[:4], "little")
-        content = zlib_ng.decompress(self.packed[4:], bufsize=ticks * (16 + 4 * len(Count) * len(self.servers)))
+        size = ticks * (16 + 4 * len(Count) * len(self.servers))
+        content = zlib_ng.decompress(self.packed[4:], bufsize=size + 1)  # a full buffer would be doubled
         times = np.frombuffer(content, dtype="<f8", count=2 * ticks).reshape(ticks, 2)
         return times, np.frombuffer(content, np.uint8, offset=times.nbytes).reshape(4, -1, len(self.servers), ticks)
 

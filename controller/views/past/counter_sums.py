@@ -103,7 +103,8 @@ class CounterSums:
                 columns, first_seconds = np.unique(step_of[is_wanted], return_index=True)
                 by_step = np.add.reduceat(counts[:, :, is_wanted], first_seconds, axis=2)
                 for index, service in enumerate(_services_of(row.servers)[0]):
-                    sums[service][:, columns] = np.fmax(sums[service][:, columns], 0.0) + by_step[:, index]
+                    earlier = sums[service][:, columns]
+                    sums[service][:, columns] = np.where(np.isnan(earlier), 0.0, earlier) + by_step[:, index]
                 if on_progress is not None:
                     on_progress(float(columns[-1] / steps))
         except IaceError as error:

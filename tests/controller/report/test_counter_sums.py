@@ -16,6 +16,8 @@ def stored(tmp_path_factory):
     """Counts of every size with gaps, and their store, in which a second process has repeated some seconds."""
     random = np.random.default_rng(1)
     counts = np.rint(2.0 ** random.uniform(-2, 26, (SECONDS, len(Count), len(SERVERS)))).astype(np.float32)
+    counts[::3, Count.TOOK_MS] *= -1
+    counts[600:700] = 0
     counts[100:130, :, 0] = np.nan
     activities = [Activity(second + 1.5, 1.0, SERVERS, counts[second]) for second in range(SECONDS)]
     store = ActivityStore(tmp_path_factory.mktemp("counts") / "servers.db", retention_s=np.inf)
@@ -35,4 +37,4 @@ def test_a_total_is_exact_to_the_second(stored, from_s, until_s):
     assert sums.total("shop", from_s, until_s).tolist() == expected.tolist()
     assert sums.total("search", from_s, until_s) is None
     assert progress == sorted(progress)
-    assert progress[0] < 0.1 < 0.9 < progress[-1]
+    assert progress[-1] - progress[0] > 0.9
