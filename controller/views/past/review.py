@@ -5,6 +5,7 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import pairwise
+from typing import NamedTuple
 
 from controller.views.past.counter_sums import service_of_server
 from controller.views.past.disturbances import BadTime, bad_times, failing_times
@@ -90,6 +91,15 @@ class Disturbance:
         return (other.end is None or self.start <= other.end) and (self.end is None or other.start <= self.end)
 
 
+class IsolatedSpan(NamedTuple):
+    """A span of Unix time in which a server was out of service, or else had a lower weight."""
+
+    server: str
+    from_s: float
+    until_s: float
+    is_out: bool
+
+
 @dataclass(frozen=True, slots=True)
 class Review:
     """What the records have about a period.
@@ -126,6 +136,15 @@ class Review:
     def instant(self, plant_s: float | None) -> Instant:
         """The time of an event of the history; for None, which has not happened, the end of the records."""
         return self.recorded_until if plant_s is None else self.instants.get(plant_s, self.start)
+
+    def isolated_spans(self, incident: Incident) -> Iterator[IsolatedSpan]:
+        """The time of each step of an incident's isolations. Between two isolations, the server was in service."""
+        for isolation in incident.isolations:
+            steps = [step for step in isolation.steps if step.had_effect]
+            ends_s = [*(step.intended_at_s for step in steps[1:]), isolation.ended_at_s]
+            for step, end_s in zip(steps, ends_s, strict=True):
+                start = self.instant(step.verified_at_s or step.intended_at_s)
+                yield IsolatedSpan(incident.server, start.unix_s, self.instant(end_s).unix_s, step.weight_share is None)
 
 
 def instant_of(past: PastEvent) -> Instant:

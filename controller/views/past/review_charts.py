@@ -29,13 +29,8 @@ def timeline_svg(
     for incident in incidents:
         label = incident.server if incident.server in lanes or len(lanes) < SERVERS_DRAWN else "other servers"
         lanes[label]["bad"] += _bad_spans(review, incident)
-        for isolation in incident.isolations:
-            steps = [step for step in isolation.steps if step.had_effect]
-            ends_s = [*(step.intended_at_s for step in steps[1:]), isolation.ended_at_s]
-            for step, end_s in zip(steps, ends_s, strict=True):
-                start = review.instant(step.verified_at_s or step.intended_at_s)
-                kind = "out" if step.weight_share is None else "lowered"
-                lanes[label][kind].append((start.unix_s, review.instant(end_s).unix_s))
+        for isolated in review.isolated_spans(incident):
+            lanes[label]["out" if isolated.is_out else "lowered"].append((isolated.from_s, isolated.until_s))
     for disturbance in disturbances:
         lanes["whole service "]["whole"].append(
             (disturbance.start.unix_s, (disturbance.end or review.recorded_until).unix_s)

@@ -17,6 +17,7 @@ from metrics.findings import Finding
 from metrics.number_text import counted, percent
 from metrics.time_text import date_time, duration
 from state.journal.records import POLICY
+from state.machine.event import EventKind
 
 DETAILS_MAX = 200  # sections; the table lists all incidents
 SERVICES_DRAWN = 30
@@ -24,6 +25,7 @@ EVENTS_SHOWN = 60  # in one list
 GAPS_SHOWN = 5
 AROUND_S = 60.0  # the time before and after an incident that it is compared with
 EVIDENCE_MIN_S = 3.0
+_REFUSALS = (EventKind.ISOLATION_BLOCKED, EventKind.REPAIR_BLOCKED)
 
 
 class Window(NamedTuple):
@@ -235,10 +237,19 @@ def _meanwhile(review: Review, disturbance: Disturbance) -> list[Incident]:
 
 
 def _reaction(review: Review, disturbance: Disturbance) -> str:
-    if isolated := [incident.server for incident in _meanwhile(review, disturbance) if incident.isolations]:
-        return f"Isolated in this time: {named(list(dict.fromkeys(isolated)))}."
-    noun = vocabulary(review.system).node
-    return f"IACE isolated no {noun}. That does not help against a cause that they share."
+    """Name the servers that were out, or had a lower weight, during a disturbance."""
+    until_s = (disturbance.end or review.recorded_until).unix_s
+    spans = [
+        span
+        for incident in _meanwhile(review, disturbance)
+        for span in review.isolated_spans(incident)
+        if span.from_s < until_s and span.until_s > disturbance.start.unix_s
+    ]
+    sentences = []
+    for heading, is_out in (("Isolated", True), ("With a lower weight", False)):
+        if servers := list(dict.fromkeys(span.server for span in spans if span.is_out == is_out)):
+            sentences.append(f"{heading} for some or all of this time: {named(servers)}.")
+    return " ".join(sentences) or f"IACE kept no {vocabulary(review.system).node} out of service in this time."
 
 
 def _first_finding(incident: Incident) -> tuple[PastEvent, Finding | None]:
@@ -280,8 +291,16 @@ def _windows(review: Review, incident: Incident) -> list[Window]:
     end = incident.end or review.recorded_until
     verified_s = (step.verified_at_s for isolation in incident.isolations for step in isolation.steps)
     acted = next((review.instant(at_s) for at_s in verified_s if at_s is not None), None)
+    first_isolation = next((item for item in incident.isolations if any(step.verified for step in item.steps)), None)
+    returned = end if first_isolation is None else min(end, review.instant(first_isolation.ended_at_s))
+    # The server may have been in service again for most of the incident, which says nothing about its isolation.
+    rest = [Window("the rest of the incident", returned, end)] if end.unix_s > returned.unix_s + 1.0 else []
     if finding is None and first.event.data.get("by", POLICY) != POLICY and acted is not None:
-        return [Window("before the isolation", acted.plus(-AROUND_S), acted), Window("while it was out", acted, end)]
+        return [
+            Window("before the isolation", acted.plus(-AROUND_S), acted),
+            Window("while it was out", acted, returned),
+            *rest,
+        ]
     evidence_s = EVIDENCE_MIN_S
     if finding is not None:
         looked_bad_s = 0.0 if finding.since_s is None else first.event.at_s - finding.since_s
@@ -290,7 +309,12 @@ def _windows(review: Review, incident: Incident) -> list[Window]:
     earlier = Window("earlier", began.plus(-max(AROUND_S, evidence_s)), began)
     if acted is None:
         return [earlier, Window("while it looked bad", began, end, at_worst=True)]
-    return [earlier, Window("before IACE acted", began, acted, at_worst=True), Window("after IACE acted", acted, end)]
+    return [
+        earlier,
+        Window("before IACE acted", began, acted, at_worst=True),
+        Window("after IACE acted", acted, returned),
+        *rest,
+    ]
 
 
 def _users(counts: StoredCounts, service: str, windows: Sequence[Window]) -> str:
@@ -342,8 +366,18 @@ def _cells(served: Served | None, *, at_worst: bool) -> dict[str, str]:
 
 
 def _event_list(events: Sequence[PastEvent]) -> str:
-    """A row for each event; of too many, the first and the last ones. "" without any."""
-    rows = [[date_time(instant_of(past).unix_s), past.calendar.sentence(past.event)] for past in events]
+    """A row for each event, and one for a repeated refusal; of too many, the first and last ones. "" without any."""
+    repetitions: dict[object, list[PastEvent]] = {}
+    for past in events:
+        guard = past.event.data.get("guard")
+        key = (past.event.kind, past.server, guard) if past.event.kind in _REFUSALS else past.entry.seq
+        repetitions.setdefault(key, []).append(past)
+    rows = []
+    for first, *later in repetitions.values():
+        text = first.calendar.sentence(first.event)
+        if later:
+            text += f" (repeated {times(len(later))}, last at {date_time(instant_of(later[-1]).unix_s)})"
+        rows.append([date_time(instant_of(first).unix_s), text])
     if len(rows) > EVENTS_SHOWN:
         half = EVENTS_SHOWN // 2
         rows[half:-half] = [["", f"{len(rows) - EVENTS_SHOWN} more: iace journal show"]]

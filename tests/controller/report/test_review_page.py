@@ -3,6 +3,7 @@
 import json
 import re
 from html import unescape
+from types import SimpleNamespace
 
 import pytest
 from fleet_stage import FleetStage
@@ -20,7 +21,7 @@ from metrics.observation import Activity, Count
 from metrics.store.activity_store import ActivityStore
 from metrics.time_text import iso_time
 from state.journal.journal import Entry
-from state.machine.event import EventKind
+from state.machine.event import Event, EventKind
 
 START_S = 1_767_787_200.0
 BAD = "<script>web-1"
@@ -80,6 +81,66 @@ def test_the_page_has_the_incident_and_a_later_outage(stage, tmp_path):
     ]
     assert rows["after IACE acted"][-1] == "20 ms"
     assert not re.search(r"<script|src=|href=\"[^#]|url\(", page)
+
+
+def journal(*events):
+    """A stage whose daemon has journaled these events, each as its second, kind and data."""
+    return SimpleNamespace(
+        events=[*FleetStage(8).events, *(Event(kind, 1000.0 + at, data) for at, kind, data in events)]
+    )
+
+
+def drain(from_s, until_s):
+    """The events of one isolation of web-2."""
+    out = {"node": "web-2", "key": f"isolate-{from_s}", "reason": "errors", "by": "policy"}
+    back = out | {"key": f"restore-{until_s}"}
+    decision = {
+        "cluster": "all",
+        "gravity": 4.0,
+        "components": {},
+        "until_s": 9e3,
+        "offence": 1,
+        "backoff_s": 20.0,
+        "tokens": 4.0,
+    }
+    return [
+        (from_s, EventKind.ISOLATION_INTENDED, out | decision),
+        (from_s, EventKind.ISOLATION_VERIFIED, out),
+        (from_s, EventKind.ACTIONS_SETTLED, {}),
+        (until_s, EventKind.RESTORATION_INTENDED, back),
+        (until_s, EventKind.RESTORATION_VERIFIED, back),
+        (until_s, EventKind.ACTIONS_SETTLED, {}),
+    ]
+
+
+def outage(directory, from_s, until_s):
+    """A store with 300 seconds, in which all requests have failed in that time."""
+    store = ActivityStore(directory / SERVERS, retention_s=3600.0)
+    counts = ({Count.ENDED: 10, Count.ERRORS: 10 * (from_s < at <= until_s)} for at in range(301))
+    store.write([Activity.of(START_S + at, 1.0, ["web-3"], {"web-3": row}) for at, row in enumerate(counts)])
+    return store
+
+
+@pytest.mark.parametrize(("returned_s", "was_out"), [(100, False), (160, True)])
+def test_a_server_between_two_isolations_is_not_called_isolated(tmp_path, returned_s, was_out):
+    """Nor do the failures of that time count against its first isolation."""
+    _, page = reviewed(journal(*drain(80, returned_s), *drain(250, 280)), outage(tmp_path, 150, 180))
+    assert ("this time: web-2" in page) is was_out
+    assert (rows_of(page)["after IACE acted"][3] != "0 %") is was_out
+
+
+def test_a_repeated_refusal_is_listed_once(tmp_path):
+    """Two guards take turns, with changing figures. Each has one row, with the number of repetitions."""
+    refusals = [
+        (
+            100 + number,
+            EventKind.ISOLATION_BLOCKED,
+            {"subject": "web-2", "guard": guard, "observed": number, "limit": 3},
+        )
+        for number, guard in enumerate(["quorum", "load"] * 20)
+    ]
+    _, page = reviewed(journal(*refusals), outage(tmp_path, 0, 0))
+    assert page.count("web-2 stays in service") == page.count("repeated 19 times") == 2
 
 
 def test_missing_counts_are_not_shown_as_zeros(stage, tmp_path):
