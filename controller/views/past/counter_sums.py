@@ -23,6 +23,7 @@ KINDS = (
     Count.ANSWERED,
     Count.TOOK_MS,
     Count.REJECTED,
+    Count.WAITING,  # its sum is the time that requests have waited, s
     Count.SERVICE_REQUESTS,
     Count.SERVICE_FAILED,
 )
@@ -83,6 +84,14 @@ class CounterSums:
         parts = [self._read(from_s, middle.from_s, 1.0), middle, self._read(middle.until_s, until_s, 1.0)]
         counts = [part.by_service[service] for part in parts if service in part.by_service]
         return np.asarray(np.nansum(np.hstack(counts), axis=1)) if counts else None
+
+    def usual_wait_s(self, service: str) -> float:
+        """For how long a request of a service waits at its server in the better times of the whole period."""
+        counts = self._overview.by_service.get(service, np.zeros((len(KINDS), 0)))
+        waited_s = counts[KINDS.index(Count.WAITING)]
+        ended = counts[KINDS.index(Count.ENDED)]
+        waits_s = waited_s[ended > 0.0] / ended[ended > 0.0]
+        return float(np.quantile(waits_s, 0.1)) if waits_s.size else 0.0
 
     def _read(
         self, from_s: float, until_s: float, step_s: float, on_progress: Callable[[float], None] | None = None

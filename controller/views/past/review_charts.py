@@ -62,7 +62,7 @@ def _bad_spans(review: Review, incident: Incident) -> list[Span]:
 
 
 def _charts(course: Course, span: Span) -> list[str]:
-    rows = [("failed requests", "failed", course.failed, True)]
+    rows = [("reported errors" if course.requests is None else "failed requests", "failed", course.failed, True)]
     if course.requests is None:
         rows.append(("slow requests", "slow", course.slowness, True))
     else:

@@ -14,6 +14,7 @@ from controller.views.past.service_counts import Course, Instant, Served, Stored
 from controller.views.report.event_text import by_hand, named, texts, times, vocabulary
 from controller.views.report.page import Rows, elements, filled, html_text, table
 from metrics.findings import Finding
+from metrics.fleet.detector.signals import ERRORS
 from metrics.number_text import counted, percent
 from metrics.time_text import date_time, duration
 from state.journal.records import POLICY
@@ -25,6 +26,7 @@ EVENTS_SHOWN = 60  # in one list
 GAPS_SHOWN = 5
 AROUND_S = 60.0  # the time before and after an incident that it is compared with
 EVIDENCE_MIN_S = 3.0
+JUDGED_S = 15.0  # the time before a verdict that it is about
 _REFUSALS = (EventKind.ISOLATION_BLOCKED, EventKind.REPAIR_BLOCKED)
 
 
@@ -214,6 +216,7 @@ def _section(review: Review, counts: StoredCounts, item: Incident | Disturbance,
         f"{timeline_svg(review, (first.unix_s, last.unix_s), course, incidents, disturbances)}"
         f"<h3>Evidence</h3>{evidence}"
         f"<h3>What users got</h3>{_users(counts, item.service or '', windows)}"
+        f"{elements('p', _contradictions(counts, item)) if isinstance(item, Incident) else ''}"
         f"<h3>What IACE did</h3>{actions}</section>"
     )
 
@@ -317,6 +320,26 @@ def _windows(review: Review, incident: Incident) -> list[Window]:
     ]
 
 
+def _contradictions(counts: StoredCounts, incident: Incident) -> Iterator[str]:
+    """Say where the journal calls an isolation a success, while the stored counts show as many failures as before."""
+    for past in incident.events:
+        data = past.event.data
+        if past.event.kind is not EventKind.ISOLATION_JUDGED or not data["helped"] or data["signal"] != ERRORS:
+            continue
+        judged = instant_of(past)
+        served = counts.served(incident.service, judged.plus(-JUDGED_S), judged)
+        if (
+            served
+            and served.requests
+            and not served.has_long_waits
+            and (failed := served.failed or 0.0) > data["before"]
+        ):
+            yield (
+                f"The counts do not confirm the verdict of {date_time(judged.unix_s)} that the isolation helped: "
+                f"{percent(failed)} of the requests still failed at that time."
+            )
+
+
 def _users(counts: StoredCounts, service: str, windows: Sequence[Window]) -> str:
     """The table of what the users of a service got in each window."""
     served = [counts.served(service, window.start, window.end, at_worst=window.at_worst) for window in windows]
@@ -337,13 +360,20 @@ def _users(counts: StoredCounts, service: str, windows: Sequence[Window]) -> str
     notes = []
     if any(item.requests is None for item in known):
         notes.append("Shares without a number of requests are moving averages, which lag behind a change.")
+    if any(item.has_long_waits and item.failed is not None for item in known):
+        notes.append(
+            "The share of failures is unknown where requests waited long, since users may have given up unseen."
+        )
+    if "failed" not in columns:
+        notes.append("Users may have met more failures than were reported, such as requests that reached no server.")
     if any(item.is_worst_service for item in known):
         notes.append("They are those of the worst service at each moment, which may be another one.")
     return table(rows) + (f'<p class="note">{" ".join(notes)}</p>' if notes else "")
 
 
 _AT_SERVERS = "errors at servers"
-_COLUMNS = ("requests", "failed", _AT_SERVERS, "4xx", "slow", "mean duration")
+_REPORTED = "reported errors"
+_COLUMNS = ("requests", "failed", _REPORTED, _AT_SERVERS, "4xx", "slow", "mean duration")
 
 
 def _cells(served: Served | None, *, at_worst: bool) -> dict[str, str]:
@@ -351,13 +381,15 @@ def _cells(served: Served | None, *, at_worst: bool) -> dict[str, str]:
     if served is None:
         return {}
     shares = {
-        "failed": served.failed,
+        _REPORTED if served.requests is None else "failed": served.failed,
         _AT_SERVERS: served.errors_at_servers,
         "4xx": served.rejected,
         "slow": served.slow,
     }
     prefix = "up to " if at_worst and served.requests is None else ""
     cells = {name: prefix + percent(share) for name, share in shares.items() if share is not None}
+    if served.has_long_waits and "failed" in cells:
+        cells["failed"] = f"unknown ({cells['failed']} counted)"
     if served.requests is not None:
         cells["requests"] = f"{served.requests:,.0f}"
     if served.mean_s is not None:

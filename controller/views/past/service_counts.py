@@ -17,6 +17,8 @@ from metrics.store.activity_store import ActivityStore
 from metrics.store.rollups import NS_PER_S, Aggregate, Reader, Sample
 
 STEPS_MAX = 400  # in a chart
+WAIT_TIMES_MAX = 1.5  # multiple of the usual mean wait of a request
+EXTRA_WAIT_MAX_S = 0.15  # tolerated in addition; it is what 3 % of the requests add if they hang for five seconds
 
 
 class Instant(NamedTuple):
@@ -34,13 +36,14 @@ class Instant(NamedTuple):
 class Served:
     """What the users of a service got in some time; shares are of all requests, and None is unknown."""
 
-    failed: float | None
+    failed: float | None  # None also if only the tries at servers were counted
     requests: float | None = None  # None for the telemetry, whose shares are moving averages
     errors_at_servers: float | None = None  # including those that the balancer hid by a retry
     rejected: float | None = None  # answered with 4xx
     mean_s: float | None = None
     slow: float | None = None
     is_worst_service: bool = False  # the shares are those of the worst service, which may be another one
+    has_long_waits: bool = False  # a balancer counts such requests late, and not as failed if their users have left
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -134,13 +137,15 @@ class StoredCounts:
         """
         if (counts := self._counters.total(service, start.unix_s, end.unix_s)) is not None:
             requests, failed = map(float, _of_users(counts))
-            ended, errors, answered, took_ms, rejected, _, _ = counts.tolist()
+            ended, errors, answered, took_ms, rejected, waited_s, of_users, _ = counts.tolist()
+            tolerated_s = WAIT_TIMES_MAX * self._counters.usual_wait_s(service) + EXTRA_WAIT_MAX_S
             return Served(
-                failed=_ratio(failed, requests),
+                failed=_ratio(failed, requests) if of_users else None,
                 requests=requests,
                 errors_at_servers=_ratio(errors, ended),
                 rejected=_ratio(rejected, ended),
                 mean_s=took_ms / answered / 1000.0 if answered and took_ms else None,
+                has_long_waits=waited_s > tolerated_s * ended,
             )
         aggregate = Aggregate.MAX if at_worst else Aggregate.MEAN
         whole_s = end.plant_s - start.plant_s + 1.0

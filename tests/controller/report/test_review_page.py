@@ -116,7 +116,7 @@ def drain(from_s, until_s):
 def outage(directory, from_s, until_s):
     """A store with 300 seconds, in which all requests have failed in that time."""
     store = ActivityStore(directory / SERVERS, retention_s=3600.0)
-    counts = ({Count.ENDED: 10, Count.ERRORS: 10 * (from_s < at <= until_s)} for at in range(301))
+    counts = ({Count.SERVICE_REQUESTS: 10, Count.SERVICE_FAILED: 10 * (from_s < at <= until_s)} for at in range(301))
     store.write([Activity.of(START_S + at, 1.0, ["web-3"], {"web-3": row}) for at, row in enumerate(counts)])
     return store
 
@@ -127,6 +127,15 @@ def test_a_server_between_two_isolations_is_not_called_isolated(tmp_path, return
     _, page = reviewed(journal(*drain(80, returned_s), *drain(250, 280)), outage(tmp_path, 150, 180))
     assert ("this time: web-2" in page) is was_out
     assert (rows_of(page)["after IACE acted"][3] != "0 %") is was_out
+
+
+@pytest.mark.parametrize(("failing_until_s", "is_contradicted"), [(80, False), (200, True)])
+def test_a_verdict_is_checked_against_the_counts(tmp_path, failing_until_s, is_contradicted):
+    """The page does not repeat without comment that an isolation helped, while users kept failing."""
+    verdict = {"node": "web-2", "signal": "errors", "helped": True, "before": 0.025, "after": 0.0}
+    events = sorted([*drain(80, 200), (100, EventKind.ISOLATION_JUDGED, verdict)], key=lambda event: event[0])
+    _, page = reviewed(journal(*events), outage(tmp_path, 70, failing_until_s))
+    assert ("do not confirm" in page) is is_contradicted
 
 
 def test_a_repeated_refusal_is_listed_once(tmp_path):
@@ -178,7 +187,9 @@ def test_each_service_of_a_prometheus_has_its_own_figures(tmp_path, monkeypatch,
     finally:
         fleet.die()
         fleet.lease.__exit__(None, None, None)
-    rows = rows_of((tmp_path / "a.html").read_text())
+    page = (tmp_path / "a.html").read_text()
+    assert "<th>failed</th>" not in page  # the servers' own metrics do not show what users got
+    rows = rows_of(page)
     assert float(rows["after IACE acted"][2].removesuffix(" %")) < 1.0
 
 
