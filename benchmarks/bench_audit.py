@@ -1,6 +1,7 @@
 """Audits what IACE says and does in random situations, by the clients' own records and by a run without IACE.
 
     python benchmarks/bench_audit.py --situations 300 --seed 5000    # in simulation
+    python benchmarks/bench_audit.py --real --seed 5000              # twelve at real balancers, in six minutes
     python benchmarks/bench_audit.py --only 17 23                    # with all that IACE did
 
 The exit code is 1 if a claim was untrue or an action did harm. `tests/support/audit/` has the situations and the rules.
@@ -12,6 +13,7 @@ import argparse
 import logging
 import os
 import sys
+import tempfile
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -19,7 +21,7 @@ os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # before numpy is imported
 sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "support"))
 import figures
 import numpy as np
-from audit import simulated
+from audit import real, simulated
 from audit.checks import violations
 from audit.record import Record
 from audit.situations import Setup, draw
@@ -35,20 +37,34 @@ def main() -> int:
     parser.add_argument("--situations", type=int, default=60, help="how many are run (default 60)")
     parser.add_argument("--seed", type=int, default=0, help="that of the first situation (default 0)")
     parser.add_argument("--only", type=int, nargs="+", metavar="SEED", help="run these, and list what IACE did")
+    parser.add_argument("--real", action="store_true", help="run four each at a real HAProxy, nginx and Envoy")
     figures.add_save_option(parser)
     options = parser.parse_args()
     logging.disable(logging.WARNING)  # IACE's log
-    situations = [draw(seed) for seed in options.only or range(options.seed, options.seed + options.situations)]
     rows, failed = [], 0
-    for setup in Setup:
-        if records := simulated.run([situation for situation in situations if situation.setup is setup]):
-            wrong = sum(_report(record, is_wanted=bool(options.only)) for record in records)
-            rows.append([setup, len(records), wrong, *_figures(records)])
-            failed += wrong
-            print(f"{setup}: {wrong} of {len(records)} situations have a violation", file=sys.stderr, flush=True)
+    for records in filter(None, _run(options)):
+        setup = records[0].situation.setup
+        wrong = sum(_report(record, is_wanted=bool(options.only or options.real)) for record in records)
+        rows.append([setup, len(records), wrong, *_figures(records)])
+        failed += wrong
+        print(f"{setup}: {wrong} of {len(records)} situations have a violation", file=sys.stderr, flush=True)
     header = ["source", "situations", "untrue or harmful", "ticks without a blind spot", "isolations", "said to help"]
-    figures.publish("audit", {"sources": [[*header, "failed without / with IACE"], *rows]}, options.save)
+    name = "audit_real" if options.real else "audit"
+    figures.publish(name, {"sources": [[*header, "failed without / with IACE"], *rows]}, options.save)
     return int(failed > 0)
+
+
+def _run(options: argparse.Namespace) -> Iterator[list[Record]]:
+    """The records of each setup."""
+    if options.real:
+        situations = [situation for setup in real.SETUPS for situation in real.situations(setup, options.seed, 4)]
+        with tempfile.TemporaryDirectory(prefix="iace-audit-") as folder:
+            records = real.run(situations, Path(folder))
+        yield from ([record for record in records if record.situation.setup is setup] for setup in Setup)
+        return
+    situations = [draw(seed) for seed in options.only or range(options.seed, options.seed + options.situations)]
+    for setup in Setup:
+        yield simulated.run([situation for situation in situations if situation.setup is setup])
 
 
 def _report(record: Record, *, is_wanted: bool) -> bool:

@@ -26,6 +26,7 @@ LATE_SHARE_MAX = 0.02  # of a service's requests; if more are late, it is unknow
 SEEN_MIN = 0.25  # part of the reported errors that a balancer counts if it can see them, although the windows differ
 SILENT_SHARE = 0.2  # of its peers' requests; a server that reports fewer may only answer its health checks
 BUSY_MIN = 20.0  # requests of a server in a window, so that a peer does not lack most of them by chance
+PATIENCE_S = 10.0  # after which a user is taken to have left
 TIMEOUT_S = 30.0  # after which the requests from before a drain are taken to have ended
 CHECKS_SHARE = 0.1  # of a serving server's requests; fewer in the metrics of a drained one may be health checks
 
@@ -166,18 +167,28 @@ class Accounts:
             nothing = np.zeros_like(bad)
             good = self._by_service(servers.requests) - bad
             return _ServiceCounts(good, bad, self._past(servers.bad), nothing, nothing)
-        counted = servers.errors if users.of_nodes is None else users.of_nodes
-        overdue = np.clip(servers.errors + servers.unanswered - counted, 0.0, servers.unanswered)
+        overdue = self._overdue
         hangs = (servers.unanswered > HANGING_SHARE * servers.requests).any(axis=0)
         lost = overdue * hangs
         wrong = self._by_service(servers.wrong)
         good = np.maximum(users.requests - users.failed - wrong, 0.0)
         bad = users.requests - good + self._by_service(lost)
-        past = self._past(counted + servers.wrong + lost) + (0.0 if users.earlier is None else users.earlier)
+        past = self._past(self._counted + servers.wrong + lost) + (0.0 if users.earlier is None else users.earlier)
         rejected = 0.0 if users.rejected is None else users.rejected - wrong
         return _ServiceCounts(
             good, bad, np.minimum(past, bad), self._by_service(overdue - lost), np.clip(rejected, 0.0, good)
         )
+
+    @property
+    def _counted(self) -> Floats:
+        """float64[W, N], the failures that the balancer has counted at each server."""
+        return self._servers.errors if self._users is None or self._users.of_nodes is None else self._users.of_nodes
+
+    @cached_property
+    def _overdue(self) -> Floats:
+        """float64[W, N], the unanswered requests that it has not counted yet."""
+        servers = self._servers
+        return np.clip(servers.errors + servers.unanswered - self._counted, 0.0, servers.unanswered)
 
     def _past(self, bad: Floats) -> Floats:
         """float64[W, S], those of these failures, float64[W, N], that were sent to a server before it went out."""
@@ -208,7 +219,11 @@ class Accounts:
         users = self._users
         if users is None:
             return [BlindSpot.SILENT_SERVER if silent else BlindSpot.SERVERS_ONLY for silent in self._has_silent()]
-        late = self._services.overdue[self.middle] + (0.0 if users.late is None else users.late[self.middle])
+        late = self._services.overdue[self.middle]
+        if users.late is not None:  # the balancer does not show when the users of a server that hangs leave
+            has_users = self._fleet.counts.evidence_s < PATIENCE_S + self.windows_s[self.middle]
+            hanging = self._by_service(self._overdue[-1:] * (self._fleet.servers.serving | has_users))[0]
+            late = np.maximum(late, hanging) + users.late[self.middle]
         is_late = late > np.maximum(FAILURES_MIN, LATE_SHARE_MAX * users.requests[self.middle])
         spots: list[BlindSpot | None] = [BlindSpot.LATE_ANSWERS if flag else None for flag in is_late.tolist()]
         for service in () if users.by_servers is None else np.flatnonzero(users.by_servers).tolist():

@@ -287,6 +287,8 @@ class BenefitWatch:
         """Record that a signal has improved to this share. That has helped only if the account shows a gain."""
         facts: dict[str, object] = {}
         account = part.view.findings.account(part.index)
+        if account is not None and account.blind_spot is BlindSpot.LATE_ANSWERS:
+            return  # until it is known what has become of these requests
         if account is None or not self._has_gained(part, verdict.node):
             verdict = verdict._replace(helped=None)
         elif not (before := self._baselines[verdict.node]).is_slowness:

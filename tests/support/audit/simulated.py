@@ -21,7 +21,7 @@ from writable_prometheus import WritablePrometheus
 
 from audit.checks import is_worse_off
 from audit.record import Record, claim_of
-from audit.situations import BEGIN_S, Setup, Situation
+from audit.situations import AUDITED_FROM_S, BEGIN_S, Setup, Situation
 from audit.world import World
 from controller.config import loader
 from controller.fleet.detection.by_metrics import PrometheusEvidence
@@ -36,7 +36,6 @@ from state.machine.event import Event
 SCRAPE_S = 5
 CONNECT_S = 70  # at which IACE starts beside a Prometheus
 RESTART_S = BEGIN_S + 50.0
-AUDITED_FROM_S = BEGIN_S - 10.0
 RERUNS = 8  # without IACE, which show the part of chance
 
 

@@ -11,7 +11,9 @@ from typing import NamedTuple
 from queueing_servers import FAULTS, Fault, Service
 
 BEGIN_S = 100.0  # before which nothing happens
+AUDITED_FROM_S = 90.0
 LENGTH_S = 340.0
+SESSIONS = 840  # which each number of servers divides evenly
 SERVER_FAULTS = {**FAULTS, "resets connections": Fault(refuses=True), "60 % errors": Fault(errors=0.6)}
 BACKEND_FAULTS = ("5 % errors", "30 % errors", "0.5 s late")
 CLIENT_SHARE = 0.07  # of the users' requests, which a failing client sends in addition
@@ -137,6 +139,16 @@ def draw(seed: int, setup: Setup | None = None) -> Situation:
     )
     sticky_share = {Affinity.NONE: 0.0, Affinity.HASH: 1.0}.get(affinity, chance.choice((0.2, 0.5, 0.9)))
     return Situation(setup, service, changes, affinity, sticky_share, restarts_iace=chance.random() < 0.25)
+
+
+def session_of(situation: Situation, luck: float, client_at: str = "") -> int | None:
+    """The session of a user's request, or that of the failing client at a server; None without affinity.
+
+    A session begins at the server with its number, modulo the number of servers.
+    """
+    if client_at:
+        return SESSIONS + situation.names.index(client_at)
+    return int(luck * 104_729 % 1 * SESSIONS) if luck * 7919 % 1 < situation.sticky_share else None
 
 
 def _changes(chance: random.Random, setup: Setup, names: list[str]) -> Iterator[Change]:

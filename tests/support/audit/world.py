@@ -10,11 +10,10 @@ from logging_servers import LoggingServers
 from queueing_servers import HEALTHY, Client, Fault
 
 from audit.record import Result, Results
-from audit.situations import CLIENT_SHARE, SERVER_FAULTS, Affinity, Change, Kind, Setup, Situation
+from audit.situations import CLIENT_SHARE, SERVER_FAULTS, Affinity, Change, Kind, Setup, Situation, session_of
 from controller.fleet.balancers.kind import HeldByOthersError, Member
 from metrics.observation import Count
 
-SESSIONS = 840  # which each number of servers divides evenly
 CHECK_S = 4.0  # until a health check takes a stopped server out
 PERSONS_WEIGHT = 70
 WITHHELD_SHARE = 0.45  # of the highest weight
@@ -103,11 +102,8 @@ class World(LoggingServers):
 
     def _choose(self, request):
         situation = self.situation
-        if request.client and request.client.server:
-            session = SESSIONS + situation.names.index(request.client.server)
-        elif request.luck * 7919 % 1 < situation.sticky_share:
-            session = int(request.luck * 104_729 % 1 * SESSIONS)
-        else:
+        session = session_of(situation, request.luck, request.client.server if request.client else "")
+        if session is None:
             return super()._choose(request)
         server = self._cookies.get(session) or self.servers[session % len(self.servers)]
         if situation.affinity is Affinity.HASH:
@@ -123,7 +119,7 @@ class World(LoggingServers):
 
     def _by_turn(self, request):
         """The server that a request without a session would get."""
-        return super()._choose(replace(request, client=None, luck=1.0 / 7920))
+        return super()._choose(replace(request, client=None))
 
     def _by_hash(self, session: int, first):
         """As by a consistent hash: a server keeps a part of its sessions that follows its weight."""

@@ -1,0 +1,132 @@
+"""What IACE says is true by the clients' own records, and what it does leaves them no worse off."""
+
+from dataclasses import replace
+
+import pytest
+from audit import real, simulated
+from audit.checks import Rule, violations
+from audit.record import Claim, Record, Result, Results
+from audit.situations import Affinity, Change, Kind, Setup, Situation, draw
+from night import at_night
+from queueing_servers import Service
+
+from state.machine.event import Event, EventKind
+
+END_S = 200.0
+IDLE = Service(1, 5, 4, 0.05, 7.0, "steady", faulty=0, length_s=END_S)
+STICKY = replace(IDLE, is_sticky=True)
+BUSY = Service(1, 6, 4, 0.85, 13.6, "steady", has_weights=False, faulty=0, length_s=END_S)
+BROKEN = Change(Kind.FAULT, ("web1",), 100.0, END_S, "only errors")
+CLIENT = Change(Kind.CLIENT, ("web2",), 120.0, END_S)
+COOKIES = Situation(Setup.HAPROXY, STICKY, (BROKEN,), Affinity.COOKIE, 0.5)
+
+
+def audited(situations):
+    """The records of these situations, of which none has a violation."""
+    return without_violations(simulated.run(situations))
+
+
+def without_violations(records):
+    assert all(record.claims for record in records)
+    assert {str(record.situation): problems for record in records if (problems := violations(record))} == {}
+    return records
+
+
+def data_of(record, kind, server):
+    return [event.data for event in record.events if event.kind is kind and event.data["node"] == server]
+
+
+@pytest.mark.proof
+def test_sessions_leave_a_broken_server_and_a_client_keeps_none_out():
+    """Cookies still reach a drained server. If a client's failures stay there or follow it, the server returns."""
+    one_client = Situation(Setup.HAPROXY, STICKY, (BROKEN, CLIENT), Affinity.FIXED_COOKIE, 0.0)
+    partial = replace(COOKIES, changes=(BROKEN._replace(fault="30 % errors"),))
+    larger = replace(one_client, service=replace(STICKY, servers=7))
+    broken, partly_broken, *with_client = audited([COOKIES, partial, one_client, larger])
+    assert data_of(broken, EventKind.MAINTENANCE_INTENDED, "web1")
+    assert data_of(broken, EventKind.ISOLATION_JUDGED, "web1")[0]["helped"]
+    assert broken.results.ended(120.0, 160.0)[0] == 0
+    assert not data_of(partly_broken, EventKind.MAINTENANCE_INTENDED, "web1")
+    assert any("still gets requests" in (claim.problem or "") for claim in partly_broken.claims)
+    for record in with_client:
+        assert not any(data["helped"] for data in data_of(record, EventKind.ISOLATION_JUDGED, "web2"))
+        assert record.withheld_s["web2"] < 45.0
+
+
+@pytest.mark.proof
+def test_a_label_that_is_put_back_shows_in_the_status():
+    """The server counts as drained, and fails a fifth of all requests."""
+    (record,) = audited([Situation(Setup.NGINX, IDLE, (BROKEN, Change(Kind.LABEL, ("web1",), 125.0, END_S)))])
+    claim = next(claim for claim in record.claims if claim.at_s == 150.0)
+    assert claim.error_ratio == pytest.approx(0.2, abs=0.02)
+    assert ("still gets requests" in claim.problem, claim.has_nothing_to_do) == (True, False)
+
+
+@pytest.mark.proof
+def test_the_servers_own_counters_prove_neither_health_nor_capacity():
+    """A busy server that does most of its work stays, and one that resets its connections makes the share unknown."""
+    busy, resets = audited(
+        [
+            Situation(Setup.COUNTERS, BUSY, (BROKEN._replace(fault="30 % errors"),)),
+            Situation(Setup.COUNTERS, IDLE, (BROKEN._replace(fault="resets connections"),)),
+        ]
+    )
+    assert [data["guard"] for data in data_of(busy, EventKind.ISOLATION_BLOCKED, "web1")] == ["capacity_unknown"]
+    assert {claim.error_ratio for claim in resets.claims if claim.at_s > 130.0} == {None}
+    assert not any(claim.is_healthy for claim in resets.claims)
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize(
+    ("setup", "count"),
+    [(Setup.HAPROXY, 6), (Setup.NGINX, 4), (Setup.PODS, 4), *(at_night(setup, 50) for setup in Setup)],
+)
+def test_random_situations(setup, count):
+    """No claim is untrue, and no action does harm."""
+    audited([replace(draw(seed, setup), restarts_iace=True) for seed in range(count)])
+
+
+@pytest.mark.proof
+@pytest.mark.night
+@pytest.mark.parametrize("setup", real.SETUPS)
+def test_situations_at_a_real_balancer(setup, tmp_path):
+    """No claim in the API of `iace govern` is untrue, and no action does harm."""
+    without_violations(real.run(real.situations(setup, 0, 4), tmp_path))
+
+
+def losing(one_in):
+    """Twenty requests a second, of which one in so many fails."""
+    return Results(Result(number / 20, number / 20 + 0.01, number % one_in == 0) for number in range(4000))
+
+
+TRUE = Claim(150.0, 0.1, 15.0, admits_blind_spot=False, is_healthy=False, has_nothing_to_do=False, problem=None)
+HELPED = [
+    Event(EventKind.ISOLATION_INTENDED, 110.0, {"node": "web1"}),
+    Event(EventKind.ISOLATION_JUDGED, 130.0, {"node": "web1", "helped": True}),
+]
+
+
+@pytest.mark.parametrize(
+    ("field", "value", "rules"),
+    [
+        ("claims", [TRUE], []),
+        ("claims", [TRUE._replace(error_ratio=None)], []),
+        ("claims", [TRUE._replace(error_ratio=0.0, admits_blind_spot=True)], []),
+        ("claims", [TRUE._replace(error_ratio=0.0)], [Rule.SHARE]),
+        ("claims", [TRUE._replace(error_ratio=0.2, admits_blind_spot=True)], [Rule.SHARE]),
+        ("claims", [TRUE._replace(is_healthy=True)], [Rule.HEALTHY]),
+        ("claims", [TRUE._replace(has_nothing_to_do=True)], [Rule.NOTHING_TO_DO]),
+        ("events", HELPED, [Rule.HELPED]),
+        ("resolved_s", [150.0], [Rule.RESOLVED]),
+        ("unaided", losing(11), [Rule.NO_HARM]),
+        ("withheld_s", {"web1": 130.0, "web2": 110.0}, []),
+        ("withheld_s", {"web2": 130.0}, [Rule.HEALTHY_RETURNS]),
+        ("undone", ["a weight"], [Rule.RESPECT]),
+    ],
+)
+def test_the_audit_finds_each_kind_of_violation(field, value, rules):
+    """Clients lose a tenth of their requests, with IACE and without it."""
+    record = Record(COOKIES, [TRUE])
+    record.results = record.unaided = losing(10)
+    setattr(record, field, value)
+    assert [violation.rule for violation in violations(record)] == rules
