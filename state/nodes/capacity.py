@@ -235,6 +235,8 @@ class CapacityWatch:
             yield load.share_for(limit.rate / STEP) if has_recovered else 1.0
         if self.policy.load_max is not None:  # a gauge says more
             return
+        if self._has_slowed_peers(view, index, peers):  # only its requests can show when that price is paid in vain
+            yield SHARE_MIN
         sensitivity = self._sensitivity(draft, view, index)
         if (not fault.is_total or sensitivity.value >= COSTLY) and self.is_settling(draft, view, index):
             yield 1.0
@@ -262,6 +264,19 @@ class CapacityWatch:
             yield load.share_for((URGENT_STEP if is_urgent else STEP) * load.at(float(shares[-1])))
         if has_steps and is_mild and load.at(0.0) > MORE_TIMES * load.at(1.0):
             yield SHARE_MAX
+
+    def _has_slowed_peers(self, view: NodeView, index: int, peers: Work) -> bool:
+        """Whether the steps so far against a node with errors have made its peers clearly slower."""
+        isolation = self._isolations.get(view.topology.nodes[index])
+        if isolation is None or isolation.fault is None or not isolation.fault.is_errors or not view.reduced[index]:
+            return False
+        return peers.harm_s > WORSE * _alike_up_to_s(isolation.before_s)
+
+    def _have_errors_stopped(self, isolation: _Isolation, work: Work | None) -> bool:
+        """Whether this latest work of a node lacks the errors for which it was isolated."""
+        if work is None or isolation.fault is None or not isolation.fault.is_errors:
+            return False
+        return self._workload.lacks_errors(work, (isolation.fault.harm_s - isolation.before_s) / PATIENCE_S)
 
     def _queued_lately(self, draft: Draft, group: str, *, has_queues: bool) -> bool:
         """Whether a group shows queues, or has for a while. A quiet moment of a busy service is no spare capacity."""
@@ -371,8 +386,7 @@ class CapacityWatch:
         if isolation.fault.is_errors:  # they may be rare, and need the longest window
             has_recovered = recovery(view, view.among([node]), view.group_of(index), fault_of(record)).is_proven
             has_recovered &= draft.now_s - record.isolated_s >= window_s(view, fault_of(record))
-            share = (isolation.fault.harm_s - isolation.before_s) / PATIENCE_S
-            has_stopped = self._workload.lacks_errors(isolation.periods[-1][0], share)
+            has_stopped = self._have_errors_stopped(isolation, isolation.periods[-1][0])
             return None if has_recovered or has_stopped else isolation.target
         own, peers = (Work(*means) for means in np.mean(isolation.periods, axis=0).tolist())
         (first, _), (latest, _) = isolation.periods[0], isolation.periods[-1]
@@ -404,6 +418,8 @@ class CapacityWatch:
         """Add a tick to an isolation; returns whether it has cost more than it saves, beyond chance."""
         tick_s, traffic, own = self._evidence.tick_s, view.findings.counts.traffic, self._workload.of(index)
         gain_s = isolation.gain_s * (1.0 - _share(draft, view, index))
+        if self._have_errors_stopped(isolation, own):  # so the isolation saves nothing any more
+            gain_s = 0.0
         debt_max = DEBT_MIN + DEBT_USUAL_S * isolation.before_s
         if self._workload.is_surging(view.group_of(index)):  # no gain outweighs a queue that keeps growing
             gain_s, debt_max = 0.0, debt_max / 2.0

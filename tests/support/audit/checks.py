@@ -94,7 +94,12 @@ def _is_true_share(record: Record, claim: Claim, share: float) -> bool:
     # HAProxy counts a request whose user has left only when it ends.
     back_s = TIMEOUT_S if record.situation.setup is Setup.HAPROXY else 0.0
     overdue = record.results.waiting(claim.at_s, OVERDUE_S)
-    return not _exceeds(claim.error_ratio, _shares(record, claim, back_s, overdue).max())
+    highest = _shares(record, claim, back_s, overdue).max()
+    if claim.admits_blind_spot:  # a server that works off its backlog ends all of these within one window
+        begins_s = claim.at_s - claim.window_s - np.array([back_s, 0.0])
+        failed, requests = record.results.ended(begins_s, np.full(2, claim.at_s))
+        highest = max(highest, failed[0] / max(requests[1], 1))
+    return not _exceeds(claim.error_ratio, highest)
 
 
 def _has_long_failed(record: Record, claim: Claim) -> bool:
