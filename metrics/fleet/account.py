@@ -222,6 +222,8 @@ class Accounts:
         late = self._services.overdue[self.middle]
         if users.late is not None:  # the balancer does not show when the users of a server that hangs leave
             has_users = self._fleet.counts.evidence_s < PATIENCE_S + self.windows_s[self.middle]
+            if moved := self._fleet.servers.in_maintenance:  # their last requests came later than their drains
+                has_users |= np.isin(self._topology.nodes, list(moved))
             hanging = self._by_service(self._overdue[-1:] * (self._fleet.servers.serving | has_users))[0]
             late = np.maximum(late, hanging) + users.late[self.middle]
         is_late = late > np.maximum(FAILURES_MIN, LATE_SHARE_MAX * users.requests[self.middle])

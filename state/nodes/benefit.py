@@ -140,6 +140,10 @@ class BenefitWatch:
             )
             self._baselines[node] = replace(before, at_s=draft.now_s)
 
+    def did_most_work(self, node: NodeId) -> bool:
+        """Whether an isolated node is known to have given most of its usual good answers until then."""
+        return node in self._baselines and self._baselines[node].did_most_work
+
     def was_ineffective(self, draft: Draft, node: str, record: NodeRecord) -> str | None:
         """Why an isolated node may return before its back-off is over; None if it may not."""
         left = draft.state.left_in.get(node)
@@ -248,7 +252,7 @@ class BenefitWatch:
 
     def _has_ended_most_failures(self, part: ServicePart, node: NodeId) -> bool:
         before, after = self._baselines.get(node), part.view.findings.account(part.index)
-        if before is None or after is None or before.good_rate >= ENOUGH * before.peer_good_rate:
+        if before is None or after is None or before.did_most_work:
             return False
         return user_gain.has_ended_most_failures(before, after)
 

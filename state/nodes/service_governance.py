@@ -36,6 +36,7 @@ from state.nodes.return_causes import ReturnCause
 from state.nodes.sessions import SessionWatch
 
 FAR_WORSE = 6.0  # times the harm; nodes that are about equally bad never take turns
+USELESS_HARM = 0.9  # from which a node also takes the place of any that did most of its work
 TRIAL_S = 60.0  # for which a readmitted node keeps its place among the isolated ones, in case it fails again
 # The guard `capacity` keeps its estimates for a while, so it is asked only when an isolation is about to start.
 _NOT_YET = frozenset({Guard.CAPACITY})
@@ -274,11 +275,13 @@ class ServiceGovernance:
         if any(intent.kind is IntentKind.RESTORE for intent in part.intents(drain.state)):
             return False
         own_harm = isolation.harm(view.findings, drain.index)
+        is_useless = (own_harm or 0.0) >= USELESS_HARM
         better = sorted(
-            (record.harm, node)
+            (record.harm or 0.0, node)
             for node, record in drain.state.settled_isolations().items()
             if part.has(node) and record.by == POLICY and not record.is_reduced and not view.is_drained(node)
-            if _is_far_worse(own_harm, than=record.harm) and node not in drain.state.under_repair()
+            if _is_far_worse(own_harm, than=record.harm) or (is_useless and self._benefit.did_most_work(node))
+            if node not in drain.state.under_repair()
         )
         for _, node in better:
             budget = situation.budget.exchanged(returning=[view.topology.index[node]])

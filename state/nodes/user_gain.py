@@ -46,6 +46,11 @@ class Baseline:
     peer_good_rate: float
 
     @property
+    def did_most_work(self) -> bool:
+        """Whether the server still gave at least half as many good answers as a peer."""
+        return self.good_rate >= ENOUGH * self.peer_good_rate
+
+    @property
     def useful_rate(self) -> float:
         """The useful answers of the service, as they were once the fault had begun."""
         account = self.account
@@ -133,7 +138,7 @@ def failures_stay(before: Baseline, at_server: Account, *, is_drained: bool) -> 
 
     The failures of a faulty server become fewer with its requests, and have taken the place of good answers.
     """
-    if before.is_slowness or before.good_rate < ENOUGH * before.peer_good_rate:
+    if before.is_slowness or not before.did_most_work:
         return False
     if at_server.bad < max(2.0 * FAILURES_MIN, UNCHANGED * before.failure_rate * at_server.window_s):
         return False

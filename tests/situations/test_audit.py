@@ -87,6 +87,19 @@ def test_random_situations(setup, count):
 
 
 @pytest.mark.proof
+@pytest.mark.parametrize(
+    "seeds",
+    [
+        pytest.param([1080, 1188], id="users leave a hang unseen; a busy service queues for an ended fault"),
+        pytest.param([22, 1072], id="a drain sends requests to a silent peer; to one that fails all"),
+    ],
+)
+def test_hard_situations(seeds):
+    """Each of them needs a rule that few random situations try."""
+    audited(list(map(draw, seeds)))
+
+
+@pytest.mark.proof
 @pytest.mark.night
 @pytest.mark.parametrize("setup", real.SETUPS)
 def test_situations_at_a_real_balancer(setup, tmp_path):
