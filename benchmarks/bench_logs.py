@@ -3,7 +3,10 @@
     python benchmarks/bench_logs.py [--lines 1000000] [--memory-lines 10000000] [--formats haproxy nginx_json]
     python benchmarks/bench_logs.py --log haproxy FILE [--log FORMAT FILE ...]
 
-The traffic is generated: 8 servers, 100 requests a second, 60,000 clients, identifiers in the paths. CPU time is user
+The traffic is generated: 8 servers, 100 requests a second, 60,000 clients, identifiers in the paths. A further log
+has 40 minutes of 96 servers in 12 services, with a fault of ten minutes in each service.
+
+CPU time is user
 and system time of the whole process, with its start. GoAccess runs as installed, and at its quickest: without
 referrers and user agents, and with only the three panels that are nearest to IACE's question. IACE runs before, between
 and after these, and the median counts. The lines for the
@@ -13,6 +16,7 @@ memory come through a pipe, with ever new paths and clients.
 import argparse
 import json
 import os
+import random
 import shutil
 import statistics
 import subprocess
@@ -24,9 +28,13 @@ from pathlib import Path
 sys.path.append(str(Path(__file__).parents[1] / "tests" / "support"))
 
 import figures
-from log_lines import ZERO_S, log_text, stamp, traffic
+from log_lines import ZERO_S, Request, log_text, stamp, traffic
 
 PART_LINES = 30_000  # five minutes, which are repeated with later times
+SERVICES, SERVERS, RATE, LENGTH_S, FAULT_S = 12, 8, 3, 2400, 600  # of the log with many faults
+FAULTS = ((2.0, 0.0, 500), (5.0, 0.0, 500), (0.1, 1.0, 404), (1.0, 0.05, 500))  # times as slow; a share with a status
+AREAS = ("shop", "cart", "user", "offers", "orders", "help")
+PAGES = ("list", "view", "search", "edit", "history", "summary", "count")
 CLF_TIME = ("--date-format=%d/%b/%Y", "--time-format=%T")
 ISO_TIME = ("--date-format=%Y-%m-%d", "--time-format=%T")
 CADDY = (
@@ -64,6 +72,30 @@ def parts(name: str, lines: int) -> Iterator[bytes]:
         for hundred in range(ZERO_S // 100, ZERO_S // 100 + 3) if name == "caddy" else ():
             part = part.replace(b'"ts":%d' % hundred, b'"ts":%d' % (hundred + 3 * number))
         yield part
+
+
+def requests_with_faults(seed: int) -> Iterator[Request]:
+    """Yield the requests of services with many routes, in each of which the first server has a fault for a while."""
+    dice = random.Random(seed)  # noqa: S311 - generated traffic
+    onsets_s = [dice.uniform(930.0, 1150.0) for _ in range(SERVICES)]
+    routes = [(f"/{area}/{page}", dice.lognormvariate(2.0, 1.0)) for area in AREAS for page in PAGES]
+    count = SERVICES * SERVERS * RATE * LENGTH_S
+    weights = [rank**-1.5 for rank in range(1, len(routes) + 1)]
+    for number, (path, usual_ms) in enumerate(dice.choices(routes, weights, k=count)):
+        at_s = number * LENGTH_S / count
+        service, server = divmod(dice.randrange(SERVICES * SERVERS), SERVERS)
+        has_fault = server == 0 and 0.0 <= at_s - onsets_s[service] < FAULT_S
+        times, bad_share, bad_status = FAULTS[service % len(FAULTS)] if has_fault else (1.0, 0.001, 500)
+        yield Request(
+            end_s=ZERO_S + at_s,
+            service=f"s{service}",
+            server=f"10.0.{service}.{server + 1}:8080",
+            status=bad_status if dice.random() < bad_share else 200,
+            ms=round(times * usual_ms * dice.lognormvariate(0.0, 0.8)),
+            path=path,
+            client=f"198.51.100.{dice.randrange(1, 251)}",
+            number=number,
+        )
 
 
 def ever_new(log: Iterable[bytes]) -> Iterator[bytes]:
@@ -119,6 +151,7 @@ def main() -> None:
     parser.add_argument("--memory-lines", type=int, default=1_000_000)
     parser.add_argument("--formats", nargs="*", choices=GOACCESS, default=list(GOACCESS))
     parser.add_argument("--log", nargs=2, action="append", default=[], metavar=("FORMAT", "FILE"), help="only this log")
+    parser.add_argument("--seed", type=int, default=1, help="of the log with many faults")
     figures.add_save_option(parser)
     options = parser.parse_args()
     if any(name not in GOACCESS for name, _ in options.log):
@@ -132,6 +165,17 @@ def main() -> None:
             with (path := Path(folder, "access.log")).open("wb") as file:
                 file.writelines(parts(name, options.lines))
             rows.append(compare(name, path, Path(folder)))
+        if not options.log:
+            with (path := Path(folder, "faults.log")).open("w", encoding="utf-8") as text:
+                text.writelines(
+                    log_text("haproxy", [request], "syslog") for request in requests_with_faults(options.seed)
+                )
+            rows.append(
+                [
+                    f"haproxy, {SERVICES * SERVERS} servers and {SERVICES} faults",
+                    *compare("haproxy", path, Path(folder))[1:],
+                ]
+            )
     if options.memory_lines and not options.log:
         cpu_s, megabytes = cost((*IACE, "-"), ever_new(parts("haproxy", options.memory_lines)))
         tables["memory"] = [

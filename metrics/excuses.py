@@ -1,10 +1,7 @@
 """Names the reasons for which a node may look bad without a fault. Such a node is only watched."""
 
-from collections.abc import Mapping, Sequence
 from enum import StrEnum
-from typing import NamedTuple, TypeVar
-
-_Server = TypeVar("_Server")
+from typing import NamedTuple
 
 
 class Excuse(StrEnum):
@@ -28,15 +25,11 @@ class Excused(NamedTuple):
     text: str
 
 
-def excused_of_all(excuses: Mapping[_Server, Sequence[Excuse | None]]) -> dict[_Server, Excuse]:
-    """The servers that have an excuse for each of their faults, with the first one."""
-    return {server: own[0] for server, own in excuses.items() if own[0] is not None and None not in own}
-
-
 # What IACE says where it knows no more than the excuse.
 EXCUSED = {
     excuse: Excused(excuse, text)
     for excuse, text in {
+        Excuse.WARMING_UP: "it had just started, and may be slow while it warms up (fleet.warm_up_s)",
         Excuse.ALWAYS_SLOWER: "it was already slower than its peers when IACE first saw it, which may be normal for it",
         Excuse.COLD_CACHE: "it may be slow because its caches are empty, as after a start; IACE lets them fill",
         Excuse.OVERTAKEN: (

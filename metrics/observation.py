@@ -561,7 +561,7 @@ class Counts:
         load: float64[N], how busy each node is as a share of its capacity, NaN if unknown; None if it is not measured.
         up_s: float64[N], time since a node was started, or enabled by another party than this controller; infinite if
             unknown, None for all.
-        warm_up_s: for how long after that slowness is no fault; equal for all nodes of a service.
+        warm_up_s: for how long after that slowness is no fault; less for a node that keeps restarting.
         repeated: bool[N], has the same requests as at the last tick, because the node is scraped less often than most;
             None for no node.
         not_comparable: nodes that these counts cannot compare well enough to isolate one, each with the reason.

@@ -12,7 +12,7 @@ import numpy as np
 
 from controller.backtest.documents import Backtest, Comparison, Description, NamedOutcome, RecordingFields, Results
 from controller.recordings.samples import Loss
-from controller.replay.outcome import Outcome, Why, Withheld
+from controller.replay.outcome import Outcome, Tolerated, Why, Withheld
 from controller.replay.shadow_governor import (
     cost_node_s,
     is_worse,
@@ -21,6 +21,7 @@ from controller.replay.shadow_governor import (
 from controller.views.report.event_text import because, named, reduced, refused_action, times, visible, with_time
 from metrics.number_text import UNIX_FROM_S, counted, moment as as_text
 from metrics.time_text import duration
+from state.nodes.guards import Guard
 
 if TYPE_CHECKING:
     from controller.recordings.recording import Recording
@@ -231,7 +232,11 @@ def _read(recording: RecordingFields, as_time: FormatTime) -> Iterator[str]:
 
 def _other_findings(result: Outcome, as_time: FormatTime) -> Iterator[str]:
     """The servers that looked bad without an isolation, and anomalies; the JSON document has every decision."""
-    isolated = {decision["subject"] for decision in result["decisions"]}
+    reported = _only_reported(result, as_time)
+    if reported:
+        yield "  worse than its peers; IACE would report it, and not drain it"
+        yield from _some([*reported.values()])
+    isolated = {decision["subject"] for decision in result["decisions"]} | reported.keys()
     lines = []
     for incident in result["incidents"]:
         worst = incident["suspects"][0]
@@ -241,7 +246,9 @@ def _other_findings(result: Outcome, as_time: FormatTime) -> Iterator[str]:
     if lines:
         yield "  looked bad, but too briefly or not clearly enough to be isolated"
         yield from _some(lines)
-    yield from _some([_withheld(refusal, as_time) for refusal in result["withheld"] if refusal["rule"] != "restore"])
+    watched = {(period["node"], Guard.OBSERVE_ONLY.value) for period in result.get("tolerated", ())}
+    refusals = [refusal for refusal in result["withheld"] if (refusal["subject"], refusal["guard"]) not in watched]
+    yield from _some([_withheld(refusal, as_time) for refusal in refusals if refusal["rule"] != "restore"])
     yield from _some([f"  no verdict on {node}: {reason}" for node, reason in result.get("unread", {}).items()])
     if silent := [server["node"] for server in result["unseen"]]:
         yield f"  no data at the end, so their state is unknown and they may be down: {named(silent)}"
@@ -252,6 +259,20 @@ def _other_findings(result: Outcome, as_time: FormatTime) -> Iterator[str]:
     yield from _some(lines)
     if result["decisions"]:
         yield "  --format json lists every decision"
+
+
+def _only_reported(result: Outcome, as_time: FormatTime) -> dict[str, str]:
+    """Return a line for each server that has an excuse, and would never have been isolated."""
+    by_node: dict[str, list[Tolerated]] = {}
+    for period in result.get("tolerated", ()):
+        if period["node"] not in result["out_s"]:
+            by_node.setdefault(period["node"], []).append(period)
+    lines = {}
+    for node, periods in by_node.items():
+        first = periods[0]
+        span = span_text(first["since_s"], periods[-1]["until_s"], as_time)
+        lines[node] = f"    {node} [{span}]: {first['finding']}; {first['reason']}"
+    return lines
 
 
 def _withheld(refusal: Withheld, as_time: FormatTime) -> str:

@@ -31,10 +31,12 @@ from controller.recordings.recording import Recording
 from controller.recordings.tables import HAPROXY_STATUSES
 from controller.replay.cluster import EXPLAINED, with_unread
 from controller.replay.fleet import BadNodes, FleetReplay
-from controller.replay.outcome import SuspectsAt
+from controller.replay.outcome import Outcome, SuspectsAt
+from controller.replay.settings import ReplaySettings
 from controller.replay.shadow_governor import NO_DATA
 from controller.views.report.event_text import named
 from controller.views.telemetry.counters import heaviest
+from metrics.fleet.excused_signals import apply_excuses
 from metrics.number_text import moment
 from metrics.observation import (
     SIGNAL_NAMES,
@@ -62,16 +64,18 @@ class RecordedFleet:
 
     def __init__(self, recording: Recording, worse: str | None = None) -> None:
         self._recording = recording
+        self.step_s = recording.step_s
         self.members = list(members_by_service(recording).values())
         self._topology = _topology(recording)
         self._signals = signals_in(recording.metrics, worse)
 
-    def observations(self) -> Iterator[Observation]:
+    def observations(self, settings: ReplaySettings) -> Iterator[Observation]:
         """The rows of the recording, oldest first."""
-        readers = SignalReaders(self._recording, self._signals, self._topology)
+        readers = SignalReaders(self._recording, self._signals, self._topology, settings)
         all_nodes = np.ones(len(self._topology.nodes), np.bool_)
         for end, now_s in enumerate(self._recording.times_s.tolist(), start=1):
-            fleet = Fleet(Servers(all_nodes, all_nodes, ~all_nodes), *readers.read(end))
+            counts, differences = readers.read(end)
+            fleet = apply_excuses(Fleet(Servers(all_nodes, all_nodes, ~all_nodes), counts), self._topology, differences)
             yield Observation(end, now_s, now_s, {}, self._topology, fleet=fleet)
 
     def requests_and_errors(self) -> tuple[Floats, Floats]:
@@ -185,20 +189,14 @@ def judge(
     sizes = [_usual_size(recording.values[:, servers]) for servers in fleet.members if len(servers) > 1]
     smallest = min(sizes, default=len(recording.nodes))
     fitted = [_of_fleet(config, smallest) for config in configs.values()]
-    replay = FleetReplay(fitted, BadNodes(reference_g), at_s=at_s, skips_quiet=traffic is not None)
-    rows, step_s = zip(*fleet.requests_and_errors() if traffic else (), strict=True), recording.step_s
-    for observation in fleet.observations():
-        reading = replay.take(observation)
-        if traffic:
-            traffic.add(observation, reading, (step_s, np.array(next(rows))))
-        progress(observation.plant_time_s)
+    results, moments = _replay(fleet, fitted, BadNodes(reference_g), at_s, progress, traffic)
     alone, pairs = (
         [recording.nodes[server] for servers in fleet.members if len(servers) == size for server in servers]
         for size in (1, 2)
     )
     outcomes: list[NamedOutcome] = [
         {"name": name, **outcome, "fingerprint": configuration.fingerprint(config)}
-        for (name, config), outcome in zip(configs.items(), replay.outcomes(), strict=True)
+        for (name, config), outcome in zip(configs.items(), results, strict=True)
     ]
     for outcome in outcomes:
         outcome["unseen"] = [server for server in outcome["unseen"] if server["node"] not in alone]
@@ -231,7 +229,31 @@ def judge(
         differing = "names and usual values" if by_name else "usual values"
         names = names_of_servers(recording.nodes, recording.services)
         notes.append(f"compared in groups, as their {differing} differ: {names}")
-    return outcomes, replay.moments, [*notes, *fleet.gaps(), *_not_compared(recording.metrics, worse)]
+    return outcomes, moments, [*notes, *fleet.gaps(), *_not_compared(recording.metrics, worse)]
+
+
+def _replay(
+    fleet: RecordedFleet,
+    configs: Sequence[Config],
+    bad: BadNodes,
+    at_s: Sequence[float],
+    progress: Callable[[float], None],
+    traffic: TrafficLog | None,
+) -> tuple[list[Outcome], list[SuspectsAt]]:
+    """Return the outcome of each configuration, and the suspects by the first. Each has a detector of its own."""
+    first, *others = configs
+    replay = FleetReplay([first], bad, at_s=at_s, skips_quiet=traffic is not None)
+    readings = [fleet.observations(ReplaySettings.of(config)) for config in configs]
+    rivals = [FleetReplay([config], bad, is_learned=True) for config in others]
+    rows = zip(*fleet.requests_and_errors() if traffic else (), strict=True)
+    for observation, *further in zip(*readings, strict=True):
+        findings = replay.take(observation)
+        for rival, its_observation in zip(rivals, further, strict=True):
+            rival.take(its_observation)
+        if traffic:
+            traffic.add(observation, findings, (fleet.step_s, np.array(next(rows))))
+        progress(observation.plant_time_s)
+    return [outcome for each in (replay, *rivals) for outcome in each.outcomes()], replay.moments
 
 
 def _usual_size(values: Floats) -> int:

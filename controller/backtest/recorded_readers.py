@@ -25,10 +25,11 @@ from controller.backtest.recorded_statuses import status_columns
 from controller.backtest.recorded_verdicts import AnswerJudge, DurationJudge
 from controller.fleet.promql import windows_s
 from controller.recordings.recording import Recording
-from metrics.excuses import Excused
+from controller.replay.settings import ReplaySettings
 from metrics.fleet.detector.interval import Symptom
 from metrics.fleet.detector.signals import rejected_signal, unusual_rejections
 from metrics.fleet.evidence import LONGER_MAX
+from metrics.fleet.excused_signals import Difference
 from metrics.fleet.model import limit_nats
 from metrics.fleet.statistics import group_median
 from metrics.kpi import ERROR_RATIO
@@ -54,7 +55,13 @@ _Reader = Callable[[Sequence[int], int], Sequence[RequestCounts | GaugeValues]]
 class SignalReaders:
     """Reads these signals of a recording row by row; the servers of a cluster of the topology are peers."""
 
-    def __init__(self, recording: Recording, signals: Sequence[RecordedSignal], topology: Topology) -> None:
+    def __init__(
+        self, recording: Recording, signals: Sequence[RecordedSignal], topology: Topology, settings: ReplaySettings
+    ) -> None:
+        services = [settings.of_service(name) for name in recording.services or [""] * len(recording.nodes)]
+        self._bad_min = np.array([service.bad_min for service in services])
+        self._warm_up_s = np.array([service.warm_up_s for service in services])
+        self._differences: list[Difference] = []  # of the latest row
         self._recording = recording
         self._signals = signals
         self._topology = topology
@@ -69,22 +76,21 @@ class SignalReaders:
         self._read_rejections = None if statuses is None else self._rejections(statuses)
         self._readers = [self._reader(signal, statuses) for signal in signals]
 
-    def read(self, end: int) -> tuple[Counts, dict[str, Excused]]:
-        """Take in the next row, which is the one before `end`; returns its signals, and the excuses of servers."""
+    def read(self, end: int) -> tuple[Counts, list[Difference]]:
+        """Take in the next row, which is the one before `end`; returns its signals, and what they prove."""
         times_s = self._recording.times_s
         now_s = float(times_s[end - 1])
         begins = times_s.searchsorted(now_s - np.array(self._windows_s), side="right").tolist()
+        self._differences = []
         signals = [signal for read in self._readers for signal in read(begins, end)]
-        rejected, excuses = self._read_rejections(begins, end) if self._read_rejections else ([], {})
+        signals += self._read_rejections(begins, end) if self._read_rejections else []
         if not self._signals:
             is_known = self._has_data[begins[0] : end].any(axis=0)
             signals.append(GaugeValues("rows", np.where(is_known, 0.0, np.nan), 1.0, 1.0))
         counts = [signal for signal in signals if isinstance(signal, RequestCounts)]
-        for own in (own.proven for own in counts if own.proven is not None):  # an excuse does not cover errors
-            excuses = {node: text for node, text in excuses.items() if not own.excess[self._topology.index[node]]}
         gauges = tuple(signal for signal in signals if isinstance(signal, GaugeValues))
         evidence_s = np.full(len(self._service_of), max(now_s - times_s[0] + self._step_s, self._windows_s[0]))
-        return Counts((*counts, *rejected), gauges, evidence_s), excuses
+        return Counts(tuple(counts), gauges, evidence_s, bad_min=self._bad_min), self._differences
 
     def _columns(self, signal: RecordedSignal) -> list[Floats]:
         """float64[T, N] each: the values of a signal; then its bad and all requests, if it counts these."""
@@ -137,7 +143,7 @@ class SignalReaders:
         return read
 
     def _durations(self, name: str, values: Floats, rounding: Floats, statuses: Floats | None) -> _Reader:
-        judge = DurationJudge(self._service_of, self._step_s, self._joins, rounding)
+        judge = DurationJudge(self._service_of, self._step_s, self._joins, rounding, self._warm_up_s)
         requests, bad = (
             requests_and_errors(self._recording, self._signals)
             if statuses is None
@@ -148,27 +154,27 @@ class SignalReaders:
 
         def read(begins: Sequence[int], end: int) -> list[GaugeValues]:
             judge.add(values[end - 1], requests[end - 1], bad_share[end - 1])
+            self._differences += judge.differences(self._topology.nodes, name)
             return [judge.gauge(name, latest_values(values[begins[0] : end]))]
 
         return read
 
-    def _rejections(
-        self, statuses: Floats
-    ) -> Callable[[Sequence[int], int], tuple[list[RequestCounts], dict[str, Excused]]]:
-        """Like a `_Reader`, with excuses. The signal is there from the first server on that is found to reject."""
+    def _rejections(self, statuses: Floats) -> _Reader:
+        """Return the reader of statuses. The signal is there from the first server on that is found to reject."""
         judge = AnswerJudge([Symptom.REDIRECTS, Symptom.REJECTED], self._service_of, self._step_s, self._joins)
         (redirects, rejections, _, answers), has_rejected = statuses, np.zeros(len(self._service_of), np.bool_)
 
-        def read(begins: Sequence[int], end: int) -> tuple[list[RequestCounts], dict[str, Excused]]:
+        def read(begins: Sequence[int], end: int) -> list[RequestCounts]:
             judge.add(answers[end - 1], {Symptom.REDIRECTS: redirects[end - 1], Symptom.REJECTED: rejections[end - 1]})
             has_rejected[judge.has_fault()] = True
             if not has_rejected.any():
-                return [], {}
+                return []
             total = _in_windows(answers, begins, end)
             by_kind = (_in_windows(own, begins, end) for own in (redirects, rejections))
             bad = np.add(*(unusual_rejections(own, total, self._service_of) for own in by_kind)) * judge.has_fault()
             signal = rejected_signal(self._windows_s, bad, total)
-            return [judge.judged(signal)], judge.excuses(self._topology.nodes)
+            self._differences += judge.differences(self._topology.nodes)
+            return [judge.judged(signal)]
 
         return read
 

@@ -5,16 +5,15 @@ from dataclasses import replace
 
 import numpy as np
 
-from controller.backtest.excuses import accepted
-from controller.fleet.services import WARM_UP_S
-from metrics.excuses import Excused
+from metrics.findings import SILENT_TICKS
 from metrics.fleet.detector.detector import Detector
 from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
 from metrics.fleet.detector.proofs import proven_faults
 from metrics.fleet.detector.references import PRESENT_REQUESTS
 from metrics.fleet.detector.scores import AGAINST_PEERS
-from metrics.fleet.detector.signals import PROVEN_MIN, UNPROVEN_MAX
-from metrics.fleet.detector.starts import MISSED_MIN, PAUSE_S
+from metrics.fleet.detector.signals import PROVEN_MIN, UNPROVEN_MAX, signal_of
+from metrics.fleet.detector.starts import Starts
+from metrics.fleet.excused_signals import Difference
 from metrics.fleet.statistics import group_quantile
 from metrics.observation import (
     Bools,
@@ -34,6 +33,15 @@ class _RowJudge:
         self._detector.resize(len(group))
         self._detector.expect_alike(joins)
         self._empty = Interval(step_s, group, np.arange(len(group)), np.full(len(group), NO_ROUTE), nothing, nothing)
+
+    def differences(self, nodes: Sequence[str], gauge: str = "") -> list[Difference]:
+        """Return what is proven of these servers, with its excuses; `gauge` names the signal if it is one."""
+        differences = []
+        for hypothesis, server in np.argwhere(self._detector.is_showing()).tolist():
+            symptom = Symptom(self._detector.hypotheses.symptom[hypothesis])
+            excuse = self._detector.excuse(server, symptom)
+            differences.append(Difference.of(nodes[server], gauge or signal_of(symptom), excuse))
+        return differences
 
     def _shown(self) -> list[tuple[int, int]]:
         """The servers that show a fault, and for each the hypothesis of its largest one."""
@@ -63,24 +71,20 @@ class AnswerJudge(_RowJudge):
         excess_max = UNPROVEN_MAX * self._detector.suspicion()
         return replace(counts, excess_max=excess_max, proven=proven_faults(counts, proofs))
 
-    def excuses(self, nodes: Sequence[str]) -> dict[str, Excused]:
-        """Those of the servers that show a fault."""
-        symptoms = [Symptom(symptom) for symptom in self._detector.hypotheses.symptom]
-        excuses = {nodes[server]: self._detector.excuse(server, symptoms[row]) for server, row in self._shown()}
-        return {node: excused for node, excuse in excuses.items() if (excused := accepted(excuse))}
-
 
 class DurationJudge(_RowJudge):
     """Judges a duration in any unit, such as a mean or a quantile."""
 
-    def __init__(self, group: Indices, step_s: float, joins: Bools, rounding: Floats) -> None:
+    def __init__(self, group: Indices, step_s: float, joins: Bools, rounding: Floats, warm_up_s: Floats) -> None:
         super().__init__([Symptom.SLOW], group, step_s, joins)
         self._empty = self._empty._replace(tolerated=rounding)
         self._slow_row = np.ones((2, len(group)))  # the latest that spoke against each: its value, and the peers'
-        self._up_s = np.full(len(group), np.inf)  # since each server has joined, or has ended a pause
-        self._warms_up = np.zeros_like(joins)
-        self._pause_s = np.where(joins, np.inf, 0.0)
-        self._missed = self._pause_s.copy()  # the requests of a usual server in that pause
+        self._warm_up_s = warm_up_s + step_s * (warm_up_s > 0.0)  # a start may be at the end of its row
+        self._has_joined = ~joins
+        self._missing_rows = np.zeros(len(group), np.intp)  # in a row; a server with many has been removed
+        self._starts = Starts()
+        self._starts.resize(len(group))
+        self._starts.expect_start(joins)
 
     def add(self, durations: Floats, requests: Floats, bad_share: Floats) -> None:
         """Take in a row, float64[N] each. `requests` are NaN where they were not recorded.
@@ -90,7 +94,6 @@ class DurationJudge(_RowJudge):
         """
         group, durations = self._empty.group, durations + self._empty.tolerated / 2.0
         is_timed = (durations > 0.0) & (durations < np.inf) & ~(requests <= 0.0)
-        self._note_starts(requests, is_timed)
         good = np.ones(len(group))
         if bad_share.any():
             least = group_quantile(np.where(is_timed, bad_share, np.nan), group, 0.0)[group]
@@ -102,15 +105,16 @@ class DurationJudge(_RowJudge):
         evidence[Sum.LOG_DURATION] = sums[Sum.TIMED] * levels
         sums[Sum.LOG_DURATION] = sums[Sum.TIMED] * (levels - np.log(good))
         self._detector.add(self._empty._replace(sums=sums, evidence=evidence))
+        self._note_starts(requests, is_timed)
         row = np.array([durations, self._detector.peers_duration]) - self._empty.tolerated / 2.0
         np.copyto(self._slow_row, row, where=(self._detector.evidence > 0.0).any(axis=0))
 
     def gauge(self, name: str, durations: Floats) -> GaugeValues:
-        """The latest `durations` as a signal, by which only a server with a proven fault and no excuse is bad."""
+        """The latest `durations` as a signal, by which only a server with a proven fault is bad."""
         detector, lasting = self._detector, None
         for server, hypothesis in self._shown():
             own, peers = self._slow_row[:, server]
-            if not accepted(detector.excuse(server, Symptom.SLOW)) and not self._warms_up[server]:
+            if not detector.warm_ups.is_warming_up[server]:
                 lasting = lasting or SlowerServers(*np.zeros((4, len(durations))))
                 lasting.excess[server] = max((own - peers) / (2.0 * detector.peers_duration[server]), PROVEN_MIN)
                 lasting.age_s[server] = detector.scores.age_s[AGAINST_PEERS, hypothesis, server]
@@ -120,11 +124,10 @@ class DurationJudge(_RowJudge):
 
     def _note_starts(self, requests: Floats, is_timed: Bools) -> None:
         """Follow the age of each server. A row that is missing shows no pause."""
-        group, step_s = self._empty.group, self._empty.seconds
-        has_started = is_timed & (self._pause_s >= PAUSE_S) & (self._missed >= MISSED_MIN)
-        self._up_s = np.where(has_started, 0.0, self._up_s) + step_s
-        self._pause_s[is_timed] = self._missed[is_timed] = 0.0
-        if (is_idle := requests == 0.0).any():
-            self._pause_s[is_idle] += step_s
-            self._missed[is_idle] += group_quantile(requests, group, 0.5)[group[is_idle]]
-        self._warms_up = self._detector.note_starts(self._up_s, WARM_UP_S + step_s, np.isfinite(self._pause_s))
+        is_counted = np.isfinite(requests)
+        self._starts.add(self._empty.seconds, np.where(is_counted, requests, is_timed), self._empty.group)
+        self._has_joined |= is_timed
+        self._starts.explain_pause(self._has_joined & ~is_counted)
+        self._missing_rows = (self._missing_rows + 1) * ~(is_counted | is_timed)
+        is_active = ~self._starts.is_paused() & (self._missing_rows <= SILENT_TICKS)
+        self._detector.note_starts(self._starts.up_s, self._warm_up_s, is_active)

@@ -87,10 +87,12 @@ def run(options: argparse.Namespace) -> int:
     traffic = None if traffic_log is None else traffic_log.traffic
     try:
         if logs is not None:
-            past = read_log(selected_requests(logs, options, hints), logs.names, for_rules=own_rules is not None)
-            times_s, only_text = _placed(at_s, past.last_s), _is_only_text(options)
             settings = {name: ReplaySettings.of(config, as_fleet=True) for name, config in configs.items()}
             settings = settings or {IN_FORCE: OF_UNCONFIGURED_FLEET}
+            past = read_log(
+                selected_requests(logs, options, hints), logs.names, settings, for_rules=own_rules is not None
+            )
+            times_s, only_text = _placed(at_s, past.last_s), _is_only_text(options)
             report = document_of(past, logs.counts, logs.source, settings, times_s, only_text=only_text)
             traffic = partial(_traffic_of_log, past)
         elif of_fleet:

@@ -13,6 +13,7 @@ from controller.fleet.balancers.kind import Member
 from controller.fleet.nodes import NodeIndex, node_text
 from controller.fleet.settings import FleetSettings
 from controller.fleet.signal_kinds import Labels, Signal
+from metrics.fleet.detector.warm_ups import WARM_UP_S
 from metrics.observation import NodeId, PerNode, ServiceId, Topology
 
 _ALL_NODES = "all"
@@ -21,7 +22,6 @@ Values = tuple[str, ...]
 GroupsOfNodes = tuple[Topology, NDArray[np.int32] | None]
 
 SettingsOf = Callable[[ServiceId], FleetSettings]
-WARM_UP_S = 180.0  # if it is neither configured nor known from earlier starts
 
 
 class Services:

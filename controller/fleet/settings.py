@@ -73,7 +73,7 @@ class FleetSettings(Section):
         None,
         "s",
         "For how long slowness is normal after a server was started or readmitted, as caches are cold. "
-        "Unless it is 0, four times the peers' time is tolerated for 15 minutes. "
+        "Unless it is 0, a server that is getting quicker has up to 15 minutes. "
         "Errors always count. Not set: measured from the latest starts, and 180 s without any.",
         ge=0,
     )
@@ -88,6 +88,12 @@ class FleetSettings(Section):
     load: LoadSettings = Field(default=LoadSettings(), description="A separate table.")
     log: AccessLogSettings = Field(default=AccessLogSettings(), description="A separate table.")
     actuator: ActuatorSettings = Field(default=ActuatorSettings(), description="A separate table.")
+
+    @property
+    def slower_by_ms(self) -> float:
+        """By how much a server may always be slower than its peers, if the signal `slow` has no selector."""
+        slow = self.signals.get("slow")
+        return 0.0 if slow is None or slow.kind is not None else 1000.0 * (slow.slower_by_s or 0.0)
 
     @property
     def sources(self) -> list[SourceKind]:

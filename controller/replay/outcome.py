@@ -94,12 +94,13 @@ class Totals(TypedDict):
 
 
 class Tolerated(TypedDict):
-    """A proven fault in a log that is no reason to drain its server."""
+    """A proven difference that IACE would report, and that is no reason to drain its server."""
 
     node: str
     since_s: float
     until_s: float
     reason: str
+    finding: NotRequired[str]  # the server beside its peers
 
 
 class Decided(TypedDict):

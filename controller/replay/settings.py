@@ -11,6 +11,7 @@ from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
 from controller.config.sizes import for_size
+from metrics.fleet.detector.warm_ups import WARM_UP_S
 from metrics.observation import ServiceId
 from state.governor import GovernorSettings
 from state.healing import HealingPolicy
@@ -18,6 +19,20 @@ from state.nodes.isolation import IsolationPolicy
 
 if TYPE_CHECKING:
     from controller.config.settings import Config
+    from controller.fleet.settings import FleetSettings
+
+
+class ServiceLimits(NamedTuple):
+    """The settings of one service by which its requests are judged; see `FleetSettings`."""
+
+    bad_min: float = 5.0
+    warm_up_s: float = WARM_UP_S
+    slower_by_ms: float = 0.0
+
+    @classmethod
+    def of(cls, fleet: FleetSettings) -> ServiceLimits:
+        """Return the limits in the settings of a service."""
+        return cls(fleet.bad_min, WARM_UP_S if fleet.warm_up_s is None else fleet.warm_up_s, fleet.slower_by_ms)
 
 
 class ReplaySettings(NamedTuple):
@@ -26,13 +41,12 @@ class ReplaySettings(NamedTuple):
     Attributes:
         governor: as for the daemon.
         fingerprint: of the configuration; "" without one.
-        bad_min, warm_up_s: these settings of a service of a fleet.
+        of_service: returns the limits of a service of a fleet.
     """
 
     governor: GovernorSettings
     fingerprint: str
-    bad_min: Callable[[ServiceId], float]
-    warm_up_s: Callable[[ServiceId], float | None]
+    of_service: Callable[[ServiceId], ServiceLimits]
 
     @classmethod
     def of(cls, config: Config, *, as_fleet: bool = False) -> ReplaySettings:
@@ -45,8 +59,7 @@ class ReplaySettings(NamedTuple):
         return cls(
             policies.governor_settings(governed, dry_run=False, daemon=True),
             loader.fingerprint(config),
-            lambda service: config.fleet_of(service).bad_min,
-            lambda service: config.fleet_of(service).warm_up_s,
+            lambda service: ServiceLimits.of(config.fleet_of(service)),
         )
 
     @property
@@ -55,7 +68,6 @@ class ReplaySettings(NamedTuple):
         return self.governor.isolation.gravity_critical
 
 
-_BAD_MIN = 5.0  # requests
 _ISOLATION = IsolationPolicy(judges_benefit=True)
 
 OF_UNCONFIGURED_FLEET = ReplaySettings(
@@ -68,6 +80,5 @@ OF_UNCONFIGURED_FLEET = ReplaySettings(
         has_parameters=False,
     ),
     fingerprint="",
-    bad_min=lambda _service: _BAD_MIN,
-    warm_up_s=lambda _service: None,
+    of_service=lambda _service: ServiceLimits(),
 )

@@ -13,7 +13,7 @@ import numpy as np
 
 from controller.replay.governor_replay import GovernorReplay, applied
 from controller.replay.moments import Incidents, LastEvidence, Moment, Suspects
-from controller.replay.outcome import DatedAnomalies, DecisionFields, Outcome, Withheld
+from controller.replay.outcome import DatedAnomalies, DecisionFields, Outcome, Tolerated, Withheld
 from controller.replay.settings import ReplaySettings
 from controller.views.report.event_text import texts
 from controller.views.report.isolation_history import IsolationHistory
@@ -70,6 +70,9 @@ class ShadowGovernor:
         self.parameters: Parameters | None = None  # the applied ones
         self._decisions: list[DecisionFields] = []  # what it would have done, in order, as JSON values
         self._withheld: Counter[Refusal] = Counter()  # the ticks of each refusal, whose values are those of the first
+        self._tolerated: list[Tolerated] = []
+        self._watched: dict[NodeId, Tolerated] = {}  # those of them that went on at the latest tick
+        self._reported: set[NodeId] = set()  # the servers of all of them
         self._anomalies: list[Anomaly] = []
         self._bad: AbstractSet[NodeId] = frozenset()  # at the latest tick
         self._last_bad: set[NodeId] = set()  # at their latest evidence, which may be long ago
@@ -98,9 +101,10 @@ class ShadowGovernor:
         self._healthy_out.append(len(out - bad))
         # Only a fleet's faults are joined. Each deviation of a node from its own history is another event.
         records = () if assessment.servers is NO_SERVERS else self._governor.state.nodes.items()
-        self._incidents.learn(moment, {node for node, record in records if record.offences})
+        self._incidents.learn(moment, {node for node, record in records if record.offences} | self._reported)
         self._last_evidence.learn(moment)
         self._anomalies.extend(assessment.anomalies)
+        self._note_watched(assessment, moment)
         earlier = len(self._decisions)
         self._replay.step(Assessed(assessment, parameters), moment.at_s, self._unix_time_s(moment.at_s))
         return self._decisions[earlier:]
@@ -143,6 +147,7 @@ class ShadowGovernor:
             "incidents": self._incidents.results(),
             "decisions": self._decisions,
             "withheld": [_withheld_fields(refusal, ticks) for refusal, ticks in self._withheld.items()],
+            "tolerated": self._tolerated,
             "anomalies": _with_beginnings(self._anomalies),
             "totals": {
                 "wells": counts[EventKind.GRAVITY_WELL_CONFIRMED.value],
@@ -155,6 +160,22 @@ class ShadowGovernor:
                 "collateral_node_s": float(lasted_s @ np.array(self._healthy_out, np.float64)),
             },
         }
+
+    def _note_watched(self, assessment: Assessment, moment: Moment) -> None:
+        """Note the bad servers that the daemon would only report, each with the reason."""
+        earlier, self._watched = self._watched, {}
+        findings, index = assessment.findings, moment.topology.index
+        for node in sorted(self._bad & index.keys()):
+            if findings is None or not (reason := findings.watched_because(index[node])):
+                continue
+            period = earlier.get(node)
+            if period is None or period["reason"] != reason:
+                period = {"node": node, "since_s": moment.at_s, "until_s": moment.at_s, "reason": reason}
+                period["finding"] = findings.reason(index[node]) or ""
+                self._tolerated.append(period)
+            period["until_s"] = moment.at_s
+            self._watched[node] = period
+            self._reported.add(node)
 
     def _record(self, decision: Decision) -> None:
         for event in decision.events:

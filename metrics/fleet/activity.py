@@ -15,7 +15,6 @@ from dataclasses import replace
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.excuses import EXCUSED, Excused
 from metrics.fleet.counted.durations import RESOLUTION_MS, Durations, Means
 from metrics.fleet.counted.judge import CounterJudge, Timing
 from metrics.fleet.counted.open_requests import PATIENCE_TIMES, OpenRequests
@@ -34,7 +33,8 @@ from metrics.fleet.detector.signals import (
     signal_of,
     unusual_rejections,
 )
-from metrics.fleet.detector.starts import MISSED_MIN, PAUSE_S, REFUSED_MIN
+from metrics.fleet.detector.starts import PAUSE_S, Starts
+from metrics.fleet.excused_signals import Difference
 from metrics.fleet.positions import previous_positions, rearranged
 from metrics.fleet.recent_readings import RecentReadings
 from metrics.fleet.statistics import TINY, group_quantile, sum_of_others
@@ -88,12 +88,10 @@ class ActivityEvidence:
         self._slow = RecentReadings(WINDOWS_S[-1])
         self._service_of = self._group_of = np.zeros(0, np.intp)
         self._since_s = np.zeros(0)  # time of day from which there are counts of each server
-        self._busy_s = np.zeros(0)  # of its latest request
+        self._starts = Starts()
         self._refused_s = np.zeros(0)  # at which it last refused a connection; -inf if it never has
-        self._down_s = np.zeros(0)  # the same for a reading in which it refused all of them
         self._rejected_s = np.zeros(0)  # and at which it was last proven to reject requests, or was on trial for that
-        self._started = np.zeros(0)  # its requests since `_since_s`
-        self._is_drained = self._on_trial = np.zeros(0, np.bool_)
+        self._is_drained = self._on_probation = np.zeros(0, np.bool_)
         self._at_s = 0.0
 
     @property
@@ -103,8 +101,8 @@ class ActivityEvidence:
 
     @property
     def up_s(self) -> Floats:
-        """float64[N], the time since each server last refused all connections, as during a restart, s; or infinite."""
-        return self._at_s - self._down_s
+        """float64[N], the time since the latest start of each server that the counts show, s; or infinite."""
+        return self._starts.up_s
 
     def add(
         self,
@@ -127,7 +125,7 @@ class ActivityEvidence:
         judge.drop_before(self.evidence_s - length_s + 0.5)
         durations.begin_again(self._is_drained | (self.evidence_s <= length_s))
 
-        durations.hurry(self._on_trial | self._is_drained)
+        durations.hurry(self._on_probation | self._is_drained)
         self._usual = self._usual_answers()
         error_free = self._error_free_shares()
         means = durations.add(counts, length_s, self._service_of, self.slower_by_ms, self._usual, error_free)
@@ -144,15 +142,17 @@ class ActivityEvidence:
 
         The pause of a drained server is no restart, so its slowness counts as soon as it is back. Both are bool[N].
         """
-        self._is_drained, self._on_trial = drained, partly & ~drained
-        self._busy_s[drained] = self._at_s
+        self._is_drained, self._on_probation = drained, partly & ~drained
+        self._starts.explain_pause(drained)
         self._judge.detector.acquit(drained)
         self._judge.detector.expect_alike(drained | partly)  # what was found to be a fault is no excuse
 
     def note_ejections(self, ejected: Bools) -> None:
         """Note which servers the balancer has ejected, bool[N]. Only after refused connections is that a restart."""
-        self._busy_s[ejected] = self._at_s
-        self._down_s[ejected & (self._at_s - np.maximum(self._refused_s, self._down_s) < WINDOWS_S[1])] = self._at_s
+        self._starts.explain_pause(ejected)
+        is_down = ejected & (self._at_s - self._refused_s < WINDOWS_S[1])
+        self._refused_s[is_down] = self._at_s
+        self._starts.note_start(is_down)
 
     def note_admissions(self, since_s: Floats) -> None:
         """Note since when each server has been in service, float64[N]. Older evidence can prove nothing."""
@@ -168,18 +168,20 @@ class ActivityEvidence:
             bad = unusual_rejections(totals[Count.REDIRECTED] + totals[Count.REJECTED], ended, self._judge.group)
             signals.append(rejected_signal(WINDOWS_S, bad * self._has_rejected(), ended))
         has_requests = (ended[1] > 0.0) | (self._open.late > 0.0)
-        return tuple(self._described(self._judge.judged(own, has_requests, self._on_trial)) for own in signals)
+        return tuple(self._described(self._judge.judged(own, has_requests, self._on_probation)) for own in signals)
 
-    def note_starts(self, up_s: Floats | None, warm_up_s: PerNode) -> None:
-        """Note the age of each server, as in `Counts`: a balancer knows of starts that its counters do not show."""
-        self._judge.detector.note_starts(up_s, warm_up_s, ~self._is_drained)
+    def note_starts(self, up_s: Floats | None, warm_up_s: PerNode) -> PerNode:
+        """Note each server's uptime, as in `Counts`; returns the warm-up that its latest start gives it."""
+        return self._judge.detector.note_starts(up_s, warm_up_s, ~self._is_drained)
 
-    def excuses(self, with_own_clients: frozenset[NodeId] = frozenset()) -> dict[NodeId, Excused]:
-        """Why some servers that look bad may have no fault. Clients stay with the servers `with_own_clients`."""
+    def differences(self, with_own_clients: frozenset[NodeId] = frozenset()) -> list[Difference]:
+        """Return what is proven of the servers, with its excuses. Clients stay with those `with_own_clients`."""
         detector = self._judge.detector
-        detector.has_own_clients = np.array([own in with_own_clients for own in self.servers], bool) & ~self._on_trial
+        detector.has_own_clients = (
+            np.array([own in with_own_clients for own in self.servers], bool) & ~self._on_probation
+        )
         detector.is_mostly_slow = self._durations.is_steadily_slow
-        return {self.servers[server]: EXCUSED[excuse] for server, excuse in self._judge.excuses().items()}
+        return self._judge.differences(self.servers)
 
     def early_signs(self) -> dict[str, str]:
         """The servers with a clear sign of a fault in the latest counts, each with the name of the signal."""
@@ -251,11 +253,11 @@ class ActivityEvidence:
         # A drained server has returned with its first requests. Those of clients that stay with it are no evidence.
         started = self._counts.totals(WINDOWS_S)[1, Count.STARTED]
         is_out = self._is_drained & ((started == 0.0) | (started > counts[Count.STARTED]))
-        shares = weights * np.where(self._on_trial | self._is_drained, PART, 1.0) * ~is_out
+        shares = weights * np.where(self._on_probation | self._is_drained, PART, 1.0) * ~is_out
         slow, measured = (np.bincount(self._service_of, own)[self._service_of] for own in durations.seconds)
         judge.add(length_s, counts, self._open, Timing(means, self._usual, tolerated_ms, 2.0 * slow > measured), shares)
         self._rejected_s[list(judge.faults(REJECTED))] = self._at_s
-        self._rejected_s[(self._is_drained | self._on_trial) & self._has_rejected()] = self._at_s
+        self._rejected_s[(self._is_drained | self._on_probation) & self._has_rejected()] = self._at_s
 
     def _arrange(self, activity: Activity, service_of: NDArray[np.int32], group_of: NDArray[np.int32]) -> None:
         """Follow servers that came, went or changed positions or groups."""
@@ -264,25 +266,23 @@ class ActivityEvidence:
             return
         positions, self._group_of = previous_positions(self.servers, activity.servers), group_of.astype(np.intp)
         self._judge.follow(positions, self._group_of, self._service_of)
-        for part in (self._counts, self._slow, self._open, self._durations):
+        for part in (self._counts, self._slow, self._open, self._durations, self._starts):
             part.rearrange(positions)
-        self._since_s, self._busy_s = rearranged(np.array([self._since_s, self._busy_s]), positions, activity.at_s)
-        times_s = np.array([self._refused_s, self._down_s, self._rejected_s])
-        self._refused_s, self._down_s, self._rejected_s = rearranged(times_s, positions, -np.inf)
-        self._is_drained, self._on_trial = rearranged(np.array([self._is_drained, self._on_trial]), positions)
-        self._started, self.servers = rearranged(self._started, positions), activity.servers
+        self._since_s = rearranged(self._since_s, positions, activity.at_s)
+        times_s = np.array([self._refused_s, self._rejected_s])
+        self._refused_s, self._rejected_s = rearranged(times_s, positions, -np.inf)
+        self._is_drained, self._on_probation = rearranged(np.array([self._is_drained, self._on_probation]), positions)
+        self.servers = activity.servers
 
     def _note_pauses(self, counts: Floats, length_s: float, is_new: Bools) -> None:
         """Note the servers that begin anew or are back in service, and those that refuse connections."""
-        at_s, started, refused = self._at_s, counts[Count.STARTED], counts[Count.NOT_CONNECTED]
-        pause_s = at_s - self._busy_s
-        is_long = (pause_s > PAUSE_S) & (self._started * pause_s >= MISSED_MIN * (self._busy_s - self._since_s))
-        is_back = is_long & (started > 0.0)
-        self._since_s[is_back], self._since_s[is_new] = at_s - length_s, at_s
-        self._started = self._started * ~(is_back | is_new) + started
-        self._busy_s[(started > 0.0) | is_new | self._open.is_silent] = at_s
-        self._refused_s[refused > 0.0] = at_s
-        self._down_s[(refused >= REFUSED_MIN) & (counts[Count.ENDED] <= counts[Count.ERRORS])] = at_s
+        is_back = self._starts.add(length_s, counts[Count.STARTED], self._service_of)
+        self._starts.explain_pause(is_new | self._open.is_silent)
+        self._since_s[is_back] = self._at_s - length_s
+        self._since_s[is_new] = self._at_s
+        refused = counts[Count.NOT_CONNECTED]
+        self._refused_s[refused > 0.0] = self._at_s
+        self._starts.note_refusals(refused * (counts[Count.ENDED] <= counts[Count.ERRORS]))
 
     def _usual_answers(self) -> Floats:
         """The part of each server's latest answers whose status its best peer gives as often.

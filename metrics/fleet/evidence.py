@@ -27,6 +27,7 @@ import numpy as np
 
 from metrics.findings import Check, Measured
 from metrics.fleet.comparison import Basis, SignalComparison
+from metrics.fleet.detector.proofs import limited_excess
 from metrics.fleet.model import limit_nats, nats_between
 from metrics.fleet.statistics import TINY, best_quarter, group_sizes, has_requests, sum_of_others
 from metrics.observation import Bools, ComparedCounts, Floats, Indices, PerNode, ProvenFaults, RequestCounts
@@ -83,7 +84,7 @@ def _by_sequential_tests(
 
 def proven_excess(proven: ProvenFaults, evidence_s: Floats, bad_min: PerNode) -> Floats:
     """float64[N], the excess of the faults that began within the nodes' evidence, limited by their bad requests."""
-    return np.asarray(np.minimum(proven.excess, (proven.bad + 0.5) / bad_min) * (proven.age_s <= evidence_s))
+    return np.asarray(limited_excess(proven.excess, proven.bad, bad_min) * (proven.age_s <= evidence_s))
 
 
 def _compare_windows(

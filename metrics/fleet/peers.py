@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 from metrics.fleet import coverage
 from metrics.fleet.account import Accounts
 from metrics.fleet.comparison import SignalComparison
-from metrics.fleet.detector.starts import is_younger
+from metrics.fleet.detector.warm_ups import is_younger
 from metrics.fleet.evidence import NEGLIGIBLE, compare_counts, proven_excess
 from metrics.fleet.gauges import compare_gauge
 from metrics.fleet.group_failures import GroupFailures

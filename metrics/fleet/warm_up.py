@@ -10,7 +10,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.fleet.counted.durations import alike_up_to_ms
-from metrics.fleet.detector.starts import SETTLE_S
+from metrics.fleet.detector.warm_ups import SETTLE_S
 from metrics.observation import Activity, Count
 
 STEP_S = 30.0

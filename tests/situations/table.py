@@ -187,6 +187,24 @@ HANGING = [
         limit="A hung pod, or a hung server with sticky clients, is drained only once its requests time out.",
     ),
     found("a server hangs behind least_time", FEW_WORKERS, HANGS, seconds(log=60), healthy_s=20, balancer=LeastTime),
+    found(
+        "a server stops for 3 s in every 20",
+        FEW_WORKERS,
+        [Change(HANGS, (1,), at_s, at_s + 3) for at_s in range(0, 300, 20)],
+        seconds(live=150, scraped=300),
+    ),
+    found(
+        "a server stops for 2 s in every 15",
+        FEW_WORKERS,
+        [Change(HANGS, (1,), at_s, at_s + 2) for at_s in range(0, 180, 15)],
+        seconds(live=180),
+    ),
+    harmless(
+        "all servers stop for 2 s in turn",
+        FEW_WORKERS,
+        [Change(HANGS, (turn % 6 + 1,), 4 * turn, 4 * turn + 2) for turn in range(50)],
+        seconds(live=200),
+    ),
 ]
 
 SLOWNESS = [
@@ -273,7 +291,7 @@ SLOWNESS = [
         "always slower than its peers",
         SHOP,
         [Change(Fault(times=4.0), from_s=ALWAYS)],
-        seconds(live=45, prometheus=300),
+        seconds(live=45, scraped=300),
         excuse=dict.fromkeys((COUNTERS, LOG, PROMETHEUS), Excuse.ALWAYS_SLOWER),
     ),
     harmless(
@@ -315,6 +333,28 @@ STARTS = [
         SMALL,
         [RESTART, Change(Fault(times=8.0), from_s=20)],
         seconds(live=215, scraped=285),
+    ),
+    found(
+        "three times as slow since a restart, and no quicker",
+        SMALL,
+        [RESTART, Change(Fault(times=3.0), from_s=20)],
+        seconds(live=400, scraped=450),
+    ),
+    harmless(
+        "a very slow start that keeps getting quicker",
+        SMALL,
+        [RESTART, *(Change(Fault(times=1.0 + 14.0 * 0.88**step), from_s=20 + 30 * step) for step in range(14))],
+        seconds(live=400, scraped=450),
+    ),
+    found(
+        "ten times as slow, with a lost worker every two minutes",
+        SMALL,
+        [
+            change
+            for at_s in (0, 120, 240)
+            for change in (Change(REFUSES, from_s=at_s), Change(Fault(times=10.0), from_s=at_s + 2))
+        ],
+        seconds(live=200, prometheus=345),
     ),
     found(
         "slow soon after a warm-up",
@@ -411,6 +451,16 @@ CLIENTS = [
     harmless(
         "one client gets errors", SHOP, [Visit(Client(3.0, status=500, server="web1"))], seconds(log=30), healthy_s=20
     ),
+    *(
+        found(
+            f"10 % errors beside a client with {rate:g} errors a second at all servers",
+            SMALL,
+            [Visit(Client(rate, status=500), from_s=ALWAYS), Change(Fault(errors=0.1))],
+            seconds(log=60),
+        )
+        for rate in (3.0, 15.0)
+    ),
+    harmless("one client gets errors at all servers", SMALL, [Visit(Client(6.0, status=500))], seconds(log=60)),
     harmless(
         "one client sends many slow requests",
         replace(SMALL, is_sticky=True),
@@ -625,7 +675,7 @@ LIMITS = [
         "slow from the start",
         SHOP,
         [Change(Fault(times=5.0), from_s=ALWAYS)],
-        seconds(live=45, prometheus=120),
+        seconds(live=45, scraped=120),
         limit="A server that has been slow since IACE first saw it is not drained, since it may be slower by design.",
     ),
     found(

@@ -20,7 +20,7 @@ from typing import Any
 
 import numpy as np
 from governed_together import INDEPENDENT, GovernedEstate, estate_by_counters
-from logging_servers import BY_LOG, by_log
+from logging_servers import BY_LOG, START_S, by_log
 from queueing_estate import SIGNALS, Estate, ScrapedEstate
 from queueing_servers import HEALTHY, QueueingServers
 from real_servers import need
@@ -134,6 +134,22 @@ def outcomes(situations: Sequence[Situation], source: Source) -> list[Outcome]:
     with tempfile.TemporaryDirectory() as directory:
         (_backtest if source is Source.TABLE else _govern)(runs, estate, source, settings, Path(directory))
     return [run.outcome for run in runs.values()]
+
+
+def backtests_of_logs(situations: Sequence[Situation]) -> list[Outcome]:
+    """Let each situation pass without IACE, and give its access log to `iace backtest`."""
+    runs = [_Run(situation, Source.LOG) for situation in situations]
+    for run in runs:
+        for second in range(1, math.ceil(run.end_s) + 1):  # the balancer checks health once a second
+            run.servers.advance_to(float(second))
+        with tempfile.TemporaryDirectory() as directory, redirect_stdout(io.StringIO()) as output:
+            log = Path(directory, "access.log")
+            log.write_text("".join(run.servers.lines), encoding="utf-8")
+            assert main(["backtest", "--from", str(log), "--format", "json"]) == 0
+        for decision in json.loads(output.getvalue())["configurations"][0]["decisions"]:
+            if (server := decision["subject"].partition(":")[0]).startswith("web"):
+                run.note_event(decision["kind"], server, decision["data"], decision["at_s"] - START_S)
+    return [run.outcome for run in runs]
 
 
 def _number(node: str) -> int:

@@ -9,7 +9,6 @@ import numpy as np
 
 from controller.backtest.backtest import PEERS, names_of_servers, span_text
 from controller.backtest.documents import LogFields, LogFinding, LogServer, RecordingFields, RequestFigures, Results
-from controller.backtest.logs.findings import SLOW_HARM, score_of
 from controller.backtest.logs.incidents import Incident, Scope, find_incidents
 from controller.backtest.logs.reading import PAUSE_MAX_S, LogPast
 from controller.backtest.logs.replay import in_service_until_s, replay
@@ -26,11 +25,14 @@ from metrics.fleet.requests.table import Answer, Integers
 from metrics.number_text import moment, percent
 
 REQUESTS_MIN = 30  # of a server and of its peers, below which nothing shows that it is healthy
+SLOW_HARM = 0.1  # of a slow request, relative to a failed one
 UNREAD_MAX = 0.02  # share of the lines from which there is no all-clear
 READ_AS = ("server", "service", "time", "duration")
 NOT_APPLIED = (
     "A log cannot show how the other servers would have reacted to an isolation.",
     "The limit on isolations in all services together is not applied.",
+    "The daemon also checks that the other servers can take the load, and may only lower a weight.",
+    "A hang counts from its silence. The daemon waits for timeouts if its balancer does not show the hang.",
 )
 ALONE = "the only server of its service"
 TOO_FEW = f"fewer than {REQUESTS_MIN} requests to compare with its peers'"
@@ -57,7 +59,7 @@ def document_of(
 ) -> Results:
     """The parts of a backtest's document; `BadDataError` if a time in `at_s` is outside the log.
 
-    With `only_text` it has only the decisions that `log_text` reports for one configuration: on the first finding.
+    With `only_text` it has only the decisions that `log_text` reports for one configuration.
     """
     incidents = find_incidents(past, may_lack_servers=not all(own.names_servers for own in lines.formats))
     findings = [*_server_findings(past), *(_incident_finding(past, own) for own in incidents)]
@@ -116,7 +118,7 @@ def document_of(
         ],
         "remedies": [{"text": own.remedy, "lines": list(own.lines_to_add)} for own in lines.formats if own.remedy],
     }
-    replayed = {own["service"] for own in findings[:1]} if only_text else None
+    replayed = {own["service"] for own in with_reactions(findings)} if only_text else None
     return {
         "recording": recording,
         "not_applied": list(NOT_APPLIED),
@@ -124,7 +126,7 @@ def document_of(
         "configurations": [
             {
                 "name": name,
-                **replay(past, config, replayed),
+                **replay(past, past.verdicts[name], config, replayed),
                 "unseen": unseen,
                 "no_verdict": no_verdict,
                 "bad_at_end": bad_at_end,
@@ -133,6 +135,11 @@ def document_of(
         ],
         "log": log,
     }
+
+
+def with_reactions(findings: Sequence[LogFinding]) -> list[LogFinding]:
+    """Return the findings of which the text says what IACE would have done: the first, and the first proven one."""
+    return [*findings[:1], *[finding for finding in findings if finding["is_proven"]][:1]]
 
 
 def read_as(lines: LineCounts, names: Names) -> dict[str, str | None]:
@@ -199,7 +206,7 @@ def _server_findings(past: LogPast) -> Iterator[LogFinding]:
         steps = (starts_s + timeline.step_s > fault.since_s) & (starts_s <= fault.until_s)
         # It lasts if the server's requests since its last sign are too few to show that it is over.
         pause_s = (fault.until_s - fault.since_s) / max(fault.bad, 1)
-        period = _AT_DETECTION if fault.kind is FaultKind.SLOW_TAIL else ""
+        period = _AT_DETECTION if fault.kind is FaultKind.SLOW_TAIL and not fault.stop_s else ""
         yield {
             "scope": Scope.SERVER.value,
             "is_proven": True,
@@ -320,10 +327,12 @@ def _suspects(past: LogPast, at_s: float) -> SuspectsAt:
     nodes = past.nodes()
 
     def suspect(fault: Fault) -> Suspect:
-        score = SHOWN_CRITICAL * score_of(fault)
+        score = SHOWN_CRITICAL * fault.excess
         period = f", from {span_text(fault.since_s, fault.until_s, moment)}"
         text = past.text_of(fault) + (
-            f"{_AT_DETECTION}, {moment(fault.proven_s)}" if fault.kind is FaultKind.SLOW_TAIL else period
+            f"{_AT_DETECTION}, {moment(fault.proven_s)}"
+            if fault.kind is FaultKind.SLOW_TAIL and not fault.stop_s
+            else period
         )
         return {"node": nodes[fault.server], "g": score, "at_s": at_s, "why": [{"text": text}]}
 

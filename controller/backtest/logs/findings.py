@@ -9,19 +9,18 @@ from typing import ClassVar
 
 import numpy as np
 
+from metrics.excuses import EXCUSED
 from metrics.findings import Check, Finding, Findings, Measured, Unjudged, Verdict
-from metrics.fleet.requests.faults import Fault
+from metrics.fleet.detector.proofs import limited_excess
+from metrics.fleet.requests.faults import Fault, FaultKind
 from metrics.observation import Bools, Floats
 
-PROVEN = 2.0  # the score of a proven fault, where 1 is critical; its harm to the server's requests comes on top
-SLOW_HARM = 0.1  # of a slow request, relative to a failed one
 SIGNALS = ("errors", "slow")
 
 
-def score_of(fault: Fault) -> float:
-    """How bad a fault is, where 1 is critical; the worst server is isolated first."""
-    share = 1.0 if math.isnan(fault.share) else fault.share
-    return PROVEN + share * (SLOW_HARM if fault.kind.is_slowness else 1.0)
+def score_of(fault: Fault, bad_min: float) -> float:
+    """Return the score that the daemon gives a fault, where 1 is critical. The requests of a hang are not logged."""
+    return float(limited_excess(fault.excess, math.inf if fault.kind is FaultKind.SILENT else fault.bad, bad_min))
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -30,6 +29,7 @@ class LogFindings(Findings):
 
     Attributes:
         faults: the worst fault of some servers with its description, by index.
+        bad_min: the fewest bad requests that can be critical.
     """
 
     critical: ClassVar[float] = 1.0
@@ -40,13 +40,14 @@ class LogFindings(Findings):
     tick: int
     trusted: Bools
     faults: Mapping[int, tuple[Fault, str]]
+    bad_min: float
 
     @property
     def score(self) -> Floats:
         """float64[N], NaN for a server that is out."""
         score = np.where(self.trusted, 0.0, np.nan)
         for node, (fault, _) in self.faults.items():
-            score[node] = score_of(fault)
+            score[node] = score_of(fault, self.bad_min)
         return score
 
     @property
@@ -59,7 +60,7 @@ class LogFindings(Findings):
         """float64[N, 2], by errors and wrong answers, and by slowness."""
         scores = np.repeat(np.where(self.trusted, 0.0, np.nan)[:, None], len(SIGNALS), axis=1)
         for node, (fault, _) in self.faults.items():
-            scores[node, int(fault.kind.is_slowness)] = score_of(fault)
+            scores[node, int(fault.kind.is_slowness)] = score_of(fault, self.bad_min)
         return scores
 
     def unseen(self) -> Bools:
@@ -69,6 +70,11 @@ class LogFindings(Findings):
     def proven_nodes(self) -> Bools:
         """bool[N], the servers with a fault."""
         return self.score > 0.0
+
+    def watched_because(self, node: int, /) -> str:
+        """Return the excuse of the server at this index; "" if it has none."""
+        excuse = self.faults[node][0].excuse if node in self.faults else None
+        return EXCUSED[excuse].text if excuse else ""
 
     def reason(self, node: int, /) -> str | None:
         """Describe the fault of the server at this index."""
@@ -91,5 +97,6 @@ class LogFindings(Findings):
             test=Check.SEQUENTIAL,
             own=Measured(fault.share) if has_shares else None,
             peers=Measured(fault.peers_share) if has_shares else None,
+            excuse=fault.excuse,
             text=self.reason(node) or "",
         )

@@ -5,18 +5,27 @@ The daemon judges every second. That would take a minute for each day of a log.
 
 import math
 from collections.abc import Iterator
+from dataclasses import replace
 from itertools import pairwise
 from typing import NamedTuple
 
 import numpy as np
 
-from metrics.fleet.detector.scores import AGAINST_PEERS, SIGN_NATS
+from controller.backtest.logs.verdicts import Verdicts, key_of
+from metrics.excuses import Excuse
+from metrics.fleet.detector.interval import Symptom
+from metrics.fleet.detector.scores import AGAINST_OWN_PAST, AGAINST_PEERS, SIGN_NATS
+from metrics.fleet.detector.starts import MISSED_MIN, PAUSE_S
+from metrics.fleet.detector.warm_ups import WARM_UP_S
 from metrics.fleet.requests.faults import Fault
 from metrics.fleet.requests.model import RequestModel
 from metrics.fleet.requests.table import Bools, Indices, Integers, Requests, run_starts
+from metrics.observation import PerNode
 
 INTERVAL_S = 60.0  # a longer one would dilute a short fault
-REQUESTS_MIN, REQUESTS_MAX = 2000, 6000  # of such an interval; a short log has `PARTS` squared all the same
+REQUESTS_MIN = 2000  # of such an interval; a short log has `PARTS` squared intervals all the same
+REQUESTS_MAX = 6000  # of such an interval, in the busiest service
+LASTING_INTERVALS = 3.5  # for which a fault must last, so that their length does not delay its proof
 PARTS = 8  # an interval in which a fault may begin is at most this part of the fault's age
 
 
@@ -24,17 +33,31 @@ class _Judged(NamedTuple):
     """An interval that the model has taken in."""
 
     edges: Indices  # the first row of each of its seconds, and the end of the last one
+    to_s: float
     ended: list[Fault]
+    open_faults: list[Fault]
+    showing: list[Fault]  # each with its present excuse
     was_slow: Bools
 
 
 class PacedModel:
-    """Judges the batches of one pass over a log."""
+    """Judges the batches of one pass over a log.
+
+    Attributes:
+        model: the daemon's.
+        verdicts: what it has said so far.
+        warm_up_s, slower_by_ms: these settings of each server; set them before `add`.
+    """
 
     def __init__(self) -> None:
         self.model = RequestModel()
+        self.verdicts = Verdicts()
+        self.warm_up_s: PerNode = WARM_UP_S
+        self.slower_by_ms: PerNode = 0.0
+        self._first_s = math.inf
         self._judged: list[_Judged] = []  # of the current batch
-        self._earlier: RequestModel | None = None  # the model before the latest of these, if that can be divided
+        self._showing: list[Fault] = []  # before that batch
+        self._earlier: RequestModel | None = None  # the model before the latest interval, if that can be divided
         self._stood_out = set[tuple[int, int]]()  # the symptoms and servers that did so in the latest long interval
 
     def add(self, requests: Requests, service_of: Integers) -> tuple[list[Fault], Bools]:
@@ -42,48 +65,109 @@ class PacedModel:
 
         Returns the faults that have ended, and whether each request was clearly slow.
         """
-        self.model.follow(service_of)
+        self._first_s = min(self._first_s, math.floor(requests.at_s[0]))
+        self._follow(service_of)
         self._judged, self._earlier = [], None
-        for edges in _intervals(requests):
+        for edges in _intervals(requests, service_of):
             self._judge(requests, edges, is_long=True)
-        ended = [fault for own in self._judged for fault in own.ended]
-        return ended, np.concatenate([own.was_slow for own in self._judged])
+        for judged in self._judged:
+            self.verdicts.add(judged.to_s, judged.showing, [*judged.ended, *judged.open_faults])
+        self._showing = self._judged[-1].showing
+        ended = [fault for judged in self._judged for fault in judged.ended]
+        return ended, np.concatenate([judged.was_slow for judged in self._judged])
+
+    def _follow(self, service_of: Integers) -> None:
+        """Make room for the servers that the log has named since the last batch."""
+        model = self.model
+        is_added = np.arange(len(service_of)) >= len(model.group)
+        if is_added.any():
+            model.follow(service_of)
+            is_running = np.bincount(model.group, model.latest.count >= MISSED_MIN)[model.group] > 0
+            model.pauses.starts.expect_start(is_added & is_running & (model.at_s - self._first_s >= PAUSE_S))
 
     def _judge(self, requests: Requests, edges: Indices, *, is_long: bool = False) -> None:
-        """Judge an interval. If a fault may begin in it, judge it again in parts."""
-        part, before = requests[edges[0] : edges[-1]], self.model.copy() if edges[2:].size else None
-        first_s, to_s = float(math.floor(part.at_s[0])), math.floor(part.at_s[-1]) + 1.0
-        from_s, ended = min(self.model.at_s or first_s, first_s), list[Fault]()
-        if first_s - from_s > INTERVAL_S:  # no fault begins with a pause of the whole log
-            ended, from_s = self.model.add(from_s, first_s, part[:0]), first_s
-        ended += self.model.add(from_s, to_s, part)
-        has_burst = is_long and self._has_burst()
-        if before is None or not (has_burst or _may_have_new_fault(before, self.model, PARTS * (to_s - from_s))):
-            self._judged.append(_Judged(edges, ended, self.model.was_slow))
+        """Judge an interval. If a fault may begin in it, or an excuse ends, judge it again in parts."""
+        before = self.model.copy() if edges[2:].size else None
+        is_known = _known_symptoms(self.model)
+        judged, seconds = self._take_in(requests[edges[0] : edges[-1]], edges)
+        has_burst = is_long and self._has_burst(is_known)
+        may_begin = before is not None and (has_burst or _may_have_new_fault(before, self.model, seconds))
+        if before is None or not (may_begin or self._has_lost_excuse(judged.showing) or self._has_warmed_up(seconds)):
+            self._judged.append(judged)
             self._earlier = before
             return
         parts, earlier = _parts(edges), self._earlier
-        if earlier is not None and before.at_s - earlier.at_s > (to_s - from_s) / 2.0:  # it may have begun there
+        if may_begin and earlier is not None and before.at_s - earlier.at_s > seconds / 2.0:  # it may have begun there
             parts, before = _parts(self._judged.pop().edges) + parts, earlier
         self.model, self._earlier = before, None
-        for own in parts:
-            self._judge(requests, own)
+        for part in parts:
+            self._judge(requests, part)
 
-    def _has_burst(self) -> bool:
+    def _take_in(self, requests: Requests, edges: Indices) -> tuple[_Judged, float]:
+        """Give an interval to the model; returns what the model says, and the length of the interval."""
+        model = self.model
+        first_s = float(math.floor(requests.at_s[0]))
+        to_s = math.floor(requests.at_s[-1]) + 1.0
+        from_s = min(model.at_s or first_s, first_s)
+        ended: list[Fault] = []
+        if first_s - from_s > INTERVAL_S:  # no fault begins with a pause of the whole log
+            ended = model.add(from_s, first_s, requests[:0])
+            from_s = first_s
+        was_unknown = model.latest.count == 0
+        ended += model.add(from_s, to_s, requests, self.slower_by_ms)
+        self._note_members(was_unknown)
+        is_warming_up = model.detector.warm_ups.is_warming_up
+        showing = [
+            replace(fault, excuse=Excuse.WARMING_UP)
+            if is_warming_up[fault.server] and fault.kind.is_slowness
+            else fault
+            for fault in model.faults()
+        ]
+        return _Judged(edges, to_s, ended, model.open_faults(), showing, model.was_slow), to_s - from_s
+
+    def _note_members(self, was_unknown: Bools) -> None:
+        """Tell the detector what the daemon learns from the balancer: which servers have come and gone."""
+        model = self.model
+        starts = model.pauses.starts
+        up_s = starts.up_s
+        has_started = np.isfinite(up_s)
+        is_unknown = model.latest.count == 0
+        is_paused = starts.is_paused()
+        is_replaced = is_paused & (np.bincount(model.group, has_started)[model.group] > 0)
+        model.detector.expect_alike(was_unknown & has_started)
+        model.detector.is_absent = is_unknown | is_replaced
+        up_s = np.minimum(up_s, model.at_s - self._first_s)  # the daemon counts from its own start too
+        model.detector.note_starts(up_s, self.warm_up_s, ~is_unknown & ~is_paused)
+
+    def _has_lost_excuse(self, showing: list[Fault]) -> bool:
+        """Whether one of these faults had an excuse before the latest interval, and has none now."""
+        earlier = self._judged[-1].showing if self._judged else self._showing
+        excused = {key_of(fault) for fault in earlier if fault.excuse}
+        return any(key_of(fault) in excused for fault in showing if not fault.excuse)
+
+    def _has_warmed_up(self, seconds: float) -> bool:
+        """Whether a cold server has become quick. A score falls only so far in one interval, however long that is."""
+        detector = self.model.detector
+        is_over = detector.is_showing() & (detector.evidence < -SIGN_NATS)
+        return seconds > PARTS and bool((is_over & detector.warm_ups.may_be_cold).any())
+
+    def _has_burst(self, is_known: Bools) -> bool:
         """Whether a server has begun to stand out. Its fault may be too short to show in a whole long interval."""
-        symptoms, servers = self.model.detector.stands_out.nonzero()
+        symptoms, servers = np.nonzero(self.model.detector.stands_out & ~is_known)
         stood_out, self._stood_out = self._stood_out, set(zip(symptoms.tolist(), servers.tolist(), strict=True))
         return not self._stood_out <= stood_out
 
 
-def _intervals(requests: Requests) -> Iterator[Indices]:
+def _intervals(requests: Requests, service_of: Integers) -> Iterator[Indices]:
     """The edges of the long intervals."""
     seconds = np.floor(requests.at_s)
     edges = np.append(run_starts(seconds), len(requests))
     rows_min = min(REQUESTS_MIN, len(requests) // PARTS**2 + 1)
+    busiest = np.bincount(service_of, np.bincount(requests.server, minlength=len(service_of))).max()
+    rows_max = int(REQUESTS_MAX * len(requests) / busiest)
     while edges[1:].size:
         row = edges[0]
-        end_row = np.clip(seconds.searchsorted(seconds[row] + INTERVAL_S), row + rows_min, row + REQUESTS_MAX)
+        end_row = np.clip(seconds.searchsorted(seconds[row] + INTERVAL_S), row + rows_min, row + rows_max)
         end = min(int(edges.searchsorted(end_row)), len(edges) - 1)
         yield edges[: end + 1]
         edges = edges[end:]
@@ -94,9 +178,23 @@ def _parts(edges: Indices) -> list[Indices]:
     return [edges[first : last + 1] for first, last in pairwise(bounds)]
 
 
-def _may_have_new_fault(before: RequestModel, after: RequestModel, age_s: float) -> bool:
-    """Whether the latest interval speaks clearly for a fault that is younger than this, or ends in a silence."""
+def _known_symptoms(model: RequestModel) -> Bools:
+    """bool[len(Symptom), N], the symptoms of which a further proof changes no decision, since a fault shows them."""
+    detector = model.detector
+    rows, servers = np.nonzero(detector.is_showing() & detector.scores.is_proven[AGAINST_OWN_PAST])
+    is_known = np.zeros((len(Symptom), len(model.group)), np.bool_)
+    is_known[detector.hypotheses.symptom[rows], servers] = True
+    is_known[Symptom.LATE] |= is_known[Symptom.SLOW]
+    return is_known
+
+
+def _may_have_new_fault(before: RequestModel, after: RequestModel, seconds: float) -> bool:
+    """Whether the latest interval of so many seconds speaks clearly for a young fault, or ends in a silence."""
     detector = after.detector
-    is_new = ((detector.evidence > SIGN_NATS) | detector.is_proven) & ~before.detector.is_proven
-    has_stopped = after.latest.overdue(after.at_s, after.latest.last_s > before.at_s, after.group)
-    return bool((is_new & (detector.scores.age_s[AGAINST_PEERS] < age_s)).any() or has_stopped.any())
+    is_known = _known_symptoms(before)[detector.hypotheses.symptom]
+    is_new = ((detector.evidence > SIGN_NATS) | detector.is_proven) & ~before.detector.is_proven & ~is_known
+    is_young = detector.scores.age_s[AGAINST_PEERS] < PARTS * seconds
+    # A fault that must last for many such intervals needs no shorter ones.
+    if (is_new & is_young & (detector.hypotheses.lasts_s < LASTING_INTERVALS * seconds)).any():
+        return True
+    return bool(after.latest.overdue(after.at_s, after.latest.last_s > before.at_s, after.group).any())

@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
 import numpy as np
 
-from controller.backtest.excuses import is_fault
 from controller.backtest.logs.ordering import Batch, Tries, in_order
 from controller.backtest.logs.pacing import PacedModel
 from controller.backtest.logs.sums import BUCKETS, LogSums, ServerSums, buckets_of, quantile_ms, spread
 from controller.backtest.logs.timeline import Timeline
 from controller.backtest.logs.unknown_tries import UnknownTries
+from controller.backtest.logs.verdicts import Verdict
 from controller.fleet.logs.requests import NO_SERVER, Names, Requests as LoggedRequests
+from controller.replay.settings import ReplaySettings
+from metrics.excuses import Excuse
 from metrics.fleet.requests.faults import ALL_ROUTES, BAD_ANSWERS, Fault, FaultKind
 from metrics.fleet.requests.table import NO_ROUTE, Answer, Bools, Indices, Integers, Requests, answers_of
 from metrics.observation import Floats
@@ -34,6 +36,7 @@ class LogPast:
     Attributes:
         names: of its services, servers and routes.
         faults: of servers, by their start; one for each time in which a server had a fault of some kind.
+        verdicts: what the daemon would have told its governor, by the name of each configuration.
         proofs: masked lines that show faults, by server, kind and start.
         silent: the servers that answer nothing at the end, while their peers go on.
         compared: by server, the number of its requests that had requests of peers beside them.
@@ -45,6 +48,7 @@ class LogPast:
 
     names: Names = field(default_factory=Names)
     faults: list[Fault] = field(default_factory=list)
+    verdicts: dict[str, list[Verdict]] = field(default_factory=dict)
     proofs: dict[tuple[int, FaultKind, float], list[str]] = field(default_factory=dict)
     silent: list[int] = field(default_factory=list)
     servers: ServerSums = field(default_factory=ServerSums)
@@ -76,9 +80,11 @@ class LogPast:
         return fault.text("" if fault.route == ALL_ROUTES else str(self.names.routes[fault.route]))
 
 
-def read_log(blocks: Iterable[LoggedRequests], names: Names, *, for_rules: bool = False) -> LogPast:
-    """Judge the requests of a log; raises what its `blocks` raise."""
-    reader = _Reader(LogPast(names, for_rules=Timeline(1, 3, RULE_STEPS_MAX) if for_rules else None))
+def read_log(
+    blocks: Iterable[LoggedRequests], names: Names, configs: Mapping[str, ReplaySettings], *, for_rules: bool = False
+) -> LogPast:
+    """Judge a log under each configuration; the faults are those of the first. Raises what its `blocks` raise."""
+    reader = _Reader(LogPast(names, for_rules=Timeline(1, 3, RULE_STEPS_MAX) if for_rules else None), configs)
     unknown = UnknownTries()
     for batch in in_order(unknown.counted(blocks)):
         reader.add(batch)
@@ -86,8 +92,10 @@ def read_log(blocks: Iterable[LoggedRequests], names: Names, *, for_rules: bool 
 
 
 class _Reader:
-    def __init__(self, past: LogPast) -> None:
-        self._past, self._paced = past, PacedModel()
+    def __init__(self, past: LogPast, configs: Mapping[str, ReplaySettings]) -> None:
+        self._past = past
+        self._configs = configs
+        self._models = {name: PacedModel() for name in configs}
         self._service_of: Indices = np.zeros(0, np.intp)
         self._judged_s = -math.inf
         self._ended: list[Fault] = []  # in this pass over the time of the log
@@ -101,7 +109,8 @@ class _Reader:
         past.sums.add(batch)
         if batch.is_rewound:  # the requests of each balancer are a sample of their own
             self._end_pass()
-            self._paced, self._judged_s = PacedModel(), -math.inf
+            self._models = {name: PacedModel() for name in self._configs}
+            self._judged_s = -math.inf
         if not (has_server := tries.server != NO_SERVER).all():
             tries = tries[np.flatnonzero(has_server)]
         self._service_of = past.service_of()
@@ -122,9 +131,28 @@ class _Reader:
         past.silent = [own.server for own in silences if past.servers.last_s[own.server] <= own.since_s]
         return past
 
+    @property
+    def _paced(self) -> PacedModel:
+        """The model of the first configuration."""
+        return next(iter(self._models.values()))
+
+    def _add_to_models(self, requests: Requests) -> tuple[list[Fault], Bools]:
+        """Judge requests under each configuration; returns the result of the first."""
+        results = []
+        for name, paced in self._models.items():
+            limits = [self._configs[name].of_service(service) for service in self._past.names.services]
+            paced.warm_up_s = np.array([service.warm_up_s for service in limits])[self._service_of]
+            slower_by_ms = np.array([service.slower_by_ms for service in limits])
+            paced.slower_by_ms = slower_by_ms[self._service_of] if slower_by_ms.any() else 0.0
+            results.append(paced.add(requests, self._service_of))
+        return results[0]
+
     def _end_pass(self) -> None:
+        for name, paced in self._models.items():
+            self._past.verdicts.setdefault(name, []).extend(paced.verdicts.all)
         faults, self._ended = [*self._ended, *self._paced.model.open_faults()], []
-        for group in _overlapping(own for own in faults if is_fault(own.excuse)):
+        # A server has no fault because its peers have become quicker.
+        for group in _overlapping(fault for fault in faults if fault.excuse is not Excuse.OVERTAKEN):
             kind = min(group, key=lambda own: own.proven_s).kind  # each kind counts other requests as bad
             self._past.faults.append(
                 self._merged(group, _with_other_requests(own for own in group if own.kind is kind))
@@ -169,7 +197,7 @@ class _Reader:
         past, service_of = self._past, self._service_of
         route = np.where(tries.route == past.names.unknown_route, np.int32(NO_ROUTE), tries.route)
         columns = tries.at_s, tries.server, route, tries.status, tries.took_ms, tries.client
-        ended, was_slow = self._paced.add(Requests(*columns, tries.resolution_ms()), service_of)  # type: ignore[arg-type]  # float32
+        ended, was_slow = self._add_to_models(Requests(*columns, tries.resolution_ms()))  # type: ignore[arg-type]  # float32
         self._judged_s = float(tries.at_s[-1])
         self._ended += ended
         faults = [*ended, *self._paced.model.open_faults()]

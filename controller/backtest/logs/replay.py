@@ -1,4 +1,4 @@
-"""Gives the faults of a log to the real governor, as the daemon would get them once a second.
+"""Gives the verdicts on a log to the real governor, as the daemon would get them once a second.
 
 Ticks in which nothing changes are counted without being computed, so the work grows with the faults, not with the time.
 Each service has a governor of its own, so that its decisions do not depend on what else the log holds.
@@ -9,29 +9,27 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Container, Iterator, Sequence
-from dataclasses import replace
 from functools import partial
 from operator import itemgetter
 
 import numpy as np
 
-from controller.backtest.excuses import accepted
 from controller.backtest.logs.findings import LogFindings, score_of
 from controller.backtest.logs.reading import LogPast
+from controller.backtest.logs.verdicts import Verdict
 from controller.replay.moments import Moment, Suspects
 from controller.replay.outcome import Decided, Outcome, Tolerated
 from controller.replay.settings import ReplaySettings
 from controller.replay.shadow_governor import ShadowGovernor, periods_out
 from metrics.assessment import UNKNOWN, Assessment
+from metrics.excuses import EXCUSED, Excuse
 from metrics.findings import SHOWN_CRITICAL
-from metrics.fleet.detector.starts import SETTLE_S
-from metrics.fleet.requests.faults import Fault, FaultKind
-from metrics.observation import Floats, Indices, NodeId, Servers, Topology
+from metrics.fleet.requests.faults import FaultKind
+from metrics.observation import Floats, NodeId, Servers, Topology
 from state.journal.records import NodeStatus
 from state.machine.event import Phase
 from state.nodes.isolation import RENEW_BEFORE_S
 
-WARM_UP_S = 180.0  # unless it is configured
 GONE_S, GONE_PAUSES = 60.0, 20.0  # a server has left after this time without a request, and so many of its usual pauses
 SKIP_MAX_S = 300.0  # while the governor remembers a server
 PROBATION_STEP_S = 15.0
@@ -46,23 +44,32 @@ def in_service_until_s(past: LogPast) -> Floats:
         return np.asarray(sums.last_s + np.fmax(GONE_S, GONE_PAUSES * pause_s))
 
 
-def replay(past: LogPast, settings: ReplaySettings, services: Container[str] | None = None) -> Decided:
+def replay(
+    past: LogPast, verdicts: Sequence[Verdict], settings: ReplaySettings, services: Container[str] | None = None
+) -> Decided:
     """What a configuration would have done in some services or in all, as the JSON values of every backtest."""
     service_of, nodes = past.service_of(), past.nodes()
-    by_service: dict[int, list[Fault]] = defaultdict(list)
+    by_service: dict[int, list[Verdict]] = defaultdict(list)
     tolerated: list[Tolerated] = []
-    for fault in past.faults:
+    for verdict in verdicts:
+        fault = verdict.fault
         service = int(service_of[fault.server])
         name = past.names.services[service]
         if services is not None and name not in services:
             continue
-        counts_from_s = _counts_from_s(fault, past, service_of, settings)
-        if reason := _why_tolerated(fault, counts_from_s, settings, name):
-            node = nodes[fault.server]
-            tolerated.append({"node": node, "since_s": fault.since_s, "until_s": fault.until_s, "reason": reason})
-        else:
-            by_service[service].append(replace(fault, proven_s=max(fault.proven_s, counts_from_s)))
-    outcomes = [_ServiceReplay(past, service, faults, settings).run() for service, faults in by_service.items()]
+        if fault.excuse is not Excuse.WARMING_UP:  # the governor hears nothing of a warm-up
+            by_service[service].append(verdict)
+        if reason := _why_tolerated(verdict, settings, name):
+            tolerated.append(
+                {
+                    "node": nodes[fault.server],
+                    "since_s": fault.since_s,
+                    "until_s": verdict.until_s,
+                    "reason": reason,
+                    "finding": past.text_of(fault),
+                }
+            )
+    outcomes = [_ServiceReplay(past, service, part, settings).run() for service, part in by_service.items()]
     decisions = sorted((decision for part in outcomes for decision in part["decisions"]), key=itemgetter("at_s"))
     periods = {
         node: [(from_s, min(to_s, past.last_s)) for from_s, to_s, _ in times_out if from_s < past.last_s]
@@ -103,26 +110,15 @@ def _length_s(periods: Sequence[tuple[float, float]]) -> float:
     return length_s
 
 
-def _counts_from_s(fault: Fault, past: LogPast, service_of: Indices, settings: ReplaySettings) -> float:
-    """Until when a fault may be the slowness of a server that has joined or restarted; else minus infinity."""
-    service, first_s = service_of[fault.server], past.servers.first_s
-    started_s = max(float(first_s[fault.server]), fault.restarted_s)
-    if not fault.kind.is_slowness or started_s <= first_s[service_of == service].min() + GONE_S:
-        return -math.inf
-    warm_up_s = settings.warm_up_s(past.names.services[service])
-    warm_s = started_s + (WARM_UP_S if warm_up_s is None else warm_up_s)
-    return warm_s if fault.severe_s > warm_s or warm_up_s == 0.0 else max(warm_s, started_s + SETTLE_S)
-
-
-def _why_tolerated(fault: Fault, counts_from_s: float, settings: ReplaySettings, service: str) -> str | None:
-    """Why a fault is no reason to drain its server; None if the governor decides that."""
-    if excused := accepted(fault.excuse):
-        return excused.text
-    if counts_from_s >= fault.until_s:
-        return "it had just started, and may be slow while it warms up (fleet.warm_up_s)"
-    if fault.kind is not FaultKind.SILENT and fault.bad < (bad_min := settings.bad_min(service)):
+def _why_tolerated(verdict: Verdict, settings: ReplaySettings, service: str) -> str | None:
+    """Explain why the governor does not act on a verdict; None if it may. This decides nothing."""
+    fault = verdict.fault_at(verdict.until_s)
+    bad_min = settings.of_service(service).bad_min
+    if fault.excuse:
+        return EXCUSED[fault.excuse].text
+    if fault.kind is not FaultKind.SILENT and fault.bad < bad_min:
         return f"{fault.bad:,} of its requests were bad, and a drain needs {bad_min:,.0f} (fleet.bad_min)"
-    if (score := SHOWN_CRITICAL * score_of(fault)) <= settings.gravity_critical:
+    if (score := SHOWN_CRITICAL * score_of(fault, bad_min)) <= settings.gravity_critical:
         return (
             f"its score was {score:.1f}, and a drain needs more than {settings.gravity_critical:g} (gravity.critical)"
         )
@@ -130,26 +126,26 @@ def _why_tolerated(fault: Fault, counts_from_s: float, settings: ReplaySettings,
 
 
 class _ServiceReplay(ShadowGovernor):
-    """The governor of one service, with its servers and their faults."""
+    """The governor of one service, with its servers and their verdicts."""
 
-    def __init__(self, past: LogPast, service: int, faults: Sequence[Fault], settings: ReplaySettings) -> None:
+    def __init__(self, past: LogPast, service: int, verdicts: Sequence[Verdict], settings: ReplaySettings) -> None:
         super().__init__(settings, new_suspects=partial(Suspects, 1, settings.gravity_critical))
         self._past, self._nodes, self._name = past, past.nodes(), past.names.services[service]
         self._servers = np.flatnonzero(past.service_of() == service)
         self._first_s, self._until_s = past.servers.first_s[self._servers], in_service_until_s(past)[self._servers]
-        self._coming = sorted(faults, key=lambda fault: -fault.proven_s)
-        self._active: list[Fault] = []
+        self._coming = sorted(verdicts, key=lambda verdict: -verdict.from_s)
+        self._active: list[Verdict] = []
         self._topology = Topology((), (), np.zeros(0, np.int32))
 
     def run(self) -> Outcome:
-        """Govern from the first fault to the end of the log; returns the outcome."""
-        end_s, now_s = math.ceil(self._past.last_s), math.ceil(self._coming[-1].proven_s)
-        changed_s, evidence = now_s, list[Fault]()
+        """Govern from the first verdict to the end of the log; returns the outcome."""
+        end_s, now_s = math.floor(self._past.last_s) + 1, math.ceil(self._coming[-1].from_s)
+        changed_s, evidence = now_s, list[Verdict]()
         while now_s <= end_s:
-            while self._coming and self._coming[-1].proven_s <= now_s:
+            while self._coming and self._coming[-1].from_s <= now_s:
                 self._active.append(self._coming.pop())
-            self._active = [fault for fault in self._active if now_s <= math.ceil(fault.until_s)]
-            shown = [fault for fault in self._active if self._shown_from_s(fault) <= now_s]
+            self._active = [verdict for verdict in self._active if now_s <= math.ceil(verdict.until_s)]
+            shown = [verdict for verdict in self._active if self._shown_from_s(verdict) <= now_s]
             withheld = self._withheld.copy()
             if self._tick(now_s, shown) or shown != evidence:
                 changed_s, evidence = now_s, shown
@@ -165,10 +161,10 @@ class _ServiceReplay(ShadowGovernor):
         state = self._governor.state
         # What waits for a guard, or for a number of ticks, is tried again after ever longer pauses.
         soon_s = now_s + min(max(now_s - changed_s, 1), SKIP_MAX_S)
-        yield from (fault.proven_s for fault in self._coming[-1:])
-        for fault in self._active:
-            if (shown_s := self._shown_from_s(fault)) < math.inf:
-                yield from (shown_s if shown_s > now_s else soon_s, math.ceil(fault.until_s) + 1)
+        yield from (verdict.from_s for verdict in self._coming[-1:])
+        for verdict in self._active:
+            if (shown_s := self._shown_from_s(verdict)) < math.inf:
+                yield from (shown_s if shown_s > now_s else soon_s, math.ceil(verdict.until_s) + 1)
         if state.intents or (state.phase is Phase.SAFE_MODE and not self._active):
             yield now_s + 1
         if state.wells - self.isolated.keys():
@@ -184,16 +180,17 @@ class _ServiceReplay(ShadowGovernor):
             elif record.offences:
                 yield now_s + SKIP_MAX_S
 
-    def _shown_from_s(self, fault: Fault) -> float:
-        """When a fault is proven; infinite while its server is out. After a readmission it takes as long again."""
+    def _shown_from_s(self, verdict: Verdict) -> float:
+        """When a verdict begins; infinite while its server is out. After a return the proof takes as long again."""
+        fault = verdict.fault
         node = self._nodes[fault.server]
         if node in self.isolated:
             return math.inf
         back_s = self.readmitted_s.get(node, -math.inf)
-        return max(fault.proven_s, back_s + 1.0 + fault.proven_s - fault.since_s if back_s > fault.since_s else 0.0)
+        return max(verdict.from_s, back_s + 1.0 + fault.proven_s - fault.since_s if back_s > fault.since_s else 0.0)
 
-    def _tick(self, now_s: int, faults: Sequence[Fault]) -> bool:
-        """Govern one tick with these faults; returns whether anything was decided."""
+    def _tick(self, now_s: int, verdicts: Sequence[Verdict]) -> bool:
+        """Govern one tick with these verdicts; returns whether anything was decided."""
         is_out = np.array([self._nodes[server] in self.isolated for server in self._servers.tolist()])
         is_there = is_out | ((self._first_s <= now_s) & (now_s <= self._until_s))
         nodes, is_in = tuple(self._nodes[server] for server in self._servers[is_there].tolist()), ~is_out[is_there]
@@ -202,11 +199,14 @@ class _ServiceReplay(ShadowGovernor):
         if nodes != self._topology.nodes:
             self._topology = Topology(nodes, (self._name or ONE_GROUP,), np.zeros(len(nodes), np.int32), (self._name,))
         topology, held = self._topology, np.zeros_like(is_in)
+        bad_min = self._settings.of_service(self._name).bad_min
+        faults = [verdict.fault_at(now_s) for verdict in verdicts]
         worst = {
             topology.index[self._nodes[fault.server]]: (fault, self._past.text_of(fault))
-            for fault in sorted(faults, key=score_of)
+            for fault in sorted(faults, key=lambda fault: (fault.excuse is None, score_of(fault, bad_min)))
+            if self._nodes[fault.server] in topology.index
         }
-        findings, at_s = LogFindings(now_s, is_in, worst), float(now_s)
+        findings, at_s = LogFindings(now_s, is_in, worst, bad_min), float(now_s)
         servers = Servers(is_in, is_in, held)
         assessment = Assessment(
             now_s, at_s, at_s, UNKNOWN, topology, findings, is_in, admitted=is_in, held=held, servers=servers

@@ -8,23 +8,28 @@ from itertools import pairwise
 from textwrap import fill
 
 from controller.backtest.backtest import comparison_lines, span_text
-from controller.backtest.documents import Backtest, LogFinding, RequestFigures, Results
-from controller.backtest.logs.document import UNREAD_MAX, reading_text
+from controller.backtest.documents import Backtest, LogFields, LogFinding, LogServer, RequestFigures, Results
+from controller.backtest.logs.document import REQUESTS_MIN, UNREAD_MAX, reading_text, with_reactions
 from controller.backtest.logs.incidents import Scope
 from controller.fleet.logs.masking import HIDDEN
 from controller.replay.outcome import Outcome
 from controller.replay.shadow_governor import NO_DATA, periods_out
 from controller.system.terminal import terminal_width
 from controller.views.report.event_text import because, named, times, visible
-from metrics.fleet.detector.hypotheses import HYPOTHESES
+from metrics.fleet.detector.hypotheses import HYPOTHESES, SLOW_TIMES
+from metrics.fleet.detector.scores import SUSPECT_NATS
+from metrics.fleet.model import nats_between
 from metrics.fleet.requests.faults import FaultKind, milliseconds
 from metrics.number_text import counted, moment, percent
 from metrics.time_text import duration
+from state.nodes.guards import Guard
 
 WIDTH = 120
 FINDINGS_SHOWN, SERVERS_SHOWN, NOTES_SHOWN, UNREAD_SHOWN = 3, 12, 5, 3
 SERVERS_ON_PAGE = 200
 NAME_MAX = 40
+TAIL_TIMES = 2.0  # the peers' p99, from which that of a server is mentioned
+ROUNDING_MS = 1.0
 SMALL_FAULT_S = max(own.lasts_s for own in HYPOTHESES if math.isfinite(own.lasts_s))
 
 
@@ -66,11 +71,12 @@ def answer_lines(document: Results) -> Iterator[str]:
         for previous, other in pairwise([first, *others[:FINDINGS_SHOWN]]):
             yield f"{_further_subject(other, previous, document)}: {other['text']}."
             yield f"  {_when(other)}. {_cost(other)}".rstrip()
+            if other in with_reactions(log["findings"]):
+                yield f"  {_reaction(other, document)}"
         if len(others) > FINDINGS_SHOWN:
             yield f"And {len(others) - FINDINGS_SHOWN} more: see --format json."
     elif log["no_verdict"] is None:
-        servers = counted(log["judged_servers"], "server")
-        yield f"Nothing stands out. Of {servers}, none is worse than its peers, and no route or client has a problem."
+        yield _without_findings(log)
     if log["no_verdict"] is not None:
         yield f"No verdict on servers: {log['no_verdict']}."
         if log["requests"] and not log["findings"] and document["recording"]["used_share"] >= 1.0 - UNREAD_MAX:
@@ -135,6 +141,47 @@ def _lines(document: Backtest) -> Iterator[str]:
         yield from ("", *map(_Verbatim, comparison_lines(document["comparison"])))
 
 
+def _without_findings(log: LogFields) -> str:
+    """Return the answer if nothing is proven. It must agree with the table of the servers."""
+    differences = {server["server"]: text for server in log["servers"] if (text := _difference(server))}
+    if not differences:
+        servers = counted(log["judged_servers"], "server")
+        return (
+            f"Nothing stands out. Of {servers}, none is clearly worse than its peers, "
+            "and no route or client has a problem."
+        )
+    first, *others = differences
+    also = f" See also {named(others)}." if others else ""
+    return (
+        f"No fault is proven, but {first} differs from its peers: {differences[first]}.{also} "
+        "The difference may be small or brief, or come from other routes or clients. IACE would drain no server."
+    )
+
+
+def _difference(server: LogServer) -> str:
+    """Describe a figure in a server's row of the table that is clearly worse than its peers'; "" without one."""
+    peers = server["peers"]
+    requests = min(server["requests"], peers["requests"])
+    if requests < REQUESTS_MIN:
+        return ""
+    for name, bad, peers_bad in (
+        ("errors", server["errors"], peers["errors"]),
+        ("4xx", server["rejected"], peers["rejected"]),
+    ):
+        share = bad / server["requests"]
+        peers_share = peers_bad / peers["requests"]
+        nats = nats_between(bad, server["requests"], peers_bad, peers["requests"])
+        if share > SLOW_TIMES * peers_share and nats >= SUSPECT_NATS:
+            return f"{name} {percent(share)}, peers {percent(peers_share)}"
+    for name, took_ms, peers_ms, factor in (
+        ("median", server["median_ms"], peers["median_ms"], SLOW_TIMES),
+        ("p99", server["p99_ms"], peers["p99_ms"], TAIL_TIMES),
+    ):
+        if took_ms is not None and peers_ms is not None and took_ms > factor * peers_ms + ROUNDING_MS:
+            return f"{name} {milliseconds(took_ms)}, peers {milliseconds(peers_ms)}"
+    return ""
+
+
 def _subject(finding: LogFinding, document: Results) -> str:
     has_several = len(document["recording"]["services"]) > 1 and finding["service"]
     service = f" of {finding['service']}" if has_several else ""
@@ -179,8 +226,7 @@ def _cost(finding: LogFinding) -> str:
 def _reaction(finding: LogFinding, document: Results) -> str:
     """What IACE would have done about a finding."""
     if finding["scope"] != Scope.SERVER:
-        has_servers = finding["scope"] != Scope.UNKNOWN and document["recording"]["nodes"]
-        return "Draining a server would not help." if has_servers else _ANY_SERVER
+        return _reaction_without_server(finding, document)
     if not finding["is_proven"]:
         return "That is too brief, or not clear enough, for IACE to drain it."
     outcome = document["configurations"][0]
@@ -197,14 +243,31 @@ def _reaction(finding: LogFinding, document: Results) -> str:
     return f"IACE would not have drained it: {_why_not_drained(finding, outcome)}."
 
 
+def _reaction_without_server(finding: LogFinding, document: Results) -> str:
+    """Say that no drain would help, unless the table has a server that is worse than its peers."""
+    has_servers = finding["scope"] != Scope.UNKNOWN and document["recording"]["nodes"]
+    if not has_servers:
+        return _ANY_SERVER
+    if any(server["has_fault"] or _difference(server) for server in document["log"]["servers"]):
+        return "IACE would drain no server for this."
+    return "Draining a server would not help."
+
+
 def _why_not_drained(finding: LogFinding, outcome: Outcome) -> str:
     """Why a server with a proven fault stays in service."""
-    for fault in outcome.get("tolerated", ()):
-        if (fault["node"], fault["until_s"]) == (finding["server"], finding["until_s"]):
-            return fault["reason"]
+    excuses = [
+        period
+        for period in outcome.get("tolerated", ())
+        if period["node"] == finding["server"] and finding["since_s"] <= period["since_s"] <= finding["until_s"]
+    ]
     for refusal in outcome["withheld"]:
-        if refusal["subject"] == finding["server"] and refusal["rule"] == "isolate":
+        is_excused = excuses and (
+            refusal["guard"] == Guard.OBSERVE_ONLY or refusal["first_s"] <= excuses[-1]["until_s"]
+        )
+        if refusal["subject"] == finding["server"] and refusal["rule"] == "isolate" and not is_excused:
             return because(refusal["guard"], refusal["observed"], refusal["limit"], refusal["servers"])
+    if excuses:
+        return excuses[-1]["reason"]
     return f"the {'log' if finding['lasts'] else 'fault'} ended before IACE would have acted (isolation.confirm_ticks)"
 
 

@@ -21,6 +21,7 @@ from metrics.fleet.activity import ActivityEvidence
 from metrics.fleet.detector.proofs import since_return
 from metrics.fleet.detector.references import PAST_S
 from metrics.fleet.ejected_servers import EjectedServers
+from metrics.fleet.excused_signals import apply_excuses
 from metrics.fleet.warm_up import STEP_S, learned_warm_up_s
 from metrics.observation import (
     Activity,
@@ -29,7 +30,6 @@ from metrics.observation import (
     CounterTraits,
     Observation,
     PerNode,
-    ServiceId,
     Topology,
     columns_of,
     fleet_of,
@@ -206,11 +206,10 @@ class BalancerEvidence(EvidenceSource):
             ),
         )
         fleet, _ = fleet_of(observation)
-        evidence.note_starts(fleet.counts.up_s, fleet.counts.warm_up_s)
-        fleet = fleet.with_excuses(evidence.excuses(self._counters.with_own_clients))
-        return replace(
-            observation, fleet=fleet.with_counts(requests=tuple(since_return(own, fleet.counts) for own in counts))
-        )
+        fleet = fleet.with_counts(warm_up_s=evidence.note_starts(fleet.counts.up_s, fleet.counts.warm_up_s))
+        fleet = fleet.with_counts(requests=tuple(since_return(signal, fleet.counts) for signal in counts))
+        differences = evidence.differences(self._counters.with_own_clients)
+        return replace(observation, fleet=apply_excuses(fleet, topology, differences))
 
     def _stored(self, from_s: float, to_s: float, members: Sequence[Member]) -> Iterator[Activity]:
         """The stored counts of these servers, in their order."""
@@ -246,12 +245,7 @@ class BalancerEvidence(EvidenceSource):
 
 def slower_by_ms(services: Services, topology: Topology) -> PerNode:
     """What each node's service tolerates above its median duration, if its signal `slow` has no selector."""
-
-    def of_service(service: ServiceId) -> float:
-        slow = services.settings(service).signals.get("slow")
-        return 0.0 if slow is None or slow.kind is not None else 1000.0 * (slow.slower_by_s or 0.0)
-
-    return services.limits(topology, of_service)
+    return services.limits(topology, lambda service: services.settings(service).slower_by_ms)
 
 
 def _names(members: Sequence[Member]) -> tuple[str, ...]:

@@ -30,11 +30,12 @@ from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
 from controller.system.clock import SteadyClock
 from metrics.errors import ConfigInvalidError
-from metrics.excuses import EXCUSED, Excuse
+from metrics.excuses import Excuse
 from metrics.fleet.activity import WINDOWS_S
-from metrics.fleet.detector.proofs import since_return, without_failing
+from metrics.fleet.detector.proofs import since_return
 from metrics.fleet.detector.references import PAST_S
 from metrics.fleet.detector.signals import ERRORS, REJECTED, UNANSWERED
+from metrics.fleet.excused_signals import Difference, apply_excuses, excused_differences
 from metrics.fleet.logged.judge import LogJudge
 from metrics.fleet.logged.recent import Tally
 from metrics.fleet.logged.servers import LoggedServers
@@ -249,6 +250,9 @@ class LogEvidence(EvidenceSource):
         judge, is_alone = self._judge, self._own is not None
         if is_alone and fleet.counts.up_s is not None:
             fleet = fleet.with_counts(up_s=np.minimum(fleet.counts.up_s, judge.up_s))
+        remaining_s = judge.note_starts(fleet.counts.up_s, fleet.counts.warm_up_s)
+        if is_alone:  # else the counters have already shortened it
+            fleet = fleet.with_counts(warm_up_s=remaining_s)
         signals = fleet.counts
         counts = {own.name: own for own in signals.requests}
         is_covered = np.ones(len(topology.nodes), np.bool_) if is_alone else self._covered(counts[ERRORS], topology)
@@ -278,9 +282,14 @@ class LogEvidence(EvidenceSource):
         is_blind = is_alone and not has_lines
         # Servers without data are not reported during the start, which a log that has never worked would prolong.
         is_missing = not is_blind or self._known_s == -math.inf
-        excused_by_log = {at: EXCUSED[own] for at, own in judge.excuses(signals).items() if by_model[ERRORS][at]}
-        excuses = _by_best_source(fleet.excuses, excused_by_log, is_covered, topology)
-        excuses = without_failing(excuses, fleet, topology, only_waiting=True)
+        differences = [
+            item for item in excused_differences(fleet, topology) if not is_covered[topology.index[item.node]]
+        ]
+        differences += [
+            Difference.of(topology.nodes[fault.server], fault.kind.signal, fault.excuse)
+            for fault in judge.faults()
+            if is_covered[fault.server]
+        ]
         signs = {node: own for node, own in signals.early_signs.items() if not by_model[own][topology.index[node]]}
         # A lower weight does not move the clients that stay with their server.
         sticky = signals.traits.with_own_clients if signals.traits else ()
@@ -288,7 +297,7 @@ class LogEvidence(EvidenceSource):
         signs |= {node: own for node, own in by_log.items() if node not in sticky}
         missing = [MissingSource.because(name, own.text) for name, own in problems.items()]
         suspects = self._suspects.of(_by_best_source({}, judge.suspects(), is_covered, topology))
-        return replace(fleet, excuses=excuses).with_counts(
+        fleet = fleet.with_counts(
             requests=judged,
             early_signs=signs,
             slower=_by_best_source(signals.slower, judge.slower_servers(), is_covered, topology),
@@ -300,6 +309,7 @@ class LogEvidence(EvidenceSource):
                 *self._missing_data(topology, problems if is_blind else {}),
             ),
         )
+        return apply_excuses(fleet, topology, differences)
 
     def _covered(self, errors: RequestCounts, topology: Topology) -> Bools:
         """bool[N], the servers of the services whose counted requests are in the log."""

@@ -13,9 +13,9 @@ from controller.fleet.evidence_source import EvidenceSource, Pace, observe
 from controller.fleet.prometheus_client import Span
 from controller.system.http_client import NoAnswerError
 from metrics.errors import NotPermittedError, PlantError, PlantUnavailableError, UnsupportedError
-from metrics.excuses import Excuse, Excused
-from metrics.fleet.detector.proofs import without_failing
+from metrics.excuses import Excuse
 from metrics.fleet.detector.signals import AT_BALANCER, SLOW
+from metrics.fleet.excused_signals import Difference, apply_excuses, excused_differences
 from metrics.fleet.logged.judge import SLOW_REQUESTS
 from metrics.fleet.peers import look_bad
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
@@ -211,9 +211,15 @@ class CombinedEvidence(EvidenceSource):
             missing_data=(*fleet.counts.missing_data, *(item for item in metrics.missing_data if not item.may_hang)),
             not_judged={node: note for node, note in not_judged.items() if not has_errors[topology.index[node]]},
         )
-        excuses = without_failing(_remaining_excuses(fleet, topology, has_histogram), scraped, topology)
-        excuses |= without_failing(_excuses_of_metrics(scraped, fleet, topology), fleet, topology)
-        both = fleet_of(combined)[0].with_servers(attributes=scraped.servers.attributes).with_excuses(excuses)
+        differences = [
+            *_excuses_of_metrics(scraped, fleet, topology),
+            *_remaining_excuses(fleet, topology, has_histogram),
+        ]
+        # A server that takes longer also has more requests in flight.
+        slow = [item for item in differences if item.signal == SLOW]
+        differences += [item._replace(signal=gauge.name) for item in slow for gauge in metrics.gauges]
+        both = fleet_of(combined)[0].with_servers(attributes=scraped.servers.attributes)
+        both = apply_excuses(both, topology_of_metrics, differences)
         # Where a histogram judges slowness, no proof would follow in time.
         signs = fleet.counts.early_signs
         signs = {node: own for node, own in signs.items() if own != SLOW or not has_histogram[topology.index[node]]}
@@ -245,25 +251,23 @@ def _by_counters(
         yield replace(within_evidence(counts, np.where(is_unused, 0.0, fleet.counts.evidence_s)), name=name)
 
 
-def _remaining_excuses(fleet: Fleet, topology: Topology, has_histogram: Bools) -> dict[NodeId, Excused]:
-    """The excuses of the counters that still hold beside the metrics, whose histograms judge clients and caches."""
-    return {
-        node: excused
-        for node, excused in fleet.excuses.items()
-        if node not in fleet.counts.not_comparable
-        and not (excused.excuse in (Excuse.ONE_CLIENT, Excuse.COLD_CACHE) and has_histogram[topology.index[node]])
-    }
+def _remaining_excuses(fleet: Fleet, topology: Topology, has_histogram: Bools) -> Iterator[Difference]:
+    """Yield the excuses of the counters that hold beside the metrics. A histogram judges clients and caches better."""
+    for difference in excused_differences(fleet, topology):
+        node = difference.node
+        is_replaced = difference.signal == SLOW and fleet.excuses[node].excuse in (Excuse.ONE_CLIENT, Excuse.COLD_CACHE)
+        if node not in fleet.counts.not_comparable and not (is_replaced and has_histogram[topology.index[node]]):
+            yield difference
 
 
-def _excuses_of_metrics(scraped: Fleet, counted: Fleet, topology: Topology) -> dict[NodeId, Excused]:
-    """The excuses of the metrics. One client is none if a log, which knows the clients, proves the slowness too."""
+def _excuses_of_metrics(scraped: Fleet, counted: Fleet, topology: Topology) -> Iterator[Difference]:
+    """Yield the excuses of the metrics. One client is none if a log, which knows the clients, proves slowness too."""
     logged = counted.counts.named(SLOW_REQUESTS)
     proven = logged.proven if logged else None
-    return {
-        node: excused
-        for node, excused in scraped.excuses.items()
-        if not (excused.excuse is Excuse.ONE_CLIENT and proven and proven.excess[topology.index[node]])
-    }
+    for difference in excused_differences(scraped, topology):
+        node = difference.node
+        if not (scraped.excuses[node].excuse is Excuse.ONE_CLIENT and proven and proven.excess[topology.index[node]]):
+            yield difference
 
 
 def _by_services(requests: ServiceRequests | None, topology: Topology, other: Topology) -> ServiceRequests | None:

@@ -15,18 +15,19 @@ from controller.fleet.services import Services
 from controller.fleet.signal_kinds import Errors, Signal, Slow
 from controller.fleet.sources.prometheus.details import Details
 from controller.fleet.sources.prometheus.scrape import Scrape
-from metrics.excuses import EXCUSED, Excuse, excused_of_all
 from metrics.fleet.detector.interval import Sum, Symptom
 from metrics.fleet.detector.proofs import proven_faults, since_return
 from metrics.fleet.detector.signals import REJECTED, UNPROVEN_MAX, rejected_signal, unusual_rejections
-from metrics.fleet.peers import look_bad
+from metrics.fleet.excused_signals import Difference, apply_excuses, kind_of
 from metrics.fleet.requests.faults import milliseconds
 from metrics.fleet.scraped.examination import Fault
 from metrics.number_text import percent
 from metrics.observation import (
     Fleet,
+    Indices,
     NodeId,
     Observation,
+    PerNode,
     RequestCounts,
     Topology,
     fleet_of,
@@ -79,7 +80,7 @@ class _Verdicts:
     def __init__(self, fleet: Fleet, topology: Topology) -> None:
         self.topology, self._fleet = topology, fleet
         self.signals = {counts.name: counts for counts in fleet.counts.requests}
-        self._excuses: dict[NodeId, list[Excuse | None]] = {}
+        self._differences: list[Difference] = []
         self._slower: dict[NodeId, str] = {}
 
     def judge(self, counts: RequestCounts, usual_worse_by: float, cases: Sequence[Case]) -> None:
@@ -89,6 +90,7 @@ class _Verdicts:
         faults, texts, in_doubt = dict[int, Fault](), dict[int, str](), np.zeros(len(nodes), np.bool_)
         for case in cases:
             examination, places = case.examination, case.places(self.topology)
+            self._shorten_warm_ups(places, examination.warm_up_s)
             is_judged = (places >= 0) & (examination.totals[Sum.REQUESTS] > 0.0)
             excess_max[places[is_judged]] *= examination.suspicion()[is_judged]
             is_suspect = is_judged & examination.detector.is_suspect.any(axis=0)
@@ -99,7 +101,7 @@ class _Verdicts:
                 surplus = np.divide(fault.proof.bad - fault.proof.explained, fault.proof.requests)
                 if place >= 0 and not max(surplus, usual_worse_by) < worse_by[place]:
                     faults[place], texts[place] = fault, _text(fault, case, counts)
-                    self._excuses.setdefault(nodes[place], []).append(fault.excuse)
+                    self._differences.append(Difference.of(nodes[place], kind_of(counts), fault.excuse))
             for server in examination.detector.recent_lags.slower(*(examination.durations_s() * is_judged)):
                 self._slower[nodes[places[server]]] = _response_time(case, server)
         counts = replace(counts, excess_max=excess_max, in_doubt=in_doubt if in_doubt.any() else None)
@@ -111,14 +113,17 @@ class _Verdicts:
         self.signals[counts.name] = since_return(counts, self._fleet.counts)
 
     def result(self) -> Fleet:
-        """The tick with all verdicts. A server has an excuse only if each of its faults has one."""
+        """The tick with all verdicts."""
         fleet = self._fleet.with_counts(requests=tuple(self.signals.values()), slower=self._slower)
-        excuses = {node: EXCUSED[excuse] for node, excuse in excused_of_all(self._excuses).items()}
-        if excuses and fleet.counts.gauges:
-            unproven = tuple(replace(counts, proven=None) for counts in fleet.counts.requests)
-            is_bad = look_bad(fleet.with_counts(requests=unproven), self.topology)
-            excuses = {node: own for node, own in excuses.items() if not is_bad[self.topology.index[node]]}
-        return fleet.with_excuses(excuses)
+        return apply_excuses(fleet, self.topology, self._differences)
+
+    def _shorten_warm_ups(self, places: Indices, remaining_s: PerNode) -> None:
+        """Give the servers at these places no more than the warm-up that an examination has left to them."""
+        warm_up_s = np.broadcast_to(self._fleet.counts.warm_up_s, len(self.topology.nodes))
+        if (is_shorter := (places >= 0) & (remaining_s < warm_up_s[places])).any():
+            warm_up_s = warm_up_s.copy()
+            warm_up_s[places[is_shorter]] = np.broadcast_to(remaining_s, len(places))[is_shorter]
+            self._fleet = self._fleet.with_counts(warm_up_s=warm_up_s)
 
 
 def _rejected(signal: Signal, scrape: Scrape, tick: _Verdicts, cases: Sequence[Case]) -> RequestCounts:

@@ -11,7 +11,7 @@ from controller.fleet.services import Services
 from controller.fleet.signal_kinds import Labels, Slow, SlowBound
 from controller.fleet.survey import Restarts
 from metrics.errors import PlantError
-from metrics.fleet.detector.starts import SETTLE_S
+from metrics.fleet.detector.warm_ups import SETTLE_S
 from metrics.fleet.statistics import BEST_QUARTER
 from metrics.fleet.warm_up import STARTS_MAX, STEP_S, longest_warm_up_s
 from metrics.observation import (

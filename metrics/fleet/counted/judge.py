@@ -1,11 +1,11 @@
 """Gives a balancer's counts to the detector, and adds its verdicts to the signals."""
 
+from collections.abc import Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
 import numpy as np
 
-from metrics.excuses import Excuse, excused_of_all
 from metrics.fleet.counted.durations import Means
 from metrics.fleet.counted.open_requests import OpenRequests
 from metrics.fleet.detector.detector import Detector
@@ -13,6 +13,7 @@ from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Sympt
 from metrics.fleet.detector.proofs import Proof, proven_faults
 from metrics.fleet.detector.scores import AGAINST_PEERS
 from metrics.fleet.detector.signals import ERRORS, SLOW, UNPROVEN_MAX, signal_of
+from metrics.fleet.excused_signals import Difference
 from metrics.fleet.statistics import sum_of_others, without_lone_servers
 from metrics.observation import Bools, Count, Floats, Indices, PerNode, RequestCounts
 
@@ -86,6 +87,7 @@ class CounterJudge:
             AGAINST_PEERS, self._signals == ERRORS
         ].any(axis=0)
         evidence[Sum.REQUESTS] -= is_first * good / 2.0
+        stopped = np.flatnonzero((waiting.stopped_s > 0.0) & serves & (surprise > STALL_NATS))
         self.detector.add(
             Interval(
                 seconds=length_s,
@@ -102,6 +104,7 @@ class CounterJudge:
                 is_overdue=waiting.is_silent,
                 silence_max=surprise,
                 is_second=is_second,
+                stops=[(server, waiting.stopped_s[server]) for server in stopped.tolist()],
             )
         )
 
@@ -127,12 +130,12 @@ class CounterJudge:
         proofs = {server: self._proof(row, server) for server, row in showing if has_requests[server]}
         return replace(counts, proven=proven_faults(counts, proofs))
 
-    def excuses(self) -> dict[int, Excuse]:
-        """Why some servers may have no fault, although the detector has proven one."""
-        excuses: dict[int, list[Excuse | None]] = {}
-        for row, server in np.argwhere(self.detector.is_showing()).tolist()[::-1]:
-            excuses.setdefault(server, []).append(self.detector.excuse(server, self._symptoms[row]))
-        return excused_of_all(excuses)
+    def differences(self, names: Sequence[str]) -> list[Difference]:
+        """Return what the detector has proven of the servers with these names, with its excuses."""
+        return [
+            Difference.of(names[server], str(self._signals[row]), self.detector.excuse(server, self._symptoms[row]))
+            for row, server in reversed(np.argwhere(self.detector.is_showing()).tolist())
+        ]
 
     def _proof(self, row: int, server: int) -> Proof:
         """The proof of the hypothesis at this index, with estimates of what counters do not count."""

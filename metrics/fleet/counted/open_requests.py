@@ -28,11 +28,14 @@ class OpenRequests(ServerState):
         became_late, became_overdue: in the latest reading.
         given_up: by their clients in that reading.
         is_silent: whether the server had late requests in that reading, and answered none.
+        stopped_s: the length of the stall that its answers in that reading have ended; 0 without one.
     """
 
     def __init__(self) -> None:
         self.backlog, self.late, self.overdue, self.became_late, self.became_overdue, self.given_up = np.zeros((6, 0))
         self.is_silent = np.zeros(0, np.bool_)
+        self.stopped_s = np.zeros(0)
+        self._stalled_s = np.zeros(0)  # the readings in a row with a stall
         self._past = np.zeros((2, 0))  # fading counts of the readings with a stall, and of all with requests
 
     def add(self, recent: RecentReadings, length_s: float, usual_ms: Floats, evidence_s: Floats) -> None:
@@ -57,6 +60,9 @@ class OpenRequests(ServerState):
         has_answered = (ended > errors) | (counts[Count.ANSWERED] > 0.0)
         self.is_silent = ~has_answered & (np.maximum(self.late, before[0]).round() > 0.0)
         is_stalled = self.is_silent & (self.late > STALL_MIN)
+        # The two readings around a stall each have half of their time in it, on average.
+        self.stopped_s = (self._stalled_s + length_s) * (has_answered & (self._stalled_s > 0.0))
+        self._stalled_s = (self._stalled_s + length_s) * is_stalled
         self._past = self._past * np.exp(-length_s / PAST_S) + [is_stalled, self.is_silent | has_answered]
 
     def surprise(self, group: Indices, is_peer: Bools) -> Floats:

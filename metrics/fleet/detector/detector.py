@@ -1,11 +1,12 @@
 """Finds the servers that are worse than their peers, interval by interval. It has no clock, and knows no source.
 
 1. Reference. Each server is compared with its peers on the same routes (`references.py`).
-2. Evidence. Each interval speaks for or against each hypothesis (`hypotheses.py`, `answers.py`, `durations.py`).
+2. Evidence. Each interval speaks for or against each hypothesis (`hypotheses.py`). The tests are in `answers.py`,
+   `durations.py` and `stops.py`.
 3. Proof. A sequential test adds that up (`scores.py`). A low score makes a server suspect, a high one proves its
    fault, and a falling one ends it.
 4. Change. The same test runs against the server's own past. A server that is worse than its peers, but as good as it
-   has been, has an excuse. So has one whose cache may be cold, or whose own client may cause the fault.
+   has been, has an excuse. A start (`warm_ups.py`) or a sticky client may be an excuse too.
 5. Trust. The more suspect a server is, the less it counts as a peer, and the less its past learns.
 
 Slowness must outlast a busy period, which takes a multiple of the time that its requests wait. A share of bad requests
@@ -36,7 +37,8 @@ from metrics.fleet.detector.scores import (
     Scores,
 )
 from metrics.fleet.detector.server_state import ServerState
-from metrics.fleet.detector.starts import SETTLE_S, is_younger
+from metrics.fleet.detector.stops import Stops
+from metrics.fleet.detector.warm_ups import WarmUps
 from metrics.fleet.model import nats_between
 from metrics.fleet.statistics import group_sizes, sum_of_others
 from metrics.observation import Bools, Floats, Indices, PerNode
@@ -67,6 +69,9 @@ class Detector(ServerState):
         peers_duration: float64[N], on each server's routes in its latest interval with durations.
         has_own_clients: bool[N], the servers with sticky clients. A source sets it if it cannot tell clients apart.
         is_mostly_slow: bool[N], those of them that are slow for more requests than one client sends.
+        is_absent: bool[N], set for a recording: the servers that have not joined yet, or have been replaced.
+        warm_ups: knows how much slowness the start of each server explains.
+        stops: knows how often each server has stopped.
     """
 
     def __init__(self, symptoms: Iterable[Symptom] = Symptom) -> None:
@@ -79,7 +84,9 @@ class Detector(ServerState):
         self._group = np.zeros(0, np.intp)
         self.peers_duration = np.zeros(0)
         self._is_new = np.zeros(0, np.bool_)  # it has joined a running service, and should be like its peers
-        self._may_be_cold = np.zeros(0, np.bool_)
+        self.is_absent = np.zeros(0, np.bool_)
+        self.warm_ups = WarmUps()
+        self.stops = Stops()
         self.has_own_clients = np.zeros(0, np.bool_)
         self.is_mostly_slow = np.zeros(0, np.bool_)
         self._references = References()
@@ -106,27 +113,17 @@ class Detector(ServerState):
         """Accept no difference of these servers as one that they have always had."""
         self._is_new[servers] = True
 
-    def note_starts(self, up_s: Floats | None, warm_up_s: PerNode, is_active: Bools) -> Bools:
-        """Note the age of each server, once in each interval; returns bool[N], those that are in their warm-up.
-
-        If all were started together, or have no warm-up, none has this excuse.
-        """
+    def note_starts(self, up_s: Floats | None, warm_up_s: PerNode, is_active: Bools) -> PerNode:
+        """Note each server's uptime, once in each interval; returns the warm-up that its latest start gives it."""
         if up_s is None:
-            return np.zeros_like(is_active)
-        self._may_be_cold = is_active & (up_s > 0.0) & (up_s < np.maximum(warm_up_s, SETTLE_S)) & (warm_up_s > 0.0)
-        if not self._may_be_cold.any():
-            return self._may_be_cold
-        self._may_be_cold &= is_younger(up_s, self._group, is_active)
-        warms_up = self._may_be_cold & (up_s < warm_up_s)
-        # Neither a warm-up nor a healthy time says how slow a server is now.
-        self.recent_lags.forget(
-            warms_up
-            | (
-                self._may_be_cold
-                & ~self.scores.nats[AGAINST_PEERS, self.hypotheses.symptom >= Symptom.LATE].any(axis=0)
-            )
-        )
-        return np.asarray(warms_up)
+            return warm_up_s
+        warm_ups = self.warm_ups
+        warm_ups.note_uptimes(up_s, warm_up_s, is_active, self._group)
+        if warm_ups.may_be_cold.any():
+            # Neither a warm-up nor a healthy time says how slow a server is now.
+            looks_slow = self.scores.nats[AGAINST_PEERS, self.hypotheses.symptom >= Symptom.LATE].any(axis=0)
+            self.recent_lags.forget(warm_ups.is_warming_up | (warm_ups.may_be_cold & ~looks_slow))
+        return warm_ups.remaining_s(warm_up_s)
 
     def acquit(self, servers: Indices | Bools) -> None:
         """Drop the evidence against these servers, and keep their past."""
@@ -152,6 +149,7 @@ class Detector(ServerState):
         self._update_verdicts(is_due=self.scores.add(evidence))
         self.evidence = evidence.nats[AGAINST_PEERS]
         self.stands_out = compared.bad > 2.0 * compared.peers_share * compared.requests + PROOF_NATS / REQUEST_NATS_MAX
+        self.warm_ups.add(interval.seconds, compared.timed, compared.lag, compared.past_lag)
         self._learn(interval, compared)
 
     def is_showing(self) -> Bools:
@@ -195,20 +193,27 @@ class Detector(ServerState):
 
     def _is_shared(self, server: int, hypotheses: Bools) -> bool:
         """Whether most servers of this server's group have a sign of one of these faults."""
-        in_group = self._group == self._group[server]
+        in_group = (self._group == self._group[server]) & ~self.is_absent
         has_sign = (self.scores.nats[AGAINST_OWN_PAST, hypotheses][:, in_group] >= SIGN_NATS).any(axis=0)
         return bool(2 * np.count_nonzero(has_sign) > len(has_sign))
 
     def _excuse_of_change(self, server: int, symptom: Symptom) -> Excuse | None:
         """Why a server that has become worse may have no fault. Errors have no excuse."""
         if symptom.is_slowness:
-            if self._may_be_cold[server] and self.recent_lags.is_like_cold_cache()[server]:
+            if self._is_cold(server):
                 return Excuse.COLD_CACHE
             hits_all = self.is_mostly_slow[server]
         else:
             largest = self.hypotheses.is_largest & (self.hypotheses.symptom == symptom)
             hits_all = symptom in (Symptom.ERRORS, Symptom.REFUSED) or self.is_showing()[largest, server].any()
         return Excuse.ONE_CLIENT if self.has_own_clients[server] and not hits_all else None
+
+    def _is_cold(self, server: int) -> bool:
+        """Whether the start of a server explains its slowness."""
+        if not self.warm_ups.may_be_cold[server]:
+            return False
+        is_like_cold_cache = bool(self.recent_lags.is_like_cold_cache()[server])
+        return self.warm_ups.explains_slowness(server, self._group, is_like_cold_cache=is_like_cold_cache)
 
     def _trust(self) -> Floats:
         """float64[N], how much each server counts as a peer, from nearly 0 to 1."""
@@ -236,11 +241,14 @@ class Detector(ServerState):
         """float64[TESTS, H, N], the evidence in an interval, by the statistical test that fits each hypothesis."""
         hypotheses = self.hypotheses
         by_duration = hypotheses.symptom == Symptom.SLOW
-        by_share = ~by_duration & (hypotheses.symptom != Symptom.SILENT)
+        by_share = ~by_duration & ~hypotheses.by_stops & (hypotheses.symptom != Symptom.SILENT)
         nats = np.full(self.scores.nats.shape, np.inf)  # a silence has no other evidence than the missing answers
         if by_share.any():
             nats[:, by_share] = self._bad.evidence(hypotheses.take(by_share), compared, interval.seconds, self._is_new)
             nats = np.minimum(nats, self._missing.limit(hypotheses, interval, compared.totals, trust, self._is_new))
+        if hypotheses.by_stops.any():
+            # Stops are remembered for a while, so those of a warm-up would count after it.
+            nats[:, hypotheses.by_stops] = np.where(self.warm_ups.is_warming_up, -np.inf, self.stops.evidence(interval))
         if by_duration.any():
             factor = hypotheses.size[by_duration]
             nats[:, by_duration] = self._durations.evidence(factor, compared, interval, trust, self._is_new)
@@ -256,7 +264,7 @@ class Detector(ServerState):
         if not is_slow.any():
             return backlog_s, busy_period_s
 
-        is_late = symptom == Symptom.LATE
+        is_late = (symptom == Symptom.LATE) & ~self.hypotheses.by_stops
         late_s = LATE_TIMES * interval.unit_s * self.peers_duration
         busy_period_s[is_late] = np.minimum(BUSY_PERIOD * late_s, LATE_MAX_S)
 
@@ -307,7 +315,7 @@ class Detector(ServerState):
         # A server that has never been like its peers must learn its difference, so only a change stops it.
         nats = self.scores.nats
         suspicion_nats = np.where(was_alike[self.hypotheses.symptom], nats[AGAINST_PEERS], nats[AGAINST_OWN_PAST])
-        learning = _odds_below(LEARNING_NATS, suspicion_nats) * interval.usual
+        learning = _odds_below(LEARNING_NATS, suspicion_nats[~self.hypotheses.by_stops]) * interval.usual
         usual_requests = np.bincount(interval.group, compared.totals[Sum.REQUESTS])[interval.group]
         passed = np.minimum(interval.seconds / PAST_S, usual_requests / group_sizes(interval.group) / PAST_REQUESTS)
         kept = np.exp(-passed * learning)

@@ -25,6 +25,7 @@ class Hypothesis(NamedTuple):
         lasts_s: for how long intervals must speak for it. If that is infinite, it is only ever a suspicion.
         intervals: the fewest that can prove it. A pause or a burst spoils two at most.
         times, more: a healthy server has at most `times` its peers' share of such requests, plus `more`.
+        counts_stops: whether its evidence is the number of a server's stops, and not that of its requests.
     """
 
     symptom: Symptom
@@ -33,6 +34,7 @@ class Hypothesis(NamedTuple):
     intervals: int = 4
     times: float = 1.25
     more: float = 0.006
+    counts_stops: bool = False
 
 
 # Within a symptom, the largest comes first.
@@ -55,6 +57,7 @@ HYPOTHESES = (
     ),
     Hypothesis(Symptom.LATE, 0.5, lasts_s=15.0, times=2.0, more=0.01),  # a balancer may leave it few requests
     Hypothesis(Symptom.LATE, 0.06, lasts_s=12.0, times=2.0, more=0.01),
+    Hypothesis(Symptom.LATE, 0.04, lasts_s=0.0, intervals=2, counts_stops=True),
     Hypothesis(Symptom.SLOW, 6.0, lasts_s=2.5, intervals=3),
     Hypothesis(Symptom.SLOW, 3.0, lasts_s=30.0),
     Hypothesis(Symptom.SLOW, 2.0, lasts_s=190.0),  # a nightly job or a busy neighbour does as much for minutes
@@ -71,6 +74,12 @@ class Hypotheses(NamedTuple):
     intervals: Floats
     times: Floats
     more: Floats
+    counts_stops: Floats
+
+    @property
+    def by_stops(self) -> Bools:
+        """bool[H], the hypotheses that count stops."""
+        return self.counts_stops[:, 0] > 0.0
 
     @property
     def is_largest(self) -> Bools:
@@ -79,7 +88,7 @@ class Hypotheses(NamedTuple):
 
     def take(self, rows: Bools) -> "Hypotheses":
         """Return some of the hypotheses."""
-        return self._make(column[rows] for column in self)
+        return Hypotheses(self.symptom[rows], *(column[rows] for column in self[1:]))
 
     @classmethod
     def of(cls, symptoms: Iterable[Symptom]) -> "Hypotheses":

@@ -1,5 +1,6 @@
 """Defines the input of the detector: what the servers did in some seconds, by server and route."""
 
+from collections.abc import Sequence
 from enum import IntEnum
 from typing import NamedTuple
 
@@ -67,6 +68,7 @@ class Interval(NamedTuple):
         silence_max: the most evidence that this absence can be, in nats.
         is_second: bool[N], the servers that are now known to have been as slow in the interval before.
         stuck: float64[N], the requests that took over `STUCK_TIMES` the usual time; None if that is unknown.
+        stops: the server and the length in seconds of each stop that has ended; see `stops.py`.
     """
 
     seconds: float
@@ -85,3 +87,4 @@ class Interval(NamedTuple):
     silence_max: PerNode = np.inf
     is_second: Bools | np.bool_ = np.False_
     stuck: Floats | None = None
+    stops: Sequence[tuple[int, float]] = ()

@@ -6,20 +6,15 @@ from typing import NamedTuple
 
 import numpy as np
 
-from metrics.excuses import Excused
 from metrics.fleet.detector.signals import PROVEN_MIN
 from metrics.fleet.statistics import TINY
-from metrics.kpi import ERROR_RATIO
 from metrics.observation import (
     ComparedCounts,
     Counts,
-    Fleet,
     Floats,
-    NodeId,
     PerNode,
     ProvenFaults,
     RequestCounts,
-    Topology,
 )
 
 
@@ -52,6 +47,11 @@ def excess_of_fault(surplus: PerNode, worse_by: PerNode) -> Floats:
     return np.asarray(np.fmax(surplus / worse_by, PROVEN_MIN))
 
 
+def limited_excess(excess: PerNode, bad: PerNode, bad_min: PerNode) -> Floats:
+    """Limit the excess of a proven fault, so that it is only critical with `bad_min` bad requests."""
+    return np.asarray(np.minimum(excess, (bad + 0.5) / bad_min))
+
+
 def proven_faults(counts: RequestCounts, proofs: Mapping[int, Proof]) -> ProvenFaults | None:
     """The value of a signal's field `proven`, from the proofs against the servers at these indices."""
     if not proofs:
@@ -75,15 +75,3 @@ def since_return(signal: RequestCounts, counts: Counts) -> RequestCounts:
         warm_s = counts.up_s - counts.warm_up_s
         age_s = np.where(warm_s < 0.0, age_s, np.minimum(age_s, np.maximum(warm_s, 1.0)))
     return replace(signal, proven=signal.proven._replace(age_s=age_s))
-
-
-def without_failing(
-    excuses: Mapping[NodeId, Excused], other: Fleet, topology: Topology, *, only_waiting: bool = False
-) -> dict[NodeId, Excused]:
-    """The excuses of one source, which do not cover errors or hangs that an `other` one proves and does not excuse."""
-    fails = np.zeros(len(topology.nodes), np.bool_)
-    for signal in other.counts.requests:
-        is_errors = signal.kpi == ERROR_RATIO and not signal.is_rejection and not only_waiting
-        if signal.proven is not None and (is_errors or signal.is_waiting):
-            fails |= signal.proven.excess > 1.0
-    return {node: own for node, own in excuses.items() if node in other.excuses or not fails[topology.index[node]]}

@@ -9,6 +9,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from metrics.fleet.detector.common_failures import FAILED_MIN, FAILURES, fails_everywhere
 from metrics.fleet.detector.interval import BY_SYMPTOM, NO_ROUTE, ROWS, Interval, Sum
 from metrics.fleet.detector.server_state import sums_by
 from metrics.fleet.statistics import TINY
@@ -30,7 +31,7 @@ class Comparison(NamedTuple):
     """The N servers in one interval. A *level* is the mean logarithm of durations, and a *lag* a difference of levels.
 
     Attributes:
-        totals: float64[ROWS, N], the sums of the interval on all routes.
+        totals: float64[ROWS, N], the sums of the interval, without the failures of routes that fail everywhere.
         requests, bad: the requests that are evidence, and float64[len(Symptom), N], those with each symptom.
         peers_share: of each symptom, on the same routes: the higher one of the present and the past.
         share_doubt: by how much that may be too low, as the peers have had only so many requests.
@@ -68,6 +69,29 @@ class _Reference(NamedTuple):
         return _Reference(*(values[..., cells] for values in self))
 
 
+class _Peers(NamedTuple):
+    """The peers of some cells.
+
+    Attributes:
+        members: all cells on their routes.
+        starts: the place among the members at which each of these routes begins.
+        place, route: of each of the cells, among the members and among these routes.
+    """
+
+    members: Indices
+    starts: Indices
+    place: Indices
+    route: Indices
+
+    def sums(self, values: Floats, weights: Floats | float = 1.0) -> Floats:
+        """Return for each cell the sum of its peers' values. `values` are of all cells, `weights` of the members."""
+        values = values.take(self.members, axis=-1, mode="wrap")  # the quickest mode
+        values *= weights
+        sums: Floats = np.add.reduceat(values, self.starts, axis=-1).take(self.route, axis=-1, mode="wrap")
+        sums -= values.take(self.place, axis=-1, mode="wrap")
+        return sums
+
+
 class References:
     """The memories of all servers. A *cell* is a server's route; those of peers on one route lie side by side."""
 
@@ -98,7 +122,8 @@ class References:
     def usual_levels(self, group: Indices, server: Indices, route: Indices, trust: Floats) -> tuple[Floats, Floats]:
         """The level of the peers on these routes, and the higher one of that and the own past; NaN if it is unknown."""
         cells, wholes = self._cells(group, server, route)
-        peers = self._of_peers(self._memories[:, _DURATIONS] * trust[self._server], np.concatenate([cells, wholes]))
+        others = self._peers_of(np.concatenate([cells, wholes]))
+        peers = others.sums(self._memories[:, _DURATIONS], trust[self._server[others.members]])
         levels = np.fmax(_levels(peers[_PRESENT]), _levels(peers[_PAST]))
         peers_level = levels[: len(cells)]
         slack = (levels[len(cells) :] + np.log(SLACK))[server]
@@ -111,9 +136,10 @@ class References:
         server = interval.server
         group = interval.group
         cells, wholes = self._cells(group, server, interval.route)
-        totals = sums_by(server, interval.sums, len(group))
         self._latest = np.zeros(self._memories.shape[1:])
         self._latest[:, cells] = interval.sums
+        is_broken = self._broken_routes(wholes)[self._route[cells]]
+        totals = sums_by(server, _without_failures(interval.sums, is_broken), len(group))
         self._latest[:, wholes] = totals
         self._add_to_present(totals[Sum.REQUESTS], group)
 
@@ -125,8 +151,9 @@ class References:
         has_route = interval.route != NO_ROUTE
         comparable = np.minimum(by_route.requests / (PEERS_PART * remembered[cells] + TINY), 1.0)
         may_be_own_route = has_route & (remembered[cells] >= OWN_ROUTE_REQUESTS)
-        evidence = interval.evidence * np.where(may_be_own_route, comparable, 1.0)
+        evidence = _without_failures(interval.evidence, is_broken) * np.where(may_be_own_route, comparable, 1.0)
         counts = sums_by(server, evidence[: Sum.REQUESTS + 1], len(group))
+        by_route.share[FAILURES, is_broken] = 0.0
         expected_bad = sums_by(server, by_route.share * (evidence[Sum.REQUESTS] * has_route), len(group))
 
         slack = (overall.past_level + np.log(SLACK))[server]
@@ -156,32 +183,52 @@ class References:
 
     def learn(self, learning: Floats, kept: Floats) -> None:
         """Add the part `learning` of the latest interval to each server's past, of which the part `kept` stays."""
-        self._memories[_PAST] = self._memories[_PAST] * kept[self._server] + self._latest * learning[self._server]
+        self._memories[_PAST] *= kept[self._server]
+        self._latest *= learning[self._server]
+        self._memories[_PAST] += self._latest
+
+    def _broken_routes(self, wholes: Indices) -> Bools:
+        """Return whether each route fails at all servers, at present and in the latest interval together."""
+        present = self._memories[_PRESENT]
+        failed = present[FAILURES].sum(axis=0) + self._latest[FAILURES].sum(axis=0)
+        failed[wholes] = 0.0
+        if failed.sum() < FAILED_MIN:
+            return np.zeros(len(self._route_starts), np.bool_)
+        requests = present[Sum.REQUESTS] + self._latest[Sum.REQUESTS]
+        requests[wholes] = 0.0
+        return fails_everywhere(self._route, self._keys[self._route_starts] >> 2 * _BITS, failed, requests)
 
     def _add_to_present(self, requests: Floats, group: Indices) -> None:
         """Add the latest interval to the present. A rare route also fades with the requests of all others."""
         group_requests = np.bincount(group, requests)[group]
         route_requests = np.add.reduceat(self._latest[Sum.REQUESTS], self._route_starts)[self._route]
         passed = (route_requests + group_requests[self._server] / PRESENT_REQUESTS) / PRESENT_REQUESTS
-        self._memories[_PRESENT] = self._memories[_PRESENT] * np.exp(-passed) + self._latest
+        self._memories[_PRESENT] *= np.exp(-passed)
+        self._memories[_PRESENT] += self._latest
 
     def _reference(self, cells: Indices, remembered: Floats, trust: Floats) -> _Reference:
         """Return what the peers of these cells did. `remembered` has the requests of every cell."""
-        peers = self._of_peers(self._memories * trust[self._server], cells)
+        others = self._peers_of(cells)
+        peers = others.sums(self._memories, trust[self._server[others.members]])
         shares = peers[:, BY_SYMPTOM] / np.maximum(peers[:, Sum.REQUESTS, None], WEIGHT_MIN)
         present = _levels(peers[_PRESENT, _DURATIONS])
         past = _levels(peers[_PAST, _DURATIONS])
         return _Reference(
-            requests=self._of_peers(remembered, cells),
+            requests=others.sums(remembered),
             share=np.maximum(shares[_PRESENT], shares[_PAST]),
             present_level=np.where(np.isnan(present), past, present),
             past_level=np.where(np.isnan(past), present, past),
         )
 
-    def _of_peers(self, values: Floats, cells: Indices) -> Floats:
-        """Return for each of these cells the sum of the values of the other servers on the same route."""
-        totals = np.add.reduceat(values, self._route_starts, axis=-1)
-        return np.asarray(totals.take(self._route[cells], axis=-1) - values.take(cells, axis=-1))
+    def _peers_of(self, cells: Indices) -> _Peers:
+        """Return the cells on the same routes as these. A short interval has only a few of all routes."""
+        is_needed = np.zeros(len(self._route_starts), np.bool_)
+        is_needed[self._route[cells]] = True
+        members = np.flatnonzero(is_needed[self._route])
+        place = np.empty(len(self._keys), np.intp)
+        place[members] = np.arange(len(members))
+        route = (is_needed.cumsum() - 1)[self._route[cells]]
+        return _Peers(members, place[self._route_starts[is_needed]], place[cells], route)
 
     def _cells(self, group: Indices, server: Indices, route: Indices) -> tuple[Indices, Indices]:
         """The cells of these pairs, and those of all servers on `NO_ROUTE`. Missing ones are added."""
@@ -189,22 +236,41 @@ class References:
         keys = np.concatenate([wholes[server] + ((route - NO_ROUTE) << _BITS), wholes])
         cells = self._keys.searchsorted(keys)
         if (is_new := np.append(self._keys, -1)[cells] != keys).any():
-            is_kept = self._memories[:, Sum.REQUESTS].max(axis=0) > WEIGHT_MIN
-            is_kept[cells[~is_new]] = True
-            new = np.unique(keys[is_new])
-            known = self._keys[is_kept]
-            places = known.searchsorted(new)
-            self._arrange(np.insert(known, places, new), np.insert(self._memories[..., is_kept], places, 0.0, axis=-1))
+            self._add_cells(np.unique(keys[is_new]), in_use=cells[~is_new])
             cells = self._keys.searchsorted(keys)
         return cells[: len(server)], cells[len(server) :]
+
+    def _add_cells(self, new_keys: Indices, in_use: Indices) -> None:
+        """Add empty cells with these keys, and drop the cells that have faded and are not `in_use`."""
+        is_kept = self._memories[:, Sum.REQUESTS].max(axis=0) > WEIGHT_MIN
+        is_kept[in_use] = True
+        kept = np.flatnonzero(is_kept)
+        keys = np.concatenate([self._keys[kept], new_keys])
+        order = keys.argsort(kind="stable")
+        if kept.size:
+            memories = self._memories.take(kept.take(order, mode="clip"), axis=-1, mode="wrap")
+            memories[..., np.flatnonzero(order >= len(kept))] = 0.0
+        else:
+            memories = np.zeros((*self._memories.shape[:-1], len(keys)))
+        self._arrange(keys[order], memories)
 
     def _arrange(self, keys: Indices, memories: Floats) -> None:
         is_first = np.diff(keys >> _BITS, prepend=-1) > 0
         self._keys = keys
         self._memories = np.ascontiguousarray(memories)
-        self._server = keys % (1 << _BITS)
+        self._server = keys & ((1 << _BITS) - 1)
         self._route = is_first.cumsum() - 1
         self._route_starts = is_first.nonzero()[0]
+
+
+def _without_failures(sums: Floats, pairs: Bools) -> Floats:
+    """Return the sums of an interval without the failed requests of these pairs."""
+    if not pairs.any():
+        return sums
+    sums = sums.copy()
+    sums[Sum.REQUESTS, pairs] = np.maximum(sums[Sum.REQUESTS, pairs] - sums[FAILURES, pairs].sum(axis=0), 0.0)
+    sums[FAILURES, pairs] = 0.0
+    return sums
 
 
 def _levels(durations: Floats) -> Floats:

@@ -33,6 +33,11 @@ def response_times(own_ms: float, peers_ms: float) -> str:
     return f"response time {own_ms:.0f} ms, peers {peers_ms:.0f} ms"
 
 
+def stops_text(stop_s: float) -> str:
+    """Describe a server that keeps stopping for so long."""
+    return f"it stops answering again and again, for about {stop_s:.0f} s each time"
+
+
 def problems_of(signals: Iterable[str]) -> set[str]:
     """What the signals with these names show. Metrics and counters may both show the same problem."""
     return {name.removesuffix(AT_BALANCER) for name in signals}

@@ -10,10 +10,8 @@ from dataclasses import replace
 
 import numpy as np
 
-from metrics.excuses import Excuse, excused_of_all
 from metrics.fleet.activity import WINDOWS_S
 from metrics.fleet.detector.early_signs import early_signs
-from metrics.fleet.detector.proofs import excess_of_fault
 from metrics.fleet.detector.signals import (
     ERRORS,
     ERRORS_WORSE_BY,
@@ -32,16 +30,15 @@ from metrics.fleet.logged.servers import LoggedServers
 from metrics.fleet.logged.suspects import Suspect, suspects
 from metrics.fleet.positions import previous_positions, rearranged
 from metrics.fleet.recent_readings import RecentReadings
-from metrics.fleet.requests.faults import ALL_ROUTES, Fault, FaultKind
+from metrics.fleet.requests.faults import ALL_ROUTES, SLOW_WORSE_BY, Fault, FaultKind
 from metrics.fleet.requests.model import RequestModel
 from metrics.fleet.requests.table import Bools, Integers, Requests
 from metrics.fleet.statistics import sum_of_others
 from metrics.fleet.trials import LONGEST_WINDOWS
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
-from metrics.observation import Counts, Floats, PerNode, ProvenFaults, RequestCounts, Traffic
+from metrics.observation import Floats, PerNode, ProvenFaults, RequestCounts, Traffic
 
 SLOW_REQUESTS = "slow requests"  # the name of a signal
-SLOW_WORSE_BY = 0.1
 TAKEN_OVER = 0.75  # share of a group's requests
 
 _SIGNALS = {
@@ -124,8 +121,7 @@ class LogJudge:
     @property
     def up_s(self) -> Floats:
         """float64[N], the time since each server's latest restart that shows in the log, s; or infinite."""
-        restarted_s = self._model.latest.restarted_s
-        return np.where(restarted_s > 0.0, self._at_s - restarted_s, np.inf)
+        return self._model.pauses.starts.up_s
 
     def interrupt(self) -> None:
         """Note that so many lines are missing that the others are no evidence."""
@@ -178,14 +174,13 @@ class LogJudge:
         proven = np.zeros((5, servers))
         if (own := counts.proven) is not None:
             proven[:] = np.where(by_model, 0.0, [own.excess, own.bad, own.share, own.peers_share, own.age_s])
-        worse_by, texts = np.broadcast_to(counts.worse_by, servers), dict[int, str]()
+        texts: dict[int, str] = {}
         for fault in self._faults:
             server = fault.server
             is_valid = fault.until_s > self._at_s - valid_s[server] and server not in texts
             if is_valid and _SIGNALS.get(fault.kind, REJECTED) == counts.name:
-                excess = excess_of_fault(fault.share - fault.peers_share, worse_by[server])
                 age_s = min(self._at_s - fault.since_s, valid_s[server])
-                proven[:, server] = excess, fault.bad, fault.share, fault.peers_share, age_s
+                proven[:, server] = fault.excess, fault.bad, fault.share, fault.peers_share, age_s
                 texts[server] = fault.text("" if fault.route == ALL_ROUTES else route_name(fault.route))
         # A server with a part of its requests must show that it is healthy, which takes more than a lack of proof.
         suspicion = np.where(self._servers.partly, 1.0, self._model.detector.suspicion())
@@ -218,14 +213,13 @@ class LogJudge:
         slower = self._model.detector.recent_lags.slower(*means_ms)
         return {server: response_times(*means_ms[:, server]) for server in slower}
 
-    def excuses(self, counts: Counts) -> Mapping[int, Excuse]:
-        """Why some servers may have no fault, although the model has proven one. `counts` has their starts."""
-        model = self._model
-        model.detector.note_starts(counts.up_s, counts.warm_up_s, self._servers.serving)
-        excuses: dict[int, list[Excuse | None]] = {}
-        for fault in (*self.hangs.faults.values(), *model.faults()):
-            excuses.setdefault(fault.server, []).append(fault.excuse)
-        return excused_of_all(excuses)
+    def note_starts(self, up_s: Floats | None, warm_up_s: PerNode) -> PerNode:
+        """Note each server's uptime, as in `Counts`; returns the warm-up that its latest start gives it."""
+        return self._model.detector.note_starts(up_s, warm_up_s, self._servers.serving)
+
+    def faults(self) -> list[Fault]:
+        """Return the faults that show now, each with its excuse."""
+        return [*self.hangs.faults.values(), *self._model.faults()]
 
     def _follow(self, servers: LoggedServers) -> None:
         """Follow servers that came, went, or were taken out of service."""
@@ -241,6 +235,7 @@ class LogJudge:
         # What was found to be a fault is no excuse, also if it began before this process did.
         self._model.detector.expect_alike(servers.isolated | servers.partly)
         self._model.acquit(np.flatnonzero(was_serving != servers.serving))
+        self._model.pauses.starts.explain_pause(~servers.serving | servers.partly)
         self._servers = servers
 
     def _without_single_clients(self, counts: RequestCounts) -> RequestCounts:

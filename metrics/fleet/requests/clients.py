@@ -1,11 +1,24 @@
 """Finds the bad requests that a single client may have caused, so that no client decides what happens to a server."""
 
+from collections import Counter
+
 import numpy as np
 
+from metrics.fleet.detector.common_failures import FAILED_MIN, FAILED_SHARE, fails_everywhere
 from metrics.fleet.detector.interval import Symptom
 from metrics.fleet.detector.server_state import ServerState
 from metrics.fleet.requests.latest import LatestRequests
-from metrics.fleet.requests.table import NETWORK_BITS, UNKNOWN_CLIENT, Bools, Indices, Integers, Requests, stable_order
+from metrics.fleet.requests.table import (
+    NETWORK_BITS,
+    UNKNOWN_CLIENT,
+    Bools,
+    Indices,
+    Integers,
+    Requests,
+    run_starts,
+    shifted,
+    stable_order,
+)
 
 PROXY_SHARE = 0.25  # of the peers' requests, from which a client stands for many, like a proxy or a load test
 PROXY_SAMPLE = 16  # requests of each peer that show this
@@ -30,18 +43,58 @@ class RepeatedClients(ServerState):
         key = key[order]
         server = requests.server[rows]
         client = requests.client[rows]
-        cells = (symptom[rows], requests.server[rows])
-        is_first = np.diff(key, prepend=-1) > 0
-        is_last = np.diff(key, append=-1) != 0
-        previous = np.where(is_first, self._clients[0][cells], np.roll(client, 1))
-        earlier = np.where(is_first, self._clients[1][cells], np.roll(previous, 1))
-        self._clients[:, cells[0][is_last], server[is_last]] = client[is_last], previous[is_last]
+        first = run_starts(key)
+        last = np.append(first, len(key))[1:] - 1
+        cells = (symptom[rows[first]], server[first])
+        previous = shifted(client, first, self._clients[0][cells])
+        earlier = shifted(previous, first, self._clients[1][cells])
+        self._clients[0][cells] = client[last]
+        self._clients[1][cells] = previous[last]
         for bits in (-1, NETWORK_BITS):
             sender = client & bits
             is_same = ((sender == previous & bits) | (sender == earlier & bits)) & (sender != UNKNOWN_CLIENT)
             if (same := np.flatnonzero(is_same)).size:
-                is_repeated[rows[same]] |= ~_is_proxy(sender[same], server[same], group, latest, bits)
+                runs = run_starts(sender[same], server[same])  # behind a proxy, a server has a single run
+                is_proxy = _is_proxy(sender[same[runs]], server[same[runs]], group, latest, bits)
+                if not is_proxy.all():
+                    is_repeated[rows[same]] |= ~is_proxy.repeat(np.diff(runs, append=len(same)))
         return is_repeated
+
+
+def common_failures(requests: Requests, failed: Indices, group: Indices, latest: LatestRequests) -> Indices:
+    """Of the rows with `failed` requests, return those of the clients or networks that fail at all servers."""
+    if not failed.size:
+        return failed
+    has_failed = latest.has_failed()
+    failures = has_failed.sum(axis=0)
+    failed_group = group[requests.server[failed]]
+    may_be_common = (np.bincount(group, failures) >= FAILED_MIN) & (np.bincount(group, failures > 0) > 1)
+    is_common = np.zeros(len(failed), np.bool_)
+    for number in set(failed_group[may_be_common[failed_group]].tolist()):
+        servers = np.flatnonzero(group == number)
+        place, server = latest.is_filled()[:, servers].nonzero()
+        sample = place, servers[server]
+        for bits in (-1, NETWORK_BITS):
+            for sender in _failing_senders(latest.client[sample] & bits, server, has_failed[sample]):
+                is_common |= (failed_group == number) & (requests.client[failed] & bits == sender)
+    return failed[is_common]
+
+
+def _failing_senders(sender: Integers, server: Indices, has_failed: Bools) -> list[int]:
+    """Return the senders that fail at all servers, by a sample of the requests of one group."""
+    candidates = [
+        candidate
+        for candidate, failures in Counter(sender[has_failed].tolist()).items()
+        if failures >= FAILED_MIN and failures >= FAILED_SHARE * np.count_nonzero(sender == candidate)
+    ]
+    if not candidates:
+        return []
+    senders, cause = np.unique(sender, return_inverse=True)
+    servers = int(server.max()) + 1
+    pairs, pair, counts = np.unique(cause * servers + server, return_inverse=True, return_counts=True)
+    failed = np.bincount(pair[has_failed], minlength=len(pairs)).astype(np.float64)
+    is_common = fails_everywhere(pairs // servers, np.zeros(len(senders), np.intp), failed, 1.0 * counts)
+    return list(senders[is_common & (senders != UNKNOWN_CLIENT)].tolist())
 
 
 def _is_proxy(sender: Integers, server: Integers, group: Indices, latest: LatestRequests, bits: int) -> Bools:

@@ -9,11 +9,14 @@ from enum import StrEnum
 from metrics.excuses import Excuse
 from metrics.fleet.detector.hypotheses import LATE_TIMES, SLOW_TIMES
 from metrics.fleet.detector.interval import NO_ROUTE, Symptom
+from metrics.fleet.detector.proofs import excess_of_fault
+from metrics.fleet.detector.signals import ERRORS_WORSE_BY, REJECTED, REJECTED_WORSE_BY, SLOW, signal_of, stops_text
 from metrics.fleet.requests.table import Answer
 from metrics.number_text import percent, quantity
 from metrics.time_text import duration
 
 ALL_ROUTES = NO_ROUTE
+SLOW_WORSE_BY = 0.1  # of a server's requests may be slow, beyond the share of its peers
 
 
 class FaultKind(StrEnum):
@@ -34,6 +37,11 @@ class FaultKind(StrEnum):
     def is_slowness(self) -> bool:
         """Whether a server that has just started may show this without a fault."""
         return self in (FaultKind.SLOW, FaultKind.SLOW_TAIL)
+
+    @property
+    def signal(self) -> str:
+        """The kind of signal that shows it."""
+        return _SIGNALS[self]
 
     @property
     def meaning(self) -> str:
@@ -58,6 +66,8 @@ KINDS = {
     Symptom.REFUSED: FaultKind.ERRORS,
     Symptom.LATE: FaultKind.SLOW_TAIL,
 }
+_SIGNALS = {kind: signal_of(symptom) for symptom, kind in KINDS.items()}
+_WORSE_BY = {SLOW: SLOW_WORSE_BY, REJECTED: REJECTED_WORSE_BY}
 BAD_ANSWERS = {
     Answer.ERROR: FaultKind.ERRORS,
     Answer.NOT_FOUND: FaultKind.NOT_FOUND,
@@ -82,8 +92,7 @@ class Fault:
         took_ms, peers_ms: the median duration, for a slow tail that of the slow requests; NaN if it is unknown.
         route: the route that has nearly all bad requests, to which shares and durations then refer; or `ALL_ROUTES`.
         excuse: why the server differs from its peers although it has not changed; None if it has.
-        restarted_s: the server's latest restart before the fault; minus infinity without one.
-        severe_s: the latest time at which it was slower than a cold cache explains; minus infinity if it never was.
+        stop_s: the usual length of the server's stops, if these are the fault; else 0.
     """
 
     server: int
@@ -99,8 +108,13 @@ class Fault:
     peers_ms: float = math.nan
     route: int = ALL_ROUTES
     excuse: Excuse | None = None
-    restarted_s: float = -math.inf
-    severe_s: float = -math.inf
+    stop_s: float = 0.0
+
+    @property
+    def excess(self) -> float:
+        """How far the server is beyond what its signal tolerates; 1 is critical."""
+        surplus = 1.0 if self.kind is FaultKind.SILENT else self.share - self.peers_share
+        return float(excess_of_fault(surplus, _WORSE_BY.get(self.kind.signal, ERRORS_WORSE_BY)))
 
     def slow_above(self) -> str | None:
         """What the bad requests took longer than; None if the fault is no slowness."""
@@ -112,6 +126,8 @@ class Fault:
         where = f" for {route_name}" if route_name and self.route != ALL_ROUTES else ""
         if self.kind is FaultKind.SILENT:
             return f"no answer for {duration(self.until_s - self.since_s)}, while its peers answered"
+        if self.stop_s:
+            return f"{stops_text(self.stop_s)}: {percent(self.share)} of requests waited"
         own = milliseconds(self.took_ms)
         peers = milliseconds(self.peers_ms)
         if self.kind is FaultKind.SLOW:

@@ -4,10 +4,11 @@ import math
 
 import numpy as np
 
+from metrics.fleet.detector.common_failures import FAILURES
 from metrics.fleet.detector.interval import Symptom
 from metrics.fleet.detector.server_state import ServerState
 from metrics.fleet.requests.faults import ALL_ROUTES, KINDS, Fault
-from metrics.fleet.requests.table import Bools, Indices, Integers, Requests, stable_order
+from metrics.fleet.requests.table import Bools, ByServer, Indices, Integers, Requests
 from metrics.observation import Floats
 
 KEPT = 64  # requests of each server
@@ -23,43 +24,38 @@ class LatestRequests(ServerState):
     Attributes:
         count: intp[N], of all requests so far.
         last_s: float64[N], the time of the latest one.
-        restarted_s: float64[N], the latest restart, as set by the caller; 0 without one.
         client: that of each request.
     """
 
     def __init__(self) -> None:
         self.count = np.zeros(0, np.intp)
         self.last_s = np.zeros(0)
-        self.restarted_s = np.zeros(0)
         self.client, self._route, self._symptoms = np.zeros((3, KEPT, 0), np.int64)
         self._at_s, self._took_ms = np.zeros((2, KEPT, 0))
 
-    def add(self, requests: Requests, symptoms: Integers) -> None:
+    def add(self, requests: Requests, by_server: ByServer, symptoms: Integers) -> None:
         """Take in requests, the oldest first. `symptoms` has a bit for each `Symptom` of a request."""
-        counts = np.bincount(requests.server, minlength=len(self.count))
-        order = stable_order(requests.server)
-        server = requests.server[order]
-        later = counts.cumsum()[server] - 1 - np.arange(len(order))  # of the same server
-        self.count = self.count + counts
-        is_kept = later < KEPT
-        rows = order[is_kept]
-        server = server[is_kept]
-        later = later[is_kept]
-        cells = (self.count[server] - 1 - later) % KEPT, server
-        self.client[cells] = requests.client[rows]
-        self._route[cells] = requests.route[rows]
-        self._at_s[cells] = requests.at_s[rows]
-        self._took_ms[cells] = requests.took_ms[rows]
-        self._symptoms[cells] = symptoms[rows]
-        self.last_s[server[later == 0]] = requests.at_s[rows[later == 0]]
+        later = by_server.ends[by_server.server] - np.arange(1, len(requests) + 1)  # requests of the same server
+        kept = np.flatnonzero(later < KEPT)
+        rows = by_server.order[kept]
+        server = by_server.server[kept]
+        self.count = self.count + by_server.counts
+        cells = (self.count[server] - 1 - later[kept]) % KEPT * len(self.count) + server
+        self.client.put(cells, requests.client[rows])
+        self._route.put(cells, requests.route[rows])
+        self._at_s.put(cells, requests.at_s[rows])
+        self._took_ms.put(cells, requests.took_ms[rows])
+        self._symptoms.put(cells, symptoms[rows])
+        has_requests = by_server.counts > 0
+        self.last_s[has_requests] = requests.at_s[by_server.order[by_server.ends[has_requests] - 1]]
 
     def overdue(self, at_s: float, servers: Bools, group: Indices) -> Bools:
         """Which of these servers have not answered for much longer than ever lately, bool[N]."""
         is_overdue = servers & (self.count > KNOWN_REQUESTS) & (at_s - self.last_s >= 1.0)
         if not (silent := np.flatnonzero(is_overdue)).size:
             return is_overdue
-        times_s = np.sort(np.where(self._is_filled()[:, silent], self._at_s[:, silent], np.nan), axis=0)
-        longest_s = np.fmax.reduce([*np.diff(times_s, axis=0), *self._took_ms[:, silent] / 1000.0])
+        times_s = np.sort(np.where(self.is_filled()[:, silent], self._at_s[:, silent], np.nan), axis=0)
+        longest_s = np.fmax.reduce(np.concatenate([times_s[1:] - times_s[:-1], self._took_ms[:, silent] / 1000.0]))
         is_overdue[silent] = at_s - self.last_s[silent] > OVERDUE_TIMES * longest_s
         for server in np.flatnonzero(is_overdue).tolist():
             # A few clients that stay with one server may just have left.
@@ -70,12 +66,15 @@ class LatestRequests(ServerState):
 
     def described(self, server: int, symptom: Symptom, since_s: float, group: Indices) -> Fault:
         """A fault that shows in the latest requests of a server, compared with those of its peers in that time."""
-        is_filled = self._is_filled()
+        is_filled = self.is_filled()
         is_bad = self._symptoms >> symptom & 1 == 1
         is_own = is_filled & (np.arange(len(group)) == server)
         is_peers = is_filled & (group == group[server]) & ~is_own
         is_own, is_peers = (_within(rows, self._at_s >= since_s) for rows in (is_own, is_peers))
         route = _main_route(self._route[is_own], is_bad[is_own])
+        on_route = is_peers & (self._route == route)
+        if symptom < FAILURES.stop and 2 * np.count_nonzero(on_route & is_bad) > np.count_nonzero(on_route):
+            route = ALL_ROUTES  # it fails at the peers too
         if route != ALL_ROUTES:
             is_own, is_peers = (_within(rows, self._route == route) for rows in (is_own, is_peers))
         share, peers_share = (float(is_bad[rows].sum() / max(rows.sum(), 1)) for rows in (is_own, is_peers))
@@ -85,7 +84,12 @@ class LatestRequests(ServerState):
         at_s = float(self.last_s[server])
         return Fault(server, KINDS[symptom], since_s, at_s, at_s, 0, 0, share, peers_share, took_ms, peers_ms, route)
 
-    def _is_filled(self) -> Bools:
+    def has_failed(self) -> Bools:
+        """bool[KEPT, N], the requests that have failed or were given up."""
+        return (self._symptoms & ((1 << FAILURES.stop) - 1)) > 0
+
+    def is_filled(self) -> Bools:
+        """bool[KEPT, N], the places that have a request."""
         return np.asarray(np.arange(KEPT)[:, None] < self.count)
 
 

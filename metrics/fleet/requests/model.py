@@ -8,15 +8,17 @@ from typing import NamedTuple
 
 import numpy as np
 
+from metrics.excuses import Excuse
+from metrics.fleet.detector.common_failures import FAILURES
 from metrics.fleet.detector.detector import Detector
 from metrics.fleet.detector.hypotheses import LATE_TIMES, SLOW_TIMES, STUCK_TIMES
 from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
 from metrics.fleet.detector.scores import AGAINST_PEERS, PROOF_NATS
-from metrics.fleet.detector.starts import PAUSE_S, REFUSED_MIN
-from metrics.fleet.requests.clients import RepeatedClients
+from metrics.fleet.requests.clients import RepeatedClients, common_failures
 from metrics.fleet.requests.faults import KINDS, Fault, FaultKind
 from metrics.fleet.requests.latest import LatestRequests
-from metrics.fleet.requests.table import NO_ANSWER, Answer, Bools, Indices, Integers, Requests, answers_of
+from metrics.fleet.requests.pauses import Pauses
+from metrics.fleet.requests.table import NO_ANSWER, Answer, Bools, ByServer, Indices, Integers, Requests, answers_of
 from metrics.observation import Floats, PerNode
 
 CLEARLY_SLOW_TIMES = 2.5  # the peers' usual duration, which few of their own requests exceed
@@ -26,6 +28,7 @@ WAITED = 0.5  # part of a silence for which the next request must have waited, o
 # Requests still show a fault if their share of bad ones exceeds this multiple of the peers', plus that.
 SHOWING_TIMES, SHOWING_MORE = 1.4, 0.025
 
+_PAIRS_PER_REQUEST_MAX = 16  # up to which a table of all possible pairs is quicker than sorting
 _GOOD = -1
 _SYMPTOMS = np.full(len(Answer), _GOOD, np.int8)
 _SYMPTOMS[Answer.REDIRECT : Answer.REJECTED + 1] = range(Symptom.REDIRECTS, Symptom.REJECTED + 1)
@@ -48,6 +51,7 @@ class RequestModel:
         detector: has the scores.
         group: intp[N], equal for peers.
         latest: a sample of each server's requests.
+        pauses: notices the starts and stops of servers.
         was_slow: for each request of the latest interval, whether it took clearly longer than the peers' do.
         repeated: the rows of its bad requests that a single client may have caused.
     """
@@ -57,6 +61,7 @@ class RequestModel:
         self.latest = LatestRequests()
         self.was_slow: Bools = np.zeros(0, np.bool_)
         self.repeated: Indices = np.zeros(0, np.intp)
+        self.pauses = Pauses()
         self._clients = RepeatedClients()
         self.group: Indices = np.zeros(0, np.intp)
         self.at_s = 0.0
@@ -65,13 +70,15 @@ class RequestModel:
     def copy(self) -> RequestModel:
         """A model that goes on from here by itself."""
         other = copy.copy(self)
-        vars(other).update({name: vars(self)[name].copy() for name in ("detector", "latest", "_clients", "_open")})
+        vars(other).update(
+            {name: vars(self)[name].copy() for name in ("detector", "latest", "pauses", "_clients", "_open")}
+        )
         return other
 
     def follow(self, group: Integers) -> None:
         """Make room for the further servers of a past log; those with equal numbers are peers."""
         self.group = np.array(group, np.intp)
-        for part in (self.detector, self.latest, self._clients):
+        for part in (self.detector, self.latest, self.pauses, self._clients):
             part.resize(len(group))
 
     def rearrange(self, positions: Indices, group: Integers) -> None:
@@ -79,6 +86,7 @@ class RequestModel:
         self.group = np.array(group, np.intp)
         self.detector.regroup(positions, self.group, service_of=self.group)
         self.latest.rearrange(positions)
+        self.pauses.rearrange(positions)
         self._clients.rearrange(positions)
         moved = {old: new for new, old in enumerate(positions.tolist())}
         self._open = {
@@ -94,11 +102,7 @@ class RequestModel:
 
         `tolerated_ms` is a difference in duration that never counts, and `weights` are those at the balancer.
         """
-        pairs, pair = np.unique(
-            (requests.server.astype(np.int64) << 32) + requests.route - NO_ROUTE, return_inverse=True
-        )
-        server = pairs >> 32
-        route = pairs % (1 << 32) + NO_ROUTE
+        server, route, pair = _pairs(requests)
         symptom, took_ms = _symptoms_and_durations(requests)
         peers_ms, usual_ms = self.detector.usual_durations(self.group, server, route)
         peers_ms = peers_ms[pair]
@@ -111,38 +115,56 @@ class RequestModel:
         symptom[is_late] = Symptom.LATE
         symptoms = (1 << symptom.astype(np.int16) + 1) >> 1 | is_slow << np.int16(Symptom.SLOW)  # a bit for each
         self.at_s = to_s
-        self.latest.add(requests, symptoms)
+        by_server = ByServer.of(requests, len(self.group))
+        self.latest.add(requests, by_server, symptoms)
 
         # A client's very long requests must not hide among the many that are a little slow.
         by_peers = np.where(took_ms > LATE_TIMES * peers_ms, np.int8(Symptom.LATE), symptom)
-        repeated = np.flatnonzero(self._clients.among(requests, by_peers, self.group, self.latest))
-        sums = _sums(pair, symptom, took_ms, len(pairs))
-        evidence = sums - _sums(pair[repeated], symptom[repeated], took_ms[repeated], len(pairs))
-        self.repeated = repeated
-        self._note_refusals(requests, symptom, np.bincount(server, evidence[Symptom.REFUSED]) >= REFUSED_MIN)
+        is_repeated = self._clients.among(requests, by_peers, self.group, self.latest)
+        failed = np.flatnonzero((symptom > _GOOD) & (symptom < FAILURES.stop))
+        common = common_failures(requests, failed, self.group, self.latest)
+        is_repeated[common] = True
+        self.repeated = np.flatnonzero(is_repeated)
+        sums = _sums(pair, symptom, took_ms, len(server))
+
+        def without(rows: Indices) -> Floats:
+            return sums - _sums(pair[rows], symptom[rows], took_ms[rows], len(server)) if rows.size else sums
+
+        stops = self.pauses.add(from_s, to_s, requests, by_server, self.group, is_late & ~is_repeated)
+        self.pauses.note_refusals(to_s, requests, by_server, (symptom == Symptom.REFUSED) & ~is_repeated)
         weights = np.where(self.latest.count > 0, weights, 0.0)
-        is_silent = (np.bincount(server, minlength=len(self.group)) == 0) & (weights > 0.0)
-        is_overdue = self.latest.overdue(to_s, is_silent, self.group)
-        is_stuck = took_ms > STUCK_TIMES * usual_ms
-        is_stuck[repeated] = False
-        stuck = np.bincount(requests.server[is_stuck], minlength=len(self.group)).astype(np.float64)
-        interval = Interval(to_s - from_s, self.group, server, route, sums, evidence, knows_clients=True, stuck=stuck)
+        is_stuck = (took_ms > STUCK_TIMES * usual_ms) & ~is_repeated
         scores_before = self.detector.scores.nats[AGAINST_PEERS].copy()
         self.detector.add(
-            interval._replace(unit_s=0.001, tolerated=tolerated_ms, weights=weights, is_overdue=is_overdue)
+            Interval(
+                seconds=to_s - from_s,
+                group=self.group,
+                server=server,
+                route=route,
+                sums=without(common),
+                evidence=without(self.repeated),
+                knows_clients=True,
+                unit_s=0.001,
+                tolerated=tolerated_ms,
+                weights=weights,
+                is_overdue=self.latest.overdue(to_s, (by_server.counts == 0) & (weights > 0.0), self.group),
+                stuck=np.bincount(requests.server[is_stuck], minlength=len(self.group)).astype(np.float64),
+                stops=stops,
+            )
         )
-        return self._follow_faults(
-            requests, symptoms, np.maximum(scores_before, self.detector.scores.nats[AGAINST_PEERS])
-        )
+        scores = np.maximum(scores_before, self.detector.scores.nats[AGAINST_PEERS])
+        return self._follow_faults(requests, by_server, symptoms, scores)
 
     def faults(self) -> list[Fault]:
         """The faults that the latest requests still show, the one that was proven first in front."""
-        is_showing = self.detector.is_showing()
-        symptoms = self.detector.hypotheses.symptom
+        if not self._open:
+            return []
+        rows, servers = self.detector.is_showing().nonzero()
+        showing = set(zip(servers.tolist(), self.detector.hypotheses.symptom[rows].tolist(), strict=True))
         return [
-            replace(own.fault, excuse=self.detector.excuse(server, symptom))
-            for (server, symptom), own in self._open.items()
-            if symptom is not Symptom.SILENT and is_showing[symptoms == symptom, server].any()
+            _with_excuse(state.fault, self.detector.excuse(server, symptom))
+            for (server, symptom), state in self._open.items()
+            if symptom is not Symptom.SILENT and (server, symptom) in showing
         ]
 
     def open_faults(self) -> list[Fault]:
@@ -161,7 +183,10 @@ class RequestModel:
         proof = self.detector.proof(hypothesis, server)
         fault = self.latest.described(server, symptom, self.at_s - proof.age_s, self.group)
         excuse = self.detector.excuse(server, symptom)
-        fault = replace(fault, restarted_s=float(self.latest.restarted_s[server]) or -np.inf)
+        if self.detector.hypotheses.by_stops[hypothesis]:
+            share, peers_share = proof.shares
+            stop_s = self.detector.stops.usual_s(server)
+            fault = replace(fault, share=share, peers_share=peers_share, route=NO_ROUTE, stop_s=stop_s)
         return replace(fault, requests=round(proof.requests), bad=round(proof.bad), excuse=excuse)
 
     def acquit(self, servers: Indices) -> None:
@@ -172,15 +197,9 @@ class RequestModel:
             self.latest.forget(servers)
             self._clients.forget(servers)
 
-    def _note_refusals(self, requests: Requests, symptom: Integers, servers: Bools) -> None:
-        """Note a restart of those of these servers that have refused several requests in a row."""
-        for server in np.flatnonzero(servers).tolist():
-            rows = np.flatnonzero(requests.server == server)
-            in_a_row = np.convolve(symptom[rows] == Symptom.REFUSED, np.ones(REFUSED_MIN), "valid") == REFUSED_MIN
-            if in_a_row.any():
-                self.latest.restarted_s[server] = requests.at_s[rows[in_a_row.nonzero()[0][-1]]]
-
-    def _follow_faults(self, requests: Requests, symptoms: Integers, scores: Floats) -> list[Fault]:
+    def _follow_faults(
+        self, requests: Requests, by_server: ByServer, symptoms: Integers, scores: Floats
+    ) -> list[Fault]:
         """Begin, extend and end faults by the requests of the latest interval.
 
         `scores` is float64[H, N], the highest in it. A fault only goes on while its score would prove it anew: with few
@@ -194,7 +213,7 @@ class RequestModel:
         }
         for key in [*self._open, *sorted(proven.keys() - self._open.keys())]:
             server, symptom = key
-            own = np.flatnonzero(requests.server == server)
+            own = by_server.rows(server)
             if key not in self._open:
                 state = _OpenFault(self.attempt(server, proven[key]))
             elif symptom is Symptom.SILENT:
@@ -206,16 +225,31 @@ class RequestModel:
                 state = _extended(self._open[key], requests.at_s[own], symptoms[own] >> symptom & 1, goes_on=goes_on)
             if key in proven:
                 excuse = detector.excuse(server, symptom) if state.fault.excuse else None
-                severe_s = state.fault.severe_s if detector.recent_lags.is_like_cold_cache()[server] else self.at_s
-                self._open[key] = state._replace(fault=replace(state.fault, excuse=excuse, severe_s=severe_s))
+                self._open[key] = state._replace(fault=_with_excuse(state.fault, excuse))
                 continue
             del self._open[key]
             waited_s = requests.took_ms[own[0]] / 1000.0 if own.size else 0.0
             if symptom is not Symptom.SILENT or waited_s >= WAITED * (state.fault.until_s - state.fault.since_s):
                 ended.append(state.fault)
-            elif state.fault.until_s - state.fault.since_s >= PAUSE_S:
-                self.latest.restarted_s[server] = state.fault.until_s
         return ended
+
+
+def _with_excuse(fault: Fault, excuse: Excuse | None) -> Fault:
+    return fault if fault.excuse is excuse else replace(fault, excuse=excuse)
+
+
+def _pairs(requests: Requests) -> tuple[Indices, Indices, Indices]:
+    """Return the server and the route of each pair of these that has requests, and the pair of each request."""
+    routes = int(requests.route.max(initial=0)) + 1 - NO_ROUTE
+    keys = requests.server.astype(np.intp) * routes + (requests.route - NO_ROUTE)
+    if keys.max(initial=0) < _PAIRS_PER_REQUEST_MAX * len(keys):
+        table = np.bincount(keys)
+        pairs = np.flatnonzero(table > 0)
+        table[pairs] = np.arange(len(pairs))
+        pair = table[keys]
+    else:
+        pairs, pair = np.unique(keys, return_inverse=True)
+    return pairs // routes, pairs % routes + NO_ROUTE, pair
 
 
 def _symptoms_and_durations(requests: Requests) -> tuple[Integers, Floats]:

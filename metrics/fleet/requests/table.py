@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, fields, replace
 from enum import IntEnum
-from typing import Any, Self
+from typing import Any, NamedTuple, Self
 
 import numpy as np
 from numpy.typing import NDArray
@@ -115,10 +115,42 @@ class Requests(Columns):
         return slice(None) if is_sorted else np.argsort(self.at_s, kind="stable")
 
 
+class ByServer(NamedTuple):
+    """The rows of some requests, sorted by server; those of one server keep their order.
+
+    Attributes:
+        order, server: the row and the server at each place.
+        counts, ends: intp[N], the number of each server's rows, and the place after its last one.
+    """
+
+    order: Indices
+    server: Indices
+    counts: Indices
+    ends: Indices
+
+    @classmethod
+    def of(cls, requests: Requests, servers: int) -> ByServer:
+        """Sort the requests of so many servers."""
+        counts = np.bincount(requests.server, minlength=servers)
+        return cls(stable_order(requests.server), np.arange(servers).repeat(counts), counts, counts.cumsum())
+
+    def rows(self, server: int) -> Indices:
+        """Return the rows of one server."""
+        return self.order[self.ends[server] - self.counts[server] : self.ends[server]]
+
+
 def stable_order(numbers: Integers) -> Indices:
     """The order that sorts numbers from 0 on, and keeps equal ones in their order."""
     smallest = np.min_scalar_type(numbers.max(initial=0))  # numpy sorts up to two bytes in a pass for each
     return np.argsort(numbers.astype(smallest, copy=False), kind="stable")
+
+
+def shifted(values: NDArray[Any], first: Indices, before_first: NDArray[Any]) -> NDArray[Any]:
+    """Return the value before each one in its run. The runs begin at `first`, and follow the values `before_first`."""
+    previous = np.empty_like(values)
+    previous[1:] = values[:-1]
+    previous[first] = before_first
+    return previous
 
 
 def run_starts(*columns: NDArray[Any]) -> Indices:

@@ -25,7 +25,7 @@ from metrics.fleet.histograms import Histograms
 from metrics.fleet.model import TRIAL_NATS, accumulated
 from metrics.fleet.scraped.scrapes import Scrapes, Standing
 from metrics.fleet.statistics import TINY, group_sizes
-from metrics.observation import Bools, Floats, Indices, NodeId
+from metrics.observation import Bools, Floats, Indices, NodeId, PerNode
 
 MACHINE_TIMES = 5.0  # the peers' duration, which a slower machine stays below
 CACHE_WAIT_S = 300.0  # for which slowness on only some routes may be a cache that fills
@@ -87,6 +87,7 @@ class Examination:
     Attributes:
         detector: judges the servers on all routes together.
         totals: float64[ROWS, N], the sums of the latest interval.
+        warm_up_s: the warm-up that its latest start gives each server; infinite unless slowness is examined.
     """
 
     def __init__(self, kind: Symptom, nodes: Sequence[NodeId], group: Indices, seconds: float) -> None:
@@ -94,6 +95,7 @@ class Examination:
         self.detector = _ConfirmingDetector([kind, *_SHOWN_BY.get(kind, ())])
         self.detector.regroup(np.full(len(nodes), -1), group, group)
         self.totals = np.zeros((ROWS, len(nodes)))
+        self.warm_up_s: PerNode = np.inf
         self._of_routes = _ConfirmingDetector(_ON_A_ROUTE.get(kind, ())[1:])
         self._numbers = {node: number for number, node in enumerate(nodes)}
         self._routes: dict[str, int] = {}
@@ -198,7 +200,8 @@ class Examination:
     def _note_starts(self, standing: Standing) -> Bools:
         """Return bool[N], the servers that warm up."""
         self._has_warm_up = standing.warm_up_s > 0.0
-        warms_up = self.detector.note_starts(standing.up_s, standing.warm_up_s, standing.is_active)
+        self.warm_up_s = self.detector.note_starts(standing.up_s, standing.warm_up_s, standing.is_active)
+        warms_up = self.detector.warm_ups.is_warming_up
         if warms_up.any():
             self.detector.acquit(warms_up)
             self._of_routes.acquit(warms_up[self._server])
@@ -215,6 +218,17 @@ class Examination:
         sums[Symptom.SLOW, places] = (requests * (durations_s > SLOW_TIMES * peers_s[:, None])).sum(axis=1)
         for late, times in ((Symptom.LATE, LATE_TIMES), (_STUCK, STUCK_TIMES)):
             sums[late, places] = histograms.longer_than(np.maximum(times * usual_s, usual_s + tolerated_s[places]))
+        if self.detector.warm_ups.is_warming_up.any():
+            self._follow_warm_ups(sums[:, places], peers_s, usual_s)
+
+    def _follow_warm_ups(self, sums: Floats, peers_s: Floats, usual_s: Floats) -> None:
+        """Note how slow the servers are that warm up, since their requests are kept from the detector."""
+        warm_ups = self.detector.warm_ups
+        server = self._server[self._places]
+        lags = sums[Sum.LOG_DURATION] - sums[Sum.TIMED] * np.log([peers_s, usual_s])
+        is_known = warm_ups.is_warming_up[server] & np.isfinite(lags).all(axis=0)
+        timed, lag, past_lag = sums_by(server, np.where(is_known, [sums[Sum.TIMED], *lags], 0.0), len(self.group))
+        warm_ups.add(0.0, timed, lag / (timed + TINY), past_lag / (timed + TINY))
 
     def _judge_routes(self, sums: Floats, weights: Floats) -> None:
         (counted, symptom), own = _ON_A_ROUTE[self.kind], np.zeros_like(sums[:ROWS])

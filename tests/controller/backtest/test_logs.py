@@ -285,7 +285,7 @@ def test_a_hang_begins_with_its_silence(iace):
         (lambda: [r for r in with_fault(ms=400) if r.server != BAD or r.end_s >= ONSET_S], "", "fleet.warm_up_s"),
         (lambda: with_fault(from_s=0, until_s=np.inf, status=301), "", "other statuses since IACE first saw it"),
         (with_fault, "[fleet]\nbad_min = 1000\n", "a drain needs 1,000 (fleet.bad_min)"),
-        (with_fault, "[gravity]\ncritical = 9\n", "a drain needs more than 9 (gravity.critical)"),
+        (with_fault, "[gravity]\ncritical = 90\n", "a drain needs more than 90 (gravity.critical)"),
         (with_fault, "[isolation]\nconfirm_ticks = 150\n", "the fault ended before IACE would have acted"),
     ],
     ids=["warm-up", "excuse", "few requests", "low score", "long confirmation"],
@@ -471,7 +471,7 @@ def test_a_log_without_a_configuration_gets_the_defaults():
     assert replace(quick.governor, own_isolation=None) == replace(loaded.governor, own_isolation=None)
     for nodes in range(1, 12):
         assert quick.governor.own_isolation("shop", nodes) == loaded.governor.own_isolation("shop", nodes)
-    assert (quick.bad_min("shop"), quick.warm_up_s("shop")) == (loaded.bad_min("shop"), loaded.warm_up_s("shop"))
+    assert quick.of_service("shop") == loaded.of_service("shop")
 
 
 @pytest.mark.parametrize("place", ["nowhere", "file", "variable"])
@@ -666,3 +666,29 @@ def test_an_answer_of_loki_is_read(iace):
     values = [[f"{r.end_s * 1e9:.0f}", log_lines.ingress_nginx(r)] for r in with_fault()[::-1]]
     answer = {"status": "success", "data": {"resultType": "streams", "result": [{"stream": {}, "values": values}]}}
     assert blamed(iace(json.dumps(answer), "--format", "json")[1]) == [("server", BAD)]
+
+
+@pytest.mark.proof
+def test_a_server_that_was_always_slower_is_named_and_fails_no_pipeline(iace):
+    """The daemon would only report it."""
+    code, text = iace(with_fault(from_s=0, until_s=np.inf, ms=90), "--fail-on-isolation")
+    assert (code, f"It is a server, {BAD}" in text) == (0, True)
+    assert "IACE would not have drained it: it was already slower" in text
+
+
+@pytest.mark.proof
+def test_the_answer_does_not_contradict_the_table(iace):
+    """A tail of 2 % is too small for a fault, but it shows in the 99th percentile."""
+    requests = with_fault(lambda r: r.server == BAD and r.number % 50 == 0, from_s=0, until_s=np.inf, ms=900)
+    text = " ".join(iace(requests)[1].split())
+    assert f"No fault is proven, but {BAD} differs from its peers: p99" in text
+    assert "Nothing stands out" not in text
+
+
+@pytest.mark.proof
+def test_each_configuration_has_its_own_warm_up(iace):
+    """A new server is slow for 100 s."""
+    Path("brief.toml").write_text("[fleet]\nwarm_up_s = 20\n")
+    joined = [r for r in with_fault(ms=400) if r.server != BAD or r.end_s >= ONSET_S]
+    document = iace(joined, "--against", "brief.toml", "--format", "json")[1]
+    assert [list(outcome["out_s"]) for outcome in document["configurations"]] == [[], [BAD]]

@@ -351,8 +351,10 @@ def test_two_kinds_of_servers_are_compared_separately(backtest, metrics, bad):
 
 @pytest.mark.parametrize(("servers", "rows"), [([3], slice(None)), ([3, 5], slice(15, None))])
 def test_bad_servers_are_no_kind_of_their_own(backtest, servers, rows):
-    """Neither are a single server that is always slow, nor two that become slow early."""
+    """Neither are a single server that is always slow, nor two that become slow early. Only these two are drained."""
     latency = usual(80.0, spread=0.05)
     for server in servers:
         changed(latency, server, rows, times=5.0)
-    assert isolated(backtest(table(latency=latency))) == {f"web-{server + 1}" for server in servers}
+    report, bad = backtest(table(latency=latency)), {f"web-{server + 1}" for server in servers}
+    reported = {period["node"] for period in report["configurations"][0]["tolerated"]}
+    assert (isolated(report), reported) == ((bad, set()) if rows.start else (set(), bad))

@@ -15,11 +15,12 @@ from controller.fleet.detection.warm_up_times import WarmUpTimes
 from controller.fleet.nodes import NO_NODE, NodeIndex
 from controller.fleet.prometheus_client import Moment, Table
 from controller.fleet.promql import Selector, parse_selector
-from controller.fleet.services import WARM_UP_S, Services
+from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
 from controller.fleet.signal_kinds import SignalSettings, SlowBound, make_signal
 from controller.fleet.survey import Restarts
 from metrics.errors import PlantUnavailableError
+from metrics.fleet.detector.warm_ups import WARM_UP_S
 
 WINDOWS_S = (5.0, 15.0, 60.0)
 NAN = math.nan

@@ -18,6 +18,7 @@ from request_traffic import changed, faults_in, healthy, hit
 from controller.cli import main
 from controller.fleet.balancers.haproxy.durations import SAMPLES, total_duration_ms
 from metrics.fleet.activity import ActivityEvidence
+from metrics.fleet.excused_signals import excused_signals
 from metrics.fleet.peers import PeerComparison
 from metrics.fleet.requests.table import Requests
 from metrics.observation import Activity, Count, Observation, Topology
@@ -144,7 +145,7 @@ def by_counters(requests, _directory):
         fleet = serving(evidence.signals(), evidence.evidence_s)
         findings = comparison.update(Observation(second, second, second, {}, topology, fleet=fleet))
         confirmation.update(findings.score, findings.trusted, critical=1.0, clean_below=0.5, proven=findings.proven)
-        excused = evidence.excuses()
+        excused = excused_signals(evidence.differences())
         found |= {own for own in np.flatnonzero(confirmation.confirmed(PROVEN_TICKS)) if NAMES[own] not in excused}
     return found
 

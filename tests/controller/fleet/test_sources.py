@@ -15,13 +15,14 @@ from controller.fleet.detection.by_counters import BalancerEvidence
 from controller.fleet.detection.combined import READINGS_REQUIRED, RETRY_S, CombinedEvidence
 from controller.fleet.evidence_source import EvidenceSource, Pace, observe
 from controller.fleet.prometheus_client import Span
-from controller.fleet.services import WARM_UP_S, Services
+from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
 from controller.loop.plants.fleet_plant import FleetPlant
 from controller.plant import PlantInfo
 from controller.system.http_client import NoAnswerError
 from metrics.errors import PlantUnavailableError
 from metrics.excuses import EXCUSED, Excuse
+from metrics.fleet.detector.warm_ups import WARM_UP_S
 from metrics.fleet.logged.judge import SLOW_REQUESTS
 from metrics.fleet.peers import PeerComparison, look_bad
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO

@@ -12,6 +12,7 @@ from metrics.excuses import EXCUSED, Excuse
 from metrics.fleet.activity import ActivityEvidence
 from metrics.fleet.coverage import idle_by_chance, incomparable
 from metrics.fleet.detector.starts import PAUSE_S
+from metrics.fleet.excused_signals import excused_signals
 from metrics.fleet.peers import PeerComparison
 from metrics.fleet.service_totals import fleet_shares
 from metrics.observation import Activity, Count, Observation, Topology
@@ -73,12 +74,12 @@ def test_a_server_that_was_always_slower_is_left_to_people():
     """Older hardware and servers for reports are no fault. One that became slower, or that fails, is a fault."""
     servers = CountedServers(seed=11)
     watch = Watch(servers).take(servers.seconds(120, {3: late(60.0)}))
-    assert watch.evidence.excuses() == {"s3": EXCUSED[Excuse.ALWAYS_SLOWER]}
+    assert excused_signals(watch.evidence.differences()) == {"s3": {"slow": EXCUSED[Excuse.ALWAYS_SLOWER]}}
     watch.take(servers.seconds(30, {3: late(60.0), 5: late(60.0)}))
-    assert watch.evidence.excuses() == {"s3": EXCUSED[Excuse.ALWAYS_SLOWER]}
+    assert excused_signals(watch.evidence.differences()) == {"s3": {"slow": EXCUSED[Excuse.ALWAYS_SLOWER]}}
     assert 5 in watch.found
     watch.take(servers.seconds(10, {3: Fault(errors=0.5, late_s=0.06)}))
-    assert watch.evidence.excuses() == {}
+    assert ("s3", "errors", None) in watch.evidence.differences()
 
 
 def test_open_connections_are_no_unanswered_requests():

@@ -309,3 +309,29 @@ def test_a_fault_does_not_go_on_because_all_servers_slow_down_after_it():
         requests = changed(requests, requests.at_s > 1500, times=np.exp((requests.at_s - 1500) / 200))
         ends_s.append(max(fault.until_s for fault in faults_in(requests)))
     assert ends_s == pytest.approx([1500] * 5, abs=120)
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("is_live", [True, False])
+@pytest.mark.parametrize("cause", [{"route": 9}, {"client": 999}], ids=["a route", "a client"])
+def test_failures_at_all_servers_hide_no_fault(cause, is_live):
+    """A fifth of all requests fail everywhere, and then one server fails a tenth of the others."""
+    requests = healthy(length_s=ONSET_S + 45)
+    requests = changed(requests, np.arange(len(requests)) % 5 == 0, status=500, **cause)
+    faults = faults_in(changed(requests, hit(requests, share=0.1), status=500), is_live=is_live)
+    assert {(fault.server, fault.route, fault.proven_s > ONSET_S) for fault in faults} == {(0, ALL_ROUTES, True)}
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("is_live", [True, False])
+@pytest.mark.parametrize(("by_one_client", "expected"), [(False, {(0, 3)}), (True, set())])
+def test_repeated_stops_are_a_fault_unless_one_client_causes_them(by_one_client, expected, is_live):
+    """A server stops for 3 s in every 20. A client's long request would do that to a single worker."""
+    requests = healthy(servers=4, rate=5.0, length_s=ONSET_S + 200)
+    waits = hit(requests) & (requests.at_s % 20.0 < 3.0)
+    if by_one_client:
+        rows = np.flatnonzero(waits)
+        oldest = rows[np.diff(requests.at_s[rows], prepend=0.0) > 10.0]
+        requests = changed(requests, np.isin(np.arange(len(requests)), oldest), client=999)
+    faults = faults_in(changed(requests, waits, plus_ms=1000.0 * (3.0 - requests.at_s % 20.0)), is_live=is_live)
+    assert {(fault.server, round(fault.stop_s)) for fault in faults if fault.kind.is_slowness} == expected

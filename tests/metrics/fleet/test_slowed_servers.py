@@ -5,6 +5,7 @@ import pytest
 
 from metrics.fleet.activity import ActivityEvidence
 from metrics.fleet.evidence import compare_counts
+from metrics.fleet.excused_signals import excused_signals
 from metrics.observation import Activity, Count
 
 NAMES = ("s0", "s1", "s2", "s3")
@@ -36,7 +37,7 @@ def is_bad(evidence):
     results = (
         compare_counts(own, GROUP.astype(np.intp), GROUP == 0, evidence.evidence_s, bad_min=5) for own in signals
     )
-    return any(result.excess[0] > 1.0 for result in results) and "s0" not in evidence.excuses()
+    return any(result.excess[0] > 1.0 for result in results) and "s0" not in excused_signals(evidence.differences())
 
 
 @pytest.mark.parametrize(("times", "from_s", "until_s"), [(5.0, 0, 5), (1.9, 5, 40), (1.65, 185, 270)])

@@ -1,0 +1,60 @@
+"""Weighs the stops of a server: times in which it answers nothing while requests wait, as with a full heap.
+
+A single stop is no fault, and the good answers between two stops outweigh its late requests. So this test counts the
+stops themselves. It is a Poisson test: each stop speaks for a fault, and the time without one speaks against it.
+"""
+
+import numpy as np
+
+from metrics.fleet.detector.interval import Interval
+from metrics.fleet.detector.references import PAST_S, WEIGHT_MIN
+from metrics.fleet.detector.scores import REQUEST_NATS_MAX
+from metrics.fleet.detector.server_state import ServerState
+from metrics.fleet.statistics import TINY, middle_of_others
+from metrics.observation import Floats
+
+STOP_MIN_S = 1.0
+WAITING_MIN = 3  # late requests that show a stop
+FULL_STOP_S = 2.0  # a shorter stop counts in part
+STOPS_PER_S = 1.0 / 50.0  # of a server with this fault
+PEERS_TIMES = 2.0  # a healthy server stops at most so many times as often as its peers
+OVER_S = 75.0  # without a stop, after which each second takes a whole nat from the evidence
+
+
+class Stops(ServerState):
+    """The stops of N servers."""
+
+    def __init__(self) -> None:
+        self._count = np.zeros(0)  # fades with the past
+        self._total_s = np.zeros(0)  # the length of these stops
+        self._calm_s = np.zeros(0)  # since the latest one
+
+    def usual_s(self, server: int) -> float:
+        """Return the mean length of a server's stops."""
+        return float(self._total_s[server] / (self._count[server] + TINY))
+
+    def evidence(self, interval: Interval) -> Floats:
+        """float64[N], the evidence that a server stops again and again while its peers do not, in nats."""
+        kept = np.exp(-interval.seconds / PAST_S)
+        self._count *= kept
+        self._total_s *= kept
+        self._calm_s += interval.seconds
+        nats = np.full(len(self._count), -STOPS_PER_S * interval.seconds)
+        if interval.stops:
+            stops = np.zeros(len(nats))
+            for server, length_s in interval.stops:
+                stops[server] += min(length_s / FULL_STOP_S, 1.0)
+                self._count[server] += 1.0
+                self._total_s[server] += length_s
+                self._calm_s[server] = 0.0
+            nats += stops * self._nats_per_stop(interval)
+        return nats - np.maximum(self._calm_s - OVER_S, 0.0)
+
+    def _nats_per_stop(self, interval: Interval) -> Floats:
+        group = interval.group
+        is_serving = np.broadcast_to(interval.weights, len(group)) > 0.0
+        _, peers_count = middle_of_others(self._count, is_serving, group)
+        times = np.fmax(self._count / (PEERS_TIMES * peers_count + WEIGHT_MIN), 1.0)
+        # When all servers begin to stop, the first stops may hit the same one by chance, most easily one of a few.
+        servers = np.maximum(np.bincount(group, is_serving)[group], 1.0)
+        return np.asarray(np.minimum(np.log(np.minimum(times, servers**2)), REQUEST_NATS_MAX))

@@ -1,0 +1,127 @@
+"""Finds the times without an answer between the single requests of each server: its stops, and its restarts."""
+
+import numpy as np
+
+from metrics.fleet.detector.server_state import ServerState
+from metrics.fleet.detector.starts import PAUSE_S, Starts
+from metrics.fleet.detector.stops import STOP_MIN_S, WAITING_MIN
+from metrics.fleet.requests.table import NETWORK_BITS, Bools, ByServer, Indices, Integers, Requests, shifted
+from metrics.observation import Floats
+
+BRIEF = 0.25  # of a stop: the most that the answer before it took, and the least that a request waited in it
+RELEASE = 0.5  # of a stop, within which its waiting requests are answered afterwards
+
+
+class Pauses(ServerState):
+    """Follows the answers of N servers from one interval to the next.
+
+    Attributes:
+        starts: the starts that these answers have shown.
+    """
+
+    def __init__(self) -> None:
+        self.starts = Starts()
+        self._last_took_s = np.zeros(0)  # the duration of each server's latest request
+        self._stopped_by = np.zeros((2, 0), np.int64)  # the clients that its last two stops began with
+        self._refused = np.zeros(0)  # the number of its latest requests that it has refused in a row
+
+    def add(
+        self, from_s: float, to_s: float, requests: Requests, by_server: ByServer, group: Indices, is_late: Bools
+    ) -> list[tuple[int, float]]:
+        """Take in the requests of an interval, the oldest first; returns the server and the length of each stop.
+
+        `is_late` has the requests that took far longer than usual, and that no single client explains.
+        """
+        answering = np.flatnonzero(by_server.counts)
+        last = by_server.ends[answering] - 1
+        first = last + 1 - by_server.counts[answering]
+        at_s = requests.at_s[by_server.order]
+        took_s = np.fmax(requests.took_ms[by_server.order], 0.0) / 1000.0
+        gap_s = at_s - shifted(at_s, first, from_s - self.starts.idle_s[answering])
+
+        is_sudden = shifted(took_s, first, self._last_took_s[answering]) < BRIEF * gap_s
+        waited_long = is_late & (requests.took_ms > 1000.0 * BRIEF * STOP_MIN_S)
+        may_have_stopped = np.bincount(requests.server[waited_long], minlength=len(group)) >= WAITING_MIN
+        places = np.flatnonzero((gap_s > STOP_MIN_S) & is_sudden)
+        places = places[may_have_stopped[by_server.server[places]]]
+        places = places[at_s.take(places + WAITING_MIN - 1, mode="clip") - at_s[places] <= RELEASE * gap_s[places]]
+        stops = []
+        for place in places.tolist():
+            server = int(by_server.server[place])
+            later = slice(place, by_server.ends[server])
+            rows = by_server.order[later]
+            oldest = _oldest_in_stop(gap_s[place], at_s[later] - at_s[place], took_s[later], is_late[rows])
+            if oldest is not None and not self._is_same_client(server, requests.client[rows], oldest):
+                stops.append((server, float(gap_s[place])))
+
+        # The time for which a request has waited is a hang, and no pause.
+        places = np.flatnonzero(gap_s - took_s >= PAUSE_S)
+        restarts = self._restarts(from_s, requests, by_server.order[places], gap_s[places], group)
+        self.starts.count(to_s - from_s, by_server.counts.astype(np.float64), group)
+        if restarts.size:
+            self.starts.note_pause(requests.server[restarts].astype(np.intp), to_s - requests.at_s[restarts])
+        self.starts.idle_s[answering] = to_s - at_s[last]
+        for server in answering[self.starts.idle_s[answering] > PAUSE_S * BRIEF].tolist():
+            self.starts.missed[server] = self._missed(requests, server, to_s - self.starts.idle_s[server], to_s, group)
+        self._last_took_s[answering] = took_s[last]
+        return stops
+
+    def note_refusals(self, to_s: float, requests: Requests, by_server: ByServer, is_refused: Bools) -> None:
+        """Count the requests of the same interval that each server has refused in a row."""
+        earlier = self._refused.copy()
+        self._refused[by_server.counts > 0] = 0.0
+        if not is_refused.any():
+            return
+        longest = np.zeros(len(earlier))
+        s_ago = np.zeros(len(earlier))
+        for server in np.flatnonzero(np.bincount(requests.server[is_refused])).tolist():
+            rows = by_server.rows(server)
+            numbers = np.arange(1, len(rows) + 1)
+            in_a_row = numbers - np.maximum.accumulate(np.where(is_refused[rows], -earlier[server], numbers))
+            self._refused[server] = in_a_row[-1]
+            longest[server] = in_a_row.max()
+            s_ago[server] = to_s - requests.at_s[rows[in_a_row.argmax()]]
+        self.starts.note_refusals(longest, np.maximum(s_ago, 0.0))
+
+    def _is_same_client(self, server: int, clients: Integers, oldest: int) -> bool:
+        """Note the client that a stop began with, and return whether one of the two stops before began with it too.
+
+        Its network counts like the client. A sender of all these requests stands for many, like a proxy.
+        """
+        earlier = self._stopped_by[:, server].copy()
+        self._stopped_by[:, server] = clients[oldest], earlier[0]
+        for bits in (-1, NETWORK_BITS):
+            sender = clients[oldest] & bits
+            if sender in earlier & bits and ((clients & bits) != sender).any():
+                return True
+        return False
+
+    def _restarts(self, from_s: float, requests: Requests, rows: Indices, gap_s: Floats, group: Indices) -> Indices:
+        """Of the requests in these rows, each after a gap of its server, return those that show a restart."""
+        if not rows.size:
+            return rows
+        servers = requests.server[rows].astype(np.intp)
+        until_s = requests.at_s[rows]
+        missed = self.starts.missed[servers] * (until_s - gap_s <= from_s)
+        for gap in np.flatnonzero(self.starts.is_long(servers, gap_s, np.inf)).tolist():
+            missed[gap] += self._missed(requests, servers[gap], until_s[gap] - gap_s[gap], until_s[gap], group)
+        return rows[self.starts.is_long(servers, gap_s, missed)]
+
+    @staticmethod
+    def _missed(requests: Requests, server: int, from_s: float, until_s: float, group: Indices) -> float:
+        """Return the requests that an average peer of a server had in this part of the interval."""
+        others = requests.server[requests.at_s.searchsorted(from_s, "right") : requests.at_s.searchsorted(until_s)]
+        counts = np.bincount(others[group[others] == group[server]])
+        return float(counts.sum() / max(int(np.count_nonzero(counts)), 1))
+
+
+def _oldest_in_stop(gap_s: float, after_s: Floats, took_s: Floats, is_late: Bools) -> int | None:
+    """Of the requests that a server answered `after_s` a gap, return the oldest; None unless they show a stop.
+
+    That request may have blocked a single worker. So it must be late too: its route must not explain its duration.
+    """
+    waited_s = (took_s - after_s) * (after_s <= RELEASE * gap_s)
+    longest = waited_s.argmax()
+    waiting = np.count_nonzero(is_late & (waited_s >= BRIEF * gap_s))
+    is_stop = waiting >= WAITING_MIN and is_late[longest] and waited_s[longest] <= (1.0 + RELEASE) * gap_s
+    return int(longest) if is_stop else None

@@ -1,0 +1,107 @@
+"""A backtest decides as the daemon does, up to the first action, in random situations.
+
+The daemon's loop governs simulated servers. The same traffic then passes without IACE, and `iace backtest` reads it.
+"""
+
+import random
+from dataclasses import replace
+
+import pytest
+from logging_servers import LoggingServers
+from night import at_night
+from queueing_servers import Client, Fault, idle, late
+from situation import ALWAYS, Change, Risk, Situation, Source, Visit, Want
+from situation_runs import backtests_of_logs, outcomes
+
+pytestmark = pytest.mark.proof
+
+DOWN = Fault(is_down=True)
+LENGTH_S = 450.0
+
+
+class Pods(LoggingServers):
+    """Behind a balancer that lists only the servers that run."""
+
+    def nodes(self, *details):
+        return [member for member in super().nodes(*details) if not self.named[member.name].fault.is_down]
+
+
+def random_changes(draw):
+    """Return what happens to the servers in each kind of situation."""
+    slow = Fault(times=draw.uniform(6.0, 12.0))
+    slower = Fault(times=draw.uniform(2.6, 3.4))
+    errors = Fault(errors=draw.uniform(0.2, 1.0))
+    redirects = Fault(wrong=1.0, status=302)
+    far = late(draw.uniform(40.0, 90.0))
+    restart = Change(DOWN, until_s=30)
+    period_s = draw.randrange(70, 150)
+    return {
+        "nothing": [],
+        "errors": [Change(errors)],
+        "slow": [Change(slow)],
+        "slower": [Change(slower)],
+        "missing pages": [Change(Fault(wrong=1.0))],
+        "far zone": [Change(far, from_s=ALWAYS)],
+        "far zone, then errors": [Change(far, from_s=ALWAYS), Change(far._replace(errors=0.5))],
+        "standbys": [Change(redirects, (1, 2), ALWAYS)],
+        "most begin to redirect": [Change(redirects, (1, 2, 3, 4), until_s=draw.uniform(100.0, 600.0))],
+        "warm-up": [restart, Change(slow, (1,), 30, draw.uniform(60.0, 180.0))],
+        "slow after a restart": [restart, Change(slow, from_s=30)],
+        "slower after a restart": [restart, Change(slower, from_s=30)],
+        "log: rollout": [
+            Change(DOWN, (1, 2, 3, 4), ALWAYS),
+            *(Change(DOWN, (number + 4,), 3 * number) for number in (1, 2, 3, 4)),
+            *(Change(slower if number == 2 else Fault(), (number,), 3 * number) for number in (1, 2, 3, 4)),
+        ],
+        "log: lost workers": [
+            change
+            for at_s in range(0, 400, period_s)
+            for change in (Change(Fault(refuses=True), from_s=at_s), Change(slow, from_s=at_s + 2))
+        ],
+        "log: failing client": [Visit(Client(draw.uniform(2.0, 8.0), status=500), ALWAYS), Change(Fault(errors=0.15))],
+        "log: sticky client": [Visit(Client(draw.uniform(1.0, 4.0), status=500, server="web1"))],
+    }
+
+
+def random_situations(seed, *, with_log):
+    """Return one situation of each kind; only a log shows clients, and starts that take seconds."""
+    draw = random.Random(seed)
+    situations = []
+    for name, changes in random_changes(draw).items():
+        servers, balancer = (8, Pods) if "rollout" in name else (draw.randint(5, 7), LoggingServers)
+        service = idle(draw.uniform(15.0, 30.0), servers, draw.uniform(4.0, 8.0))
+        service = replace(service, seed=draw.randrange(10**6))
+        seconds = dict.fromkeys(Source, LENGTH_S)
+        if with_log or not name.startswith("log:"):
+            situations.append(
+                Situation(name, Risk.HARM, service, tuple(changes), seconds, (1,), Want.DRAINED, balancer=balancer)
+            )
+    return situations
+
+
+def first_drains(situations, results):
+    """Return the time of each situation's first drain, by the situation and the server."""
+    drains = {}
+    for situation, outcome in zip(situations, results, strict=True):
+        if times_s := outcome.first_s[Want.DRAINED]:
+            server = min(times_s, key=times_s.get)
+            drains[f"{situation.name}, web{server}"] = times_s[server]
+    return drains
+
+
+@pytest.mark.parametrize("seed", [1, at_night(2), at_night(3)])
+def test_the_backtest_of_a_log_decides_as_the_daemon(seed):
+    """Both drain the same server first, or none, within ten seconds of each other."""
+    situations = random_situations(seed, with_log=True)
+    by_daemon = first_drains(situations, outcomes(situations, Source.LOG))
+    assert 0 < len(by_daemon) < len(situations)
+    assert first_drains(situations, backtests_of_logs(situations)) == pytest.approx(by_daemon, abs=10.0)
+
+
+@pytest.mark.parametrize("seed", [1, at_night(2), at_night(3)])
+def test_the_backtest_of_a_table_decides_as_the_daemon(seed):
+    """The daemon reads the same servers from Prometheus, which takes it up to five scrapes longer."""
+    situations = random_situations(seed, with_log=False)
+    by_daemon = first_drains(situations, outcomes(situations, Source.PROMETHEUS))
+    assert 0 < len(by_daemon) < len(situations)
+    assert first_drains(situations, outcomes(situations, Source.TABLE)) == pytest.approx(by_daemon, abs=75.0)
