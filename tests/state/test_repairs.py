@@ -6,7 +6,9 @@ from functools import partial
 import pytest
 from queueing_servers import Fault
 from repaired_fleet import QUIET, RepairedFleet
+from rich.console import Console
 
+from controller.commands.screens.servers import out_lines
 from controller.views.alerting.notices import Notices
 from state.action import Approve, Exempt, ExemptionKind, Isolate, Pause, Repair, Restore, Resume, StartDeployment
 from state.machine.event import EventKind as E, Phase
@@ -425,7 +427,11 @@ def test_a_crashed_server_is_repaired_after_a_wait_for_its_supervisor(repaired_s
     fleet.effects = {}
     fleet.servers.suffer(Fault(is_down=True), "web2")
     fleet.ticks(14)
-    assert (fleet.calls, fleet.node("web2")["repair"]["guard"]) == ([], "awaits_supervisor")
+    out = fleet.daemon.state()["out_nodes"]
+    assert (fleet.calls, out[0]["repair"]["guard"]) == ([], "awaits_supervisor")
+    console = Console(record=True, width=300)
+    console.print(*out_lines(out, 1, is_fleet=True))
+    assert out[0]["repair"]["text"] in console.export_text()
     assert fleet.until_event(E.REPAIR_JUDGED, 40).data["helped"] is False
     fleet.ticks(25)
     assert (fleet.calls, fleet.node("web2")["repair"]["needs_person"]) == (RESTARTED, True)

@@ -128,25 +128,29 @@ def explained_alert(
 
 def _out_nodes(status: DaemonStatus, out: Iterable[NodeFields]) -> list[OutFields]:
     """The nodes out of service, with reason, begin and end."""
-    return [
-        {
-            "node": node["node"],
-            "cluster": node["cluster"],
-            "status": node["status"],
-            "since_s": node["since_s"],
-            "until_s": node["until_s"],
-            "by": node["by"],
-            "offences": node["offences"],
-            "flapping": node["flapping"],
-            "why": node["why"],
-            "reason": node["reason"],
-            "balancer_note": node["balancer_note"],
-            "disposable": node["disposable"],
-            "since": time_of_day(status.calendar, node["since_s"]),
-            "until": time_of_day(status.calendar, node["until_s"]),
-        }
-        for node in out
-    ]
+    return [_out_node(status, node) for node in out]
+
+
+def _out_node(status: DaemonStatus, node: NodeFields) -> OutFields:
+    fields: OutFields = {
+        "node": node["node"],
+        "cluster": node["cluster"],
+        "status": node["status"],
+        "since_s": node["since_s"],
+        "until_s": node["until_s"],
+        "by": node["by"],
+        "offences": node["offences"],
+        "flapping": node["flapping"],
+        "why": node["why"],
+        "reason": node["reason"],
+        "balancer_note": node["balancer_note"],
+        "disposable": node["disposable"],
+        "since": time_of_day(status.calendar, node["since_s"]),
+        "until": time_of_day(status.calendar, node["until_s"]),
+    }
+    if "repair" in node:
+        fields["repair"] = node["repair"]
+    return fields
 
 
 def _problems(problems: Sequence[Problem], status: DaemonStatus, out: Sequence[NodeFields] = ()) -> list[ProblemFields]:
