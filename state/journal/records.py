@@ -459,6 +459,7 @@ ADDED = (  # to records since version 4
     "ran_s",
     "has_worked",
     "has_restarted",
+    "was_stopped",
 )
 
 

@@ -70,6 +70,7 @@ class RepairRecord:
         ran_s: when the repair program ended.
         has_worked: whether it ended without a problem; None if that is unknown.
         has_restarted: whether the server was seen to restart before its trial.
+        was_stopped: True if it had stopped before the repair program ran.
     """
 
     service: str
@@ -97,6 +98,7 @@ class RepairRecord:
     ran_s: float | None = None
     has_worked: bool | None = None
     has_restarted: bool | None = None
+    was_stopped: bool | None = None
 
     def unit(self, node: str) -> tuple[str, ...]:
         """All servers that the repair of `node` reaches, beginning with itself."""
@@ -199,6 +201,7 @@ def _program_intended(repairs: Repairs, event: Event) -> None:
     record.until_clock_s = event.data.get("until_clock_s")
     if is_repair:
         record.runs_s = [*record.runs_s, event.at_s][-RUNS_KEPT:]
+        record.was_stopped = event.data.get("was_stopped")
 
 
 def _program_ended(repairs: Repairs, event: Event) -> None:

@@ -198,6 +198,14 @@ def test_a_further_step_needs_a_program_that_worked_and_a_restart(has_worked, ha
     assert now.draft.state.repairs["n0"].is_exhausted != goes_on
 
 
+@pytest.mark.parametrize("was_stopped", [None, True])
+def test_a_server_that_stays_down_gets_the_next_step_or_a_person(was_stopped):
+    """If it was down before too, nothing shows that the program has done anything."""
+    now = at_stage(RepairStage.STARTING, 300, Readiness.REFUSES, was_stopped=was_stopped)
+    assert now.advance() == [E.REPAIR_JUDGED, *([] if was_stopped else [E.REPAIR_STARTED])]
+    assert now.draft.state.repairs["n0"].is_exhausted == bool(was_stopped)
+
+
 @pytest.mark.parametrize(("drained_s", "reason"), [(19, None), (20, returns.MAY_HAVE_STARTED)])
 def test_errors_of_an_unknown_kind_after_a_start_lead_to_another_try(drained_s, reason):
     """They may be 503s, so there is no verdict."""

@@ -24,6 +24,7 @@ def start_program(candidate: RepairCandidate, purpose: Purpose) -> None:
     program = repair.evidence if purpose is Purpose.EVIDENCE else candidate.program
     key = f"{purpose}-{draft.state.actions + 1}"
     lost_after_s = repair.timeout_s + RESULT_GRACE_S
+    start = candidate.evidence.starts.of(candidate.server)
     draft.record(
         EventKind.REPAIR_PROGRAM_INTENDED,
         key=key,
@@ -33,6 +34,7 @@ def start_program(candidate: RepairCandidate, purpose: Purpose) -> None:
         program=program[0],  # its arguments may hold a secret
         until_s=draft.now_s + lost_after_s,
         **draft.on_clock(until=lost_after_s),
+        **known(was_stopped=(start is not None and start.is_stopped) or None),
     )
     draft.programs.append(RunProgram(key, program, *candidate.target, repair.timeout_s))
 

@@ -142,9 +142,12 @@ class RepairStages:
             draft.record(EventKind.REPAIR_TRIAL_BEGAN, node=node, step=record.step, has_restarted=has_restarted)
 
     def _has_restarted(self, candidate: RepairCandidate) -> bool:
-        """Whether the old process was seen to end. Of a QECS node, only the program can tell."""
+        """Whether the server was seen to stop, or to come up if it had stopped before. A QECS node shows neither."""
+        record = candidate.state.repairs[candidate.server]
         if not candidate.view.has_balancer:
-            return candidate.state.repairs[candidate.server].has_worked is not False
+            return record.has_worked is not False
+        if record.was_stopped:
+            return self._evidence.starts.is_ready(candidate.server)
         start = self._evidence.starts.of(candidate.server)
         return start is not None and start.has_restarted
 
