@@ -24,31 +24,62 @@ GAIN_MIN = 0.005  # of the tuner's objective, that a named part must explain
 GAIN_SHARE = 1.0 / 3.0  # of what the most important part explains
 ALPHA_DISTANCE = 0.25  # from the default, from which α is named for a changing supply
 NAMES_MAX = 5
+REMEDIES = {  # by the part of the environment, or the parameter
+    "frequency_spread": "adjust the clocks of the nodes",
+    "cluster_spread": "adjust the clocks of the clusters",
+    "drift": "adjust the beacon to the nodes' frequency",
+    "phase_noise": "check the links between the nodes for jitter",
+    "price": "make synchronisation cheaper, or raise kpi.action_cost.healthy",
+    "load": "add nodes, or lower the demand",
+    "balance": "give the nodes more tokens",
+    "invalid": "find the source of the invalid transactions",
+    "lambda1": "review λ1 and λ2",
+    "action_cost_limit": "raise I_lim",
+}
+
+
+class _Cause(NamedTuple):
+    """What is wrong, and what a person could change about it."""
+
+    sentence: str
+    remedy: str
 
 
 class _Part(NamedTuple):
     """A possible cause, and the cluster as it would be without it."""
 
-    sentence: str
+    cause: _Cause
     environment: Environment
     parameters: Parameters
 
 
 def likely_cause(assessment: Assessment, parameters: Parameters | None, gravity_critical: float) -> str:
     """What explains the bad KPIs of this tick, the most important first; "" if nothing does."""
+    return "; ".join(cause.sentence for cause in _causes(assessment, parameters, gravity_critical))
+
+
+def remedy(assessment: Assessment, parameters: Parameters | None, gravity_critical: float) -> str:
+    """What a person could change about the likely causes; "" if none is known."""
+    return "; ".join(dict.fromkeys(cause.remedy for cause in _causes(assessment, parameters, gravity_critical)))
+
+
+def _causes(assessment: Assessment, parameters: Parameters | None, gravity_critical: float) -> list[_Cause]:
     if assessment.disagreement > DISAGREEMENT_NAMED:
-        return "the phase sensors are wrong: transactions succeed more often than the reported phases allow"
+        sentence = "the phase sensors are wrong: transactions succeed more often than the reported phases allow"
+        return [_Cause(sentence, "calibrate the phase sensors")]
     if nodes := _bad_nodes(assessment, gravity_critical):
-        return nodes
+        return [_Cause(nodes, "repair or replace the bad nodes")]
     if assessment.common_sensor_error > COMMON_ERROR_NAMED:
-        return "all phase sensors seem to have the same bias, which keeps healing from identifying the environment"
-    causes = list(_bad_clusters(assessment, gravity_critical))
+        sentence = "all phase sensors seem to have the same bias, which keeps healing from identifying the environment"
+        return [_Cause(sentence, "calibrate the phase sensors")]
+    causes = [_Cause(text, "adjust the clocks of the clusters") for text in _bad_clusters(assessment, gravity_critical)]
     if assessment.shedding and assessment.costs is not None and assessment.costs.shed >= GAIN_MIN:
-        causes.append(f"{assessment.shedding} rejects more work than all other nodes together")
+        sentence = f"{assessment.shedding} rejects more work than all other nodes together"
+        causes.append(_Cause(sentence, f"check {assessment.shedding}"))
     if parameters is not None:
         causes += () if assessment.environment is None else _by_model(assessment.environment, parameters)
-        causes += _supply(assessment, parameters)
-    return "; ".join(causes)
+        causes += [_Cause(text, "review CAF α") for text in _supply(assessment, parameters)]
+    return causes
 
 
 def _bad_nodes(assessment: Assessment, gravity_critical: float) -> str:
@@ -79,15 +110,15 @@ def _subject(names: Sequence[str]) -> str:
 
 
 @lru_cache(maxsize=4)  # the environment is estimated only every few ticks
-def _by_model(environment: Environment, parameters: Parameters) -> tuple[str, ...]:
+def _by_model(environment: Environment, parameters: Parameters) -> tuple[_Cause, ...]:
     environment = replace(environment, bias=Bias())
     present = tuning.outlook(environment, parameters).objective
     gains = {
-        part.sentence: present - tuning.outlook(part.environment, part.parameters).objective
+        part.cause: present - tuning.outlook(part.environment, part.parameters).objective
         for part in _parts(environment, parameters)
     }
     least = max(GAIN_MIN, GAIN_SHARE * max(gains.values()))
-    return tuple(sentence for sentence in sorted(gains, key=lambda key: -gains[key]) if gains[sentence] >= least)
+    return tuple(cause for cause in sorted(gains, key=lambda key: -gains[key]) if gains[cause] >= least)
 
 
 def _parts(environment: Environment, parameters: Parameters) -> Iterator[_Part]:
@@ -95,10 +126,12 @@ def _parts(environment: Environment, parameters: Parameters) -> Iterator[_Part]:
     usual, defaults = Environment(), Parameters()
 
     def of_environment(sentence: str, *fields: str) -> _Part:
-        return _Part(sentence, replace(environment, **{name: getattr(usual, name) for name in fields}), parameters)
+        without = replace(environment, **{name: getattr(usual, name) for name in fields})
+        return _Part(_Cause(sentence, REMEDIES[fields[0]]), without, parameters)
 
     def of_parameters(sentence: str, *fields: str) -> _Part:
-        return _Part(sentence, environment, replace(parameters, **{name: getattr(defaults, name) for name in fields}))
+        without = replace(parameters, **{name: getattr(defaults, name) for name in fields})
+        return _Part(_Cause(sentence, REMEDIES[fields[0]]), environment, without)
 
     for members, field in (("nodes", "frequency_spread"), ("clusters", "cluster_spread")):
         spread, usual_spread = (math.sqrt(getattr(each, field)) for each in (environment, usual))

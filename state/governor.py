@@ -7,15 +7,15 @@ its actions, and passes the plant's replies back as stimuli. All times are plant
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import asdict, dataclass, replace
 from functools import cache, partial
 from typing import Self
 
 from metrics.assessment import Assessment
 from metrics.observation import Capability, ServiceId
 from state import governor_inputs as inputs
-from state.action import RELOAD, ExemptionKind, ProbeServer, Refusal
-from state.governor_inputs import Decision, Draft, known
+from state.action import RELOAD, ExemptionKind, Isolate, ProbeServer, Refusal, Restore
+from state.governor_inputs import EVIDENCE_MAX_S, Decision, Draft, known
 from state.healing import HealingPolicy, Trials
 from state.journal.records import STATE_VERSION, DurableState
 from state.journal.repair_records import AFTER_PROGRAM_BEGAN
@@ -32,9 +32,8 @@ from state.nodes.statuses import with_service_name
 from state.operator_commands import OperatorCommands, ProposalGovernance
 from state.status import Status
 
-__all__ = ["Governor", "GovernorSettings", "Refusal"]
+__all__ = ["EVIDENCE_MAX_S", "Governor", "GovernorSettings", "Refusal"]
 
-EVIDENCE_MAX_S = 10.0  # plant time by which evidence may lag behind the newest received
 RETRY_BASE_S = 30.0  # wait before a daemon repeats the checks of a failed phase, doubled with each failure
 RETRY_MAX_S = 600.0
 CHANGE_KPIS = frozenset({"delta_lambda", "delta_entropy"})  # every return of a node moves them, also of a healthy one
@@ -210,7 +209,7 @@ class Governor:
                 self._corrections = self._settings.auto_apply
             case inputs.CorrectionsClosed():
                 self._corrections = False
-                self._trials.roll_back(draft, "Phase IV is over")
+                self._trials.interrupt(draft, "Phase IV is over")
             case inputs.SettingsBrought():
                 self._proposals.settle(draft, stimulus)
             case inputs.InvariantBroken(invariant, detail):
@@ -248,6 +247,7 @@ class Governor:
         if draft.events:  # they have changed the state
             guards = self._forbidding_guards(assessment)
         self._nodes.govern(draft, assessment, self._allowed_under(guards, assessment))
+        self._trials.note_refusals(draft.refusals)
         self._nodes.statuses.keep(draft)
 
     def _assessed(self, draft: Draft, assessed: inputs.Assessed) -> None:
@@ -258,12 +258,10 @@ class Governor:
             return
         assessment = assessed.assessment
         self._nodes.evidence.unhealthy_kpis = len(set(assessment.unhealthy()) - CHANGE_KPIS)
-        self._trials.count(assessment, doubted=self.evidence_doubted)
+        self._trials.count(assessed, doubted=self.evidence_doubted)
         self._trials.advance(draft, assessed)
         self._operators.advance(draft)
         self._proposals.advance(draft, assessed)
-        if self.state.phase is Phase.HEALING:
-            self._trials.yield_to_wells(draft, assessed)
         governing = self.state.phase is Phase.GOVERNING
         if governing or (self.state.phase is Phase.PHASE_IV and self._corrections):
             forbidden_by = self._forbids_trials(assessment)
@@ -272,14 +270,14 @@ class Governor:
             self._trials.start(draft, assessed, forbidden_by)  # unless a proposal's trial has begun
 
     def _enter_safe_mode_if_suspect(self, draft: Draft, assessment: Assessment) -> None:
-        """Enter SAFE_MODE when the evidence as a whole is suspect; an open trial is rolled back first."""
+        """Enter SAFE_MODE when the evidence as a whole is suspect; an open trial ends first."""
         state, doubts = self.state, self._nodes.doubts
         storm = self._nodes.storm if doubts.storm_confirmed else None
         doubted = doubts.sensors_confirmed and assessment.sensors_doubted
         if state.is_repairing and (storm or doubted):
             draft.record(EventKind.REPAIRS_ENDED)
         if state.phase is Phase.HEALING and (storm or doubted):
-            self._trials.roll_back(draft, "the evidence is suspect")
+            self._trials.interrupt(draft, "the evidence is suspect")
         elif storm and self._isolates_in(self.state.phase):
             bad, assessed = storm
             draft.record(EventKind.STORM_DETECTED, bad=bad, assessed=assessed, fraction=bad / assessed)
@@ -402,7 +400,7 @@ class Governor:
         if self.state.is_repairing:
             draft.record(EventKind.REPAIRS_ENDED)
         if self.state.phase is Phase.HEALING:
-            self._trials.roll_back(draft, "the governing window is over")
+            self._trials.interrupt(draft, "the governing window is over")
         elif self.state.phase is Phase.GOVERNING:
             draft.record(EventKind.WINDOW_ENDED)
 
@@ -414,6 +412,8 @@ class Governor:
         self._reconcile(draft, restarted.received_s, restarted.cause)
 
     def _commanded(self, draft: Draft, commanded: inputs.Commanded) -> None:
+        if isinstance(commanded.command, Isolate | Restore):
+            self._trials.make_way(draft)
         allowed = _BLIND if self._assessment is None else self._allowed_to_operators(self._assessment)
         self._operators.take(draft, commanded, allowed)
         if draft.answer is not None and draft.answer.accepted:
@@ -459,6 +459,8 @@ def _record_fact(draft: Draft, stimulus: inputs.Stimulus) -> None:
                 settings=written.settings,
                 **known(**{"from": written.previous, "direction": direction}),
             )
+        case inputs.LedgerReplaced():
+            draft.record(EventKind.LEDGER_REPLACED, **known(**asdict(stimulus)))
         case inputs.RequestsRefused(counts):
             draft.record(EventKind.REQUESTS_REFUSED, counts=dict(counts))
         case inputs.SnapshotDue():

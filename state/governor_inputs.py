@@ -21,6 +21,8 @@ from state.journal.records import Actor, DurableState, IneffectiveIsolation, Int
 from state.journal.replay import apply
 from state.machine.event import Event, EventKind
 
+EVIDENCE_MAX_S = 10.0  # plant time by which evidence may lag behind the newest received
+
 
 @dataclass(frozen=True, slots=True)
 class Stimulus:
@@ -56,6 +58,22 @@ class PlantLost(Stimulus):
     """The plant has not answered for too long."""
 
     reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class LedgerReplaced(Stimulus):
+    """A cluster has restarted with a ledger that lacks blocks which were audited.
+
+    Attributes:
+        audited_height: the latest block that was audited, and is gone.
+        height, nodes: the latest block of the new ledger, and the number of its nodes.
+        nodes_before: the earlier number of nodes, if it is known to differ.
+    """
+
+    audited_height: int
+    height: int
+    nodes: int
+    nodes_before: int | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -220,7 +238,7 @@ class WindowClosing(Stimulus):
 
 @dataclass(frozen=True, slots=True)
 class WindowEnded(Stimulus):
-    """No action is in flight any more, or the wait has timed out; an open trial is rolled back first."""
+    """No action is in flight any more, or the wait has timed out; an open trial ends first."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -230,7 +248,7 @@ class CorrectionsOpened(Stimulus):
 
 @dataclass(frozen=True, slots=True)
 class CorrectionsClosed(Stimulus):
-    """Phase IV starts no further correction, and an open one is rolled back."""
+    """Phase IV starts no further correction, and an open one ends."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -282,7 +282,7 @@ class OperatorCommands:
         if longer := _longer_pause(draft, state.pause, command, commanded):
             return longer
         _record_limited(draft, EventKind.PAUSE_REQUESTED, commanded, command.for_s)
-        self._trials.roll_back(draft, f"paused by {commanded.by}")
+        self._trials.interrupt(draft, f"paused by {commanded.by}")
         self._acknowledge_pause(draft)
         if state.phase is Phase.PAUSED:
             return _accepted(f"paused for {lasts}: no server is isolated or readmitted meanwhile")

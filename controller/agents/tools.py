@@ -24,6 +24,7 @@ from mcp.server.mcpserver import Context
 from mcp.server.mcpserver.exceptions import ToolError
 from pydantic import Field
 
+from controller.agents.brief_state import without_repetitions
 from controller.backtest import backtest, recorded_fleet
 from controller.backtest.documents import NamedOutcome
 from controller.config import loader as configuration
@@ -158,10 +159,11 @@ class Tools:
         to do; `out_nodes` the nodes out of service; `changes` the changes before a problem started. In GOVERNING the
         controller acts automatically; in SAFE_MODE or PAUSED it observes and changes nothing, and `safe_mode.way_out`
         says what ends that. Read it again after every command. For figures use `kpis`. If `outdated` is set, no
-        measurements arrive, and nothing is known to be healthy.
+        measurements arrive, and nothing is known to be healthy. An event or a refusal that concerns several problems is
+        listed only with the first; `explain` with the name of an alert has all of that problem.
         """
         state = self._state()
-        return _shortened({**{name: state[name] for name in _STATE}, **state})
+        return _shortened({**{name: state[name] for name in _STATE}, **without_repetitions(state)})
 
     def kpis(self) -> Answer:
         """Every KPI now with unit, limits and status, those outside their limits first, and the plant's parameters.

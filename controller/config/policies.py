@@ -11,7 +11,7 @@ from metrics.kpi import critical_errors
 from metrics.observation import ServiceId
 from metrics.store.rollups import Retention
 from state.governor import GovernorSettings
-from state.healing import HealingPolicy
+from state.healing import HealingPolicy, Limits
 from state.nodes.isolation import IsolationPolicy, Mode
 from state.nodes.repair.policy import RepairPolicy
 
@@ -49,7 +49,7 @@ def governor_settings(
 
     return GovernorSettings(
         common,
-        HealingPolicy(**config.healing.model_dump(exclude={"auto_apply", "preventive"}), preventive=config.preventive),
+        healing_policy(config),
         auto_apply=config.auto_apply,
         dry_run=dry_run,
         daemon=daemon,
@@ -94,3 +94,11 @@ def retention(config: Config) -> Retention:
     """Build the retention settings of the telemetry store."""
     store = config.store
     return Retention(store.retention_s, store.rollup_minute_retention_s, store.rollup_hour_retention_s)
+
+
+def healing_policy(config: Config) -> HealingPolicy:
+    """The settings of healing, with the configured limits of the KPIs that it can affect."""
+    kpis = config.catalogue().values()
+    limits = Limits(**{kpi.name: kpi.limit.healthy for kpi in kpis if kpi.name in Limits._fields and kpi.limit})
+    settings = config.healing.model_dump(exclude={"auto_apply", "preventive"})
+    return HealingPolicy(**settings, preventive=config.preventive, limits=limits)

@@ -325,7 +325,7 @@ class GravitySettings(Section):
 
 
 class HealingSettings(Section):
-    """Trials of the cluster's control parameters: applied, measured, then kept or rolled back."""
+    """Steering of the cluster's parameters. Each episode is a trial: applied, measured, then kept or rolled back."""
 
     enabled: bool = True
     """Whether trials are made."""
@@ -338,13 +338,14 @@ class HealingSettings(Section):
     step: float = _number(1.5, "1", gt=1, le=4)
     """Factor of a fixed step, used for a plant that reports no phases, so that it cannot be modelled."""
     trigger_ticks: int = _number(10, "ticks", ge=1)
-    """A trial starts if a KPI is outside its limit in more than half of these ticks and the environment explains it."""
+    """A trial starts if a KPI is outside its limit in more than half of these ticks and the environment explains it.
+    If the cluster is about to collapse, one tick is enough."""
     baseline_ticks: int = _number(10, "ticks", ge=1)
-    """Window before a trial that serves as its baseline; short, because the KPIs change before a trial."""
+    """Window before a trial that serves as its baseline, and is compared with it if there is no model."""
     settle_ticks: int = _number(10, "ticks", ge=1)
     """Ticks between applying and measuring, in which the transient passes."""
     measure_ticks: int = _number(40, "ticks", ge=2)
-    """Ticks over which a trial is measured, and again if inconclusive; with 50 nodes, J then has 7 % noise."""
+    """Ticks over which the last step of a trial is measured, and again if the result is unclear."""
     level: float = _number(0.05, "1", gt=0, le=0.4)
     """Significance level: probability that noise is mistaken for the effect of a trial."""
     holdoff_s: float = _number(60.0, "s", ge=0)
@@ -354,7 +355,7 @@ class HealingSettings(Section):
     suspect_s: float = _number(60.0, "s", ge=0)
     """How long single conspicuous but unconfirmed nodes delay trials."""
     trials_max: int = _number(6, "trials", ge=1)
-    """Consecutive trials without recovery after which trials pause."""
+    """Consecutive trials without recovery after which an alert fires, and fixed steps pause."""
     backoff_base_s: float = _number(600.0, "s", gt=0)
     """Length of that pause; doubled each consecutive time."""
     backoff_max_s: float = _number(7200.0, "s", gt=0)
@@ -374,7 +375,7 @@ class HealingSettings(Section):
     alpha_every_s: float = _number(300.0, "s", ge=0)
     """Minimum time between two changes of α."""
     early_gain: float = _number(0.005, "1", gt=0)
-    """Expected decrease of the tuner's objective, including missed margins, that a trial needs while all KPIs are
+    """Expected decrease of the violation, including missed margins, that a step needs while all KPIs are
     within their limits; divided by the trust in the model."""
     improve_every_s: float = _number(120.0, "s", ge=0)
     """Minimum time between the start of a trial and a trial that only saves cost; divided by the trust in the model."""

@@ -26,6 +26,7 @@ from controller.proposals.expected_effects import (
     replayed,
 )
 from controller.proposals.findings import TRIAL, Finding, Situation
+from controller.proposals.ledger import ledger_findings
 from controller.proposals.recurring_repairs import recurring_findings
 from controller.system.documents import check_json, read_file
 from controller.system.files import jsonable, write_atomically
@@ -150,6 +151,7 @@ def _canonical(document: Mapping[str, object]) -> bytes:
 
 
 def _findings(record: RunRecord, events: Timeline, situation: Situation) -> Iterator[Finding]:
+    yield from ledger_findings(record)
     yield from findings.sensor_findings(record)
     yield from recurring_findings(record, situation.repairs, situation.now_s)
     # A node that a repair has cured each time needs no longer back-off.
@@ -220,6 +222,7 @@ def _proposal(
         "change": {
             "settings": {path: {"from": old, "to": new} for path, (old, new) in finding.settings.items()},
             "parameters": {name: {"from": old, "to": new} for name, (old, new) in finding.parameters.items()},
+            **({"nodes": list(finding.nodes)} if finding.nodes else {}),
         },
         "conditions": None if finding.conditions is None else finding.conditions.as_dict(),
         "direction": finding.direction,

@@ -58,7 +58,9 @@ class Finding:
     in_force: bool = False  # the parameters apply already, so no trial is needed
     # other settings, whose effect is replayed for comparison
     what_if: Mapping[str, object] = field(default_factory=dict)
-    nodes: tuple[str, ...] = ()  # the nodes to repair
+    nodes: tuple[str, ...] = ()  # the nodes or clusters to repair
+    in_service: bool = False  # they are not isolated, so there is nothing to readmit
+    isolate_for: str = ""  # the reason for which a person should isolate them
     passing: bool = False  # only reports something in progress, and can be omitted while the run continues
     # replaces the finding if a replay shows that its settings make no difference
     instead: Finding | None = None
@@ -84,6 +86,7 @@ class Situation:
     under_way: str = ""  # an action that may still change the KPIs
     doubted: bool = False  # whether SAFE_MODE holds because of doubts about the evidence
     wells: Sequence[str] = ()  # bad nodes in service
+    blocked: Sequence[str] = ()  # those of them that may not be isolated
     repairs: Mapping[str, RepairRecord] = field(default_factory=dict)  # by node
     environment: Environment | None = None  # as identified; None if it is unknown
     # the difference between the model and the present, None if there is none or no model
@@ -166,7 +169,7 @@ def instructions_for(finding: Finding, config: Config, command: str, config_file
     commands: tuple[tuple[str, str], ...] = ()
     if command == GOVERN:
         effect = "records that the work has started, so that it is not proposed again"
-        commands = ((APPROVE, effect), *_nodes(finding.nodes))
+        commands = ((APPROVE, effect), *_nodes(finding))
     elif finding.kind != "none":
         effect = "run this after the repair, and compare its report with this one to see whether it has helped"
         commands = ((command, effect),)
@@ -179,7 +182,7 @@ def _trial(finding: Finding, config: Config, command: str) -> Instructions:
     old = ", ".join(f"{name} {quantity(value)}" for name, (value, _) in finding.parameters.items())
     verification = (
         f"a trial: read back, {healing.settle_ticks} ticks to settle, then {healing.measure_ticks} ticks against the "
-        f"{healing.baseline_ticks} before it; kept where the limits hold at no greater objective, or the violation has "
+        "cluster without it; kept where the limits hold at no greater objective, or the violation has "
         f"fallen beyond the noise (one-sided t-test at {quantity(healing.level)}, at least "
         f"{quantity(healing.min_effect)}); measured once more where that is open"
     )
@@ -217,9 +220,12 @@ def _reload(finding: Finding, command: str, config_file: str) -> Instructions:
     )
 
 
-def _nodes(nodes: Sequence[str]) -> Iterator[tuple[str, str]]:
+def _nodes(finding: Finding) -> Iterator[tuple[str, str]]:
     """Commands that help during a repair, for the first of the nodes."""
-    if not nodes:
+    nodes = finding.nodes
+    for node in nodes[:NAMED_MAX] if finding.isolate_for else ():
+        yield iace_command("isolate", node, "--reason", finding.isolate_for), "takes the node out of service"
+    if not nodes or finding.in_service:
         return
     name, more = nodes[0], len(nodes) - 1
     more_names = f"; the same with each of the {counted(more, 'other name')}" if more else ""

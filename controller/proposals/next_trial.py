@@ -4,19 +4,19 @@ import math
 from collections.abc import Sequence
 from dataclasses import asdict, replace
 
+from controller.config.policies import healing_policy
 from controller.proposals.expected_effects import Confidence, Estimate, measured, not_estimated
 from controller.proposals.findings import Finding, Situation, changed_values
 from controller.views.report.event_text import changes
 from controller.views.report.run_record import RunRecord
 from controller.views.report.timeline import TrialSummary
-from metrics.haru import tuning
 from metrics.number_text import counted
 from metrics.observation import Parameters
-from state.healing import Change, HealingPolicy
-from state.healing.tuner import DIGITS, propose
-from state.journal.records import GRAY_BOX
+from state.healing import Change
+from state.healing.expectations import Expectations
+from state.healing.steering import fixed_step, steer
 
-_SMALL_FACTOR = math.exp(tuning.DEFAULT_POLICY.reach)  # of the largest change while the limits hold
+_SMALL_FACTOR = 1.42  # a change by at most this factor has a low risk
 
 
 def next_trial(
@@ -33,7 +33,7 @@ def _try(
     old_values, new_values = parameters.as_dict(), change.parameters.as_dict()
     changed = changed_values(old_values, new_values)
     alike = [trial for trial in trials if trial.direction == change.direction]
-    windows = [(trial.baseline, trial.measured) for trial in alike if trial.measured is not None]
+    windows = [(trial.without or trial.baseline, trial.measured) for trial in alike if trial.measured is not None]
     each: dict[str, Estimate] = {}
     if situation.environment is not None:
         estimate = situation.predicted(record, parameters, change.parameters)
@@ -41,7 +41,7 @@ def _try(
             name: situation.predicted(record, parameters, replace(parameters, **{name: new}))
             for name, (_, new) in changed.items()
         }
-        rule = "the gray box's best prediction within reach"
+        rule = "the gray box's best prediction"
     else:
         estimate = not_estimated("no trial of this run changed the parameters in this direction")
         if windows:
@@ -52,8 +52,7 @@ def _try(
         kind="parameters",
         title=f"Try {changes(old_values, new_values)}",
         summary=f"{', '.join(situation.unhealthy)} ended outside limits. Proposed is {rule}: "
-        f"{changes(old_values, new_values)}. IACE tries it, compares the KPIs with the time before, and rolls it back "
-        "unless it helps.",
+        f"{changes(old_values, new_values)}. IACE tries it, measures the KPIs, and rolls it back unless it helps.",
         parameters=changed,
         subjects=tuple(f"{name} {'up' if new > old else 'down'}" for name, (old, new) in changed.items()),
         estimate=estimate,
@@ -71,21 +70,16 @@ def _try(
 
 def _next_step(trials: Sequence[TrialSummary], situation: Situation, parameters: Parameters) -> Change | None:
     """The parameters that the gray box or, without an environment, the fixed-step rule would try next."""
+    policy = healing_policy(situation.config)
     if situation.environment is None:
         closed = [trial for trial in trials if trial.outcome != "open"]
-        return propose(
-            HealingPolicy(step=situation.config.healing.step),
+        return fixed_step(
+            policy,
             parameters,
             tuple(situation.unhealthy),
             last_direction=closed[-1].direction if closed else "",
             last_kept=bool(closed) and closed[-1].outcome == "kept",
         )
-    proposal = tuning.propose(situation.environment, parameters, violating=True, trust=situation.trust)
-    if proposal is None:
-        return None
-    current = parameters.as_dict()
-    values = {
-        name: old if math.isclose(value, old, rel_tol=10.0**-DIGITS) else round(value, DIGITS)
-        for (name, value), old in zip(proposal.parameters.as_dict().items(), current.values(), strict=True)
-    }
-    return Change(GRAY_BOX, Parameters.parse(values), proposal.reason)
+    expectations = Expectations(policy)
+    expectations.count(situation.environment, parameters, {})
+    return steer(expectations, parameters, policy.min_effect, "the best setting of the model")

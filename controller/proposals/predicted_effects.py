@@ -9,12 +9,13 @@ from controller.proposals.expected_effects import LEVELS, Z_90, Confidence, Esti
 from controller.views.report.run_record import RunRecord
 from metrics.haru.environment import BIAS_LIMIT
 from metrics.haru.plant_model import Environment
-from metrics.haru.tuning import outlook, regretted
+from metrics.haru.tuning import outlook
 from metrics.observation import Parameters
 from state.healing import SMOOTHING_TICKS
 
 LATE_TICKS = 30  # a KPI outside its limits for as long is considered persistently outside
 MODEL_ERROR = 0.003  # error of a prediction in lock: docs/qecs/model.md section 6
+GAIN_MIN = 0.0007  # of the objective, beyond the model's errors
 PREDICTED = ("coherence", "gas", "action_cost")
 
 
@@ -45,7 +46,7 @@ def predicted(
         effects[name] = within(sign * (unbiased + bias[name] / 2.0 - recent), half)
     gain, errors = present.objective - expected.objective, sum(map(abs, bias.values()))
     effects["objective"] = within(-gain, errors)
-    significant = regretted(environment, old, new) and gain > errors
+    significant = gain > errors + GAIN_MIN
     comparison = (
         f"the gain of {gain:.4f} in the objective is {'larger' if significant else 'no larger'} than the "
         "model's recent errors"

@@ -27,5 +27,7 @@ def recurring_findings(record: RunRecord, repairs: Mapping[str, RepairRecord], n
             f"Each repair helped, and the fault came back, typically after {every}. Look for something that grows, "
             "such as memory, descriptors or stuck threads; repair.evidence_command can save it before the next repair.",
             subjects=(f"{server} repaired again",),
+            nodes=(server,),
+            in_service=True,
             evidence={"repaired_at_s": times_s, "intervals_s": intervals_s},
         )

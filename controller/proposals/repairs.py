@@ -86,6 +86,8 @@ def _budget(
         summary=f"{reason} Do not raise the limit that far: repair these nodes, or add healthy ones, so that the same "
         "limit allows more isolations.",
         subjects=(guard.value,),
+        nodes=tuple(subjects),
+        in_service=True,
         evidence={"blocked": [item.as_dict() for item in blocked], "refusals": [item.as_dict() for item in refusals]},
     )
     simultaneous = max((item.together for item in refusals), default=1)
@@ -100,7 +102,8 @@ def _budget(
 def _rate(refused: Sequence[Refused], config: Config, nodes: int) -> Finding:
     """The rate limit; the larger of its two settings applies."""
     policy = config.isolation
-    names = listed(sorted({item.latest.subject for item in refused}))
+    subjects = sorted({item.latest.subject for item in refused})
+    names = listed(subjects)
     by_share = policy.rate_share * nodes >= policy.rate_per_minute
     path, limit = (RATE_SHARE, policy.rate_share) if by_share else (RATE_PER_MINUTE, policy.rate_per_minute)
     per_minute = max(policy.rate_share * nodes, policy.rate_per_minute)
@@ -113,6 +116,8 @@ def _rate(refused: Sequence[Refused], config: Config, nodes: int) -> Finding:
         title=f"Repair {names}, delayed by {path}",
         summary=f"{reason} Repair these nodes: until they are isolated they serve, and affect others.",
         subjects=(Guard.RATE.value,),
+        nodes=tuple(subjects),
+        in_service=True,
         evidence={"refusals": [item.as_dict() for item in refused]},
     )
     raised = limit * RATE_FACTOR
@@ -278,8 +283,10 @@ def kept_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: S
     numbers = ", ".join(str(trial.trial) for trial in kept_trials)
     trials_kept = f"trial{'' if len(kept_trials) == 1 else 's'} {numbers}"
     estimate = measured(
-        [(kept_trials[0].baseline, kept_trials[-1].measured or {})],
-        f"measured before and after {trials_kept} of this run, including the effect of all other changes in that time",
+        [(kept_trials[0].without or kept_trials[0].baseline, kept_trials[-1].measured or {})],
+        f"measured after {trials_kept} of this run, against the model's estimate for the earlier values"
+        if kept_trials[0].without
+        else f"measured before and after {trials_kept} of this run, including all other changes in that time",
     )
     if estimate.worse:
         return
@@ -307,10 +314,10 @@ def kept_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: S
 def step_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: Situation) -> Iterator[Finding]:
     """The parameters worth a trial for KPIs that ended outside their limits, or the reason why there are none.
 
-    If healing has given up, its reason is reported.
+    If healing has found no better setting, its reason is reported.
 
-    With an identified environment, a trial has the parameters for which the gray box predicts the best result within
-    reach; without one, the next step of the fixed-step rule, with an estimate only if a trial of this run measured one.
+    With an identified environment, a trial has the parameters for which the gray box predicts the best result;
+    without one, the next step of the fixed-step rule, with an estimate only if a trial of this run measured one.
     If the KPIs are no evidence about the parameters, the finding gives the reason instead.
     """
     given_up = list(_exhausted(record, situation))
@@ -320,7 +327,8 @@ def step_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: S
     terms = vocabulary(record.system)
     obstacle = _obstacle(situation, terms) or (_untunable(situation) if terms.tunable else None)
     trial = None
-    if obstacle is None and situation.parameters is not None:
+    is_best = bool(given_up) and situation.environment is not None and given_up[0].in_force
+    if obstacle is None and situation.parameters is not None and not is_best:
         from controller.proposals.next_trial import next_trial  # noqa: PLC0415 - fleets have no parameters
 
         trial = next_trial(record, trials, situation, situation.parameters)
@@ -333,6 +341,8 @@ def step_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: S
             title=f"{names} outside limits",
             summary=_untreatable_kpis(names, obstacle, terms),
             subjects=("limits",),
+            nodes=tuple(situation.wells),
+            in_service=True,
             evidence={"unhealthy": list(situation.unhealthy)},
             passing=bool(situation.under_way),
         )
@@ -352,7 +362,7 @@ def _untunable(situation: Situation) -> str | None:
 def _untreatable_kpis(names: str, obstacle: str | None, terms: Vocabulary) -> str:
     """Advice about KPIs outside their limits if no parameter can help."""
     if terms.tunable:
-        reason = obstacle or "nothing within reach is expected to help"
+        reason = obstacle or "no setting in their whole range is expected to do clearly better"
         return (
             f"{names} ended outside limits, but IACE proposes no change of the couplings, because {reason}. Solve "
             "that, or find what changed in the plant's environment."
@@ -369,7 +379,7 @@ def _exhausted(record: RunRecord, situation: Situation) -> Iterator[Finding]:
     for item in record.events:
         if item.event.kind is EventKind.HEALING_EXHAUSTED:
             last = item
-        elif item.event.kind is EventKind.TRIAL_KEPT and item.event.data.get("healed"):
+        elif item.event.kind is EventKind.LIMITS_RECOVERED or item.event.data.get("healed"):
             last = None
     if last is None:
         return
@@ -378,15 +388,19 @@ def _exhausted(record: RunRecord, situation: Situation) -> Iterator[Finding]:
     is_over = situation.now_s >= until_s
     if not situation.unhealthy and is_over:
         return
-    format_time = record.calendar.text_to_hash
-    next_attempt = "It may try again" if is_over else f"It tries nothing before {format_time(until_s)}"
+    cause = f" Likely cause: {data['cause']}." if data.get("cause") else ""
+    remedy = data.get("remedy") or "look at demand, capacity, nodes and clocks"
     moments = [{"seq": last.seq, "at_s": last.event.at_s, **data}]
     yield Finding(
         kind="kpi",
         title="Solve what healing could not",
-        summary=f"Healing gave up at {format_time(last.event.at_s)}: {data['reason']}. {next_attempt}. "
-        "Change what the reason names.",
+        summary=f"Healing has needed help since {record.calendar.text_to_hash(last.event.at_s)}: {data['reason']}."
+        f"{cause} What a person could do: {remedy}.",
         subjects=("healing",),
+        conditions=situation.parameters,
+        in_force=not data["failed"],
+        nodes=tuple(situation.wells),
+        in_service=True,
         evidence={"unhealthy": list(situation.unhealthy), "moments": moments},
     )
 
@@ -397,4 +411,5 @@ def _obstacle(situation: Situation, terms: Vocabulary) -> str | None:
         return f"{situation.under_way} is under way"
     if situation.doubted:
         return terms.doubted
-    return f"{listed(situation.wells)} {terms.still_bad}" if situation.wells else None
+    wells = [well for well in situation.wells if not (terms.tunable and well in situation.blocked)]
+    return f"{listed(wells)} {terms.still_bad}" if wells else None

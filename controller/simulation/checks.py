@@ -6,7 +6,7 @@ its start and end. The oracle raises `ViolatedError` if an invariant does not ho
 
 import json
 import math
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, TypeAlias
@@ -20,10 +20,9 @@ from metrics.haru.plant_model import Bias, Environment, predict
 from metrics.observation import PARAMETER_BOUNDS, Observation, Parameters
 from metrics.sensor_limits import DISAGREEMENT_MAX
 from state.governor import Governor
-from state.healing import HealingPolicy
-from state.healing.tuner import FIXED_STEPS
+from state.healing import HealingPolicy, Limits
 from state.journal.journal import restored
-from state.journal.records import OUT, POLICY, DurableState
+from state.journal.records import MODELLED, OUT, POLICY, RETURN, DurableState
 from state.journal.replay import apply
 from state.machine.event import Event, EventKind, Phase
 from state.machine.state_machine import PhaseMachine
@@ -228,8 +227,9 @@ def _overruled(events: Sequence[Event]) -> dict[str, list[str]]:
     return {data["asked"]["node"]: data["overruled"] for data in commands if "overruled" in data}
 
 
-FACTOR_MAX = math.exp(0.70)  # by which a coupling may change in one trial: the widest range, above the fixed step
+STEPS_MAX = 10  # changes of the parameters in one trial
 ROUNDING = 1e-5
+STEP_ROUNDING = 1e-3  # of a coupling, as a share
 COUPLINGS = ("lambda1", "lambda2")
 
 Values = Mapping[str, float]
@@ -252,6 +252,7 @@ class ParameterChecks:
         self._restarts = core.restarts
         self._from: Values = {}
         self._to: Values = {}
+        self._steps = 0
         self._intended: dict[str, Values] = {}
         self._tokens: tuple[float, float] = (policy.burst, 0.0)  # trials left, and the time of that count
 
@@ -261,6 +262,8 @@ class ParameterChecks:
         match event.kind:
             case EventKind.TRIAL_STARTED:
                 self._start(event)
+            case EventKind.TRIAL_STEERED:
+                self._step(data, by_model=True)
             case EventKind.ROLLBACK_INTENDED:
                 if data["to"] != self._from:
                     raise ViolatedError("last_good_is_restored", f"{data['key']}: {data['to']}, good is {self._from}")
@@ -286,22 +289,31 @@ class ParameterChecks:
     def _start(self, event: Event) -> None:
         data: Any = event.data
         self._notice_restart()
-        self._from, self._to = data["from"], data["to"]
+        self._from = self._to = data["from"]
+        self._steps = 0
         if self._good is not None and self._from != self._good:
             raise ViolatedError("last_good_is_known", f"{data['key']}: from {self._from}, good is {self._good}")
         self._good = self._from
-        self._intended[str(data["key"])] = self._to
-        for name in COUPLINGS:
-            factor = self._to[name] / self._from[name]
-            if max(factor, 1.0 / factor) > FACTOR_MAX + ROUNDING:
-                raise ViolatedError("steps_are_small", f"{data['key']}: {name} times {factor:g}")
-        if abs(self._to["alpha"] - self._from["alpha"]) > self._policy.alpha_step + ROUNDING:
-            raise ViolatedError("steps_are_small", f"{data['key']}: alpha {self._from['alpha']} to {self._to['alpha']}")
+        self._step(data, by_model=data.get("direction") in {*MODELLED, RETURN})
         tokens, at_s = self._tokens
         tokens = self._policy.tokens(tokens, event.at_s - at_s) - 1.0
         if tokens < -ROUNDING:
             raise ViolatedError("rate_is_kept", f"{data['key']}: {tokens:.3f} trials left")
         self._tokens = (tokens, event.at_s)
+
+    def _step(self, data: Mapping[str, Any], *, by_model: bool) -> None:
+        """Only a model may move a coupling by more than the fixed step, and α never moves by more than its own."""
+        earlier = self._to
+        self._to = self._intended[str(data["key"])] = data["to"]
+        self._steps += 1
+        if self._steps > STEPS_MAX:
+            raise ViolatedError("rate_is_kept", f"{data['key']}: step {self._steps} of one trial")
+        for name in () if by_model else COUPLINGS:
+            factor = self._to[name] / earlier[name]
+            if max(factor, 1.0 / factor) > self._policy.step * (1.0 + STEP_ROUNDING):
+                raise ViolatedError("steps_are_small", f"{data['key']}: {name} times {factor:g}")
+        if abs(self._to["alpha"] - earlier["alpha"]) > self._policy.alpha_step + ROUNDING:
+            raise ViolatedError("steps_are_small", f"{data['key']}: alpha {earlier['alpha']} to {self._to['alpha']}")
 
     def _end(self, expected: Values) -> None:
         self._notice_restart()
@@ -420,7 +432,8 @@ class PlantChecks:
                 raise ViolatedError("budgets_hold", f"{message.key}: {count} isolated, {name} allows {allowed:g}")
 
 
-ERROR_MAX = 0.10  # difference between predicted and measured coherence with which a trial may begin
+ERROR_MAX = 0.10  # by which the model may underestimate a healthy coherence
+WRONG_TICKS_MAX = 60  # for which it may do so by more: right after a fault, the model is ahead of the averages
 
 
 class ModelChecks:
@@ -433,27 +446,33 @@ class ModelChecks:
     def __init__(self) -> None:
         self._latest: TickView | None = None
         self._environment: Environment | None = None
+        self._recent: deque[tuple[float, Environment | None]] = deque(maxlen=WRONG_TICKS_MAX)  # with the coherence
 
     def assessed(self, view: TickView, environment: Environment | None) -> None:
         """Check the controller's model of the plant after a tick."""
         doubted_before = self._latest is not None and self._latest.disagreement > DISAGREEMENT_MAX
         changed = environment != self._environment
         self._latest, self._environment = view, environment
+        self._recent.append((view.coherence, environment))
         # In the first such tick the model may still undo what it has learned shortly before.
         if changed and doubted_before and view.disagreement > DISAGREEMENT_MAX:
             raise ViolatedError("doubted_evidence_is_not_learned", f"the model changed at tick {view.tick}")
 
     def durable(self, event: Event) -> None:
         """Check an event that has become durable."""
-        view, environment = self._latest, self._environment
-        if event.kind is not EventKind.TRIAL_STARTED or view is None or environment is None:
-            return
         data: Any = event.data
-        if data["direction"] in FIXED_STEPS:  # no model has chosen its values
+        if event.kind is EventKind.TRIAL_APPLIED:
+            self._recent.clear()
+        if event.kind is not EventKind.TRIAL_STARTED or data["direction"] not in MODELLED:
             return
-        predicted = float(predict(replace(environment, bias=Bias()), Parameters.parse(data["from"])).coherence)
-        if abs(predicted - view.coherence) > ERROR_MAX:
-            raise ViolatedError("trials_use_a_current_model", f"coherence {view.coherence:.3f}, not {predicted:.3f}")
+        parameters = Parameters.parse(data["from"])
+        errors = [
+            coherence - float(predict(replace(environment, bias=Bias()), parameters).coherence)
+            for coherence, environment in self._recent
+            if environment is not None and coherence >= Limits().coherence
+        ]
+        if len(errors) == WRONG_TICKS_MAX and min(errors) > ERROR_MAX:
+            raise ViolatedError("trials_use_a_current_model", f"coherence was {min(errors):.3f} above its prediction")
 
 
 WAYS_BACK = (Phase.PHASE_I, Phase.PHASE_II, Phase.PHASE_III, Phase.GOVERNING)

@@ -169,6 +169,7 @@ INTENTS = {
     EventKind.RENEWAL_INTENDED: "renew",
     EventKind.RESTORATION_INTENDED: "restore",
     EventKind.TRIAL_STARTED: "apply",
+    EventKind.TRIAL_STEERED: "apply",
     EventKind.ROLLBACK_INTENDED: "rollback",
 }
 

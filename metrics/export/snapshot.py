@@ -208,7 +208,7 @@ class ExportSnapshot:
         proposals: status to improvement proposals.
         repairs: step and outcome to repairs since the start.
         repair_failed: the bad servers that no repair has helped; None if no repair is configured.
-        healing_exhausted: healing has stopped after failed trials and waits before it tries again.
+        healing_exhausted: healing finds no setting that holds all limits.
         release_failing: the most recently started servers fail more often than the older ones.
         outage: most servers fail.
         sources_missing: how many sources of evidence do not answer while others do.

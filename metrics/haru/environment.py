@@ -9,8 +9,9 @@ plant's λ_opt shows how much coupling its limiter withholds; without that KPI, 
 Assumptions: reported phases are true, and the plant's coupling law and costs are those of docs/qecs/model.md. A tick
 after a gap, nodes without a finite phase and isolated nodes are not learned from. After a restart of the plant, and
 with other nodes, all begins anew. Doubted evidence is a gap, and the ticks shortly before it are forgotten, because a
-doubt shows only in averages. Left out: the response to the environment (`tuning.py`). Source: docs/qecs/model.md
-section 6, steps 1 to 3.
+doubt shows only in averages. After a step of frequencies or noise, only the ticks since then count.
+
+Source: docs/qecs/model.md section 6, steps 1 to 3.
 """
 
 import math
@@ -34,6 +35,7 @@ FLOW_TICKS = 15.0  # the plant smooths its I_eff likewise, so κ is exact and no
 LAMBDA_OPT_TICKS = 30.0  # time constant of the plant's λ_opt
 AT_LIMIT_SHARE = 0.8  # of I_lim, from which the limiter may have been active in the average effort
 SPENT_ERROR = 0.04  # of all costs: effort is what remains of them, and the flows are averaged over 60 ticks only
+SLOPE_ERRORS = 3.0  # times that error, from which the latest ticks count instead of the average
 UNLIMITED_SHARE = 0.95  # of the couplings; a smaller shortage may be the noise of the reported phases
 DEMAND_TICKS = 30.0  # time constant of a node's average arrivals: those of one tick are mostly noise
 NOISE_TICKS = 20.0
@@ -49,6 +51,8 @@ BIAS_LIMIT = 0.03
 USUAL_TICKS = 300.0  # time constant of the usual error: a model that goes astray must not soon pass for a usual one
 NOISE_PRIOR = np.array([0.18**2, 0.20**2])  # σ² and σm² of a healthy plant
 NOISE_DOUBT = np.array([0.5, 2.0])  # standard deviation of this prior, relative to it
+STEP_TICKS_MIN = 3  # after a step of the environment, before it can be told from noise
+STEP_SIGNIFICANCE = 10.0  # noise passes for a step at a given tick with a probability below e to the minus this
 _UNSMEARED = math.exp(
     plant_model.REPORT_NOISE**2 / 2.0
 )  # corrects an order parameter for the noise of the reported phases
@@ -98,6 +102,7 @@ class _Tick:
     strength: float  # share of the couplings that the plant's limiter has left; 1 where unknown
     budget: float  # effort that I_lim allows for all nodes
     effort: float  # of all nodes with the full couplings, at κ = 1
+    spent: float = math.nan  # the average effort that the plant's I_eff implies
 
 
 class EnvironmentIdentifier:
@@ -162,6 +167,7 @@ class EnvironmentIdentifier:
         spent = action_cost * commits - (plant_model.RETRY_COST * retries + shed + invalid)
         self._settling_ticks = max(0, self._settling_ticks - 1)
         if math.isfinite(spent) and not self._settling_ticks:
+            self._ticks[-1].spent = spent
             price = _price(self._ticks, spent, effort, error=SPENT_ERROR * action_cost * commits)
             if price > 0.0:
                 self._know(price=price)
@@ -297,8 +303,12 @@ def _estimated(ticks: Sequence[_Tick]) -> plant_model.Environment | None:
         of_clusters, SPREAD_SHARPNESS / math.sqrt(clusters), clusters / max(clusters - 1, 1)
     )
     drift, _, system_noise = _level(of_system, DRIFT_SHARPNESS / nodes, 1.0)
+    steady_ticks = _ticks_of_steady_noise(node_noise, ticks[1:], nodes - clusters)
+    node_noise, cluster_noise, system_noise = (
+        rows[-steady_ticks:] for rows in (node_noise, cluster_noise, system_noise)
+    )
     noise, noise_of_clusters, noise_of_system = map(_latest, (node_noise, cluster_noise, system_noise))
-    phase_noise, sensing_noise = _split(node_noise, ticks[1:], nodes - clusters)
+    phase_noise, sensing_noise = _split(node_noise, ticks[-steady_ticks:], nodes - clusters)
     typical = (MAD_OF_NORMAL * median(np.abs(frequencies))) ** 2
 
     demand, demand_left = _average(np.array([tick.arrivals for tick in ticks]), DEMAND_TICKS)
@@ -347,6 +357,17 @@ def _price(ticks: Sequence[_Tick], spent: float, effort: float, *, error: float)
     """κ, from the average effort `spent`, known to within `error`, and the `effort` of the full couplings at κ = 1."""
     weights = _weights(len(ticks), FLOW_TICKS)
     budget = np.array([tick.budget for tick in ticks])
+    # The average takes half a minute to show a step of the price, but its slope shows it at once.
+    averages = np.array([tick.spent for tick in ticks[-EVERY_TICKS - 1 :]])
+    lately = (
+        mean(averages[1:]) + (FLOW_TICKS - 1.0) * (spent - averages[0]) / EVERY_TICKS
+        if len(ticks) > FLOW_TICKS
+        else spent
+    )
+    if abs(lately - spent) > SLOPE_ERRORS * error:
+        weights = np.repeat([0.0, 1.0 / EVERY_TICKS], [len(ticks) - EVERY_TICKS, EVERY_TICKS])
+        spent = lately
+        effort = float(weights @ [tick.effort for tick in ticks])
     if not 0.0 < AT_LIMIT_SHARE * min(float(weights @ budget), float(budget[-1])) <= spent + error:
         return spent / effort
     strength, full = np.array([(tick.strength, tick.effort) for tick in ticks]).T
@@ -370,12 +391,37 @@ def _level(surplus: Floats, tau_ticks: float, scale: float) -> tuple[Floats, flo
 
     `scale` corrects variances for the mean that was taken off the surplus.
     """
-    means, left = _average(surplus, min(TAU_MAX_TICKS, max(TAU_MIN_TICKS, tau_ticks)))
     changes = surplus[1:] - surplus[:-1]
     is_known = np.isfinite(changes)
     value_count = np.maximum(is_known.sum(axis=1), 1)
     squares = np.square(np.where(is_known, changes, 0.0)).sum(axis=1)
-    return means * math.sqrt(scale), left, 0.5 * scale * squares / value_count
+    variance = 0.5 * scale * squares / value_count
+    steady_ticks = _ticks_since_step(surplus, max(mean(variance), mean(variance[-EVERY_TICKS:])))
+    means, left = _average(surplus[-steady_ticks:], min(TAU_MAX_TICKS, max(TAU_MIN_TICKS, tau_ticks)))
+    return means * math.sqrt(scale), left, variance
+
+
+def _ticks_since_step(rows: Floats, variance: float) -> int:
+    """How many of the rows, float64[T, M], follow the clearest step of the columns' means; all if there is none.
+
+    Without a step, the squared difference between the means before and after a tick is χ² with M degrees of freedom.
+    The threshold is the usual bound on its tail, M + 2√(Mx) + 2x.
+    """
+    rows = rows[:, np.isfinite(rows).all(axis=0)]
+    count, members = rows.shape
+    before = np.arange(1, count - STEP_TICKS_MIN + 1)
+    sums = np.cumsum(rows - rows.mean(axis=0), axis=0)[: len(before)]
+    contrast = np.square(sums).sum(axis=1) * count / (before * (count - before))
+    threshold = members + 2.0 * math.sqrt(members * STEP_SIGNIFICANCE) + 2.0 * STEP_SIGNIFICANCE
+    return int(count - before[contrast.argmax()] if contrast.max() > threshold * variance else count)
+
+
+def _ticks_of_steady_noise(variance: Floats, ticks: Sequence[_Tick], freedom: int) -> int:
+    """The number of ticks since a step of the nodes' noise that no change of the couplings explains."""
+    own, sensing = _split(variance, ticks, freedom)
+    explained = np.array([own + sensing * tick.gain + tick.smear for tick in ticks])
+    # The logarithm of a variance has a known noise. Each tick takes part in two differences, which adds half to it.
+    return _ticks_since_step(np.log(np.maximum(variance, 1e-9) / explained)[:, np.newaxis], 3.0 / freedom)
 
 
 def _split(variance: Floats, ticks: Sequence[_Tick], freedom: int) -> Floats:
@@ -387,7 +433,9 @@ def _split(variance: Floats, ticks: Sequence[_Tick], freedom: int) -> Floats:
     design = np.array([(1.0, tick.gain) for tick in ticks])
     variance = np.maximum(variance - [tick.smear for tick in ticks], 0.0)
     weights = _weights(len(ticks), NOISE_TICKS) * len(ticks) * freedom / (3.0 * max(_latest(variance), 1e-6) ** 2)
-    doubt = (NOISE_DOUBT * NOISE_PRIOR) ** -2.0
+    # Until the couplings change, much more noise than usual is blamed on them: weaker couplings are the safer mistake.
+    excess = max(1.0, _latest(variance) / _latest(design @ NOISE_PRIOR))
+    doubt = (NOISE_DOUBT * NOISE_PRIOR * [1.0, excess**2]) ** -2.0
     information = (design.T * weights) @ design + np.diag(doubt)
     evidence = design.T @ (weights * variance) + doubt * NOISE_PRIOR
     noise: Floats = np.linalg.solve(information, evidence)

@@ -207,8 +207,10 @@ def _unbiased(environment: Environment, gains: Gains) -> Prediction:
     # The probability that an attempt commits, for nodes of each frequency, is the mean of 0.995 ((1 + cos θ)/2)³ for a
     # normal θ, by ((1 + cos θ)/2)³ ≈ e^{−3θ²/4}.
     offset = np.arcsin(sine)
-    upper, lag = offset[_NODES], offset[_SYSTEM]
-    spread = 1.0 + 1.5 * (variance[_NODES] + variance[_CLUSTER] + variance[_SYSTEM])
+    # A cluster's frequency keeps its nodes off the beacon for good, so that they shed work; noise averages out.
+    steady = np.minimum(cluster_spread / pull[_CLUSTER] ** 2, variance[_CLUSTER]) * (1.0 - 1.0 / clusters)
+    upper, lag = np.sqrt(offset[_NODES] ** 2 + np.multiply.outer(_UPPER**2, steady)), offset[_SYSTEM]
+    spread = 1.0 + 1.5 * (variance[_NODES] + variance[_CLUSTER] - steady + variance[_SYSTEM])
     from_beacon, spread = np.concatenate([lag - upper[::-1], lag + upper]), np.concatenate([spread[::-1], spread])
     success = np.moveaxis(SUCCESS_MAX * np.exp(-0.75 * from_beacon**2 / spread) / np.sqrt(spread), 0, -1)
     return Prediction(coherence, gas, _cost(environment, gains, success), _mean_of_rows(success))

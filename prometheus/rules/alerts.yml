@@ -779,8 +779,8 @@ groups:
           severity: 'warning'
           scope: 'plant'
         annotations:
-          summary: 'Healing has stopped after repeated failures; an operator must act.'
-          description: '{{ $labels.instance }} has no more parameters to try until its back-off is over.'
+          summary: 'Healing finds no setting that holds all limits; an operator must act.'
+          description: '{{ $labels.instance }} holds the best setting that it knows.'
           command: 'iace explain IaceHealingExhausted'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceHealingExhausted.md'
       - alert: IaceRollbackFailed

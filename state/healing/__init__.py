@@ -1,15 +1,17 @@
 """Defines what the governor knows of healing: its settings, and what it asks of the trials.
 
-`tuner.py`, `trials.py` and the modules of this folder do the healing, with the forecasts of `metrics.haru`. They are
-loaded only for a plant that has parameters, and so not for a fleet.
+`gate.py` says whether healing is needed and allowed, `steering.py` chooses the values, and `trials.py` applies and
+judges them. They are loaded only for a plant that has parameters, and so not for a fleet.
 """
 
-from collections.abc import Mapping
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import NamedTuple
 
-from metrics.assessment import Assessment
-from metrics.observation import Parameters
-from state.action import Reply
+import numpy as np
+
+from metrics.observation import Floats, Parameters
+from state.action import Refusal, Reply
 from state.governor_inputs import Assessed, Draft
 from state.nodes.guards import Guard
 
@@ -23,39 +25,35 @@ TUNABLE_KPIS: Mapping[str, tuple[str, ...]] = {
     "gas": COUPLINGS,
     "action_cost": (*COUPLINGS, "action_cost_limit", "alpha"),
 }
+KPI_LABELS: Mapping[str, str] = {"coherence": "coherence", "gas": "GAS", "action_cost": "I_eff", "delta_entropy": "ΔH"}
 SUPPLY_KPI = "delta_entropy"  # it includes the change of the supply, which α alone controls
 DELTA_ENTROPY_MAX = 0.002
 
 
+class Limits(NamedTuple):
+    """The healthy limits of the KPIs that the couplings affect."""
+
+    coherence: float = 0.90
+    gas: float = 0.95
+    action_cost: float = 0.05
+
+    def with_margins(self) -> "Limits":
+        """The stricter limits that healing aims at, so that noise does not break the real ones."""
+        return Limits(self.coherence + 0.012, self.gas + 0.009, 0.9 * self.action_cost)
+
+    def excess(self, kpi: str, values: float | Floats) -> Floats:
+        """How far values of a KPI are outside its limit; 0 within it."""
+        above = values - getattr(self, kpi)
+        return np.asarray(np.maximum(above if kpi == "action_cost" else -above, 0.0))
+
+    def violation(self, kpis: Mapping[str, float | Floats]) -> Floats:
+        """The sum of the excesses of the three KPIs, elementwise."""
+        return np.asarray(sum(self.excess(kpi, kpis[kpi]) for kpi in self._fields))
+
+
 @dataclass(frozen=True, slots=True)
 class HealingPolicy:
-    """The settings of healing.
-
-    Attributes:
-        enabled: whether trials are made.
-        step: factor by which the fixed-step rule changes a coupling.
-        trigger_ticks: window in which more than half of the ticks must be outside a limit to start a trial, if the
-            identified environment explains them; without a model the KPI must be persistently outside.
-        baseline_ticks: window before a trial that serves as its baseline.
-        settle_ticks, measure_ticks: waiting after a change, and the window measured then.
-        level: significance level: probability that noise is mistaken for an effect.
-        min_effect: smallest change of the violation that counts as an effect.
-        holdoff_s: time without trials after 1 % of the nodes left or returned, because KPIs change with them.
-        holdoff_model_s: the same if the identified environment explains the KPIs.
-        suspect_s: how long single conspicuous but unconfirmed nodes delay trials.
-        trials_max: consecutive trials without recovery after which healing pauses and an alert fires.
-        backoff_base_s, backoff_max_s: length of that pause, doubled each consecutive time, and its upper limit.
-        burst, per_hour: token bucket of trials: its size, and its refill.
-        verify_s: how long a change may stay unverified.
-        supply_tolerance: share by which the supply may differ from its start before α is adjusted.
-        alpha_step: largest change of α at a time.
-        alpha_every_s: minimum time between two changes of α.
-        early_gain: expected decrease of the tuner's objective, including missed margins, that a trial needs while all
-            KPIs are within their limits; divided by the trust.
-        improve_every_s: minimum time between a trial and a trial that only saves cost, divided by the trust.
-        improve_gain: expected saving, as a share of the action cost, that such a trial needs, besides `min_effect`.
-        preventive: whether trials are made while all KPIs are within their limits.
-    """
+    """The settings of `[healing]`, which `controller/config/settings.py` describes, and the limits to hold."""
 
     enabled: bool = True
     step: float = 1.5
@@ -81,6 +79,7 @@ class HealingPolicy:
     improve_every_s: float = 120.0
     improve_gain: float = 0.05
     preventive: bool = True
+    limits: Limits = field(default_factory=Limits)
 
     def backoff_s(self, exhaustions: int) -> float:
         """Length of healing's pause after so many consecutive series of failed trials."""
@@ -104,7 +103,7 @@ class Change:
 class Trials:
     """The trials of a plant without parameters: there are none. `TrialGovernance` has those of any other plant."""
 
-    def count(self, assessment: Assessment, *, doubted: bool = False) -> None:
+    def count(self, tick: Assessed, *, doubted: bool = False) -> None:
         """Add the tick's KPIs; `doubted` ones are unknown."""
 
     def replied(self, draft: Draft, key: str, reply: Reply, reason: str, received_s: float) -> None:
@@ -124,8 +123,14 @@ class Trials:
     def roll_back(self, draft: Draft, reason: str) -> None:
         """Return to the last good values, if a trial is open."""
 
-    def yield_to_wells(self, draft: Draft, tick: Assessed) -> None:
-        """End the open trial for a confirmed well."""
+    def interrupt(self, draft: Draft, reason: str) -> None:
+        """End the open trial early: keep its values if the earlier ones would be worse, and otherwise roll it back."""
+
+    def make_way(self, draft: Draft) -> None:
+        """End the open trial for an operator's command on a node, if its values can stay."""
+
+    def note_refusals(self, refusals: Iterable[Refusal]) -> None:
+        """Note which isolations were refused in this tick, because those that only wait come before healing."""
 
     def reconcile(self, draft: Draft, now_received_s: float, cause: str) -> None:
         """After a restart, or another `cause`, roll an open trial back."""

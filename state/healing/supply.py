@@ -22,6 +22,7 @@ SUPPLY_TICKS = 30.0
 REWARD_MIN = 0.005  # excess of C over its target below which α mints next to nothing
 ALPHA_STEP_MIN = 0.05
 RELIEF_PULL = 15.0  # of the balances of nodes that shed: back within some five minutes, where the supply may take 35
+RELIEF_SHORTAGE = 0.005  # below the first balances, from which the relief begins
 RELIEF_SURPLUS = 0.01  # above the first balances, at which the relief ends
 ENTROPY_TICKS = 10  # over which ΔH is taken
 # Changes of the supply in a tick, as shares of it. ΔH includes them, so they are shares of its limit.
@@ -82,7 +83,7 @@ class SupplyBalance:
         )
         if usual_alpha is not None and not is_restoring and abs(target - usual_alpha) <= USUAL_ALPHA_DISTANCE:
             if abs(usual_alpha - parameters.alpha) <= self._policy.alpha_step:
-                reason = "the cause is gone: the usual α keeps the supply level"
+                reason = "the usual α keeps the supply level again"
                 return Change(ALPHA, replace(parameters, alpha=usual_alpha), reason)
         elif not (self._is_running_away() or (usual_alpha is not None and self._is_unbalanced())):
             return None
@@ -125,14 +126,16 @@ class SupplyBalance:
         frozen with an isolated node. Without a change of couplings the step is a separate change.
         """
         target = self._balancing_alpha(self._active_supply(assessment), RELIEF_PULL)
-        reason = f"α {target:.2f} would give active nodes what they lack to serve"
-        step = self._step(parameters, target, reason) if sheds_most(assessment) else None
-        if step is None or step.parameters.alpha < parameters.alpha:
+        is_short = self._active_supply(assessment) < (1.0 - RELIEF_SHORTAGE) * self._genesis
+        is_useful = self._is_minting and target - parameters.alpha >= USUAL_ALPHA_DISTANCE
+        step = self._step(parameters, target, "the nodes lack the money to serve")
+        if step is None or not (is_short and is_useful and sheds_most(assessment)):
             return change
-        if change is None:
-            return step
-        raised = replace(change.parameters, alpha=step.parameters.alpha)
-        return replace(change, parameters=raised, reason=f"{change.reason}; {step.reason}")
+        return (
+            step
+            if change is None
+            else replace(change, parameters=replace(change.parameters, alpha=step.parameters.alpha))
+        )
 
     def end_relief(self, parameters: Parameters, usual_alpha: float | None, assessment: Assessment) -> Change | None:
         """A step down from an α that IACE has raised, once the nodes have their money and the supply still grows.
@@ -143,7 +146,7 @@ class SupplyBalance:
         if usual_alpha is None or not (is_relieved and self._is_minting and self._growth.value > LEVEL_GROWTH):
             return None
         target = max(self._balancing_alpha(self._supply, 0.0), usual_alpha)
-        reason = f"the nodes have enough money, and the supply still grows; α {target:.2f} would stop that"
+        reason = "the nodes have enough money, and the supply still grows"
         return self._step(parameters, target, reason) if target < parameters.alpha else None
 
     def _active_supply(self, assessment: Assessment) -> float:

@@ -1,223 +1,95 @@
-"""Runs one parameter trial at a time: diagnose, apply, settle, measure, keep or roll back, and verify the rollback.
+"""Runs each episode of healing as one trial: journal, apply, read back, steer on, and keep or roll back.
 
-The last good values are journaled before a trial begins. A trial that is no better in the window after the change than
-in the one before is rolled back, unless the environment has changed so much meanwhile that going back would be worse.
-Several trials in a row that do not help lead to an alarm and a back-off; both survive a restart.
+The values from before the trial are journaled first, and so is every further step. A trial ends once its latest step
+has settled and has been measured. It is compared with what the cluster would do now without it; only without a model
+is that the time before the trial. After a crash nothing is known about an open trial, so it is rolled back.
 
 Source: docs/qecs/model.md section 6.
 """
 
-import math
-from collections import deque
-from collections.abc import Mapping
-from enum import StrEnum
-from statistics import NormalDist
-from typing import NamedTuple
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
 
-import numpy as np
-
-from metrics.assessment import Assessment
-from metrics.haru.tuning import regretted
+from metrics.cluster_diagnosis import likely_cause, remedy
 from metrics.observation import Parameters
-from state.action import RESTART, ApplyParameters, Refusal, Reply
-from state.governor_inputs import Assessed, Draft, known
-from state.healing import DELTA_ENTROPY_MAX, SMOOTHING_TICKS, SUPPLY_KPI, Change, HealingPolicy, Trials, tuner
-from state.healing.supply import SupplyBalance
-from state.healing.usual_values import ReturnWatch, usual_values
-from state.journal.records import ALPHA, IMPROVEMENT, MODELLED, OPTIONAL_TRIALS, RETURN, RollbackFault, Trial
-from state.machine.event import EventKind, Phase
+from state.action import RELOAD, RESTART, ApplyParameters, Refusal, Reply
+from state.governor_inputs import EVIDENCE_MAX_S, Assessed, Draft, known
+from state.healing import TUNABLE_KPIS, Change, HealingPolicy, Trials
+from state.healing.diagnosis import diagnose
+from state.healing.gate import Need
+from state.healing.planner import Planner
+from state.healing.steering import FIXED_STEPS, labels
+from state.healing.verdict import judge
+from state.healing.window import BLIND_FACTOR, Comparison, Effect, Window, figures
+from state.journal.records import ALPHA, GRAY_BOX, IMPROVEMENT, OPTIONAL_TRIALS, RETURN, RollbackFault, Trial
+from state.machine.event import EventKind
 from state.nodes.guards import Guard
 from state.nodes.verification import REPLY_EVENTS, Replies
 
-SAMPLES_MIN = 2.0
+STEER_TICKS = 5  # between two steps of a trial: the environment is estimated as often
+STEPS_MAX = 8  # of one trial, so that it ends; the next one goes on if need be
 ABORT_TICKS = 5
 ABORT_RISE = 0.03  # rise of the violation that ends a trial early
-BLIND_FACTOR = 2  # a window may span this many times its length, if KPIs are unknown in between
-FIGURES = ("objective", "violation", "coherence", "gas", "action_cost", "delta_entropy")
-
-
-class Window:
-    """The last ticks of the KPIs for a trial's result; ticks with an unknown KPI are left out."""
-
-    def __init__(self, ticks: int) -> None:
-        self._samples: deque[tuple[float, ...]] = deque(maxlen=ticks)  # the number of the tick, and its `FIGURES`
-        self._tick = 0
-
-    def add(self, kpis: Mapping[str, float]) -> None:
-        """Add one tick."""
-        self._tick += 1
-        values = [kpis.get(name, math.nan) for name in ("coherence", "gas", "action_cost", "delta_entropy")]
-        if not all(map(math.isfinite, values)):
-            return
-        coherence, gas, action_cost, delta_entropy = values
-        shortfall = max(0.0, tuner.COHERENCE_MIN - coherence) + max(0.0, tuner.GAS_MIN - gas)
-        objective = action_cost + 5 * abs(delta_entropy) + shortfall
-        violation = shortfall + max(0.0, action_cost - tuner.ACTION_COST_MAX)
-        self._samples.append((self._tick, objective, violation, coherence, gas, action_cost, abs(delta_entropy)))
-
-    def clear(self) -> None:
-        """Drop all ticks, because they belong to another regime."""
-        self._samples.clear()
-
-    def keep_latest(self, ticks: int) -> None:
-        """Drop all but so many of the latest ticks."""
-        while len(self._samples) > ticks:
-            self._samples.popleft()
-
-    def __len__(self) -> int:
-        return len(self._samples)
-
-    def violations(self, ticks: int) -> list[float]:
-        """How far the constraints were missed in each of the last ticks that are known."""
-        return [sample[2] for sample in list(self._samples)[-ticks:]]
-
-    def measure(self, ticks: int) -> dict[str, float] | None:
-        """The means of the last `ticks` known ticks, and their standard errors with the suffix `_se`.
-
-        None while there are too few ticks, or if they span too long a time.
-        """
-        if ticks < 1 or len(self._samples) < ticks or self._tick - self._samples[-ticks][0] >= BLIND_FACTOR * ticks:
-            return None
-        values = np.array(self._samples)[-ticks:, 1:]
-        errors = values.std(axis=0, ddof=1 if ticks > 1 else 0) / math.sqrt(_samples(ticks))
-        means = dict(zip(FIGURES, values.mean(axis=0).tolist(), strict=True))
-        return {"ticks": ticks, **means, **{f"{name}_se": float(e) for name, e in zip(FIGURES, errors, strict=True)}}
-
-
-class Effect(StrEnum):
-    """The measured effect of a trial."""
-
-    HEALED = "healed"  # the limits hold now, at an objective that is no worse than the noise allows
-    IMPROVED = "improved"  # they are still missed, but by significantly less
-    WORSE = "worse"
-    INCONCLUSIVE = "inconclusive"
-
-
-class Comparison(NamedTuple):
-    """The verdict on two windows: the fall of the compared figure, and the largest change that may be noise."""
-
-    effect: Effect
-    fall: float
-    beyond: float
-
-
-def compare(
-    before: Mapping[str, float], after: Mapping[str, float], policy: HealingPolicy, *, saving: bool = False
-) -> Comparison:
-    """Judge a trial by the windows before and after the change; `saving` if it should only reduce the objective.
-
-    The windows before and after a change are compared with a one-sided t-test on the fall of the violation, or of the
-    objective if the trial should only save cost. The KPIs are 15-tick averages, so a window is worth fewer independent
-    samples than ticks, but at least two. The variances may differ, as in Welch's test, but the degrees of freedom are
-    pooled, because Welch's would be fewer than two samples give. The objective is J without ΔΛ, because a trial itself
-    moves λ_opt.
-
-    Assumption: the environment does not change between the windows; if it did, see `metrics.haru.tuning.regretted`.
-    """
-    relief, saved = (before[name] - after[name] for name in ("violation", "objective"))
-    cost_noise = noise(before, after, "objective", policy.level)
-    if saving:
-        fall, beyond, holds = saved, cost_noise, relief >= -policy.min_effect
-        healed = holds and fall > beyond
-    else:
-        fall, beyond = relief, max(policy.min_effect, noise(before, after, "violation", policy.level))
-        healed = after["violation"] <= policy.min_effect
-        holds = not healed or fall > beyond or saved >= -max(policy.min_effect, cost_noise)
-    if fall < -beyond or not holds:
-        effect = Effect.WORSE
-    elif healed:
-        effect = Effect.HEALED
-    else:
-        effect = Effect.IMPROVED if fall > beyond and not saving else Effect.INCONCLUSIVE
-    return Comparison(effect, fall, beyond)
-
-
-def compare_supply(before: Mapping[str, float], after: Mapping[str, float], policy: HealingPolicy) -> Comparison:
-    """Judge a trial of α that should bring ΔH back within its limit; it must not harm the other KPIs."""
-    others = compare(before, after, policy)
-    if others.effect is Effect.WORSE:
-        return others
-    fall = before[SUPPLY_KPI] - after[SUPPLY_KPI]
-    beyond = noise(before, after, SUPPLY_KPI, policy.level)
-    if after[SUPPLY_KPI] <= DELTA_ENTROPY_MAX:
-        return Comparison(Effect.HEALED, fall, beyond)
-    return Comparison(Effect.IMPROVED if fall > beyond else Effect.INCONCLUSIVE, fall, beyond)
-
-
-def noise(before: Mapping[str, float], after: Mapping[str, float], figure: str, level: float) -> float:
-    """The difference of a figure between two windows that chance exceeds with this probability."""
-    quantile = t_quantile(level, _samples(before["ticks"]) + _samples(after["ticks"]) - 2.0)
-    return quantile * math.hypot(before[f"{figure}_se"], after[f"{figure}_se"])
-
-
-def t_quantile(level: float, freedom: float) -> float:
-    """Value that Student's t with so many degrees of freedom, 2 or more, exceeds with probability `level`.
-
-    Within 4 % for levels from 0.02 up, and within 1 % for more than 2 degrees of freedom. Source: Abramowitz and
-    Stegun, Handbook of Mathematical Functions, 26.7.5.
-    """
-    z = NormalDist().inv_cdf(1.0 - level)
-    first = (z**3 + z) / 4.0
-    second = (5.0 * z**5 + 16.0 * z**3 + 3.0 * z) / 96.0
-    third = (3.0 * z**7 + 19.0 * z**5 + 17.0 * z**3 - 15.0 * z) / 384.0
-    return z + first / freedom + second / freedom**2 + third / freedom**3
-
-
-def _samples(ticks: float) -> float:
-    """Number of independent samples in a window of smoothed ticks."""
-    return max(SAMPLES_MIN, ticks / SMOOTHING_TICKS)
-
-
 EXTENSION = 2  # windows over which an inconclusive trial is measured before it is given up
 FADING_FACTOR = 2  # wait for the effect of a trial to fade, as a multiple of the settling time
 REPLACED_TICKS = 2  # consecutive ticks with other values than those on trial, which others must have set
 IDLE_FACTOR = 2  # windows without a promising change, after which that is reported
 REPEATS_MAX = 10  # of a rollback that the plant has not carried out
 REPLACED = "other parameters were set at the plant during the trial; they are kept"
-ROLLBACK_IS_WORSE = "a rollback would be worse in the present environment"
+
+
+@dataclass(slots=True)
+class _Progress:
+    """What is known of the open trial besides the journal."""
+
+    known_wells: frozenset[str] = frozenset()  # those at its start, which could not be isolated
+    steps: int = 1
+    ticks: int = 0  # since the latest step was read back
+    replaced_ticks: int = 0
+    last_shown: Parameters | None = None  # the latest step that was read back
+    ending: str = ""  # why the trial ends as soon as its latest step is read back
 
 
 class TrialGovernance(Trials):
-    """The trials of one plant; its windows are volatile, so a restart rolls an open trial back.
+    """The trials of one plant.
 
     Args:
-        policy: the numbers.
+        policy: the settings.
         gravity_critical: |g| from which a node is a gravity well.
         dry_run: leave a trial that is already open as it is.
     """
 
     def __init__(self, policy: HealingPolicy, gravity_critical: float, *, dry_run: bool = False) -> None:
         self._policy = policy
+        self._gravity_critical = gravity_critical
         self._dry_run = dry_run
-        self._gate = tuner.TrialGate(policy, gravity_critical)
-        self._window = Window(max(EXTENSION * policy.measure_ticks, policy.baseline_ticks))
-        self._supply = SupplyBalance(policy)
-        self._returns = ReturnWatch(policy)
-        self._improvements = tuner.ImprovementWatch(policy)
-        self._settled_ticks = self._idle_ticks = self._fading_ticks = self._replaced_ticks = 0
+        self._planner = Planner(policy, gravity_critical)
+        self._gate = self._planner.gate
+        self._expectations = self._planner.expectations
+        self._recent = Window(max(policy.measure_ticks, policy.baseline_ticks), policy.limits)
+        self._settled = Window(EXTENSION * policy.measure_ticks, policy.limits)  # since the latest step has settled
+        self._progress = _Progress()
+        self._idle_ticks = 0
+        self._fading_ticks = 0  # in which the KPIs still contain the effect of a rolled-back trial
         self._replies = Replies()
         self._observation_count = 0  # since the plant was reached
         # How often a rollback is repeated, in case the change of an earlier controller arrives after it.
         self._repeats = 0
         self._doubted = False
 
-    def count(self, assessment: Assessment, *, doubted: bool = False) -> None:
+    def count(self, tick: Assessed, *, doubted: bool = False) -> None:
         """Add the tick's KPIs; `doubted` ones are unknown."""
         self._observation_count += 1
         self._doubted = doubted
-        if doubted:
-            self._window.add({})
-            self._gate.doubt(assessment)
-            self._improvements.forget()
-            self._returns.interrupt()
-            return
-        if self._fading_ticks:  # the KPIs are averages, which still contain the effect of a rolled-back trial
-            self._fading_ticks -= 1
-        else:
-            self._window.add({name: verdict.value for name, verdict in assessment.kpis.items()})
-        self._gate.count(assessment)
-        self._supply.count(assessment)
-        self._improvements.count(assessment)
+        self._fading_ticks = max(0, self._fading_ticks - 1)
+        kpis = {} if doubted else {name: verdict.value for name, verdict in tick.assessment.kpis.items()}
+        self._recent.add(kpis)
+        self._settled.add(kpis)
+        self._planner.count(tick, doubted=doubted)
+
+    def note_refusals(self, refusals: Iterable[Refusal]) -> None:
+        """Note which isolations were refused in this tick, because those that only wait come before healing."""
+        self._gate.note_refusals(refusals)
 
     def replied(self, draft: Draft, key: str, reply: Reply, reason: str, received_s: float) -> None:
         """Handle the plant's reply to a change of parameters."""
@@ -225,9 +97,9 @@ class TrialGovernance(Trials):
         if reply is Reply.APPLIED:
             self._repeats = 0  # the plant has this controller's epoch, and refuses requests with an earlier one
         draft.record(REPLY_EVENTS[reply], key=key, **known(reason=reason or None))
-        if reply is Reply.REFUSED:
-            # A refused rollback is verified like any other, by the current values; a refused change had no effect.
-            self.roll_back(draft, f"the plant refused the change: {reason}", RollbackFault.PLANT)
+        if reply is Reply.REFUSED and (trial := self._open(draft)) and trial.rollback_key is None:
+            # A refused rollback is verified like any other, by the current values.
+            self._step_failed(draft, trial, f"the plant refused the change: {reason}")
 
     def advance(self, draft: Draft, tick: Assessed) -> None:
         """Advance the open trial by one tick."""
@@ -235,52 +107,56 @@ class TrialGovernance(Trials):
         if trial is None or self._observation_count == 1:
             # The first observation may be older than the controller's requests: a stalled plant has nothing newer.
             return
+        waiting = {node for node, guard in self._gate.awaiting_isolation.items() if guard == Guard.TRIAL_OPEN}
         if trial.rollback_key is not None:
             self._verify_rollback(draft, trial, tick)
-        elif self._doubted:
-            self.roll_back(draft, "the evidence is suspect")
+        elif tick.assessment.sensors_doubted and not self._expectations.is_measured:
+            self.roll_back(draft, "the evidence is suspect")  # the same sensors may have caused the trial
         elif not trial.applied:
-            self._verify_change(draft, trial, tick)
+            self._verify_step(draft, trial, tick)
+        elif tick.parameters is not None and tick.parameters.as_dict() != trial.proposed:
+            self._progress.replaced_ticks += 1
+            if self._progress.replaced_ticks >= REPLACED_TICKS:
+                self._keep(draft, trial, REPLACED, interrupted=True, replaced=True)
+        elif self._doubted:
+            self.interrupt(draft, "the evidence is suspect")
+        elif waiting - self._progress.known_wells:
+            self.interrupt(draft, "a gravity well is to be isolated")
         else:
             self._measure(draft, trial, tick)
+        if draft.state.trial is None and draft.state.failed_trials >= self._policy.trials_max:
+            self._report_exhaustion(draft, tick, f"{draft.state.failed_trials} trials in a row did not help")
 
     def start(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> None:
         """Begin a trial that the KPIs or the supply need, or one back to the usual values, if no guard forbids it."""
-        if not self._policy.enabled or draft.state.trial is not None:
-            return
-        need = self._gate.need(tick)
-        if need is None:
+        state = draft.state
+        plan = self._planner.plan(state, tick) if self._policy.enabled and state.trial is None else None
+        if plan is None:
             self._idle_ticks = 0
-            if self._stabilise_supply(draft, tick, forbidden_by) or draft.state.phase is not Phase.GOVERNING:
-                return
-            if not self._return(draft, tick, forbidden_by) and self._policy.preventive:
-                self._optimise(draft, tick, forbidden_by)
+            if draft.now_s < state.exhausted_until_s and self._has_recovered():
+                draft.record(EventKind.LIMITS_RECOVERED)
             return
-        self._returns.interrupt()
-        if self._end_relief(draft, tick, forbidden_by):
-            return
-        refusal = self._gate.forbid(draft.state, tick, forbidden_by, need)
-        change = self._change(draft, tick, need) if refusal is None else None
-        if refusal is not None and refusal.guard == tuner.MODEL_CONTRADICTED and tick.parameters is not None:
-            change = tuner.restore_coupling(tick.parameters, need)
-        if change is not None:
-            self._idle_ticks = 0
-            refusal = None
-            self._try(draft, tick, change, need)
-        elif refusal is None or refusal.guard == tuner.MODEL_CONTRADICTED:
-            self._idle(draft, tick)
-        if refusal is not None:
+        change, need = plan
+        refusal = self._gate.forbid(state, tick, forbidden_by, need)
+        is_paused = draft.now_s < state.exhausted_until_s
+        if refusal is None and is_paused and (change is None or change.direction in FIXED_STEPS):
+            self._idle_ticks += 1  # so that a problem which lasts is reported again without a gap
+            refusal = Refusal("heal", "exhausted", need.subject, draft.now_s, state.exhausted_until_s, draft.now_s)
+        if refusal is None and change is None:
+            self._hold(draft, tick)
+        elif refusal is None and change is not None:
+            self._begin(draft, tick, change, need)
+        elif refusal is not None and need.subject:
             draft.refuse(refusal)
 
     def carry_out(
         self, draft: Draft, tick: Assessed, forbidden_by: Guard | None, change: Change, proposal: str
     ) -> None:
         """Begin the trial of an approved proposal once no guard forbids it."""
-        modelled = tick.parameters is not None and tuner.explained(tick.assessment, tick.parameters)
-        need = tuner.Need(modelled=modelled, proposal=proposal)
+        need = Need(modelled=self._gate.predicted_violation(tick) > 0.0, proposal=proposal)
         refusal = self._gate.forbid(draft.state, tick, forbidden_by, need)
         if refusal is None:
-            self._try(draft, tick, change, need)
+            self._begin(draft, tick, change, need)
         else:
             draft.refuse(refusal)
 
@@ -303,27 +179,36 @@ class TrialGovernance(Trials):
             to=dict(trial.previous),
             reason=reason,
             fault=fault.value,
-            **_judgement(self._measured() if trial.applied else None, comparison),
+            **self._judgement(trial, comparison),
         )
         draft.act(ApplyParameters(key, Parameters.parse(trial.previous)))
 
-    def yield_to_wells(self, draft: Draft, tick: Assessed) -> None:
-        """End the open trial for a confirmed well, unless the well belongs to the drift under correction."""
-        trial, topology = self._open(draft), tick.assessment.topology
-        if trial is None or trial.rollback_key is not None or not self._gate.wells_matter(draft.state, tick.assessment):
+    def interrupt(self, draft: Draft, reason: str) -> None:
+        """End the open trial early: keep its values if the earlier ones would be worse, and otherwise roll it back."""
+        trial = self._open(draft)
+        if trial is None or trial.rollback_key is not None:
             return
-        reason = "a gravity well was confirmed during the trial"
-        if topology is not None and not draft.state.wells.isdisjoint(topology.clusters):
-            # A cluster that stands out is at fault as a whole; couplings tuned to it would hide that.
+        if not self._is_rollback_worse(trial):
             self.roll_back(draft, reason)
+        elif trial.applied:
+            self._keep(draft, trial, reason, interrupted=True)
         else:
-            self._end(draft, trial, tick, reason)
+            self._progress.ending = reason
+
+    def make_way(self, draft: Draft) -> None:
+        """End the open trial for an operator's command on a node, if its values can stay."""
+        trial = self._open(draft)
+        if trial is not None and trial.applied and _is_steered(trial) and self._is_rollback_worse(trial):
+            self.interrupt(draft, "an operator's command comes first")
 
     def reconcile(self, draft: Draft, now_received_s: float, cause: str = RESTART) -> None:
         """After a restart, or another `cause`, roll an open trial back to the last good values."""
         self._observation_count = 0
         trial = self._open(draft)
         if trial is None:
+            return
+        if cause == RELOAD and self._policy.enabled and _is_steered(trial) and trial.rollback_key is None:
+            self._replies.add(trial.key, now_received_s)  # it needs no earlier ticks, and goes on
             return
         self._repeats = 0 if trial.applied else REPEATS_MAX
         if trial.rollback_key is None:
@@ -336,83 +221,28 @@ class TrialGovernance(Trials):
         """The open trial; None in a dry run, which neither judges nor rolls back trials of earlier runs."""
         return None if self._dry_run else draft.state.trial
 
-    def _change(self, draft: Draft, tick: Assessed, need: tuner.Need) -> Change | None:
-        """The change that the KPIs need now, if any is promising."""
-        if tick.parameters is None:
-            return None
-        change = tuner.next_change(self._policy, draft.state, tick.assessment, tick.parameters, need)
-        if "action_cost" in need.kpis:
-            return self._supply.relieve(tick.parameters, change, tick.assessment)
-        return change
-
-    def _end_relief(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> bool:
-        """Lower an α that IACE has raised for bad KPIs, if it now only inflates; returns whether that is tried."""
-        if tick.parameters is None:
-            return False
-        usual_alpha = usual_values(draft.state, tick.parameters).get(ALPHA)
-        change = self._supply.end_relief(tick.parameters, usual_alpha, tick.assessment)
-        need = tuner.Need(heading=(SUPPLY_KPI,), is_undo=True)
-        if change is None or self._gate.forbid(draft.state, tick, forbidden_by, need) is not None:
-            return False
-        self._try(draft, tick, change, need)
-        return True
-
-    def _stabilise_supply(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> bool:
-        """Try a step of α that keeps the supply level; returns whether one is needed."""
-        if tick.parameters is None:
-            return False
-        change = self._supply.stabilise(tick.parameters, usual_values(draft.state, tick.parameters).get(ALPHA))
-        if change is None:
-            return False
-        is_breached = SUPPLY_KPI in tick.assessment.unhealthy()
-        need = tuner.Need(breached=(SUPPLY_KPI,)) if is_breached else tuner.Need(heading=(SUPPLY_KPI,))
-        refusal = self._gate.forbid(draft.state, tick, forbidden_by, need)
-        if refusal is None:
-            self._try(draft, tick, change, need)
-        else:
-            draft.refuse(refusal)
-        return True
-
-    def _return(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> bool:
-        """Try the usual couplings and I_lim once the cause of a healing is gone; returns whether that is due."""
-        if tick.parameters is None or self._gate.nodes_await_return(tick.assessment):
-            return False
-        change = self._returns.next_change(draft.state, tick.assessment, tick.parameters)
-        if change is not None and self._gate.forbid(draft.state, tick, forbidden_by, tuner.Need()) is None:
-            self._try(draft, tick, change, tuner.Need())
-        return change is not None
-
-    def _optimise(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> None:
-        """Try a change that restores margins, saves cost or keeps the supply level, while no KPI needs a trial."""
-        state, policy, assessment, parameters = draft.state, self._policy, tick.assessment, tick.parameters
-        if parameters is None:
-            return
-        change = None
-        if self._improvements.due(assessment):
-            baseline = self._window.measure(policy.measure_ticks) if self._gate.calm(state, assessment) else None
-            detectable = math.inf if baseline is None else noise(baseline, baseline, "objective", policy.level)
-            change = self._improvements.next_change(state, assessment, parameters, detectable)
-        alpha_is_due = state.alpha_s is None or draft.now_s - state.alpha_s >= policy.alpha_every_s
-        if change is None and alpha_is_due and not assessment.unhealthy():
-            change = self._supply.next_alpha(parameters)
-        if change is not None and self._gate.forbid(state, tick, forbidden_by, tuner.Need()) is None:
-            self._try(draft, tick, change, tuner.Need())
-
-    def _idle(self, draft: Draft, tick: Assessed) -> None:
-        """Count ticks in which the KPIs need a trial but no change is promising; report after too many."""
-        self._idle_ticks = self._idle_ticks + 1 if tick.assessment.unhealthy() else 0
+    def _hold(self, draft: Draft, tick: Assessed) -> None:
+        """Count a tick in which no setting is better than the present one, and report it if a limit stays broken."""
+        broken = [name for name in tick.assessment.unhealthy() if name in TUNABLE_KPIS]
+        self._idle_ticks = self._idle_ticks + 1 if broken else 0
         if self._idle_ticks >= IDLE_FACTOR * self._policy.measure_ticks:
             self._idle_ticks = 0
-            self._give_up(draft, tick, "nothing within reach is expected to help")
+            self._report_exhaustion(draft, tick, f"IACE holds its best setting, with {labels(broken)} outside limits")
 
-    def _try(self, draft: Draft, tick: Assessed, change: Change, need: tuner.Need) -> None:
+    def _has_recovered(self) -> bool:
+        """Whether the limits have held in every tick of a whole window."""
+        measured = self._recent.measure(self._policy.measure_ticks)
+        return measured is not None and measured["violation"] == 0.0
+
+    def _begin(self, draft: Draft, tick: Assessed, change: Change, need: Need) -> None:
         state, policy, parameters = draft.state, self._policy, tick.parameters
         # To distinguish a mere improvement from noise, the window before must be as long as the one after.
         ticks = policy.measure_ticks if change.direction == IMPROVEMENT else policy.baseline_ticks
-        baseline = self._window.measure(ticks)
-        if baseline is None or parameters is None:
+        baseline = self._recent.measure(ticks)
+        if baseline is None or parameters is None or (self._fading_ticks and change.direction != GRAY_BOX):
             if need.subject:
-                draft.refuse(Refusal("heal", "baseline", need.subject, len(self._window), ticks, draft.now_s))
+                measured_ticks = max(0, min(len(self._recent), ticks - self._fading_ticks))
+                draft.refuse(Refusal("heal", "baseline", need.subject, measured_ticks, ticks, draft.now_s))
             return
         key = f"apply-{state.actions + 1}"
         draft.record(
@@ -423,27 +253,52 @@ class TrialGovernance(Trials):
             to=change.parameters.as_dict(),
             direction=change.direction,
             reason=change.reason,
-            diagnosis=tuner.diagnose(tick.assessment, need, parameters),
+            diagnosis=diagnose(tick.assessment, need, parameters),
             baseline=baseline,
             tokens=policy.tokens(state.trial_tokens, draft.now_s - state.trial_tokens_at_s) - 1.0,
             **known(proposal=need.proposal),
         )
         self._replies = Replies()
+        self._progress = _Progress(frozenset(state.wells))
+        self._idle_ticks = 0
         draft.act(ApplyParameters(key, change.parameters))
 
-    def _verify_change(self, draft: Draft, trial: Trial, tick: Assessed) -> None:
+    def _take_step(self, draft: Draft, trial: Trial, parameters: Parameters, reason: str) -> None:
+        """Journal and apply further values within the open trial."""
+        key = f"apply-{draft.state.actions + 1}"
+        values = {"from": dict(trial.proposed), "to": parameters.as_dict()}
+        draft.record(EventKind.TRIAL_STEERED, trial=trial.number, key=key, reason=reason, **values)
+        self._progress.steps += 1
+        draft.act(ApplyParameters(key, parameters))
+
+    def _verify_step(self, draft: Draft, trial: Trial, tick: Assessed) -> None:
+        progress = self._progress
         confirmed = self._shown(draft, trial.key, trial.proposed, tick)
         if confirmed:
             draft.record(EventKind.TRIAL_APPLIED, trial=trial.number)
-            self._settled_ticks = self._replaced_ticks = 0
-            self._window.clear()
-            self._supply.note_change()
-            self._returns.interrupt()
+            progress.ticks = 0
+            progress.last_shown = tick.parameters
+            self._settled.clear()
+            self._planner.supply.note_change()
+            self._planner.returns.interrupt()
             if trial.direction == RETURN:
-                self._returns.note_return(draft.now_s)
+                self._planner.returns.note_return(draft.now_s)
+            if progress.ending:
+                self.interrupt(draft, progress.ending)
+        elif confirmed is False and progress.last_shown and tick.parameters not in (None, progress.last_shown):
+            self._keep(draft, trial, REPLACED, interrupted=True, replaced=True)
         elif confirmed is False:
-            reason = f"the change was not seen within {self._policy.verify_s:g} s"
+            self._step_failed(draft, trial, f"the change was not seen within {self._policy.verify_s:g} s")
+
+    def _step_failed(self, draft: Draft, trial: Trial, reason: str) -> None:
+        """End the trial at its previous step, which is better than the values before it; without one, roll it back."""
+        progress = self._progress
+        if progress.last_shown is None:
             self.roll_back(draft, reason, RollbackFault.PLANT)
+        else:
+            self._take_step(draft, trial, progress.last_shown, "the latest step has failed")
+            progress.last_shown = None
+            progress.ending = reason
 
     def _verify_rollback(self, draft: Draft, trial: Trial, tick: Assessed) -> None:
         key = str(trial.rollback_key)
@@ -453,9 +308,9 @@ class TrialGovernance(Trials):
             draft.act(ApplyParameters(key, Parameters.parse(trial.previous)))
         elif confirmed:
             draft.record(EventKind.TRIAL_ROLLED_BACK, trial=trial.number)
-            self._window.clear()
-            self._fading_ticks = FADING_FACTOR * self._policy.settle_ticks if trial.applied else 0
-            self._give_up_if_exhausted(draft, tick)
+            self._recent.clear()
+            if trial.applied:
+                self._fading_ticks = FADING_FACTOR * self._policy.settle_ticks + self._policy.baseline_ticks
         elif confirmed is False:
             reason = f"the last good value was not seen within {self._policy.verify_s:g} s"
             draft.record(EventKind.ROLLBACK_FAILED, trial=trial.number, reason=reason)
@@ -470,105 +325,88 @@ class TrialGovernance(Trials):
         return False if waited_s >= self._policy.verify_s else None
 
     def _measure(self, draft: Draft, trial: Trial, tick: Assessed) -> None:
-        policy = self._policy
-        other = tick.parameters is not None and tick.parameters.as_dict() != trial.proposed
-        self._replaced_ticks = self._replaced_ticks + 1 if other else 0
-        if self._replaced_ticks >= REPLACED_TICKS:  # so the trial cannot be judged
-            self._keep(draft, tick, REPLACED, interrupted=True, replaced=True)
+        """Count a tick with the values of the latest step, and steer on or judge the trial when that is due."""
+        policy, progress = self._policy, self._progress
+        progress.replaced_ticks = 0
+        progress.ticks += 1
+        if progress.ticks <= policy.settle_ticks:
+            self._settled.clear()  # the transient belongs neither to the old parameters nor to the new ones
+        if self._steer(draft, trial, tick):
             return
-        self._settled_ticks += 1
-        if self._settled_ticks == policy.settle_ticks:
-            # The transient belongs neither to the old parameters nor to the new ones.
-            self._window.clear()
-        if self._is_superseded(draft, trial, tick):
-            self._end(draft, trial, tick, "the KPIs need another change already")
-            return
-        if self._settled_ticks <= policy.settle_ticks:
-            return
-        ticks, recent = len(self._window), self._window.violations(ABORT_TICKS)
+        ticks = len(self._settled)
+        least = min(self._settled.latest("violation", ABORT_TICKS)) if ticks >= ABORT_TICKS else 0.0
         windows = EXTENSION if ticks >= policy.measure_ticks else 1
-        if len(recent) == ABORT_TICKS and min(recent) > trial.baseline["violation"] + ABORT_RISE:
-            reason = f"it was stopped early: limits violated by more than {min(recent):.3f} for {ABORT_TICKS} ticks"
-            self._end(draft, trial, tick, reason, RollbackFault.VALUES)
-        elif self._settled_ticks >= policy.settle_ticks + BLIND_FACTOR * windows * policy.measure_ticks:
+        if least > ABORT_RISE and self._is_harmful(trial, least):
+            reason = f"it was stopped early: limits violated by more than {least:.3f} for {ABORT_TICKS} ticks"
+            self.roll_back(draft, reason, RollbackFault.VALUES)
+        elif progress.ticks >= policy.settle_ticks + BLIND_FACTOR * windows * policy.measure_ticks:
             # Checked before the windows: a window that has just filled stays full while the KPIs are unknown.
             self.roll_back(draft, "the KPIs were unknown for too long", RollbackFault.PLANT)
-        elif ticks in (policy.measure_ticks, EXTENSION * policy.measure_ticks):
-            self._judge(draft, trial, tick, last=ticks > policy.measure_ticks)
+        elif ticks in (policy.measure_ticks, EXTENSION * policy.measure_ticks) and (measured := self._measured()):
+            self._judge(draft, trial, measured)
 
-    def _is_superseded(self, draft: Draft, trial: Trial, tick: Assessed) -> bool:
-        """Whether the KPIs need another change already: always for a trial that they did not need.
-
-        Any other trial continues, unless the model would keep it whatever is measured.
-        """
-        need, parameters = self._gate.need(tick), tick.parameters
-        if need is None or parameters is None or trial.proposal is not None:
+    def _steer(self, draft: Draft, trial: Trial, tick: Assessed) -> bool:
+        """Take a further step, or end a trial that is in the way of healing; returns whether either was done."""
+        progress = self._progress
+        need = self._gate.need(tick)
+        if tick.parameters is None or tick.lag_s > EVIDENCE_MAX_S or trial.proposal is not None:
             return False
-        was_violated = trial.baseline["violation"] > self._policy.min_effect
-        if trial.direction == ALPHA and was_violated and trial.proposed[ALPHA] < trial.previous[ALPHA]:
-            return False  # it ends a relief, and began although the KPIs were bad
-        if trial.direction not in OPTIONAL_TRIALS:
-            averaged = self._settled_ticks > self._policy.settle_ticks and len(self._window) >= SMOOTHING_TICKS
-            if not (averaged and need.modelled and _is_rollback_worse(trial, tick.assessment)):
+        if trial.direction in OPTIONAL_TRIALS:
+            change = self._planner.step(draft.state, tick.assessment, tick.parameters, need) if need else None
+            if change is None or change.direction == ALPHA:
                 return False
-        return tuner.next_change(self._policy, draft.state, tick.assessment, parameters, need) is not None
+            self.interrupt(draft, "the couplings need healing")
+            return True
+        is_due = (progress.ticks + 1) % STEER_TICKS == 0 and progress.steps < STEPS_MAX
+        if not (is_due and _is_steered(trial) and self._expectations.has_model):
+            return False
+        change = self._planner.step(draft.state, tick.assessment, tick.parameters, need or Need())
+        if change is not None and change.parameters.as_dict() == trial.previous:
+            self.roll_back(draft, "the earlier values are better", RollbackFault.VALUES)
+        elif change is not None:
+            self._take_step(draft, trial, change.parameters, change.reason)
+        return change is not None
 
-    def _judge(self, draft: Draft, trial: Trial, tick: Assessed, *, last: bool) -> None:
-        policy = self._policy
-        latest = self._window.measure(policy.measure_ticks)
-        was_violated = trial.baseline["violation"] > policy.min_effect
-        if last and was_violated and latest is not None and latest["violation"] <= policy.min_effect:
-            self._window.keep_latest(policy.measure_ticks)  # the backlog from before the trial took the first window
-        measured = self._measured()
-        if measured is None:
-            return
-        if trial.direction == RETURN:  # the usual values may cost more than tuned ones, as long as the limits hold
-            if measured["violation"] <= policy.min_effect:
-                self._keep(draft, tick, "the limits hold without healing")
-            else:
-                self.roll_back(draft, "the limits do not hold without healing", RollbackFault.VALUES)
-            return
-        saving = trial.direction == IMPROVEMENT
-        for_supply = trial.direction == ALPHA and trial.baseline.get(SUPPLY_KPI, 0.0) > DELTA_ENTROPY_MAX
-        if for_supply and not was_violated:
-            comparison = compare_supply(trial.baseline, measured, policy)
-        else:
-            comparison = compare(trial.baseline, measured, policy, saving=saving)
-        if comparison.effect in (Effect.HEALED, Effect.IMPROVED):
-            reason = "less cost, and the limits hold" if saving else "the limits still hold"
-            if for_supply or was_violated:
-                reason = str(comparison.effect)
-            self._keep(draft, tick, reason, comparison)
-        elif trial.direction == ALPHA and comparison.effect is Effect.INCONCLUSIVE:
-            reason = "no harm measured; the effect of α takes hundreds of ticks to show"
-            self._keep(draft, tick, reason, comparison)
-        elif comparison.effect is Effect.WORSE or last:
-            worse = comparison.effect is Effect.WORSE
-            reason = "the trial made things worse" if worse else "no improvement beyond the noise"
-            if worse and measured["violation"] <= policy.min_effect and _is_rollback_worse(trial, tick.assessment):
-                reason = "the limits hold at a higher cost than before"  # that comes from the environment
-            self._end(draft, trial, tick, reason, RollbackFault.VALUES, comparison)
+    def _judge(self, draft: Draft, trial: Trial, measured: Mapping[str, float]) -> None:
+        """Keep the trial or roll it back; an unclear one is measured for a second window first."""
+        is_best = _is_steered(trial) and self._expectations.has_model and self._progress.steps < STEPS_MAX
+        without = self._without(trial) or trial.baseline
+        verdict = judge(self._policy, trial, without, measured, model_agrees=is_best or self._is_rollback_worse(trial))
+        if verdict is not None and verdict.is_kept:
+            self._keep(draft, trial, verdict.reason, verdict.comparison)
+        elif verdict is not None:
+            self.roll_back(draft, verdict.reason, RollbackFault.VALUES, verdict.comparison)
 
-    def _end(
-        self,
-        draft: Draft,
-        trial: Trial,
-        tick: Assessed,
-        reason: str,
-        fault: RollbackFault = RollbackFault.NEITHER,
-        comparison: Comparison | None = None,
-    ) -> None:
-        """Roll back, unless the environment has changed so that the last good values would be worse now."""
-        if trial.applied and self._measured() is not None and _is_rollback_worse(trial, tick.assessment):
-            reason, interrupted = f"{reason}, but {ROLLBACK_IS_WORSE}", fault is RollbackFault.NEITHER
-            self._keep(draft, tick, reason, comparison, interrupted=interrupted)
-        else:
-            self.roll_back(draft, reason, fault, comparison)
+    def _without(self, trial: Trial) -> dict[str, float] | None:
+        """The figures that the cluster would have now without the trial; None if only its baseline can tell."""
+        if (
+            trial.direction != GRAY_BOX
+            or self._expectations.environment is None
+            or (measured := self._measured()) is None
+        ):
+            return None
+        expected = measured | self._expectations.without_trial(Parameters.parse(trial.previous), trial.baseline)
+        return expected | figures(expected, self._policy.limits)
+
+    def _is_harmful(self, trial: Trial, violation: float) -> bool:
+        """Whether a measured violation is far larger than it would be without the trial."""
+        if self._is_rollback_worse(trial) or (_is_steered(trial) and self._expectations.has_model):
+            return False  # the KPIs may lag, and steering corrects its own steps
+        return violation > (self._without(trial) or trial.baseline)["violation"] + ABORT_RISE
+
+    def _is_rollback_worse(self, trial: Trial) -> bool:
+        """Whether the cluster would now do worse with the values from before the trial."""
+        if trial.direction == ALPHA:  # it follows from the burn, whatever the other KPIs do
+            return trial.applied
+        if trial.direction != GRAY_BOX or self._expectations.environment is None:
+            return False
+        penalty = self._expectations.penalty
+        return penalty(Parameters.parse(trial.previous)) > penalty(Parameters.parse(trial.proposed))
 
     def _keep(
         self,
         draft: Draft,
-        tick: Assessed,
+        trial: Trial,
         reason: str,
         comparison: Comparison | None = None,
         *,
@@ -578,49 +416,42 @@ class TrialGovernance(Trials):
         measured, effect = self._measured(), None if comparison is None else comparison.effect
         draft.record(
             EventKind.TRIAL_KEPT,
-            trial=draft.state.trials,
+            trial=trial.number,
             reason=reason,
             healed=effect is Effect.HEALED,
             improved=effect is Effect.IMPROVED,
             well=measured is not None and measured["violation"] <= self._policy.min_effect,
             interrupted=interrupted,
             replaced=replaced,
-            **_judgement(measured, comparison),
+            **self._judgement(trial, comparison),
         )
-        self._give_up_if_exhausted(draft, tick)
 
-    def _give_up_if_exhausted(self, draft: Draft, tick: Assessed) -> None:
-        """Stop healing after too many trials in a row that did not help."""
-        failed = draft.state.failed_trials
-        if failed >= self._policy.trials_max:
-            self._give_up(draft, tick, f"{failed} trials in a row did not help")
-
-    def _give_up(self, draft: Draft, tick: Assessed, reason: str) -> None:
-        """Report that healing is exhausted, with the explanation of the model, and stop it for the back-off."""
+    def _report_exhaustion(self, draft: Draft, tick: Assessed, reason: str) -> None:
+        """Tell operators that the rest is up to them. Fixed steps pause; steering goes on if it finds better values."""
         exhaustions = draft.state.exhaustions + 1
-        backoff_s = self._policy.backoff_s(exhaustions)
-        explanation = tuner.contradicted(tick.assessment, tick.parameters) or tuner.out_of_reach(tick.assessment)
         draft.record(
             EventKind.HEALING_EXHAUSTED,
             failed=draft.state.failed_trials,
             exhaustions=exhaustions,
-            until_s=draft.now_s + backoff_s,
-            reason=f"{reason}; {explanation}{'; ' if explanation else ''}no new trial for {backoff_s:g} s",
+            until_s=draft.now_s + self._policy.backoff_s(exhaustions),
+            reason=reason,
+            cause=likely_cause(tick.assessment, tick.parameters, self._gravity_critical),
+            remedy=remedy(tick.assessment, tick.parameters, self._gravity_critical),
         )
 
     def _measured(self) -> dict[str, float] | None:
-        """Means since the transient, or over the window before the trial if nothing has been applied."""
-        return self._window.measure(len(self._window))
+        """The figures since the latest step has settled."""
+        return self._settled.without_lag(len(self._settled))
+
+    def _judgement(self, trial: Trial, comparison: Comparison | None) -> dict[str, object]:
+        """What was measured and what it was compared with, as far as that is known, for the journal."""
+        if not trial.applied:
+            return {}
+        return known(
+            measured=self._measured(), without=self._without(trial), comparison=comparison and comparison._asdict()
+        )
 
 
-def _is_rollback_worse(trial: Trial, assessment: Assessment) -> bool:
-    """Whether, according to a model that explains the present, the last good values would be worse in it."""
-    if trial.direction not in MODELLED or assessment.environment is None:
-        return False
-    previous, proposed = Parameters.parse(trial.previous), Parameters.parse(trial.proposed)
-    return regretted(assessment.environment, previous, proposed) and tuner.contradicted(assessment, proposed) is None
-
-
-def _judgement(measured: Mapping[str, float] | None, comparison: Comparison | None) -> dict[str, object]:
-    """What was measured, as far as it is known, for the journal."""
-    return known(measured=measured, comparison=None if comparison is None else comparison._asdict())
+def _is_steered(trial: Trial) -> bool:
+    """Whether the trial may take further steps; an approval covers only the values of its proposal."""
+    return trial.direction == GRAY_BOX and trial.proposal is None

@@ -7,10 +7,9 @@ an operator approves, is the usual one from then on. The way back is a trial lik
 import math
 from dataclasses import replace
 
-from metrics.assessment import Assessment
-from metrics.haru import plant_model, tuning
 from metrics.observation import Parameters
 from state.healing import Change, HealingPolicy
+from state.healing.expectations import Expectations
 from state.journal.records import ALPHA, RETURN, DurableState
 
 QUIET_S = 60.0  # for which the model must expect the usual values to hold the margins
@@ -20,12 +19,6 @@ def usual_values(state: DurableState, parameters: Parameters) -> dict[str, float
     """The usual value of each parameter that still has the value which healing gave it."""
     current = parameters.as_dict()
     return {name: tuned.usual for name, tuned in state.tuned.items() if current[name] == tuned.healed}
-
-
-def typical(environment: plant_model.Environment) -> plant_model.Environment:
-    """The environment without the model's bias, whose cause is unknown, and without single unusual nodes."""
-    spread = min(environment.frequency_spread, environment.typical_spread)
-    return replace(environment, frequency_spread=spread, bias=plant_model.Bias())
 
 
 class ReturnWatch:
@@ -51,25 +44,31 @@ class ReturnWatch:
         self._returns = self._recent_returns(now_s) + 1
         self._returned_at_s = now_s
 
-    def next_change(self, state: DurableState, assessment: Assessment, parameters: Parameters) -> Change | None:
+    def next_change(
+        self, state: DurableState, expectations: Expectations, parameters: Parameters, now_s: float
+    ) -> Change | None:
         """Count a tick in which no KPI needs a trial; returns the way back once it is due."""
         usual = {name: value for name, value in usual_values(state, parameters).items() if name != ALPHA}
-        environment = assessment.environment
+        has_model = expectations.has_model
         target = replace(parameters, **usual)
-        if not usual or (environment is not None and tuning.outlook(typical(environment), target).shortfall > 0.0):
+        if not usual or (has_model and self._is_worse(expectations, target, parameters)):
             self.interrupt()
             return None
-        now_s = assessment.plant_time_s
         if self._quiet_since_s is None:
             self._quiet_since_s = now_s
-        backoffs = self._recent_returns(now_s) + (environment is None)
+        backoffs = self._recent_returns(now_s) + (not has_model)
         if now_s - self._quiet_since_s < (self._policy.backoff_s(backoffs) if backoffs else QUIET_S):
             return None
-        if environment is not None:
-            return Change(RETURN, target, "the cause is gone: the model expects the usual values to hold the limits")
+        if has_model:
+            return Change(RETURN, target, "the cause is gone")
         current, step = parameters.as_dict(), self._policy.step
         stepped = {name: min(max(value, current[name] / step), current[name] * step) for name, value in usual.items()}
-        return Change(RETURN, replace(parameters, **stepped), "the limits have held: a step towards the usual values")
+        return Change(RETURN, replace(parameters, **stepped), "a step towards the usual values")
+
+    def _is_worse(self, expectations: Expectations, usual: Parameters, present: Parameters) -> bool:
+        """Whether the usual values would miss the margins by more than the present ones do."""
+        missed = self._policy.limits.with_margins().violation
+        return bool(missed(expectations.kpis(usual)) - missed(expectations.kpis(present)) > self._policy.min_effect)
 
     def _recent_returns(self, now_s: float) -> int:
         return self._returns if now_s - self._returned_at_s < 2.0 * self._policy.backoff_max_s else 0

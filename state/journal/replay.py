@@ -297,6 +297,15 @@ def _trial_started(state: DurableState, event: Event) -> None:
         state.alpha_s = event.at_s
 
 
+@_on(E.TRIAL_STEERED)
+def _trial_steered(state: DurableState, event: Event) -> None:
+    trial = _open_trial(state)
+    trial.key = event.data["key"]
+    trial.proposed = dict(event.data["to"])
+    trial.applied = False
+    state.actions += 1
+
+
 @_on(E.TRIAL_APPLIED)
 def _trial_applied(state: DurableState, event: Event) -> None:
     trial = _open_trial(state)
@@ -405,6 +414,12 @@ def _close_trial(state: DurableState, *, was_kept: bool) -> Trial:
 def _healing_exhausted(state: DurableState, event: Event) -> None:
     state.exhaustions, state.exhausted_until_s = event.data["exhaustions"], event.data["until_s"]
     state.failed_trials = 0
+
+
+@_on(E.LIMITS_RECOVERED)
+def _limits_recovered(state: DurableState, _event: Event) -> None:
+    state.exhaustions = 0
+    state.exhausted_until_s = 0.0
 
 
 @_on(E.PHASE_PASSED, E.PHASE_FAILED, E.PHASE_UNDECIDED)

@@ -17,7 +17,7 @@ ONLY_FOR_QECS = (
     "metrics.haru",
     "metrics.cluster_assessor",
     "state.healing.trials",
-    "state.healing.tuner",
+    "state.healing.steering",
     "controller.cluster.plants",
     "controller.proposals.next_trial",
     "controller.proposals.predicted_effects",

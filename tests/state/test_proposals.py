@@ -68,7 +68,7 @@ def modelled(gas=0.93):
     """An approved proposal of the model is on trial, in a persistently drifted environment."""
     stage = governing()
     stage.environment, stage.kpis["gas"] = DETUNED, gas
-    stage.tick(20)
+    stage.tick(30)
     return on_trial(stage, **MODELLED)
 
 
@@ -109,29 +109,30 @@ def test_an_interrupted_trial_verifies_nothing():
     assert (status(stage), stage.state.failed_trials) == ("applied", 0)
     decision = decided_by(stage)
     assert (decision[0], decision[2]) == ("trial", "ada")
-    assert decision[1].startswith("a gravity well was confirmed during the trial, but a rollback would be worse in ")
+    assert decision[1].startswith("a gravity well is to be isolated")
     stage.restart()
     stage.tick(200)
     assert (status(stage), decided_by(stage)) == ("applied", decision)
 
 
-def test_a_trial_kept_to_avoid_a_worse_rollback_verifies_nothing():
-    """The proposal stays applied with the reason; a trial that only raises the cost within the limits is no failure."""
+def test_measurements_overrule_the_model_of_a_proposal():
+    """In an unchanged environment GAS has become worse, so the trial is rolled back although the model prefers it."""
     stage = modelled()
     stage.kpis["gas"] = 0.91
-    stage.until(E.TRIAL_KEPT)
-    result = stage.of(E.TRIAL_KEPT)[0].data
-    assert (result["healed"], result["improved"], stage.state.failed_trials) == (False, False, 1)
-    assert status(stage) == "applied"
+    stage.until(E.TRIAL_ROLLED_BACK)
+    assert (status(stage), stage.state.failed_trials) == ("rolled_back", 1)
     reason = decided_by(stage)[1]
-    assert reason.startswith("the trial made things worse, but a rollback would be worse in the present environment; ")
+    assert reason.startswith("the trial made things worse; ")
     assert "violation 0.0200 to 0.0400 (noise alone up to 0." in reason
+
+
+def test_a_trial_that_only_raises_the_cost_verifies_nothing():
+    """The earlier values were measured to hold the limits at a lower cost."""
     stage = modelled(gas=0.97)
     stage.kpis["action_cost"] = 0.045
-    stage.until(E.TRIAL_KEPT)
-    result = stage.of(E.TRIAL_KEPT)[0].data
-    assert (result["comparison"]["effect"], result["healed"], result["well"]) == ("worse", False, True)
-    assert (status(stage), stage.state.failed_trials) == ("applied", 0)
+    stage.until(E.TRIAL_ROLLED_BACK)
+    assert stage.of(E.ROLLBACK_INTENDED)[0].data["comparison"]["effect"] == "worse"
+    assert status(stage) == "rolled_back"
 
 
 def test_a_proposal_whose_values_were_replaced_is_not_verified():

@@ -262,7 +262,14 @@ E = EventKind
 NODES, SIZE = 24, 6  # in four clusters
 NUMBERS = {"backoff_base_s": 20.0, "probation_ticks": 20, "flap_offences": 50, "verify_s": 120.0}
 SETTINGS = {f"IACE_ISOLATION__{name.upper()}": str(value) for name, value in NUMBERS.items()}
-INTENTS = {E.ISOLATION_INTENDED, E.RENEWAL_INTENDED, E.RESTORATION_INTENDED, E.TRIAL_STARTED, E.ROLLBACK_INTENDED}
+INTENTS = {
+    E.ISOLATION_INTENDED,
+    E.RENEWAL_INTENDED,
+    E.RESTORATION_INTENDED,
+    E.TRIAL_STARTED,
+    E.TRIAL_STEERED,
+    E.ROLLBACK_INTENDED,
+}
 
 
 REPAIR = "import sys, time; print(sys.argv[2], file=open(sys.argv[1], 'a'), flush=True); time.sleep(0.5)"

@@ -124,6 +124,9 @@ class FakePort:
     def calendar(self):
         return PlantCalendar(times=self.times)
 
+    def is_ledger_damaged(self):
+        return False
+
     def outdated(self):
         return self.outdated_because
 

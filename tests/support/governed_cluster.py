@@ -22,16 +22,17 @@ class GovernedCluster:
     """A cluster whose daemon has passed the first three phases.
 
     Attributes:
-        events: all of them so far.
+        events, refusals: all of them so far.
         snapshots: what the cluster has published at each tick.
         assessment: of the latest tick.
     """
 
-    def __init__(self, nodes=50, seed=0):
+    def __init__(self, nodes=50, seed=0, healing=None):
         self.cluster = Cluster(nodes, seed=seed)
         self.topology = Topology(self.cluster.node_ids, self.cluster.cluster_ids, self.cluster.cluster_of)
-        self.governor = Governor(GovernorSettings(IsolationPolicy(), HealingPolicy(), daemon=True))
+        self.governor = Governor(GovernorSettings(IsolationPolicy(), healing or HealingPolicy(), daemon=True))
         self.events, self.snapshots, self.assessment = [], [], None
+        self.refusals = []
         self._assessor = Assessor()
         self.governor.step(Started(1, frozenset({Capability.NODES, Capability.ISOLATE, Capability.PARAMETERS}), {}), 0)
         checks = (CheckResult("test", CheckStatus.PASSED, "assumed"),)
@@ -60,6 +61,7 @@ class GovernedCluster:
         while decisions:
             decision = decisions.pop()
             self.events += decision.events
+            self.refusals += decision.refusals
             for action in decision.actions:
                 self._apply(action)
                 decisions.append(self.governor.step(Replied(action.key, Reply.APPLIED, "", now_s), now_s))

@@ -5,7 +5,7 @@ rechecks a fixed number of older blocks. So its cost does not depend on the leng
 genesis to the tip, which is one *pass*, and then starts again.
 
 Damage is remembered until a whole pass finds none. A ledger whose ticks went back belongs to a cluster that was started
-anew or from a copy: that is no damage, and the audit starts again at genesis.
+anew or from a copy: the loss of blocks is reported once, and the audit starts again at genesis.
 """
 
 import json
@@ -19,6 +19,7 @@ from controller.cluster.ledger.chain_audit import FINDINGS_MAX, ChainAudit, Clai
 from controller.plant import LedgerState, LedgerTip, Plant
 from metrics.errors import PlantUnavailableError
 from state.exit_codes import CheckResult, CheckStatus
+from state.governor_inputs import LedgerReplaced
 
 Block = Mapping[str, object]
 
@@ -52,11 +53,16 @@ class LedgerAuditor:
     Attributes:
         results: those of the latest audit that reached the tip, one for each of `LEDGER_CHECKS`.
         damage: the findings of each check that has failed, since the last pass without any.
+        forked: the nodes that held another chain in the latest audit.
+        replacement: a loss of audited blocks; the caller reports and clears it.
     """
 
     def __init__(self, stored: str | None = None) -> None:
         self.results: list[CheckResult] = []
         self.damage: dict[str, list[str]] = {}
+        self.forked: tuple[str, ...] = ()
+        self.replacement: LedgerReplaced | None = None
+        self._nodes: int | None = None
         self._start = ChainAudit()  # of the next round
         self._tip: LedgerTip | None = None  # the latest block that was audited
         self._recheck = ChainAudit()
@@ -115,14 +121,18 @@ class LedgerAuditor:
     def _state(self, plant: Plant) -> LedgerState:
         """Read the state of the ledger, and start again if it has another chain since a restart of its cluster."""
         state = plant.ledger()
+        nodes = len(state.node_tips)
         may_have_restarted = self._was_interrupted or state.last_tick < self._last_tick
         if may_have_restarted and self._tip is not None:
             hashes = [block.get("hash") for block in plant.blocks(self._tip.height, 1)]
             if hashes != [self._tip.hash]:
+                nodes_before = None if self._nodes == nodes else self._nodes
+                self.replacement = LedgerReplaced(self._tip.height, state.tip.height, nodes, nodes_before)
                 self._start = ChainAudit()
                 self._tip = None
                 self._pass_end = None
                 self._damaged_bodies.clear()
+        self._nodes = nodes
         self._last_tick = state.last_tick
         self._was_interrupted = False
         return state
@@ -145,6 +155,7 @@ class LedgerAuditor:
             findings[FORK] = [results[-1].message]
         self._note(plant, state, findings, damaged_bodies)
         self.results = results
+        self.forked = tuple(_forked_nodes(state))
         self._start = checkpoints[0]
         self._tip = LedgerTip(*audit.tip) if audit.blocks else None
         if is_whole and not findings and not damaged_bodies:
@@ -258,8 +269,12 @@ def _claim(audit: ChainAudit, claim: Claim) -> CheckResult:
     return CheckResult(name, CheckStatus.PASSED, text, 0, 0, "findings", evidence)
 
 
+def _forked_nodes(state: LedgerState) -> list[str]:
+    return sorted(node for node, tip in state.node_tips.items() if tip != state.tip)
+
+
 def _fork(state: LedgerState) -> CheckResult:
-    different = sorted(node for node, tip in state.node_tips.items() if tip != state.tip)
+    different = _forked_nodes(state)
     nodes = len(state.node_tips)
     evidence = {"nodes": nodes, "apart": different[:20]}
     if not nodes:

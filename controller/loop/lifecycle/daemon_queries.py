@@ -128,6 +128,10 @@ class DaemonQueries(ABC):
     def live(self) -> bool:
         """Whether the daemon is ticking, even if the plant does not answer."""
 
+    def is_ledger_damaged(self) -> bool:
+        """Whether the audit of a cluster's ledger has found damage."""
+        return self._status.record.is_ledger_damaged
+
     def outdated(self) -> str | None:
         """Why there are no current measurements; None if the latest tick is current."""
         status = self._status

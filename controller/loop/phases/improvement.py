@@ -161,6 +161,7 @@ def current_situation(
         under_way="a trial" if state.trial is not None else "an isolation" if state.intents else "",
         doubted=state.safe_mode_cause in DOUBTS,
         wells=sorted(state.wells),
+        blocked=sorted(state.blocked),
         repairs={node: replace(repair) for node, repair in state.repairs.items()},
         rehearsal=SettingsReplay(replayed, config, nodes=record.nodes, tick_s=tick_s(record.history.plant_time_s)),
         **facts,
@@ -171,7 +172,7 @@ def _contradiction(assessment: Assessment | None, parameters: Parameters | None)
     """What the identified environment does not explain of the present; None without one, as in a fleet."""
     if assessment is None or assessment.environment is None:
         return None
-    from state.healing.tuner import contradicted  # noqa: PLC0415 - fleets do not load the tuner
+    from state.healing.gate import contradicted  # noqa: PLC0415 - fleets do not load the model
 
     return contradicted(assessment, parameters)
 

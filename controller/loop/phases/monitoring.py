@@ -104,6 +104,11 @@ class ClusterMonitor:
     def advance(self, session: Session, tick: ProcessedTick) -> None:
         """Take a tick into account, and start or continue a round if one is due."""
         self._note_wash_trades(tick)
+        self._record.forked = self.auditor.forked
+        self._record.is_ledger_damaged = self.is_ledger_damaged or bool(self.auditor.damage)
+        if self.auditor.replacement is not None:
+            session.loop.submit(self.auditor.replacement)
+            self.auditor.replacement = None
         if session.loop.governor.state.phase in (Phase.PHASE_I, Phase.PHASE_II):  # they make these checks themselves
             self._round = None
             self._ticks = []

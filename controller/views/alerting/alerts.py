@@ -119,6 +119,7 @@ class LiveStatus:
         unix_s: converts a plant time to Unix time; None if it is unknown.
         increase: the increase of a counter, from its name, its current value, and the period in seconds.
         likely_cause: says what explains a cluster's bad KPIs; "" if nothing does.
+        remedy: says what a person could change about that cause.
     """
 
     metrics: ExportSnapshot
@@ -141,6 +142,7 @@ class LiveStatus:
     unix_s: Callable[[float], float | None]
     increase: Callable[[str, float, float], float]
     likely_cause: Callable[[], str]
+    remedy: Callable[[], str] = str
 
 
 def never(_now: LiveStatus) -> Matches:
@@ -383,6 +385,12 @@ def _healing_failed(now: LiveStatus) -> Matches:
             yield {"subject": parameter, "value": count}
 
 
+def _healing_exhausted(now: LiveStatus) -> Matches:
+    if now.metrics.healing_exhausted:
+        cause, remedy = now.likely_cause(), now.remedy()
+        yield {"cause": f". Likely cause: {cause}" if cause else "", "to_do": remedy[:1].upper() + remedy[1:]}
+
+
 def _rollback_failed(now: LiveStatus) -> Matches:
     counts = _trials(now, "rollback_failed", _ROLLBACK_WINDOW_S)
     return [{"subject": parameter} for parameter, count in counts.items() if count]
@@ -556,7 +564,7 @@ CHECKS: Mapping[str, Callable[[LiveStatus], Matches]] = {
     "IaceAnomaly": lambda now: _anomalies(now, "warning"),
     "IaceAnomalyCritical": lambda now: _anomalies(now, "critical"),
     "IaceHealingFailed": _healing_failed,
-    "IaceHealingExhausted": lambda now: when(now.metrics.healing_exhausted),
+    "IaceHealingExhausted": _healing_exhausted,
     "IaceRollbackFailed": _rollback_failed,
     "IaceRepairFailed": _failed_repairs,
     "IaceRepairProgramFailed": _failed_programs,

@@ -1,7 +1,7 @@
 """Defines the answer on an improvement proposal; docs/proposal.schema.json specifies its evidence and estimates."""
 
 from collections.abc import Mapping
-from typing import Annotated, Any, Required, TypedDict
+from typing import Annotated, Any, NotRequired, Required, TypedDict
 
 from controller.views.answers.common import AT, LATER
 from controller.views.answers.status import JournalTipFields
@@ -22,6 +22,7 @@ class ProposedChangeFields(TypedDict):
 
     settings: Annotated[dict[str, ValueChangeFields], "Settings of IACE, by their paths."]
     parameters: Annotated[dict[str, ValueChangeFields], "Parameters of a QECS cluster, by their names."]
+    nodes: NotRequired[Annotated[list[str], "The nodes or clusters to repair or isolate; absent if there are none."]]
 
 
 class ProposedCommandFields(TypedDict):

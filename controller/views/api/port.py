@@ -88,6 +88,9 @@ class Port(Protocol):
     def calendar(self) -> PlantCalendar:
         """Converts plant times to times of day."""
 
+    def is_ledger_damaged(self) -> bool:
+        """Whether the audit of a cluster's ledger has found damage."""
+
     def outdated(self) -> str | None:
         """Why there are no current measurements; None if the latest tick is current."""
 

@@ -127,7 +127,11 @@ def _add_telemetry(routes: Routes, port: Port, hub: StreamHub) -> None:
         frame = port.telemetry.last
         if frame is None:
             raise ApiError(503, "nothing has been measured yet; try again", retry_after_s=1)
-        return {"data": telemetry.current(frame, port.catalogue, port.calendar, port.outdated())}
+        return {
+            "data": telemetry.current(
+                frame, port.catalogue, port.calendar, port.outdated(), is_damaged=port.is_ledger_damaged()
+            )
+        }
 
     @get(
         "/api/telemetry/history/<metric_name>",
@@ -166,7 +170,11 @@ def _add_telemetry(routes: Routes, port: Port, hub: StreamHub) -> None:
         """The state of telemetry."""
         frame = port.telemetry.last
         outdated = port.outdated()
-        health = telemetry.NO_DATA if frame is None or outdated else telemetry.health(frame, port.catalogue)
+        health = (
+            telemetry.NO_DATA
+            if frame is None or outdated
+            else telemetry.health(frame, port.catalogue, is_damaged=port.is_ledger_damaged())
+        )
         return {
             "system_status": health,
             "outdated": outdated,

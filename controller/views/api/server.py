@@ -124,7 +124,9 @@ def create_app(port: Port, settings: ApiSettings, tokens: TokenFile, qecs_bluepr
     app.url_map.strict_slashes = False
 
     def encode(frame: Frame) -> str:
-        data = telemetry.current(frame, port.catalogue, port.calendar, port.outdated())
+        data = telemetry.current(
+            frame, port.catalogue, port.calendar, port.outdated(), is_damaged=port.is_ledger_damaged()
+        )
         return json.dumps(data, separators=(",", ":"), allow_nan=False)
 
     hub = StreamHub(port.telemetry, encode, settings.streams_max, lambda: port.outdated() is not None)

@@ -52,7 +52,14 @@ def timestamp(frame: Frame, calendar: PlantCalendar) -> str | None:
     return None if unix_s is None else iso_time(unix_s)
 
 
-def current(frame: Frame, catalogue: Mapping[str, Kpi], calendar: PlantCalendar, outdated: str | None) -> Current:
+def current(
+    frame: Frame,
+    catalogue: Mapping[str, Kpi],
+    calendar: PlantCalendar,
+    outdated: str | None,
+    *,
+    is_damaged: bool = False,
+) -> Current:
     """One tick: the fields that dashboards read, then all others; `outdated` says why no later tick follows."""
     kpis = {name: _known(frame.points.get(f"kpi.{name}")) for name in catalogue}
     ordered = {dashboard_name(name): kpis[name] for name in (*_ANNOUNCED, *kpis) if name in kpis}
@@ -61,7 +68,7 @@ def current(frame: Frame, catalogue: Mapping[str, Kpi], calendar: PlantCalendar,
         "timestamp": timestamp(frame, calendar),
         "phase": frame.state,
         **cast("TickKpis", ordered),  # the catalogue names these fields
-        "system_health": NO_DATA if outdated else health(frame, catalogue),
+        "system_health": NO_DATA if outdated else health(frame, catalogue, is_damaged=is_damaged),
         "outdated": outdated,
         "blind_spot": blind_spot_of_kpi(catalogue),
         "tick": frame.tick,
@@ -70,14 +77,14 @@ def current(frame: Frame, catalogue: Mapping[str, Kpi], calendar: PlantCalendar,
     }
 
 
-def health(frame: Frame, catalogue: Mapping[str, Kpi]) -> Health:
-    """STABLE, WARNING or CRITICAL, by the current limits; an unknown KPI is no evidence of stability."""
+def health(frame: Frame, catalogue: Mapping[str, Kpi], *, is_damaged: bool = False) -> Health:
+    """STABLE, WARNING or CRITICAL, by the limits and by damage to the ledger; an unknown KPI is not stable."""
     statuses = {
         kpi.limit.status(frame.points.get(f"kpi.{name}", math.nan))
         for name, kpi in catalogue.items()
         if kpi.limit is not None
     }
-    if KpiStatus.CRITICAL in statuses:
+    if is_damaged or KpiStatus.CRITICAL in statuses:
         return "CRITICAL"
     return "STABLE" if statuses == {KpiStatus.HEALTHY} else "WARNING"
 

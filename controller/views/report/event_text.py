@@ -17,6 +17,7 @@ from metrics.figures import BlindSpot
 from metrics.kpi import ERROR_RATIO, REPORTED_ERRORS, SLOW_RATIO, SLOW_TIME, Kpi
 from metrics.number_text import counted, moment, percent, quantity
 from metrics.time_text import date_time, duration
+from state.healing import KPI_LABELS, TUNABLE_KPIS
 from state.journal.records import POLICY
 from state.machine.event import Event, Phase
 from state.nodes.verification import GONE
@@ -300,7 +301,20 @@ def _measured_text(data: Json) -> str:
     """The result of a trial; KeyError if other parameters replaced it."""
     if data.get("replaced"):
         raise KeyError("measured")
-    return ", ".join(f"{name} {quantity(data['measured'][name])}" for name in ("objective", "violation"))
+    return ", ".join(
+        f"{KPI_LABELS[name]} {data['measured'][name]:.3f}" for name in TUNABLE_KPIS if name in data["measured"]
+    )
+
+
+def _changed_parameters(data: Json) -> str:
+    """The change of a trial's step, with the names that operators know."""
+    old, new = data["from"], data["to"]
+    labels = {"lambda1": "λ1", "lambda2": "λ2", "alpha": "α", "action_cost_limit": "I_lim"}
+    return ", ".join(
+        f"{label} {quantity(old[name])} → {quantity(new[name])}"
+        for name, label in labels.items()
+        if old.get(name) != new.get(name)
+    )
 
 
 def repair_step(step: int, steps: int) -> str:
@@ -348,7 +362,7 @@ _COMPUTED: Mapping[str, Callable[[Json], str]] = {
     "because": _reason_text,
     "benefit_text": benefit,
     "by_hand": lambda data: by_hand(data.get("by", POLICY)),
-    "changed_parameters": lambda data: changes(data["from"], data["to"]),
+    "changed_parameters": _changed_parameters,
     "changed_settings": lambda data: ", ".join(data["changed"]),
     "check_results": _check_results,
     "command_text": _command_text,

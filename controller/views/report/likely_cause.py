@@ -11,3 +11,12 @@ def likely_cause(assessment: Assessment | None, parameters: Parameters | None, g
     from metrics import cluster_diagnosis  # noqa: PLC0415 - as the module's docstring says
 
     return cluster_diagnosis.likely_cause(assessment, parameters, gravity_critical)
+
+
+def remedy(assessment: Assessment | None, parameters: Parameters | None, gravity_critical: float) -> str:
+    """What a person could change about the likely cause; "" if there is none."""
+    if assessment is None or "coherence" not in assessment.kpis:
+        return ""
+    from metrics import cluster_diagnosis  # noqa: PLC0415 - as the module's docstring says
+
+    return cluster_diagnosis.remedy(assessment, parameters, gravity_critical)

@@ -145,6 +145,8 @@ class RunRecord:
     still_isolated: tuple[tuple[str, float], ...] = ()  # nodes that are isolated at the end, with their time limits
     unseen: tuple[str, ...] = ()  # nodes without evidence at the end
     weak: tuple[str, ...] = ()  # nodes that served worse than the others at the end, but too little to be isolated
+    forked: tuple[str, ...] = ()  # nodes that held another chain in the latest audit of the ledger
+    is_ledger_damaged: bool = False
     held_by: str = ""  # the other controller that governs the plant, which makes this run a dry run; "" for none
     calendar: PlantCalendar = field(default_factory=PlantCalendar)  # converts plant times to times of day
 

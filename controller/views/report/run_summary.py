@@ -33,7 +33,7 @@ from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi, KpiStatus, Side
 from metrics.number_text import counted, percent, quantity
 from state.exit_codes import CheckStatus, ExitCode, Outcome, PhaseResult
 from state.governor import Refusal
-from state.healing import SUPPLY_KPI, TUNABLE_KPIS, HealingPolicy
+from state.healing import SUPPLY_KPI, TUNABLE_KPIS
 from state.journal.records import ALPHA, POLICY
 from state.machine.event import EventKind, Phase
 from state.nodes.guards import Guard
@@ -191,13 +191,14 @@ def _kpis_of_trial(trial: TrialSummary, catalogue: Mapping[str, Kpi]) -> list[tu
     diagnosis = trial.diagnosis or {}
     evidence = diagnosis.get("evidence", {})
     untuned = {name: evidence[key] for name in TUNABLE_KPIS if (key := f"{name}_untuned") in evidence}
+    untuned |= {name: value for name, value in (trial.without or {}).items() if name in TUNABLE_KPIS}
     at_risk = [name for name, value in untuned.items() if _is_outside(catalogue.get(name), value)]
     names = dict.fromkeys([*diagnosis.get("breached", ()), *at_risk, *diagnosis.get("heading", ())])
     return [
         (
             name,
             quantity(evidence.get(name, trial.baseline[name])),
-            quantity(untuned[name]) if name in untuned and _was_preventive(trial) else "",
+            quantity(untuned[name]) if name in untuned else "",
             quantity(trial.measured[name]) if trial.measured else "not measured",
         )
         for name in names or [SUPPLY_KPI if trial.direction == ALPHA else "action_cost"]
@@ -207,10 +208,6 @@ def _kpis_of_trial(trial: TrialSummary, catalogue: Mapping[str, Kpi]) -> list[tu
 
 def _is_outside(kpi: Kpi | None, value: float) -> bool:
     return kpi is not None and kpi.limit is not None and kpi.limit.status(value) is not KpiStatus.HEALTHY
-
-
-def _was_preventive(trial: TrialSummary) -> bool:
-    return trial.baseline.get("violation", 0.0) <= HealingPolicy().min_effect
 
 
 def would_isolate(record: RunRecord) -> tuple[Mapping[str, str], list[str]]:
@@ -457,12 +454,12 @@ def _healing(record: RunRecord) -> Iterator[str]:
     trials = record.timeline().trials
     if not trials:
         return
-    rows = [("trial", "change", "KPIs before → after", "why", "objective", "violation", "outcome")]
+    rows = [("trial", "change", "KPIs without it → with it", "why", "objective", "violation", "outcome")]
     for trial in trials:
         outcome = trial.outcome.replace("_", " ") + (f": {trial.rollback_reason}" if trial.rollback_reason else "")
         figures = _before_after(trial, "objective"), _before_after(trial, "violation")
         kpi_rows = _kpis_of_trial(trial, record.catalogue)
-        needed = ", ".join(f"{name} {before} → {after}" for name, before, _, after in kpi_rows)
+        needed = ", ".join(f"{name} {without or before} → {after}" for name, before, without, after in kpi_rows)
         rows.append((str(trial.trial), changes(trial.before, trial.after), needed, trial.reason, *figures, outcome))
     yield from ("## Healing", "")
     yield from markdown_table(rows)
@@ -470,7 +467,7 @@ def _healing(record: RunRecord) -> Iterator[str]:
 
 def _before_after(trial: TrialSummary, name: str) -> str:
     value = quantity(trial.measured[name]) if trial.measured else "not measured"
-    return f"{quantity(trial.baseline[name])} → {value}"
+    return f"{quantity((trial.without or trial.baseline)[name])} → {value}"
 
 
 def _proposals(proposals: Sequence[ProposalSummary], directory: str) -> Iterator[str]:

@@ -36,8 +36,11 @@ class TrialSummary:
     ended_at_s: float | None = None
     outcome: str = "open"  # "open", "kept", "rolled_back" or "rollback_failed"
     rollback_reason: str | None = None  # why it was rolled back, or None
-    # the diagnosed cause of the KPIs, with the evidence; see `state.healing.tuner`
+    # the diagnosed cause of the KPIs, with the evidence; see `state.healing.diagnosis`
     diagnosis: Mapping[str, Any] | None = None
+    steps: int = 1  # changes of the parameters; `after` has the last one
+    without: Mapping[str, float] | None = None  # the model's estimate of `measured` without the trial
+    result: str | None = None  # why it was kept
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,11 +105,17 @@ def _blocked(event: Event) -> Blocked:
 
 # The fields of a trial that an event changes, by its data and time.
 _TRIAL_CHANGES: Mapping[EventKind, Callable[[Mapping[str, Any], float], dict[str, Any]]] = {
-    EventKind.TRIAL_APPLIED: lambda _, at_s: {"applied_at_s": at_s},
-    EventKind.TRIAL_KEPT: lambda data, at_s: {"outcome": "kept", "ended_at_s": at_s, "measured": data.get("measured")},
+    EventKind.TRIAL_KEPT: lambda data, at_s: {
+        "outcome": "kept",
+        "ended_at_s": at_s,
+        "measured": data.get("measured"),
+        "without": data.get("without"),
+        "result": data.get("reason"),
+    },
     EventKind.ROLLBACK_INTENDED: lambda data, _: {
         "rollback_reason": data["reason"],
         "measured": data.get("measured"),
+        "without": data.get("without"),
     },
     EventKind.TRIAL_ROLLED_BACK: lambda _, at_s: {"outcome": "rolled_back", "ended_at_s": at_s},
     EventKind.ROLLBACK_FAILED: lambda _, at_s: {"outcome": "rollback_failed", "ended_at_s": at_s},
@@ -126,6 +135,10 @@ def _trials(events: Iterable[Event]) -> Iterable[TrialSummary]:
                 started_at_s=event.at_s,
                 diagnosis=data.get("diagnosis"),
             )
+        elif event.kind is EventKind.TRIAL_STEERED and (trial := trials.get(data["trial"])):
+            trials[trial.trial] = replace(trial, after=dict(data["to"]), steps=trial.steps + 1)
+        elif event.kind is EventKind.TRIAL_APPLIED and (trial := trials.get(data["trial"])):
+            trials[trial.trial] = replace(trial, applied_at_s=trial.applied_at_s or event.at_s)
         elif event.kind in _TRIAL_CHANGES and data["trial"] in trials:
             trials[data["trial"]] = replace(trials[data["trial"]], **_TRIAL_CHANGES[event.kind](data, event.at_s))
     return trials.values()

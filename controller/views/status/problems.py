@@ -12,7 +12,7 @@ from functools import partial
 from controller.views.alerting.alerts import LiveStatus, by_name
 from controller.views.answers.services import CauseFields
 from controller.views.report.event_text import vocabulary
-from controller.views.report.likely_cause import likely_cause
+from controller.views.report.likely_cause import likely_cause, remedy
 from controller.views.status.daemon_status import DaemonStatus
 from metrics.export.snapshot import ExportSnapshot
 from metrics.kpi import KpiStatus
@@ -108,6 +108,7 @@ class ProblemDetector:
             now_s=now_s,
             unix_s=status.calendar.unix_s,
             increase=increase,
+            remedy=partial(remedy, assessment, status.parameters, status.policies.common.gravity_critical),
             likely_cause=partial(likely_cause, assessment, status.parameters, status.policies.common.gravity_critical),
         )
 

@@ -22,10 +22,13 @@ from controller.views.telemetry.counters import REASONS, heaviest
 from controller.views.telemetry.server_states import OUT_ELSEWHERE, shown_status
 from metrics.figures import Account, NodeFigure
 from metrics.observation import BalancerNote, NodeId
+from metrics.shell_text import iace_command
 from state.governor_inputs import NodeView
+from state.journal.records import NodeStatus
 from state.machine.event import EventKind
 from state.status import ServerState
 
+FORKED = "its ledger has forked: it holds another chain than the cluster"
 UNUSED = "not in use"  # status of a waiting backup, a free slot or a server disabled by configuration
 
 
@@ -73,6 +76,10 @@ def described(status: DaemonStatus, view: NodeView, index: int) -> NodeFields:
     texts = ServerTexts(status, view, index)
     advice = texts.advice()
     obstacles = obstacles_of(status, texts.name)
+    if _is_only_forked(texts):
+        command = iace_command("isolate", texts.name, "--reason", "forked chain")
+        to_do = f"Isolate it, and give it the chain of the other nodes: {command}"
+        return {**node_fields(texts), "does": "proposes its isolation", "to_do": to_do, "obstacles": obstacles}
     return {**node_fields(texts), "does": advice.does, "to_do": advice.to_do, "obstacles": obstacles}
 
 
@@ -122,6 +129,11 @@ def node_fields(texts: ServerTexts) -> NodeFields:
         "why": texts.why(),
         "outlook": texts.outlook,
     }
+    if _is_only_forked(texts):
+        fields["status"] = NodeStatus.SUSPECT.value
+        fields["why"] = FORKED
+    elif name in status.record.forked:
+        fields["why"] = f"{fields['why']}; {FORKED}"
     if (repair := repair_fields(server)) is not None:
         fields["repair"] = repair
     if texts.remaining is not None:
@@ -138,6 +150,11 @@ def account_fields(account: Account) -> AccountFields:
         "waiting": round(account.waiting) if math.isfinite(account.waiting) else None,
         "blind_spot": account.blind_spot,
     }
+
+
+def _is_only_forked(texts: ServerTexts) -> bool:
+    """Whether a node holds another chain, although it serves as well as its peers."""
+    return texts.name in texts.status.record.forked and texts.state is ServerState.HEALTHY
 
 
 def note_fields(note: BalancerNote | None) -> NoteFields | None:

@@ -64,9 +64,10 @@ def explained_term(status: DaemonStatus, term: Term, catalogue: Mapping[str, Kpi
 
 def _latest_trial(events: Sequence[Recorded], term: Term) -> list[Recorded]:
     """The events of the latest trial that concerns a term, and a later end of healing."""
-    started = [item for item in events if item.event.kind is E.TRIAL_STARTED and _concerns(item.event.data, term)]
-    since = started[-1].seq if started else 0
+    steps = (E.TRIAL_STARTED, E.TRIAL_STEERED)
+    started = [item for item in events if item.event.kind in steps and _concerns(item.event.data, term)]
     number = started[-1].event.data["trial"] if started else -1
+    since = next((item.seq for item in started if item.event.data["trial"] == number), 0)
     later = [item for item in events if item.seq >= since]
     exhausted = [item for item in later if item.event.kind is E.HEALING_EXHAUSTED]
     kinds = TRIALS | {E.TRIAL_ROLLED_BACK}
@@ -100,7 +101,7 @@ def _environment(status: DaemonStatus) -> Iterator[str]:
     if environment is None:
         yield "the environment is not identified: that needs the phases of the nodes for some ticks"
     else:
-        from state.healing.tuner import moved  # noqa: PLC0415 - fleets do not load the tuner
+        from state.healing.diagnosis import moved  # noqa: PLC0415 - fleets do not load the model
 
         yield f"identified environment: {', '.join(moved(environment)) or 'as in a healthy cluster'}"
 

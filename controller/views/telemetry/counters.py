@@ -144,6 +144,8 @@ class Meter:
                 self.blocked[guard] = self.blocked.get(guard, 0) + 1
             case EventKind.TRIAL_STARTED:
                 self._tried = _changed(data["from"], data["to"])
+            case EventKind.TRIAL_STEERED:
+                self._tried = tuple(dict.fromkeys((*self._tried, *_changed(data["from"], data["to"]))))
             case EventKind.TRIAL_KEPT | EventKind.TRIAL_ROLLED_BACK | EventKind.ROLLBACK_FAILED:
                 self.trials_ended[TRIAL_OUTCOMES[event.kind]] += 1
                 for name in self._tried:

@@ -334,7 +334,7 @@ IaceHealingExhausted:
       iace_healing_exhausted: '0x5 1x30'
     at: [14s, 1m]
     labels: {}
-    text: 'one:8470 has no more parameters to try until its back-off is over.'
+    text: 'one:8470 holds the best setting that it knows.'
   - situation: not-yet
     series:
       iace_healing_exhausted: '0x30'

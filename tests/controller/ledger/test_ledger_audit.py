@@ -195,3 +195,15 @@ def test_other_faults_and_inexact_counters_are_no_wash_trades():
     assert wash_trades(*faults) == set()
     noise = np.random.default_rng(1)
     assert not wash_trades(change=lambda signals: replace(signals, commits=signals.commits + noise.integers(-2, 4, 20)))
+
+
+def test_a_loss_of_audited_blocks_is_reported():
+    """A cluster that was only out of sight has lost nothing; one with a new ledger has, and may have fewer nodes."""
+    ledger = AuditedLedger(ticks=8)
+    ledger.auditor.interrupt()
+    ledger.rounds(ticks=1)
+    assert ledger.auditor.replacement is None
+    ledger.start(1, nodes=7)
+    ledger.rounds(ticks=1)
+    lost = ledger.auditor.replacement
+    assert (lost.audited_height, lost.height, lost.nodes_before, lost.nodes) == (9, 2, 10, 7)

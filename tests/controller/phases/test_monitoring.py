@@ -4,8 +4,10 @@ import io
 from dataclasses import replace
 from unittest.mock import Mock
 
+import jsonschema
 import pytest
 from child_process import Governing
+from run_proposals import SCHEMA
 
 from controller.cluster.plants.embedded import EmbeddedPlant, PlannedFault, Scenario
 from controller.config.loader import load
@@ -176,3 +178,18 @@ def test_a_daemon_reports_a_broken_stream(governed, monkeypatch, fault, text):
     monkeypatch.setattr(governed.plant, "observe", broken)
     governed.ticks(40)
     assert text in problems(governed)[CHECK_FAILED]
+
+
+@pytest.mark.proof
+def test_a_forked_node_is_named_and_its_isolation_proposed(governed):
+    """Neither the node nor the cluster is called healthy, and the proposal follows its schema."""
+    governed.inject({"id": "fork", "kind": "fork", "nodes": ["node-0008"]})
+    governed.ticks(20)
+    assert DAMAGED in problems(governed)
+    node = governed.daemon.explain("node-0008")["node"]
+    assert (node["status"], "iace isolate node-0008" in node["to_do"]) == ("suspect", True)
+    assert governed.daemon.is_ledger_damaged()
+    governed.daemon.write_report(governed.directory / "reports")
+    (proposal,) = (item for item in governed.daemon.proposals() if item["change"].get("nodes") == ["node-0008"])
+    assert proposal["commands"][-1]["command"].startswith("iace isolate node-0008")
+    jsonschema.validate(proposal, SCHEMA)

@@ -83,16 +83,14 @@ def test_an_approved_proposal_heals_the_plant(governed, capsys):
     document = governed.drifted()
     jsonschema.validate(document, SCHEMA)
     assert (document["status"], document["direction"]) == ("proposed", "gray_box")
-    assert document["title"].startswith("Try lambda1 0.3 → ")
+    assert document["title"].startswith("Try lambda2 0.35 → ")
     effects = document["expectation"]["effects"]
     assert effects["coherence"]["low"] < effects["coherence"]["change"] < effects["coherence"]["high"]
-    assert [entry["name"] for entry in document["optimisation"]] == ["lambda1", "lambda2"]
+    assert [entry["name"] for entry in document["optimisation"]] == ["lambda2"]
     assert document["conditions"] == Parameters().as_dict()
     assert document["commands"][0]["command"] == f'iace proposals approve {document["id"]} --reason "as proposed"'
     assert governed.decide(document["id"]).accepted
-    with mock.patch.dict(
-        "state.healing.tuner.PLANT_SAFE_MIN", clear=True
-    ):  # as if no KPI explained the plant's safe mode
+    with mock.patch.dict("state.healing.gate.PLANT_SAFE_MIN", clear=True):  # as if no KPI explained its safe mode
         governed.ticks(2)
     refusals = governed.daemon.explain(document["id"])["not_done"]
     assert {item["rule"] for item in refusals} == {"heal"}
@@ -185,7 +183,7 @@ def test_a_changed_document_cannot_be_approved(governed):
     document = governed.drifted()
     file = governed.directory / "govern" / "proposals" / f"{document['id']}.json"
     content = file.read_bytes()
-    for damaged_content in (content.replace(b"Try lambda1", b"Try nothing"), content + b" ", None):
+    for damaged_content in (content.replace(b"Try lambda", b"Try nothing"), content + b" ", None):
         if damaged_content is None:
             file.unlink()
         else:

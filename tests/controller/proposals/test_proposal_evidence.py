@@ -113,13 +113,15 @@ def test_a_model_with_large_errors_has_low_confidence(healthy_run):
 
 def test_a_change_has_an_effect_for_each_parameter(healthy_run):
     """Each parameter has its own effect, and so have all changes together."""
+    environment = Environment(frequency_spread=0.22**2, typical_spread=0.22**2)
     proposal = the(
-        propose(healthy_run, situation(parameters=Parameters(), unhealthy=("gas",), environment=DRIFTED)), "parameters"
+        propose(healthy_run, situation(parameters=Parameters(), unhealthy=("gas",), environment=environment)),
+        "parameters",
     )
     assert proposal["direction"] == "gray_box"
     assert [entry["name"] for entry in proposal["optimisation"]][:2] == ["lambda1", "lambda2"]
     first = proposal["optimisation"][0]
-    estimate = predicted(DRIFTED, Parameters(), Parameters(lambda1=first["to"]), healthy_run, 1.0)
+    estimate = predicted(environment, Parameters(), Parameters(lambda1=first["to"]), healthy_run, 1.0)
     assert first["estimate"]["effects"]["coherence"]["change"] == estimate.effects["coherence"].change
     assert first["estimate"]["effects"]["rsi"] is None
     assert first["estimate"] != proposal["expectation"]
@@ -153,7 +155,7 @@ def test_no_change_is_proposed_without_an_expected_benefit(healthy_run):
     proposal = the(
         propose(healthy_run, situation(parameters=optimal, unhealthy=("gas",), environment=expensive)), "kpi"
     )
-    assert "because nothing within reach is expected to help" in proposal["summary"]
+    assert "because no setting in their whole range is expected to do clearly better" in proposal["summary"]
 
 
 def test_an_outdated_model_proposes_no_change(healthy_run):

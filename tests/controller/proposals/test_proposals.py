@@ -83,7 +83,7 @@ def test_kept_trials_are_proposed_with_their_measured_effect(eventful_run):
     assert proposal["change"]["parameters"] == {"lambda2": {"from": 0.35, "to": 0.4375}}
     assert proposal["expectation"]["estimated"] is True
     assert proposal["expectation"]["basis"] == (
-        "measured before and after trial 1 of this run, including the effect of all other changes in that time"
+        "measured before and after trial 1 of this run, including all other changes in that time"
     )
     effects = proposal["expectation"]["effects"]
     assert effects["objective"]["change"] == pytest.approx(-0.04)
@@ -434,7 +434,7 @@ def test_exhausted_healing_is_reported_with_its_reason(healthy_run):
     (proposal,) = proposals(healthy_run, parameters=Parameters(), unhealthy=("rsi",))
     assert (proposal["kind"], proposal["title"]) == ("kpi", "Solve what healing could not")
     assert "at best I_eff 0.2797" in proposal["summary"]
-    assert "It tries nothing before 1100 s" in proposal["summary"]
+    assert "What a person could do" in proposal["summary"]
     assert proposal["evidence"]["moments"][0]["until_s"] == 1100.0
     add(healthy_run, EventKind.TRIAL_KEPT, 590.0, trial=9, measured={}, healed=True)
     assert [item["title"] for item in proposals(healthy_run, parameters=Parameters(), unhealthy=("rsi",))] == [
@@ -446,7 +446,7 @@ def test_exhausted_healing_ends_with_its_back_off(healthy_run):
     """If the KPIs are healthy by then, there is no finding; otherwise there is."""
     exhausted(healthy_run, at_s=-60.0)
     assert [item["kind"] for item in proposals(healthy_run)] == ["none"]
-    assert "It may try again" in proposals(healthy_run, unhealthy=("rsi",))[0]["summary"]
+    assert "Healing has needed help since" in proposals(healthy_run, unhealthy=("rsi",))[0]["summary"]
 
 
 def test_a_daemon_waits_for_actions_in_progress(healthy_run):

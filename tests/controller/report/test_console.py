@@ -91,7 +91,7 @@ def test_a_pipe_gets_one_line_for_each_milestone(eventful_run):
     assert lines[0] == "PHASE_I: core initialisation, 10 ticks"
     assert lines[1] == "PHASE_I passed: 2 of 2 checks passed"
     assert "[331 s] n07 is isolated (verified)" in lines
-    assert "[470 s] trial 1 is kept: objective 0.05, violation 0.005" in lines
+    assert "[470 s] trial 1 is kept: coherence 0.930, I_eff 0.040" in lines
     assert not any("was carried out" in line for line in lines)
     assert "\nCOHERENT_LOCK, exit code 0" in output
     assert "report in reports: report.json" in output

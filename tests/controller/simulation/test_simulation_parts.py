@@ -86,13 +86,26 @@ def test_parameters_without_a_matching_intent_are_found(stage):
 
 
 def test_large_steps_are_found(stage):
-    """A coupling may change by a factor of 2.02 at most, and α by 0.5."""
+    """Without a model a coupling may change by the fixed step at most, and α by 0.5."""
     for far in (
         Parameters(lambda1=BEFORE.lambda1 * 2.1),
         Parameters(lambda2=BEFORE.lambda2 / 2.1),
         Parameters(alpha=1.6),
     ):
         assert stage.finds(stage.start, BEFORE, far) == "steps_are_small"
+
+
+def test_further_steps_of_a_trial_are_checked(stage):
+    """They are journaled first, their number is limited, and a rollback still goes to the values before the trial."""
+    far = Parameters(1.0, 1.0)
+    step = Event(E.TRIAL_STEERED, 0.0, {"key": "apply-2", "to": far.as_dict()})
+    stage.start()
+    assert stage.finds(stage.checks.sent, "apply-2", far) == "intents_precede_requests"
+    for _ in range(9):
+        stage.checks.durable(step)
+    stage.checks.sent("apply-2", far)
+    assert stage.finds(stage.checks.durable, step) == "rate_is_kept"
+    assert stage.finds(stage.roll_back, AFTER) == "last_good_is_restored"
 
 
 def test_the_rate_of_trials_is_limited(stage):

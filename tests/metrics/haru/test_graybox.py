@@ -9,9 +9,10 @@ import numpy as np
 import pytest
 from observed_plant import Plant
 
+from metrics.former.trust_region import propose, regretted
 from metrics.haru.environment import EnvironmentIdentifier
 from metrics.haru.plant_model import Bias, Environment, limited_gains, predict
-from metrics.haru.tuning import balancing_alpha, outlook, propose, regretted, trust_after
+from metrics.haru.tuning import balancing_alpha, outlook, trust_after
 from metrics.observation import Parameters
 from qecs.dynamics import limited_gains as plant_gains
 from qecs.environment import Environment as PlantEnvironment

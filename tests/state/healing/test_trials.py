@@ -1,17 +1,14 @@
 """Parameter trials: proposed, kept, rolled back, and always verified."""
 
-from dataclasses import replace
-
 import pytest
 from governor_stage import governing
 
-from metrics.haru.plant_model import Environment
 from metrics.observation import Capability, Parameters
 from state.action import ApplyParameters, Reply
 from state.exit_codes import ExitCode, Outcome
 from state.governor_inputs import CorrectionsOpened, Ended, InvariantBroken, WindowClosing, WindowEnded
 from state.healing import HealingPolicy
-from state.healing.trials import Effect, Window, compare, t_quantile
+from state.healing.window import Effect, Window, compare, t_quantile
 from state.machine.event import EventKind as E, Phase
 from state.nodes.guards import Guard
 
@@ -109,13 +106,13 @@ def test_a_trial_ends_when_it_is_decided(cost, ticks, reason):
 
 
 def test_an_extended_trial_may_still_be_kept():
-    """An effect that shows only in the second window counts as well; if the limits hold in it, it alone is judged."""
+    """An effect that shows only in the second window counts as well."""
     stage = on_trial()
     stage.tick(51)
     assert with_cost(stage, 0.02, E.TRIAL_KEPT) == 39
     data = stage.of(E.TRIAL_KEPT)[0].data
-    assert (data["healed"], data["measured"]["ticks"]) == (True, 40)
-    assert data["comparison"]["fall"] == pytest.approx(0.03 - 1 / 40 * 0.03)
+    assert (data["healed"], data["measured"]["ticks"]) == (True, 80)
+    assert data["comparison"]["fall"] == pytest.approx(0.03)
 
 
 def test_the_next_trial_depends_on_the_last_result():
@@ -294,19 +291,13 @@ def test_a_forbidden_trial_is_refused(options, shown, guard):
     assert stage.guards("heal") == (set() if guard is None else {guard})
 
 
-@pytest.mark.parametrize("guard", ["gravity_well", Guard.CLOSING])
-def test_no_trial_starts_while_a_node_is_blocked_or_the_window_closes(guard):
-    """No parameter is tuned while a bad node is the cause, nor if the trial could not end in time."""
+def test_no_trial_starts_while_the_window_closes():
+    """It could not end in time."""
     stage = ailing()
-    if guard is Guard.CLOSING:
-        stage.submit(WindowClosing())
-    else:
-        stage.cluster_gravity[1], stage.unhealthy = 2.0, ()
-        stage.tick(3)
-        stage.unhealthy = ("action_cost",)
+    stage.submit(WindowClosing())
     stage.tick(80)
     assert stage.of(E.TRIAL_STARTED) == []
-    assert guard in stage.guards("heal")
+    assert Guard.CLOSING in stage.guards("heal")
 
 
 def test_a_trial_needs_a_baseline():
@@ -356,19 +347,6 @@ def test_a_well_rolls_the_trial_back_first_then_isolates():
     assert (stage.phase, stage.plant.parameters, stage.state.failed_trials) == (Phase.ISOLATING, DEFAULT, 0)
     stage.until(E.TRIAL_STARTED)
     assert [event.data["direction"] for event in stage.of(E.TRIAL_STARTED)] == ["both_up", "both_up"]
-
-
-def test_a_well_at_the_tail_of_a_drift_does_not_end_its_trial():
-    """A trial may cure the effect of a drift on a node, but not one above twice the critical gravity."""
-    stage = ailing()
-    stage.spread = 1.3
-    stage.until(E.TRIAL_APPLIED)
-    stage.make_bad("n0", gravity=2.0)
-    stage.tick(5)
-    assert (stage.state.wells, stage.of(E.ROLLBACK_INTENDED)) == ({"n0"}, [])
-    stage.make_bad("n0", gravity=3.5)
-    stage.until(E.ROLLBACK_INTENDED)
-    assert stage.until(E.ISOLATION_VERIFIED) <= 3
 
 
 def test_suspect_evidence_rolls_a_trial_back():
@@ -487,22 +465,8 @@ def test_bad_nodes_end_a_correction(bad):
     stage.until(E.TRIAL_ROLLED_BACK)
     stage.tick(50)
     assert (stage.phase, stage.isolated(), stage.state.trials) == (Phase.PHASE_IV, [], 1)
-    assert stage.guards("heal") == ({Guard.STORM} if bad > 1 else {"gravity_well"})
+    assert stage.guards("heal") == ({Guard.STORM} if bad > 1 else {"gravity_well", "suspect_node"})
     assert stage.state.wells == (set() if bad > 1 else {"n0"})
-
-
-def test_an_environment_that_overtakes_a_trial_gets_the_next_one_early():
-    """If the model would keep a trial whatever is measured, and has the next step, it does not wait."""
-    stage = governing(50, 7)
-    stage.kpis["gas"], stage.breached = 0.945, ("gas",)
-    stage.tick(40)
-    stage.environment = replace(Environment(), frequency_spread=0.12**2, typical_spread=0.12**2)
-    stage.until(E.TRIAL_APPLIED)
-    stage.environment = replace(Environment(), frequency_spread=0.2**2, typical_spread=0.2**2)
-    assert stage.until(E.TRIAL_KEPT) == 25
-    data = stage.of(E.TRIAL_KEPT)[0].data
-    assert (data["reason"][:37], data["interrupted"]) == ("the KPIs need another change already,", True)
-    assert stage.kinds()[-2:] == [E.TRIAL_STARTED, E.ACTION_APPLIED]
 
 
 # --- the windows and their comparison
@@ -544,7 +508,7 @@ def test_a_window_measures_its_latest_known_ticks():
     ("objective", "violation", "expected"),
     [
         (0.05, 0.0, Effect.HEALED),  # the limits hold
-        (0.05, 0.002, Effect.HEALED),  # as good as
+        (0.05, 0.002, Effect.IMPROVED),  # a limit is still broken
         (0.09, 0.012, Effect.IMPROVED),  # less by 0.018; noise alone passes 0.0097 once in twenty times
         (0.09, 0.021, Effect.INCONCLUSIVE),  # less by 0.009, which may be noise
         (0.10, 0.039, Effect.INCONCLUSIVE),

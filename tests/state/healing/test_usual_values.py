@@ -31,7 +31,7 @@ def heal(stage, environment=DRIFTED):
 @pytest.fixture
 def stage():
     stage = governing(nodes=50, clusters=7, healing=HealingPolicy(preventive=False))
-    stage.kpis["coherence"] = 0.91  # which the model of the drift does not contradict
+    stage.environment = CALM
     stage.tick(60)
     return stage
 
@@ -65,7 +65,7 @@ def test_a_value_that_a_person_has_set_stays(stage):
 
 
 def test_a_return_that_breaks_a_limit_is_rolled_back(stage):
-    """It is no failure to heal, and the next attempt waits ten minutes."""
+    """It is no failure to heal, and the values that were measured to be worse are not tried again."""
     heal(stage)
     healed, healthy = stage.plant.parameters, stage.kpis["gas"]
     stage.environment = CALM
@@ -74,7 +74,7 @@ def test_a_return_that_breaks_a_limit_is_rolled_back(stage):
     stage.until(E.TRIAL_ROLLED_BACK)
     stage.kpis["gas"] = healthy
     assert (stage.plant.parameters, stage.state.failed_trials) == (healed, 0)
-    assert stage.until(E.TRIAL_STARTED, 700) >= 600
+    assert stage.tick(700) == []
 
 
 def test_without_a_model_a_single_step_is_tried_after_ten_minutes(stage):
@@ -89,16 +89,5 @@ def test_without_a_model_a_single_step_is_tried_after_ten_minutes(stage):
 def test_the_safe_mode_of_the_cluster_holds_only_if_its_kpis_do_not_explain_it(stage, gas, trials):
     """A safe mode that somebody has switched on forbids a trial, and one that GAS has caused does not."""
     stage.plant_safe_mode, stage.environment, stage.unhealthy, stage.kpis["gas"] = True, DRIFTED, ("gas",), gas
-    stage.tick(20)
-    assert stage.state.trials == trials
-
-
-@pytest.mark.parametrize(("apart", "contraction", "trials"), [(1, 0.48, 0), (2, 0.48, 1), (1, 0.25, 1)])
-def test_only_a_single_cluster_at_the_usual_coupling_forbids_a_trial(stage, apart, contraction, trials):
-    """Several clusters out of step, or one at weak couplings, are a drift that healing may correct."""
-    stage.cluster_gravity[:apart], stage.kpis["lambda_opt"] = 3.0, contraction
-    stage.tick(10)
-    assert len(stage.state.wells) == apart
-    stage.environment, stage.unhealthy, stage.kpis["gas"] = DRIFTED, ("gas",), 0.93
     stage.tick(20)
     assert stage.state.trials == trials

@@ -11,10 +11,13 @@ from metrics.haru.environment import CostShares
 from metrics.haru.plant_model import Bias, Environment, predict
 from metrics.kpi import CATALOGUE
 from metrics.observation import Parameters
-from state.healing.tuner import HealingPolicy, Need, diagnose, explained, next_change, out_of_reach, propose
-from state.journal.records import ALPHA, GRAY_BOX, IMPROVEMENT, DurableState
+from state.governor_inputs import Assessed
+from state.healing import HealingPolicy
+from state.healing.diagnosis import diagnose
+from state.healing.gate import Need, TrialGate
+from state.healing.steering import fixed_step
+from state.journal.records import ALPHA, GRAY_BOX, IMPROVEMENT
 from state.machine.event import EventKind as E
-from state.machine.state_machine import PhaseMachine
 
 POLICY = HealingPolicy()
 CALM = Environment()
@@ -33,25 +36,6 @@ def cluster(environment=None, costs=None, **kpis):
     return stage.assessment()
 
 
-def change(*breached, parameters=Parameters(), environment=DETUNED, costs=None, **state):  # noqa: B008 - frozen
-    durable = DurableState(PhaseMachine(daemon=False), **state)
-    return next_change(POLICY, durable, cluster(environment, costs), parameters, Need(breached))
-
-
-def test_the_model_chooses_where_there_is_one():
-    """Its proposal has a reason; after failed trials it takes smaller steps, and the effort limit may change, too."""
-    proposal = change("gas")
-    assert proposal.direction == GRAY_BOX
-    assert proposal.parameters.lambda1 > 0.45
-    assert proposal.reason.startswith(
-        "gas outside limits; omega_rad_s 0.157 (usual 0.048); in the identified environment"
-    )
-    assert change("gas", trust=0.125).parameters.lambda1 / 0.30 < 1.1
-    assert change("gas", parameters=Parameters(action_cost_limit=0.005)).parameters.action_cost_limit == 0.05
-    invalid = CostShares(effort=0.01, retries=0.01, shed=0.0, invalid=0.2)
-    assert change("action_cost", costs=invalid) is None  # a fault of nodes
-
-
 @pytest.mark.parametrize(
     ("environment", "expected"),
     [
@@ -63,16 +47,7 @@ def test_the_model_chooses_where_there_is_one():
 )
 def test_what_the_environment_explains(environment, expected):
     """It explains a breach if its model predicts it; the bias, whatever its cause, does not."""
-    assert explained(cluster(environment), Parameters()) is expected
-
-
-def test_unreachable_limits_are_reported():
-    """Demand above the nodes' capacity is named as the cause; if couplings may help, there is no message."""
-    assert out_of_reach(cluster()) == out_of_reach(cluster(DETUNED)) == ""
-    overloaded = replace(CALM, load=32.0, bias=Bias(action_cost=0.02))
-    message = out_of_reach(cluster(overloaded, SHEDDING))
-    assert message.startswith("no couplings within their bounds are expected to hold the limits: at best coherence 0.9")
-    assert message.endswith("; 32 transactions per second and node need more capacity or less demand")
+    assert (TrialGate(POLICY, 1.5).predicted_violation(Assessed(cluster(environment), Parameters())) > 0.0) is expected
 
 
 def test_the_diagnosis_has_the_cause_and_the_figures_behind_it():
@@ -83,7 +58,10 @@ def test_the_diagnosis_has_the_cause_and_the_figures_behind_it():
     assert (diagnosis["cause"], diagnosis["costliest"]) == ("environment", "retries")
     assert (diagnosis["breached"], diagnosis["heading"]) == (["action_cost"], ["coherence"])
     assert diagnosis["parameters"] == ["action_cost_limit", "alpha", "lambda1", "lambda2"]
-    assert diagnosis["moved"] == ["omega_rad_s 0.16 (usual 0.048)", "w0_rad_s 0.05 (usual 0)"]
+    assert diagnosis["moved"] == [
+        "spread of the nodes' frequencies 0.16 (usual 0.048)",
+        "common frequency 0.05 (usual 0)",
+    ]
     assert (diagnosis["evidence"]["cost_shed"], "coherence" in diagnosis["evidence"]) == (0.02, False)
 
 
@@ -91,15 +69,14 @@ def test_the_diagnosis_has_the_cause_and_the_figures_behind_it():
 
 
 def step(parameters=Parameters(), unhealthy=("coherence",), last="", *, last_kept=False):  # noqa: B008 - frozen
-    return propose(POLICY, parameters, unhealthy, last_direction=last, last_kept=last_kept)
+    return fixed_step(POLICY, parameters, unhealthy, last_direction=last, last_kept=last_kept)
 
 
 def test_directions_are_tried_in_a_cycle():
     """The first step raises both couplings; a kept direction is continued, a failed one followed by the next."""
-    assert change("gas", environment=None, last_direction="both_up").direction == "global_up"
     proposed = step()
     assert (proposed.direction, proposed.parameters) == ("both_up", Parameters(lambda1=0.45, lambda2=0.525))
-    assert proposed.reason == "coherence outside limits; fixed step both_up"
+    assert proposed.reason == "coherence outside limits; a fixed step"
     for last, following in itertools.pairwise(["both_up", "global_up", "local_up", "both_down", "both_up"]):
         assert step(last=last).direction == following
         assert step(last=last, last_kept=True).direction == last
@@ -186,16 +163,14 @@ def on_trial():
 
 
 def test_trust_is_durable():
-    """A rolled-back proposal halves the trust, a kept one restores it, and a restart forgets neither."""
-    stage = on_trial()
-    stage.environment = CALM  # which prevents a rollback
-    stage.kpis["gas"] = 0.90
+    """A rolled-back trial of the model halves the trust, a kept one restores it, and a restart forgets neither."""
+    stage = governed(environment=CALM, parameters=LAVISH)
     stage.until(E.TRIAL_ROLLED_BACK)
     assert stage.state.trust == 0.5
     stage.restart()
     assert stage.state.trust == 0.5
-    stage.environment = DETUNED
-    stage.kpis["gas"] = 0.93
+    stage.plant.parameters = Parameters()
+    stage.environment, stage.unhealthy, stage.kpis["gas"] = DETUNED, ("gas",), 0.93
     stage.until(E.TRIAL_APPLIED)
     stage.kpis["gas"] = 0.97
     stage.until(E.TRIAL_KEPT)
@@ -211,30 +186,29 @@ def test_a_lasting_breach_without_a_solution_is_reported_once():
         stage.kpis |= {name: float(getattr(predicted, name)) for name in ("coherence", "gas", "action_cost")}
         stage.tick()
     [event] = stage.of(E.HEALING_EXHAUSTED)
-    assert event.data["reason"] == (
-        "nothing within reach is expected to help; no couplings within their bounds are expected to hold the limits: "
-        "at best coherence 0.895, gas 0.903, action_cost 0.0650; no new trial for 600 s"
-    )
+    assert event.data["reason"] == "IACE holds its best setting, with GAS outside limits"
+    assert "frequencies of the nodes" in event.data["cause"]
+    assert event.data["remedy"] == "adjust the clocks of the nodes"
     assert not stage.of(E.TRIAL_KEPT)[-1].data["healed"]
     stage.tick(100)
     assert len(stage.of(E.HEALING_EXHAUSTED)) == 1
 
 
 def test_no_trial_rests_on_a_model_that_does_not_explain_the_present():
-    """The gate names the KPI and the difference, and a lasting breach without a solution is reported."""
+    """The gate names the KPI; once measurements have refuted the model, a fixed step follows."""
     astray = Environment(phase_noise=1.0, sensing_noise=0.0)  # as false phases teach it
     stage = governed(environment=astray, gas=0.93)
     stage.unhealthy = ("gas",)
-    stage.tick(40)
+    stage.tick(20)
     assert stage.of(E.TRIAL_STARTED) == []
     [refused] = {refusal for refusal in stage.refusals if refusal.guard == "model_contradicted"}
     assert (refused.rule, refused.subject) == ("heal", "coherence")
     assert refused.observed > 0.5 > refused.limit
-    stage.until(E.HEALING_EXHAUSTED)
-    assert "; the model predicts coherence 0." in stage.of(E.HEALING_EXHAUSTED)[0].data["reason"]
+    stage.until(E.TRIAL_STARTED)
+    assert stage.state.trial.direction == "both_up"
     stage = governed(environment=astray, gas=0.93)
     stage.unhealthy = ("gas",)
-    stage.tick(40)
+    stage.tick(20)
     stage.environment = DETUNED  # only a present error holds a trial back
     assert stage.until(E.TRIAL_STARTED) == 1
 
@@ -290,13 +264,12 @@ def test_alpha_changes_seldom():
 
 
 def test_couplings_have_priority_over_alpha():
-    """KPIs that need other couplings end a trial of α, which is rolled back without counting as a failure."""
+    """KPIs that need other couplings end a trial of α, which stays without counting as a failure."""
     stage = governed(**SHORT_SUPPLY)
     stage.until(E.TRIAL_APPLIED)
     stage.environment, stage.breached, stage.kpis["gas"] = DETUNED, ("gas",), 0.93
-    stage.until(E.ROLLBACK_INTENDED)
-    assert stage.of(E.ROLLBACK_INTENDED)[0].data["reason"] == "the KPIs need another change already"
-    stage.until(E.TRIAL_STARTED)
+    stage.until(E.TRIAL_STARTED, 10)
+    assert stage.of(E.TRIAL_KEPT)[0].data["interrupted"]
     assert stage.of(E.TRIAL_STARTED)[-1].data["direction"] == GRAY_BOX
     assert (stage.state.failed_trials, stage.state.trust) == (0, 1.0)
 
@@ -308,7 +281,7 @@ def test_alpha_rises_for_nodes_that_shed(environment, alpha):
     stage.costs, stage.unhealthy = SHEDDING, ("action_cost",)
     stage.tick(120)
     assert [event.data["to"]["alpha"] for event in stage.of(E.TRIAL_STARTED)][:1] == ([] if alpha is None else [alpha])
-    assert all(event.data["reason"].startswith("no harm measured; ") for event in stage.of(E.TRIAL_KEPT))
+    assert all(event.data["reason"].startswith("the effect of α takes") for event in stage.of(E.TRIAL_KEPT))
     assert stage.state.failed_trials == 0
 
 
@@ -321,7 +294,7 @@ def test_a_measured_saving_is_kept():
     assert stage.until(E.TRIAL_STARTED) == 120
     started = stage.of(E.TRIAL_STARTED)[0].data
     assert (started["direction"], started["baseline"]["ticks"]) == (IMPROVEMENT, 40)
-    assert started["reason"].startswith("all KPIs are healthy; in the identified environment the model expects")
+    assert started["reason"].startswith("the limits can be held at a lower cost")
     stage.kpis["action_cost"] = 0.024
     stage.until(E.TRIAL_KEPT)
     assert stage.plant.parameters != LAVISH
@@ -371,7 +344,9 @@ def test_couplings_of_a_recent_storm_are_kept():
 
 def test_lost_margins_lead_to_a_trial_before_a_limit_is_broken():
     """An environment that reduces the margins needs stronger couplings."""
-    stage = governed(environment=UNEVEN)
+    stage = governed(
+        environment=replace(UNEVEN, typical_spread=CALM.typical_spread), coherence=0.93, gas=0.951, action_cost=0.049
+    )
     stage.until(E.TRIAL_STARTED)
     started = stage.of(E.TRIAL_STARTED)[0].data
-    assert (started["direction"], started["reason"][:27]) == (GRAY_BOX, "the margins are being lost;")
+    assert (started["direction"], started["reason"]) == (GRAY_BOX, "the margins are too small")

@@ -1,0 +1,134 @@
+"""Decides which change of parameters is due, if any.
+
+Broken limits come first, then a supply that runs away, then the return to the usual values. Preventive healing also
+restores margins, saves cost, and brings the supply back to its start.
+"""
+
+import math
+from dataclasses import replace
+from typing import NamedTuple
+
+from metrics.assessment import Assessment
+from metrics.observation import Parameters
+from state.governor_inputs import Assessed
+from state.healing import SUPPLY_KPI, Change, HealingPolicy
+from state.healing.expectations import Expectations
+from state.healing.gate import Need, TrialGate, contradicted
+from state.healing.steering import fixed_step, labels, steer
+from state.healing.supply import SupplyBalance
+from state.healing.usual_values import ReturnWatch, usual_values
+from state.journal.records import ALPHA, GRAY_BOX, IMPROVEMENT, DurableState
+from state.machine.event import Phase
+
+LOOK_TICKS = 10  # between two searches for a better setting while all limits hold
+CALM_S = 600.0  # couplings that were needed within this time are not given up to save cost
+
+
+class Plan(NamedTuple):
+    """A change, and why it is needed. The change is None if the KPIs need one, but no setting is better."""
+
+    change: Change | None
+    need: Need
+
+
+class Planner:
+    """What healing knows of one cluster; volatile.
+
+    Args:
+        policy: the settings.
+        gravity_critical: |g| from which a node is a gravity well.
+    """
+
+    def __init__(self, policy: HealingPolicy, gravity_critical: float) -> None:
+        self._policy = policy
+        self.gate = TrialGate(policy, gravity_critical)
+        self.expectations = Expectations(policy)
+        self.supply = SupplyBalance(policy)
+        self.returns = ReturnWatch(policy)
+        self._needed_at_s = -math.inf  # when the default couplings would last have broken a limit
+
+    def count(self, tick: Assessed, *, doubted: bool) -> None:
+        """Add one tick; nothing is learned from a `doubted` one."""
+        assessment = tick.assessment
+        if doubted:
+            self.gate.doubt(assessment)
+            self.returns.interrupt()
+            return
+        self.gate.count(assessment)
+        self.supply.count(assessment)
+        kpis = {name: verdict.value for name, verdict in assessment.kpis.items()}
+        self.expectations.count(assessment.environment, tick.parameters, kpis)
+        self.gate.is_model_checked |= self.expectations.is_measured
+        if assessment.tick % LOOK_TICKS == 0 and self.gate.predicted_violation(replace(tick, parameters=Parameters())):
+            self._needed_at_s = assessment.plant_time_s
+
+    def plan(self, state: DurableState, tick: Assessed) -> Plan | None:
+        """What the next trial should do; None if nothing needs one."""
+        assessment, parameters = tick.assessment, tick.parameters
+        need = self.gate.need(tick)
+        if parameters is None:
+            return None if need is None else Plan(None, need)
+        usual = usual_values(state, parameters)
+        usual_alpha = usual.get(ALPHA)
+        if need is not None:
+            if usual.keys() <= {ALPHA}:  # the estimates from before a fault would delay its healing
+                self.expectations.restart_average()
+            self.returns.interrupt()
+            change = self.step(state, assessment, parameters, need)
+            if change is None and (lower := self.supply.end_relief(parameters, usual_alpha, assessment)):
+                return Plan(lower, Need(heading=(SUPPLY_KPI,)))
+            return Plan(change, need)
+        if change := self.supply.stabilise(parameters, usual_alpha):
+            is_breached = SUPPLY_KPI in assessment.unhealthy()
+            return Plan(change, Need(breached=(SUPPLY_KPI,)) if is_breached else Need(heading=(SUPPLY_KPI,)))
+        if state.phase is not Phase.GOVERNING or self.gate.nodes_await_return(assessment):
+            return None
+        change = self.returns.next_change(state, self.expectations, parameters, assessment.plant_time_s)
+        if change is None and self._policy.preventive and not assessment.unhealthy():
+            change = self._improvement(state, assessment, parameters)
+            is_due = state.alpha_s is None or assessment.plant_time_s - state.alpha_s >= self._policy.alpha_every_s
+            if change is None and is_due:
+                change = self.supply.next_alpha(parameters)
+        return None if change is None else Plan(change, Need())
+
+    def step(self, state: DurableState, assessment: Assessment, parameters: Parameters, need: Need) -> Change | None:
+        """The step that helps the KPIs most; None if no setting is clearly better than the present one."""
+        policy = self._policy
+        # At the edge of a collapse the model is far too pessimistic, but blind steps would undo what it has healed.
+        has_steered = self.expectations.environment is not None and state.tuned and state.last_direction == GRAY_BOX
+        if not (self.expectations.has_model or has_steered):
+            unhealthy = assessment.unhealthy()
+            change = fixed_step(
+                policy, parameters, unhealthy, last_direction=state.last_direction, last_kept=state.last_kept
+            )
+        elif need.breached:
+            change = steer(self.expectations, parameters, policy.min_effect, f"{labels(need.breached)} outside limits")
+        else:
+            reason = f"{labels(need.heading)} near the limit" if need.heading else "the margins are too small"
+            change = steer(self.expectations, parameters, policy.early_gain / state.trust, reason)
+        # Nodes also shed the backlog of a fault that has just been healed, and need no money for that.
+        has_settled = self.expectations.is_measured or self.expectations.environment is None
+        if has_settled and "action_cost" in need.breached:
+            return self.supply.relieve(parameters, change, assessment)
+        return change
+
+    def _improvement(self, state: DurableState, assessment: Assessment, parameters: Parameters) -> Change | None:
+        """Couplings that restore the margins of a healthy cluster, or lower its cost."""
+        policy, expectations, now_s = self._policy, self.expectations, assessment.plant_time_s
+        if assessment.tick % LOOK_TICKS or not (expectations.has_model and expectations.is_measured):
+            return None
+        present = expectations.kpis(parameters)
+        if policy.limits.violation(present) > 0.0 or contradicted(assessment, parameters) is not None:
+            return None
+        if policy.limits.with_margins().violation(present) > 0.0:
+            return self.step(state, assessment, parameters, Need())
+        if now_s - state.trial_tokens_at_s < policy.improve_every_s / state.trust or now_s - self._needed_at_s < CALM_S:
+            return None
+        best = expectations.best()
+        # Stronger couplings would hide a node that is going bad, and what they save is mostly noise.
+        is_weaker = best.lambda1 + best.lambda2 < parameters.lambda1 + parameters.lambda2
+        model_error = 0.0 if assessment.environment is None else abs(assessment.environment.bias.action_cost)
+        saving = present["action_cost"] - expectations.kpis(best)["action_cost"] - model_error
+        if not is_weaker or saving <= max(policy.min_effect, policy.improve_gain * present["action_cost"]):
+            return None
+        return Change(IMPROVEMENT, best, "the limits can be held at a lower cost")

@@ -1,0 +1,59 @@
+"""Judges a trial that has been measured."""
+
+from collections.abc import Mapping
+from typing import NamedTuple
+
+from state.healing import DELTA_ENTROPY_MAX, SUPPLY_KPI, HealingPolicy
+from state.healing.window import Comparison, Effect, compare, compare_supply
+from state.journal.records import ALPHA, IMPROVEMENT, RETURN, Trial
+
+
+class Verdict(NamedTuple):
+    """Whether a trial is kept, and why; it has no comparison if no effect is claimed."""
+
+    is_kept: bool
+    reason: str
+    comparison: Comparison | None = None
+
+
+def judge(
+    policy: HealingPolicy,
+    trial: Trial,
+    without: Mapping[str, float],
+    measured: Mapping[str, float],
+    *,
+    model_agrees: bool,
+) -> Verdict | None:
+    """The verdict; None if the result is unclear, and another window should be measured.
+
+    Args:
+        policy: the settings.
+        trial: the open one.
+        without: the figures that the cluster would have without the trial.
+        measured: those that it has.
+        model_agrees: the model sees no reason to go back; that decides only where the measurements do not.
+    """
+    holds = measured["violation"] == 0.0
+    if trial.direction == RETURN:  # the usual values may cost more than tuned ones, as long as the limits hold
+        return Verdict(holds, "the limits hold without healing" if holds else "the limits do not hold without healing")
+    is_saving = trial.direction == IMPROVEMENT
+    is_needed = without["violation"] > 0.0
+    for_supply = trial.direction == ALPHA and not is_needed and without.get(SUPPLY_KPI, 0.0) > DELTA_ENTROPY_MAX
+    comparison = (
+        compare_supply(without, measured, policy)
+        if for_supply
+        else compare(without, measured, policy, saving=is_saving)
+    )
+    is_better = comparison.effect in (Effect.HEALED, Effect.IMPROVED)
+    is_worse = comparison.effect is Effect.WORSE
+    if is_better and not (is_needed or for_supply or is_saving or trial.proposal):
+        return Verdict(is_kept=True, reason="the limits still hold")
+    rules = (  # the first that applies: whether the trial is kept, and why
+        (is_better and (is_needed or for_supply), True, str(comparison.effect)),
+        (is_better, True, "less cost, and the limits hold" if is_saving else "the limits still hold"),
+        (trial.direction == ALPHA, True, "the effect of α takes minutes to show"),
+        (is_worse and not (holds and model_agrees), False, "the trial made things worse"),
+        (model_agrees, True, "no better setting is known"),
+        (measured["ticks"] > policy.measure_ticks, False, "no improvement beyond the noise"),
+    )
+    return next((Verdict(is_kept, reason, comparison) for applies, is_kept, reason in rules if applies), None)
