@@ -6,6 +6,7 @@ its own copy of the cluster with the same seed. The exit code is 1 if a run has 
 
     python benchmarks/bench_cluster.py                    # one round: each kind of fault, weak and strong
     python benchmarks/bench_cluster.py --rounds 30 --first-seed 40000 --results FILE    # the whole matrix
+    python benchmarks/bench_cluster.py --oracle --rounds 5    # healing beside an oracle, see `cluster_oracle.py`
 
 Finished cases are in FILE, and are not repeated, so that an interrupted benchmark continues. With --save, only
 those of the same commit count. Seeds from 40000 on are reserved for measuring: nothing is tuned on them.
@@ -28,6 +29,7 @@ from typing import Any, NamedTuple
 import figures
 import numpy as np
 from cluster_faults import KINDS, NO_FAULT, Case, Part, Time, matrix
+from cluster_oracle import contest, kinds_table, oracle_cases, oracle_table
 from cluster_runs import History, run_case
 from cluster_verdicts import Ending, Result, ending, first_isolations, measure, mistakes, unhealthy_ticks
 from competitors import FAILURE_PERCENTAGE, SUCCESS_RATE, Competitor, Envoy, PhiAccrual
@@ -193,6 +195,19 @@ def wrong_table(finished: Sequence[Finished]) -> Iterator[Sequence[object]]:
             yield case, "; ".join(found)
 
 
+def compare_with_oracle(options: argparse.Namespace) -> int:
+    """Print the tables of healing; returns 1 if IACE has left a cluster collapsed that the oracle holds."""
+    cases = [row for row in oracle_cases(options.first_seed, options.rounds) if row[0].kind in (options.kind or KINDS)]
+    contests = []
+    with ProcessPoolExecutor(options.jobs) as pool:
+        for item in pool.map(contest, *zip(*cases, strict=True)):
+            contests.append(item)
+            scores = f"alone {item.alone.score:.4f}, IACE {item.iace.score:.4f}, oracle {item.oracle.score:.4f}"
+            print(f"{len(contests)}/{len(cases)}: {item.case}: {scores}", file=sys.stderr, flush=True)
+    figures.publish("healing", {"oracle": oracle_table(contests), "kinds": kinds_table(contests)}, options.save)
+    return int(any(item.iace.is_collapsed and not item.oracle.is_collapsed for item in contests))
+
+
 def main() -> int:
     """Print the tables, and each run that has ended wrongly; returns 1 if there is one."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -201,8 +216,11 @@ def main() -> int:
     parser.add_argument("--kind", nargs="+", choices=(NO_FAULT, *KINDS), metavar="NAME", help="default: all")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="processes")
     parser.add_argument("--results", type=Path, metavar="FILE", help="keeps the figures of every finished case")
+    parser.add_argument("--oracle", action="store_true", help="compare healing with an oracle instead")
     figures.add_save_option(parser)
     options = parser.parse_args()
+    if options.oracle:
+        return compare_with_oracle(options)
     cases = [case for case in matrix(options.first_seed, options.rounds) if case.kind in (options.kind or [case.kind])]
     finished = finish_all(cases, options.jobs, options.results, options.save.commit if options.save else None)
     tables = {"endings": endings_table, "isolation": isolation_table, "healing": healing_table, "wrong": wrong_table}

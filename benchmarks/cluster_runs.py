@@ -14,6 +14,7 @@ import time
 from collections.abc import Iterator, Mapping
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 from unittest import mock
@@ -31,6 +32,7 @@ from controller.system.data_dir import DAEMON, JOURNAL
 from controller.views.report.progress import RunConsole
 from qecs.cluster import Cluster, Snapshot
 from qecs.faults import Fault, FaultPlan
+from qecs.parameters import Parameters
 from state.exit_codes import ExitCode
 from state.journal.journal import Journal
 from state.machine.event import Phase
@@ -52,11 +54,17 @@ class History:
         faults: each fault with the tick after which it began.
         targets: the nodes that the case's fault has hit.
         snapshots: of every tick.
+        parameters: of every tick, in a run with IACE.
     """
 
     faults: list[tuple[int, Mapping[str, object]]] = field(default_factory=list)
     targets: list[int] = field(default_factory=list)
     snapshots: list[Snapshot] = field(default_factory=list)
+    parameters: list[Parameters] = field(default_factory=list)
+
+    def changes(self, began: int) -> int:
+        """How often the parameters have changed after the tick `began`."""
+        return sum(earlier != later for earlier, later in pairwise(self.parameters[began:]))
 
     def inject(self, cluster: Cluster, fault: Mapping[str, object]) -> None:
         """Start a fault with the next tick."""
@@ -128,6 +136,7 @@ class _Stage(RunConsole):
                 if cluster.tick >= self.first_ticks.get(phase, np.inf) + onset:
                     self.history.inject(cluster, fault)
                     del self._due[0]
+            self.history.parameters.append(cluster.parameters)
             self.history.snapshots.append(step(cluster))
             return self.history.snapshots[-1]
 

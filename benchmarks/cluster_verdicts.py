@@ -167,6 +167,8 @@ def mistakes(case: Case, result: Result) -> Iterator[str]:
     if result.others_serving:
         yield f"isolated {', '.join(result.others_serving)}, which served as well as the others"
     if not result.has_fault:
+        if result.trials and not result.broken:
+            yield "changed the parameters of a healthy cluster"
         if result.others_failing or ((result.exit_code or result.raised) and not result.broken):
             yield f"raised something without a fault: {result.exit_code}, {result.raised}, {result.others_failing}"
     elif result.exit_code:
