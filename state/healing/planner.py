@@ -78,7 +78,7 @@ class Planner:
             if change is None and (lower := self.supply.end_relief(parameters, usual_alpha, assessment)):
                 return Plan(lower, Need(heading=(SUPPLY_KPI,)))
             return Plan(change, need)
-        if change := self.supply.stabilise(parameters, usual_alpha):
+        if change := self._raise_emission(parameters) or self.supply.stabilise(parameters, usual_alpha):
             is_breached = SUPPLY_KPI in assessment.unhealthy()
             return Plan(change, Need(breached=(SUPPLY_KPI,)) if is_breached else Need(heading=(SUPPLY_KPI,)))
         if state.phase is not Phase.GOVERNING or self.gate.nodes_await_return(assessment):
@@ -111,6 +111,12 @@ class Planner:
         if has_settled and "action_cost" in need.breached:
             return self.supply.relieve(parameters, change, assessment)
         return change
+
+    def _raise_emission(self, parameters: Parameters) -> Change | None:
+        """Better couplings for a supply that α cannot hold, because emission follows coherence."""
+        if not (self.supply.is_draining and self.expectations.has_model):
+            return None
+        return steer(self.expectations, parameters, self._policy.min_effect, "low coherence drains the supply")
 
     def _improvement(self, state: DurableState, assessment: Assessment, parameters: Parameters) -> Change | None:
         """Couplings that restore the margins of a healthy cluster, or lower its cost."""

@@ -14,7 +14,7 @@ from dataclasses import replace
 from metrics.assessment import Assessment
 from metrics.averages import Ewma
 from metrics.haru import plant_model, tuning
-from metrics.observation import Parameters
+from metrics.observation import PARAMETER_BOUNDS, Parameters
 from state.healing import DELTA_ENTROPY_MAX, SMOOTHING_TICKS, SUPPLY_KPI, TUNABLE_KPIS, Change, HealingPolicy
 from state.journal.records import ALPHA
 
@@ -54,7 +54,7 @@ class SupplyBalance:
         if self._supply > 0.0:
             self._growth.update((kpis.get("emission", math.nan) - kpis.get("burned", math.nan)) / self._supply)
             self._supplies.append(self._supply)
-        if not self._is_minting or TUNABLE_KPIS.keys() & set(assessment.unhealthy()):
+        if TUNABLE_KPIS.keys() & set(assessment.unhealthy()):
             self._supplies.clear()  # emission follows coherence, so α is not the cause now
         self._is_entropy_unhealthy = SUPPLY_KPI in assessment.unhealthy()
 
@@ -62,6 +62,14 @@ class SupplyBalance:
     def _is_minting(self) -> bool:
         """Whether coherence is far enough above its target for α to matter."""
         return self._coherence.value - self._target > REWARD_MIN
+
+    @property
+    def is_draining(self) -> bool:
+        """Whether the supply shrinks fast, and coherence is too low for any α to replace the burn."""
+        highest = PARAMETER_BOUNDS[ALPHA][1]
+        return (
+            self._growth.value < 0.0 and self._is_running_away() and self._balancing_alpha(self._supply, 0.0) >= highest
+        )
 
     def note_change(self) -> None:
         """Note that the parameters have changed, so that the earlier course of the supply says nothing about them."""

@@ -23,6 +23,10 @@ EACH_KIND = [case for row, case in enumerate(matrix(1000, 1)) if row % 4 in (0, 
 SAMPLE = [at_night(case) if case.kind in REPEATED else case for case in EACH_KIND]
 # Three of five nodes of a cluster slip, so that the two in step look like its wells.
 SAMPLE.append(Case("frequencies of nodes", "strong", Time.PHASE_II.value, 10, "govern", 70023))
+# A blocked cluster is the only problem left, so its alert must name the cause.
+SAMPLE.append(at_night(Case("frequencies of clusters", "strong", Time.PHASE_III.value, 200, "govern", 71129)))
+# All limits hold, but coherence is too low for the emission.
+SAMPLE.append(Case("tight I_lim", "weak", Time.PHASE_II.value, 50, "run", 71146))
 DEFAULTS = {"lambda1": 0.3, "lambda2": 0.35, "alpha": 1.0, "action_cost_limit": 0.05}
 NOTHING = {name: [] for name in ("causes", "raised", "broken", "outside", "failing", "warned", "delays")}
 NOTHING |= {"others_failing": [], "others_serving": [], "problems": {}, "trials": 0, "unhealthy_ticks": 0}

@@ -464,7 +464,9 @@ def _blocked(now: LiveStatus) -> Matches:
     blocked = sorted(now.decided.blocked)
     groups = [name for name in blocked if name in now.groups]
     names = [f"most servers of {name}" if name in groups else name for name in blocked]
-    return when(blocked, servers=named(names), to_do=shared_cause(groups) if groups else "")
+    cause = now.likely_cause() if groups else ""
+    because = f". Likely cause: {cause}" if cause else ""
+    return when(blocked, servers=named(names), cause=because, to_do=shared_cause(groups) if groups else "")
 
 
 def _waiting(now: LiveStatus) -> Matches:
