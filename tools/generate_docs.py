@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 
+import document_schemas
 import manual_figures
 import manual_reference
 from manual_figures import MissingBlockError
@@ -28,12 +29,14 @@ PAGE_GENERATORS: Mapping[str, Callable[[str], str]] = {
     "docs/reference/guards.md": with_guards,
     "docs/runbooks/README.md": lambda text: with_table(text, by_name().values()),
     **{f"docs/balancers/{kind}.md": partial(reference.with_settings, kind=kind) for kind in KINDS},
+    **{file: partial(document_schemas.with_records, file=file) for file in document_schemas.RECORDS},
 }
 
 
 def pages(root: Path) -> list[Path]:
-    """All pages of the manual."""
-    return sorted([*root.glob("*.md"), *(root / "docs").rglob("*.md")])
+    """All pages of the manual, and the schemas with generated parts."""
+    schemas = (path for file in document_schemas.RECORDS for path in root.glob(file))
+    return sorted([*schemas, *root.glob("*.md"), *(root / "docs").rglob("*.md")])
 
 
 def current(root: Path, page: Path) -> tuple[str, list[str]]:

@@ -16,6 +16,7 @@ import numpy as np
 
 from controller.config.files import DEFAULT_FILE
 from controller.config.settings import Config
+from controller.proposals.documents import EvidenceFields
 from controller.proposals.expected_effects import Confidence, Estimate, SettingsReplay, not_estimated
 from controller.views.report.event_text import sentence, times
 from controller.views.report.run_record import RunRecord
@@ -51,7 +52,7 @@ class Finding:
     estimate: Estimate = field(default_factory=not_estimated)
     each: Mapping[str, Estimate] = field(default_factory=dict)  # the effect of each parameter alone, if known
     risk: Confidence = _NO_RISK  # the risk of the change
-    evidence: Mapping[str, object] = field(default_factory=dict)  # the data behind it, JSON-able
+    evidence: EvidenceFields = field(default_factory=EvidenceFields)
     # the parameters at the time of the finding; None if they do not matter
     conditions: Parameters | None = None
     direction: str = ""  # the rule that found the parameters, see `state.journal.records.Trial`

@@ -3,10 +3,12 @@
 from dataclasses import replace
 from functools import partial
 
+import jsonschema
 import pytest
 from queueing_servers import Fault
 from repaired_fleet import QUIET, RepairedFleet
 from rich.console import Console
+from run_proposals import SCHEMA
 
 from controller.commands.screens.servers import out_lines
 from controller.views.alerting.notices import Notices
@@ -111,6 +113,8 @@ def test_a_fault_that_keeps_coming_back_becomes_a_proposal(repaired_soon, tmp_pa
     assert (step["helped"], step["relapses"], 5 < step["lasted_s"] < 60) == (3, 2, True)
     fleet.daemon.write_report(tmp_path / "report")
     assert any("web2 needs a repair every" in proposal["title"] for proposal in fleet.daemon.proposals())
+    for proposal in fleet.daemon.proposals():
+        jsonschema.validate(proposal, SCHEMA)
 
 
 def test_a_cold_server_has_time_to_warm_up(repaired):
