@@ -1,17 +1,19 @@
 """Isolating servers in the file that Traefik watches."""
 
+import http.server
 import json
 import time
 from contextlib import closing
 
 import pytest
 import yaml
+from served import ServedHttp
 from traefik_stage import FILE, TraefikStage
 from waiting import until
 
 from controller.fleet.balancers.kind import Mark
-from controller.fleet.balancers.traefik import TraefikKind
-from controller.fleet.balancers.traefik.drain import DOWN_S, Absence, FileChangedError, ServiceFile
+from controller.fleet.balancers.traefik import TraefikKind, health_check
+from controller.fleet.balancers.traefik.drain import DOWN_S, Absence, FileChangedError, ServiceFile, Traefik
 from controller.fleet.release import Outcome, release_overdue
 from metrics.errors import ConfigInvalidError
 
@@ -173,3 +175,44 @@ def test_init_and_doctor_find_the_servers(tmp_path):
         assert "stay drained" in backend.balancer.check_reload(DEADLINE_S)
     with pytest.raises(ConfigInvalidError, match="expected URL,FILE"):
         TraefikKind.find_backends(["/etc/traefik/shop.yml"], DEADLINE_S)
+
+
+@pytest.mark.parametrize(
+    ("check", "passes"),
+    [
+        ({"path": "/302/200"}, True),
+        ({"path": "/302/503"}, False),
+        ({"path": "/302/503", "followRedirects": False}, True),
+        ({"path": "/301/307/204", "status": 204}, True),
+        ({"path": "/302" * 10 + "/200"}, False),
+    ],
+)
+def test_the_health_check_judges_the_answer_after_redirects(check, passes):
+    """So does Traefik, unless its check says otherwise."""
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(int(self.path[1:4]))
+            self.send_header("Location", self.path[4:])
+            self.send_header("Content-Length", "0")
+            self.end_headers()
+
+    with ServedHttp(Handler) as server:
+        assert health_check.passes(server.url, check, time.monotonic() + DEADLINE_S) is passes
+
+
+@pytest.mark.parametrize("status", [{}, {"serverStatus": {"http://web1:8080": "UP"}}])
+def test_an_answer_without_the_results_of_health_checks_is_reported(path, status):
+    """Else all servers would silently count as up."""
+    service = {"loadBalancer": {"servers": [{"url": "http://web1:8080"}], "healthCheck": {"path": "/"}}}
+    path.write_text(yaml.safe_dump({"http": {"services": {"shop": service}}}))
+
+    class Handler(http.server.BaseHTTPRequestHandler):
+        def do_GET(self):
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(json.dumps({**service, **status, "usedBy": ["shop@file"]}).encode())
+
+    with ServedHttp(Handler) as api, closing(Traefik(api.url, path, "shop")) as traefik:
+        traefik.nodes(frozenset(), DEADLINE_S)
+        assert any("`serverStatus`" in obstacle.text for obstacle in traefik.obstacles()) == (not status)

@@ -17,10 +17,9 @@ import re
 import time
 from collections.abc import Collection, Iterator, Mapping, Sequence, Set as AbstractSet
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing, suppress
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
-from http import HTTPStatus
 from pathlib import Path
 from types import MappingProxyType
 from typing import Any
@@ -39,8 +38,8 @@ from controller.fleet.balancers.kind import (
     WeightTable,
 )
 from controller.fleet.balancers.plan import Goal, ServerState, Step
+from controller.fleet.balancers.traefik import health_check
 from controller.fleet.watched_file import FileChangedError, WatchedFile, below, end_of, write_problem
-from controller.system.clock import left_s
 from controller.system.documents import DocumentError, LimitError, check_yaml, load_json, load_yaml, read_file
 from controller.system.endpoint import parse_endpoint
 from controller.system.http_client import Transport
@@ -52,6 +51,7 @@ WEIGHT_MAX = 10_000  # up to which weights are multiplied
 _POLL_S = 0.1
 _SHOWN_BYTES = 200
 _CHECKS_AT_ONCE = 16
+_NO_STATUS = "Traefik's API lacks `serverStatus`, so failed health checks go unnoticed; check the service's router"
 _NO_WEIGHTS: Mapping[str, Weight] = MappingProxyType({})
 _COMMENTED_OUT = BalancerNote(
     "commented out in Traefik's file, not by IACE", "If the work on it is finished: remove the `#|` from its lines"
@@ -85,6 +85,7 @@ class Traefik(Driver):
         self._route = f"/api/http/services/{quote(service, safe='')}@file"
         self._file: ServiceFile | None = None
         self._edit_problem = ""  # why the present file cannot be used, while Traefik still has the previous one
+        self._without_status: list[str] = []  # servers with a health check, whose result Traefik does not report
         # Whether `complete` is called regularly, so that servers can wait outside the list for their health check.
         self._is_daemon = False
 
@@ -95,12 +96,13 @@ class Traefik(Driver):
         return [_member(name, server, service, ours=name in ours) for name, server in service.file.servers.items()]
 
     def obstacles(self) -> Sequence[Obstacle]:
-        """Why the file cannot be changed."""
+        """Why the file cannot be changed, and what Traefik does not report."""
         problem = self._edit_problem or write_problem(self._path)
         servers = list(self._file.servers) if self._file and problem else []
         return [
             *grouped_obstacles(Prevented.READMISSION, {name: problem for name in servers if name in self._ours}),
             *grouped_obstacles(Prevented.DRAIN, {name: problem for name in servers if name not in self._ours}),
+            *grouped_obstacles(Prevented.DETECTION, dict.fromkeys(self._without_status, _NO_STATUS)),
         ]
 
     def find(self, order: Order) -> Target:
@@ -190,6 +192,8 @@ class Traefik(Driver):
             document = load_json(answer.body)
             balancer, status = document["loadBalancer"], document.get("serverStatus") or {}
             weights = {address_of(server["url"]): server.get("weight", 1) for server in balancer.get("servers") or ()}
+            lacks_status = balancer.get("healthCheck") and document.get("usedBy") and not status
+            self._without_status = list(weights) if lacks_status else []
             return _Service(
                 self._read(weights.keys()),
                 weights,
@@ -304,20 +308,7 @@ def _passing(names: Collection[str], service: _Service, ends_s: float) -> list[s
         return []
 
     def passes(name: str) -> bool:
-        url = urlsplit(service.file.servers[name].url)
-        endpoint = parse_endpoint(f"{check.get('scheme') or url.scheme}://{url.netloc}")
-        endpoint = replace(endpoint, port=check.get("port") or endpoint.port)
-        method, headers = check.get("method") or "GET", {"Accept": "*/*", **(check.get("headers") or {})}
-        if hostname := check.get("hostname"):
-            headers["Host"] = hostname
-        try:
-            with closing(Transport(endpoint)) as transport:
-                left = left_s(ends_s)
-                answer = transport.request(method, check["path"], deadline_s=left, repeatable=False, headers=headers)
-        except (PlantError, TimeoutError):
-            return False
-        expected = check.get("status")
-        return answer.status == expected if expected else HTTPStatus.OK <= answer.status < HTTPStatus.BAD_REQUEST
+        return health_check.passes(service.file.servers[name].url, check, ends_s)
 
     with ThreadPoolExecutor(_CHECKS_AT_ONCE) as pool:
         return [name for name, is_passing in zip(names, pool.map(passes, names), strict=True) if is_passing]
