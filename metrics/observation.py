@@ -396,12 +396,14 @@ class BalancerNote:
         to_do: what to do about it, without a full stop.
         fails_check: whether the node is out of service because its health check fails.
         needs_action: whether an operator should do something about it.
+        is_missing_field: whether it reports that an answer of the balancer lacks a field that IACE relies on.
     """
 
     text: str
     to_do: str
     fails_check: bool = False
     needs_action: bool = True
+    is_missing_field: bool = False
 
 
 class Prevented(StrEnum):

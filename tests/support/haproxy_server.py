@@ -9,6 +9,7 @@ Everything listens on free loopback ports, keeps its files in the given director
 from __future__ import annotations
 
 import http.server
+import re
 import signal
 import subprocess
 import time
@@ -20,6 +21,7 @@ from pathlib import Path
 
 import pytest
 import real_servers
+from downloads import debian_files
 from relays import ask_socket
 from served import ServedHttp
 from waiting import until
@@ -38,6 +40,7 @@ global
   {state_file}
 defaults
   mode http
+  balance roundrobin
   timeout connect 60s
   timeout client 60s
   timeout server 60s
@@ -93,10 +96,14 @@ class HAProxyServer(real_servers.Daemon):
             text += "".join(f"  server {server} {line}\n" for server, line in servers.items())
         self.config.write_text(text)
 
+    def program(self) -> list[str]:
+        """The installed HAProxy."""
+        return [real_servers.binary("haproxy")]
+
     def command(self) -> list[str]:
         """What starts it; while one is running the new process takes over its listening sockets, with all that wait."""
         successor = ["-x", self.socket, "-sf", str(self._process.pid)] if self._process else []
-        return [real_servers.binary("haproxy"), "-db", "-f", str(self.config), *successor]
+        return [*self.program(), "-db", "-f", str(self.config), *successor]
 
     def ask(self, command: str) -> str:
         """Send a command to its runtime API and return the answer."""
@@ -155,6 +162,17 @@ class HAProxyServer(real_servers.Daemon):
             return f"\nPid: {self._process.pid}\n" in self.ask("show info")
         except OSError:  # the old process has just closed its socket
             return False
+
+
+class NewestHAProxyServer(HAProxyServer):
+    """The newest HAProxy that Debian has in any suite, with the libraries that it was built for."""
+
+    def program(self) -> list[str]:
+        # Since 3.3, a frontend cannot have the name of a backend.
+        self.config.write_text(re.sub(r"(?m)^frontend (?!to-)", "frontend to-", self.config.read_text()))
+        files = debian_files("haproxy", ("unstable", "experimental"), ("haproxy",), dependencies="z?lib.*")
+        (loader,) = files.glob("usr/lib/*/ld-linux-*")
+        return [str(loader), "--library-path", str(loader.parent), str(files / "usr/sbin/haproxy")]
 
 
 class WebServer(ServedHttp):

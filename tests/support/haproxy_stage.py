@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Self
 
 import pytest
-from haproxy_server import HAProxyServer, WebServer, gets_requests
+from haproxy_server import HAProxyServer, NewestHAProxyServer, WebServer, gets_requests
 from relays import ask_socket
 from served import Served
 from waiting import until
@@ -34,6 +34,7 @@ class HAProxyStage:
     """
 
     keeps_marks = True
+    server_class = HAProxyServer
     count = 1
     backends = GovernedBackends(BACKEND)
     other_backends: tuple[str, ...] = ()
@@ -52,7 +53,9 @@ class HAProxyStage:
         }
         self.balancers = [
             self._stack.enter_context(
-                HAProxyServer(self._directory / f"h{number}", dict.fromkeys((BACKEND, *self.other_backends), servers))
+                self.server_class(
+                    self._directory / f"h{number}", dict.fromkeys((BACKEND, *self.other_backends), servers)
+                )
             )
             for number in range(self.count)
         ]
@@ -167,7 +170,16 @@ class OneOfSeveralBackends(HAProxyStage):
         """The other backend continues to use them."""
 
 
-STAGES = [pytest.param(stage, marks=pytest.mark.proof) for stage in (HAProxyStage, TwoHAProxies, OneOfSeveralBackends)]
+class NewestHAProxy(HAProxyStage):
+    """The newest version that Debian has."""
+
+    server_class = NewestHAProxyServer
+
+
+STAGES = [
+    pytest.param(stage, marks=pytest.mark.proof)
+    for stage in (HAProxyStage, TwoHAProxies, OneOfSeveralBackends, NewestHAProxy)
+]
 
 
 class CutRelay(Served):

@@ -209,7 +209,11 @@ class CombinedEvidence(EvidenceSource):
             warm_up_s=metrics.warm_up_s,
             missing=tuple(missing),
             missing_data=(*fleet.counts.missing_data, *(item for item in metrics.missing_data if not item.may_hang)),
-            not_judged={node: note for node, note in not_judged.items() if not has_errors[topology.index[node]]},
+            not_judged={
+                node: note
+                for node, note in not_judged.items()
+                if note.is_missing_field or not has_errors[topology.index[node]]
+            },
         )
         differences = [
             *_excuses_of_metrics(scraped, fleet, topology),

@@ -204,6 +204,18 @@ def test_doctor_names_histograms_that_are_turned_off(tmp_path):
         assert "times in shop are estimated, because Envoy publishes no" in stage.kind().check_counters(DEADLINE_S)
 
 
+@pytest.mark.parametrize(("suffix", "is_reported"), [("_completed", True), ("_unrelated", False)])
+def test_the_status_names_counters_that_are_turned_off(tmp_path, suffix, is_reported):
+    """Without the totals of a cluster, requests that reach no server would go unnoticed."""
+    stage = EnvoyStage(tmp_path)
+    stage.envoy.bootstrap = {"stats_config": {"stats_matcher": {"exclusion_list": {"patterns": [{"suffix": suffix}]}}}}
+    with stage, closing(stage.kind().make_counters()) as counters:
+        for _ in range(20):
+            urllib.request.urlopen(stage.users_url).close()
+        counters.read(stage.nodes, 100.0, time.monotonic() + DEADLINE_S)
+        assert any("upstream_rq_completed" in note.text for note in counters.not_judged.values()) == is_reported
+
+
 class GrpcHandler(http.server.BaseHTTPRequestHandler):
     """Answers with HTTP 200, and with the gRPC status in the path as a trailer."""
 

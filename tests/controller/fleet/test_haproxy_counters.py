@@ -1,6 +1,7 @@
 """Reading the counters of a real HAProxy: what its servers did, whatever the clients, the backend or a reload."""
 
 import contextlib
+import re
 import select
 import socket
 import socketserver
@@ -11,11 +12,11 @@ import urllib.request
 
 import numpy as np
 import pytest
-from haproxy_server import HAProxyServer, WebServer
+from haproxy_server import HAProxyServer, NewestHAProxyServer, WebServer
 from waiting import until
 
 from controller.fleet.balancers.backends import ALL, GovernedBackends
-from controller.fleet.balancers.haproxy import HAProxyKind, connections, sessions
+from controller.fleet.balancers.haproxy import HAProxyKind, connections, long_waits, sessions
 from controller.fleet.balancers.haproxy.durations import SAMPLES, total_duration_ms
 from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 from controller.fleet.balancers.haproxy.stats import EVERY_SERVER, HAProxyCounters, parse
@@ -58,6 +59,12 @@ def behind_haproxy(tmp_path, settings="", more=""):
         yield stack.enter_context(haproxy), servers
 
 
+@pytest.fixture(params=[HAProxyServer, pytest.param(NewestHAProxyServer, marks=pytest.mark.proof)])
+def each_version(request, monkeypatch):
+    """Runs a test with the installed HAProxy, and with the newest one."""
+    monkeypatch.setattr(HAProxyServer, "program", request.param.program)
+
+
 def ends_s():
     return time.monotonic() + 60.0
 
@@ -70,6 +77,7 @@ def request(haproxy, count=30, path="/"):
     until(lambda: " be=shop " not in haproxy.ask("show sess"))  # it counts a request after the client has the answer
 
 
+@pytest.mark.usefixtures("each_version")
 def test_requests_errors_and_durations_are_counted(tmp_path):
     """Requests, errors and durations are counted for each server since the previous reading."""
     with behind_haproxy(tmp_path) as (haproxy, servers):
@@ -245,6 +253,7 @@ def with_connections(tmp_path, mode, *behaviours):
         ("hangs", "hangs", None),  # as a log collector
     ],
 )
+@pytest.mark.usefixtures("each_version")
 def test_connections_without_an_answer_count_in_tcp_mode(tmp_path, monkeypatch, others, third, row):
     """HAProxy sees neither requests nor errors there. If no server answers, the backend only receives."""
     monkeypatch.setattr(connections, "ANSWER_S", 0.0)
@@ -264,6 +273,7 @@ def test_connections_without_an_answer_count_in_tcp_mode(tmp_path, monkeypatch, 
         assert np.sum(readings, axis=0)[bad].tolist() == [0, 0, 8 if bad is row else 0]
 
 
+@pytest.mark.usefixtures("each_version")
 def test_a_websocket_is_answered_once_it_is_open(tmp_path):
     """It stays in flight for long, but it does not wait for an answer."""
     with with_connections(tmp_path, "http", "answers") as (counters, connect):
@@ -273,6 +283,7 @@ def test_a_websocket_is_answered_once_it_is_open(tmp_path):
     assert (counts[Count.STARTED, 0], counts[Count.ENDED, 0]) == (1, 1)
 
 
+@pytest.mark.usefixtures("each_version")
 def test_the_sessions_show_which_requests_wait_for_their_answer(tmp_path):
     """A WebSocket is open as well, but its server has sent something."""
     with with_connections(tmp_path, "http", "answers", "hangs") as (counters, connect):
@@ -287,6 +298,32 @@ def test_the_sessions_show_which_requests_wait_for_their_answer(tmp_path):
         servers = {key: session.server for key, session in listed().items()}
         sizes = sessions.transferred(haproxy, servers, ends_s())
     assert {servers[key]: size.by_server > 0 for key, size in sizes.items()} == {"d0": True, "d1": False}
+
+
+@pytest.mark.proof
+@pytest.mark.usefixtures("each_version")
+@pytest.mark.parametrize(
+    ("mode", "field"), [("http", "total=|in="), ("tcp", "total=|in="), ("http", "age="), ("http", "rtime")]
+)
+def test_a_missing_field_is_reported_until_it_returns(tmp_path, monkeypatch, mode, field):
+    """The note that `iace status` shows names it. Without a counter, no server is drained."""
+    monkeypatch.setattr(long_waits, "LOOK_EVERY_S", 0.0)
+    for module in (long_waits, connections):
+        monkeypatch.setattr(module, "ANSWER_S", 0.0)
+    ask = StatsSocket.ask
+    with with_connections(tmp_path, mode, "answers") as (counters, connect):
+
+        def notes():
+            connect(_UPGRADE).recv(4096)
+            counters.read(("d0",), time.time(), ends_s())
+            return [note.text for note in counters.not_judged.values() if note.is_missing_field]
+
+        monkeypatch.setattr(StatsSocket, "ask", lambda *arguments: re.sub(field, "other", ask(*arguments)))
+        (text,) = notes() or notes() or notes()
+        assert re.search(field, text)
+        assert bool(counters.watched_only) == (field == "rtime")
+        monkeypatch.setattr(StatsSocket, "ask", ask)
+        assert notes() == []
 
 
 def test_answer_without_statistics_is_an_error():

@@ -52,6 +52,11 @@ DEVIATIONS = 2.5  # by which an estimate may exceed that of the peers by chance
 RETRY_S = 5.0  # after a retry, in which its answer is expected to appear in the histograms
 LIGHT_SHARE = 1 / 3  # of the peers' requests; a server with fewer, as on probation, keeps its own estimate
 
+_NO_TOTALS = BalancerNote(
+    "requests that reach no server, and retries, as Envoy's statistics lack `upstream_rq_completed` for this cluster",
+    "Let the `stats_matcher` of Envoy's bootstrap include `cluster.NAME.upstream_rq_*`, and share no `alt_stat_name`",
+    is_missing_field=True,
+)
 _NO_HTTP = BalancerNote(
     "its requests, as Envoy has seen no HTTP answer in this cluster",
     "If it is behind a TCP proxy, let IACE read the servers' own metrics: see docs/servers.md",
@@ -199,6 +204,7 @@ class _Balancer:
     def __init__(self, url: str, governed: GovernedBackends) -> None:
         self.admin = Admin(url)
         self.without_http: Sequence[ServerKey] = ()
+        self.without_totals: Sequence[ServerKey] = ()
         self.servers: Mapping[ServerKey, _Server] = {}
         self._governed = governed
         self._long_requests = LongRequests()
@@ -245,6 +251,7 @@ class _Balancer:
             self._turn.release()
         with_http = {cluster for (cluster, _), host in hosts.items() if host.succeeded or host.errors}
         self.without_http = [key for key, host in hosts.items() if key[0] not in with_http and host.sent]
+        self.without_totals = [key for key in hosts if hosts[key].succeeded > 1 and not totals[key[0], "", "completed"]]
         return counts | dict.fromkeys(self.without_http, np.zeros(len(Count)))
 
     def close(self) -> None:
@@ -357,8 +364,11 @@ class EnvoyCounters(ServerCounters):
 
     @property
     def not_judged(self) -> Mapping[str, BalancerNote]:
-        """The servers of which Envoy only sees connections."""
-        return {self._governed.node(*key): _NO_HTTP for balancer in self._balancers for key in balancer.without_http}
+        """The servers of which Envoy only sees connections, or whose cluster lacks statistics."""
+        notes: dict[ServerKey, BalancerNote] = {}
+        for balancer in self._balancers:
+            notes |= dict.fromkeys(balancer.without_http, _NO_HTTP) | dict.fromkeys(balancer.without_totals, _NO_TOTALS)
+        return {self._governed.node(*key): note for key, note in notes.items()}
 
     def read(self, servers: Sequence[str], at_s: float, ends_s: float) -> Activity:
         """The activity of these servers since the last call; NaN for those that no Envoy has."""

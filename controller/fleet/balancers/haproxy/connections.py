@@ -51,6 +51,7 @@ class ConnectionCounts:
     """The connections at one HAProxy."""
 
     def __init__(self, socket: StatsSocket, backends: GovernedBackends) -> None:
+        self.missing_field = ""  # what HAProxy's latest description of sessions lacked
         self._socket = socket
         self._backends = backends
         self._idle = IDLE_READINGS  # readings since the latest new connection
@@ -74,8 +75,13 @@ class ConnectionCounts:
             servers = {key: session.server for key, session in listed.items() if ANSWER_S <= session.age_s < AGE_MAX_S}
             new = [key for key in servers if key not in self._examined][: sessions.EXAMINED_MAX]
             transferred = sessions.transferred(self._socket, new, ends_s)
+        except sessions.MissingFieldError as error:
+            self.missing_field = str(error)
+            return unanswered
         except PlantError:
             return unanswered
+        if transferred:
+            self.missing_field = ""
         self._examined = frozenset(key for key in servers if key in self._examined or key in new)
         for key, sizes in transferred.items():
             if not sizes.by_server:

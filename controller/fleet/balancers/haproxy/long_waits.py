@@ -33,6 +33,7 @@ class LongWaits:
     """The requests in HTTP mode at one HAProxy process."""
 
     def __init__(self, socket: StatsSocket, backends: GovernedBackends) -> None:
+        self.missing_field = ""  # what HAProxy's latest description of sessions lacked
         self._socket = socket
         self._backends = backends
         self._long_requests = LongRequests()
@@ -82,8 +83,13 @@ class LongWaits:
             examined = {key for key, session in old.items() if self._examined.get(key, math.inf) <= session.age_s}
             new = [key for key in old if key not in examined][: sessions.EXAMINED_MAX]
             transferred = sessions.transferred(self._socket, new, ends_s)
+        except sessions.MissingFieldError as error:
+            self.missing_field = str(error)
+            return
         except PlantError:
             return
+        if transferred:
+            self.missing_field = ""
         self._examined = {key: old[key].age_s for key in (*examined, *new)}
         self._waits = {key: wait for key, wait in self._waits.items() if key in examined}
         for key in (key for key, sizes in transferred.items() if not sizes.by_server):

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.haproxy.runtime_api import in_batches
+from metrics.errors import PlantUnavailableError
 
 if TYPE_CHECKING:
     from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
@@ -18,12 +19,21 @@ EXAMINED_MAX = 100  # of them at each reading
 _OPEN = re.compile(r"^(0x\w+): .*?src=(\S+) .*?be=(\S+) srv=(\S+) .*?age=(\w+) ", re.MULTILINE)
 _AGE = re.compile(r"(\d{1,9})([dhms])")
 _UNITS_S = {"d": 86_400, "h": 3600, "m": 60, "s": 1}
-_BYTES = re.compile(
-    r"^(0x\w+): .*?^  req=0x\w+ \([^)]*total=(\d+)\).*?^  res=0x\w+ \([^)]*total=(\d+)\)", re.MULTILINE | re.DOTALL
+_LISTED_FIELDS = ("src=", "be=", "srv=", "age=")
+_OF_CLIENT = re.compile(r"^0x\w+: proto=(?:tcp|unix).*", re.MULTILINE)
+_DETAILS = re.compile(r"^(0x\w+): (.*(?:\n .*)*)", re.MULTILINE)
+# The bytes from the client, then those from the server: in the channels up to HAProxy 3.2, in the connectors since.
+_BYTES = (
+    re.compile(r"^  re[qs]=0x\w+ \([^)]*total=(\d+)", re.MULTILINE),
+    re.compile(r"^  sc[fb]=0x.*? in=(\d+)", re.MULTILINE),
 )
 
 SessionKey = tuple[str, str]
 """HAProxy's id of a session, which it uses again, and the client's address."""
+
+
+class MissingFieldError(PlantUnavailableError):
+    """HAProxy's answer lacks a field that IACE relies on; the message names the command and the field."""
 
 
 class Session(NamedTuple):
@@ -43,9 +53,14 @@ class Transferred(NamedTuple):
 def open_sessions(
     socket: StatsSocket, backends: GovernedBackends, servers: Collection[str], ends_s: float
 ) -> dict[SessionKey, Session]:
-    """The sessions of these servers; errors as for `StatsSocket.ask`."""
+    """The sessions of these servers; `MissingFieldError`, or errors as for `StatsSocket.ask`."""
+    answer = socket.ask("show sess", ends_s)
+    listed = _OPEN.findall(answer)
+    if not listed and (line := _OF_CLIENT.search(answer)):
+        missing = [field for field in _LISTED_FIELDS if f" {field}" not in line[0]]
+        raise MissingFieldError(f"`show sess` lacks {', '.join(missing) or 'the usual order of its fields'}")
     sessions = {}
-    for session, client, backend, server, age in _OPEN.findall(socket.ask("show sess", ends_s)):
+    for session, client, backend, server, age in listed:
         if backend in backends and (name := backends.node(backend, server)) in servers:
             age_s = sum(int(number) * _UNITS_S[unit] for number, unit in _AGE.findall(age))
             sessions[session, client] = Session(name, age_s)
@@ -53,13 +68,21 @@ def open_sessions(
 
 
 def transferred(socket: StatsSocket, keys: Iterable[SessionKey], ends_s: float) -> dict[SessionKey, Transferred]:
-    """The bytes of those sessions that are still open; errors as for `StatsSocket.ask`."""
+    """The bytes of those sessions that are still open; `MissingFieldError`, or errors as for `StatsSocket.ask`."""
     keys_by_id = {key[0]: key for key in keys}
     result = {}
     for batch in in_batches(list(keys_by_id)):
         # The last command makes HAProxy end the answer with an empty line.
         commands = [*(f"show sess {session}" for session in batch), "show cli level"]
-        for session, by_client, by_server in _BYTES.findall(socket.ask("; ".join(commands), ends_s)):
-            if session in keys_by_id:
-                result[keys_by_id[session]] = Transferred(int(by_client), int(by_server))
+        for session, details in _DETAILS.findall(socket.ask("; ".join(commands), ends_s)):
+            if session in keys_by_id and "*** session terminated" not in details:
+                result[keys_by_id[session]] = _transferred_in(details)
     return result
+
+
+def _transferred_in(details: str) -> Transferred:
+    for pattern in _BYTES:
+        match pattern.findall(details):
+            case [by_client, by_server]:
+                return Transferred(int(by_client), int(by_server))
+    raise MissingFieldError("`show sess` lacks the bytes of a session (total= or in=)")

@@ -42,6 +42,7 @@ _RISING = (*_ANSWERS, "econ", "eresp", "wredis", "wretr", "stot", "cli_abrt", "b
 _COLUMNS = (*_RISING, "scur", "rtime")
 _BACKEND_COLUMNS = (*_ANSWERS, "cli_abrt", "dreq", "qcur")
 _IN_TCP_MODE = {"hrsp_other": "lbtot", "rtime": "ttime"}  # whole connections take the place of answers
+_RELIED_ON = frozenset({*_COLUMNS, *_BACKEND_COLUMNS, *_IN_TCP_MODE.values(), "mode", "algo", "cookie", "qmax"})
 # Also for a single backend: a frontend may have the same name, and HAProxy would answer for that one.
 EVERY_SERVER = "show info;show stat -1 6 -1"  # backends and servers
 _BACKEND, _SERVER = "1", "2"  # types of rows
@@ -117,9 +118,9 @@ class HAProxyCounters(ServerCounters):
 
     @property
     def not_judged(self) -> Mapping[str, BalancerNote]:
-        """For each server the errors that HAProxy does not recognise."""
-        readings = [balancer.reading for balancer in self._balancers if balancer.reading]
-        return {server: note for reading in readings for server, note in reading.not_judged.items()}
+        """For each server the faults that HAProxy does not recognise, or that its answers lack a field for."""
+        notes = [item for balancer in self._balancers for item in balancer.not_judged().items()]
+        return dict(sorted(notes, key=lambda item: item[1].is_missing_field))
 
     @property
     def with_own_clients(self) -> frozenset[str]:
@@ -174,6 +175,15 @@ class _Balancer:
         self._connections = ConnectionCounts(socket, backends)
         self._long_waits = LongWaits(socket, backends)
 
+    def not_judged(self) -> Mapping[str, BalancerNote]:
+        """The notes of the latest reading, unless a field of the sessions is missing."""
+        if self.reading is None:
+            return {}
+        if problem := self._long_waits.missing_field or self._connections.missing_field:
+            note = _missing_field("slow servers beside long polls, and hanging TCP servers", problem)
+            return dict.fromkeys(self.reading.servers, note)
+        return self.reading.not_judged
+
     def read(self, servers: Sequence[str], ends_s: float) -> Floats:
         """float64[len(Count), N], the activity of the servers since the last reading; NaN without one."""
         was_late, self._is_late = self._is_late, True
@@ -212,13 +222,18 @@ class _Balancer:
         return counts
 
 
+def _missing_field(faults: str, problem: str) -> BalancerNote:
+    to_do = "Upgrade IACE, or use a version of HAProxy that docs/balancers/haproxy.md names"
+    return BalancerNote(f"{faults}, as HAProxy's {problem}", to_do, is_missing_field=True)
+
+
 def expecting_statistics() -> AbstractContextManager[None]:
     """Raise `PlantUnavailableError` if an answer to `show stat` that is read within is cut off or damaged."""
     return expecting("HAProxy's statistics", "see whether HAProxy itself listens at this socket")
 
 
 def parse(text: str, at_s: float, backends: GovernedBackends) -> Reading:
-    """Parse the answer to `show info;show stat …`; columns that a HAProxy does not have count as 0.
+    """Parse the answer to `show info;show stat …`; without a column that IACE relies on, servers are only watched.
 
     Raises:
         PlantUnavailableError: the answer has another format.
@@ -242,6 +257,9 @@ def _parse(text: str, at_s: float, backends: GovernedBackends) -> Reading:
     header, *rows = csv.reader(line for line in f"pxname,{table}".splitlines() if line)
     positions = {column: number for number, column in enumerate(header)}
 
+    if "type" not in positions:
+        raise PlantUnavailableError("HAProxy's `show stat` lacks the column `type`, which marks servers: upgrade IACE")
+
     def cell(row: Sequence[str], column: str) -> str:
         return row[positions[column]] if column in positions else ""
 
@@ -264,6 +282,10 @@ def _parse(text: str, at_s: float, backends: GovernedBackends) -> Reading:
     not_judged = {server: _NOT_JUDGED_HTTP2 for server, row in servers if row[0] in with_http2}
     not_judged |= dict.fromkeys(in_tcp_mode, _NOT_JUDGED_TCP)
     names = tuple(server for server, _ in servers)
+    if missing := sorted(_RELIED_ON - positions.keys()):
+        problem = f"`show stat` lacks {listed(missing)}"
+        watched_only = dict.fromkeys(names, f"HAProxy's {problem}")
+        not_judged = dict.fromkeys(names, _missing_field("errors and slowness", problem))
     version = facts.get("Version", "")
     counts_by_group = [int(number) for number in re.findall(r"\d+", version)[:2]] >= [3, 3]
     groups = int(facts.get("NbThreadGroups", 0)) or int(facts.get("Nbthread", 1)) // 2
@@ -369,7 +391,7 @@ def check_counters(sockets: Sequence[str], governed: GovernedBackends, deadline_
         for reason in (_CLIENT, _CONTENT, _NOT_NAMED):
             if names := {backends[server] for server, why in reading.watched_only.items() if why == reason}:
                 text += f"; {listed(sorted(names))} only watched: {reason}"
-        for note in (_NOT_JUDGED, _NOT_JUDGED_HTTP2, _NOT_JUDGED_TCP):
+        for note in dict.fromkeys((_NOT_JUDGED, *reading.not_judged.values())):
             own = [server for server in reading.servers if reading.not_judged.get(server, _NOT_JUDGED) is note]
             if names := {backends[server] for server in own}:
                 advice.append(f"IACE cannot see these faults in {listed(sorted(names))}: {note.text}. {note.to_do}")
