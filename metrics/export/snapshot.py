@@ -29,6 +29,7 @@ class NodeSample:
         out_s: time since it went out, or since this controller first saw it out; NaN for a node that takes part.
         service: that it belongs to; "" where that has no name.
         weight_share: the share of its usual requests that it gets, if IACE has reduced its weight; else NaN.
+        repairing: 1 while it is out of service for a repair by IACE; else NaN.
     """
 
     node: str
@@ -42,6 +43,7 @@ class NodeSample:
     out_s: float = math.nan
     service: str = ""
     weight_share: float = math.nan
+    repairing: float = math.nan
 
 
 @dataclass(frozen=True, slots=True)
@@ -294,6 +296,7 @@ class ExportSnapshot:
     build: Mapping[str, str] = field(default_factory=dict)
     checks: RepeatedChecks = field(default_factory=RepeatedChecks)
     kpi_settling: Mapping[str, bool] = field(default_factory=dict)
+    plant: str = ""  # its name in the stores; its kind before the first connection
 
     # Metrics that are no field of their own, by their labels.
 
@@ -347,6 +350,11 @@ class ExportSnapshot:
     def config_is_refused(self) -> float | None:
         """1 while the latest configuration is refused."""
         return None if self.config_refused is None else float(bool(self.config_refused))
+
+    @property
+    def plant_info(self) -> Mapping[str, float]:
+        """1 for the name that InfluxDB has for the plant."""
+        return {self.plant: 1.0} if self.plant else {}
 
     @property
     def build_info(self) -> Mapping[tuple[str, ...], float]:

@@ -29,6 +29,7 @@ from metrics.store.writer import StoreAccounts
 from state.exit_codes import PhaseVerdict
 from state.governor_inputs import NodeView, view_nodes
 from state.journal.records import POLICY, DurableState, ProposalStatus
+from state.journal.repair_records import OUT_OF_SERVICE
 from state.machine.event import BEFORE_GOVERNING, EventKind, Phase
 from state.nodes.guards import SAFETY_GUARDS
 from state.status import HELD_OUT, Status
@@ -69,6 +70,7 @@ def _node_samples(
             cause = OTHERS if node not in records else POLICY if records[node].by == POLICY else PERSON
             if cause == POLICY and node in isolations:
                 reason = heaviest(isolations[node].get("components"))
+        repair = records[node].repair if node in records else None
         return NodeSample(
             node,
             topology.clusters[topology.cluster_of[index]],
@@ -81,6 +83,7 @@ def _node_samples(
             out_s,
             service=topology.services[topology.service_of[index]],
             weight_share=shares.get(node) or math.nan,
+            repairing=1.0 if repair is not None and repair.stage in OUT_OF_SERVICE else math.nan,
         )
 
     shares = {node: item.weight_share for node, item in records.items() if item.weight_share and node in topology.index}
@@ -208,6 +211,7 @@ def snapshot(
         journal_failures=journal_failures,
         exit_code=None if record.outcome is None else int(record.outcome.code),
         build=_build(),
+        plant=record.plant,
     )
 
 

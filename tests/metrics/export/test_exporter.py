@@ -53,7 +53,7 @@ def full_snapshot(**changes):
             transactions={"committed": 100.0, "shed": 2.0},
             nodes={"healthy": 4, "isolated": 1},
             node_samples=(
-                NodeSample("n1", "c1", 1.75, isolated=True, by="policy", reason="slow", out_s=90.0),
+                NodeSample("n1", "c1", 1.75, isolated=True, by="policy", reason="slow", out_s=90.0, repairing=1.0),
                 NodeSample(
                     NASTY,
                     "c2",
@@ -96,6 +96,7 @@ def full_snapshot(**changes):
             journal_failures=1,
             started_s=1_700_000_000.0,
             exit_code=51,
+            plant="http://qecs:8600",
             build={"version": "2.0.0", "python": "3.11"},
         ),
         **changes,
