@@ -3,7 +3,6 @@
 import json
 import math
 import re
-from itertools import combinations
 
 import jsonschema
 import promql_parser
@@ -17,6 +16,7 @@ from dashboards import (
     is_prometheus,
     legend_of,
     overrides,
+    panels_of,
     query_of,
     selectors,
     thresholds,
@@ -35,7 +35,7 @@ from state.machine.event import EventKind, Phase
 from state.nodes.guards import Guard
 
 SCHEMA = ROOT / "tests" / "data" / "grafana-dashboard.schema.json"
-PANELS = [(board, panel) for board in BOARDS for panel in board["panels"]]
+PANELS = [(board, panel) for board in BOARDS for panel in panels_of(board)]
 QUERIES = [target for _, panel in PANELS for target in panel["targets"]]
 QUERIES += [target for board in BOARDS for target in annotations(board)]
 EVERY_BOARD = pytest.mark.parametrize("board", BOARDS, ids=lambda board: board["uid"])
@@ -53,8 +53,11 @@ MEANINGS = {
 }
 
 # Names and labels that the exporter does not have: those of Prometheus and the Pushgateway, and of a target.
-_ALERT = {"alertname", "alertstate"}
+_ALERT = {"alertname", "alertstate", "severity", "service"}
 FOREIGN = {"up": set(), "push_time_seconds": set(), "ALERTS": _ALERT, "ALERTS_FOR_STATE": _ALERT}
+FOREIGN["plant:iace_leader:max"] = set()  # a recording rule
+# These are of the whole fleet. A query asks for a label `service` so that they count only if all services are selected.
+OF_ALL_SERVICES = {name: {"service"} for name in ("iace_error_ratio", "iace_slow_ratio", "iace_unseen_nodes")}
 TARGET_LABELS = {"job", "instance", "plant"}
 FIELDS = {
     KPI: set(CATALOGUE),
@@ -75,7 +78,7 @@ def exported():
             yield metric.name, set(metric.labels)
 
 
-SERIES = {**dict(exported()), **FOREIGN}
+SERIES = {**dict(exported()), **FOREIGN, **OF_ALL_SERVICES}
 
 
 def objects(value):
@@ -102,14 +105,44 @@ def test_a_dashboard_is_valid_and_complete(board):
     schema = json.loads(SCHEMA.read_text(encoding="utf-8"))
     assert [error.message for error in jsonschema.Draft7Validator(schema).iter_errors(board)] == []
     assert board["schemaVersion"] == 42
-    panels = board["panels"]
+    panels = [panel for item in board["panels"] for panel in (item, *item.get("panels", ()))]
     assert [panel["id"] for panel in panels] == list(range(1, len(panels) + 1))
     assert len({panel["title"] for panel in panels}) == len(panels)
-    grids = [panel["gridPos"] for panel in panels]
-    cells = [{(g["x"] + i, g["y"] + j) for i in range(g["w"]) for j in range(g["h"])} for g in grids]
-    assert all(not first & second for first, second in combinations(cells, 2))
-    covered = set().union(*cells)
-    assert covered == {(x, y) for x in range(24) for y in range(max(y for _, y in covered) + 1)}
+    for part in (board["panels"], *([row, *row["panels"]] for row in panels if row["type"] == "row")):
+        grids = [panel["gridPos"] for panel in part]
+        cells = [(g["y"] + j, g["x"] + i) for g in grids for i in range(g["w"]) for j in range(g["h"])]
+        assert sorted(cells) == [(y, x) for y in range(grids[0]["y"], max(cells)[0] + 1) for x in range(24)]
+
+
+@EVERY_BOARD
+def test_a_dashboard_goes_from_its_question_to_closed_rows(board):
+    """Its first tile says whether somebody must act, and all that is open fits on one screen."""
+    rows = [panel for panel in board["panels"] if panel["type"] == "row"]
+    assert board["description"].endswith("?")
+    assert board["panels"][0]["title"].startswith(("Action needed", "Last exit code"))
+    assert all(row["collapsed"] for row in rows)
+    assert rows[0]["gridPos"]["y"] <= 24
+
+
+def test_a_graph_stands_on_one_dashboard_only():
+    """No two graphs or timelines begin with the same query."""
+    graphs = [query_of(panel["targets"][0]) for _, panel in PANELS if panel["type"] not in {"stat", "table"}]
+    assert len(graphs) == len(set(graphs))
+
+
+def test_timelines_take_their_colours_from_value_mappings():
+    """With the colour mode `thresholds`, Grafana would ignore the mappings and draw one grey bar."""
+    timelines = [panel for _, panel in PANELS if panel["type"] == "state-timeline"]
+    assert {panel["fieldConfig"]["defaults"]["color"]["mode"] for panel in timelines} == {"fixed"}
+
+
+def test_services_servers_and_nodes_in_tables_are_links():
+    """Each sets the variable of its name."""
+    for panel in (panel for _, panel in PANELS if panel["type"] == "table"):
+        columns = panel["transformations"][-1]["options"]["renameByName"].values()
+        for column in {"Service", "Server", "Node"}.intersection(columns):
+            (link,) = overrides(panel, column)["links"]
+            assert f"&var-{column.lower()}=" in link["url"], panel["title"]
 
 
 def test_dashboards_are_named_after_their_files_and_link_to_each_other():
@@ -140,39 +173,46 @@ def test_influxql_speaks_of_what_is_written():
             continue
         query = query_of(target)
         (measurement,) = re.findall(r'FROM "(\w+)"', query)
-        assert 'WHERE $timeFilter AND "plant" =~ /^$plant$/' in query
+        assert 'WHERE $timeFilter AND "plant" =~ /^${plant_name:regex}$/' in query
         assert set(re.findall(r'"([$\w]+)"', query)) - {measurement} <= FIELDS[measurement] | TAGS[measurement], query
-        kinds = re.findall(r'"kind" =~ /\^\(([A-Z_|]+)\)\$/', query)
-        assert all(kind in EventKind.__members__ for group in kinds for kind in group.split("|")), query
+        for kind in "|".join(re.findall(r'"kind" =~ /\^\((.+)\)\$/', query)).split("|"):
+            assert not kind or any(re.fullmatch(kind, name) for name in EventKind.__members__), kind
         assert set(re.findall(r"\$tag_(\w+)", legend_of(target))) <= TAGS[measurement], query
 
 
 @EVERY_BOARD
 def test_links_lead_to_dashboards_and_runbooks_that_exist(board):
-    """Every link between dashboards has an existing uid; every runbook belongs to an alert."""
-    for address in (item["url"] for item in objects(board) if item.get("url")):
-        if address == "${runbooks}/${__value.raw}.md":  # of whichever alert is clicked
+    """A link's dashboard, variable and panel exist. A runbook opens in a new tab, or Grafana would route it itself."""
+    for link in (item for item in objects(board) if item.get("url")):
+        address = link["url"]
+        if runbook := re.fullmatch(r"\$\{runbooks\}/(.+)\.md", address):
+            assert runbook[1] in {*by_name(), "${__value.raw}"}, address
+            assert link["targetBlank"], address
             continue
-        if runbook := re.fullmatch(r"\$\{runbooks\}/(\w+)\.md", address):
-            assert runbook[1] in by_name(), address
-        else:
-            assert re.match(r"/d/([\w-]+)\?", address)[1] in {other["uid"] for other in BOARDS}, address
+        (target,) = [other for other in BOARDS if address.startswith(f"/d/{other['uid']}?")]
+        (variable,) = re.findall(r"&var-(\w+)", address)
+        assert variable in {item["name"] for item in target["templating"]["list"]}, address
+        for number in re.findall(r"&viewPanel=(\d+)", address):
+            (panel,) = [panel for panel in panels_of(target) if panel["id"] == int(number)]
+            assert f"${variable}" in query_of(panel["targets"][0]), address
 
 
 @EVERY_BOARD
 def test_every_variable_that_is_used_is_defined(board):
     """Every $name is a variable of the dashboard or one of Grafana's own."""
-    used = {braced or plain for braced, plain in re.findall(r"\$(?:\{([a-z_]+)\}|([a-z]\w*))", json.dumps(board))}
+    used = {
+        braced or plain for braced, plain in re.findall(r"\$(?:\{([a-z_]+)(?::\w+)?\}|([a-z]\w*))", json.dumps(board))
+    }
     own = {variable["name"] for variable in board["templating"]["list"]}
-    assert used <= own | {"timeFilter", "tag_node", "tag_cluster", "__url_time_range", "__value"}
+    assert used <= own | {"timeFilter", "tag_node", "tag_cluster", "tag_plant", "__url_time_range", "__value"}
     assert own <= used | {"signal"}
 
 
 def test_the_overview_opens_with_coherence_and_the_phase():
-    """They fill its first row, and gravity wells have their name."""
+    """They stand in its first row, beside the call to action, and gravity wells have their name."""
     (overview,) = [board for board in BOARDS if board["uid"] == "iace-overview"]
     first_row = [query_of(panel["targets"][0]) for panel in overview["panels"] if panel["gridPos"]["y"] == 0]
-    assert [selectors(query)[0].name for query in first_row] == ["iace_coherence_ratio", "iace_state"]
+    assert [selectors(query)[0].name for query in first_row[1:]] == ["iace_coherence_ratio", "iace_state"]
     with_wells = {board["uid"] for board, panel in PANELS if "gravity" in panel["title"].lower()}
     assert with_wells == {"iace-overview", "iace-nodes"}
 
@@ -204,7 +244,7 @@ def test_a_kpi_has_the_limits_of_the_catalogue(name):
         if panel["type"] == "table":
             own = overrides(panel, name)
             assert "thresholds" not in own or thresholds(own) == steps(limit)
-        elif re.match(rf"(max\()?{KPI_METRICS[name]}\{{", query_of(panel["targets"][0])):
+        elif re.match(rf"(max( by \(plant\) )?\(+)?{KPI_METRICS[name]}\{{", query_of(panel["targets"][0])):
             assert thresholds(panel["fieldConfig"]["defaults"]) == steps(limit), panel["title"]
             assert {link["url"] for link in panel["links"]} == runbooks, panel["title"]
             descriptions += f"Healthy {limit} by default" in panel["description"]
@@ -215,7 +255,7 @@ def test_harm_has_the_limits_of_the_settings():
     """Gravity is yellow from the limit for readmission, and red from the critical value; descriptions say so."""
     readmit, critical = IsolationSettings().readmit_gravity, GravitySettings().critical
     (nodes,) = [board for board in BOARDS if board["uid"] == "iace-nodes"]
-    of_nodes = [panel for panel in nodes["panels"] if "iace_kpi_limit" not in json.dumps(panel)]
+    of_nodes = [panel for panel in panels_of(nodes) if "iace_kpi_limit" not in json.dumps(panel)]
     colours = [item["steps"] for item in objects(of_nodes) if item.get("mode") == "absolute"]
     values = [[step["value"] for step in steps] for steps in colours if len(steps) == 3]
     assert values == [[None, readmit, critical]] * 2
@@ -329,11 +369,16 @@ def test_the_panels_follow_grafanas_rules(board, panel):
     assert sources <= {"${prometheus_datasource}", "${influxdb_datasource}"}
     unit = panel["fieldConfig"]["defaults"].get("unit", "")
     assert unit in UNITS or re.fullmatch(r"suffix: \S.*|suffix: /s", unit)
+    # A bar is the difference between two samples, since `increase` extrapolates.
+    has_bars = panel["fieldConfig"]["defaults"].get("custom", {}).get("drawStyle") == "bars"
+    of_counters = "last_over_time" if has_bars else "rate|increase"
     for query in map(query_of, filter(is_prometheus, targets)):
         windows = set(re.findall(r"\[[^\]]+\]", query)) - {"[$__rate_interval]", "[$__range]"}
-        assert windows <= ({"[5m]"} if panel["title"] in IN_BATCHES else set())
+        assert windows <= (
+            {"[5m]"} if panel["title"] in IN_BATCHES else {"[5m]", "[$__interval]"} if has_bars else set()
+        )
         labels = {"job"} if board["title"] == WITHOUT_INSTANCE else {"job", "instance"}
         for selector in selectors(query):
             assert labels <= {matcher.name for matcher in selector.matchers.matchers}
         if board["title"] != WITHOUT_INSTANCE:
-            assert not re.search(r"\w+_total\b", re.sub(r"(rate|increase)\((\w+)\{[^}]*\}\[", "", query))
+            assert not re.search(r"\w+_total\b", re.sub(rf"({of_counters})\((\w+)\{{[^}}]*\}}\[", "", query))

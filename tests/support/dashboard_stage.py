@@ -1,348 +1,113 @@
-"""Test data for the dashboards: a real Prometheus and InfluxDB with an eventful period of a governed plant.
+"""Fills a real Prometheus and InfluxDB with the story of `dashboard_story.py`, and opens dashboards on them.
 
-The controller's `execute` governs the embedded plant in virtual time, which takes little real time. Its telemetry goes
-to InfluxDB through the normal sink. Its exporter is scraped every two seconds of plant time, and Prometheus gets all
-scrapes together, as blocks. Runs pushed by pipelines are added as a Pushgateway would expose them.
+The story runs in virtual time, so Prometheus gets its scrapes by remote write. It then evaluates the expressions of the
+shipped rules over that past; only the waiting times of alerts are applied here.
 """
 
-import io
-import itertools
 import json
-import re
-import subprocess
-from contextlib import ExitStack, contextmanager
-from dataclasses import replace
-from datetime import UTC, datetime
-from itertools import count, takewhile
-from typing import ClassVar
-from unittest import mock
+from collections import defaultdict
+from contextlib import contextmanager
+from dataclasses import dataclass
 
-import real_servers
+import numpy as np
 import yaml
-from dashboards import Servers, annotations
+from dashboard_story import DATABASE, SCRAPE_S, START_S, ClusterStory, FleetStory, pipeline_scrapes
+from dashboard_view import View, grafana_library
+from dashboards import BOARDS
+from grafana_sources import Sources
+from prometheus_client.parser import text_string_to_metric_families
+from real_servers import InfluxServer
 from repository import ROOT
-from virtual_fleet import ServerFault, VirtualFleet
+from writable_prometheus import WritablePrometheus, encode_series
 
-from controller.cluster.plants.embedded import PlannedFault, Scenario, load_scenario
-from controller.config.loader import load
-from controller.loop.lifecycle import plant_connection, run
-from controller.loop.lifecycle.run import Job, execute
-from controller.views.report.progress import RunConsole
-from controller.views.telemetry.final_metrics import FinalMetrics
-from metrics.export.exporter import Exporter
-from metrics.export.snapshot import ProblemSample
-from metrics.store.sqlite import BYTES_A_MIB, DiskSpace
-from state.machine.event import Phase
-
-BASE = datetime(2026, 3, 2, 8, 0, tzinfo=UTC)
-SCRAPE_S = 2
-CONTROLLER = "controller:8470"
-LABELS = f'job="iace",instance="{CONTROLLER}"'
-RUNS_EVERY_S = 300
-NODES, CLUSTERS, TICKS = 24, 3, 760
-DATABASE = "iace"
-
-# A node works against its cluster and is cured; a whole cluster goes wrong, which no policy may isolate; the
-# environment drifts, so that parameters are tried; and at the end one node has just been isolated.
-STORY = Scenario(
-    "story",
-    tuple(
-        PlannedFault("GOVERNING", after, {"id": f"fault-{number}", **fault})
-        for number, (after, fault) in enumerate(
-            [
-                (40, {"kind": "byzantine", "nodes": ["node-0017"], "magnitude": 2.0, "duration_ticks": 90}),
-                (280, {"kind": "cluster", "cluster": "cluster-01", "magnitude": 0.25, "duration_ticks": 60}),
-                (400, {"kind": "drift", "channels": {"omega": 0.15}, "ramp_ticks": 60, "duration_ticks": 280}),
-                (730, {"kind": "silent", "nodes": ["node-0004"]}),
-            ]
-        )
-    ),
-)
-
-# In a fleet one server is slow, is restored too early and isolated again. A person drains another one, a third is not
-# scraped for a while, and half of a group fails twice, which the guards do not isolate. In between, a limit leaves a
-# server a part of its requests. At the end one server has just been isolated and that half of a group is failing.
-FLEET_TICKS = 420
-FAILING_TOGETHER = ["s9", "s10", "s11", "s12", "s13"]
-FLEET_LABELS = 'job="iace",instance="fleet-controller:8470",plant="shop"'
-FLEET = {
-    "groups": ("shop/web", "shop/pay"),
-    "services": True,
-    "size": 8,
-    "faults": (
-        ServerFault(60, 130, "slow", ["s3"], share=0.98),
-        ServerFault(150, 190, "silent", ["s6"]),
-        ServerFault(230, 260, "errors", FAILING_TOGETHER, share=0.3),
-        ServerFault(295, 330, "errors", ["s9", "s11"], share=0.9),
-        ServerFault(310, 335, "errors", ["s10"], share=0.5),
-        ServerFault(400, 1000, "errors", ["s5"], share=0.25),
-        ServerFault(410, 1000, "errors", FAILING_TOGETHER, share=0.4),
-    ),
-    "held": (("s16", 200),),
-}
-# Repairs are only reported, so their counters exist and the stories stay as told.
-REPAIR = {"command": ["true"], "mode": "observe"}
-FLEET_SETTINGS = {
-    "repair": REPAIR,
-    "plant": {"kind": "fleet", "url": "http://127.0.0.1:9"},
-    "fleet": {
-        "group": ["proxy"],
-        "signals": {
-            "errors": {"bad": 'answers_total{code="5xx"}', "of": "answers_total"},
-            "slow": {"histogram": "took_seconds"},
-        },
-        "quiet_check_s": 0,
-    },
-    "isolation": {"backoff_base_s": 30},
-    "schedule": {"ticks": FLEET_TICKS},
-}
-# Controllers whose system does not answer, or no longer ticks.
-BLIND = {
-    "down:8470": {"iace_plant_up": 0, "iace_observation_age_seconds": 60},
-    "stalled:8470": {"iace_observation_age_seconds": 60},
-}
-BLIND_S = BASE.timestamp() - 7200  # before all other data
-PIPELINE = ("healthy", "cluster-fault", "ledger-fork", "healthy")
+STALE = np.uint64(0x7FF0000000000002)  # the bits of the value with which Prometheus ends a series
+# Before the story, the cluster's controller is scraped without a label `plant`, and without rules.
+UNLABELLED_S = START_S - 60
+_SECONDS = {"s": 1, "m": 60, "h": 3600}
 
 
-class Backfilled(real_servers.Prometheus):
-    """Prometheus with the shipped configuration, over existing blocks; it scrapes nothing."""
-
-    def __init__(self, directory):
-        super().__init__(directory, ROOT / "prometheus", {})
-
-    def command(self):
-        # A scrape that lacks a series ends it. Blocks cannot say so, but values can be short-lived.
-        lookback = f"--query.lookback-delta={EVALUATED_S + 1}s"
-        return [*super().command(), "--storage.tsdb.retention.time=100y", lookback]
-
-    def backfill(self, samples):
-        """Create blocks from `samples`, lines of the exposition format with times in seconds."""
-        path = self.directory / "samples.om"
-        with path.open("w", encoding="utf-8") as file:
-            file.writelines(f"{line}\n" for line in samples)
-            file.write("# EOF\n")
-        command = ["promtool", "tsdb", "create-blocks-from", "openmetrics", str(path), str(self.directory / "data")]
-        subprocess.run(command, check=True, capture_output=True)
-        path.unlink()
-
-
-class Filmed(run._Run):
-    """A run whose exporter is scraped every other second of plant time."""
-
-    film: ClassVar[list] = []
-
-    def _lifecycle(self, session, faults):
-        inner, clock = super()._lifecycle(session, faults), self._connection.plant_clock
-        scheduled = self._connection.meter.scheduled(lambda: None, 1.0, clock)
-        exporter = Exporter(clock.monotonic_s)
-        space = DiskSpace(self._job.data_dir, self._config.store.free_min_mib * BYTES_A_MIB)
-        next(inner)
-        while True:
-            session_end = yield
-            scheduled()
-            governing = session.loop.governor.state.phase is not Phase.PHASE_IV  # in which a daemon never ends
-            if governing and session_end.observation.tick % SCRAPE_S == 0:
-                disk = {"disk_free_bytes": space.free_bytes, "disk_free_min_bytes": space.free_min_bytes}  # as a daemon
-                metrics = self._connection.metrics(self._config, self._loop)
-                out = [sample.node for sample in metrics.node_samples if sample.isolated]
-                problems = tuple(ProblemSample("IaceNodeIsolated", node, "", node, "out", "repair") for node in out)
-                exporter.publish(replace(metrics, problems=problems, **disk))
-                self.film.append((session_end.observation.plant_time_s, exporter.scrape().body.decode()))
-            try:
-                inner.send(session_end)
-            except StopIteration:
-                return
-
-
-def labelled(exposition, labels, at_s):
-    """Add the target's labels and the time to the samples of a scrape, like Prometheus."""
-    for line in exposition.splitlines():
-        if line.startswith("#"):
-            continue
-        series, _, value = line.rpartition(" ")
-        name, brace, own = series.partition("{")
-        own = re.sub(r"(^|,)job=", r"\1exported_job=", own)  # what Prometheus makes of a label that the target has
-        all_labels = f"{own[:-1]},{labels}" if brace else labels
-        yield f"{name}{{{all_labels}}} {value} {at_s:.0f}"
-
-
-def govern(directory, scenario, ticks, *, settings=None, nodes=NODES, clusters=CLUSTERS, textfile=None):
-    """Run the controller over the embedded plant and return its result."""
-    tables = {"plant": {"nodes": nodes, "clusters": clusters, "seed": 0}, "schedule": {"ticks": ticks}}
-    return _govern(load(None, {**tables, **(settings or {})}), directory, scenario, textfile)
-
-
-def with_weights(fleet, servers):
-    """Let IACE lower the weights of these servers of a virtual fleet; their requests stay the same."""
-    observe, restore, reduced = fleet.observe, fleet.restore, set()
-
-    def observed(*_):
-        weights = {"adjustable": frozenset(servers), "reduced": frozenset(reduced)}
-        return [replace(own, fleet=own.fleet.with_servers(**weights)) for own in observe()]
-
-    fleet.observe = observed
-    fleet.reduce = lambda node, *_, **__: reduced.add(node)
-    fleet.restore = lambda node, **_: reduced.remove(node) if node in reduced else restore(node)
-    return fleet
-
-
-def govern_fleet(directory):
-    """Run the controller over a fleet in virtual time, and return its result."""
-
-    def make_plant(_, clock, **_options):
-        return with_weights(VirtualFleet(clock, **FLEET), ["s10"])
-
-    with mock.patch.object(plant_connection, "make_plant", make_plant):
-        return _govern(load(None, FLEET_SETTINGS), directory)
-
-
-def _govern(config, directory, scenario=None, textfile=None):
-    with RunConsole(config.catalogue(), system=config.plant.kind, stream=io.StringIO()) as console:
-        last = FinalMetrics(textfile)
-        job = Job(config, scenario, directory / "data", directory / "report", dry_run=False, last_scrape=last)
-        return execute(job, console)
-
-
-def story(directory, influx_url):
-    """The lines for Prometheus of the eventful time, and its end; writes the data for InfluxDB."""
-    Filmed.film = []
-    settings = {"influxdb": {"url": influx_url, "bucket": DATABASE, "base_time": BASE.isoformat()}, "repair": REPAIR}
-    with mock.patch.object(run, "_Run", Filmed):
-        govern(directory, STORY, TICKS, settings=settings)
-    return shown(LABELS, BASE.timestamp())
-
-
-def fleet_story(directory, end_s):
-    """The lines for Prometheus of a fleet's eventful time, which ends with the other one, and its begin."""
-    Filmed.film = []
-    with mock.patch.object(run, "_Run", Filmed):
-        govern_fleet(directory)
-    zero_s = end_s - Filmed.film[-1][0]
-    return shown(FLEET_LABELS, zero_s)[0], zero_s + Filmed.film[0][0]
-
-
-def shown(labels, zero_s):
-    """The recorded scrapes as lines for Prometheus, and the latest time; `zero_s` is the Unix time at plant time 0."""
-    lines = []
-    for at_s, exposition in Filmed.film:
-        lines += labelled(exposition, labels, zero_s + at_s)
-        lines.append(f"up{{{labels}}} 1 {zero_s + at_s:.0f}")
-    return lines, zero_s + Filmed.film[-1][0]
-
-
-def first_governing_scrape():
-    """The latest run's metrics before any of its faults."""
-    return next(text for _, text in Filmed.film if 'iace_state{state="GOVERNING"} 1' in text)
-
-
-def blind(last_scrapes, at_s):
-    """The lines for Prometheus of controllers whose system is dead; they export the values of their last scrape."""
-    for instance, changes in BLIND.items():
-        samples = dict(line.rsplit(" ", 1) for text in last_scrapes for line in text.splitlines() if line[0] != "#")
-        exposition = "\n".join(f"{series} {value}" for series, value in (samples | changes).items())
-        yield from labelled(exposition, f'job="iace",instance="{instance}"', at_s)
-
-
-def pushed(directory):
-    """The lines for Prometheus from a Pushgateway during repeated pipeline runs, and the latest time."""
-    directory.mkdir()
-    start_s, lines = BASE.timestamp(), []
-    for number, name in enumerate(PIPELINE):
-        textfile = directory / f"{name}.prom"
-        if not textfile.exists():  # the same run again would push the same
-            govern(directory / name, load_scenario(name), 100, nodes=15, clusters=3, textfile=textfile)
-        exposition, ended_s = textfile.read_text(), start_s + number * RUNS_EVERY_S
-        labels = 'job="iace_run",plant="embedded"'
-        for at_s in range(0, RUNS_EVERY_S, SCRAPE_S):
-            lines += labelled(exposition, labels, ended_s + at_s)
-            lines.append(f"push_time_seconds{{{labels}}} {ended_s:.0f} {ended_s + at_s:.0f}")
-    return lines, start_s + len(PIPELINE) * RUNS_EVERY_S - SCRAPE_S
-
-
+@dataclass(frozen=True)
 class Stage:
-    """Both servers with the test data.
+    """The stories, and what shows them."""
 
-    Attributes:
-        servers: the servers to query, with the selected values of the variables.
-        live, fleet, runs: the time ranges of the governed cluster, the fleet and the pipelines' runs.
-    """
+    cluster: ClusterStory
+    fleet: FleetStory
+    sources: Sources
+    display: object
 
-    def __init__(self, servers, live, fleet, runs):
-        self.servers, self.live, self.fleet, self.runs = servers, live, fleet, runs
+    def open(self, name, end_s, start_s=START_S, **chosen):
+        """Open a dashboard by the name of its file."""
+        (board,) = [board for board in BOARDS if board["uid"] == f"iace-{name}"]
+        return View(self.display, self.sources, board, (start_s, end_s), chosen)
 
-    def when(self, board):
-        """The time range for a board."""
-        if board["uid"] == "iace-fleet":
-            return self.fleet
-        return self.live if annotations(board) else self.runs
-
-    def servers_of(self, board):
-        """The servers for a dashboard: the overview shows all controllers, the others that of the cluster."""
-        values = dict(self.servers.values)
-        if board["uid"] not in ("iace-overview", "iace-fleet"):
-            values["instance"] = CONTROLLER
-        return replace(self.servers, values=values).choosing(board, self.when(board))
+    def at(self, story, moment, name, **chosen):
+        """Open a dashboard at a moment of a story, with its plant chosen."""
+        return self.open(name, story.moments[moment], plant=story.plant_label, **chosen)
 
 
 @contextmanager
 def staged(directory):
-    """Both servers running, filled."""
-    with ExitStack() as stack:
-        influx = stack.enter_context(real_servers.InfluxServer(directory / "influx"))
+    """Both servers running, and filled."""
+    with InfluxServer(directory / "influx") as influx, WritablePrometheus(directory / "prometheus") as prometheus:
         influx.create(DATABASE)
-        live_lines, live_end_s = story(directory / "story", influx.url)
-        influx.deliver(directory / "story" / "data", DATABASE)
-        calm_scrapes = [first_governing_scrape()]
-        fleet_lines, fleet_start_s = fleet_story(directory / "fleet", live_end_s)
-        calm_scrapes.insert(0, first_governing_scrape())
-        run_lines, runs_end_s = pushed(directory / "pipeline")
-        prometheus = Backfilled(directory / "prometheus")
-        prometheus.backfill(itertools.chain(blind(calm_scrapes, BLIND_S), live_lines, fleet_lines, run_lines))
-        with prometheus:
-            alert_lines = list(history(prometheus, BASE.timestamp(), live_end_s))
-        prometheus.backfill(alert_lines)
-        stack.enter_context(prometheus)
-        values = {
-            "job": ".+",
-            "instance": ".+",
-            "plant": ".*",
-            "service": ".*",
-            "cluster": ".*",
-            "node": "(node-0017|node-0004|node-0012)",
-            "signal": "gravity",
-            "${signal:text}": "harm",
-        }
-        start_s = BASE.timestamp()
-        yield Stage(
-            Servers(prometheus.url, influx.url, DATABASE, values),
-            (start_s + 120, live_end_s),
-            (fleet_start_s, live_end_s),
-            (start_s, runs_end_s),
-        )
+        cluster, fleet = ClusterStory(directory / "cluster", influx), FleetStory(directory / "fleet", influx)
+        times_s = range(START_S + SCRAPE_S, max(cluster.moments["dead"], fleet.moments["dead"]) + SCRAPE_S, SCRAPE_S)
+        calm = cluster.scrapes[cluster.moments["calm"] // SCRAPE_S * SCRAPE_S]
+        _write_scrapes(prometheus, {UNLABELLED_S: f"{calm}up 1"}, job="iace", instance="chain:8470")
+        for story in (cluster, fleet):
+            scrapes = dict.fromkeys(times_s, "up 0") | {at_s: f"{text}up 1" for at_s, text in story.scrapes.items()}
+            plant = story.plant_label
+            _write_scrapes(prometheus, scrapes, job="iace", instance=f"{plant}:8470", plant=plant)
+        _write_scrapes(prometheus, dict.fromkeys(times_s, "up 0"), job="node", instance="unrelated:9100")
+        _apply_rules(prometheus, times_s)
+        _write_scrapes(prometheus, pipeline_scrapes(directory / "pipeline"), job="iace_run", plant="embedded")
+        with grafana_library() as display:
+            yield Stage(cluster, fleet, Sources(prometheus.url, influx.url, DATABASE), display)
 
 
-EVALUATED_S = 5
-_SECONDS = {"s": 1, "m": 60, "h": 3600}
+def _write_scrapes(prometheus, scrapes, **target):
+    """Write texts of an exporter, by Unix time, with the labels of their target."""
+    values = defaultdict(dict)
+    for at_s, text in scrapes.items():
+        for line in text.splitlines():
+            if not line.startswith("#"):
+                series, _, value = line.rpartition(" ")
+                values[series][at_s] = float(value)
+    encoded = []
+    for series, samples in values.items():
+        (sample,) = next(iter(text_string_to_metric_families(f"{series} 0"))).samples
+        labels = {f"exported_{name}" if name in target else name: text for name, text in sample.labels.items()}
+        encoded.append(_encoded(sample.name, labels | target, samples))
+    prometheus.write(b"".join(encoded))
 
 
-def history(prometheus, start_s, end_s):
-    """Return the samples of ALERTS and ALERTS_FOR_STATE as lines of the exposition format with timestamps."""
-    times = list(takewhile(lambda at_s: at_s <= end_s, count(start_s, EVALUATED_S)))
-    text = (ROOT / "prometheus" / "rules" / "alerts.yml").read_text(encoding="utf-8")
-    document = yaml.safe_load(text.replace("problem:iace_problem:held", "iace_problem"))  # the controller never dies
-    rules = [rule for group in document["groups"] for rule in group["rules"] if "alert" in rule]
-    for rule in (rule for rule in rules if ":iace" not in rule["expr"]):
-        answer = prometheus.get("/api/v1/query_range", query=rule["expr"], start=start_s, end=end_s, step=EVALUATED_S)
-        for series in json.loads(answer)["data"]["result"]:
-            labels = series["metric"] | {"alertname": rule["alert"]} | rule["labels"]
-            labels.pop("__name__", None)
-            text = ",".join(f'{name}="{value}"' for name, value in labels.items() if value)
-            active_times = {at_s for at_s, _ in series["values"]}
-            after_s, hold_s = _seconds(rule["for"]), _seconds(rule["keep_firing_for"])
-            for at_s, begun_s, fires in _states(times, active_times, after_s, hold_s):
-                yield f"ALERTS_FOR_STATE{{{text}}} {begun_s:.0f} {at_s:.0f}"
-                yield f'ALERTS{{{text},alertstate="{"firing" if fires else "pending"}"}} 1 {at_s:.0f}'
+def _encoded(name, labels, samples):
+    """Encode values by Unix time. As after a scrape, the series ends wherever the next value is missing."""
+    times_s = sorted({*samples, *(at_s + SCRAPE_S for at_s in samples)})
+    values = np.array([float(samples.get(at_s, 0.0)) for at_s in times_s])
+    values.view(np.uint64)[[at_s not in samples for at_s in times_s]] = STALE
+    return encode_series({label: text for label, text in labels.items() if text} | {"__name__": name}, times_s, values)
+
+
+def _apply_rules(prometheus, times_s):
+    """Write the series of the recording rules, and ALERTS and ALERTS_FOR_STATE."""
+    files = (ROOT / "prometheus" / "rules" / name for name in ("recording.yml", "alerts.yml"))
+    groups = [group for file in files for group in yaml.safe_load(file.read_text(encoding="utf-8"))["groups"]]
+    time_range = {"start": times_s[0], "end": times_s[-1], "step": SCRAPE_S}
+    for rule in (rule for group in groups for rule in group["rules"]):
+        answer = json.loads(prometheus.get("/api/v1/query_range", query=rule["expr"], **time_range))
+        results = defaultdict(dict)
+        for series in answer["data"]["result"]:
+            results[frozenset((series["metric"] | rule.get("labels", {})).items())].update(series["values"])
+        for labels, samples in results.items():
+            if "record" in rule:
+                prometheus.write(_encoded(rule["record"], dict(labels), samples))
+                continue
+            alert = dict(labels, alertname=rule["alert"])
+            states = list(_states(times_s, samples, _seconds(rule["for"]), _seconds(rule["keep_firing_for"])))
+            prometheus.write(_encoded("ALERTS_FOR_STATE", alert, {at_s: begun_s for at_s, begun_s, _ in states}))
+            if firing := {at_s: 1 for at_s, _, fires in states if fires}:
+                prometheus.write(_encoded("ALERTS", alert | {"alertstate": "firing"}, firing))
 
 
 def _states(times, active_times, after_s, hold_s):

@@ -5,6 +5,7 @@ Each server in service gets ten requests a second. All faults are defined in adv
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import NamedTuple
 
 import numpy as np
@@ -200,3 +201,17 @@ class VirtualFleet(Plant):
 
     def _windows(self, seconds):
         return np.array([np.sum(seconds[-int(window_s) :], axis=0) for window_s in WINDOWS_S])
+
+
+def with_weights(fleet, servers):
+    """Let IACE lower the weights of these servers of a virtual fleet; their requests stay the same."""
+    observe, restore, reduced = fleet.observe, fleet.restore, set()
+
+    def observed(*_):
+        weights = {"adjustable": frozenset(servers), "reduced": frozenset(reduced)}
+        return [replace(own, fleet=own.fleet.with_servers(**weights)) for own in observe()]
+
+    fleet.observe = observed
+    fleet.reduce = lambda node, *_, **__: reduced.add(node)
+    fleet.restore = lambda node, **_: reduced.remove(node) if node in reduced else restore(node)
+    return fleet

@@ -9,10 +9,9 @@ from http.server import BaseHTTPRequestHandler
 from types import SimpleNamespace
 
 import pytest
-from dashboard_stage import with_weights
 from governed_fleet import SIGNALS, GoverningFleet
 from served import ServedHttp
-from virtual_fleet import ServerFault
+from virtual_fleet import ServerFault, with_weights
 
 from controller import cli
 from controller.config import loader as configuration
