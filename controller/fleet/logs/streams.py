@@ -16,6 +16,7 @@ _ENVELOPES: list[str] = TABLE["lines"]["envelopes"]
 _CRI = re.compile(rb"(?:\[pod/\S+\] |[\w.@-]+ +\| |\S+\.log:)?(\d{4}-\d\d-\d\dT\S+ (std(?:out|err))) ([PF])(?: |$)")
 _COLOUR = re.compile(rb"\x1b\[[\d;]{0,20}m")
 _DOCKER = b'{"log":'
+_BEGINNING_BYTES = 4096
 _BATCH = re.compile(rb'^\{\s*"(records)"\s*:\s*\[.*\n', re.MULTILINE)  # a payload of Azure's Event Hubs
 
 
@@ -50,7 +51,8 @@ class Stream:
             return [self._joined(b"".join(parts))]
         if head.startswith(b"{") and _envelope_of(_parsed(head)):
             return [self._unwrapped(b"".join(parts))]
-        if head.startswith(b"{") and (b'"records"' in head or (b'"properties"' in head and b'"records"' in data)):
+        beginning = head + data[:_BEGINNING_BYTES]  # other logs are spared a search of all their text
+        if b'"records"' in beginning or (b'"properties"' in beginning and b'"records"' in data):
             return [_BATCH.sub(_lines_of_batch, b"".join(parts))]
         return parts
 
