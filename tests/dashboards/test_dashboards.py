@@ -49,7 +49,6 @@ MEANINGS = {
     "statuses of nodes": {status.value: status.value for status in NodeStatus},
     "results of phases": {"1": PhaseVerdict.PASSED, "0": PhaseVerdict.FAILED, "-1": PhaseVerdict.UNDECIDED},
     "exit codes": {str(int(code)): f"{int(code)} {code.name}" for code in ExitCode},
-    "alerts": {name: alert.summary.rstrip(".") for name, alert in by_name().items()},
 }
 
 # Names and labels that the exporter does not have: those of Prometheus and the Pushgateway, and of a target.
@@ -268,11 +267,24 @@ def test_harm_has_the_limits_of_the_settings():
 
 @pytest.mark.parametrize("kind", MEANINGS)
 def test_values_are_shown_as_what_they_mean(kind):
-    """Wherever states, statuses, exit codes or alerts have a text, all of them have, and the right one."""
+    """Wherever states, statuses or exit codes have a text, all of them have, and the right one."""
     texts = [{value: entry["text"] for value, entry in mapping.items()} for mapping in VALUE_MAPPINGS]
     matches = [mapping for mapping in texts if set(mapping.values()) & set(MEANINGS[kind].values())]
     assert matches
     assert all(mapping == MEANINGS[kind] for mapping in matches)
+
+
+def test_each_table_of_alerts_has_the_text_of_all_that_it_selects():
+    """The overview selects every alert."""
+    tables = {board["uid"]: panel for board, panel in PANELS if panel["title"] == "What needs attention"}
+    patterns = {
+        uid: re.search(r'alertname=~"(.*?)"', query_of(panel["targets"][0]))[1] for uid, panel in tables.items()
+    }
+    assert patterns["iace-overview"] == "Iace.+"
+    for uid, panel in tables.items():
+        (mapping,) = overrides(panel, "What is wrong")["mappings"]
+        expected = {name: alert.summary for name, alert in by_name().items() if re.fullmatch(patterns[uid], name)}
+        assert {name: f"{entry['text']}." for name, entry in mapping["options"].items()} == expected, uid
 
 
 def test_guards_and_events_in_words_exist():

@@ -56,4 +56,4 @@ def test_a_new_container_continues_the_journal(stack):
     stack.up("controller")
     wait_for_series(stack, f"iace_epoch > {epoch}")
     journal = stack.podman("exec", "controller", "iace", "journal", "show")
-    assert "SIGTERM" in journal
+    assert "(exit code 143)" in journal

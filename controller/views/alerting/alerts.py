@@ -1,8 +1,9 @@
 """Every alert: its texts for the operator, and the check that finds its problem in the daemon's own status.
 
 To add a kind of problem, add its texts to `alerts.toml`, its check to `CHECKS`, a rule to `prometheus/rules/alerts.yml`
-and a page to docs/runbooks, and run `python -m controller.views.alerting`. A problem, a server, a group and a proposal
-have the same fields for the operator: `does`, `does_not` and `to_do`.
+and a page to docs/runbooks, and run `python -m controller.views.alerting`. Add its summary to the dashboards that
+select it; their test names them. A problem, a server, a group and a proposal have the same fields for the operator:
+`does`, `does_not` and `to_do`.
 
 A check returns the values of its alert's `sentence` for each match. A healthy system exceeds limits for single ticks
 (docs/qecs/model.md section 4), so a limit of a KPI counts as broken if the KPI was outside it for more than half of its
