@@ -187,7 +187,7 @@ class FleetStory(Story):
     plant_label = "shop"
 
     def prepare(self, patch):
-        quiet = Service(workers=8, load=0.05, rate=10.0, work="steady", length_s=1200.0)
+        quiet = Service(workers=8, load=0.05, rate=10.0, work="steady", fault_s=(0.0, 0.0), length_s=1200.0)
         sizes = {"api": 2, "pay": 4, "web": 6}
         services = {name: SimulatedHAProxy(replace(quiet, servers=size)) for name, size in sizes.items()}
         self._servers = _Servers(services, has_cheap_weights=True)
