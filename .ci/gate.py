@@ -28,15 +28,15 @@ HAPROXY_DRAIN = "tests/end_to_end/test_live_logs.py"
 ALWAYS = ("make lint", "make wheel", QUICK_TESTS, HAPROXY_DRAIN)
 TARGETS = ("make lint", "make wheel", "make deb deb-test", "make versions", QUICK_TESTS)
 PYTEST = (".venv/bin/python", "-m", "pytest", "-q", "-m", "proof and not quick and not night")
+TIMED_OUT = 124  # the exit code of `timeout`
 NO_TESTS = 5  # the exit code of pytest for a file without slow tests
 
 WORKERS = 3  # for two cores, since many tests wait for servers; one more runs the punctual tests
 BUDGET_S = 480.0  # of elapsed time, for the jobs that do not always run
 SHARES = 12  # every test file runs once in so many commits
-PART_MAX_S = 120.0  # a file that needs more processor time runs in parts
+PART_MAX_S = 150.0  # a file that needs more processor time runs in parts
 RECENT_S = 12 * 3600  # commits that are at most this much older than the last one count as its change
 UNMEASURED = {"cpu_s": 30.0, "wall_s": 30.0}
-SLOWDOWN = 2.0  # a job starts only if it would end in time on a machine that is this much slower
 
 
 class Job(NamedTuple):
@@ -68,7 +68,7 @@ def main() -> int:
     parser.add_argument("--all", action="store_true", help="run every job that has not yet passed on this code")
     parser.add_argument("--list", action="store_true", help="print the selection, and run nothing")
     parser.add_argument("--save", action="store_true", help="write the measured times to seconds.json")
-    parser.add_argument("--seconds", type=float, default=math.inf, help="start no slow job that may end later")
+    parser.add_argument("--seconds", type=float, default=math.inf, help="leave out slow jobs that do not end by then")
     options = parser.parse_args()
     end_time = time.monotonic() + options.seconds
     jobs = all_jobs()
@@ -98,7 +98,7 @@ def main() -> int:
         _print_result(job, result)
     if options.save:
         _save_times(jobs, passed)
-    for heading, listed in (("Not run, after a failure or for lack of time:", remaining), ("Failed:", failed)):
+    for heading, listed in (("Not completed, after a failure or for lack of time:", remaining), ("Failed:", failed)):
         if listed:
             print(heading, *listed, sep="\n  ")
     print(f"jobs: {len(selected) - len(failed) - len(remaining)} passed, {len(failed)} failed")
@@ -155,7 +155,8 @@ def run_all(jobs: Sequence[Job], end_time: float) -> Iterator[tuple[Job, Result]
     """Run lint and the packages, then the quick tests, then the slow ones. No stage follows one with a failure."""
 
     def run_if_in_time(job: Job) -> Result | None:
-        return run(job) if job.name in ALWAYS or time.monotonic() + SLOWDOWN * job.wall_s < end_time else None
+        left_s = math.inf if job.name in ALWAYS else end_time - time.monotonic()
+        return run(job, left_s) if job.wall_s < left_s else None
 
     stages = (
         [job for job in jobs if job.name in TARGETS and job.name != QUICK_TESTS],
@@ -179,11 +180,16 @@ def run_all(jobs: Sequence[Job], end_time: float) -> Iterator[tuple[Job, Result]
             pool.shutdown(wait=False, cancel_futures=True)
 
 
-def run(job: Job) -> Result:
-    """Run one job. Other tests give way to the punctual ones, and a program that is missing fails its test."""
+def run(job: Job, timeout_s: float = math.inf) -> Result | None:
+    """Run one job; returns None if its time ended before any test had failed.
+
+    Other tests give way to the punctual ones, and a program that is missing fails its test.
+    """
     command = job.name.split()
     if job.name not in TARGETS:
         command = ["nice", "-n", "0" if job.is_punctual else "10", *PYTEST, job.name, "--part", job.part]
+    if math.isfinite(timeout_s):  # after SIGINT, pytest stops its servers and prints its summary
+        command = ["timeout", "--foreground", "--signal=INT", f"{timeout_s:.1f}", *command]
     environment = os.environ | {"CI": "true", "OPENBLAS_NUM_THREADS": "1", "PYTHONDONTWRITEBYTECODE": ""}
     environment |= {"MAKEFLAGS": "--no-print-directory", "ARGS": ""}  # the arguments of `make check` are not the job's
     started_at = time.monotonic()
@@ -192,7 +198,10 @@ def run(job: Job) -> Result:
     ) as child:
         output = child.stdout.read().decode(errors="replace") if child.stdout else ""
         _, status, usage = os.wait4(child.pid, 0)
-    has_passed = os.waitstatus_to_exitcode(status) in (0, NO_TESTS)
+    code = os.waitstatus_to_exitcode(status)
+    if code == TIMED_OUT and not re.search(r"^(FAILED|ERROR) ", output, re.MULTILINE):
+        return None
+    has_passed = code in (0, NO_TESTS)
     return Result(has_passed, output, usage.ru_utime + usage.ru_stime, time.monotonic() - started_at)
 
 

@@ -75,7 +75,7 @@ def check(monkeypatch, tmp_path):
     def call(*arguments, failing="", code="unchanged"):
         started = set()
         monkeypatch.setattr(
-            gate, "run", lambda job: started.add(job.name) or gate.Result(job.name != failing, "", 2, 3)
+            gate, "run", lambda job, _: started.add(job.name) or gate.Result(job.name != failing, "", 2, 3)
         )
         monkeypatch.setattr(gate, "_fingerprint", lambda: code)
         monkeypatch.setattr(sys, "argv", ["gate.py", *arguments])
@@ -95,9 +95,9 @@ def test_the_whole_check_continues_until_the_code_changes(check):
 
 def test_a_slow_machine_leaves_out_slow_tests_and_names_them(check, capsys):
     """That keeps the gate within its time. The whole check has not passed then."""
-    assert check("--seconds", "150") == (0, {"make lint", "make test"})
+    assert check("--seconds", "50") == (0, {"make lint", "make test"})
     assert "time:\n  tests/a.py\n  tests/b.py\n" in capsys.readouterr().out
-    assert check("--all", "--seconds", "150") == (1, set())
+    assert check("--all", "--seconds", "50") == (1, set())
 
 
 def test_only_the_times_of_passed_jobs_are_saved(check):
@@ -111,6 +111,21 @@ def test_a_job_passes_by_its_exit_code(monkeypatch, code, has_passed):
     """A file without slow tests is no failure."""
     monkeypatch.setattr(gate, "PYTEST", (sys.executable, "-S", "-c", f"print('output'); raise SystemExit({code})"))
     assert gate.run(gate.Job("tests/a.py", 1.0, 1.0))[:2] == (has_passed, "output\n")
+
+
+@pytest.mark.parametrize(("output", "is_left_out"), [("3 passed", True), ("FAILED tests/a.py::test_a", False)])
+def test_a_time_limit_hides_no_failure(monkeypatch, output, is_left_out):
+    """A job that was interrupted is left out, unless one of its tests had already failed."""
+    code = f"print({output!r}); raise SystemExit({gate.TIMED_OUT})"
+    monkeypatch.setattr(gate, "PYTEST", (sys.executable, "-S", "-c", code))
+    result = gate.run(gate.Job("tests/a.py", 1.0, 1.0))
+    assert result is None if is_left_out else not result.has_passed
+
+
+def test_a_job_ends_at_the_time_limit(monkeypatch):
+    """So a wrong row in the table of times does not make the gate late."""
+    monkeypatch.setattr(gate, "PYTEST", (sys.executable, "-S", "-c", "import time; time.sleep(60)"))
+    assert gate.run(gate.Job("tests/a.py", 1.0, 1.0), timeout_s=0.2) is None
 
 
 @pytest.mark.proof
