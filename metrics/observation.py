@@ -327,6 +327,7 @@ class ServiceRequests:
         earlier: float64[W, S], failures that count for no node, since they began before it was drained or readmitted.
         elsewhere: float64[W, S], failures at addresses that are no nodes. Both are None unless the source is a log.
         by_servers: bool[S], the services whose counts are only the sums of their servers'; None for none.
+        counts_waiting: False if the requests at a server that hangs are only estimated, as from a log.
     """
 
     windows_s: tuple[float, ...]
@@ -340,6 +341,7 @@ class ServiceRequests:
     earlier: Floats | None = None
     elsewhere: Floats | None = None
     by_servers: Bools | None = None
+    counts_waiting: bool = True
 
     @property
     def middle(self) -> int:

@@ -169,15 +169,14 @@ class Accounts:
             return _ServiceCounts(good, bad, self._past(servers.bad), nothing, nothing)
         overdue = self._overdue
         hangs = (servers.unanswered > HANGING_SHARE * servers.requests).any(axis=0)
-        lost = overdue * hangs
+        lost = overdue * (hangs & users.counts_waiting)
+        waits = overdue - lost if users.counts_waiting else overdue * self._fleet.servers.serving
         wrong = self._by_service(servers.wrong)
         good = np.maximum(users.requests - users.failed - wrong, 0.0)
         bad = users.requests - good + self._by_service(lost)
         past = self._past(self._counted + servers.wrong + lost) + (0.0 if users.earlier is None else users.earlier)
         rejected = 0.0 if users.rejected is None else users.rejected - wrong
-        return _ServiceCounts(
-            good, bad, np.minimum(past, bad), self._by_service(overdue - lost), np.clip(rejected, 0.0, good)
-        )
+        return _ServiceCounts(good, bad, np.minimum(past, bad), self._by_service(waits), np.clip(rejected, 0.0, good))
 
     @property
     def _counted(self) -> Floats:

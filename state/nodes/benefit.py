@@ -20,7 +20,7 @@ from itertools import compress
 
 import numpy as np
 
-from metrics.figures import Account, BlindSpot, FleetFigure
+from metrics.figures import FAILURES_MIN, Account, BlindSpot, FleetFigure
 from metrics.observation import NodeId, ServiceId
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY, IneffectiveIsolation, IntentKind, NodeRecord, NodeStatus
@@ -294,6 +294,8 @@ class BenefitWatch:
         if account is not None and account.blind_spot is BlindSpot.LATE_ANSWERS:
             return  # until it is known what has become of these requests
         if account is None or not self._has_gained(part, verdict.node):
+            if account is not None and account.sees_users and account.ongoing > FAILURES_MIN:
+                return  # users still meet failures, which this signal may just not count
             verdict = verdict._replace(helped=None)
         elif not (before := self._baselines[verdict.node]).is_slowness:
             facts["before"] = user_gain.unserved_share(before.account)

@@ -22,7 +22,7 @@ class StrayFailures:
         self._recent = RecentReadings(USUAL_WINDOWS_S[-1])
 
     def added_to(self, observation: Observation, tries: Tries) -> Observation:
-        """The observation of these tries, with `ServiceRequests.earlier` and `ServiceRequests.elsewhere`."""
+        """The observation of these tries, with the fields of `ServiceRequests` that only a log has."""
         fleet, topology = fleet_of(observation)
         users = fleet.counts.service_requests
         if users is None:
@@ -36,5 +36,5 @@ class StrayFailures:
         ]
         self._recent.add(observation.plant_time_s, 1.0, np.array(rows, np.float32))
         earlier, elsewhere = self._recent.totals(users.windows_s).swapaxes(0, 1)
-        users = replace(users, earlier=earlier, elsewhere=elsewhere)
+        users = replace(users, earlier=earlier, elsewhere=elsewhere, counts_waiting=False)
         return replace(observation, fleet=fleet.with_counts(service_requests=users))

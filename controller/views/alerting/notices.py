@@ -15,7 +15,7 @@ from controller.views.answers.explanation import ExplanationFields
 from controller.views.answers.records import ApprovalFields
 from controller.views.answers.servers import NodeFields
 from controller.views.answers.status import StateFields
-from controller.views.report.event_text import headline, named, printable, refused_action
+from controller.views.report.event_text import blind_spot, headline, named, printable, refused_action
 from metrics.export.snapshot import ProblemSample
 from metrics.shell_text import iace_command
 from metrics.time_text import duration
@@ -39,6 +39,7 @@ ISOLATED, OUT_LONG, REDUCED = "IaceNodeIsolated", "IaceNodeOutLong", "IaceTraffi
 COMMON_CAUSE = "IaceCommonCause"
 REPAIR_FAILED = "IaceRepairFailed"
 PROGRAM_FAILED = "IaceRepairProgramFailed"
+UNCONFIRMED_END = "That is what IACE has measured. It cannot see whether all users get their answers"
 _NO_DATA = "there are no data about it"
 _OF_SERVERS = (BAD, BLOCKED, APPROVAL, ISOLATED, OUT_LONG, REDUCED, COMMON_CAUSE, REPAIR_FAILED)
 _OF_SERVICES = (
@@ -282,7 +283,7 @@ class Notices:
             self._source.explain(notice.subject) or {} for notice in notices[:DESCRIBED_MAX] if not notice.text
         ]
         if first.ended_s:
-            lines, to_do = list(_ended(notices, answers)), ""
+            lines, to_do = [*_ended(notices, answers), *self._reservation(services)], ""
         elif first.text:
             texts, to_do = [notice.text for notice in notices[:DESCRIBED_MAX]], first.to_do
             lines = list(dict.fromkeys(line for text in texts for line in text.split("\n")))
@@ -293,6 +294,12 @@ class Notices:
         if to_do and "iace " not in to_do:
             to_do += ". More: iace status" if first.text else f". More: {iace_command('explain', first.subject)}"
         return [*lines, *(headline(item) for item in state["services"] if item["service"] in services), to_do]
+
+    def _reservation(self, services: Collection[str]) -> list[str]:
+        """A line for the end of a problem, if the account of one of its services does not show what users get."""
+        answers = (self._source.explain(name) or {} for name in sorted(services))
+        is_blind = any((service := answer.get("service")) and blind_spot(service) for answer in answers)
+        return [UNCONFIRMED_END] if is_blind else []
 
 
 def _continued(notice: Notice, current: Notice) -> Notice:

@@ -68,6 +68,7 @@ def test_the_share_is_what_users_got(signals, users, share, serving):
         (errors(NONE, [math.nan, 50, 50, 50]), None, BlindSpot.SILENT_SERVER, math.nan),
         (errors([0, 15, 0, 0], [0, 50, 50, 50]), None, BlindSpot.SILENT_SERVER, 0.1),
         (errors(NONE, EVEN), balancer(200, 0, late=50 * LONGER), BlindSpot.LATE_ANSWERS, math.nan),
+        (unanswered([50, 0, 0, 0], EVEN), balancer(150, 0, counts_waiting=False), BlindSpot.LATE_ANSWERS, math.nan),
         (unanswered([10, 10, 0, 0], EVEN), balancer(180, 0), BlindSpot.LATE_ANSWERS, math.nan),
     ],
 )

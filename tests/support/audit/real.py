@@ -7,6 +7,7 @@ same time. People's changes, restarts of IACE and messages are audited only in s
 from __future__ import annotations
 
 import asyncio
+import gc
 import itertools
 import json
 import math
@@ -34,6 +35,8 @@ from state.machine.event import Event
 
 SETUPS = (Setup.HAPROXY, Setup.NGINX, Setup.ENVOY)
 LOAD_MAX = 0.5  # above it, queues depend so much on chance that a single run without IACE is no measure
+RATE = 12.0  # requests a second of a service, so that one process can run two dozen without delaying them
+SERVER_RATE_MIN = 2.5
 _KINDS = (Kind.FAULT, Kind.BACKEND, Kind.CLIENT, Kind.RESTART)
 
 
@@ -46,17 +49,25 @@ def situations(setup: Setup, seed: int, count: int) -> list[Situation]:
         return is_usual and bool(kinds) and kinds.issubset(_KINDS)
 
     seeds = itertools.count(seed + SETUPS.index(setup), len(SETUPS))
-    drawn = (replace(draw(number, setup), restarts_iace=False) for number in seeds)
+    drawn = (_lighter(draw(number, setup)) for number in seeds)
     return list(itertools.islice(filter(is_possible, drawn), count))
+
+
+def _lighter(situation: Situation) -> Situation:
+    """The situation at `RATE`, and without a restart of IACE."""
+    service = replace(situation.service, rate=max(RATE / situation.service.servers, SERVER_RATE_MIN))
+    return replace(situation, service=service, restarts_iace=False)
 
 
 def run(all_situations: Sequence[Situation], directory: Path) -> list[Record]:
     """The record of each situation, in their order. All run at the same time."""
     records = [Record(situation) for situation in all_situations]
     child_process.mark()
+    gc.freeze()  # a full collection would stall all servers
     try:
         asyncio.run(_run(records, directory))
     finally:
+        gc.unfreeze()
         child_process.end()  # the processes that IACE leaves behind to readmit servers
     return records
 

@@ -27,7 +27,7 @@ from controller.config import loader
 from controller.fleet.detection.by_metrics import PrometheusEvidence
 from controller.loop.lifecycle.daemon_queries import HEALTHY_LISTED, DaemonQueries
 from controller.loop.lifecycle.plant_connection import new_record
-from controller.views.alerting.notices import Notices
+from controller.views.alerting.notices import Notice, Notices
 from controller.views.report.run_record import Recorded
 from controller.views.status.daemon_status import DaemonStatus
 from controller.views.telemetry.server_states import service_samples
@@ -81,8 +81,12 @@ class AuditedDaemon(GovernedEstate):
         for key, notice in list(self._notices.by_key.items()):
             if notice.is_over(now_s):
                 del self._notices.by_key[key]
-                if notice.is_known and notice.service in records:
+                if notice.is_known and notice.service in records and not self._admits_blind_spot(notice, state):
                     records[notice.service].resolved_s.append(now_s)
+
+    def _admits_blind_spot(self, notice: Notice, state: Mapping) -> bool:
+        """Whether the message about the end of a problem says that users may still have it."""
+        return any("cannot see whether" in line for line in self._notices.described([notice], state))
 
 
 class _Queries(DaemonQueries):
