@@ -23,6 +23,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from metrics.figures import Account
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import Bools, Floats, NodeId
 from state.governor_inputs import Draft, NodeView, ServicePart
@@ -165,6 +166,26 @@ class CapacityWatch:
     def knows_load(self, view: NodeView, index: int) -> bool:
         """Whether the work of a node and of its peers is known."""
         return self._workload.of(index) is not None and self._workload.usual(_peers(view, index)) is not None
+
+    def can_take_sessions(self, draft: Draft, view: NodeView, index: int, sessions: Account) -> bool:
+        """Whether users gain if the peers of a drained node also get the failing requests that still reach it.
+
+        No step before the drain has moved these requests, so none has shown that the peers can take them.
+        """
+        peers = _peers(view, index)
+        usual = self._workload.usual(peers)
+        if not self.applies or self.policy.load_max is not None:  # a gauge has allowed the whole drain
+            return True
+        if usual is None:
+            return False
+        added = sessions.requests / sessions.window_s / max(usual.started * int(np.count_nonzero(peers)), 1e-9)
+        if usual.open * (1.0 + added) <= IDLE_MAX:
+            return True
+        sensitivity = self._sensitivity(draft, view, index)
+        assumed = sensitivity.value + min(sensitivity.doubt, DOUBT_MAX)
+        queue = Queue(usual.open, assumed, self._workload.above_quiet(peers), usual.open)
+        longer_s = usual.duration_s * (float(queue.slowdown(np.array([1.0 + added]))[0]) - 1.0)
+        return longer_s <= min(GAIN_MAX_S, PATIENCE_S * sessions.share * added / (1.0 + added))
 
     def spare_share(self, draft: Draft, view: NodeView, index: int, lowest: float) -> float | None:
         """The share of its requests, from `lowest` to a half, that a node keeps so that its peers hardly notice.

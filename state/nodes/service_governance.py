@@ -60,7 +60,7 @@ class ServiceGovernance:
         self._reductions = ReductionWatch(policy, evidence)
         self._benefit = BenefitWatch(policy, service, evidence)
         self._capacity = CapacityWatch(policy, evidence)
-        self._sessions = SessionWatch(self._benefit)
+        self._sessions = SessionWatch(self._benefit, self._capacity)
         self._precautions = Precautions()
         self.readmission = Readmission(policy, evidence, self._benefit)
         self.repairs = ServiceRepairs(policy, evidence, drains)

@@ -20,10 +20,12 @@ from state.governor_inputs import Draft, ServicePart
 from state.journal.records import POLICY
 from state.machine.event import EventKind
 from state.nodes.benefit import BenefitWatch
+from state.nodes.capacity import CapacityWatch
 from state.nodes.workload import least_share
 
 FAILURES_REQUIRED = 10.0
 MOST = 0.5
+DEVIATIONS = 2.0  # by which the share must exceed that, since it is tested at every tick
 RETRY_S = 30.0  # after an attempt without effect
 
 
@@ -31,13 +33,14 @@ def must_move(remaining: Account, service: Account) -> bool:
     """Whether most `remaining` requests of a drained server fail, and no retry hides that from the service's users."""
     if remaining.bad < FAILURES_REQUIRED or not remaining.sees_users:
         return False
-    return least_share(remaining.share, remaining.bad) > MOST and service.ongoing >= MOST * remaining.bad
+    return least_share(remaining.share, remaining.bad, DEVIATIONS) > MOST and service.ongoing >= MOST * remaining.bad
 
 
 class SessionWatch:
     """The drained servers of one service; its attributes are volatile."""
 
-    def __init__(self, benefit: BenefitWatch) -> None:
+    def __init__(self, benefit: BenefitWatch, capacity: CapacityWatch) -> None:
+        self._capacity = capacity
         self._benefit = benefit
         self._tried_at: dict[NodeId, float] = {}
 
@@ -54,7 +57,9 @@ class SessionWatch:
             is_returning = draft.now_s >= record.until_s or (left is not None and left.since_s >= record.isolated_s)
             was_tried = draft.now_s - self._tried_at.get(node, -math.inf) < RETRY_S
             remaining = view.findings.remaining_requests(view.topology.index[node])
-            if remaining and service and not is_returning and not was_tried and must_move(remaining, service):
+            if not remaining or not service or is_returning or was_tried or not must_move(remaining, service):
+                continue
+            if self._capacity.can_take_sessions(draft, view, view.topology.index[node], remaining):
                 self._move(draft, part, node, remaining)
 
     def move_for_repair(self, draft: Draft, part: ServicePart, node: NodeId) -> None:

@@ -91,6 +91,7 @@ def test_random_situations(setup, count):
     "seeds",
     [
         pytest.param([1080, 1188], id="users leave a hang unseen; a busy service queues for an ended fault"),
+        pytest.param([20274], id="busy peers cannot take the sessions"),
         pytest.param([22, 1072], id="a drain sends requests to a silent peer; to one that fails all"),
     ],
 )

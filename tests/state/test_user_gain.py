@@ -98,7 +98,7 @@ def test_failures_that_follow_the_sessions_are_a_clients(earlier, later, expecte
         pytest.param(account(2, 15), 15, True, id="most fail"),
         pytest.param(account(0, 6), 6, False, id="a few fail"),
         pytest.param(account(70, 30), 30, False, id="most succeed"),
-        pytest.param(account(9, 11), 11, False, id="it may be chance"),
+        pytest.param(account(7, 13), 13, False, id="it may be chance"),
         pytest.param(account(0, 50), 0, False, id="retries hide them"),
         pytest.param(account(0, 50, **REPORTED), 50, False, id="they may be health checks"),
     ],

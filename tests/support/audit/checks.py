@@ -96,9 +96,9 @@ def _is_true_share(record: Record, claim: Claim, share: float) -> bool:
     overdue = record.results.waiting(claim.at_s, OVERDUE_S)
     highest = _shares(record, claim, back_s, overdue).max()
     if claim.admits_blind_spot:  # a server that works off its backlog ends all of these within one window
-        begins_s = claim.at_s - claim.window_s - np.array([back_s, 0.0])
-        failed, requests = record.results.ended(begins_s, np.full(2, claim.at_s))
-        highest = max(highest, failed[0] / max(requests[1], 1))
+        begin_s = claim.at_s - claim.window_s
+        failed, requests = record.results.ended(begin_s, claim.at_s)
+        highest = max(highest, (failed + record.results.given_up(begin_s - back_s, begin_s)) / max(requests, 1))
     return not _exceeds(claim.error_ratio, highest)
 
 

@@ -34,6 +34,11 @@ class Results:
         first, end = np.searchsorted(self.ended_s, [from_s, until_s], side="right")
         return self._failed_before[end] - self._failed_before[first], end - first
 
+    def given_up(self, from_s: float, until_s: float) -> int:
+        """How many clients have lost their patience in a period."""
+        is_given_up = self.ended_s - self.sent_s > 0.99 * PATIENCE_S
+        return int(np.count_nonzero(is_given_up & (self.ended_s > from_s) & (self.ended_s <= until_s)))
+
     def waiting(self, at_s: float, longer_than_s: float) -> int:
         """How many requests have waited for so long at a time."""
         return int(np.count_nonzero((self.sent_s < at_s - longer_than_s) & (self.ended_s > at_s)))
