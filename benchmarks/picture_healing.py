@@ -1,4 +1,4 @@
-"""Draws docs/qecs/healing.png: a strong drift of the nodes' frequencies, in one run with healing and one without.
+"""Draws docs/qecs/healing.png: the drift of the scenario `heal-lambda`, in one run with healing and one without.
 
 Both are normal runs with the same seed and the defaults of a real cluster, which makes no preventive trials.
 """
@@ -10,7 +10,7 @@ import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
-from controller.cluster.plants.embedded import PlannedFault, Scenario
+from controller.cluster.plants.embedded import load_scenario
 from controller.config import loader
 from controller.loop.lifecycle.run import Job, execute
 from controller.views.report import chart
@@ -20,8 +20,7 @@ from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import RunRecord
 from controller.views.report.run_summary import limit_text
 
-DRIFT = {"id": "drift", "kind": "drift", "channels": {"omega": 0.19}}
-SCENARIO = Scenario("strong drift", (PlannedFault("GOVERNING", 40, DRIFT),))
+SCENARIO = "heal-lambda"
 TARGET = Path(__file__).resolve().parents[1] / "docs" / "qecs" / "healing.png"
 TITLES = {"gas": "GAS, the alignment of the nodes", "action_cost": "I_eff, the cost of a transaction"}
 WITHOUT_COLOUR, LIMIT_COLOUR = "#cf222e", "#bf8700"
@@ -48,7 +47,7 @@ def recorded(*, heals: bool) -> RunRecord:
     config = loader.load(None, settings, {})
     console = RecordingConsole(config.catalogue(), stream=io.StringIO())
     with tempfile.TemporaryDirectory() as name:
-        execute(Job(config, SCENARIO, Path(name, "data"), Path(name, "report"), dry_run=False), console)
+        execute(Job(config, load_scenario(SCENARIO), Path(name, "data"), Path(name, "report"), dry_run=False), console)
     console.record.history.trim(TICKS)
     return console.record
 
