@@ -17,6 +17,7 @@ from metrics.store.activity_store import ActivityStore
 from metrics.store.rollups import NS_PER_S, Aggregate, Reader, Sample
 
 STEPS_MAX = 400  # in a chart
+AVERAGED_S = 60.0  # the usual length of the moving averages in the telemetry, at most
 WAIT_TIMES_MAX = 1.5  # multiple of the usual mean wait of a request
 EXTRA_WAIT_MAX_S = 0.15  # tolerated in addition; it is what 3 % of the requests add if they hang for five seconds
 
@@ -133,7 +134,8 @@ class StoredCounts:
     def served(self, service: str, start: Instant, end: Instant, *, at_worst: bool = False) -> Served | None:
         """What users got after `start` until `end`; None without counts.
 
-        The telemetry's moving averages lag behind a fault, so `at_worst` takes their peak instead of their mean.
+        The telemetry's moving averages lag behind a fault, so `at_worst` takes their peak instead of their mean. The
+        mean leaves out the first values, which mostly count requests from before `start`.
         """
         if (counts := self._counters.total(service, start.unix_s, end.unix_s)) is not None:
             requests, failed = map(float, _of_users(counts))
@@ -148,6 +150,8 @@ class StoredCounts:
                 has_long_waits=waited_s > tolerated_s * ended,
             )
         aggregate = Aggregate.MAX if at_worst else Aggregate.MEAN
+        if not at_worst:
+            start = start.plus(min(AVERAGED_S, (end.plant_s - start.plant_s) / 2))
         whole_s = end.plant_s - start.plant_s + 1.0
         failed_share, slow_share = (
             next((sample.value for sample in self._samples(service, kpi, start, end, whole_s, aggregate)), None)
