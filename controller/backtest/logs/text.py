@@ -153,7 +153,7 @@ def _without_findings(log: LogFields) -> str:
     first, *others = differences
     also = f" See also {named(others)}." if others else ""
     return (
-        f"No fault is proven, but {first} differs from its peers: {differences[first]}.{also} "
+        f"No fault is confirmed, but {first} differs from its peers: {differences[first]}.{also} "
         "The difference may be small or brief, or come from other routes or clients. IACE would drain no server."
     )
 

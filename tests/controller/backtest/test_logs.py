@@ -681,7 +681,7 @@ def test_the_answer_does_not_contradict_the_table(iace):
     """A tail of 2 % is too small for a fault, but it shows in the 99th percentile."""
     requests = with_fault(lambda r: r.server == BAD and r.number % 50 == 0, from_s=0, until_s=np.inf, ms=900)
     text = " ".join(iace(requests)[1].split())
-    assert f"No fault is proven, but {BAD} differs from its peers: p99" in text
+    assert f"No fault is confirmed, but {BAD} differs from its peers: p99" in text
     assert "Nothing stands out" not in text
 
 
