@@ -1,4 +1,4 @@
-image: iace:2.1.0 # the registry to which you have pushed what the Dockerfile builds
+image: iace:2.2.0 # the registry to which you have pushed what the Dockerfile builds
 
 # The namespace whose Services are governed; with "" all namespaces are. Each Service opts in by a label:
 #   kubectl label service NAME iace.dev/govern=yes
