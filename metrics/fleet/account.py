@@ -10,11 +10,12 @@ report, as with gRPC. Without a balancer's counts it has only the servers' own r
 Source: docs/account.md.
 """
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from functools import cached_property
 from typing import NamedTuple
 
 import numpy as np
+from numpy.typing import NDArray
 
 from metrics.figures import FAILURES_MIN, Account, BlindSpot
 from metrics.fleet.statistics import has_requests
@@ -94,9 +95,15 @@ class Accounts:
         )
 
     @cached_property
-    def latest(self) -> Sequence[Account]:
-        """The account of each service in the middle window; empty if nothing counts failed requests."""
-        return list(filter(None, map(self.of_service, range(len(self._topology.services)))))
+    def known(self) -> tuple[Floats, Floats]:
+        """float64[S] each: the bad and all requests behind each `Account.share`; 0 where that is unknown."""
+        bad = self._services.bad[self.middle].copy()
+        requests = self._services.good[self.middle] + bad
+        spots = self._blind_spots
+        for service in np.flatnonzero((spots == BlindSpot.SILENT_SERVER) | (spots == BlindSpot.LATE_ANSWERS)).tolist():
+            if (account := self.of_service(service)) and np.isnan(account.share):
+                bad[service] = requests[service] = 0.0
+        return bad, requests
 
     def of_server(self, node: int, window: int | None = None) -> Account | None:
         """The tries at the server at this index, also those that a balancer has repeated elsewhere."""
@@ -214,10 +221,14 @@ class Accounts:
         return np.asarray(self._by_service(np.nan_to_num(traffic.waiting)[None])[0] + self._users.queued)
 
     @cached_property
-    def _blind_spots(self) -> Sequence[BlindSpot | None]:
+    def _blind_spots(self) -> NDArray[np.object_]:
+        """The `BlindSpot` of each service, or None."""
         users = self._users
+        spots = np.empty(len(self._topology.services), np.object_)
         if users is None:
-            return [BlindSpot.SILENT_SERVER if silent else BlindSpot.SERVERS_ONLY for silent in self._has_silent()]
+            spots[:] = [BlindSpot.SERVERS_ONLY]
+            spots[self._has_silent()] = [BlindSpot.SILENT_SERVER]
+            return spots
         late = self._services.overdue[self.middle]
         if users.late is not None:  # the balancer does not show when the users of a server that hangs leave
             has_users = self._fleet.counts.evidence_s < PATIENCE_S + self.windows_s[self.middle]
@@ -226,9 +237,9 @@ class Accounts:
             hanging = self._by_service(self._overdue[-1:] * (self._fleet.servers.serving | has_users))[0]
             late = np.maximum(late, hanging) + users.late[self.middle]
         is_late = late > np.maximum(FAILURES_MIN, LATE_SHARE_MAX * users.requests[self.middle])
-        spots: list[BlindSpot | None] = [BlindSpot.LATE_ANSWERS if flag else None for flag in is_late.tolist()]
-        for service in () if users.by_servers is None else np.flatnonzero(users.by_servers).tolist():
-            spots[service] = BlindSpot.SERVERS_ONLY
+        spots[is_late] = [BlindSpot.LATE_ANSWERS]
+        if users.by_servers is not None:
+            spots[users.by_servers] = [BlindSpot.SERVERS_ONLY]
         return spots
 
     def _has_silent(self) -> Bools:

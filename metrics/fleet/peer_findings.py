@@ -241,14 +241,13 @@ class PeerFindings(Findings):
             by_signal = (self.by_service.bad / self.by_service.total).T
         for counts, share in zip(self.counts.requests, by_signal, strict=True):
             shares[counts.kpi] = np.fmax(shares.get(counts.kpi, share), share)
-        if self.accounts.latest:
-            shares[ERROR_RATIO] = np.array([account.share for account in self.accounts.latest])
+        if self.accounts.windows_s:
+            failed, requests = self.accounts.known
+            shares[ERROR_RATIO] = failed / np.where(requests > 0.0, requests, np.nan)
         return shares
 
     def account(self, service: int, /, window: int | None = None) -> Account | None:
         """What the users of a service got in the middle window or another; None if nothing counts failures."""
-        if window is None and self.accounts.latest:
-            return self.accounts.latest[service]
         return self.accounts.of_service(service, window)
 
     def server_account(self, node: int, /, window: int | None = None) -> Account | None:

@@ -58,10 +58,9 @@ def fleet_shares(
         for column, counts in enumerate(fleet.counts.requests)
         if counts.kpi != ERROR_RATIO
     ]
-    if latest := (accounts or Accounts(fleet, topology)).latest:
-        known = [account for account in latest if not math.isnan(account.share)]
-        failed = np.array([account.bad for account in known])
-        by_signal.append((ERROR_RATIO, failed, np.array([account.requests for account in known])))
+    accounts = accounts or Accounts(fleet, topology)
+    if accounts.windows_s:
+        by_signal.append((ERROR_RATIO, *accounts.known))
     shares: dict[str, float] = {}
     for kpi, bad, total in by_signal:
         share = math.nan

@@ -9,6 +9,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import lru_cache, partial
+from operator import attrgetter
 from typing import NamedTuple
 
 from controller.fleet.balancers.kind import (
@@ -152,7 +153,8 @@ class ListingDriver(Driver):
     def weights(self, nodes: Collection[str], deadline_s: float) -> Sequence[WeightTable]:
         """The weights of the servers, if they have any."""
         servers = self._list(time.monotonic() + deadline_s) if nodes else self._servers
-        if not any(server.weight and (nodes or server.weight.note) for server in servers.values()):
+        known = filter(None, map(attrgetter("weight"), servers.values()))  # this runs several times in each tick
+        if not any(known if nodes else map(attrgetter("note"), known)):
             return ()
         weights = {
             name: replace(server.weight, serves=server.serves) for name, server in servers.items() if server.weight

@@ -360,11 +360,12 @@ class FleetPlant(Plant):
         self._drain_problems = {own.name: own.drain_problem for own in members if own.drain_problem}
         self._open_requests = {own.name: own.open_requests for own in members if own.open_requests and not own.held}
         failing = [member for member in in_use if member.passes_check is False and not member.held]
+        not_admitted = [member for member in in_use if not member.admitted]
         self._present |= {
             "addresses": {member.name: member.address for member in in_use if member.address},
             "open_requests": self._open_requests if self._actuator.reports_open_requests else None,
-            "with_sessions": frozenset(member.name for member in in_use if member.keeps_sessions),
-            "in_maintenance": frozenset(member.name for member in in_use if member.is_in_maintenance),
+            "with_sessions": frozenset(member.name for member in not_admitted if member.keeps_sessions),
+            "in_maintenance": frozenset(member.name for member in not_admitted if member.is_in_maintenance),
             "failing_check": frozenset(member.name for member in failing),
             "stopped": frozenset(member.name for member in failing if not member.still_runs),
             "hanging_check": frozenset(member.name for member in failing if member.check_hangs),

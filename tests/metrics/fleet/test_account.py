@@ -76,6 +76,8 @@ def test_unknown_is_not_zero(signal, users, blind_spot, share):
     """An account that may lack failures names the reason, and no text says that none of the requests failed."""
     account = accounts(signal, users=users).of_service(0)
     assert (account.blind_spot, account.share) == (blind_spot, pytest.approx(share, nan_ok=True))
+    assert account.blind_spot is blind_spot
+    assert (accounts(signal, users=users).known[1][0] == 0.0) == math.isnan(share)
     (text,) = bad_shares({"error_ratio": None if math.isnan(share) else share}, None, blind_spot)
     assert "of requests failed" not in text
 

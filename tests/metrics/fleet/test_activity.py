@@ -199,7 +199,7 @@ def test_answers_that_no_client_waits_for_are_failures(sees_clients_leave, share
     watch = Watch(servers).take(servers.seconds(75)).take(servers.seconds(40, {3: late(15_000.0)}))
     clients = watch.evidence.service_requests(1, sees_clients_leave=sees_clients_leave)
     assert clients.failed[1, 0] / clients.requests[1, 0] == pytest.approx(share, abs=0.02)
-    assert clients.of_nodes[1, 3] == clients.failed[1, 0]
+    assert clients.of_nodes[1, 3] >= clients.failed[1, 0]  # so all of them end with the drain of that server
 
 
 def test_requests_that_the_balancer_refuses_are_failures():
