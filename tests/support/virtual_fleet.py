@@ -168,6 +168,9 @@ class VirtualFleet(Plant):
             )
         )
         evidence_s = np.minimum(after_s + 60.0, self._now_s - self._in_since_s)
+        for name, since_s, *_ in self._held:
+            if name in drained and name in nodes and since_s <= after_s:
+                evidence_s[nodes.index(name)] = after_s - since_s
         for at_s, index in self._starts:
             if at_s <= after_s:
                 self._started_s[index] = at_s
