@@ -27,7 +27,7 @@ class Setup(StrEnum):
     HAPROXY = "HAProxy's counters"
     HAPROXY_WITH_LOG = "HAProxy's counters and log"  # with `option abortonclose`
     ENVOY = "Envoy's counters"
-    NGINX = "nginx' log"
+    NGINX = "nginx's log"
     PODS = "pods' histograms"  # without weights
     COUNTERS = "servers' bare counters"
 
