@@ -220,7 +220,7 @@ class CapacityWatch:
             if self.policy.load_max is not None:  # a gauge says more
                 return target
             failed = 1.0 if hanging(view)[index] else _judged_error_share(view, index)
-            if failed < USELESS_ERRORS and view.findings.counts.requests:  # gauges do not tell how much work it does
+            if failed < USELESS_ERRORS and _counts_only_answers(view, index):
                 return None
             step = STEP if is_adjustable else min(max(1.0 + failed, STEP), BLIND_STEP)
             return _step(load.share_for(step * load.at(1.0)), present, target, is_adjustable=is_adjustable)
@@ -546,6 +546,13 @@ def _step(share: float, present: float, target: float, *, is_adjustable: bool) -
     if share < target + STEP_MIN:
         return target
     return math.ceil(100.0 * share - ROUNDING) / 100.0 if is_adjustable and share < present - STEP_MIN else None
+
+
+def _counts_only_answers(view: NodeView, index: int) -> bool:
+    """Whether requests are counted, but not even a histogram's buckets would show that a node's peers slow down."""
+    signals = view.findings.counts.requests
+    slowness = (counts for counts in signals if counts.kpi != ERROR_RATIO and counts.counts_requests)
+    return bool(signals) and not any((counts.of[:, _peers(view, index)] > 0.0).any() for counts in slowness)
 
 
 def _judged_error_share(view: NodeView, index: int) -> float:
