@@ -101,14 +101,14 @@ def baseline(part: ServicePart, index: int, signal: str, now_s: float) -> Baseli
 
 
 def has_gained(before: Baseline, after: Account, at_server: Account) -> bool:
-    """Whether the account shows a gain: fewer failures, or fewer requests at a slow server and no more failures."""
-    if not after.sees_users or not after.requests:
+    """Whether the server has fewer requests, and the service fewer failures; after slowness, no more failures."""
+    is_relieved = at_server.requests < UNCHANGED * before.request_rate * at_server.window_s
+    if not after.sees_users or not after.requests or not is_relieved:
         return False
     earlier, later = unserved_share(before.account), unserved_share(after)
     differs = beyond_chance(later, after.requests, expected=earlier, nats_min=LIKELY_NATS_MIN)
     if before.is_slowness:
-        is_relieved = at_server.requests < UNCHANGED * before.request_rate * at_server.window_s
-        return is_relieved and (later <= earlier or not differs)
+        return later <= earlier or not differs
     return later < earlier and differs
 
 

@@ -37,7 +37,8 @@ REPORTED = {"blind_spot": BlindSpot.SERVERS_ONLY}
     [
         pytest.param(BEFORE, account(900), 0, True, id="the failures have ended"),
         pytest.param(BEFORE, account(900, 60, past=60), 0, True, id="old requests time out"),
-        pytest.param(BEFORE, account(858, 42), 140, False, id="they continue"),
+        pytest.param(BEFORE, account(858, 42), 0, False, id="they continue"),
+        pytest.param(BEFORE, account(900), 140, False, id="they pause, while the server keeps its requests"),
         pytest.param(BEFORE, account(850, overdue=50), 0, False, id="requests wait instead"),
         pytest.param(BEFORE, account(900, **REPORTED), 0, False, id="only the servers say so"),
         pytest.param(replace(BEFORE, account=account(900)), account(900), 0, False, id="retries had hidden them"),
