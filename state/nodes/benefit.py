@@ -240,6 +240,9 @@ class BenefitWatch:
         at_server = view.findings.remaining_requests(index) if is_drained else view.findings.server_account(index)
         if at_server is None or not after.sees_users:
             return {}
+        latest = view.findings.server_account(index, 0)
+        if not is_drained and latest is not None and not user_gain.has_lost_users(self._baselines[node], latest):
+            return {}
         have_stayed = user_gain.failures_stay(self._baselines[node], at_server, is_drained=is_drained)
         return {"failures": "stayed"} if have_stayed else {}
 

@@ -36,7 +36,7 @@ from state.nodes.return_causes import ReturnCause
 from state.nodes.sessions import SessionWatch
 
 FAR_WORSE = 6.0  # times the harm; nodes that are about equally bad never take turns
-USELESS_HARM = 0.9  # from which a node also takes the place of any that did most of its work
+USELESS_HARM = 0.99  # from which a node also takes the place of any that did most of its work
 TRIAL_S = 60.0  # for which a readmitted node keeps its place among the isolated ones, in case it fails again
 # The guard `capacity` keeps its estimates for a while, so it is asked only when an isolation is about to start.
 _NOT_YET = frozenset({Guard.CAPACITY})

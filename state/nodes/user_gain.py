@@ -19,6 +19,7 @@ from state.nodes.benefit_verdict import CHANGE_NATS_MIN, ENOUGH, LIKELY_NATS_MIN
 
 KEPT_MIN = 0.9  # of the good answers a second; fewer are harm
 UNCHANGED = 0.7  # of a server's requests or failures a second; if it still has more, its isolation has left them there
+USERS_KEPT_MAX = 0.5  # of a server's good answers a second; with more, its balancer may be ignoring a lower weight
 USUAL_WORK = 0.85  # of a peer's good answers; a server that gives as many has its failures on top of its usual work
 
 
@@ -131,6 +132,11 @@ def has_lost(before: Baseline, after: Account, explained: float) -> bool:
         return beyond_chance(useful / (useful + expected), useful + expected, expected=0.5)
     share, expected_share = useful / _demand(after), expected / _demand(before.account)
     return share < KEPT_MIN * expected_share and beyond_chance(share, _demand(after), expected=expected_share)
+
+
+def has_lost_users(before: Baseline, latest: Account) -> bool:
+    """Whether a lower weight keeps most users away from a server now. Only then can its failures point to a client."""
+    return latest.good < USERS_KEPT_MAX * before.good_rate * latest.window_s
 
 
 def failures_stay(before: Baseline, at_server: Account, *, is_drained: bool) -> bool:

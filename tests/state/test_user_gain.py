@@ -145,3 +145,9 @@ def test_the_servers_own_reports_prove_no_help():
     assert stage.until(EventKind.ISOLATION_JUDGED).data["helped"] is None
     stage.tick(5)
     assert (stage.plant.isolated(), stage.state.left_in) == ({"s1"}, {})
+
+
+@pytest.mark.parametrize(("good", "expected"), [(52, True), (53, False)])
+def test_a_weight_that_keeps_no_users_away_says_nothing_about_clients(good, expected):
+    """A faulty server also keeps its failures if the balancer ignores its lower weight."""
+    assert user_gain.has_lost_users(BEFORE, account(good, 45)) is expected
