@@ -55,7 +55,7 @@ from controller.config import loader
 from controller.config.settings import Config
 from controller.fleet.detection.by_metrics import PrometheusEvidence
 from controller.fleet.evidence_source import EvidenceSource
-from controller.fleet.prometheus_client import Prometheus
+from controller.fleet.prometheus.prometheus_client import Prometheus
 from state.machine.event import EventKind
 
 LOADS = (0.1, 0.3, 0.5, 0.7, 0.85, 0.95)

@@ -25,8 +25,8 @@ import numpy as np
 from numpy.typing import NDArray
 from ordinary_fleets import CODES, Counts, Fleet, Floats
 
-from controller.fleet.prometheus_client import Prometheus, Span, Table
-from controller.fleet.promql import Matcher, parse_selector
+from controller.fleet.prometheus.prometheus_client import Prometheus, Span, Table
+from controller.fleet.prometheus.promql import Matcher, parse_selector
 from metrics.fleet.histograms import duration_at
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "support"))

@@ -28,9 +28,9 @@ from controller.canary.verdict import Bools, Kind, Measure, Versions, duration_t
 from controller.canary.work import Answers
 from controller.fleet.balancers.kind import Actuator, Member, ServerCounters
 from controller.fleet.discovery import USUAL, Counted, discover
-from controller.fleet.prometheus_client import NODE_LABELS, Prometheus, Span
-from controller.fleet.promql import Selector, label_sets, one_of
-from controller.fleet.request_labels import (
+from controller.fleet.prometheus.prometheus_client import NODE_LABELS, Prometheus, Span
+from controller.fleet.prometheus.promql import Selector, label_sets, one_of
+from controller.fleet.prometheus.request_labels import (
     ISTIO_GRPC_LABEL,
     METHOD_LABELS,
     ROUTES_MAX,

@@ -13,7 +13,14 @@ import numpy as np
 from controller.backtest.backtest import base_name
 from controller.backtest.recorded_signals import Meaning, columns_by_name, counts_in, labels_of, meaning_of, signals_in
 from controller.canary.work import Answers
-from controller.fleet.request_labels import METHOD_LABELS, ROUTES_MAX, Answer, answer_of, is_probe, route_labels
+from controller.fleet.prometheus.request_labels import (
+    METHOD_LABELS,
+    ROUTES_MAX,
+    Answer,
+    answer_of,
+    is_probe,
+    route_labels,
+)
 from controller.recordings.recording import Recording
 from metrics.observation import Bools, Floats
 

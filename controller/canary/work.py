@@ -13,7 +13,7 @@ from typing import NamedTuple
 import numpy as np
 
 from controller.canary.faults import NEW, OLD, Series
-from controller.fleet.request_labels import Answer
+from controller.fleet.prometheus.request_labels import Answer
 from controller.views.report.event_text import named
 from metrics.fleet.detector.interval import Symptom
 from metrics.observation import Bools, Floats

@@ -22,8 +22,8 @@ from controller.fleet.balancers.kind import Backend
 from controller.fleet.balancers.settings import KINDS
 from controller.fleet.discovery import Counted
 from controller.fleet.fleet_choice import Choice
-from controller.fleet.prometheus_client import Moment, Prometheus, TokenRefusedError
-from controller.fleet.request_labels import ISTIO_GRPC_LABEL, failed_calls
+from controller.fleet.prometheus.prometheus_client import Moment, Prometheus, TokenRefusedError
+from controller.fleet.prometheus.request_labels import ISTIO_GRPC_LABEL, failed_calls
 from controller.system.doctor_findings import listed
 from controller.system.toml_text import toml_string, toml_value
 from controller.views.report.event_text import printable

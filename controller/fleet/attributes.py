@@ -13,11 +13,11 @@ from dataclasses import replace
 
 import numpy as np
 
-from controller.fleet import promql
 from controller.fleet.balancers.kind import Member
-from controller.fleet.nodes import host_of
-from controller.fleet.prometheus_client import Moment
-from controller.fleet.signal_kinds import LOOK_S, Labels
+from controller.fleet.prometheus import promql
+from controller.fleet.prometheus.nodes import host_of
+from controller.fleet.prometheus.prometheus_client import Moment
+from controller.fleet.prometheus.signal_kinds import LOOK_S, Labels
 from controller.fleet.sources.prometheus.scrape import Scrape
 from metrics.errors import PlantError
 from metrics.fleet.common_causes import Attribute, Attributes

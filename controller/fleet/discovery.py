@@ -16,11 +16,17 @@ from typing import Any
 
 import numpy as np
 
-from controller.fleet import promql
 from controller.fleet.balancers.kubernetes.pod_series import NAMESPACE_OF
-from controller.fleet.prometheus_client import NATIVE_HISTOGRAM, NODE_LABELS, Moment, Prometheus, scrape_interval_s
-from controller.fleet.promql import Selector, of_targets, parse_selector
-from controller.fleet.request_labels import (
+from controller.fleet.prometheus import promql
+from controller.fleet.prometheus.prometheus_client import (
+    NATIVE_HISTOGRAM,
+    NODE_LABELS,
+    Moment,
+    Prometheus,
+    scrape_interval_s,
+)
+from controller.fleet.prometheus.promql import Selector, of_targets, parse_selector
+from controller.fleet.prometheus.request_labels import (
     FAILED_WORD,
     GRPC_ERROR_NUMBERS,
     GRPC_ERRORS,

@@ -9,7 +9,7 @@ import numpy as np
 
 from controller.fleet.admission import Admission, all_admitted
 from controller.fleet.balancers.kind import Member
-from controller.fleet.prometheus_client import Span
+from controller.fleet.prometheus.prometheus_client import Span
 from metrics.observation import Counts, Fleet, Observation, PerNode, Servers, Topology
 
 

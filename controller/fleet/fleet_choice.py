@@ -4,11 +4,11 @@ from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
-from controller.fleet import promql
 from controller.fleet.balancers.kind import Backend
 from controller.fleet.discovery import ANY_SERIES, USUAL, Counted, ServerKind, like
-from controller.fleet.nodes import NodeIndex
-from controller.fleet.promql import Selector
+from controller.fleet.prometheus import promql
+from controller.fleet.prometheus.nodes import NodeIndex
+from controller.fleet.prometheus.promql import Selector
 from metrics.number_text import counted
 
 PAIR = 2  # servers that can be compared; a bad one gets a lower weight

@@ -8,8 +8,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 
-from controller.fleet.prometheus_client import Moment
-from controller.fleet.signal_kinds import Labels
+from controller.fleet.prometheus.prometheus_client import Moment
+from controller.fleet.prometheus.signal_kinds import Labels
 from controller.fleet.sources.prometheus.scrape import LOOK_EVERY_S, Scrape
 from metrics.errors import PlantError
 from metrics.observation import BalancerNote, NodeId, Observation, fleet_of

@@ -10,9 +10,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from controller.fleet.balancers.kind import Member
-from controller.fleet.nodes import NodeIndex, node_text
+from controller.fleet.prometheus.nodes import NodeIndex, node_text
+from controller.fleet.prometheus.signal_kinds import Labels, Signal
 from controller.fleet.settings import FleetSettings
-from controller.fleet.signal_kinds import Labels, Signal
 from metrics.fleet.detector.warm_ups import WARM_UP_S
 from metrics.observation import NodeId, PerNode, ServiceId, Topology
 

@@ -6,7 +6,7 @@ from enum import Enum
 
 from pydantic import Field
 
-from controller.fleet.promql import parse_selector
+from controller.fleet.prometheus.promql import parse_selector
 from controller.system.settings_section import Section, number
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 

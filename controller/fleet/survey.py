@@ -15,16 +15,22 @@ from typing import TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
-from controller.fleet import promql
 from controller.fleet.balancers.kind import Member
 from controller.fleet.balancers.kubernetes.pod_series import of_namespace
-from controller.fleet.nodes import NO_NODE, NodeIndex, node_text, with_unique_nodes
-from controller.fleet.prometheus_client import NODE_LABELS, Moment, Table, scrape_interval_s
-from controller.fleet.promql import TARGET, Selector, of_targets, parse_selector
-from controller.fleet.request_labels import METHOD_LABELS, ROUTE_LABELS, ROUTES_MAX, route_labels, status_labels
+from controller.fleet.prometheus import promql
+from controller.fleet.prometheus.nodes import NO_NODE, NodeIndex, node_text, with_unique_nodes
+from controller.fleet.prometheus.prometheus_client import NODE_LABELS, Moment, Table, scrape_interval_s
+from controller.fleet.prometheus.promql import TARGET, Selector, of_targets, parse_selector
+from controller.fleet.prometheus.request_labels import (
+    METHOD_LABELS,
+    ROUTE_LABELS,
+    ROUTES_MAX,
+    route_labels,
+    status_labels,
+)
+from controller.fleet.prometheus.signal_kinds import LOOK_S, Gauge, Labels, Placed, Queried, Signal, make_signal
 from controller.fleet.services import group_name
 from controller.fleet.settings import FleetSettings
-from controller.fleet.signal_kinds import LOOK_S, Gauge, Labels, Placed, Queried, Signal, make_signal
 from controller.fleet.signal_settings import SignalKind
 from controller.system.doctor_findings import listed
 from metrics.errors import PlantUnavailableError

@@ -16,7 +16,7 @@ from controller.config.settings import Config
 from controller.fleet.admission import Admission
 from controller.fleet.balancers.kind import Member, ServerCounters
 from controller.fleet.detection.by_counters import BalancerEvidence
-from controller.fleet.prometheus_client import Span
+from controller.fleet.prometheus.prometheus_client import Span
 from controller.fleet.services import GroupsOfNodes, Services
 from controller.incidents.incident import Incident, Outcome, Tick, outcome_in
 from controller.incidents.settings import config_of

@@ -13,7 +13,7 @@ from parsers import ALL, PARSERS
 from controller.cluster.plants.embedded import load_scenario
 from controller.fleet.balancers.haproxy import stats
 from controller.fleet.balancers.kind import Mark, WeightNote
-from controller.fleet.promql import Selector, parse_selector
+from controller.fleet.prometheus.promql import Selector, parse_selector
 from controller.recordings.notation import Hints, Numbers, Times
 from controller.recordings.plant import load
 from controller.system.toml_text import toml_string

@@ -27,8 +27,8 @@ from controller.fleet.balancers.nginx.access_logs import choose_logs
 from controller.fleet.balancers.nginx.disk import Disk
 from controller.fleet.balancers.nginx.upstreams import Edit
 from controller.fleet.balancers.traefik.drain import ServiceFile
-from controller.fleet.prometheus_client import FORMAT_ERRORS, Span, read_data, read_table
-from controller.fleet.promql import parse_selector
+from controller.fleet.prometheus.prometheus_client import FORMAT_ERRORS, Span, read_data, read_table
+from controller.fleet.prometheus.promql import parse_selector
 from controller.recordings import notation
 from controller.recordings.plant import load
 from controller.recordings.request_logs import find_logs

@@ -15,7 +15,7 @@ from writable_prometheus import WritablePrometheus, encode_series
 
 from controller.fleet.balancers.kind import Actuator, Member, ServerCounters, Weight, WeightTable
 from controller.fleet.live_log.follower import NewLines
-from controller.fleet.prometheus_client import Prometheus
+from controller.fleet.prometheus.prometheus_client import Prometheus
 from metrics.observation import Activity
 
 SIGNALS = {

@@ -14,7 +14,7 @@ from urllib.parse import parse_qs
 from child_process import Governing
 
 from controller.config import loader
-from controller.fleet.promql import parse_selector
+from controller.fleet.prometheus.promql import parse_selector
 from controller.system import processes
 from controller.system.http_client import Answer, Transport
 from state.exit_codes import ExitCode

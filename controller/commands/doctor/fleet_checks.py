@@ -15,7 +15,7 @@ from controller.commands.progress import progress_bar
 from controller.config.settings import IsolationSettings, unused
 from controller.config.sizes import PAIR
 from controller.fleet.detection.missing_data import signals_with_data
-from controller.fleet.nodes import NO_NODE, NodeIndex, node_text
+from controller.fleet.prometheus.nodes import NO_NODE, NodeIndex, node_text
 from controller.fleet.survey import falling_counters
 from controller.replay.fleet import isolation_summary, judge_past
 from controller.system.doctor_findings import NotApplicableError, remedy, require, require_none

@@ -9,10 +9,10 @@ from functools import cached_property
 from controller.commands.backtest import connected
 from controller.config.secrets import plant_headers
 from controller.config.settings import Config
-from controller.fleet import promql
 from controller.fleet.balancers.kind import BalancerKind, Member
 from controller.fleet.detection.by_metrics import PrometheusEvidence
-from controller.fleet.prometheus_client import Moment, Prometheus
+from controller.fleet.prometheus import promql
+from controller.fleet.prometheus.prometheus_client import Moment, Prometheus
 from controller.fleet.services import Services
 from controller.fleet.survey import Survey, survey
 from controller.loop.plants.factory import make_actuator

@@ -18,7 +18,7 @@ from pydantic import BeforeValidator
 from controller.fleet.balancers.kind import Backend, BalancerKind, Member
 
 if TYPE_CHECKING:
-    from controller.fleet.signal_kinds import Labels, Placed, Signal
+    from controller.fleet.prometheus.signal_kinds import Labels, Placed, Signal
 
 
 # A list of texts in the settings, or a single one.

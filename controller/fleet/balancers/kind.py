@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from pathlib import Path
 
     from controller.fleet.balancers.tuning import Tuning
-    from controller.fleet.signal_kinds import Labels, Placed, Signal
+    from controller.fleet.prometheus.signal_kinds import Labels, Placed, Signal
     from controller.leadership.plant_lease import LeaseKeeper
     from metrics.observation import Activity, BalancerNote, MissingSource, Obstacle, ServiceId
 

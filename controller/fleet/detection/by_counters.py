@@ -13,7 +13,7 @@ from controller.fleet.admission import Admission
 from controller.fleet.balancers.kind import Member, ServerCounters
 from controller.fleet.detection.suspect_servers import SuspectReports
 from controller.fleet.evidence_source import EvidenceSource, Pace, observe
-from controller.fleet.prometheus_client import Span
+from controller.fleet.prometheus.prometheus_client import Span
 from controller.fleet.services import Services
 from controller.system.clock import SteadyClock
 from metrics.errors import IaceError, PlantUnavailableError, UnsupportedError

@@ -25,7 +25,7 @@ from controller.fleet.live_log.opening import open_logs
 from controller.fleet.live_log.settings import NAME_PREFIX
 from controller.fleet.live_log.strays import StrayFailures
 from controller.fleet.live_log.tries import Tries, TryFinder
-from controller.fleet.prometheus_client import Span
+from controller.fleet.prometheus.prometheus_client import Span
 from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
 from controller.system.clock import SteadyClock

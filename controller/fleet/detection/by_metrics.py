@@ -14,10 +14,10 @@ from controller.fleet.detection.role_finder import RoleFinder
 from controller.fleet.detection.scraped_verdicts import ScrapedVerdicts
 from controller.fleet.detection.warm_up_times import WarmUpTimes
 from controller.fleet.evidence_source import EvidenceSource, Pace
-from controller.fleet.prometheus_client import Moment, Prometheus, Span
+from controller.fleet.prometheus.prometheus_client import Moment, Prometheus, Span
+from controller.fleet.prometheus.signal_kinds import Labels, Slow
 from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
-from controller.fleet.signal_kinds import Labels, Slow
 from controller.fleet.sources.prometheus.counts import PART_S, Judgements, PrometheusCounts
 from controller.fleet.sources.prometheus.quiet_services import Estimate
 from controller.fleet.survey import Restarts

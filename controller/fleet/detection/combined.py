@@ -10,7 +10,7 @@ import numpy as np
 from controller.fleet.admission import Admission, within_evidence
 from controller.fleet.balancers.kind import Member
 from controller.fleet.evidence_source import EvidenceSource, Pace, observe
-from controller.fleet.prometheus_client import Span
+from controller.fleet.prometheus.prometheus_client import Span
 from controller.system.http_client import NoAnswerError
 from metrics.errors import NotPermittedError, PlantError, PlantUnavailableError, UnsupportedError
 from metrics.excuses import Excuse

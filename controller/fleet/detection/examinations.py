@@ -10,9 +10,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 import numpy as np
 
-from controller.fleet.prometheus_client import Span
+from controller.fleet.prometheus.prometheus_client import Span
+from controller.fleet.prometheus.signal_kinds import Slow
 from controller.fleet.services import Services
-from controller.fleet.signal_kinds import Slow
 from controller.fleet.sources.prometheus.details import NODES_MAX, Details
 from controller.fleet.sources.prometheus.scrape import LOOK_EVERY_S
 from metrics.errors import PlantError

@@ -16,11 +16,11 @@ from dataclasses import replace
 
 import numpy as np
 
-from controller.fleet import promql
-from controller.fleet.nodes import NodeIndex
-from controller.fleet.prometheus_client import Moment, Span, Table
-from controller.fleet.promql import parse_selector
-from controller.fleet.signal_kinds import TOO_FEW, Signal
+from controller.fleet.prometheus import promql
+from controller.fleet.prometheus.nodes import NodeIndex
+from controller.fleet.prometheus.prometheus_client import Moment, Span, Table
+from controller.fleet.prometheus.promql import parse_selector
+from controller.fleet.prometheus.signal_kinds import TOO_FEW, Signal
 from controller.fleet.sources.prometheus.scrape import LOOK_EVERY_S, Scrape
 from metrics.errors import PlantError
 from metrics.fleet.model import TRIAL_NATS, limit_nats, share_nats

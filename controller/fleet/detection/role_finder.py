@@ -10,12 +10,12 @@ from dataclasses import replace
 
 import numpy as np
 
-from controller.fleet import promql
-from controller.fleet.nodes import NodeIndex
-from controller.fleet.prometheus_client import Moment, Span
+from controller.fleet.prometheus import promql
+from controller.fleet.prometheus.nodes import NodeIndex
+from controller.fleet.prometheus.prometheus_client import Moment, Span
+from controller.fleet.prometheus.signal_kinds import Mean, Signal, Slow
 from controller.fleet.roles import ALIKE_TIMES, Levels, find_roles, name_pattern, usual_levels
 from controller.fleet.services import Services
-from controller.fleet.signal_kinds import Mean, Signal, Slow
 from metrics.errors import PlantError
 from metrics.observation import NodeId
 

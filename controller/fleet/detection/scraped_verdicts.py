@@ -10,9 +10,9 @@ import numpy as np
 
 from controller.fleet.balancers.kind import Member
 from controller.fleet.detection.examinations import Case, Examinations
-from controller.fleet.prometheus_client import Prometheus
+from controller.fleet.prometheus.prometheus_client import Prometheus
+from controller.fleet.prometheus.signal_kinds import Errors, Signal, Slow
 from controller.fleet.services import Services
-from controller.fleet.signal_kinds import Errors, Signal, Slow
 from controller.fleet.sources.prometheus.details import Details
 from controller.fleet.sources.prometheus.scrape import Scrape
 from metrics.fleet.detector.interval import Sum, Symptom

@@ -5,10 +5,10 @@ from contextlib import suppress
 
 import numpy as np
 
-from controller.fleet import promql
-from controller.fleet.prometheus_client import Moment, Span
+from controller.fleet.prometheus import promql
+from controller.fleet.prometheus.prometheus_client import Moment, Span
+from controller.fleet.prometheus.signal_kinds import Labels, Slow, SlowBound
 from controller.fleet.services import Services
-from controller.fleet.signal_kinds import Labels, Slow, SlowBound
 from controller.fleet.survey import Restarts
 from metrics.errors import PlantError
 from metrics.fleet.detector.warm_ups import SETTLE_S

@@ -12,7 +12,7 @@ import numpy as np
 
 from controller.fleet.balancers.kind import Member
 from controller.fleet.logs.requests import NO_SERVER, Names, Requests
-from controller.fleet.nodes import host_of, normalised_address
+from controller.fleet.prometheus.nodes import host_of, normalised_address
 from metrics.fleet.requests.table import Indices
 from metrics.observation import ServiceNaming
 

@@ -12,7 +12,7 @@ from controller.fleet.logs.formats import TABLE, Dialect
 from controller.fleet.logs.requests import Outcome
 from controller.fleet.logs.spans import Cache, Indices, Spans, combined
 from controller.fleet.logs.values import NO_STATUS
-from controller.fleet.request_labels import Answer, answer_of
+from controller.fleet.prometheus.request_labels import Answer, answer_of
 
 Statuses = NDArray[np.int16]
 

@@ -25,7 +25,7 @@ from controller.fleet.logs.spans import (
     Spans,
     combined,
 )
-from controller.fleet.request_labels import Answer, answer_of
+from controller.fleet.prometheus.request_labels import Answer, answer_of
 from metrics.fleet.requests.table import run_starts
 
 NO_STATUS, BAD_STATUS = 0, -1

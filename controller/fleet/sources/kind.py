@@ -18,7 +18,7 @@ from controller.system.endpoint import Headers
 from controller.system.settings_section import Section
 
 if TYPE_CHECKING:
-    from controller.fleet.prometheus_client import Prometheus
+    from controller.fleet.prometheus.prometheus_client import Prometheus
 
 
 class Source(Section):

@@ -21,7 +21,7 @@ from controller.fleet.balancers.kind import Actuator, Mark, Member
 from controller.fleet.balancers.weights import Reductions
 from controller.fleet.detection.by_metrics import PrometheusEvidence
 from controller.fleet.evidence_source import EvidenceSource, Pace
-from controller.fleet.prometheus_client import Prometheus, Span
+from controller.fleet.prometheus.prometheus_client import Prometheus, Span
 from controller.fleet.release import LeftIsolations
 from controller.fleet.settings import FleetSettings
 from controller.plant import Plant, PlantInfo

@@ -22,7 +22,7 @@ from waiting import until
 from controller.canary.data import BalancerSource, Pattern, PrometheusSource, Selection
 from controller.canary.verdict import judge
 from controller.cli import main
-from controller.fleet.prometheus_client import Prometheus
+from controller.fleet.prometheus.prometheus_client import Prometheus
 from metrics.observation import Count
 
 START_S, STEP_S, ROWS = 1_766_566_800, 15, 120

@@ -16,7 +16,7 @@ from controller.fleet.balancers.haproxy import HAProxyKind
 from controller.fleet.balancers.kind import Backend, Member
 from controller.fleet.discovery import Counted, Status, find_status
 from controller.fleet.fleet_choice import united_backend, why_not_judged
-from controller.fleet.promql import parse_selector
+from controller.fleet.prometheus.promql import parse_selector
 from controller.system.toml_text import toml_string
 
 

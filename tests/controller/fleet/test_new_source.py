@@ -28,7 +28,7 @@ sources.__path__.append(sys.argv[1])
 from controller.config.loader import load
 from controller.fleet.balancers.kind import Member
 from controller.fleet.admission import all_admitted
-from controller.fleet.prometheus_client import Span
+from controller.fleet.prometheus.prometheus_client import Span
 from controller.loop.plants.factory import make_evidence
 from metrics.fleet.peers import PeerComparison
 
@@ -67,7 +67,7 @@ class TenantMetrics(MetricsKind):
     name: str = ""
 
     def make_client(self, url, headers):
-        from controller.fleet.prometheus_client import Prometheus
+        from controller.fleet.prometheus.prometheus_client import Prometheus
 
         return Prometheus(f"{url}/{self.name}", headers=headers)
 """

@@ -16,8 +16,8 @@ from real_servers import need
 from recorded_metrics import RecordedFleet, Work, isolated, isolations
 
 from controller.cli import main
-from controller.fleet.prometheus_client import Prometheus, Span
-from controller.fleet.signal_kinds import make_signal
+from controller.fleet.prometheus.prometheus_client import Prometheus, Span
+from controller.fleet.prometheus.signal_kinds import make_signal
 from controller.fleet.signal_settings import SignalSettings
 from controller.fleet.sources.prometheus import quiet_services
 from state.machine.event import EventKind

@@ -14,7 +14,7 @@ from controller.fleet.balancers.kind import Actuator, Member, ServerCounters
 from controller.fleet.detection.by_counters import BalancerEvidence
 from controller.fleet.detection.combined import READINGS_REQUIRED, RETRY_S, CombinedEvidence
 from controller.fleet.evidence_source import EvidenceSource, Pace, observe
-from controller.fleet.prometheus_client import Span
+from controller.fleet.prometheus.prometheus_client import Span
 from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
 from controller.loop.plants.fleet_plant import FleetPlant

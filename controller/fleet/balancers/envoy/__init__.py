@@ -18,7 +18,7 @@ from metrics.errors import PlantError
 if TYPE_CHECKING:
     from controller.fleet.balancers.envoy.counters import EnvoyCounters
     from controller.fleet.balancers.tuning import Tuning
-    from controller.fleet.signal_kinds import Labels, Placed, Signal
+    from controller.fleet.prometheus.signal_kinds import Labels, Placed, Signal
 
 CLUSTER_LABEL, SERVER_LABEL = "envoy_cluster_name", "envoy_endpoint_address"  # in its metrics of each server
 

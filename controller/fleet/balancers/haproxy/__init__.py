@@ -24,7 +24,7 @@ from metrics.errors import PlantError
 if TYPE_CHECKING:
     from controller.fleet.balancers.haproxy.servers import Server
     from controller.fleet.balancers.tuning import Tuning
-    from controller.fleet.signal_kinds import Labels, Placed, Signal
+    from controller.fleet.prometheus.signal_kinds import Labels, Placed, Signal
     from controller.leadership.plant_lease import LeaseKeeper
 
 

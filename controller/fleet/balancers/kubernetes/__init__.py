@@ -15,7 +15,7 @@ from controller.fleet.balancers.kubernetes.settings import KubernetesSettings
 from metrics.errors import ConfigInvalidError
 
 if TYPE_CHECKING:
-    from controller.fleet.signal_kinds import Labels, Placed, Signal
+    from controller.fleet.prometheus.signal_kinds import Labels, Placed, Signal
     from controller.leadership.plant_lease import LeaseKeeper
 
 _LABEL = re.compile(r"([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?[A-Za-z0-9]([A-Za-z0-9_.-]{0,61}[A-Za-z0-9])?")

@@ -17,8 +17,8 @@ from controller.fleet.balancers.kind import Member
 from metrics.errors import PlantUnavailableError
 
 if TYPE_CHECKING:
-    from controller.fleet.promql import Selector
-    from controller.fleet.signal_kinds import Labels, Placed, Signal
+    from controller.fleet.prometheus.promql import Selector
+    from controller.fleet.prometheus.signal_kinds import Labels, Placed, Signal
 
 
 NAMESPACE_OF: Mapping[str, str] = {
@@ -37,7 +37,7 @@ def by_pod(signal: Signal, series: Sequence[Labels], members: Sequence[Member], 
 
     None if no label has the pods' names. Raises `PlantUnavailableError` if pods of several clusters have these names.
     """
-    from controller.fleet.nodes import node_text
+    from controller.fleet.prometheus.nodes import node_text
 
     names = {member.alias or member.name for member in members}
     for pod, label in NAMESPACE_OF.items():
@@ -58,7 +58,7 @@ def by_pod(signal: Signal, series: Sequence[Labels], members: Sequence[Member], 
 
 def _of_cluster(signal: Signal, series: Sequence[Labels], names: AbstractSet[str]) -> Placed:
     """The signal and its series, restricted to the one cluster that has pods with these names."""
-    from controller.fleet.nodes import node_text
+    from controller.fleet.prometheus.nodes import node_text
 
     for label in CLUSTERS:
         clusters = {labels.get(label, "") for labels in series}

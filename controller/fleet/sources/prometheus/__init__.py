@@ -6,7 +6,7 @@ from controller.fleet.sources.kind import MetricsKind
 from controller.system.endpoint import Headers
 
 if TYPE_CHECKING:
-    from controller.fleet.prometheus_client import Prometheus
+    from controller.fleet.prometheus.prometheus_client import Prometheus
 
 
 class PrometheusMetrics(MetricsKind):
@@ -21,6 +21,6 @@ class PrometheusMetrics(MetricsKind):
 
     def make_client(self, url: str, headers: Headers) -> "Prometheus":
         """Create what sends the queries."""
-        from controller.fleet.prometheus_client import Prometheus  # noqa: PLC0415 - it needs numpy
+        from controller.fleet.prometheus.prometheus_client import Prometheus  # noqa: PLC0415 - it needs numpy
 
         return Prometheus(url, headers=headers)

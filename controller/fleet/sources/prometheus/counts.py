@@ -17,17 +17,17 @@ from typing import NamedTuple
 
 import numpy as np
 
-from controller.fleet import promql
 from controller.fleet.admission import Admission, all_admitted
 from controller.fleet.attributes import LabelAttributes
 from controller.fleet.balancers.kind import BalancerKind, Member
 from controller.fleet.evidence_source import Pace, observe
-from controller.fleet.nodes import NodeIndex, NodeSeries, NodesOfSeries
-from controller.fleet.prometheus_client import Moment, Prometheus, Span, TokenRefusedError, scrape_interval_s
+from controller.fleet.prometheus import promql
+from controller.fleet.prometheus.nodes import NodeIndex, NodeSeries, NodesOfSeries
+from controller.fleet.prometheus.prometheus_client import Moment, Prometheus, Span, TokenRefusedError, scrape_interval_s
+from controller.fleet.prometheus.signal_kinds import READ_EVERY_S, Signal
 from controller.fleet.server_notes import ServerNotes
 from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
-from controller.fleet.signal_kinds import READ_EVERY_S, Signal
 from controller.fleet.sources.prometheus import quiet_services
 from controller.fleet.sources.prometheus.quiet_services import Estimate, QuietServices
 from controller.fleet.sources.prometheus.scrape import Scrape

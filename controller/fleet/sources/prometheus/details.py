@@ -5,11 +5,11 @@ from collections.abc import Callable, Iterator, Sequence
 
 import numpy as np
 
-from controller.fleet import promql
-from controller.fleet.nodes import NodeSeries
-from controller.fleet.prometheus_client import Prometheus, Span
-from controller.fleet.request_labels import SUCCESSES, Answer, answer_by, failed_calls
-from controller.fleet.signal_kinds import Errors, Labels, Signal, Slow
+from controller.fleet.prometheus import promql
+from controller.fleet.prometheus.nodes import NodeSeries
+from controller.fleet.prometheus.prometheus_client import Prometheus, Span
+from controller.fleet.prometheus.request_labels import SUCCESSES, Answer, answer_by, failed_calls
+from controller.fleet.prometheus.signal_kinds import Errors, Labels, Signal, Slow
 from controller.fleet.sources.prometheus.scrape import Scrape
 from controller.fleet.survey import ScrapeClass
 from metrics.fleet.detector.interval import ROWS, Sum, Symptom

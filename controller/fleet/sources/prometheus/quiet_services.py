@@ -17,11 +17,11 @@ from typing import NamedTuple
 
 import numpy as np
 
-from controller.fleet import promql
-from controller.fleet.nodes import NodesOfSeries
-from controller.fleet.prometheus_client import Prometheus, Span, Table
-from controller.fleet.request_labels import failed_calls
-from controller.fleet.signal_kinds import Errors, Queried, Signal, Slow
+from controller.fleet.prometheus import promql
+from controller.fleet.prometheus.nodes import NodesOfSeries
+from controller.fleet.prometheus.prometheus_client import Prometheus, Span, Table
+from controller.fleet.prometheus.request_labels import failed_calls
+from controller.fleet.prometheus.signal_kinds import Errors, Queried, Signal, Slow
 from controller.fleet.survey import Restarts
 from metrics.observation import Bools, Floats, Topology, in_both
 

@@ -3,8 +3,8 @@
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
-from controller.fleet.nodes import NodeIndex, NodeSeries
-from controller.fleet.signal_kinds import Signal
+from controller.fleet.prometheus.nodes import NodeIndex, NodeSeries
+from controller.fleet.prometheus.signal_kinds import Signal
 from controller.fleet.survey import Survey
 
 LOOK_EVERY_S = 15.0  # between two further queries that only add advice

@@ -12,9 +12,9 @@ from dataclasses import replace
 
 import numpy as np
 
-from controller.fleet import promql
-from controller.fleet.prometheus_client import Moment
-from controller.fleet.signal_kinds import Slow
+from controller.fleet.prometheus import promql
+from controller.fleet.prometheus.prometheus_client import Moment
+from controller.fleet.prometheus.signal_kinds import Slow
 from controller.fleet.sources.prometheus.scrape import Scrape
 from metrics.errors import PlantError
 from metrics.fleet.statistics import group_quantile

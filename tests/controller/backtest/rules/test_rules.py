@@ -27,7 +27,7 @@ from controller.backtest.rules.models import (
 from controller.backtest.rules.traffic import Traffic
 from controller.cli import main
 from controller.commands import backtest as command
-from controller.fleet.prometheus_client import Prometheus
+from controller.fleet.prometheus.prometheus_client import Prometheus
 from controller.fleet.sources.prometheus import quiet_services
 from controller.replay import fleet
 

@@ -20,8 +20,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from controller.fleet.balancers.kind import Member
+from controller.fleet.prometheus.signal_kinds import Labels
 from controller.fleet.settings import FleetSettings
-from controller.fleet.signal_kinds import Labels
 from metrics.observation import Floats
 
 NO_NODE = -1

@@ -12,12 +12,12 @@ from controller.fleet.balancers.kind import Member
 from controller.fleet.balancers.kubernetes import KubernetesKind
 from controller.fleet.balancers.kubernetes.pod_series import by_pod, of_namespace
 from controller.fleet.detection.warm_up_times import WarmUpTimes
-from controller.fleet.nodes import NO_NODE, NodeIndex
-from controller.fleet.prometheus_client import Moment, Table
-from controller.fleet.promql import Selector, parse_selector
+from controller.fleet.prometheus.nodes import NO_NODE, NodeIndex
+from controller.fleet.prometheus.prometheus_client import Moment, Table
+from controller.fleet.prometheus.promql import Selector, parse_selector
+from controller.fleet.prometheus.signal_kinds import SignalSettings, SlowBound, make_signal
 from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
-from controller.fleet.signal_kinds import SignalSettings, SlowBound, make_signal
 from controller.fleet.survey import Restarts
 from metrics.errors import PlantUnavailableError
 from metrics.fleet.detector.warm_ups import WARM_UP_S

@@ -6,7 +6,7 @@ from dataclasses import replace
 from enum import IntEnum
 from functools import lru_cache
 
-from controller.fleet.promql import Selector
+from controller.fleet.prometheus.promql import Selector
 
 # The names that common clients, frameworks and proxies use; the first match counts.
 ROUTE_LABELS = (

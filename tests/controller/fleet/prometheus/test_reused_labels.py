@@ -6,9 +6,9 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from controller.fleet import prometheus_client
-from controller.fleet.nodes import NO_NODE, NodeIndex, NodesOfSeries
-from controller.fleet.prometheus_client import Span, read_data, read_table
+from controller.fleet.prometheus import prometheus_client
+from controller.fleet.prometheus.nodes import NO_NODE, NodeIndex, NodesOfSeries
+from controller.fleet.prometheus.prometheus_client import Span, read_data, read_table
 
 
 def read_into(nodes, span):

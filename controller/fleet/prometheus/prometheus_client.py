@@ -30,8 +30,8 @@ import numpy as np
 from numpy.typing import NDArray
 from pydantic_core import from_json
 
-from controller.fleet import promql
-from controller.fleet.promql import Selector
+from controller.fleet.prometheus import promql
+from controller.fleet.prometheus.promql import Selector
 from controller.system.endpoint import Headers, parse_endpoint
 from controller.system.http_client import Answer, Transport
 from metrics.errors import PlantError, PlantRefusedError, PlantUnavailableError

@@ -17,10 +17,10 @@ from typing import Any, ClassVar, NamedTuple, Protocol, Self, TypeAlias
 
 import numpy as np
 
-from controller.fleet import promql
-from controller.fleet.prometheus_client import NATIVE_HISTOGRAM, Moment, Prometheus, Span
-from controller.fleet.promql import Selector, parse_selector
-from controller.fleet.request_labels import failed_calls
+from controller.fleet.prometheus import promql
+from controller.fleet.prometheus.prometheus_client import NATIVE_HISTOGRAM, Moment, Prometheus, Span
+from controller.fleet.prometheus.promql import Selector, parse_selector
+from controller.fleet.prometheus.request_labels import failed_calls
 from controller.fleet.signal_settings import SignalKind, SignalSettings
 from metrics.fleet.histograms import SLOW_BOUND_TIMES, duration_at, slow_buckets
 from metrics.fleet.statistics import BEST_QUARTER

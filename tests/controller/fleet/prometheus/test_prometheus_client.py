@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 from served import AnswersServer
 
-from controller.fleet.prometheus_client import Moment, Prometheus, Span, TokenRefusedError, scrape_interval_s
-from controller.fleet.promql import Selector
+from controller.fleet.prometheus.prometheus_client import Moment, Prometheus, Span, TokenRefusedError, scrape_interval_s
+from controller.fleet.prometheus.promql import Selector
 from metrics.errors import PlantRefusedError, PlantUnavailableError
 
 BEARER = "s3cret"

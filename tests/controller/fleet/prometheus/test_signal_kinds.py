@@ -9,14 +9,14 @@ import numpy as np
 import promql_parser
 import pytest
 
-from controller.fleet import promql
 from controller.fleet.balancers.kind import Member
-from controller.fleet.nodes import NodeIndex
-from controller.fleet.prometheus_client import Span, Table
-from controller.fleet.promql import parse_selector
+from controller.fleet.prometheus import promql
+from controller.fleet.prometheus.nodes import NodeIndex
+from controller.fleet.prometheus.prometheus_client import Span, Table
+from controller.fleet.prometheus.promql import parse_selector
+from controller.fleet.prometheus.signal_kinds import READINGS, Errors, Gauge, Slow, SlowBound, find_bound, make_signal
 from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
-from controller.fleet.signal_kinds import READINGS, Errors, Gauge, Slow, SlowBound, find_bound, make_signal
 from controller.fleet.signal_settings import SignalSettings
 from controller.fleet.survey import scrape_classes
 from metrics.observation import GaugeValues, RequestCounts, Topology
