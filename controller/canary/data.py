@@ -27,7 +27,6 @@ from controller.canary.routes import (
 from controller.canary.verdict import Bools, Kind, Measure, Versions, duration_text
 from controller.canary.work import Answers
 from controller.fleet.balancers.kind import Actuator, Member, ServerCounters
-from controller.fleet.discovery import USUAL, Counted, discover
 from controller.fleet.prometheus.prometheus_client import NODE_LABELS, Prometheus, Span
 from controller.fleet.prometheus.promql import Selector, label_sets, one_of
 from controller.fleet.prometheus.request_labels import (
@@ -39,6 +38,7 @@ from controller.fleet.prometheus.request_labels import (
     is_probe,
     route_labels,
 )
+from controller.fleet.setup.discovery import USUAL, Counted, discover
 from controller.recordings.notation import Hints
 from controller.recordings.plant import load
 from controller.recordings.recording import Recording, increase

@@ -16,14 +16,14 @@ from controller.config.loader import load
 from controller.config.secrets import parse_headers, plant_headers
 from controller.config.settings import IsolationSettings
 from controller.config.sizes import PAIR, SMALL
-from controller.fleet import discovery, fleet_choice
 from controller.fleet.balancer_flags import BALANCER_FLAGS
 from controller.fleet.balancers.kind import Backend
 from controller.fleet.balancers.settings import KINDS
-from controller.fleet.discovery import Counted
-from controller.fleet.fleet_choice import Choice
 from controller.fleet.prometheus.prometheus_client import Moment, Prometheus, TokenRefusedError
 from controller.fleet.prometheus.request_labels import ISTIO_GRPC_LABEL, failed_calls
+from controller.fleet.setup import discovery, fleet_choice
+from controller.fleet.setup.discovery import Counted
+from controller.fleet.setup.fleet_choice import Choice
 from controller.system.doctor_findings import listed
 from controller.system.toml_text import toml_string, toml_value
 from controller.views.report.event_text import printable

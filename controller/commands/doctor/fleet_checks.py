@@ -16,7 +16,7 @@ from controller.config.settings import IsolationSettings, unused
 from controller.config.sizes import PAIR
 from controller.fleet.detection.missing_data import signals_with_data
 from controller.fleet.prometheus.nodes import NO_NODE, NodeIndex, node_text
-from controller.fleet.survey import falling_counters
+from controller.fleet.setup.survey import falling_counters
 from controller.replay.fleet import isolation_summary, judge_past
 from controller.system.doctor_findings import NotApplicableError, remedy, require, require_none
 from controller.views.report.event_text import named

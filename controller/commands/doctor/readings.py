@@ -14,7 +14,7 @@ from controller.fleet.detection.by_metrics import PrometheusEvidence
 from controller.fleet.prometheus import promql
 from controller.fleet.prometheus.prometheus_client import Moment, Prometheus
 from controller.fleet.services import Services
-from controller.fleet.survey import Survey, survey
+from controller.fleet.setup.survey import Survey, survey
 from controller.loop.plants.factory import make_actuator
 from controller.loop.plants.fleet_plant import FleetPlant
 from controller.system.doctor_findings import NotApplicableError, remedy

@@ -18,9 +18,9 @@ from controller.fleet.prometheus.prometheus_client import Moment, Prometheus, Sp
 from controller.fleet.prometheus.signal_kinds import Labels, Slow
 from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
+from controller.fleet.setup.survey import Restarts
 from controller.fleet.sources.prometheus.counts import PART_S, Judgements, PrometheusCounts
 from controller.fleet.sources.prometheus.quiet_services import Estimate
-from controller.fleet.survey import Restarts
 from metrics.errors import PlantUnavailableError
 from metrics.fleet.scraped.screening import surplus
 from metrics.observation import Bools, NodeId, Observation, Topology, fleet_of

@@ -9,7 +9,7 @@ from controller.fleet.prometheus import promql
 from controller.fleet.prometheus.prometheus_client import Moment, Span
 from controller.fleet.prometheus.signal_kinds import Labels, Slow, SlowBound
 from controller.fleet.services import Services
-from controller.fleet.survey import Restarts
+from controller.fleet.setup.survey import Restarts
 from metrics.errors import PlantError
 from metrics.fleet.detector.warm_ups import SETTLE_S
 from metrics.fleet.statistics import BEST_QUARTER

@@ -11,12 +11,12 @@ from hypothesis import given, strategies as st
 from served import AnswersServer
 
 from controller.cli import main
-from controller.fleet import discovery, fleet_choice
 from controller.fleet.balancers.haproxy import HAProxyKind
 from controller.fleet.balancers.kind import Backend, Member
-from controller.fleet.discovery import Counted, Status, find_status
-from controller.fleet.fleet_choice import united_backend, why_not_judged
 from controller.fleet.prometheus.promql import parse_selector
+from controller.fleet.setup import discovery, fleet_choice
+from controller.fleet.setup.discovery import Counted, Status, find_status
+from controller.fleet.setup.fleet_choice import united_backend, why_not_judged
 from controller.system.toml_text import toml_string
 
 

@@ -28,11 +28,11 @@ from controller.fleet.prometheus.signal_kinds import READ_EVERY_S, Signal
 from controller.fleet.server_notes import ServerNotes
 from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
+from controller.fleet.setup.survey import Survey, falling_counters, survey
 from controller.fleet.sources.prometheus import quiet_services
 from controller.fleet.sources.prometheus.quiet_services import Estimate, QuietServices
 from controller.fleet.sources.prometheus.scrape import Scrape
 from controller.fleet.sources.prometheus.traffic import with_traffic
-from controller.fleet.survey import Survey, falling_counters, survey
 from metrics.errors import NotPermittedError, PlantError
 from metrics.observation import (
     Bools,

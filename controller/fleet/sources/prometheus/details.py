@@ -10,8 +10,8 @@ from controller.fleet.prometheus.nodes import NodeSeries
 from controller.fleet.prometheus.prometheus_client import Prometheus, Span
 from controller.fleet.prometheus.request_labels import SUCCESSES, Answer, answer_by, failed_calls
 from controller.fleet.prometheus.signal_kinds import Errors, Labels, Signal, Slow
+from controller.fleet.setup.survey import ScrapeClass
 from controller.fleet.sources.prometheus.scrape import Scrape
-from controller.fleet.survey import ScrapeClass
 from metrics.fleet.detector.interval import ROWS, Sum, Symptom
 from metrics.fleet.scraped.scrapes import Scrapes
 from metrics.observation import Floats, NodeId

@@ -22,7 +22,7 @@ from controller.fleet.prometheus.nodes import NodesOfSeries
 from controller.fleet.prometheus.prometheus_client import Prometheus, Span, Table
 from controller.fleet.prometheus.request_labels import failed_calls
 from controller.fleet.prometheus.signal_kinds import Errors, Queried, Signal, Slow
-from controller.fleet.survey import Restarts
+from controller.fleet.setup.survey import Restarts
 from metrics.observation import Bools, Floats, Topology, in_both
 
 NODES_MIN = 100  # with fewer, a second round of queries takes longer than it saves

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from controller.fleet.prometheus.nodes import NodeIndex, NodeSeries
 from controller.fleet.prometheus.signal_kinds import Signal
-from controller.fleet.survey import Survey
+from controller.fleet.setup.survey import Survey
 
 LOOK_EVERY_S = 15.0  # between two further queries that only add advice
 

@@ -18,7 +18,7 @@ from controller.fleet.prometheus.promql import Selector, parse_selector
 from controller.fleet.prometheus.signal_kinds import SignalSettings, SlowBound, make_signal
 from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
-from controller.fleet.survey import Restarts
+from controller.fleet.setup.survey import Restarts
 from metrics.errors import PlantUnavailableError
 from metrics.fleet.detector.warm_ups import WARM_UP_S
 

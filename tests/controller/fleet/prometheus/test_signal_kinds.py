@@ -17,8 +17,8 @@ from controller.fleet.prometheus.promql import parse_selector
 from controller.fleet.prometheus.signal_kinds import READINGS, Errors, Gauge, Slow, SlowBound, find_bound, make_signal
 from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
+from controller.fleet.setup.survey import scrape_classes
 from controller.fleet.signal_settings import SignalSettings
-from controller.fleet.survey import scrape_classes
 from metrics.observation import GaugeValues, RequestCounts, Topology
 
 WINDOWS_S = (5.0, 15.0, 60.0)

@@ -36,8 +36,8 @@ from controller.fleet.prometheus.request_labels import (
     STATUS_LABEL,
     is_grpc_status,
 )
+from controller.fleet.setup.survey import EXAMPLES
 from controller.fleet.signal_settings import SignalKind
-from controller.fleet.survey import EXAMPLES
 
 JOB_S = 30.0  # for all queries about one metric of one job, s
 _PLAIN_LABEL = re.compile(r"[a-zA-Z_][a-zA-Z0-9_]*")  # others cannot be named in the configuration

@@ -5,10 +5,10 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from controller.fleet.balancers.kind import Backend
-from controller.fleet.discovery import ANY_SERIES, USUAL, Counted, ServerKind, like
 from controller.fleet.prometheus import promql
 from controller.fleet.prometheus.nodes import NodeIndex
 from controller.fleet.prometheus.promql import Selector
+from controller.fleet.setup.discovery import ANY_SERIES, USUAL, Counted, ServerKind, like
 from metrics.number_text import counted
 
 PAIR = 2  # servers that can be compared; a bad one gets a lower weight
