@@ -1,4 +1,4 @@
-"""Measures the plant: observations, KPIs, the gravity field, anomaly detectors and telemetry stores."""
+"""Turns observations of the governed system into KPIs, findings about nodes and anomalies, and stores them."""
 
 from metrics.former_names import install
 

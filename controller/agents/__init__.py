@@ -1,1 +1,1 @@
-"""The interface for agents: a server of the Model Context Protocol (MCP) that queries and controls a running daemon."""
+"""Lets AI agents query and control a running daemon over the Model Context Protocol (MCP)."""

@@ -1,1 +1,1 @@
-"""Compares a new version with the old one, for `iace canary`; `verdict.py` is the entry."""
+"""Decides whether a new version of a service is worse than the old one, for `iace canary`. Start with `verdict.py`."""

@@ -1,1 +1,1 @@
-"""QECS clusters: how IACE reaches them, and how it audits their ledger."""
+"""Connects IACE to a QECS cluster, and audits the cluster's ledger."""

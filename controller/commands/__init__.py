@@ -1,1 +1,4 @@
-"""The commands of `iace`, from their flags to their exit codes."""
+"""Implements the commands of `iace`. Each parses its flags, prints its result, and returns an exit code.
+
+Related commands share a module. For example, `controls.py` has the commands that steer a running daemon.
+"""

@@ -1,1 +1,1 @@
-"""The control loop: one tick, the phases before it, the run or daemon around it, and who of several may act."""
+"""Runs the control loop, which observes, decides and acts once in every tick. Start with `loop.py`."""

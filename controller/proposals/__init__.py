@@ -1,1 +1,1 @@
-"""Improvement proposals: each has a change, its reason, its expected effect, and instructions."""
+"""Proposes changes that need a person's approval, with their reasons, expected effects and instructions."""

@@ -1,1 +1,1 @@
-"""Adapts recordings as plants, and reads them from files and stores."""
+"""Reads recorded metrics from files and databases, and presents them to the loop like a live system."""

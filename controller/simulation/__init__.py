@@ -1,1 +1,1 @@
-"""Deterministic simulation: runs the real controller against injected faults on a virtual clock; see `runner.py`."""
+"""Tests the real controller with injected faults on a virtual clock, for `iace simulate`. Start with `runner.py`."""

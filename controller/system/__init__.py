@@ -1,1 +1,1 @@
-"""The machine and the network: clock, files, signals, scheduler, HTTP. Independent of governing."""
+"""Provides the clock, files, signals, the scheduler and HTTP. Nothing here depends on what IACE governs."""

@@ -1,1 +1,1 @@
-"""What people and programs see of the loop: API, alerts, reports and telemetry."""
+"""Shows people and programs what the controller does, through the API, alerts, reports and telemetry."""

@@ -1,1 +1,1 @@
-"""Compares the servers of a fleet with their peers; no clock and no I/O."""
+"""Compares each server behind a load balancer with its peers. This package reads no clock and does no I/O."""

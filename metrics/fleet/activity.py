@@ -1,13 +1,16 @@
-"""Turns what a balancer counts of each server, second by second, into the signals by which servers are compared.
+"""Turns a balancer's counts for each server and second into the signals that `peers.py` compares.
 
-| signal | bad | of |
+Each signal is a share: a number of bad cases, divided by a total.
+
+| signal | bad cases | total |
 |---|---|---|
 | errors | failed requests | requests that ended |
 | unanswered | requests that clients gave up, or that wait for over `ANSWER_S` | requests that began before that |
 | slow | seconds whose mean duration was unusual for the service | seconds with answers |
 | rejected | unusual 3xx and 4xx, in place of a server's usual answers | requests that ended |
 
-Only the detector can make a server bad, see `counted/judge.py`.
+A high share alone does not make a server bad. The detector must also prove that the difference is not chance.
+`counted/judge.py` passes each reading to the detector, and adds its verdicts to the signals.
 """
 
 from dataclasses import replace
@@ -58,18 +61,19 @@ from metrics.observation import (
 )
 
 WINDOWS_S = USUAL_WINDOWS_S
-SLOW_WORSE_BY = 0.25  # of the seconds
-PATIENCE_MS = 10_000.0  # after which clients are taken to have left, where the balancer does not see that
-DOUBT_MS = 1000.0 * ANSWER_S  # the mean duration from which some may have left,
-DOUBT_TIMES = 2.0  # if it is also so many times the usual one
+SLOW_WORSE_BY = 0.25  # by how much a server's share of slow seconds must exceed its peers' share
+PATIENCE_MS = 10_000.0  # if the balancer cannot see clients leave, they are assumed to give up after this time
+# Some clients may have left if the mean duration exceeds both `DOUBT_MS` and `DOUBT_TIMES` the usual duration.
+DOUBT_MS = 1000.0 * ANSWER_S
+DOUBT_TIMES = 2.0
 
 
 class ActivityEvidence:
-    """Collects what the servers did, and compares them by the signals of the module's table.
+    """Keeps the recent counts of each server, and computes the signals from them.
 
     Args:
         took_error_ms: by how much the source's sums of durations may be too high.
-        judges: False to keep only the windows, since a log of the same requests is judged.
+        judges: False to skip the detector, because it already judges an access log of the same requests.
 
     Attributes:
         servers: their names, in the order of all arrays.
@@ -84,13 +88,13 @@ class ActivityEvidence:
         self._error_ms = took_error_ms
         self._judge, self._open, self._durations = CounterJudge(), OpenRequests(), Durations(took_error_ms)
         self._counts = RecentReadings(WINDOWS_S[-1] + ANSWER_S)
-        # Slow seconds, all seconds with answers, and answers for which clients have hardly waited.
+        # Its rows are the slow seconds, all seconds with answers, and the answers that came too late for their clients.
         self._slow = RecentReadings(WINDOWS_S[-1])
         self._service_of = self._group_of = np.zeros(0, np.intp)
-        self._since_s = np.zeros(0)  # time of day from which there are counts of each server
+        self._since_s = np.zeros(0)  # when the counts of each server begin, in wall-clock time
         self._starts = Starts()
-        self._refused_s = np.zeros(0)  # at which it last refused a connection; -inf if it never has
-        self._rejected_s = np.zeros(0)  # and at which it was last proven to reject requests, or was on trial for that
+        self._refused_s = np.zeros(0)  # when each server last refused a connection; -inf if it never has
+        self._rejected_s = np.zeros(0)  # when it was last proven to reject requests, or was out or on probation for it
         self._is_drained = self._on_probation = np.zeros(0, np.bool_)
         self._at_s = 0.0
 
@@ -111,10 +115,10 @@ class ActivityEvidence:
         group_of: NDArray[np.int32] | None = None,
         weights: PerNode = 1.0,
     ) -> None:
-        """Take the latest counts in.
+        """Add the latest reading of the counters.
 
         Both arrays are int32[N]: servers of one service do the same work, and those of one group are peers. By default
-        each service is one group. `weights` are those at the balancer.
+        each service is one group. `weights` are the servers' weights at the balancer.
         """
         self._arrange(activity, service_of, service_of if group_of is None else group_of)
         self._at_s, length_s = activity.at_s, max(activity.length_s, 1e-3)
@@ -140,15 +144,19 @@ class ActivityEvidence:
     def note_trials(self, *, drained: Bools, partly: Bools) -> None:
         """Note which servers the controller has drained, and which ones get only a part of their requests.
 
-        The pause of a drained server is no restart, so its slowness counts as soon as it is back. Both are bool[N].
+        A gap in a server's requests usually means a restart, and earns it time to warm up. A drain must not have that
+        effect, so the server's slowness counts as soon as it is back. Both arguments are bool[N].
         """
         self._is_drained, self._on_probation = drained, partly & ~drained
         self._starts.explain_pause(drained)
         self._judge.detector.acquit(drained)
-        self._judge.detector.expect_alike(drained | partly)  # what was found to be a fault is no excuse
+        self._judge.detector.expect_alike(drained | partly)  # a known fault must not become the server's baseline
 
     def note_ejections(self, ejected: Bools) -> None:
-        """Note which servers the balancer has ejected, bool[N]. Only after refused connections is that a restart."""
+        """Note which servers the balancer has ejected, as bool[N].
+
+        An ejection counts as a restart only if the server has just refused connections.
+        """
         self._starts.explain_pause(ejected)
         is_down = ejected & (self._at_s - self._refused_s < WINDOWS_S[1])
         self._refused_s[is_down] = self._at_s
@@ -159,7 +167,7 @@ class ActivityEvidence:
         self._judge.drop_before(self._at_s - since_s + ANSWER_S)  # a return is seen only after its first reading
 
     def signals(self) -> tuple[RequestCounts, ...]:
-        """The signals at the time of the latest counts; "rejected" only once a server has been found to reject."""
+        """Return the current signals. "rejected" is included only after some server was proven to reject requests."""
         totals = self._counts.totals(WINDOWS_S).swapaxes(0, 1)
         ended, meaning = totals[Count.ENDED], "answered with an error"
         errors = RequestCounts(ERRORS, meaning, ERROR_RATIO, WINDOWS_S, totals[Count.ERRORS], ended, ERRORS_WORSE_BY)
@@ -175,7 +183,10 @@ class ActivityEvidence:
         return self._judge.detector.note_starts(up_s, warm_up_s, ~self._is_drained)
 
     def differences(self, with_own_clients: frozenset[NodeId] = frozenset()) -> list[Difference]:
-        """Return what is proven of the servers, with its excuses. Clients stay with those `with_own_clients`."""
+        """Return the proven differences between servers and their peers, with any reasons to tolerate them.
+
+        `with_own_clients` names the servers with sticky clients, where a single client could cause a difference.
+        """
         detector = self._judge.detector
         detector.has_own_clients = (
             np.array([own in with_own_clients for own in self.servers], bool) & ~self._on_probation
@@ -184,18 +195,18 @@ class ActivityEvidence:
         return self._judge.differences(self.servers)
 
     def early_signs(self) -> dict[str, str]:
-        """The servers with a clear sign of a fault in the latest counts, each with the name of the signal."""
+        """Return the servers that show a clear sign of a fault in the latest counts, mapped to the signal's name."""
         signs = early_signs(self._judge.detector, may_stall=False).items()
         return {self.servers[server]: UNANSWERED if own is Symptom.LATE else signal_of(own) for server, own in signs}
 
     def slower_servers(self) -> dict[str, str]:
-        """The figures of the servers that are slower than their peers beyond chance, even if that is no fault."""
+        """Describe the response times of each server that is measurably slower than its peers, even if not faulty."""
         means_ms = self._means_ms(WINDOWS_S[-1])
         slower = self._judge.detector.recent_lags.slower(*means_ms)
         return {self.servers[server]: response_times(*means_ms[:, server]) for server in slower}
 
     def traffic(self) -> Traffic:
-        """The work of each server in the shortest window.
+        """Return the request rates and open requests of each server in the shortest window.
 
         By Little's law, the durations of a second add up to the mean number of open requests. They lack the requests
         that have not ended, so the backlog counts where it is larger.
@@ -208,9 +219,10 @@ class ActivityEvidence:
         return Traffic(window_s, started, ended, errors, np.maximum(is_open, 0.0), backlog)
 
     def service_requests(self, services: int, *, sees_clients_leave: bool) -> ServiceRequests:
-        """What the clients of so many services got; by the counts of its servers where a service has none itself.
+        """Return what the clients of each service got. `services` is the number of services.
 
-        A balancer may not notice that a client has left, and count the answer as good. Then late answers are failures.
+        If the balancer has no totals for a service, the counts of its servers are added up. Some balancers do not
+        notice that a client has left, and count the answer as good. For those, late answers count as failures.
         """
         windows = np.concatenate([self._counts.totals(WINDOWS_S), self._slow.totals(WINDOWS_S)], axis=1)
         rows = (Count.SERVICE_REQUESTS, Count.SERVICE_FAILED, Count.STARTED, Count.ENDED, Count.ERRORS, Count.GIVEN_UP)
@@ -248,9 +260,10 @@ class ActivityEvidence:
         servers = np.arange(len(self.servers))
         usual_ms = judge.detector.usual_durations(judge.group, servers)[1]
         self._open.add(self._counts, length_s, usual_ms, self.evidence_s)
-        is_unknown = np.isnan(durations.limit_ms)  # what is usual
+        is_unknown = np.isnan(durations.limit_ms)  # the usual duration has not been learned yet
         tolerated_ms = np.where(is_unknown, 1000.0 * WINDOWS_S[-1], np.maximum(self.slower_by_ms, RESOLUTION_MS))
-        # A drained server has returned with its first requests. Those of clients that stay with it are no evidence.
+        # If a drained server gets requests after a pause, it has just been readmitted. If its requests never stopped,
+        # they come from sticky clients, and are not used as evidence.
         started = self._counts.totals(WINDOWS_S)[1, Count.STARTED]
         is_out = self._is_drained & ((started == 0.0) | (started > counts[Count.STARTED]))
         shares = weights * np.where(self._on_probation | self._is_drained, PART, 1.0) * ~is_out
@@ -260,7 +273,7 @@ class ActivityEvidence:
         self._rejected_s[(self._is_drained | self._on_probation) & self._has_rejected()] = self._at_s
 
     def _arrange(self, activity: Activity, service_of: NDArray[np.int32], group_of: NDArray[np.int32]) -> None:
-        """Follow servers that came, went or changed positions or groups."""
+        """Rearrange all arrays after servers were added, removed, reordered or moved to another group."""
         self._service_of = service_of.astype(np.intp)
         if activity.servers == self.servers and np.array_equal(group_of, self._group_of):
             return
@@ -285,9 +298,10 @@ class ActivityEvidence:
         self._starts.note_refusals(refused * (counts[Count.ENDED] <= counts[Count.ERRORS]))
 
     def _usual_answers(self) -> Floats:
-        """The part of each server's latest answers whose status its best peer gives as often.
+        """Estimate the share of each server's answers that are real work, relative to the best server of its service.
 
-        Rejections whose server is unknown may be those of any that has become quicker.
+        Errors, redirects and rejections are quick, and would distort the mean duration. If the balancer does not say
+        which server has rejected requests, any server that has become quicker may have done so.
         """
         totals, service_of = self._counts.totals(WINDOWS_S[:2]).swapaxes(0, 1), self._service_of
         good = totals[Count.ENDED] - (totals[Count.ERRORS] + totals[Count.REDIRECTED] + totals[Count.REJECTED])
@@ -300,7 +314,7 @@ class ActivityEvidence:
         return np.asarray(np.fmin.reduce(shares, initial=1.0))
 
     def _error_free_shares(self) -> Floats:
-        """The part of each server's answers in the shortest window that were no errors; never 0."""
+        """Return the share of each server's answers in the shortest window that were not errors. It is never 0."""
         ended, errors, answered = self._counts.totals(WINDOWS_S[:1])[0, [Count.ENDED, Count.ERRORS, Count.ANSWERED]]
         return np.asarray(np.minimum((np.maximum(ended - errors, 0.0) + 1.0) / (answered + 1.0), 1.0))
 
@@ -308,14 +322,17 @@ class ActivityEvidence:
         return self._rejected_s > self._at_s - WINDOWS_S[-1]
 
     def _unanswered(self) -> RequestCounts:
-        """Requests that are overdue or were given up; no more than began in time and have not ended."""
+        """Return the signal of requests that are overdue, or that clients gave up.
+
+        Their number is capped at the requests that began over `ANSWER_S` ago and have not ended.
+        """
         began, latest = self._counts.totals(WINDOWS_S, ANSWER_S)[:, Count.STARTED], self._counts.totals(WINDOWS_S)
         bad = np.clip(began - latest[:, Count.ENDED], 0.0, self._open.overdue + latest[:, Count.GIVEN_UP])
         meaning = f"without an answer for over {ANSWER_S:g} s"
         return RequestCounts(UNANSWERED, meaning, ERROR_RATIO, WINDOWS_S, bad, began, ERRORS_WORSE_BY, is_waiting=True)
 
     def _slow_seconds(self) -> RequestCounts:
-        """Seconds in which the mean duration was unusual."""
+        """Return the signal of seconds with an unusually long mean duration."""
         slow, measured, _ = self._slow.totals(WINDOWS_S).swapaxes(0, 1)
         limit_ms = self._durations.limit_ms
         times = ResponseTimes(np.where(np.isnan(limit_ms), np.inf, limit_ms), *self._means_ms(WINDOWS_S[0]))
@@ -323,14 +340,14 @@ class ActivityEvidence:
         return replace(counts, warms_up=True, counted=Counted.TIME, response_times=times)
 
     def _means_ms(self, window_s: float) -> Floats:
-        """float64[2, N], each server's mean duration in this time, and its healthy peers'; NaN if it is unknown."""
+        """Return float64[2, N], the mean duration of each server and of its healthy peers. NaN means unknown."""
         own = self._counts.totals([window_s])[0, [Count.ANSWERED, Count.TOOK_MS]]
         is_peer = ~self._judge.detector.is_proven.any(axis=0) * self._usual.round()
         answered, took_ms = (np.array([row, sum_of_others(row * is_peer, self._judge.group)]) for row in own)
         return np.where((answered >= REQUESTS_MIN) & (took_ms > 0.0), took_ms / np.maximum(answered, 1.0), np.nan)
 
     def _described(self, counts: RequestCounts) -> RequestCounts:
-        """A signal with sentences for its slow servers."""
+        """Add a description of each slow server to the signal "slow". Other signals are returned unchanged."""
         if counts.name != SLOW or (proven := counts.proven) is None:
             return counts
         texts = {}

@@ -1,15 +1,14 @@
 """Compares each server of a fleet with its peers by every signal, and produces the findings for the governor.
 
-The servers of a group do the same work. A server's score is its excess over its peers by the worst signal, and 1 is
-critical. A fleet needs no warm-up: the monitoring system has its history, so the first findings can be trusted.
+The servers of a group are assumed to be interchangeable. For each signal, a server's *excess* says how much worse it is
+than the others. Its score is its largest excess, and it looks bad if that is above 1. The signals already cover windows
+of time, so the very first comparison can be trusted.
 
-Evidence comes only from nodes that are admitted, serving and not held, and that have run for at least the shortest
-window. If a node lacks a signal that its peers have, its other signals can show that it is bad but not that it is
-healthy: a node that hangs answers nothing, and an idle one has nothing in flight. A node without evidence has NaN,
-which is neither healthy nor bad.
+A server is compared only if it is in service, and has been measured for at least the shortest window. Otherwise its
+score is NaN, which is neither healthy nor bad. If a server lacks a signal that its peers have, its other signals can
+show that it is bad, but not that it is healthy. For example, a server that hangs reports no errors.
 
-Assumptions: the nodes of a group are interchangeable. `evidence.py` and `gauges.py` compare them by one signal, and
-`peer_findings.py` describes the result.
+`evidence.py` and `gauges.py` do the comparison for one signal, and `peer_findings.py` describes the result.
 """
 
 import numpy as np
@@ -99,14 +98,15 @@ class PeerComparison:
 
 
 def look_bad(fleet: Fleet, topology: Topology) -> Bools:
-    """bool[N], the nodes that are far worse than their peers by the signals of this fleet."""
+    """Return bool[N], the nodes that are clearly worse than their peers by at least one signal."""
     return _compare_nodes(fleet, topology).excess > 1.0
 
 
 def _has_proven_fault(counts: Counts, by_signal: Floats) -> Bools:
-    """bool[N], the nodes that look bad by some signal, and of which a fault of that kind is known to last.
+    """Return bool[N], the nodes that look bad by a signal and have a proven, lasting fault of the same kind.
 
-    The two may come from different sources: a balancer proves that a server is slow, and its histogram shows it.
+    The signal and the proof may come from different sources. For example, a balancer's counters prove that a server is
+    slow, and the server's own histogram makes it look bad.
     """
     is_proven = np.zeros(len(by_signal), np.bool_)
     for signal in counts.requests:
@@ -121,16 +121,16 @@ def _has_proven_fault(counts: Counts, by_signal: Floats) -> Bools:
 
 
 def _compare_nodes(fleet: Fleet, topology: Topology) -> ComparedNodes:
-    """Compare each node within its group, or within the wider one if it is alone."""
-    able = fleet.servers.active() & (fleet.counts.evidence_s >= coverage.evidence_min_s(fleet))
+    """Compare each node with its group. A node without peers there is compared with the wider group, if any."""
+    eligible = fleet.servers.active() & (fleet.counts.evidence_s >= coverage.evidence_min_s(fleet))
     group, wider = topology.cluster_of.astype(np.intp), fleet.counts.wider
-    in_groups = _compare_groups(fleet, group, able)
+    in_groups = _compare_groups(fleet, group, eligible)
     if wider is None:
         return in_groups
-    alone = able & (np.bincount(group[able], minlength=len(topology.clusters))[group] == 1)
+    alone = eligible & (np.bincount(group[eligible], minlength=len(topology.clusters))[group] == 1)
     if not alone.any():
         return in_groups
-    widely = _compare_groups(fleet, wider.astype(np.intp), able & np.isin(wider, wider[alone]))
+    widely = _compare_groups(fleet, wider.astype(np.intp), eligible & np.isin(wider, wider[alone]))
     pairs = zip(in_groups.comparisons, widely.comparisons, strict=True)
     return ComparedNodes(
         excess=np.where(alone, widely.excess, in_groups.excess),
@@ -140,44 +140,45 @@ def _compare_nodes(fleet: Fleet, topology: Topology) -> ComparedNodes:
     )
 
 
-def _compare_groups(fleet: Fleet, group: Indices, able: Bools) -> ComparedNodes:
-    """Compare the nodes `able` of each group by every signal."""
+def _compare_groups(fleet: Fleet, group: Indices, eligible: Bools) -> ComparedNodes:
+    """Compare the eligible nodes of each group by every signal."""
     counts, has_requests = fleet.counts, coverage.requested(fleet)
-    busy = able & has_requests.any(axis=0) if counts.requests else able
-    comparisons = [_compare_signal(signal, counts, group, able) for signal in counts.requests]
-    comparisons += [compare_gauge(gauge, group, able, busy) for gauge in counts.gauges]
+    busy = eligible & has_requests.any(axis=0) if counts.requests else eligible
+    comparisons = [_compare_signal(signal, counts, group, eligible) for signal in counts.requests]
+    comparisons += [compare_gauge(gauge, group, eligible, busy) for gauge in counts.gauges]
     by_signal = np.array([comparison.excess for comparison in comparisons]).reshape(len(comparisons), len(group))
     excess = np.fmax.reduce(by_signal, axis=0, initial=np.nan)
 
-    # A node that lacks evidence can look bad, but not healthy. One with few requests may lack periods of time.
+    # A node that lacks evidence can look bad, but not healthy. Signals that count seconds are not required,
+    # because a node with few requests may have no value for them.
     lacks_evidence = coverage.starved(fleet)
     has_values = [*has_requests, *(np.isfinite(gauge.value) for gauge in counts.gauges)]
     is_required = [*(signal.counts_requests for signal in counts.requests), *(True for _ in counts.gauges)]
     for signal_excess, has_value, required in zip(by_signal, has_values, is_required, strict=True):
         if required and np.isnan(signal_excess).any():
-            lacks_evidence |= np.isnan(signal_excess) & _has_peer_among(able & has_value, group)
+            lacks_evidence |= np.isnan(signal_excess) & _has_peer_among(eligible & has_value, group)
     excess[lacks_evidence & ~(excess > 1.0)] = np.nan
     by_signal[:, np.isnan(excess)] = np.nan
-    return ComparedNodes(excess, by_signal.T, comparisons, widely=np.zeros_like(able))
+    return ComparedNodes(excess, by_signal.T, comparisons, widely=np.zeros_like(eligible))
 
 
 def _has_peer_among(nodes: Bools, group: Indices) -> Bools:
-    """bool[N], whether another node of each one's group is among these."""
+    """Return bool[N], which is true for each node that has at least one peer in `nodes`."""
     return np.asarray(np.bincount(group, nodes)[group] > nodes)
 
 
-def _compare_signal(signal: RequestCounts, counts: Counts, group: Indices, able: Bools) -> SignalComparison:
+def _compare_signal(signal: RequestCounts, counts: Counts, group: Indices, eligible: Bools) -> SignalComparison:
     """Compare the nodes by one signal. Requests during a warm-up can show that a node is healthy, but not a fault."""
     evidence_s, bad_min = counts.evidence_s, counts.bad_min
     if not signal.warms_up or counts.up_s is None:
-        return compare_counts(signal, group, able, evidence_s, bad_min=bad_min)
+        return compare_counts(signal, group, eligible, evidence_s, bad_min=bad_min)
     warm_s = np.minimum(evidence_s, counts.up_s - counts.warm_up_s)
-    result = compare_counts(signal, group, able, evidence_s, bad_min=bad_min)
+    result = compare_counts(signal, group, eligible, evidence_s, bad_min=bad_min)
     doubted = (warm_s < signal.windows_s[-1]) & (result.excess > NEGLIGIBLE)
     if doubted.any():
-        doubted &= is_younger(counts.up_s, group, able)
+        doubted &= is_younger(counts.up_s, group, eligible)
     if doubted.any():
         evidence_s = np.where(doubted, warm_s, evidence_s)
-        after_warm_up = compare_counts(signal, group, able, evidence_s, bad_min=bad_min)
+        after_warm_up = compare_counts(signal, group, eligible, evidence_s, bad_min=bad_min)
         result = result.replaced(doubted, after_warm_up)
     return result

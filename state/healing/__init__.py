@@ -1,4 +1,4 @@
-"""Defines what the governor knows of healing: its settings, and what it asks of the trials.
+"""Heals a QECS cluster by changing its parameters. This module has the settings, and the interface to the governor.
 
 `gate.py` says whether healing is needed and allowed, `steering.py` chooses the values, and `trials.py` applies and
 judges them. They are loaded only for a plant that has parameters, and so not for a fleet.

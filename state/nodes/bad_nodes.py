@@ -1,11 +1,14 @@
-"""Confirms which nodes and clusters are bad: far worse than their peers for several ticks in a row.
+"""Confirms that a node or cluster is bad once it has been clearly worse than its peers for several ticks in a row.
 
-Ticks whose evidence is suspect as a whole do not count. The counters are volatile: after a restart or SAFE_MODE every
-node is confirmed again. Only the result, a node confirmed as bad or recovered, is a durable event. `node_governance.py`
-decides what is done about it.
+This module only counts ticks. `metrics/` has already scored each node, and `node_governance.py` decides what to do
+about a confirmed one. Behind a load balancer, a node is a server and a cluster is a group of peers.
 
-While all nodes of a QECS cluster drift apart, one that is only out of phase must look bad for much longer: stronger
-coupling gets the first try. While they are out of lock, it is not confirmed at all.
+A tick does not count if the measurements themselves are in doubt. That happens in a *storm*, when most nodes look bad
+at the same time. The counters are kept in memory only, so every node must be confirmed again after a restart or
+SAFE_MODE. The journal records just the results: that a node was confirmed, and that it has recovered.
+
+When all nodes of a QECS cluster drift apart, stronger coupling is a better remedy than isolation. So a node that is
+only out of phase must then look bad for much longer. While the phases of most nodes slip, it is not confirmed at all.
 
 Source: docs/qecs/model.md sections 3 and 5.
 """
@@ -29,9 +32,12 @@ from state.nodes.isolation import IsolationPolicy, lasting_ticks
 from state.nodes.usual_gravity import UsualGravity
 from state.nodes.workload import has_errors
 
-GONE_TICKS = 20  # length of the gravity field's averages
-DRIFT_SPREAD = 1.15  # above it the environment has changed; a detuned cluster leaves the spread of the nodes at 1.0
-PULLED_MAX = 2.0  # times the critical gravity, up to which one bad node may raise its healthy peers
+# A node has recovered after this many ticks without looking bad. Gravity is averaged over the same time.
+GONE_TICKS = 20
+# A wider spread of the nodes means that the environment has changed. One detuned cluster leaves the spread at 1.0.
+DRIFT_SPREAD = 1.15
+# One bad node can raise the gravity of its healthy peers up to this multiple of the critical gravity.
+PULLED_MAX = 2.0
 DRIFT_TICKS = 60  # how long a drift is remembered, because isolating the worst nodes narrows the spread for a while
 DRIFTING_CONFIRM_TICKS = 90  # a trial begins within some 30 ticks of a drift, and takes 50
 
@@ -42,11 +48,11 @@ class BadNodeDetector:
     Attributes:
         nodes, clusters: for how many ticks each has looked bad, calm or clean.
         looking_bad: bool[N], active nodes that look bad in this tick.
-        in_storm: bool[N], nodes with a storm among their peers in this tick.
-        suspect: bool[N], nodes whose evidence does not count in this tick, because it is suspect as a whole.
-        storm: numbers of bad and of assessed nodes if all of them are in a storm, else None.
+        in_storm: bool[N], nodes that are part of a storm in this tick.
+        suspect: bool[N], nodes whose evidence does not count in this tick, because of a storm or doubted sensors.
+        storm: the number of bad nodes and the number of assessed nodes if a storm covers them all, otherwise None.
         assessed_nodes: bool[N], active nodes with trusted evidence in this tick, except those under maintenance.
-        drifting: bool[N], nodes that look bad, but have only been out of phase in a drift of all nodes since they do.
+        drifting: bool[N], nodes that look bad only because they are out of phase while all nodes drift apart.
     """
 
     def __init__(self, policy: IsolationPolicy) -> None:
@@ -77,15 +83,15 @@ class BadNodeDetector:
         drifting: Bools | None = None,
         is_out_of_lock: bool = False,
     ) -> None:
-        """Count the tick's evidence.
+        """Update the counters with the findings of one tick.
 
         Args:
             view: the nodes in this tick; None if the plant shows none.
             maintained: nodes under maintenance, whose evidence does not count.
             now_s: the plant time of the tick.
-            doubted: whether something else makes the whole tick suspect.
-            extra_ticks: extra ticks before a node is confirmed that began to look bad in a suspect tick.
-            drifting: bool[N], nodes that are at most out of phase in a drift of all; None without a drift.
+            doubted: whether the caller distrusts all measurements of this tick.
+            extra_ticks: how much longer a confirmation takes if the node began to look bad in a doubted tick.
+            drifting: bool[N], nodes with no fault other than their phase; None unless all nodes drift apart.
             is_out_of_lock: whether the phases of most nodes slip.
         """
         self._is_out_of_lock = is_out_of_lock
@@ -117,7 +123,7 @@ class BadNodeDetector:
         findings, policy = view.findings, self._policy
         suspect = self.suspect if np.count_nonzero(self.suspect) else None
         clean_below: PerNode = findings.limit(policy.readmit_gravity)
-        if findings.sees_isolated:  # then a node returns by its score, and each has its own usual one
+        if findings.sees_isolated:  # an isolated node is still measured, and returns when its score is as usual
             # The averages of a node that has looked bad need some time to fall back.
             is_healthy = self.assessed_nodes & ~self.suspect & ~self.looking_bad & (self.nodes.calm >= GONE_TICKS)
             self._usual.learn(findings.score, is_healthy)
@@ -141,7 +147,10 @@ class BadNodeDetector:
             self.nodes.restart(np.flatnonzero(view.held))
 
     def _count_clusters(self, view: NodeView, *, doubted: bool) -> None:
-        """In a drift no cluster looks bad: it moves them apart, and is corrected by healing, not isolation."""
+        """Update the counters of the clusters.
+
+        No cluster counts as bad during a drift. A drift moves all clusters apart, and needs healing, not isolation.
+        """
         findings = view.findings
         self._drift_ticks = DRIFT_TICKS if findings.spread >= DRIFT_SPREAD else max(0, self._drift_ticks - 1)
         self.clusters.update(
@@ -153,11 +162,14 @@ class BadNodeDetector:
         )
 
     def await_queues(self, ticks: Floats) -> None:
-        """In this tick, confirm no node that has looked bad for fewer ticks than a busy period lasts; float64[N]."""
+        """Delay the confirmation of nodes that may only have a temporary queue. This applies to the current tick.
+
+        `ticks` is float64[N], and says how long such a queue can last at each node.
+        """
         self._may_be_queued = self.nodes.bad < ticks
 
     def maybe_queued(self) -> NDArray[np.bool_]:
-        """bool[N], nodes that would be confirmed, unless a queue by chance might explain their fault."""
+        """Return bool[N], the nodes that are unconfirmed only because a temporary queue could explain their fault."""
         return np.asarray(self.nodes.confirmed(self._policy.confirm_ticks) & self._may_be_queued)
 
     @property
@@ -166,11 +178,11 @@ class BadNodeDetector:
         return int(np.count_nonzero(self.assessed_nodes))
 
     def confirmed(self) -> NDArray[np.bool_]:
-        """bool[N], nodes that have looked bad for long enough, isolated ones among them."""
+        """Return bool[N], the nodes that have looked bad for long enough. This includes isolated nodes."""
         return self.nodes.confirmed(self._policy.confirm_ticks) & ~self._may_be_queued & ~self.awaiting_healing()
 
     def finding(self, index: int) -> Finding:
-        """The finding of the node at this index in the latest tick; a suspect one is bad once it is confirmed."""
+        """Return the latest finding about the node at this index, with the verdict BAD if it is confirmed."""
         if self._findings is None:
             return Finding(verdict=Verdict.NO_DATA)
         finding = self._findings.finding(index, self._policy.gravity_critical)
@@ -184,15 +196,15 @@ class BadNodeDetector:
         )
 
     def awaiting_healing(self) -> NDArray[np.bool_]:
-        """bool[N], drifting nodes that are not confirmed yet, since a trial of the couplings may bring them back."""
+        """Return bool[N], the drifting nodes that stay unconfirmed because stronger couplings may bring them back."""
         return np.asarray(self.drifting & (self._is_out_of_lock | (self.nodes.bad < DRIFTING_CONFIRM_TICKS)))
 
     def clean_below(self, index: int) -> float:
-        """The score that users see, below which the node at this index counts as clean."""
+        """Return the score below which the node at this index counts as healthy, on the scale that users see."""
         return float(self._usual.clean_below()[index])
 
     def confirmed_clusters(self) -> NDArray[np.intp]:
-        """Indices of the clusters that have looked bad for long enough."""
+        """Return the indices of the clusters that have looked bad for long enough."""
         return self.clusters.confirmed(self._policy.confirm_ticks).nonzero()[0]
 
     def record(self, draft: Draft, view: NodeView, tick_s: float) -> None:
@@ -236,12 +248,12 @@ class BadNodeDetector:
         self.nodes.restart(np.array([index]))
 
     def confirm_again(self, view: NodeView, cluster: int, keep_above: float) -> None:
-        """Reset the counters of a cluster's nodes, except those above the setting `keep_above`."""
+        """Reset the counters of a cluster's nodes. A node with a gravity above `keep_above` keeps its counters."""
         resettable = ~view.findings.above(keep_above)
         self.nodes.restart(np.flatnonzero(resettable & (view.topology.cluster_of == cluster)))
 
     def _note_beginnings(self, now_s: float) -> None:
-        """Note since when each node has looked bad; a tick without evidence is no break."""
+        """Remember when each node began to look bad. A tick without evidence does not reset that time."""
         nodes, since_s = self._topology.nodes, self._bad_since_s
         looks_bad = (self.looking_bad | self.nodes.bad.astype(np.bool_)).nonzero()[0].tolist()
         self._bad_since_s = {nodes[index]: since_s.get(nodes[index], now_s) for index in looks_bad}
@@ -276,7 +288,10 @@ class BadNodeDetector:
 
 
 def _clusters_trusted(view: NodeView) -> NDArray[np.bool_]:
-    """bool[M]: clusters that the tick judges; by default those with trusted evidence of half of their active nodes."""
+    """Return bool[M], the clusters that can be judged in this tick.
+
+    Unless the findings list them, a cluster needs trusted evidence from at least half of its active nodes.
+    """
     if (judged := view.findings.judged_clusters()) is not None:
         return judged
     topology = view.topology

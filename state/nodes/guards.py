@@ -2,9 +2,11 @@
 
     candidate -> Guard, row by row -> an action, or the first refusal -> ServerStatus -> terminal, API, metrics
 
-Every candidate passes the whole table, whatever its origin, unless a row exempts that origin. A new guard is a row of
-`Guard` with its check, and a text under `[reasons]` in `texts.toml`. Checks are pure functions. Their docstrings say
-when the guard refuses, and make up the table in docs/reference/guards.md.
+A *candidate* is an action that IACE is about to take on a server. Its *origin* says what asked for it, such as IACE's
+own policy or an operator. Every guard checks every candidate, unless the guard's row exempts that origin.
+
+To add a guard, add a row with its check to `Guard`, and a text to `[reasons]` in `texts.toml`. Checks are pure
+functions. The docstring of a check says when the guard refuses, and is copied into docs/reference/guards.md.
 """
 
 from collections.abc import Callable, Collection, Iterator
@@ -30,27 +32,27 @@ from state.nodes.objection import Figures, Objection
 from state.nodes.repair import checks as repair_checks
 from state.nodes.repair.candidate import RepairCandidate
 
-MINUTE_MIN = 10  # isolations in all services together that are always allowed within a minute
+MINUTE_MIN = 10  # the guard `minute_rate` always allows this many isolations a minute, across all services
 
 
 class Kind(StrEnum):
-    """What follows from a guard's refusal to isolate a bad server."""
+    """What happens to a bad server when a guard refuses to isolate it."""
 
-    TEMPORARY = "temporary"  # the server waits
-    WATCHING = "watching"  # it is reported as one that would be isolated
-    SAFETY = "safety"  # it is journaled and reported as blocked, and `iace run` ends with exit code 51
-    LIMIT = "limit"  # it gets a lower weight instead of a drain; where that is impossible, as for SAFETY
+    TEMPORARY = "temporary"  # IACE waits, and checks again in the next tick
+    WATCHING = "watching"  # IACE reports that it would have isolated the server
+    SAFETY = "safety"  # IACE records and reports the server as blocked, and `iace run` ends with exit code 51
+    LIMIT = "limit"  # IACE lowers the server's weight instead, or reports it as blocked if it cannot
 
 
 @dataclass(frozen=True, slots=True)
 class Conditions:
-    """The controller as a whole, for the guards that forbid all new actions.
+    """The state of the whole controller, which is the input of the guards that forbid all new actions.
 
     Attributes:
         state: the durable state.
-        assessment: that of the latest tick; None while the governed system is not connected.
+        assessment: the result of the latest tick; None while the governed system is not connected.
         is_governing: whether the phase is one in which bad servers are isolated.
-        in_storm: whether all servers are in a storm.
+        in_storm: whether so many servers of every group look bad that a shared cause is likely.
         is_stale: whether the latest tick is too old for decisions.
         is_closing: whether a run is about to end.
         can_isolate: whether the governed system supports isolations.
@@ -72,13 +74,13 @@ class Row:
     """One guard. Most have a single check.
 
     Attributes:
-        name: as in the API, metrics, the journal and `texts.toml`; it never changes.
+        name: identifies the guard in the API, metrics, the journal and `texts.toml`. It must never change.
         isolation: checks a drain or a lower weight.
         budget: checks how many servers are left after a drain.
         readmission: checks a return.
         repair: checks a repair, at its start and again before each of its programs.
         all_actions: checks the controller as a whole; it forbids isolations, returns, repairs and parameter trials.
-        kind: what follows from its refusal.
+        kind: what happens to the server if the guard refuses.
         exempt, because: the origins of isolations and repairs that it does not apply to, and why.
         note: a further sentence for the documentation.
     """
@@ -100,7 +102,7 @@ class Row:
 
 
 def _is_not_bad(candidate: Candidate) -> Objection:
-    """An isolation is approved, and the server is already out of service or does not look bad now."""
+    """An operator approves an isolation, but the server is already out of service or no longer looks bad."""
     if candidate.origin is not Origin.APPROVAL:
         return None
     evidence, index = candidate.situation.evidence, candidate.index
@@ -157,7 +159,11 @@ def _did_not_help(candidate: Candidate) -> Objection:
 
 
 def _may_stand_in_for(candidate: Candidate, node: NodeId) -> bool:
-    """Whether the server's latest requests may be those of a peer whose isolation did not help."""
+    """Return whether the server may look bad only because it got the requests of the peer `node`.
+
+    Isolating that peer did not help. Its bad requests reach other servers while it is out, and remain in their
+    measurements for a while after it has returned.
+    """
     earlier, evidence = candidate.state.left_in[node], candidate.situation.evidence
     if earlier.cluster != candidate.view.topology.clusters[candidate.group]:
         return False
@@ -204,7 +210,7 @@ def _has_silent_peers(candidate: Candidate) -> Objection:
 
 
 def _follows_peer(candidate: Candidate) -> Objection:
-    """A peer is being isolated, and the server must be confirmed again unless it has twice the critical score."""
+    """A peer is being isolated, so IACE first measures this server again, unless it has twice the critical score."""
     limit = PULLED_MAX * candidate.policy.gravity_critical
     return candidate.follows_peer and candidate.score <= limit and Figures(candidate.score, limit)
 
@@ -255,7 +261,7 @@ def _exceeds_group_budget(removal: Removal) -> Objection:
 
 
 def _exceeds_service_budget(removal: Removal) -> Objection:
-    """More than 30 % of a service would be drained; one of three servers may be."""
+    """More than 30 % of a service would be drained. A service of three servers may still lose one."""
     limit, size = removal.policy.fraction_max, removal.service_size
     return removal.service_out > limit * size + ROUNDING and Figures(removal.service_out / max(size, 1), limit, size)
 
@@ -279,7 +285,7 @@ def _has_too_few_to_compare(removal: Removal) -> Objection:
 
 
 def _exceeds_rate(removal: Removal) -> Objection:
-    """There would be more than 5 isolations a minute, in bursts of 5; for large fleets a quarter of the servers."""
+    """IACE would isolate more than 5 servers at once or per minute. Large fleets allow a quarter of the servers."""
     return removal.tokens < 1 - ROUNDING and Figures(removal.tokens, 1.0)
 
 
@@ -308,7 +314,7 @@ def _has_too_few_requests(candidate: ReturnCandidate) -> Objection:
 
 
 def _is_in_shifted_zone(candidate: ReturnCandidate) -> Objection:
-    """Requests are moved away from the server's zone, which is still bad."""
+    """IACE has moved requests away from the server's zone, and that zone is still bad."""
     return candidate.recovery is not None and candidate.record.zone is not None
 
 
@@ -319,7 +325,7 @@ def _is_still_bad(candidate: ReturnCandidate) -> Objection:
 
 
 def _is_backing_off(candidate: ReturnCandidate) -> Objection:
-    """The server's back-off is not over."""
+    """The server has not been out for its minimum time, which grows with each recent isolation."""
     isolated_s = candidate.now_s - candidate.record.isolated_s
     is_early = candidate.isolated_min_s > 0.0 and isolated_s < candidate.isolated_min_s
     return is_early and Figures(isolated_s, candidate.isolated_min_s)
@@ -358,7 +364,7 @@ def _is_in_storm(conditions: Conditions) -> bool:
 
 
 def _doubts_sensors(conditions: Conditions) -> bool:
-    """The phase sensors of a QECS cluster contradict its work."""
+    """Transactions in a QECS cluster succeed although the reported phases rule that out, so sensors may be faulty."""
     return conditions.assessment is not None and conditions.assessment.sensors_doubted
 
 
@@ -423,7 +429,7 @@ class Guard(StrEnum):
     BUDGET_FRACTION = Row("budget_fraction", budget=_exceeds_service_budget, kind=Kind.LIMIT)
     BUDGET_ABSOLUTE = Row("budget_absolute", budget=_exceeds_absolute_budget, kind=Kind.LIMIT)
     QUORUM = Row("quorum", budget=_breaks_quorum, kind=Kind.LIMIT)
-    # After the budgets, because every isolation also removes evidence: of five servers, four are left to compare.
+    # Each isolation also leaves one server fewer to compare. The budgets come first, since they are the real reason.
     EVIDENCE_NODES = Row("evidence_nodes", budget=_has_too_few_to_compare, kind=Kind.SAFETY)
     RATE = Row("rate_limit", budget=_exceeds_rate)
     LOAD_UNKNOWN = Row("load_unknown", _is_load_unknown, kind=Kind.SAFETY)
@@ -438,14 +444,14 @@ class Guard(StrEnum):
     EVIDENCE_TICKS = Row(
         "evidence_ticks",
         readmission=_has_too_few_requests,
-        note="Nor is a server confirmed without a measurement in this interval.",
+        note="IACE also confirms no fault of a server that was not measured in the current tick.",
     )
     ZONE_SHIFT = Row("zone_shift", readmission=_is_in_shifted_zone)
     STILL_BAD = Row("still_bad", readmission=_is_still_bad)
     BACKOFF = Row("backoff", readmission=_is_backing_off)
 
-    # The controller, and the mode of the service. They follow the limits, so that a dry run reports these.
-    PAUSED = Row("paused", all_actions=_is_paused, note="The pause of one service stops the policy there.")
+    # The controller, and the mode of the service. These come after the limits, so that a dry run reports a limit too.
+    PAUSED = Row("paused", all_actions=_is_paused, note="Pausing one service stops automatic actions there.")
     STATE = Row("state", all_actions=_is_in_other_state)
     STORM = Row("storm", all_actions=_is_in_storm, note="This applies to each group of servers.")
     SENSORS = Row("sensors_doubted", all_actions=_doubts_sensors)
@@ -519,7 +525,7 @@ class Guard(StrEnum):
         "repair_approval", repair=repair_checks.repair_needs_approval, exempt=_BY_A_PERSON, because=_DECIDED
     )
 
-    # The detector applies this one, and proposes no candidate meanwhile.
+    # This guard has no check here. `BadNodeDetector` applies it by not confirming the node.
     DRIFT = Row(
         "common_drift",
         note="A QECS node is only out of phase while [all nodes drift apart](qecs/model.md#3-the-gravity-field), and "
@@ -530,7 +536,7 @@ class Guard(StrEnum):
 
 # Where one of these forbids a drain, the server may get a lower weight.
 LIMIT_GUARDS = frozenset(guard for guard in Guard if guard.row.kind is Kind.LIMIT)
-# These count servers, so a worse one can take the place of a better one.
+# These limit the number of drained servers, so IACE can readmit one server to make room for a worse one.
 BUDGET_GUARDS = frozenset(guard for guard in LIMIT_GUARDS if guard.row.budget is not None)
 # These are not temporary: a bad server that one of them keeps in service is reported as blocked.
 SAFETY_GUARDS = LIMIT_GUARDS | {guard for guard in Guard if guard.row.kind is Kind.SAFETY}
@@ -545,12 +551,12 @@ _OF_ALL_ACTIONS = tuple((guard, row.all_actions) for guard, row in _TABLE if row
 
 
 def stopping_guards(conditions: Conditions) -> tuple[Guard, ...]:
-    """Every guard that forbids all new actions."""
+    """Return the guards that currently forbid all new actions."""
     return tuple(guard for guard, check in _OF_ALL_ACTIONS if check(conditions))
 
 
 def refusals(candidate: Candidate, *, ignoring: Collection[Guard] = ()) -> Iterator[Refusal]:
-    """The refusals of an isolation, in the order of the table; each guard is checked only when it is reached."""
+    """Yield the refusals of an isolation in the order of the table. Guards are checked lazily."""
     removal = candidate.removal()
     for guard, row in _TABLE:
         if candidate.origin in row.exempt or guard in ignoring:
@@ -565,12 +571,15 @@ def refusals(candidate: Candidate, *, ignoring: Collection[Guard] = ()) -> Itera
 
 
 def forbid(candidate: Candidate, *, ignoring: Collection[Guard] = ()) -> Refusal | None:
-    """The first refusal of an isolation; None if it may start."""
+    """Return the first refusal of an isolation, or None if it may start."""
     return next(refusals(candidate, ignoring=ignoring), None)
 
 
 def refusal_by(guard: Guard, candidate: Candidate, objection: Objection = None) -> Refusal:
-    """A guard's refusal of an isolation; without figures it has the server's score and the critical one."""
+    """Build a guard's refusal of an isolation.
+
+    If the check gave no figures, the refusal carries the server's score and the critical score.
+    """
     server, now_s = candidate.server, candidate.now_s
     if guard in WATCHING_GUARDS and candidate.reduction is not None:
         return Refusal("reduce", guard, server, candidate.reduction.weight_share, 1.0, now_s)
@@ -580,7 +589,10 @@ def refusal_by(guard: Guard, candidate: Candidate, objection: Objection = None) 
 
 
 def forbid_return(candidate: ReturnCandidate) -> Refusal | None:
-    """The first refusal of a return; None if it may start. Without figures it has the time that the server is clean."""
+    """Return the first refusal of a readmission, or None if it may start.
+
+    If the check gave no figures, the refusal says how long the server has been healthy, and how long it has to be.
+    """
     for guard, row in _OF_RETURNS:
         objection = guard == candidate.stopped_by or (row.readmission is not None and row.readmission(candidate))
         if objection:
@@ -590,7 +602,7 @@ def forbid_return(candidate: ReturnCandidate) -> Refusal | None:
 
 
 def forbid_repair(candidate: RepairCandidate) -> Refusal | None:
-    """The first refusal of a repair; None if it may start, or go on."""
+    """Return the first refusal of a repair, or None if it may start or continue."""
     for guard, row in _OF_REPAIRS:
         if candidate.origin in row.exempt:
             continue
@@ -601,13 +613,13 @@ def forbid_repair(candidate: RepairCandidate) -> Refusal | None:
 
 
 def forbid_isolation(policy: IsolationPolicy, budget: BudgetState, node: int) -> Refusal | None:
-    """The first budget that forbids draining the node at this index; None if there is room for it."""
+    """Return the refusal of the first budget that forbids draining the node at this index, or None."""
     removal = budget.removal(policy, int(budget.topology.cluster_of[node]), count=1)
     return _forbid_removal(removal, budget.topology.nodes[node], budget.at_s)
 
 
 def forbid_cluster(policy: IsolationPolicy, budget: BudgetState, cluster: int) -> Refusal | None:
-    """The first budget that forbids draining all remaining nodes of a cluster; None if there is room for them."""
+    """Return the refusal of the first budget that forbids draining all remaining nodes of a cluster, or None."""
     size, out = budget.count(cluster)
     removal = budget.removal(policy, cluster, count=size - out)
     return _forbid_removal(removal, budget.topology.clusters[cluster], budget.at_s)
@@ -630,9 +642,9 @@ class AllowedActions:
     """The actions that the controller's state allows in this tick.
 
     Attributes:
-        armed: bad nodes are confirmed and journaled.
+        armed: whether bad nodes are confirmed and recorded in the journal.
         forbidden_by: the guard that forbids every new action on nodes, or None.
-        static: isolated nodes stay isolated; their time limits are renewed regardless of the evidence.
+        static: whether isolated nodes must stay isolated. Their time limits are renewed regardless of the evidence.
         suspected_by: the guard that distrusts all evidence of this tick, or None.
         renewals_forbidden_by: the guard that forbids every action, even renewals, or None.
         overruled: guards that forbid the action to the policy, but not to the operator who requests it.

@@ -1,4 +1,8 @@
-"""Starts isolations and restorations that the guards have allowed: records the intent, and adds the action."""
+"""Starts the isolations and readmissions that the guards have allowed.
+
+Nothing here talks to a balancer. An *intent* event and its action are added to the tick's draft. The loop writes the
+event to the journal before it carries out the action, so a restarted controller knows what may have been done.
+"""
 
 import math
 
@@ -11,11 +15,14 @@ from state.nodes import isolation, reduction
 from state.nodes.benefit import BenefitWatch
 from state.nodes.candidate import Candidate, Origin
 
-APPROVAL_MAX_S = 3600.0  # after which a request for approval expires; it is made again while the fault lasts
+APPROVAL_MAX_S = 3600.0  # a request for approval expires after this time, and is made again if the fault lasts
 
 
 def isolate(candidate: Candidate, benefit: BenefitWatch) -> None:
-    """Start a drain or a lower weight; `benefit` judges later whether it has helped."""
+    """Start draining a server, or lowering its weight. `benefit` judges later whether that has helped.
+
+    An isolation that IACE decides on usually counts as an *offence*, and each offence keeps the server out for longer.
+    """
     situation, view, index, node = candidate.situation, candidate.view, candidate.index, candidate.server
     draft, order, planned = situation.draft, candidate.order, candidate.reduction
     is_next_step = candidate.origin is Origin.NEXT_STEP  # all steps together are one isolation
@@ -79,7 +86,7 @@ def request_approval(candidate: Candidate) -> None:
 
 
 def restore(draft: Draft, node: str, reason: str, actor: Actor = POLICY, **facts: object) -> None:
-    """Start the restoration of a node; `facts` are journaled: see `BenefitWatch.share` and `EarlyReturn`."""
+    """Start readmitting a node. `facts` become fields of the event; see `BenefitWatch.share` and `EarlyReturn`."""
     key = f"restore-{draft.state.actions + 1}"
     facts |= draft.state.nodes[node].reduction
     draft.record(EventKind.RESTORATION_INTENDED, key=key, node=node, reason=reason, by=actor, **facts)
@@ -87,14 +94,18 @@ def restore(draft: Draft, node: str, reason: str, actor: Actor = POLICY, **facts
 
 
 def _window_s(candidate: Candidate) -> float:
-    """The longest window of the evidence against a node."""
+    """Return how many seconds back the evidence against the node can reach."""
     parts = candidate.view.findings.parts(candidate.index)
     worst = reduction.Fault(max(parts, key=parts.__getitem__, default=""), 0.0)
     return max(reduction.window_s(candidate.view, worst), WINDOW_SCRAPES[-1] * candidate.situation.evidence.tick_s)
 
 
 def _figures_to_judge(candidate: Candidate, benefit: BenefitWatch) -> dict[str, object]:
-    """What is journaled to judge an isolation by the policy; a next step keeps the figures of the first one."""
+    """Return the figures that the journal needs to judge later whether the isolation has helped.
+
+    A further step of a gradual drain keeps the figures of the first step. An isolation by an operator or for a repair
+    is not judged, and has none.
+    """
     if candidate.origin is Origin.NEXT_STEP:
         first = candidate.state.nodes[candidate.server]
         shares = known(share_before=first.share_before, share_without=first.share_without)
@@ -106,6 +117,6 @@ def _figures_to_judge(candidate: Candidate, benefit: BenefitWatch) -> dict[str, 
 
 
 def _fault_text(candidate: Candidate) -> str | None:
-    """What is wrong with a node; one that serves alone is judged as its group."""
+    """Describe the node's fault. The only active server before a backup has no peers, so its group is described."""
     findings = candidate.view.findings
     return findings.cluster_reason(candidate.group) if candidate.has_backup else findings.reason(candidate.index)

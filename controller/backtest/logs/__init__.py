@@ -1,1 +1,1 @@
-"""Backtests on access logs: `reading.py` passes over a log once, and `document.py` says what it shows."""
+"""Runs backtests on access logs. `reading.py` reads a log in one pass, and `document.py` builds the result."""

@@ -1,1 +1,1 @@
-"""Compares IACE with the rules of other products, for `--against`; `comparison.py` is the entry."""
+"""Compares IACE with the rules of other products, for `iace backtest --against`. Start with `comparison.py`."""

@@ -1,1 +1,1 @@
-"""Adapts QECS clusters, in this process or behind HTTP."""
+"""Lets the control loop observe and change a QECS cluster, which runs in this process or is reached over HTTP."""

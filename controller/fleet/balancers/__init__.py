@@ -1,1 +1,1 @@
-"""Load balancers and other ways to take a server out of service: a module for each kind."""
+"""Drains and readmits servers. Each kind of load balancer has a module or folder here, which implements `kind.py`."""

@@ -1,10 +1,12 @@
 """Decides who owns a drain, and what to change at a balancer. It has no clock and no I/O.
 
-A drain is IACE's if it has IACE's mark. Every other drain is an operator's, and is never changed.
+IACE stores a *mark* at the balancer with each of its drains. A drain without a mark belongs to an operator, and IACE
+never changes it.
 
-A server gets a share of its usual requests by weights: as a *reduction* if it is bad, or as a *trial* when it returns.
-A weight of 1 cannot be lowered, so all weights of the backend may be multiplied first. A note beside each changed
-weight has the original. A weight that differs from its note is an operator's: it stays, and the others are restored.
+IACE lowers a server's weight in two cases: as a *reduction* while the server is bad, and during its *probation* after a
+drain. A weight of 1 cannot be lowered, so IACE may first multiply all weights of the backend. For each weight that it
+changes, it stores a *note* with the original and the new value. If a weight no longer matches its note, an operator has
+changed it. IACE then keeps that weight, and restores the others.
 """
 
 import math
@@ -15,17 +17,19 @@ from typing import NamedTuple, overload
 
 from controller.fleet.balancers.kind import Mark, Weight, WeightNote, WeightTable
 
-ROUNDING_MAX = 0.02  # share of a server's usual requests that rounding may take away; else all weights are multiplied
-PROBATION = "probation"  # the key in the mark of a trial
-PROBATION_S = 900.0  # its time limit, which a running controller renews
+# If rounding would take more than this share of a server's usual requests away, all weights are multiplied.
+ROUNDING_MAX = 0.02
+PROBATION = "probation"  # the key in the mark of a server on probation
+PROBATION_S = 900.0  # the time limit of that mark, which a running controller renews
 
-Shares = Mapping[str, tuple[float, Mark]]  # of their usual requests, for servers with a lower weight, and the marks
+# Maps each server with a lower weight to the share of its usual requests that it gets, and to its mark.
+Shares = Mapping[str, tuple[float, Mark]]
 
 
 class ServerState(NamedTuple):
     """What a driver has read about the drain of a server."""
 
-    is_out: bool  # a setting at the balancer keeps new requests away; a failed health check is none
+    is_out: bool  # a setting at the balancer keeps new requests away; a failed health check does not count
     is_marked: bool  # it has IACE's mark, or looks like IACE's drain without one, and nothing else keeps it out
 
     @property
@@ -51,7 +55,7 @@ class Goal(Enum):
 
 
 class Lower(NamedTuple):
-    """A server should get `share` of its usual requests; if it `returns`, from the end of its drain."""
+    """A server should get `share` of its usual requests. `returns` means that its drain ends at the same time."""
 
     node: str
     share: float
@@ -78,7 +82,7 @@ class Step(Enum):
     DRAIN = auto()
     RENEW_MARK = auto()
     RESTORE = auto()
-    REMOVE_MARK = auto()  # of a server that an operator has readmitted
+    REMOVE_MARK = auto()  # an operator has readmitted the server, and only the mark is left
 
 
 class Refusal(Enum):
@@ -98,9 +102,11 @@ def plan(actual: WeightTable, wanted: End | Keep) -> dict[str, Weight]: ...
 def plan(
     actual: ServerState | WeightTable, wanted: Goal | Lower | End | Keep, *, is_ours: bool = False
 ) -> Step | dict[str, Weight] | Refusal:
-    """The step that changes a drain, or the weights to write in their order, or why nothing may be changed.
+    """Return what a driver has to write to get from the actual state to the wanted one, or a `Refusal`.
 
-    `is_ours` says that the caller's journal lists the server. A restoration needs no journal, as `iace release` shows.
+    For a drain, the result is one step. For weights, it has the new weights in the order in which to write them.
+    `is_ours` says that the caller's journal lists the server. A readmission needs only the mark, because
+    `iace release` must work without a journal.
     """
     match actual, wanted:
         case ServerState() as state, Goal() as goal:
@@ -115,24 +121,24 @@ def plan(
 
 
 def shares_in(table: WeightTable) -> Shares:
-    """The servers of a table that are reduced or on trial."""
+    """Return the share and mark of each server whose weight IACE has lowered."""
     notes = {node: weight.note for node, weight in table.weights.items() if weight.note}
     return {node: (note.share, note.mark) for node, note in notes.items() if note.mark}
 
 
-def trials_in(shares: Shares) -> Shares:
-    """The shares that belong to trials."""
+def probations_in(shares: Shares) -> Shares:
+    """Return the shares of the servers that are on probation."""
     return {node: (share, mark) for node, (share, mark) in shares.items() if mark.key == PROBATION}
 
 
 def is_reweighted(table: WeightTable) -> bool:
-    """Whether an operator has changed a weight that IACE has set for a reduction or a trial."""
+    """Return whether an operator has changed a weight that IACE has set for a reduction or a probation."""
     is_changed = any(weight.note and weight.note.weight != weight.value for weight in table.weights.values())
     return is_changed and bool(shares_in(table))
 
 
 def planned_weights(table: WeightTable, shares: Mapping[str, float]) -> dict[str, int]:
-    """The weights by which servers get these shares of their usual requests, while the others keep their ratios."""
+    """Return weights that give these servers their shares, and keep the ratios between the other servers."""
     usual = {node: weight.original for node, weight in table.weights.items()}
     shares = {node: share for node, share in shares.items() if usual[node]}
     serving = {node: usual[node] for node, weight in table.weights.items() if weight.serves or node in shares}
@@ -180,19 +186,20 @@ def _lowered(table: WeightTable, wanted: Lower) -> dict[str, Weight] | Refusal:
 def _kept(table: WeightTable, shares: Shares) -> dict[str, Weight]:
     present = shares_in(table)
     # The governor must see an operator's change before the note of a reduction is deleted.
-    if is_reweighted(table) and shares != trials_in(shares):
+    if is_reweighted(table) and shares != probations_in(shares):
         return {}
-    # Unless weights are multiplied, which new servers need too, they stay whatever an operator does with others.
+    # Weights that were only lowered stay as they are, even if an operator changes other servers. Multiplied weights
+    # are planned again, because a server that has joined the backend needs the same factor.
     is_lowered = all(
         weight.is_stored and weight.value < weight.original for weight in table.weights.values() if weight.note
     )
-    if is_lowered and shares and shares.keys() == present.keys() and trials_in(shares) == trials_in(present):
+    if is_lowered and shares and shares.keys() == present.keys() and probations_in(shares) == probations_in(present):
         return {}
     return _changes(table, shares)
 
 
 def _changes(table: WeightTable, shares: Shares) -> dict[str, Weight]:
-    """The weights that must be written for these shares."""
+    """Return the weights that must be written to reach these shares."""
     if is_reweighted(table):
         shares = {}
     changes = {}
@@ -203,6 +210,7 @@ def _changes(table: WeightTable, shares: Shares) -> dict[str, Weight]:
         is_same = value == weight.value and (note and note.text) == (weight.note and weight.note.text)
         if not is_same or not weight.is_stored:
             changes[node] = replace(weight, value=value, note=note)
-    # A controller may end between two changes. A mark shows that others belong to it, so it comes first and goes last.
+    # The controller may crash between two writes, and only a mark tells its successor why the other weights were
+    # changed. So a mark is written first, and removed last.
     present = shares_in(table)
     return dict(sorted(changes.items(), key=lambda item: (item[0] not in shares, item[0] in present)))

@@ -27,8 +27,8 @@ from controller.fleet.balancers.plan import (
     Refusal,
     is_reweighted,
     plan,
+    probations_in,
     shares_in,
-    trials_in,
 )
 from metrics.errors import PlantError, PlantRefusedError
 from metrics.fleet.service_totals import DEVIATIONS
@@ -65,7 +65,7 @@ class Reductions:
 
     def on_probation(self) -> dict[str, float]:
         """The share of its requests of each server that was on trial at the latest `shown`."""
-        return {node: share for table in self._tables for node, (share, _) in trials_in(shares_in(table)).items()}
+        return {node: share for table in self._tables for node, (share, _) in probations_in(shares_in(table)).items()}
 
     def put_on_probation(self, node: str, share: float, timeout_s: float) -> None:
         """Give a server on trial `share` of its usual requests, which is no isolation. `keep` ends that."""
@@ -137,7 +137,7 @@ class Reductions:
             if nodes := {node for table, changes in due if changes for node in table.weights}:
                 tables = self._read(nodes, timeout_s)  # the first reading may be a tick old
                 for table in filter(is_reweighted, tables):
-                    self._interrupted_trials.update(trials_in(shares_in(table)))
+                    self._interrupted_trials.update(probations_in(shares_in(table)))
                 for table, changes in self._due(tables, ours, renew=renew):
                     _write(table, changes, deadline)
 
@@ -147,7 +147,7 @@ class Reductions:
         """Each table with the changes that give it the latest shares of `ours` that any balancer has."""
         everywhere = [item for table in tables for item in shares_in(table).items() if item[0] in ours]
         shares = dict(sorted(everywhere, key=lambda item: item[1][1].until_s or 0.0))
-        for node, (share, mark) in trials_in(shares).items():
+        for node, (share, mark) in probations_in(shares).items():
             if node in self._interrupted_trials:
                 del shares[node]
             elif renew and (mark.until_s or 0.0) < time.time() + PROBATION_S / 2:

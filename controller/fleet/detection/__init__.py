@@ -1,5 +1,5 @@
-"""The part of the detector that asks sources for more: for routes, and for the past.
+"""Feeds the measurements of each source to the detector, and adds its verdicts to the observations.
 
-It wraps the sources, and adds to their counts what only time can show: proven faults, and excuses. The comparison of a
-single tick is pure, and in `metrics/fleet/`.
+A verdict says that a server's fault is proven, or why a difference is tolerated. If the detector needs more data, such
+as a server's routes or its history, this package fetches it. The statistics do no I/O, and are in `metrics/fleet/`.
 """

@@ -1,4 +1,7 @@
-"""Follows a source that counts each second, such as a balancer: reads it, and keeps its past."""
+"""Reads a balancer's counters every second, and turns each reading into an observation of the fleet.
+
+The readings are also stored, so that a restarted controller knows what is usual for each server.
+"""
 
 import logging
 import math
@@ -42,7 +45,7 @@ _log = logging.getLogger(f"iace.{__name__}")
 INTERVAL_S = 1.0
 KEPT_MIN = 10  # seconds; shorter histories, such as those of read-only commands, are not stored
 FLUSH_S = 60.0  # interval of writes; a killed process loses at most this much
-WARM_UPS_S = 86_400.0  # how far back it searches for starts
+WARM_UPS_S = 86_400.0  # how far back to search for starts of servers, to learn how long they take to warm up
 
 
 class BalancerEvidence(EvidenceSource):
@@ -55,7 +58,7 @@ class BalancerEvidence(EvidenceSource):
         services: has the limits of each service.
         store: stores the counts; None to store nothing.
         now_s: the clock, time of day in s; the default ignores clock changes.
-        judges: False if the counts are those of a log, which is judged by itself. Their past is judged all the same.
+        judges: False if the counts come from an access log that has its own detector. `past` always judges them.
     """
 
     past_interval_s = INTERVAL_S
@@ -161,7 +164,7 @@ class BalancerEvidence(EvidenceSource):
         return ActivityEvidence(self._counters.took_error_ms, judges=self._judges)
 
     def _read(self, servers: Sequence[str], at_s: float, ends_s: float) -> Activity:
-        """Read the counters. For a source that only sees requests end, each of them has started in the same second."""
+        """Read the counters. If the source sees only completed requests, assume that they began in the same second."""
         activity = self._counters.read(servers, at_s, ends_s)
         if self._counters.counts_open_requests:
             return activity
@@ -244,7 +247,10 @@ class BalancerEvidence(EvidenceSource):
 
 
 def slower_by_ms(services: Services, topology: Topology) -> PerNode:
-    """What each node's service tolerates above its median duration, if its signal `slow` has no selector."""
+    """Return by how many milliseconds each node may exceed the median duration of its service.
+
+    The value comes from the service's signal `slow`, if that signal has no Prometheus selector.
+    """
     return services.limits(topology, lambda service: services.settings(service).slower_by_ms)
 
 
@@ -253,11 +259,11 @@ def _names(members: Sequence[Member]) -> tuple[str, ...]:
 
 
 def _until(ends_s: float, activities: Iterable[Activity]) -> Iterator[Activity]:
-    """The activities that can be read by `ends_s` of `time.monotonic()`."""
+    """Yield activities until `time.monotonic()` reaches `ends_s`."""
     return takewhile(lambda _: time.monotonic() < ends_s, activities)
 
 
 def _in_order(activities: Iterable[Activity], names: tuple[str, ...]) -> Iterator[Activity]:
-    """The counts of these servers, in their order; NaN for a missing server."""
+    """Yield each activity with its columns in the order of `names`. A missing server gets NaN."""
     for own in activities:
         yield Activity(own.at_s, own.length_s, names, columns_of(own.counts, own.servers, names))

@@ -1,1 +1,1 @@
-"""Follows the access logs of balancers while they are written, as evidence of their servers."""
+"""Follows a balancer's access log while it is being written, so that IACE can judge servers by their requests."""

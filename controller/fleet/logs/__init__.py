@@ -1,4 +1,4 @@
-"""Reads access logs as columns of requests, and judges nothing.
+"""Parses access logs into arrays with one entry for each request. Other packages judge the servers.
 
-`files.py` reads files, and `parser.py` bytes as they arrive. Both give the `Requests` of `requests.py`.
+`files.py` reads whole files, and `parser.py` parses bytes as they arrive. Both return the `Requests` of `requests.py`.
 """

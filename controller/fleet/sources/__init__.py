@@ -1,1 +1,1 @@
-"""Sources that count each server's requests, and judge nothing: a module or folder for each kind."""
+"""Counts each server's requests, without judging them. Each kind of source has a module or folder here."""

@@ -1,1 +1,1 @@
-"""Every governed system is adapted to one protocol; see `plant.py`."""
+"""Gives the loop one interface to every kind of governed system, or *plant*. `plant.py` defines that interface."""

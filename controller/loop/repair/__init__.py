@@ -1,1 +1,1 @@
-"""Runs the programs of repairs, and probes their servers."""
+"""Runs the operator's repair programs, and probes servers to see whether they have started."""

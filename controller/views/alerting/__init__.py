@@ -1,1 +1,4 @@
-"""Alerts and messages. `python -m controller.views.alerting` writes the rules for Prometheus (docs/monitoring.md)."""
+"""Defines the alerts, and sends notifications about them (docs/monitoring.md).
+
+`python -m controller.views.alerting` writes the alerting rules for Prometheus.
+"""

@@ -1,1 +1,1 @@
-"""The daemon's HTTP API; `routes.py` has its routes, `server.py` serves them."""
+"""Serves the daemon's HTTP API. `routes.py` defines the routes, and `server.py` runs the server."""

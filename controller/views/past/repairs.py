@@ -1,4 +1,4 @@
-"""Words the results of repairs for the top of the page of `iace report --html`."""
+"""Summarises the results of repairs for the top of the page of `iace report --html`."""
 
 from collections.abc import Iterable, Iterator, Mapping
 

@@ -1,4 +1,4 @@
-"""Words the repair of a server: how far it has come, or what forbids it."""
+"""Describes the repair of a server: how far it has come, or what forbids it."""
 
 from controller.views.answers.servers import RepairFields
 from controller.views.report.event_text import neighbour_note, repair_step, texts, why_refused

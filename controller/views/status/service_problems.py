@@ -1,4 +1,4 @@
-"""Words the problem that a service has as a whole, from its `ServiceStatus` and the limits of its requests."""
+"""Describes the problem that a service has as a whole, from its `ServiceStatus` and the limits of its requests."""
 
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, replace

@@ -1,1 +1,1 @@
-"""Judges servers by what a balancer counts of them each second."""
+"""Prepares a balancer's counters for the detector, one second at a time. Start with `judge.py`."""

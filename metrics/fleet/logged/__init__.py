@@ -1,1 +1,1 @@
-"""Turns the requests of a live access log into signals, by the model in `requests/`."""
+"""Turns the requests of a live access log into signals, using the model in `metrics/fleet/requests/`."""

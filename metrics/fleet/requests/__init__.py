@@ -1,1 +1,4 @@
-"""Turns single requests into the intervals of the detector, and describes its faults by them; see `model.py`."""
+"""Groups logged requests into time intervals for the detector, and describes the faults that it finds.
+
+Start with `model.py`.
+"""

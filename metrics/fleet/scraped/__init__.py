@@ -1,1 +1,1 @@
-"""Judges servers by the scrapes of their own metrics."""
+"""Prepares the metrics that Prometheus has scraped from servers for the detector. Start with `examination.py`."""

@@ -1,1 +1,1 @@
-"""Reads the rules of each product from its own notation, for `iace backtest --against FILE`."""
+"""Parses the configuration files of other products into rules, for `iace backtest --against FILE`."""

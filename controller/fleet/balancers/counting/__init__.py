@@ -1,1 +1,4 @@
-"""Corrections of counters that several balancers share; loaded only by those that count, as they need numpy."""
+"""Corrects the request counters of balancers, where several kinds need the same correction.
+
+These modules import numpy, which is slow to load. Import them only where counters are read.
+"""

@@ -1,4 +1,4 @@
-"""Envoy: drains servers in the files of endpoints that it watches, and reads its counters from the admin interface."""
+"""Drains servers by editing the endpoint files that Envoy watches, and reads counters from its admin interface."""
 
 from __future__ import annotations
 

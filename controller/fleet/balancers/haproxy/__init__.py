@@ -1,4 +1,4 @@
-"""HAProxy: drains servers over its runtime API."""
+"""Drains servers and reads their counters over HAProxy's runtime API."""
 
 from __future__ import annotations
 

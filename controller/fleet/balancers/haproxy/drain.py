@@ -45,14 +45,14 @@ from metrics.errors import ConfigInvalidError, PlantError, PlantUnavailableError
 from metrics.observation import BalancerNote, Obstacle, Prevented
 
 _SLACK_S = 5.0  # HAProxy reports whole seconds, and answers may be late
-_SAME_S = 2.0  # by which two such times of one event may differ
+_SAME_S = 2.0  # two times that HAProxy reports for the same event may differ by this much
 _TIMEOUTS = (CheckStatus.NO_CONNECTION, CheckStatus.NO_ANSWER)
-DRAINS_SAVED = 10  # of each server, to recognise them in an old state file
+DRAINS_SAVED = 10  # this many drains of each server are remembered, to recognise them in an old state file
 AGENT_S = 600.0  # a server with an agent-check that is back this soon after a drain is not drained again
-STATISTICS_S = 60.0  # after which the statistics of all servers are read again: backups, and who follows whom
-DRAINING_STATISTICS_S = 5.0  # the same while a drained server has open requests
-HASHED_WEIGHT_MIN = 10  # that can be lowered without multiplying the others
-AWAY_S = 0.3  # for a balancer that did not answer last time, so that the others do not wait
+STATISTICS_S = 60.0  # how often to read the statistics, which show backups and servers that track others
+DRAINING_STATISTICS_S = 5.0  # how often to read them while a drained server has open requests
+HASHED_WEIGHT_MIN = 10  # the smallest weight that can be lowered without multiplying the others
+AWAY_S = 0.3  # the timeout for a balancer that did not answer last time, so that it does not delay the others
 _BACKUP = BalancerNote(
     "a backup server, which gets requests only if no other server can take them", "Nothing", needs_action=False
 )
@@ -72,7 +72,7 @@ class Balancer:
         self.saved = SavedNotes()
         self.weights = ServerWeights(self.socket, backends, self.saved)
         self.maintenance = Maintenance(self.socket, backends, self.saved)
-        self._former_share: float | None = readmit_share  # None once the trials of an earlier release were looked for
+        self._former_share: float | None = readmit_share  # None once the probations of an earlier release were read
         self.servers: Mapping[str, Server] = {}  # as it had them when it last answered
         self.is_away = False  # it did not answer when it was last asked
         # The latest change of each server that it has missed: the mark of an isolation, or None for a return.
@@ -99,9 +99,9 @@ class Balancer:
         self._flapping: Mapping[str, Server] = {}
 
     def look(self, request: str, ends_s: float, nodes: AbstractSet[str] | None = None) -> None:
-        """Read its servers; `request` says in messages what for.
+        """Read the servers of this HAProxy. `request` names the purpose in error messages.
 
-        With `nodes` only those servers are needed. Without, the statistics are read as well.
+        If `nodes` is given, only those servers are needed. Otherwise the statistics are read as well.
 
         Raises `PlantRefusedError` without the backend or the permission, `PlantUnavailableError` without a valid
         answer.
@@ -308,7 +308,7 @@ class Balancer:
         return changed | (self._old_drains & self._once_ours)
 
     def complete(self, on_probation: Collection[str], ours: frozenset[str], ends_s: float) -> None:
-        """End the drains that IACE had ended before, except those of `ours`, and find trials of an earlier release."""
+        """End old drains that a state file has brought back, unless in `ours`. Find an earlier release's probations."""
         for server in sorted(self._old_drains & self._once_ours - ours):
             if not self.set_state(server, "ready", ends_s):
                 _log.warning(
@@ -441,7 +441,7 @@ class HAProxy(Actuator):
         return [server for balancer in self._balancers for server in balancer.servers.values()]
 
     def too_light(self) -> list[Server]:
-        """The servers whose weight is too small for a trial, as of the latest `nodes`."""
+        """Return the servers whose weight was too small for a gradual return when `nodes` was last called."""
         return [
             server
             for balancer in self._balancers
@@ -506,7 +506,7 @@ class HAProxy(Actuator):
                 f"its balancers use this name for different machines: {', '.join(sorted(map(str, addresses)))}; use "
                 "one name for each machine",
             )
-        # A drain that was last seen at a balancer that is away may be one whose end it has missed.
+        # An unreachable balancer may still show an old drain of ours, so do not take that for an operator's.
         steps = {
             balancer: balancer.step(order, is_ours=node in self._ours or balancer.is_away) for balancer in everywhere
         }
@@ -518,7 +518,7 @@ class HAProxy(Actuator):
         self._isolated[node] = mark
         for balancer in self._balancers:
             balancer.missed[node] = mark
-        for balancer in answering:  # also before: without a mark the drain would never end if no controller returned
+        for balancer in answering:  # mark first: after a crash, nothing would end a drain that has no mark
             balancer.write_mark(node, mark, order.deadline)
         self._set(order, "drain", admitted)
         for balancer in answering:
@@ -610,7 +610,7 @@ class HAProxy(Actuator):
             balancer.saved.keep_in(directory / f"weights-{name}.json")
 
     def _look(self, request: str, ends_s: float, nodes: AbstractSet[str] | None = None) -> Sequence[Balancer]:
-        """Read these servers, or all, at every balancer, and return those that answer; the others must have done so.
+        """Read these servers, or all of them, at every balancer. Return the balancers that answer.
 
         Raises `PlantRefusedError` if one refuses, and `PlantUnavailableError` if none answers, or one never has.
         """
@@ -644,7 +644,7 @@ class HAProxy(Actuator):
 
 
 def _merged(members: Sequence[Member]) -> Member:
-    """A server of several balancers."""
+    """Merge what several balancers report about the same server."""
 
     def agreed(values: set[str | None]) -> str | None:
         """The value on which all balancers that report one agree; None if they differ."""

@@ -6,8 +6,8 @@ balancers share the work, they are read in turn and their counts are added up.
 In a backend with `mode tcp` HAProxy sees connections but no requests, see `connections.py`. Long polls and
 slow uploads are left out, see `long_waits.py`.
 
-If a backend selects servers by the content of requests, one of them may get all requests for a page that fails. So such
-a server is no worse than its peers, and is not isolated.
+If a backend selects servers by the content of requests, one of them may get all requests for a page that fails. That
+would not be the server's fault, so IACE only watches the servers of such a backend.
 
 After a reload all counters begin at 0, or at the values in the `stats-file` of HAProxy 3.0. So the first reading of a
 new process has no predecessor to compare with, and one second is missing.
@@ -43,7 +43,7 @@ _COLUMNS = (*_RISING, "scur", "rtime")
 _BACKEND_COLUMNS = (*_ANSWERS, "cli_abrt", "dreq", "qcur")
 _IN_TCP_MODE = {"hrsp_other": "lbtot", "rtime": "ttime"}  # whole connections take the place of answers
 _RELIED_ON = frozenset({*_COLUMNS, *_BACKEND_COLUMNS, *_IN_TCP_MODE.values(), "mode", "algo", "cookie", "qmax"})
-# Also for a single backend: a frontend may have the same name, and HAProxy would answer for that one.
+# Ask for all backends even if only one is governed. Given a name, HAProxy may answer for a frontend of that name.
 EVERY_SERVER = "show info;show stat -1 6 -1"  # backends and servers
 _BACKEND, _SERVER = "1", "2"  # types of rows
 _HTTP2_CONNECTIONS = "h2_total_connections"  # to the servers of a backend, with those of health checks
@@ -68,7 +68,8 @@ _NOT_JUDGED_TCP = BalancerNote(
 # Methods of `balance`. In TCP mode, a server of few clients may look bad because of one of them.
 _BY_CONTENT = frozenset({"uri", "url_param", "hdr", "hash"})
 _BY_CLIENT = frozenset({"source", "rdp-cookie"})
-_UNBALANCED_MAX = 10.0  # requests of a backend that reach a server without `balance`, as long as no client sticks
+# If more requests than this have bypassed a backend's balancing, its clients are taken to be sticky.
+_UNBALANCED_MAX = 10.0
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -176,7 +177,7 @@ class _Balancer:
         self._long_waits = LongWaits(socket, backends)
 
     def not_judged(self) -> Mapping[str, BalancerNote]:
-        """The notes of the latest reading, unless a field of the sessions is missing."""
+        """Return the faults that cannot be seen at each server. A missing field of the sessions is reported first."""
         if self.reading is None:
             return {}
         if problem := self._long_waits.missing_field or self._connections.missing_field:
@@ -199,7 +200,7 @@ class _Balancer:
             # The time in between is unknown, but the earlier reading remains valid.
             self._since_s = reading.at_s
             return np.where(np.isnan(before[0] + now[0]), np.nan, np.zeros((len(Count), 1)))
-        # Otherwise it is not known when the requests in flight began.
+        # Open requests count only after this process has been watched for a while, since their age is unknown before.
         has_waited = reading.at_s - self._since_s > ANSWER_S + 1.0
         in_tcp_mode = np.array([server in reading.in_tcp_mode for server in servers], np.bool_)
         counts = _between(before, now, reading.groups_max, in_tcp_mode, has_waited=has_waited)
@@ -228,7 +229,7 @@ def _missing_field(faults: str, problem: str) -> BalancerNote:
 
 
 def expecting_statistics() -> AbstractContextManager[None]:
-    """Raise `PlantUnavailableError` if an answer to `show stat` that is read within is cut off or damaged."""
+    """Return a context for parsing `show stat`, in which a damaged answer raises `PlantUnavailableError`."""
     return expecting("HAProxy's statistics", "see whether HAProxy itself listens at this socket")
 
 
@@ -243,7 +244,7 @@ def parse(text: str, at_s: float, backends: GovernedBackends) -> Reading:
 
 
 def _number(cell: str) -> float:
-    """The number in a cell, 0 for an empty one; `ValueError` if HAProxy cannot have written it."""
+    """Parse a cell, where an empty one means 0. Raise `ValueError` for a value that HAProxy cannot have written."""
     if not abs(number := float(cell or 0.0)) <= 2**64:
         raise ValueError(f"{cell[:40]} is no count")
     return number

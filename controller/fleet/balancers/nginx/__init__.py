@@ -1,4 +1,4 @@
-"""nginx: drains servers by `down` in its configuration and a reload, and finds its access logs there."""
+"""Drains a server by marking it `down` in nginx's configuration and reloading nginx. Also finds the access logs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Traefik: takes servers out of the list in the file that its file provider watches."""
+"""Drains a server by commenting it out in the file that Traefik's file provider watches."""
 
 from collections.abc import Iterator, Sequence
 from pathlib import Path
