@@ -22,7 +22,7 @@ fault: without probes, with failed gRPC calls as errors, and with the shares of 
 With `--file-minutes`, all releases are good, and IACE alone judges a recording of that length: once as a whole, and
 once as `iace canary --from` does, which also compares the last 15 minutes alone.
 
-A cell has the releases that passed / were called worse / got no verdict, and the median time to the right verdict.
+A row counts the verdicts of one rule, and gives the median time that the right ones took.
 The exit code is 1 if IACE exceeds one of its stated error rates. That of wrong passes is stated for problems that have
 begun by the time of the verdict; the table counts the later ones as well.
 """
@@ -244,6 +244,7 @@ def threshold(release: Release) -> Decision:
     return Result.WORSE, 60.0 * float(failures[FAILED_MINUTES - 1] + 1)
 
 
+VERDICTS = {Result.GOOD: "passed", Result.WORSE: "called worse", Result.UNCLEAR: "no verdict"}
 RULES: Mapping[str, Callable[[Release], Decision]] = {"IACE": iace, "Kayenta": kayenta, "threshold": threshold}
 
 
@@ -252,11 +253,11 @@ def number_of(result: Result, decisions: Sequence[Decision]) -> int:
     return sum(own is result for own, _ in decisions)
 
 
-def cell(decisions: Sequence[Decision], right: Result) -> str:
-    """How many releases passed, were called worse and had no verdict; the median time of the right verdicts."""
-    numbers = " / ".join(str(number_of(result, decisions)) for result in Result)
-    times_s = [time_s for own, time_s in decisions if own is right]
-    return f"{numbers}, {median(times_s) / 60:.1f} min" if times_s else numbers
+def cells(decisions: Sequence[Decision], right: Result) -> list[object]:
+    """Return the number of releases with each verdict, and then the median time to the right verdict."""
+    times_s = [time_s for result, time_s in decisions if result is right]
+    numbers = [number_of(result, decisions) for result in VERDICTS]
+    return [*numbers, f"{median(times_s) / 60:.1f} min" if times_s else ""]
 
 
 def groups_of(release: Release) -> Iterable[str]:
@@ -279,10 +280,10 @@ def judge_files(first_seed: int, number: int, minutes: int, origin: figures.Orig
         results = judge(versions).result, judge_file(versions, WITHIN_S).result
         for group in groups_of(release):
             table[group].append(results)
-    lines: list[Sequence[object]] = [("releases", "number", "the whole file", "also its end")]
+    lines: list[Sequence[object]] = [("releases", "number", "compared", *VERDICTS.values())]
     for group, pairs in sorted(table.items()):
-        cells = [" / ".join(str(own.count(result)) for result in Result) for own in zip(*pairs, strict=True)]
-        lines.append((group, len(pairs), *cells))
+        for part, verdicts in zip(("the whole file", "also its end"), zip(*pairs, strict=True), strict=True):
+            lines.append((group, len(pairs), part, *map(verdicts.count, VERDICTS)))
     figures.publish("canary_files", {"verdicts": lines}, origin)
     return int(sum(result is Result.WORSE for _, result in table[GOOD]) > FALSE_ALARMS * number)
 
@@ -306,11 +307,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
             too_late += rule is iace and decision[0] is Result.GOOD and decision[1] <= release.begin_s
             for group in groups_of(release):
                 table[group][name].append(decision)
-    by_traffic: list[Sequence[object]] = [("releases", "number", *RULES)]
+    by_traffic: list[Sequence[object]] = [("releases", "number", "judged by", *VERDICTS.values(), "median time")]
     by_fault = by_traffic.copy()
     for group, by_rule in sorted(table.items()):
-        cells = [cell(own, Result.GOOD if group.startswith(GOOD) else Result.WORSE) for own in by_rule.values()]
-        (by_fault if group.startswith("worse: ") else by_traffic).append((group, len(by_rule["IACE"]), *cells))
+        rows = by_fault if group.startswith("worse: ") else by_traffic
+        right = Result.GOOD if group.startswith(GOOD) else Result.WORSE
+        for name, decisions in by_rule.items():
+            heading = (group, len(decisions)) if name == "IACE" else ("", "")
+            rows.append((*heading, name, *cells(decisions, right)))
     good, worse = table[GOOD]["IACE"], table["worse"]["IACE"]
     alarms = number_of(Result.WORSE, good) / len(good)
     passes = (number_of(Result.GOOD, worse) - too_late) / (len(worse) - too_late)

@@ -167,9 +167,9 @@ def drains(estate: Estate, changes: Sequence[str], begin_s: float) -> dict[str, 
             first_s.setdefault(name, float(at_s) - begin_s)
     bad = {estate.names[server] for server in estate.bad}
     times_s = sorted(first_s[name] for name in bad & first_s.keys())
-    after = f", after {times_s[0]:.0f} to {times_s[-1]:.0f} s" if times_s else ""
     return {
-        "bad servers drained": f"{len(times_s)} of {len(bad)}{after}",
+        "bad servers drained": f"{len(times_s)} of {len(bad)}",
+        "drained after": f"{times_s[0]:.0f} to {times_s[-1]:.0f} s" if times_s else "",
         "healthy servers drained": ", ".join(sorted(first_s.keys() - bad)) or "none",
     }
 

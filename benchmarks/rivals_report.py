@@ -27,6 +27,12 @@ TITLES = {
     "traefik": "Traefik, tuned",
 }
 PLACES = ("before the first action", "at a lower weight", "on probation", "elsewhere")
+NAMED_COLUMNS = (
+    "runs with the server named",
+    "median time to the first action",
+    "unnamed, with at most one bad answer",
+    "healthy servers named",
+)
 BEHIND_MAX = 0.2  # points that HAProxy with IACE may lose, compared with the best balancer alone
 FEWER_404_MIN = 10.0
 TICK_S = 1.0  # an event has the time at which its tick was due, and the counters are read later
@@ -189,9 +195,11 @@ def tables(results: Sequence[Result]) -> dict[str, Iterable[Sequence[object]]]:
         suffix = str(number + 1) if number else ""
         by_name[f"load{suffix}"] = [("load", "seeds"), (variant, ", ".join(map(str, seeds)))]
         by_name[f"lost{suffix}"] = _table("failed or slow requests, %", lines, setups, _lost)
+        if len(seeds) > 1:
+            by_name[f"range{suffix}"] = _table("lowest to highest of the seeds, %", lines, setups, _lost_range)
         if governed := [setup for setup in setups if setup.endswith(WITH_IACE)]:
-            by_name[f"named{suffix}"] = _table("runs with the server named, first action", lines, governed, _named)
-            by_name[f"places{suffix}"] = _table(f"requests lost {' / '.join(PLACES)}", lines, governed, _places)
+            by_name[f"named{suffix}"] = _details(NAMED_COLUMNS, lines, governed, _named)
+            by_name[f"places{suffix}"] = _details([f"lost {place}" for place in PLACES], lines, governed, _places)
     return by_name
 
 
@@ -269,6 +277,20 @@ def _table(
         yield fault, *(cell(cells[setup]) if setup in cells else "" for setup in setups)
 
 
+def _details(
+    columns: Sequence[str],
+    lines: Mapping[str, Cells],
+    setups: Sequence[str],
+    figures: Callable[[Sequence[Result]], Sequence[str]],
+) -> Iterator[Sequence[str]]:
+    """Yield a table with a row for each fault and setup, and a column for each figure."""
+    yield "fault", "IACE behind", *columns
+    for fault, cells in lines.items():
+        for setup in setups:
+            if setup in cells:
+                yield fault, TITLES[setup.removesuffix(WITH_IACE)], *figures(cells[setup])
+
+
 def _mean(results: Sequence[Result]) -> float:
     return statistics.fmean(result.lost_percent for result in results)
 
@@ -284,20 +306,27 @@ def _lost(results: Sequence[Result]) -> str:
     return f"{mean:.{digits}f}{spread}"
 
 
-def _named(results: Sequence[Result]) -> str:
-    parts = [] if results[0].row.fault == "none" else [f"{sum(own.is_named for own in results)} of {len(results)}"]
+def _lost_range(results: Sequence[Result]) -> str:
+    percents = [result.lost_percent for result in results]
+    lowest, highest = (f"{value:.{2 if value < 1.0 else 1}f}" for value in (min(percents), max(percents)))
+    return lowest if lowest == highest else f"{lowest} to {highest}"
+
+
+def _named(results: Sequence[Result]) -> Sequence[str]:
+    """Return the cells for `NAMED_COLUMNS`."""
+    has_fault = results[0].row.fault != "none"
     actions = (
         [step.at_s for step in own.steps if step.server == BAD_SERVER and step.kind != "finding"] for own in results
     )
-    if first_s := [times_s[0] for times_s in actions if times_s]:
-        parts.append(f"{statistics.median(first_s):.1f} s")
-    if results[0].row.fault != "none" and (avoided := sum(own.has_no_evidence for own in results)):
-        parts.append(f"{avoided} with at most one bad answer")
-    if wrong := sum(len(result.wrongly_named) for result in results):
-        parts.append(f"**{wrong} healthy named**")
-    return ", ".join(parts) or "none named"
+    first_s = [times_s[0] for times_s in actions if times_s]
+    return (
+        f"{sum(result.is_named for result in results)} of {len(results)}" if has_fault else "",
+        f"{statistics.median(first_s):.1f} s" if first_s else "",
+        str(sum(result.has_no_evidence for result in results)) if has_fault else "",
+        str(sum(len(result.wrongly_named) for result in results)),
+    )
 
 
-def _places(results: Sequence[Result]) -> str:
+def _places(results: Sequence[Result]) -> Sequence[str]:
     places = zip(*(result.lost for result in results), strict=True)
-    return " / ".join(f"{statistics.fmean(counts):.0f}" for counts in places)
+    return [f"{statistics.fmean(counts):.0f}" for counts in places]

@@ -65,15 +65,15 @@ def _cluster_headline(tables: Tables) -> str:
 
 
 def _rivals_headline(tables: Tables) -> str:
-    """Each cell has a balancer alone and with IACE, which are neighbours in the full table."""
-    header, *rows = tables["lost"]
-    means = {row[0]: [cell.partition(" ±")[0] for cell in row] for row in rows}
+    """Give each balancer one row alone and one with IACE. With several seeds, a cell has their range."""
+    header, *rows = tables.get("range") or tables["lost"]
+    by_fault = {row[0]: row for row in rows}
     columns = {title: number for number, title in enumerate(header[:-1]) if header[number + 1] == "with IACE"}
-    lines = [
-        [fault, *(" → ".join(means[fault][columns[title] :][:2]) for title in HEADLINE_BALANCERS)]
-        for fault in HEADLINE_FAULTS
-    ]
-    return markdown([["fault", *HEADLINE_BALANCERS], *lines])
+    lines = [["failed or slow requests, %", *HEADLINE_FAULTS]]
+    for title in HEADLINE_BALANCERS:
+        lines.append([title, *(by_fault[fault][columns[title]] for fault in HEADLINE_FAULTS)])
+        lines.append(["**with IACE**", *(by_fault[fault][columns[title] + 1] for fault in HEADLINE_FAULTS)])
+    return markdown(lines)
 
 
 _HEADLINES = {"cluster.headline": _cluster_headline, "rivals.headline": _rivals_headline}

@@ -126,5 +126,6 @@ def test_saved_runs_are_merged(tmp_path):
     assert report.load(tmp_path / "a.json") == earlier
     tables = report.tables(report.merged([*earlier, result("nginx+iace", 300, seed=2)]))
     assert [*tables["lost"]][1:] == [("150 ms slower", "2.0 ± 2.5")]
-    assert [*tables["named"]][1:] == [("150 ms slower", "2 of 3, 3.0 s")]
-    assert [*tables["places"]][1:] == [("150 ms slower", "200 / 0 / 0 / 0")]
+    assert [*tables["range"]][1:] == [("150 ms slower", "1.0 to 3.0")]
+    assert [*tables["named"]][1:] == [("150 ms slower", "nginx, tuned", "2 of 3", "3.0 s", "0", "0")]
+    assert [*tables["places"]][1:] == [("150 ms slower", "nginx, tuned", "200", "0", "0", "0")]
