@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any
 
 from controller.proposals import findings, repairs
+from controller.proposals.documents import ObservedFields, OptimisationFields, RehearsalFields
 from controller.proposals.expected_effects import (
     Confidence,
     NotReplayedError,
@@ -69,7 +70,7 @@ def propose(
     all_findings = list(_findings(record, events, situation)) or [
         _nothing_to_change(record, findings.margins(kpi_trends))
     ]
-    observations = {
+    observations: ObservedFields = {
         "kpis": kpi_trends,
         "anomalies": grouped(record.anomalies)[:LISTED_MAX],
         "isolations": [event.as_dict() for event in events.isolations[-LISTED_MAX:]],
@@ -197,7 +198,12 @@ def _rehearsed(finding: Finding, rehearsal: SettingsReplay | None) -> Finding:
             estimate=not_estimated(str(skipped)) if finding.settings else finding.estimate,
             evidence={**finding.evidence, "rehearsal": {"settings": settings, "skipped": str(skipped)}},
         )
-    replay = {"settings": settings, "basis": basis, "in_force": current["totals"], "changed": changed["totals"]}
+    replay: RehearsalFields = {
+        "settings": settings,
+        "basis": basis,
+        "in_force": current["totals"],
+        "changed": changed["totals"],
+    }
     if finding.instead is not None and current["totals"] == changed["totals"]:
         return replace(finding.instead, evidence={**finding.instead.evidence, "rehearsal": replay})
     estimate = replayed(current, changed, basis) if finding.settings else finding.estimate
@@ -239,7 +245,7 @@ def _proposal(
     return {"id": name, **document, "commands": commands}
 
 
-def _vector(finding: Finding, how: findings.Instructions, kpis: Sequence[str]) -> Iterator[dict[str, object]]:
+def _vector(finding: Finding, how: findings.Instructions, kpis: Sequence[str]) -> Iterator[OptimisationFields]:
     """Every setting and parameter that would change, with the expected effect of this change alone."""
     together = replace(
         not_estimated("only the effect of all changes together is known"), confidence=Confidence("low", "see all")

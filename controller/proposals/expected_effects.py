@@ -19,6 +19,7 @@ from typing import TYPE_CHECKING, Any, cast
 import numpy as np
 
 from controller.config.settings import Config
+from controller.proposals.documents import EstimateFields
 from metrics.averages import median
 from metrics.errors import IaceError
 from metrics.number_text import counted
@@ -66,7 +67,7 @@ class Estimate:
         violation = self.effects.get("violation")
         return violation is not None and (violation.change if violation.low is None else violation.low) > 0.0
 
-    def document(self, kpis: Iterable[str]) -> dict[str, object]:
+    def document(self, kpis: Iterable[str]) -> EstimateFields:
         """As JSON values; each of `kpis` without an estimate is null."""
         effects = {name: asdict(effect) for name, effect in self.effects.items()}
         return {

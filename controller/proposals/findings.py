@@ -16,7 +16,7 @@ import numpy as np
 
 from controller.config.files import DEFAULT_FILE
 from controller.config.settings import Config
-from controller.proposals.documents import EvidenceFields
+from controller.proposals.documents import EvidenceFields, TrendFields
 from controller.proposals.expected_effects import Confidence, Estimate, SettingsReplay, not_estimated
 from controller.views.report.event_text import sentence, times
 from controller.views.report.run_record import RunRecord
@@ -338,7 +338,7 @@ def _gravity(config: Config, wells: Sequence[float], fired: int, factor: float, 
 TREND_TICKS = 60  # long enough for a significant slope, short enough for the end of a run alone
 
 
-def trends(record: RunRecord) -> dict[str, dict[str, Any]]:
+def trends(record: RunRecord) -> dict[str, TrendFields]:
     """The trend of every KPI with data, as JSON values.
 
     `mean` and `per_minute`, a least-squares slope, are those of the last 60 finite values; `healthy`, `critical` and
@@ -358,15 +358,23 @@ def margins(by_kpi: Mapping[str, Mapping[str, Any]]) -> dict[str, float]:
     return {name: trend["margin"] for name, trend in by_kpi.items() if trend["margin"] is not None}
 
 
-def _trend(kpi: Kpi, points: Floats) -> dict[str, Any]:
+def _trend(kpi: Kpi, points: Floats) -> TrendFields:
     times_s, values = points[-TREND_TICKS:].T
     mean, last, limit = float(values.mean()), float(points[-1, 1]), kpi.limit
     centred = times_s - times_s.mean()
     spread = float(centred @ centred)
-    trend = {"unit": kpi.unit, "first": float(points[0, 1]), "last": last, "mean": mean}
-    trend |= {"per_minute": 60.0 * (float(centred @ values) / spread) if spread > 0 else 0.0}
-    if limit is None:
-        return trend | dict.fromkeys(("healthy", "critical", "side", "margin", "status"))
-    margin = mean - limit.healthy if limit.side is Side.AT_LEAST else limit.healthy - mean
-    limits = {"healthy": limit.healthy, "critical": limit.critical, "side": limit.side}
-    return trend | limits | {"margin": margin, "status": limit.status(last)}
+    margin = None
+    if limit is not None:
+        margin = mean - limit.healthy if limit.side is Side.AT_LEAST else limit.healthy - mean
+    return {
+        "unit": kpi.unit,
+        "first": float(points[0, 1]),
+        "last": last,
+        "mean": mean,
+        "per_minute": 60.0 * (float(centred @ values) / spread) if spread > 0 else 0.0,
+        "healthy": limit.healthy if limit else None,
+        "critical": limit.critical if limit else None,
+        "side": limit.side if limit else None,
+        "margin": margin,
+        "status": limit.status(last) if limit else None,
+    }

@@ -37,6 +37,22 @@ def test_a_page_is_current(page):
     assert not problems
 
 
+def record_paths(part, path=()):
+    """Yield the path of each object in a schema that lists fields; conditions only repeat some of them."""
+    if isinstance(part, dict) and "properties" in part and not {"if", "then", "else"}.intersection(path):
+        yield "/".join(path)
+    if isinstance(part, dict | list):
+        for key, child in part.items() if isinstance(part, dict) else enumerate(part):
+            yield from record_paths(child, (*path, str(key)))
+
+
+@pytest.mark.parametrize("file", sorted(ROOT.glob("docs/*.schema.json")), ids=lambda file: file.name)
+def test_every_record_of_a_published_schema_comes_from_a_type(file):
+    """A list of fields that is kept by hand could forbid a field that IACE writes."""
+    records = generate_docs.document_schemas.RECORDS[f"docs/{file.name}"]
+    assert set(record_paths(json.loads(file.read_text("utf-8")))) == set(records)
+
+
 def test_every_block_of_the_reference_is_on_a_page():
     """A generator that no page asks for would go unchecked."""
     blocks = [

@@ -121,6 +121,37 @@ class WallTimes(TypedDict):
     times: dict[str, str]
 
 
+class PlantDescription(TypedDict):
+    """The system that a run has governed."""
+
+    plant: str
+    system: str
+    nodes: int
+    clusters: int
+    seed: int
+    scenario: str
+
+
+class RunDescription(PlantDescription):
+    """The governed system, and how the run has treated it."""
+
+    ticks: int
+    dry_run: bool
+    held_by: NotRequired[str]
+
+
+class RefusalGroup(TypedDict):
+    """Refusals with the same reason. The values are those of the latest, and the time is that of the first."""
+
+    rule: str
+    guard: str
+    subject: str
+    observed: float
+    limit: float
+    at_s: float
+    count: int
+
+
 class RunReport(TypedDict):
     """report.json; docs/report.schema.json describes it. Untyped rows are the fields of a dataclass."""
 
@@ -132,13 +163,13 @@ class RunReport(TypedDict):
     exit_code: int
     exit_name: str
     causes: Sequence[str]
-    run: Mapping[str, object]
+    run: RunDescription
     phases: list[PhaseFields]
     kpis: dict[str, KpiSummary]
     anomalies: list[AnomalyGroup]
     isolations: list[VerifiedStepFields]
     blocked: Sequence[Mapping[str, object]]
-    refusals: Sequence[Mapping[str, object]]
+    refusals: Sequence[RefusalGroup]
     healing: Sequence[Mapping[str, object]]
     healed: bool
     proposals: list[ProposalSummary]

@@ -16,7 +16,7 @@ from typing import Any, cast
 
 from controller.system.data_dir import DAEMON, DATA_DIR, PROPOSALS, command_options
 from controller.system.files import json_bytes, jsonable, write_atomically
-from controller.views.report.documents import PhaseFields, ProposalSummary, RunReport
+from controller.views.report.documents import PhaseFields, ProposalSummary, RunDescription, RunReport
 from controller.views.report.event_text import Vocabulary, expected, vocabulary
 from controller.views.report.junit import junit_xml
 from controller.views.report.run_record import RunRecord
@@ -128,7 +128,14 @@ def document(
 ) -> RunReport:
     """The report as JSON values, as `iace run --format json` prints it. Raises ValueError if the run has not ended."""
     outcome = record.final_outcome()
-    held = {"held_by": record.held_by} if record.held_by else {}
+    run: RunDescription = {
+        **record.where(),
+        "ticks": record.ticks,
+        "dry_run": record.dry_run,
+        "held_by": record.held_by,
+    }
+    if not record.held_by:
+        del run["held_by"]
     timeline_ = record.timeline()
     terms = vocabulary(record.system)
     report: RunReport = {
@@ -140,7 +147,7 @@ def document(
         "exit_code": int(outcome.code),
         "exit_name": outcome.code.name,
         "causes": outcome.causes,
-        "run": {**record.where(), "ticks": record.ticks, "dry_run": record.dry_run} | held,
+        "run": run,
         "phases": [_phase(result, terms) for result in record.phases],
         "kpis": {name: kpi_summary(kpi, record.history.values.get(name, ())) for name, kpi in record.catalogue.items()},
         "anomalies": grouped(record.anomalies),

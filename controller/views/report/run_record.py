@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
+from controller.views.report.documents import PlantDescription, RefusalGroup
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.timeline import Timeline, timeline
 from metrics.assessment import Anomaly, Assessment
@@ -59,10 +60,17 @@ class Refused:
             longest=max(self.longest, waiting),
         )
 
-    def as_dict(self) -> dict[str, object]:
+    def as_dict(self) -> RefusalGroup:
         """For reports: the latest values, and the time of the first refusal."""
-        fields = {name: getattr(self.latest, name) for name in ("rule", "guard", "subject", "observed", "limit")}
-        return {**fields, "at_s": self.first_s, "count": self.count}
+        return {
+            "rule": self.latest.rule,
+            "guard": self.latest.guard,
+            "subject": self.latest.subject,
+            "observed": self.latest.observed,
+            "limit": self.latest.limit,
+            "at_s": self.first_s,
+            "count": self.count,
+        }
 
 
 @dataclass(slots=True)
@@ -170,9 +178,16 @@ class RunRecord:
         events = (item.event.data for item in list(self.events) if item.event.kind is EventKind.GRAVITY_WELL_CONFIRMED)
         return {str(data["subject"]): str(data.get("reason")) for data in events}
 
-    def where(self) -> dict[str, object]:
+    def where(self) -> PlantDescription:
         """Describe the plant of the run."""
-        return {name: getattr(self, name) for name in ("plant", "system", "nodes", "clusters", "seed", "scenario")}
+        return {
+            "plant": self.plant,
+            "system": self.system,
+            "nodes": self.nodes,
+            "clusters": self.clusters,
+            "seed": self.seed,
+            "scenario": self.scenario,
+        }
 
     def refuse(self, refusals: Iterable[Refusal]) -> None:
         """Count the refusals of one decision, grouped by reason whatever the values."""
