@@ -83,6 +83,7 @@ class PlantInfo:
         interval_s: real seconds between the plant's ticks; 0 for a virtual one.
         other_names: earlier names of the same plant.
         nodes: how many nodes a fleet has at the connection; 0 if that is unknown.
+        no_verdict: why a run cannot judge this plant at all, and what to do instead; "" if it can.
     """
 
     name: str
@@ -93,6 +94,7 @@ class PlantInfo:
     interval_s: float
     other_names: frozenset[str] = frozenset()
     nodes: int = 0
+    no_verdict: str = ""
 
     def observe_s(self, deadline_s: float = 0.0) -> float:
         """The time limit of an observation, s; at least `deadline_s`."""

@@ -118,7 +118,7 @@ class PhaseResult:
         return undecided if effective else (_NO_CHECKS,)
 
 
-_NO_CHECKS = CheckResult("none", CheckStatus.INCONCLUSIVE, "the phase made no check that counts")
+_NO_CHECKS = CheckResult("none", CheckStatus.INCONCLUSIVE, "the phase ran no check that counts towards its verdict")
 
 
 class ExitCode(IntEnum):

@@ -34,6 +34,7 @@ NOT_APPLIED = (
     "All nodes count as one cluster, as recordings name none.",
     "A recording cannot show how a trial would have ended, only that it would have begun.",
 )
+NOT_APPLIED_TO_TABLE = ("IACE applies its limits as if all servers of the recording were in one group.",)
 NOT_APPLIED_TO_FLEET = (
     "The past cannot show how the other servers would have reacted to an isolation.",
     "What operators did at the balancer is not recorded.",
@@ -109,8 +110,9 @@ def _first_and_last(nodes: Sequence[str]) -> str:
     return ", ".join(ordered) if len(ordered) <= NAMES_SHOWN else f"{ordered[0]} … {ordered[-1]}"
 
 
-def describe(recording: Recording, evidence: str = "", not_applied: Sequence[str] = NOT_APPLIED) -> Description:
+def describe(recording: Recording, evidence: str = "", not_applied: Sequence[str] = ()) -> Description:
     """Describe the recording, what its nodes are judged by, and the parts of the policy that cannot be applied."""
+    not_applied = not_applied or (NOT_APPLIED if recording.is_of_qecs else NOT_APPLIED_TO_TABLE)
     return {
         "recording": {
             "source": recording.source,

@@ -197,7 +197,7 @@ def judge(versions: Versions, look: int | None = None, *, needs_proof: bool = Tr
     of_requests = [measure for measure in measures if measure.kind is not Kind.RESTARTS]
     causes = (*dict.fromkeys(_missing_data(versions, of_requests)), *reasons[Result.UNCLEAR])
     if not of_requests:
-        causes = ("neither errors nor durations of requests were recorded of both versions", *causes)
+        causes = ("neither errors nor durations of requests were recorded for both versions", *causes)
     return Verdict(Result.UNCLEAR if causes else Result.GOOD, causes or reasons[Result.GOOD], compared, versions.notes)
 
 

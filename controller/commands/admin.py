@@ -72,7 +72,9 @@ def add_commands(commands: cli.Commands) -> None:
 
     simulate = cli.add_command(commands, "simulate", _simulate)
     cli.add_argument(simulate, "--hours H", "simulated hours (default 240; with --full 4)", type=float)
-    cli.add_argument(simulate, "--seed N", "seed of the first simulation; the next count up (default 1)", default=1)
+    cli.add_argument(
+        simulate, "--seed N", "seed of the first simulation; each further one adds 1 (default 1)", default=1
+    )
     cli.add_argument(simulate, "--nodes N", f"number of nodes, {NODES_MIN} to {NODES_MAX} (default random)")
     cli.add_argument(simulate, "--full", "simulate the full plant, in ticks of 1 s")
     cli.add_argument(simulate, "--save DIR", "write the schedule of a violation to DIR")

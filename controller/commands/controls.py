@@ -18,7 +18,7 @@ def add_commands(commands: cli.Commands) -> None:
     add_control(commands, "restore", summary, send("control/restore", "node"), "node")
     summary = "drain a server, and run its repair program"
     repair = add_control(commands, "repair", summary, send("control/repair", "node", "step"), "node")
-    cli.add_argument(repair, "--step N", "which of the configured programs, from 1 on (default the next one)", type=int)
+    cli.add_argument(repair, "--step N", "number of the repair step, starting at 1 (default the next one)", type=int)
 
     exempt = add_control(commands, "exempt", "protect a server from isolation for a while", _exempt, "node")
     cli.add_argument(

@@ -17,7 +17,7 @@ def add_commands(commands: cli.Commands) -> None:
     take_over = "if another IACE governs these servers, replace it now instead of waiting for its end"
     cli.add_argument(govern, "--take-over", take_over)
     cli.add_argument(govern, "--no-api", "do not serve the HTTP API")
-    text = "send problems to this webhook, such as Slack's, or URL of Apprise, such as mailto://; see iace notify"
+    text = "send problems to this webhook, such as Slack's, or Apprise URL, such as mailto://; see iace notify"
     cli.add_argument(govern, "--notify URL", text)
     add_governing_options(govern, qecs)
 

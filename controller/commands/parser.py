@@ -95,7 +95,7 @@ TYPES: Mapping[str, Callable[[str], object]] = {
     "SERVICE": name,
 }
 
-_READING = """how to read the file of --from, where it leaves that open; may be repeated: node=LABEL,
+_READING = """how to read the file of --from, if it is ambiguous; may be repeated: node=LABEL,
 columns=nodes|metrics, header=NAME,NAME,..., dates=day-first|month-first, timezone=ZONE, decimal=comma|point,
 encoding=CODEPAGE, service=LABEL (names a server's service); for access logs format=NAME|TEMPLATE, nginx=FILE (the
 nginx.conf with their formats), and proxies=NETWORK,... (whose X-Forwarded-For counts)"""

@@ -44,7 +44,7 @@ def add_commands(commands: cli.Commands) -> None:
 
     notify = cli.add_command(commands, "notify", _notify, "--config")
     cli.add_argument(notify, "--test", "send a test message", required=True)
-    cli.add_argument(notify, "url URL", "webhook or URL of Apprise to test (default: the one in [notify])", nargs="?")
+    cli.add_argument(notify, "url URL", "webhook or Apprise URL to test (default: the one in [notify])", nargs="?")
 
     canary = cli.add_command(commands, "canary", _canary)
     new = "servers of the new version: a name such as 'shop-canary-*', or a label such as version=2.4.1"
@@ -75,7 +75,7 @@ def _add_backtest(commands: cli.Commands) -> None:
     backtest = cli.add_command(commands, "backtest", _backtest)
     source = """prometheus (default): the past of the servers of [fleet], also where IACE has recorded it itself;
     access logs: files, folders or -; or a recording: a file (CSV, query_range, exports of Grafana, InfluxDB and
-    VictoriaMetrics, also packed by gzip), a run's number, govern for the daemon's telemetry, influxdb or
+    VictoriaMetrics, also gzipped), a run's number, govern for the daemon's telemetry, influxdb or
     influxdb:PLANT"""
     cli.add_argument(backtest, "--from", source, default="prometheus", action=_Sources, nargs="+")
     backtest.set_defaults(sources=())

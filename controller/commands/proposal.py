@@ -316,7 +316,7 @@ def _facts(counter: Counted, service_term: str) -> Iterator[str]:
         label = next(iter(counter.bad.labels - counter.of.labels))
         yield _comment(f"label {label} holds the status; seen: {listed(counter.statuses)}")
     if counter.bad is not None and failed_calls(counter.bad):
-        yield _comment(f"failed calls of gRPC count as errors too, by the label {ISTIO_GRPC_LABEL}")
+        yield _comment(f"failed gRPC calls count as errors too, by the label {ISTIO_GRPC_LABEL}")
 
 
 def _actuator(proposal: Proposal) -> Iterator[str]:

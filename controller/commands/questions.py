@@ -54,7 +54,7 @@ def add_commands(commands: cli.Commands) -> None:
     cli.suggest(kpi, tuple(EVERY_KPI))
     cli.add_argument(anomalies, "--node SERVER", "only anomalies of this node")
     cli.add_argument(anomalies, "--severity {warning,critical}", "only anomalies of this severity")
-    cli.add_argument(anomalies, "--last DURATION", "only anomalies of this time, such as 15m", dest="last_s")
+    cli.add_argument(anomalies, "--last DURATION", "only anomalies of the last 15m, 2h, ...", dest="last_s")
     limit = "number of anomalies to show (default %(default)s)"
     cli.add_argument(anomalies, "--limit N", limit, type=cli.count, default=ANOMALIES_SHOWN)
     cli.add_options(anomalies, *cli.API_OPTIONS)
@@ -73,7 +73,7 @@ def add_commands(commands: cli.Commands) -> None:
     at = "explain a server at this time, without a daemon: 03:12 (UTC), 03:12+01:00, 'yesterday 23:40', '2h ago'"
     cli.add_argument(explain, "--at TIME", at, type=cli.period)
     cli.add_argument(explain, "--save FILE", "with --at: write the counts of the ten minutes before, to replay them")
-    cli.add_argument(explain, "--config", "with --save: the settings for a time of which none were recorded")
+    cli.add_argument(explain, "--config", "with --save: the settings to use if none were recorded for that time")
     cli.add_argument(explain, "--run", "with --at: the number of an `iace run`, or govern (default by the time)")
     cli.add_options(explain, *cli.API_OPTIONS)
 

@@ -312,7 +312,7 @@ def _benefit_lines(document: ShownReport) -> Iterator[str]:
     if avoided := document.get("avoided"):
         servers = ", ".join(f"{item['requests']:.0f} at {item['node']}" for item in avoided)
         total = counted(round(document["avoided_requests"]), "bad request")
-        yield f"This spared clients about {total} ({servers}), if these servers would have stayed bad"
+        yield f"This spared clients about {total} ({servers}), assuming that these servers had stayed bad"
     elif document.get("isolated") and not any(item.get("helped") for item in (*document["isolated"], *repairs)):
         yield "The service as a whole has shown no benefit of that so far"
     if harmful := [item for item in document.get("isolated", ()) if "harm" in item]:

@@ -65,7 +65,7 @@ def _services(config: Config) -> Problems:
                 yield from ((f"{path}{key}", problem) for key, problem in signals[name].problems(name))
             elif name not in signals or own_signal.model_fields_set != {"slower_by_s"}:
                 existing = f"[fleet.signals] has {', '.join(config.fleet.signals)}"
-                counters = "of a balancer's own counters only `slow.slower_by_s` can be set"
+                counters = "with a balancer's own counters, only `slow.slower_by_s` can be set"
                 yield path, f"there is no such signal: {existing}" if config.fleet.signals else counters
         own = merged(IsolationSettings, config.isolation, [settings.isolation])
         for path, problem in _order(config.model_copy(update={"isolation": own})):
@@ -102,7 +102,8 @@ def _plant(config: Config) -> Problems:
 
 def _header(name: str, value: str) -> str:
     if not _HEADER.fullmatch(name) or not value.isascii() or not value.isprintable():
-        return f"{name[:60]!r} is no header: expected a name of letters, digits and -, and a printable ASCII value"
+        expected = "a name of letters, digits and -, and a printable ASCII value"
+        return f"{name[:60]!r} is not a valid header: expected {expected}"
     if name.lower() in _SECRET_HEADERS:
         return f"{name} must not be in the configuration: use plant.token_file, or plant.user and password_file"
     return ""
@@ -120,7 +121,7 @@ def _shared_journal(config: Config) -> str:
         return "needs journal.name for a fleet, as several of them can have the same source of measurements"
     # The address is printed and logged, so it must not contain a secret.
     if _PASSWORD.search(config.journal.url):
-        return "must hold no password; that belongs in libpq's password file (~/.pgpass, or passfile=FILE)"
+        return "must not contain a password; that belongs in libpq's password file (~/.pgpass, or passfile=FILE)"
     return ""
 
 
@@ -161,7 +162,7 @@ def _repairs(config: Config) -> Problems:
             yield path, "each command must begin with a program, whose name has no placeholder"
         for name in {name for program in programs for word in program for name in _PLACEHOLDER.findall(word)}:
             if name not in PLACEHOLDERS:
-                yield path, f"{{{{{name}}}}} is no placeholder: expected one of {', '.join(PLACEHOLDERS)}"
+                yield path, f"{{{{{name}}}}} is not a placeholder: expected one of {', '.join(PLACEHOLDERS)}"
     if not config.repair.command and config.repair.further_commands:
         yield "repair.command", "is needed as the first step, before repair.further_commands"
 

@@ -112,7 +112,7 @@ def read_configuration(
             files[name] = decode(read(Path(name)))
             size += len(files[name])
             if size > FILE_BYTES_MAX:
-                raise LimitError(f"its files have more than {FILE_BYTES_MAX:,} bytes, which is the most that is read")
+                raise LimitError(f"its files have more than {FILE_BYTES_MAX:,} bytes, which is the limit")
             parsed[name] = parse_file(files[name], name)
         return parsed[name]
 
@@ -200,7 +200,7 @@ def parse_file(text: str, file: str = "", *, is_exact: bool = True) -> tuple[Dir
         if not 0 < len(blocks) <= DEPTH_MAX or len(blocks[-1]) + len(words) > STEPS_MAX:
             break
     if blocks and len(blocks[-1]) + len(words) > STEPS_MAX:
-        raise LimitError(f"it has more than {STEPS_MAX:,} directives, which is the most that is read")
+        raise LimitError(f"it has more than {STEPS_MAX:,} directives, which is the limit")
     if len(blocks) != 1:
         raise mistake(f"its braces do not match, or are over {DEPTH_MAX} deep", position)
     if words and is_exact:

@@ -196,7 +196,7 @@ def shared_place(path: Path) -> tuple[str, str, float] | None:
     except FileNotFoundError:
         return None
     except (OSError, ValueError, KeyError, TypeError) as error:
-        raise BadDataError(f"{pointer} is damaged ({error}): iace govern writes it anew") from error
+        raise BadDataError(f"{pointer} is damaged ({error}): iace govern recreates it") from error
 
 
 def note_place(path: Path, address: tuple[str, str, float] | None) -> None:

@@ -186,7 +186,7 @@ class SettingsReplay:
         ticks = min(TICKS_MAX, CELLS_MAX // max(1, self._nodes))
         if ticks < TICKS_MIN:
             raise NotReplayedError(
-                f"a replay of {TICKS_MIN} ticks of {self._nodes} nodes would take too long: iace backtest does it apart"
+                f"a replay of {TICKS_MIN} ticks of {self._nodes} nodes would take too long: run iace backtest instead"
             )
         try:
             recording = self._open(ticks * self._tick_s)

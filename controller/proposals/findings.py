@@ -306,7 +306,7 @@ def _always(kpi: Kpi, limit: Limit, values: Sequence[float], outside: int) -> Fi
         title=f"Review the limit kpi.{kpi.name}.healthy",
         summary=f"{kpi.name} should be {relation} {quantity(limit.healthy)} but was not in {outside} of {len(values)} "
         f"ticks of governing (5 % below {quantity(low)}, median {quantity(middle)}, 5 % above {quantity(high)}). A "
-        "limit that is always broken has no information: solve the cause, or set a limit that suits this plant.",
+        "limit that is always broken tells you nothing: fix the cause, or set a limit that suits this plant.",
         subjects=(f"kpi.{kpi.name}.healthy",),
         evidence={
             "threshold": {

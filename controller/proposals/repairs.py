@@ -229,7 +229,7 @@ def _returning(by_node: Sequence[Sequence[Step]], config: Config, in_force_s: fl
         return repair
     return replace(
         repair,
-        summary=f"{repair.summary} Until {is_repaired}, a longer back-off keeps the service free of their returns.",
+        summary=f"{repair.summary} Until {is_repaired}, a longer back-off keeps them from returning so often.",
         settings={"isolation.backoff_base_s": (base, longer)},
         risk=Confidence("low", "isolated nodes stay out longer; the number of isolated nodes is still limited"),
         instead=repair,
@@ -365,7 +365,7 @@ def _untreatable_kpis(names: str, obstacle: str | None, terms: Vocabulary) -> st
         reason = obstacle or "no setting in their whole range is expected to do clearly better"
         return (
             f"{names} ended outside limits, but IACE proposes no change of the couplings, because {reason}. Solve "
-            "that, or find what changed in the plant's environment."
+            "that, or find what changed in the cluster's environment."
         )
     shared = "look at what all nodes share: a database, a release, the network, the load."
     if obstacle:

@@ -304,7 +304,7 @@ def _values_in(blocks: Iterator[str]) -> Iterator[tuple[int, Json]]:
                 value = text[begin:at]
         except (json.JSONDecodeError, EOFError) as error:
             if len(text) - begin > VALUE_CHARACTERS_MAX:
-                problem = f"line {line}: a value of JSON may have {VALUE_CHARACTERS_MAX:,} characters"
+                problem = f"line {line}: a JSON value may have at most {VALUE_CHARACTERS_MAX:,} characters"
                 raise BadDataError(f"{problem}: ask for a shorter time, and append the answers to one file") from None
             if isinstance(error, json.JSONDecodeError) and _is_damaged(error):
                 raise BadDataError(f"line {line}: is not JSON, or cut off: {error.msg}") from None

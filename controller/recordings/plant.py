@@ -35,6 +35,10 @@ from metrics.store.sqlite import SqliteStore
 from metrics.store.writer import NS_PER_S
 
 ACTIVE = "active"  # the only optional signal: a node without it counts as active
+NOT_OF_QECS = (
+    "`iace run` replays only recordings of QECS, and {source} has other metrics. "
+    "To find bad servers in it, use `iace backtest` with the same --from"
+)
 
 
 class RecordedPlant(Plant):
@@ -46,7 +50,10 @@ class RecordedPlant(Plant):
         self._ticks = len(recording.times_s)
         offered = frozenset([Capability.NODES] if has_nodes else [])
         source = f"recording {recording.source}"
-        self._info = PlantInfo("replay", source, offered, seed=None, real_time=False, interval_s=0.0)
+        no_verdict = "" if recording.is_of_qecs else NOT_OF_QECS.format(source=recording.source)
+        self._info = PlantInfo(
+            "replay", source, offered, seed=None, real_time=False, interval_s=0.0, no_verdict=no_verdict
+        )
 
     @property
     def info(self) -> PlantInfo:
@@ -224,7 +231,7 @@ def open_source(
         recording = recorded(history, f"influxdb:{plant}", last_s=last_s, signals=signals)
         if not recording.times_s.size:
             plants = ", ".join(history.plants()) or "none"
-            raise BadDataError(f"InfluxDB holds nothing of plant {plant}; the plants there: {plants}")
+            raise BadDataError(f"InfluxDB has no data for the plant {plant}; it has data for: {plants}")
     return recording
 
 
@@ -265,6 +272,6 @@ def replay(config: Config, clock: VirtualClock) -> RecordedPlant:
         _log.warning("%s:%d is skipped: %s", recording.source, loss.line, loss.text())
     if recording.share < 1.0:
         _log.warning("%s: %.0f %% of its values are used", recording.source, 100 * recording.share)
-    if not recording.kpis:
-        _log.warning("%s has no KPIs, which the phases judge; `iace backtest` judges its nodes", recording.source)
+    if recording.is_of_qecs and not recording.kpis:
+        _log.warning("%s lacks the KPIs that a run checks; `iace backtest` can judge its nodes", recording.source)
     return RecordedPlant(recording, clock=clock)

@@ -102,6 +102,11 @@ class Recording:
                 return Parameters.parse(parameters)
         return None
 
+    @property
+    def is_of_qecs(self) -> bool:
+        """Whether it has the KPIs, the gravity or the phases of a QECS cluster."""
+        return bool(self.kpis) or self.gravity is not None or "phase" in self.metrics
+
     def problem(self) -> str:
         """Why nothing of it can be used; "" if something can."""
         if self.used and (self.nodes or self.kpis):
@@ -111,7 +116,7 @@ class Recording:
             problem = f"line {self.bad[0].line}: {self.bad[0].reason}"
         elif self.ignored:
             names = ", ".join(self.ignored[:NAMES_SHOWN])
-            problem = f"no node is named, and these are no KPIs of a whole plant: {names}"
+            problem = f"no column names a server, and IACE does not know these metrics: {names}"
         return f"no usable rows, {sum(loss.rows for loss in self.bad)} bad rows; {problem}"
 
 
@@ -136,7 +141,7 @@ def recording_of(intake: Intake, source: str, hints: Hints, *, last_s: float | N
     if len(times_s) * width > min(CELLS_MAX, max(SPARSE_CELLS_MAX, SPARSE_TIMES * len(samples))):
         refuse_requests(names, samples, intake.columns)
         size = f"{len(times_s)} times of {len(nodes)} nodes with {len(metrics)} metrics are too many to be held"
-        raise BadDataError(f"{size}: read a shorter time. Or does what should name the node name something else?")
+        raise BadDataError(f"{size}: read a shorter time, or check that the right column or label names the servers")
     table = np.full((len(times_s), width), np.nan)
     for batch in _batches(samples[::-1]):  # of several values for a cell the first one counts
         table.ravel()[cells_of(batch)] = batch["value"]
@@ -155,7 +160,7 @@ def recording_of(intake: Intake, source: str, hints: Hints, *, last_s: float | N
         note_totals(intake, (nodes[index] for index in sums))
     for index in np.flatnonzero(present < SPARSE_SHARE * present.max(initial=0)):
         share = 1 - present[index] / values[:, :, index].size
-        intake.note(f"{metrics[index]} is missing in {100 * share:.0f} % of the places where it could be")
+        intake.note(f"{metrics[index]} is missing in {100 * share:.0f} % of the expected samples")
     counters, restarts = _convert_counters(times_s, metrics, values)
     values = np.delete(values, sums, axis=1)
     nodes = [node for index, node in enumerate(nodes) if index not in sums]
@@ -270,7 +275,7 @@ def _lose_repeats(intake: Intake, samples: Samples, cells: Integers, names: Sequ
         names[series].unread_s.append(at_s)
     is_same_time = samples["at_s"] == earlier["at_s"]
     if merged := int(np.count_nonzero(~is_same_time)):
-        intake.notes.append(f"{merged} values came twice within one step of the cadence; the first counts")
+        intake.notes.append(f"{merged} values came twice within one sampling interval; IACE uses the first")
     lost = samples[is_same_time & (samples["value"] != earlier["value"])]
     if not len(lost):
         return 0

@@ -53,7 +53,7 @@ def refuse_requests(names: Sequence[Names], samples: Samples, columns: set[str])
     if sign := _sign_of_requests(names, samples[:SAMPLES_MAX], columns):
         raise BadDataError(
             f"it has a row for each request ({sign}), but IACE finds no columns with the time, the server and the "
-            "status of HTTP: name them as in time,server,status,duration_ms, or with --as header=NAME,NAME,... if the "
+            "HTTP status: name them as in time,server,status,duration_ms, or with --as header=NAME,NAME,... if the "
             "file has no header. Or count the requests and the errors of each server and minute, and save them as "
             "time,node,requests,errors"
         )

@@ -62,7 +62,9 @@ class Intake:
     def number_of(self, series: Series) -> int:
         """The index of a series, by which its samples are added; raises BadDataError if there are too many series."""
         if len(self.series) >= SERIES_MAX and series not in self.series:
-            raise BadDataError(f"more than {SERIES_MAX:,} series: does what should name the node name something else?")
+            raise BadDataError(
+                f"more than {SERIES_MAX:,} series: check that the right column or label names the servers"
+            )
         return self.series.setdefault(series, len(self.series))
 
     def note(self, text: str) -> None:

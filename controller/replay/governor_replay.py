@@ -11,7 +11,7 @@ from state.governor import Governor
 from state.governor_inputs import Decision, PhaseEnded, Replied, Stimulus
 from state.machine.event import BEFORE_GOVERNING
 
-_PASSED = (CheckResult("past", CheckStatus.PASSED, "a past has nothing to be checked"),)
+_PASSED = (CheckResult("past", CheckStatus.PASSED, "a replay needs no checks"),)
 
 
 def applied(action: Action, now_s: float) -> Replied:

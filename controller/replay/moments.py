@@ -117,7 +117,7 @@ class RequestedSuspects:
     def learn(self, moment: Moment) -> None:
         """Take the next moment."""
         if math.isnan(self._last_s) and self._pending_s and self._pending_s[0] < moment.at_s:
-            raise self._outside(f"before the past that is read, which begins at {self._format_time(moment.at_s)}")
+            raise self._outside(f"before the replayed period, which begins at {self._format_time(moment.at_s)}")
         self._last_s = moment.at_s
         while self._pending_s and self._pending_s[0] <= moment.at_s:
             self._found[self._pending_s.pop(0)] = self._new_suspects()
@@ -127,7 +127,7 @@ class RequestedSuspects:
     def results(self) -> list[SuspectsAt]:
         """The suspects at each time, as JSON values."""
         if self._pending_s:
-            raise self._outside(f"after the past that was read, which ends at {self._format_time(self._last_s)}")
+            raise self._outside(f"after the replayed period, which ends at {self._format_time(self._last_s)}")
         return [{"at_s": at_s, "suspects": self._found[at_s].results()} for at_s in self._at_s]
 
     def _outside(self, relation: str) -> BadDataError:

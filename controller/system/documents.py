@@ -44,7 +44,7 @@ def read_file(path: Path, bytes_max: int = FILE_BYTES_MAX) -> bytes:
         while block := file.read(1 << 20):
             content += block
             if len(content) > bytes_max:
-                raise LimitError(f"it has more than {bytes_max:,} bytes, which is the most that is read")
+                raise LimitError(f"it has more than {bytes_max:,} bytes, which is the limit")
     return bytes(content)
 
 
@@ -84,15 +84,15 @@ def check_json(data: bytes | str, values_max: int = JSON_VALUES_MAX) -> None:
         raw = raw.replace(b"\\\\", b"").replace(b'\\"', b"")
     marks = raw.translate(None, _NO_STRUCTURE).replace(b'""', b"")  # most strings have no marks in them
     if marks.count(b'"') > 2 * values_max:
-        raise LimitError(f"it has more than {values_max:,} values, which is the most that is read")
+        raise LimitError(f"it has more than {values_max:,} values, which is the limit")
     marks = b"".join(marks.split(b'"')[::2])
     steps = marks.translate(_STEPS, b",")
     if max(accumulate(memoryview(steps[: 2 * JSON_CONTAINERS_MAX]).cast("b")), default=0) > DEPTH_MAX:
         raise LimitError(_TOO_DEEP)
     if len(steps) > 2 * JSON_CONTAINERS_MAX:
-        raise LimitError(f"it has more than {JSON_CONTAINERS_MAX:,} lists and objects, which is the most that is read")
+        raise LimitError(f"it has more than {JSON_CONTAINERS_MAX:,} lists and objects, which is the limit")
     if len(marks) - len(steps) >= values_max:
-        raise LimitError(f"it has more than {values_max:,} values, which is the most that is read")
+        raise LimitError(f"it has more than {values_max:,} values, which is the limit")
 
 
 # Comments and the four kinds of strings. One that is not closed ends with its line or the text, so none is read twice.
@@ -110,7 +110,7 @@ def load_toml(text: str) -> dict[str, Any]:
         line = 1 + structure.count("\n", 0, key.start())
         raise LimitError(f"line {line} has a key with more than {KEY_PARTS_MAX} parts, which no setting has")
     if structure.count(".") > TOML_DOTS_MAX:
-        raise LimitError(f"its keys and numbers have more than {TOML_DOTS_MAX:,} dots, which is the most that is read")
+        raise LimitError(f"its keys and numbers have more than {TOML_DOTS_MAX:,} dots, which is the limit")
     try:
         document = tomllib.loads(text)
     except RecursionError:
@@ -148,7 +148,7 @@ def load_yaml(text: str | bytes) -> Any:  # noqa: ANN401 - any document
     """Parse a single document of YAML, None for an empty text; raises `DocumentError`."""
     documents = load_yaml_documents(text)
     if len(documents) > 1:
-        raise DocumentError(f"it has {len(documents)} documents of YAML, separated by ---: expected one")
+        raise DocumentError(f"it has {len(documents)} YAML documents, separated by ---: expected one")
     return documents[0] if documents else None
 
 
@@ -243,6 +243,6 @@ def _yaml_errors() -> Iterator[None]:
         line = error.problem_mark.line + 1 if error.problem_mark else 1
         raise DocumentError(f"line {line} is not valid YAML ({error.problem})") from error
     except (yaml.YAMLError, UnicodeError) as error:
-        raise DocumentError("it is not valid YAML (it has characters that are no text)") from error
+        raise DocumentError("it is not valid YAML (it has characters that are not text)") from error
     except (ValueError, LookupError, AttributeError, TypeError, OverflowError) as error:  # such as the date 2026-13-45
         raise DocumentError(f"it is not valid YAML (a value does not fit its type: {str(error)[:80]})") from error

@@ -114,7 +114,7 @@ def _url_problems(url: str, parts: SplitResult) -> list[str]:
         (parts.scheme not in _DEFAULT_PORTS, f"it must begin with http:// or https://, not {parts.scheme!r}"),
         (not parts.hostname, "it must contain a host"),
         (parts.port == 0, "port 0 cannot be reached"),
-        (parts.username is not None, "it must not contain credentials; configure them apart"),
+        (parts.username is not None, "it must not contain credentials; configure them separately"),
         (bool(parts.query or parts.fragment), "it must end with the path, without ? or #"),
         (not url.isascii() or not url.isprintable() or " " in url, "it must be printable ASCII without blanks"),
     )

@@ -22,7 +22,7 @@ BLANK_LINES_MAX = 1_100_000  # more than the other lines; a spreadsheet may writ
 
 _MARK = "\ufeff"
 _CONTROL = re.compile(rb"[\x01-\x08\x0e-\x1a\x1c-\x1f]")  # text has none of these
-_BINARY = "is binary data and no text: unpack it, or export it as CSV or JSON"
+_BINARY = "is binary data, not text: unpack it, or export it as CSV or JSON"
 _BLANK_LINE = re.compile(r'\n[ \t,;|"]*+(?=\n)')
 _GZIP = b"\x1f\x8b"
 _MARKS = (
@@ -126,10 +126,10 @@ class TextInput:
         try:
             raw = self._file.read(size)
         except (EOFError, zlib.error, gzip.BadGzipFile) as error:
-            raise NotTextError(f"is packed by gzip, and damaged or cut off: {error}") from None
+            raise NotTextError(f"is compressed with gzip, and damaged or cut off: {error}") from None
         self._text_bytes += len(raw)
         if self._text_bytes > max(UNPACKED_FREE_BYTES, UNPACKED_TIMES_MAX * self._source.bytes_read):
-            problem = f"is packed by gzip, and unpacks to more than {UNPACKED_TIMES_MAX} times its size"
+            problem = f"is compressed with gzip, and unpacks to more than {UNPACKED_TIMES_MAX} times its size"
             raise NotTextError(f"{problem}: if it is the right file, unpack it first")
         if self._text_bytes > TEXT_BYTES_MAX:
             raise NotTextError(f"has more than {TEXT_BYTES_MAX:,} bytes of text: export a shorter time")

@@ -33,7 +33,7 @@ def toml_text(raw: bytes) -> str:
     for number, line in enumerate(structure, start=1):
         if (match := _FOREIGN.search(line)) is not None:
             name = unicodedata.name(match[0], repr(match[0])).lower()
-            problem = f"line {number} has a foreign character ({name}) outside quotes"
+            problem = f"line {number} has an unexpected character ({name}) outside quotes"
             raise NotTextError(f"{problem}: type it again, with plain spaces and quotes")
     return text
 

@@ -177,5 +177,5 @@ def gateway_name(url: str) -> str:
     if parts.scheme not in ("http", "https") or not parts.hostname or parts.port == 0:
         raise ValueError("must be an http:// or https:// address with a host, e.g. http://127.0.0.1:9091")
     if parts.username is not None or parts.query or parts.fragment:
-        raise ValueError("must hold no user, password, query or fragment")
+        raise ValueError("must not contain a user, password, query or fragment")
     return f"{parts.scheme}://{parts.netloc}{parts.path}"

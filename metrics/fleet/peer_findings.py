@@ -311,7 +311,7 @@ class PeerFindings(Findings):
             (is_young, Unjudged.STARTING, f"its measurements started {evidence_s:.0f} s ago"),
             (counts.requests and not has_requests[:, node].any(), Unjudged.NO_REQUESTS, "no requests"),
             (is_alone, Unjudged.ONLY_SERVER, "the only server of its service, so there is no other to compare it with"),
-            (is_starved[node], Unjudged.FEW_REQUESTS, "too few requests, as it gets a part of them"),
+            (is_starved[node], Unjudged.FEW_REQUESTS, "too few requests, because its weight is lowered"),
         )
         for holds, code, reason in reasons:
             if holds:

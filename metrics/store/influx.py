@@ -60,10 +60,10 @@ _OF_LINES = re.compile(
 )
 _TRIED = 8  # lines that are sent individually, to distinguish a bad request from bad lines
 _ADVICE = {
-    200: "only 204 acknowledges a write, so see what answers there, such as a proxy's login page",
+    200: "only 204 acknowledges a write, so check what answers there, such as a proxy's login page",
     400: "check influxdb.org and influxdb.bucket, and the server's log",
     401: "check its token",
-    403: "check what its token may do",
+    403: "check the permissions of its token",
     404: "check its bucket, organisation and database; IACE does not create them",
 }
 
@@ -335,7 +335,7 @@ class InfluxClient:
 
     def _unreadable(self, status: int) -> StoreFailedError:
         return StoreFailedError(
-            f"{self.target.name} answers InfluxQL with status {status} and nothing of use{_advice(status)}; "
+            f"{self.target.name} answers InfluxQL with status {status} and no usable data{_advice(status)}; "
             "VictoriaMetrics, for one, has no InfluxQL"
         )
 

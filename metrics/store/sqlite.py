@@ -57,7 +57,8 @@ class DiskSpace:
             return None
         return (
             f"the disk of {self._directory} is nearly full: {free / BYTES_A_MIB:.0f} MiB are free, and below "
-            f"{self.free_min_bytes / BYTES_A_MIB:.0f} MiB no telemetry is stored, so that decisions can be: free space"
+            f"{self.free_min_bytes / BYTES_A_MIB:.0f} MiB no telemetry is stored, to leave room for decisions: "
+            "free space"
         )
 
     def require(self) -> None:
@@ -74,7 +75,7 @@ class DiskSpace:
 ADVICE = {
     sqlite3.SQLITE_FULL: "the disk is full: free space, then start again",
     sqlite3.SQLITE_CORRUPT: "the file is damaged: move it aside or restore it, then start again",
-    sqlite3.SQLITE_NOTADB: "this is no SQLite database: name another file or move this one aside",
+    sqlite3.SQLITE_NOTADB: "this is not a SQLite database: name another file or move this one aside",
     sqlite3.SQLITE_BUSY: "another process is writing to it: stop that one",
     sqlite3.SQLITE_LOCKED: "another process is writing to it: stop that one",
     sqlite3.SQLITE_IOERR: "the disk failed: check it, then start again",

@@ -105,7 +105,7 @@ groups:
           severity: 'critical'
           scope: 'controller'
         annotations:
-          summary: 'Decisions cannot be made durable, so none is carried out.'
+          summary: 'IACE cannot write its decisions to the journal, so it carries none out.'
           description: 'The journal of {{ $labels.instance }} could not store {{ $value | printf "%.0f" }} decisions within the last 10 minutes.'
           command: 'iace explain IaceJournalFailed'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceJournalFailed.md'
@@ -118,7 +118,7 @@ groups:
           severity: 'critical'
           scope: 'controller'
         annotations:
-          summary: 'The controller''s disk is nearly full: no telemetry is stored, and in the end no decision.'
+          summary: 'The controller''s disk is nearly full: no telemetry is stored, and decisions may be next.'
           description: '{{ $labels.instance }} has {{ $value | humanize1024 }}B left for its decisions.'
           command: 'iace explain IaceDiskFull'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceDiskFull.md'
@@ -270,7 +270,7 @@ groups:
           severity: 'info'
           scope: 'plant'
         annotations:
-          summary: 'A figure is unusual.'
+          summary: 'A metric is unusual.'
           description: '{{ $labels.kpi }} at {{ $labels.instance }}: {{ $value | printf "%.0f" }} anomalies began within the last 5 minutes.'
           command: 'iace explain IaceAnomaly'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceAnomaly.md'
@@ -285,7 +285,7 @@ groups:
           severity: 'warning'
           scope: 'plant'
         annotations:
-          summary: 'A figure is unusual, and critical or implausible.'
+          summary: 'A metric is unusual, and critical or implausible.'
           description: '{{ $labels.kpi }} at {{ $labels.instance }}: {{ $value | printf "%.0f" }} critical anomalies began within the last 5 minutes.'
           command: 'iace explain IaceAnomalyCritical'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceAnomalyCritical.md'

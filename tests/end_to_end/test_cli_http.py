@@ -245,7 +245,7 @@ def test_a_sound_v15_server_passes_with_probes(iace, start_fake_qecs):
     for name in ("good", "overdraft", "replay", "conflict", "malformed"):
         assert status_of(result.report, f"ledger.probe.{name}") == "passed"
     assert result.report["run"]["nodes"] == 0
-    assert "no nodes: no field, no isolation" in result.err
+    assert "no nodes, so IACE cannot compare or isolate them" in result.err
 
 
 @pytest.mark.parametrize(

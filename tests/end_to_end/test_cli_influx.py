@@ -129,7 +129,7 @@ def test_backtest_and_replay_read_influxdb_as_the_runs_own_store(influx, iace):
 
     nothing = iace("backtest", "--from", "influxdb:elsewhere", env=env)
     assert nothing.code == 65
-    assert "holds nothing of plant elsewhere; the plants there: embedded" in nothing.err
+    assert "has no data for the plant elsewhere; it has data for: embedded" in nothing.err
 
     replayed = iace("run", "--from", "influxdb:embedded", "--report", "again", "--ticks", 1000, env={**env, **UNSENT})
     report = json.loads((replayed.cwd / "again" / "report.json").read_text())

@@ -193,7 +193,7 @@ def test_a_phase_without_checks_that_count_is_undecided(checks):
     """Without a check a phase does not pass."""
     phase = result(*checks)
     assert (phase.status, phase.verdict) == (S.INCONCLUSIVE, V.UNDECIDED)
-    assert [c.message for c in phase.undecided()] == ["the phase made no check that counts"]
+    assert [c.message for c in phase.undecided()] == ["the phase ran no check that counts towards its verdict"]
 
 
 @pytest.mark.parametrize(

@@ -71,7 +71,7 @@ def document_of(
     bad_at_end = sorted({item["server"] for item in findings if item["server"] and item["is_proven"] and item["lasts"]})
     notes = list(lines.notes)
     if past.late:
-        notes.append(f"{past.late:,} requests were too far out of the order of time to be compared")
+        notes.append(f"{past.late:,} requests were too far out of order to be compared")
     if lines.unknown:
         notes.append(f"the log does not tell how {lines.unknown:,} requests ended, so they count for no server")
     services = [past.names.services[past.names.servers[server].service] for server in used]

@@ -103,7 +103,8 @@ def _balancer_parts(
         if any(service.name for service in services) or not is_one_rule:
             past = named([service.name or named([*service.servers.values()]) for service in services])
             notes.append(
-                f"not replayed: {name} is for {owners}, and this past has {past}; use its names in a copy of the file"
+                f"not replayed: {name} is for {owners}, and this history has {past}; "
+                "use its names in a copy of the file"
             )
             return []
         notes.append(f"{name} names none of these servers, so they are taken to be those of {owners}")

@@ -211,8 +211,8 @@ class TrafficLog:
             counts[:, positions, step], is_bad[positions, step] = counts_then, is_bad_then
         if not counts[0].any():
             raise BadDataError(
-                "the rules of balancers count requests and errors, and this past does not have both for each server: "
-                "record both, or add a signal with `bad` and `of` to [fleet.signals]"
+                "the rules of balancers count requests and errors, and this history does not have both for each "
+                "server: record both, or add a signal with `bad` and `of` to [fleet.signals]"
             )
         services = [self._services[node] for node in self._servers]
         slow_s = np.array([self._slow_s.get(service, 0.0) for service in services])

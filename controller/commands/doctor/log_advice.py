@@ -45,7 +45,7 @@ def format_advice(log_format: Format, requests: Sequence[Requests]) -> Iterator[
     yield from log_format.advice
     if any(map(_has_grpc_calls, requests)) and not _has_grpc_status(log_format):
         remedy = _GRPC_REMEDIES.get(log_format.name, _OTHER_GRPC)
-        yield f"IACE takes failed calls of gRPC for good answers unless the log has their status. To see them, {remedy}"
+        yield f"IACE takes failed gRPC calls for good answers unless the log has their status. To see them, {remedy}"
 
 
 def _has_grpc_calls(requests: Requests) -> bool:

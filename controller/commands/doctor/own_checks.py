@@ -86,7 +86,7 @@ def shared_journal(config: Config) -> str:
     with remedy("correct it: docs/operation.md has an example", ConfigInvalidError, text="journal.url: {}"):
         database = Database(settings.url, settings.deadline_s)
     away = (
-        "start PostgreSQL, or correct journal.url; a password belongs into libpq's password file, ~/.pgpass of the "
+        "start PostgreSQL, or correct journal.url; a password belongs in libpq's password file, ~/.pgpass of the "
         "user who runs iace"
     )
     with closing(database), remedy("see the log of PostgreSQL", StoreFailedError), remedy(away, JournalAwayError):
@@ -122,7 +122,7 @@ def _leader(database: Database, config: Config) -> str:
         text = f"{row.name} was the last to lead {plant}; a connection pooler hides which controllers run now"
         raise NotApplicableError(text)
     recent, leader = controllers_of(database, plant, lease_s), f"{row.name} leads {plant}"
-    wait = f"nothing if another controller is on standby ({len(recent)} are), because it takes over now"
+    wait = f"do nothing if another controller is on standby ({len(recent)} are), because it takes over now"
     silent = f"{leader}, but has been silent for {lease_s:g} s"
     require(row.holder in recent, silent, f"{wait}; otherwise start `iace govern`")
     another = "start `iace govern` on another machine, with the same [journal]"

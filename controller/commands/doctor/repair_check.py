@@ -39,8 +39,8 @@ def check_repair(doctor: Doctor) -> str:
     if units := list(shared_commands(config, servers)):
         text += f"; {listed(units, '; ')}. IACE drains such servers together, if their services' limits allow it"
     elif servers:
-        text += f"; each command reaches one of {counted(len(servers), 'server')}"
-    return f"{text}\nOnly a run shows whether a program has its permissions: iace repair SERVER --reason TEXT"
+        text += f"; each repair affects only one of {counted(len(servers), 'server')}"
+    return f"{text}\nTo test the program and its permissions, repair one server: iace repair SERVER --reason TEXT"
 
 
 def can_run(program: str, uid: int) -> bool:

@@ -91,7 +91,7 @@ def _term(term: TermFields, data: ExplanationFields) -> Iterator[RenderableType]
     yield from section("now", [*values, *term["facts"]])
     if term["acts"]:
         yield styled("what IACE last did", "bold")
-        yield from _events(data) if data["events"] else [line("nothing in the events that the daemon remembers")]
+        yield from _events(data) if data["events"] else [line("nothing in the daemon's recent events")]
 
 
 def _events(data: ExplanationFields) -> Iterator[RenderableType]:

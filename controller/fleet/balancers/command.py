@@ -160,7 +160,7 @@ class Command(ListingDriver):
         try:
             ended = run_program([*self._command, *arguments], deadline, self._environment)
         except TimeoutError as error:
-            raise PlantUnavailableError(f"{name} did not end in time; make it faster, or allow it more") from error
+            raise PlantUnavailableError(f"{name} did not end in time; make it faster, or allow it more time") from error
         except (OSError, ValueError) as error:
             raise PlantUnavailableError(f"{name} failed: {error}; see fleet.actuator.command") from error
         reason = ended.errors.strip()[-_TEXT_MAX:] or "it gives no reason on standard error"

@@ -186,7 +186,7 @@ class ListingDriver(Driver):
         try:
             self.write_weights(weights, deadline)
         except ChangedMeanwhileError as error:  # the caller plans again
-            raise PlantUnavailableError("the load balancer has just been changed by others") from error
+            raise PlantUnavailableError("the load balancer has just been changed by someone else") from error
         changed = {name: self._servers[name]._replace(weight=weight) for name, weight in weights.items()}
         self._servers = {**self._servers, **changed}
 

@@ -65,7 +65,11 @@ class Tuning:
     def text(self) -> str:
         """The defences in use, with advice in further lines."""
         used = [f"{defence.title} in {listed(names)}" for defence in Defence if (names := self.having(defence))]
-        summary = f"the balancer uses {'; '.join(used)}" if used else "IACE sees no setting that avoids a bad server"
+        summary = (
+            f"the balancer uses {'; '.join(used)}"
+            if used
+            else "IACE found no setting with which the balancer itself avoids a bad server"
+        )
         return "\n".join([f"{summary}. {self.unknown}" if self.unknown else summary, *self._advice()])
 
     def _advice(self) -> Iterator[str]:

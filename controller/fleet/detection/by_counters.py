@@ -151,7 +151,7 @@ class BalancerEvidence(EvidenceSource):
         members, evidence = members or (), ActivityEvidence(self._counters.took_error_ms)
         for activity in self._stored(span.start_s - PAST_S, span.end_s, members):
             if time.monotonic() > ends_s:
-                raise PlantUnavailableError(f"{self.name}: the past of its servers takes too long to read")
+                raise PlantUnavailableError(f"{self.name}: the history of its servers takes too long to read")
             self._add(evidence, activity, members)
             if activity.at_s >= span.start_s and (activity.at_s - span.start_s) % span.step_s < INTERVAL_S:
                 yield self._observation(evidence, activity.at_s, members, None)

@@ -220,12 +220,12 @@ def _without_data(
         if (lacking & has_peer).any():
             yield MissingData(
                 frozenset(nodes[lacking & has_peer].tolist()),
-                f"no data by the signal {signal.name}, which their peers have",
+                f"no data for the signal {signal.name}, which their peers have",
                 f"Compare the metrics of these servers with those of others: {signal.measure} is missing, or differs",
             )
         reason = reasons.get(signal.name) or f"{signal.measure} has no value"
         if lacking.any() and not has_data[signal.name].any() and reason != TOO_FEW:
-            yield MissingData(frozenset(), f"The signal {signal.name} has no data of any server: {reason}", "")
+            yield MissingData(frozenset(), f"The signal {signal.name} has no data for any server: {reason}", "")
 
 
 def _not_scraped(nodes: Sequence[NodeId], scrape: Scrape, moment: Moment) -> Iterator[MissingData]:

@@ -163,7 +163,7 @@ class FollowedFiles(Follower):
             if stat.S_ISREG(status.st_mode) and not path.endswith(_PACKED):
                 matches.append((path, status))
             else:
-                problem = LogProblem(f"{path} is no file of plain text", _NOT_A_FILE)
+                problem = LogProblem(f"{path} is not a plain text file", _NOT_A_FILE)
         matches.sort(key=lambda match: match[1].st_mtime)
         return matches[-FILES_MAX:], None if matches else problem
 

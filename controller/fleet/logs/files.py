@@ -170,8 +170,8 @@ class LogFiles:
                         break
             except _DAMAGE:
                 if not has_requests and len(self._files) == 1:
-                    raise BadDataError(f"{name} is packed, and damaged or cut off: copy it again") from None
-                self._parser.note(f"{name} is packed, and damaged or cut off: only its beginning is read")
+                    raise BadDataError(f"{name} is compressed, and damaged or cut off: copy it again") from None
+                self._parser.note(f"{name} is compressed, and damaged or cut off: only its beginning is read")
                 self.counts.unread += 1
             yield self._parser.finish(name), stored.tell() - position
 
@@ -181,7 +181,7 @@ class LogFiles:
             start = stored.peek(pipes.HEAD_BYTES)
         for mark, command in _OTHER_PACKERS.items():
             if start.startswith(mark):
-                return _File(path, size_bytes, problem=f"is no text: try `{command} FILE | iace backtest --from -`")
+                return _File(path, size_bytes, problem=f"is not text: try `{command} FILE | iace backtest --from -`")
         head, first_s, unread, with_servers = b"", math.inf, scout.counts.unread, _lines_with_servers(scout)
         with _within_memory(path), suppress(*_DAMAGE, BadDataError, OSError):  # its beginning alone may look damaged
             for data in _lines(BufferedReader(BytesIO(start)), self._encoding, lambda: SCOUTED_BYTES // 4):
@@ -342,7 +342,7 @@ def _loki_lines(pieces: Iterator[bytes]) -> Iterator[bytes]:
     for piece in pieces:
         text += piece
         if len(text) > LOKI_BYTES_MAX:
-            raise OSError(f"it is an answer of Loki with over {LOKI_BYTES_MAX >> 20} MiB; use `logcli query -o raw`")
+            raise OSError(f"it is a response from Loki with over {LOKI_BYTES_MAX >> 20} MiB; use `logcli query -o raw`")
     entries = iter(sorted(_LOKI_ENTRY.findall(text), key=itemgetter(0)))
     while some := list(islice(entries, SCOUTED_BYTES // 256)):
         yield b"".join(b'{"line":%b}\n' % line for _, line in some)

@@ -152,7 +152,7 @@ class Format:
         remedy: if it lacks servers or durations, a sentence on what to do, which leads to `lines_to_add`.
         lines_to_add: lines for the balancer's configuration.
         reading: the field of the log that has the "server", the "service", the "time" and the "duration", if any has.
-        has_grpc_status: whether it shows the failed calls of gRPC.
+        has_grpc_status: whether it shows the failed gRPC calls.
         advice: sentences on what it cannot show, each with the remedy.
     """
 

@@ -68,7 +68,7 @@ def is_grpc_status(label: str) -> bool:
 
 
 def failed_calls(bad: Selector) -> tuple[Selector, ...]:
-    """The failed calls of gRPC that a selector of Istio's 5xx misses; none if it says itself which calls count."""
+    """The failed gRPC calls that a selector of Istio's 5xx misses; none if it says itself which calls count."""
     codes = [own for own in bad.matchers if own.label == "response_code"]
     is_of_errors = len(codes) == 1 and _ALL_SERVER_ERRORS.fullmatch(f"{codes[0].operator}{codes[0].value}")
     if not (bad.name.startswith("istio_") and is_of_errors) or ISTIO_GRPC_LABEL in bad.labels:

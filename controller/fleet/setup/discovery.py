@@ -261,7 +261,7 @@ def _counted(
     )
     if grpc is not None and grpc != status:
         failed = Selector(metric.counter, ()).where(grpc.label, grpc.operator, grpc.text)
-        why = "Calls of gRPC that failed, which have a good status of HTTP."
+        why = "Failed gRPC calls, which have a successful HTTP status."
         signals["grpc_errors"] = {"name": "grpc_errors", "why": why, "bad": str(failed), "of": metric.counter}
     for backend in _values(moment, requests, metric.backend) if metric.backend else (None,):
         selector = requests if backend is None else requests.where(metric.backend, "=", backend)

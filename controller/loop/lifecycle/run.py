@@ -139,6 +139,9 @@ class _Run:
         epoch = plant.epoch_seen(config.plant.deadline_s) + 1
         self._lead(epoch)
         session = self._session(info, epoch)
+        if info.no_verdict:
+            self._undecided.append(info.no_verdict)
+            return
         if "deadline_s" not in config.schedule.model_fields_set:  # a plant may tick slowly
             window_s = config.schedule.ticks * info.interval_s
             self._deadline_s = max(self._deadline_s, WINDOWS_MAX * window_s)

@@ -73,7 +73,7 @@ class StandbyPort:
         leader = self.leader
         fields: ErrorDetails = {}
         if leader is None or not leader.holder:
-            text = "this controller stands by, and none leads at the moment: ask again in a while"
+            text = "this controller stands by, and none leads at the moment: try again shortly"
         else:
             address = f"at {leader.address}" if leader.address else "on its own machine"
             text = f"this controller stands by; {leader.name} leads: ask it {address}"

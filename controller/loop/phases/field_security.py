@@ -76,7 +76,10 @@ def _distribution(session: Session, observed: Sequence[ProcessedTick]) -> CheckR
     name = "field.gravity_distribution"
     if not session.offers(Capability.NODES):
         return CheckResult(
-            name, CheckStatus.SKIPPED, "the plant shows no nodes: no field, no isolation", required=False
+            name,
+            CheckStatus.SKIPPED,
+            "the cluster reports no nodes, so IACE cannot compare or isolate them",
+            required=False,
         )
     samples = [
         item.assessment.findings.score[item.assessment.findings.trusted & item.assessment.active]
@@ -104,7 +107,7 @@ def _gating(session: Session, *, unhealthy: bool = False) -> Ticking[CheckResult
     yield from caught_up(session)  # otherwise the next ticks would be from before the dissonance
     node = _target(session)
     if node is None:
-        text = "every node is isolated, not clean, or has an offence: none is left for the probe"
+        text = "every node is isolated, unhealthy or was isolated recently: none is left for the probe"
         return CheckResult("field.gating", CheckStatus.INCONCLUSIVE, text)
     fault: dict[str, object] = {"id": PROBE, "kind": "byzantine", "nodes": [node]}
     session.loop.submit(ProbeIntended(PROBE, {"clear": PROBE, "restore": node}, node))

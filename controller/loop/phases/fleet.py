@@ -151,7 +151,7 @@ def check_past(session: Session) -> CheckResult:
     try:
         past = session.plant.past(span_s, PAST_DEADLINE_S)
     except PlantError as error:
-        return CheckResult(name, CheckStatus.ERROR, f"the past could not be read: {error}")
+        return CheckResult(name, CheckStatus.ERROR, f"the history could not be read: {error}")
     if not past:
         return CheckResult(name, CheckStatus.INCONCLUSIVE, "there is no history of these servers yet")
     assessed = judge_past(past, session.config)

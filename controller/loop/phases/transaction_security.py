@@ -110,7 +110,7 @@ class LedgerProbe:
         repeated = self._plant.commit(transaction)
         if (first.http_status, _lasting(first)) != (repeated.http_status, _lasting(repeated)):
             evidence = {"first": dict(first.body), "again": dict(repeated.body)}
-            return replace(_judged("an identical replay got another answer than the first time"), evidence=evidence)
+            return replace(_judged("an identical replay got a different answer than the first time"), evidence=evidence)
         balance, problem = self._balance(self._receiver), ""
         if balance not in (None, CREDITED):
             problem = f"the receiver holds {balance} tokens after the replay, not {CREDITED}: it was executed twice"

@@ -187,7 +187,7 @@ def _run(request: Request, url: str) -> Outcome:
     fields = json.loads(ended.output.splitlines()[-1])
     outcome = Outcome(**fields | {"replies": [Reply(**reply) for reply in fields["replies"]]})
     if not outcome.service:
-        expected = "it must begin with http:// or https://, or be a URL of Apprise (docs/monitoring.md), which says"
+        expected = "it must begin with http:// or https://, or be an Apprise URL (docs/monitoring.md), which says"
         raise ConfigInvalidError("notify.url", [f"{expected}: {_without_secrets(outcome.error, url) or 'not valid'}"])
     return outcome
 

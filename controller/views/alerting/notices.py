@@ -40,7 +40,7 @@ COMMON_CAUSE = "IaceCommonCause"
 REPAIR_FAILED = "IaceRepairFailed"
 PROGRAM_FAILED = "IaceRepairProgramFailed"
 UNCONFIRMED_END = "That is what IACE has measured. It cannot see whether all users get their answers"
-_NO_DATA = "there are no data about it"
+_NO_DATA = "there is no data about it"
 _OF_SERVERS = (BAD, BLOCKED, APPROVAL, ISOLATED, OUT_LONG, REDUCED, COMMON_CAUSE, REPAIR_FAILED)
 _OF_SERVICES = (
     *("IaceOutage", "IaceReleaseFailing", "IaceErrorRatioCritical", "IaceErrorRatioUnhealthy"),

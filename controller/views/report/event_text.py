@@ -66,12 +66,12 @@ def because(guard: str, observed: float, limit: float, servers: int = 0) -> str:
 
 
 def why_refused(item: "Refusal | Blocked") -> str:
-    """The same for a refusal, or for a server that a limit has kept in service."""
+    """Explain a refusal, or why a limit has kept a server in service."""
     return because(item.guard, item.observed, item.limit, item.servers)
 
 
 def plain_reason(guard: str) -> str:
-    """The same without figures."""
+    """Explain why `guard` refuses an action, without figures."""
     text = texts()["limits"].get(guard) or texts()["reasons"].get(guard)
     has_figures = text is not None and any(field for _, field, _, _ in Formatter().parse(text))
     return f"guard {guard} forbids it" if text is None or has_figures else str(text)
@@ -228,7 +228,7 @@ def reduced(weight_share: float) -> str:
 
 
 def reduced_node(node: Json) -> str:
-    """The same for a server of the API, whose balancer may note that the lower weight has little effect."""
+    """Describe the lower weight of a server from the API, with its balancer's note if that has little effect."""
     note = node.get("balancer_note") if node.get("active", True) else None
     share = node["weight_share"]
     return f"has {percent(share)} of its weight, but {note['text']}" if note else reduced(share)
@@ -366,6 +366,7 @@ _COMPUTED: Mapping[str, Callable[[Json], str]] = {
     "changed_settings": lambda data: ", ".join(data["changed"]),
     "check_results": _check_results,
     "command_text": _command_text,
+    "earned_percent": lambda data: percent(data["earned_share"]),
     "fault_name": _fault_name,
     "guard_reason": lambda data: because(data["guard"], data["observed"], data["limit"], data.get("servers", 0)),
     "harm_text": harm,

@@ -28,7 +28,7 @@ from state.journal.records import NodeStatus
 from state.machine.event import EventKind
 from state.status import ServerState
 
-FORKED = "its ledger has forked: it holds another chain than the cluster"
+FORKED = "its ledger has forked: its chain differs from the cluster's"
 UNUSED = "not in use"  # status of a waiting backup, a free slot or a server disabled by configuration
 
 

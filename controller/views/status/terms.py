@@ -87,7 +87,7 @@ def _concerns(trial: Mapping[str, Any], term: Term) -> bool:
 def _forecasts(status: DaemonStatus) -> Iterator[str]:
     forecasts = {} if status.assessment is None else status.assessment.forecasts
     if not forecasts:
-        yield "no forecast now: HARU needs more ticks of undoubted evidence"
+        yield "no forecast now: HARU needs more ticks with reliable measurements"
         return
     from metrics.haru.autoregression import HORIZON_TICKS  # noqa: PLC0415 - fleets do not load the forecasts
 
@@ -99,7 +99,7 @@ def _forecasts(status: DaemonStatus) -> Iterator[str]:
 def _environment(status: DaemonStatus) -> Iterator[str]:
     environment = None if status.assessment is None else status.assessment.environment
     if environment is None:
-        yield "the environment is not identified: that needs the phases of the nodes for some ticks"
+        yield "the environment is not identified yet: IACE must first measure the nodes' phases for some ticks"
     else:
         from state.healing.diagnosis import moved  # noqa: PLC0415 - fleets do not load the model
 

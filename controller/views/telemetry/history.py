@@ -113,7 +113,8 @@ def _series(store: Reader, metric: str) -> str:
     alike = [name for name in names if metric.lower() in name.lower()] or [short[n] for n in nearest(metric, short)]
     alike = alike or [name for name in names if name.startswith("kpi.")]
     suggestions = ", ".join(alike[:12]) + (", ..." if len(alike) > 12 else "")  # noqa: PLR2004 - as many as fit a line or two
-    raise BadDataError(f"there is no history of {metric!r} here; there is of {suggestions or 'nothing'}")
+    hint = f"Try one of these: {suggestions}" if suggestions else "No similar metric has been stored"
+    raise BadDataError(f"there is no history of {metric!r}. {hint}")
 
 
 def _rows(histories: Sequence[History]) -> list[tuple[float, list[float | None]]]:

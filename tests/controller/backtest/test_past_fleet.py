@@ -156,10 +156,10 @@ def test_suspects_need_a_time_within_the_past():
     """The first tick from that time on is used; a time before or after the past is an error."""
     replay = replayed(range(99, 120), at_s=[START_S + 110.0, START_S + 99.5])
     assert [[suspect["node"] for suspect in moment["suspects"]] for moment in replay.moments] == [["s3"], ["s3"]]
-    with pytest.raises(BadDataError, match="is before the past that is read"):
+    with pytest.raises(BadDataError, match="is before the replayed period"):
         replayed([1], at_s=[START_S - 1.0])
     replay = replayed([1], at_s=[START_S + 50.0])
-    with pytest.raises(BadDataError, match="is after the past that was read"):
+    with pytest.raises(BadDataError, match="is after the replayed period"):
         list(replay.moments)
 
 

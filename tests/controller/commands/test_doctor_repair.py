@@ -22,7 +22,7 @@ HAPROXY = {"kind": "haproxy", "sockets": ["/none"], "backends": "all"}
         ([sys.executable, "{{host}}"], None, "finding", "shop/web2 has no value for {{host}}"),
         ([sys.executable, "{{host}}"], "[-x]:80", "finding", "shop/web2 is not safe"),
         ([sys.executable, "{{host}}"], "a:81", "ok", "reaches shop/web1, shop/web2"),
-        ([sys.executable, "{{address}}"], "a:81", "ok", "reaches one of 2 servers"),
+        ([sys.executable, "{{address}}"], "a:81", "ok", "affects only one of 2 servers"),
     ],
 )
 def test_the_program_its_arguments_and_its_reach_are_checked(tmp_path, command, address, standing, text):

@@ -125,7 +125,7 @@ plant = {kind = "http", url = "http://me:hunter2@h/"} | plant.url: it must not c
 plant = {user = "a", token_file = "t"} | plant.user: cannot be sent together with plant.token_file
 plant.password_file = "p" | plant.user: is needed with plant.password_file
 plant.headers = {authorization = "hunter2"} | plant.headers: authorization must not be in the configuration
-plant.headers = {a = "1\\nb: 2"} | plant.headers: 'a' is no header
+plant.headers = {a = "1\\nb: 2"} | plant.headers: 'a' is not a valid header
 isolation.ttl_s = 10.0 | isolation.ttl_s: 10.0 must be above isolation.verify_s
 isolation.evidence_nodes_min = 51 | isolation.evidence_nodes_min: 51 is more than the 50 nodes of the plant
 kpi.coherence.healthy = 0.8 | kpi.coherence: critical (0.85) must not be above healthy (0.8)

@@ -403,7 +403,7 @@ def test_doctor_asks_for_the_fields_of_grpc_and_of_broken_answers(nginx, text, i
     nginx.edit("proxy_pass http", "grpc_pass grpc", nginx.config)
     nginx.reload()
     advice = nginx.kind().check_access(DEADLINE_S)
-    assert ("status of gRPC" in advice, "breaks off" in advice) == (is_advised, is_advised)
+    assert ("gRPC status" in advice, "breaks off" in advice) == (is_advised, is_advised)
 
 
 def test_the_lines_that_doctor_prints_give_a_log_of_streams(tmp_path):

@@ -200,7 +200,7 @@ def test_the_best_log_of_the_innermost_block_is_read(outer, inner, source, warni
         ("access_log a.log full if=$failed;", "", "by their result"),
         ("access_log a.log full buffer=32k;", "", "flush=1s"),
         ("access_log a.log full gzip;", "", "gzip"),
-        ("access_log /dev/stdout full;", "", "no file"),
+        ("access_log /dev/stdout full;", "", "not a file"),
         ("access_log syslog:server=unix:/srv/log.sock full;", "", "--log"),
     ],
 )

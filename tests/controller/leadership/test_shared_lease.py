@@ -537,7 +537,7 @@ def test_leader_and_standbys(controllers, postgresql):
     for looking, expected in (
         ([first], f"a leads {plant}, but no controller is on standby: start `iace govern` on another machine"),
         ([first, second], f"may be written to; a leads {plant}, and 1 is on standby"),
-        ([second], f"a leads {plant}, but has been silent for 1 s: nothing if another controller is on standby"),
+        ([second], f"a leads {plant}, but has been silent for 1 s: do nothing if another controller is on standby"),
     ):
         until(lambda: expected in result_after(*looking, url=url, plant=plant))  # noqa: B023 - called at once
     first.lease.release(0.0)

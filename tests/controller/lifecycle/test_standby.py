@@ -82,7 +82,7 @@ def test_a_standby_serves_health_checks_and_metrics(standby):
     code, text = asked(f"{url}/api/nodes")
     assert (code, json.loads(text)["message"]) == (
         503,
-        "this controller stands by, and none leads at the moment: ask again in a while",
+        "this controller stands by, and none leads at the moment: try again shortly",
     )
 
 

@@ -380,7 +380,7 @@ def numbering():
         (approving(tx_id="x", C_system=math.inf), "good", "inf"),
         (lambda *_: CommitAnswer(400, "REJECTED", {"reason": "no mood"}), "good", "no mood"),
         (lambda *_: CommitAnswer(503, "BUSY", {}), "good", "answered 503"),
-        (numbering(), "replay", "another answer"),
+        (numbering(), "replay", "a different answer"),
         (giving(50), "good", "holds 1045 tokens"),
         (giving(1000, first=2), "replay", "executed twice"),
     ],

@@ -253,7 +253,7 @@ def modules(capabilities):
         (lambda: gravity(*[0.5] * 50), FAILED, ""),
         (lambda: gravity(*[0.2] * 49, 3.0), FAILED, ""),
         (lambda: gravity(*[math.nan] * 50), INCONCLUSIVE, ""),
-        (lambda: gravity(capabilities=frozenset({Capability.COMMIT})), SKIPPED, "no isolation"),
+        (lambda: gravity(capabilities=frozenset({Capability.COMMIT})), SKIPPED, "cannot compare or isolate"),
         # A test fault is injected only where that is possible and allowed.
         (lambda: gating(loop=Loop(recorded=TOPOLOGY.nodes)), INCONCLUSIVE, "none is left"),
         (lambda: gating(capabilities=EVERYTHING - {Capability.FAULTS}), SKIPPED, "does not offer faults"),

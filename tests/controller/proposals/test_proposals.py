@@ -155,7 +155,7 @@ def test_no_step_is_proposed_for_a_kpi_without_parameters(healthy_run):
     ("facts", "reason"),
     [
         ({"wells": ["c3"]}, "because c3 still dragged coherence down"),
-        ({"doubted": True}, "because the sensors contradict service"),
+        ({"doubted": True}, "because the sensors contradict the results of the transactions"),
     ],
 )
 def test_no_step_is_proposed_on_unreliable_evidence(healthy_run, facts, reason):

@@ -8,6 +8,7 @@ import math
 import re
 import shlex
 from pathlib import Path
+from string import Formatter
 from unittest.mock import Mock
 from xml.etree import ElementTree as ET
 
@@ -507,6 +508,14 @@ def test_answers_to_unknown_keys_are_ignored():
 def test_numbers_have_four_digits_and_times_no_exponent(value, text):
     """A daemon's plant time exceeds 10,000 s within hours, and that of a replay is a date."""
     assert quantity(value) == text
+
+
+def test_every_sentence_has_formats_that_python_knows():
+    """A sentence with another format would silently be replaced by the name of its event."""
+    for alternatives in texts()["sentences"].values():
+        for text in [alternatives] if isinstance(alternatives, str) else alternatives:
+            assert all(format(0.5, form or "") for _, _, form, _ in Formatter().parse(text))
+    assert "50 %" in sentence(Event(E.PROBATION_ADVANCED, 0.0, {"node": "web1", "earned_share": 0.5, "requests": 9}))
 
 
 def test_every_kind_of_event_has_a_sentence(eventful_run):

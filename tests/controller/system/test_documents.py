@@ -97,8 +97,8 @@ def test_the_depth_is_measured_exactly(text, load):
         (load_yaml, "a: 2026-13-45", "does not fit its type"),
         (load_yaml, "a: !!timestamp x", "does not fit its type"),
         (load_yaml, "a: !!bool x", "does not fit its type"),
-        (load_yaml, "a: \x01", "no text"),
-        (load_yaml, "a: 1\n---\nb: 2", "2 documents"),
+        (load_yaml, "a: \x01", "not text"),
+        (load_yaml, "a: 1\n---\nb: 2", "2 YAML documents"),
     ],
 )
 def test_invalid_text_has_one_kind_of_error(load, text, message):

@@ -75,7 +75,7 @@ def test_a_line_without_end_is_refused():
 @pytest.mark.parametrize(
     ("raw", "expected"),
     [
-        (b"PK\x03\x04rest", "is binary data and no text: unpack it, or export it as CSV"),
+        (b"PK\x03\x04rest", "is binary data, not text: unpack it, or export it as CSV"),
         (b"\x28\xb5\x2f\xfd\x04\x00rest", "is binary data"),
         (gzip.compress(TEXT.encode() * 9, mtime=0)[:30], "damaged or cut off"),
     ],
@@ -89,8 +89,8 @@ def test_binary_files_are_refused(raw, expected):
 @pytest.mark.parametrize(
     ("text", "problem"),
     [
-        ("[plant]\nnodes =\u00a012\n", r"line 2 has a foreign character \(no-break space\) outside quotes"),
-        ("# für alle\nkind = “embedded”\n", r"line 2 has a foreign character \(left double quotation mark\)"),
+        ("[plant]\nnodes =\u00a012\n", r"line 2 has an unexpected character \(no-break space\) outside quotes"),
+        ("# für alle\nkind = “embedded”\n", r"line 2 has an unexpected character \(left double quotation mark\)"),
     ],
 )
 def test_invisible_characters_are_named(text, problem):

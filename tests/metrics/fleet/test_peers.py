@@ -159,7 +159,7 @@ def test_a_node_with_a_part_of_its_requests_is_not_well_for_want_of_them():
     reading = read(some, in_flight([2, 2, 40, 2]), partly=[True, True, True, False])
     assert np.isnan(reading.score).tolist() == [True, False, False, False]
     assert ill(reading) == [2]
-    assert reading.reason(0) == "too few requests, as it gets a part of them"
+    assert reading.reason(0) == "too few requests, because its weight is lowered"
     assert [reading.fleet.servers.gets_part(node) for node in (1, 3)] == [True, False]
     early = read(some, in_flight([2, 2, 2, 2]), partly=[True, True, False, False], evidence_s=[1e6, 30.0, 1e6, 1e6])
     assert np.isnan(early.score).tolist() == [True, True, False, False]  # a window from before its return is none

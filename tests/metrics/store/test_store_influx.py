@@ -387,7 +387,7 @@ def test_a_refused_batch_is_halved_until_the_bad_line_is_found(
     ("status", "body", "message"),
     [
         (401, b'{"code":"unauthorized","message":"unauthorized access"}', "unauthorized access: check its token"),
-        (403, b"", "403: no reason given: check what its token may do"),
+        (403, b"", "403: no reason given: check the permissions of its token"),
         (400, b"<html>400 Bad Request</html>", "400: no reason given"),
         (400, b'{"code":"invalid","message":"Please provide either orgID or org"}', "orgID or org: check influxdb.org"),
         (400, b"the write buffer is full", "400: the write buffer is full"),
@@ -443,9 +443,9 @@ def test_the_pause_that_a_server_asks_for_is_granted_within_the_bound(answering)
 @pytest.mark.parametrize(
     ("status", "body", "message"),
     [
-        (200, b"not json", "status 200 and nothing of use"),
-        (200, b"[]", "nothing of use"),
-        (200, b"[" * 100_000, "nothing of use"),
+        (200, b"not json", "status 200 and no usable data"),
+        (200, b"[]", "no usable data"),
+        (200, b"[" * 100_000, "no usable data"),
         (200, b'{"results":[{"error":"bad query"}]}', "cannot be read: bad query"),
         (401, b'{"error":"authorization failed"}', "authorization failed: check its token"),
         (200, b'{"results":[{"series":[{"columns":["time","a"],"values":[],"partial":true}]}]}', "max-row-limit"),

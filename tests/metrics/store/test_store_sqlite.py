@@ -100,7 +100,7 @@ def test_sqlite_missing_directory_is_explained(tmp_path):
 @pytest.mark.parametrize(
     ("statements", "message"),
     [
-        (None, "no SQLite database"),
+        (None, "not a SQLite database"),
         ("CREATE TABLE precious (value)", "database of another program"),
         ("PRAGMA application_id = 0x49414345; PRAGMA user_version = 3", "has schema 3, .* this version supports 2"),
     ],

@@ -101,7 +101,7 @@ def series_of(metric: str, matchers: Sequence[LabelMatcher]) -> Series:
     if not is_about_requests(metric) or _OF_OTHER_THINGS & {*words} or (words[0] == "haproxy" and "errors" in words):
         raise ValueError(f"{metric} does not count the answers of servers")
     if words[-1] == "sum":
-        raise ValueError("it uses a mean duration, and a past has only the number of slow requests")
+        raise ValueError("it uses a mean duration, and the history has only the number of slow requests")
     is_of_proxy = words[0] in _PROXIES or LabelMatcher("reporter", "=", "source") in matchers
     series = Series(metric, not _OF_FAILURES & {*words}, not _OF_SUCCESS & {*words}, is_of_proxy=is_of_proxy)
     for matcher in matchers:
@@ -132,11 +132,13 @@ def _with_matcher(series: Series, matcher: LabelMatcher) -> Series:
         if math.isinf(bound := float(matcher.value)):
             return series
         if not (series.good and series.bad and bound):
-            raise ValueError("it selects requests by both status and duration, which a past does not combine")
+            raise ValueError("it selects requests by both status and duration, which the history does not combine")
         return replace(series, bad=False, bound_s=bound * series.unit_s)
     if REQUEST_LABEL.fullmatch(matcher.label) or matcher.value.startswith("/"):
         if not matcher.is_negative:
-            raise ValueError(f"it counts only the requests with {matcher}, and a past adds up all requests of a server")
+            raise ValueError(
+                f"it counts only the requests with {matcher}, and the history adds up all requests of a server"
+            )
         return replace(series, notes=(*series.notes, f"not replayed: {matcher}"))
     return replace(series, selectors=series.selectors | {matcher})
 
@@ -150,7 +152,7 @@ def _with_status(series: Series, matchers: Sequence[LabelMatcher]) -> Series:
         good, bad = success in selected, selected >= {*errors}
         if (good != bad) and (bad or selected.isdisjoint(errors)):
             is_exact = selected & {*others} == ({*others} if good else set())
-            note = f"{written} makes some answers bad that this past counts as good, so it may fire more often"
+            note = f"{written} makes some answers bad that this history counts as good, so it may fire more often"
             notes = series.notes if is_exact else (*series.notes, note)
             return replace(series, good=series.good and good, bad=series.bad and bad, split_by=labels, notes=notes)
-    raise ValueError(f"{written} selects neither the failed requests nor the others, which is all that a past has")
+    raise ValueError(f"{written} selects neither the failed requests nor the others, which is all that the history has")

@@ -158,7 +158,7 @@ class _Reader:
         if series.is_of_proxy and not limits[0][0].per_server:
             source += ", where a proxy adds up its servers"
         if assumed := [str(own) for own in selectors if own not in used]:
-            source += f"; this past is taken to have {', '.join(assumed)}"
+            source += f"; this history is assumed to have {', '.join(assumed)}"
         return FoundRule(PRODUCT, [name], rule, list(dict.fromkeys([source, *self._notes])), used)
 
     def _parse(self, expression: object) -> promql.Expr:
@@ -296,7 +296,9 @@ class _Reader:
                 raise ValueError(
                     f"its two sides differ in `{kept[0]}`, so Prometheus finds no pairs and it never fires"
                 )
-            self._notes.append(f"Prometheus pairs series with the same `{kept[0]}`, which is hardly meant: add `sum`")
+            self._notes.append(
+                f"Prometheus pairs series with the same `{kept[0]}`, which is probably a mistake: add `sum`"
+            )
             chosen = left.series if left.series.split_by else right.series
             left, right = (
                 replace(
@@ -333,7 +335,7 @@ class _Reader:
         parts = [] if labels.is_all_but else sorted(filter(REQUEST_LABEL.fullmatch, labels.names))
         if parts or (labels.is_all_but and not series.is_of_proxy):
             each = ", ".join(parts) or "series"
-            self._notes.append(f"it has a limit for each {each}, while this past adds up the requests of a server")
+            self._notes.append(f"it has a limit for each {each}, while this history adds up the requests of a server")
         if difference.quantile is not None and bad > 0 > constant:
             return replace(scope, limit=_rounded(1 - difference.quantile), slower_than_s=_rounded(-constant / bad))
         if difference.quantile is None and good == bad > 0 >= constant:
@@ -343,7 +345,7 @@ class _Reader:
             return replace(scope, limit=_rounded(-good / (bad - good)))
         if difference.quantile is None and good == 0 and bad > 0 > constant and not parts:
             return replace(scope, limit=_rounded(-constant / bad), is_share=False)
-        raise ValueError("it is no upper limit that the share or rate of a server's bad requests can exceed")
+        raise ValueError("it is not an upper limit that the share or rate of a server's bad requests can exceed")
 
 
 def _metric_names(node: promql.Expr) -> list[str]:

@@ -192,5 +192,5 @@ def _found(
     notes = [f"not replayed: {', '.join(unused)}"] if unused else []
     if gateway and not 0 < rule.consecutive_5xx <= gateway:
         rule = replace(rule, consecutive_5xx=gateway)
-        notes.append("all errors count as gateway errors, as this past does not distinguish them")
+        notes.append("all errors count as gateway errors, as this history does not distinguish them")
     return FoundRule(product, names, rule, notes)

@@ -356,7 +356,9 @@ class EnvoyCounters(ServerCounters):
     def watched_only(self) -> Mapping[str, str]:
         """The servers that get different requests, with the reason."""
         return {
-            self._governed.node(*key): "Envoy selects the server by a hash of the request, so each gets others"
+            self._governed.node(
+                *key
+            ): "Envoy selects the server by a hash of the request, so the servers get different requests"
             for balancer in self._balancers
             for key in balancer.servers
             if (cluster := balancer.admin.clusters.get(key[0])) and cluster.is_hashed

@@ -50,7 +50,7 @@ class StatsSocket:
         except TimeoutError as error:
             raise PlantUnavailableError(
                 f"{self.address}: no complete answer to `{command}` in time; check whether HAProxy hangs, or allow "
-                "it more"
+                "it more time"
             ) from error
         except (FileNotFoundError, ConnectionRefusedError) as error:
             raise PlantUnavailableError(
@@ -113,7 +113,8 @@ class StatsSocket:
                 )
                 raise PlantRefusedError(f"a command at {self.address}", reason, "HAProxy")
         raise PlantUnavailableError(
-            f"{self.address}: the answer is longer than the {ANSWER_MAX_BYTES} bytes that are read; see who listens"
+            f"{self.address}: the answer is longer than the {ANSWER_MAX_BYTES} bytes that are read; "
+            "check which program listens there"
         )
 
     def _connect(self, ends_s: float) -> socket.socket:

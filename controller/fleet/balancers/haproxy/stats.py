@@ -48,8 +48,8 @@ EVERY_SERVER = "show info;show stat -1 6 -1"  # backends and servers
 _BACKEND, _SERVER = "1", "2"  # types of rows
 _HTTP2_CONNECTIONS = "h2_total_connections"  # to the servers of a backend, with those of health checks
 _NONE = ("", "0")
-_CONTENT = "HAProxy selects the server by the content of requests, so each gets others"
-_CLIENT = "HAProxy selects the server by the client, so each gets others"
+_CONTENT = "HAProxy selects the server by the content of requests, so the servers get different requests"
+_CLIENT = "HAProxy selects the server by the client, so the servers get different requests"
 _NOT_NAMED = "HAProxy only sees its connections (mode tcp), so IACE drains it only if `backends` names the backend"
 _FAILED = "refused, reset or closed without an answer"
 _ADD_SIGNAL = "To judge this as well, let IACE read {} from the servers' metrics: see docs/servers.md"
@@ -246,7 +246,7 @@ def parse(text: str, at_s: float, backends: GovernedBackends) -> Reading:
 def _number(cell: str) -> float:
     """Parse a cell, where an empty one means 0. Raise `ValueError` for a value that HAProxy cannot have written."""
     if not abs(number := float(cell or 0.0)) <= 2**64:
-        raise ValueError(f"{cell[:40]} is no count")
+        raise ValueError(f"{cell[:40]} is not a valid count")
     return number
 
 

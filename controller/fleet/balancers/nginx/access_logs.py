@@ -159,10 +159,10 @@ class _Reader:
             "it goes to syslog; to let IACE listen there, use --log unix:PATH or --log udp:HOST:PORT": (
                 target.startswith("syslog:")
             ),
-            f"{target} is no file that IACE could read": _is_no_file(Path(log.source)),
+            f"{target} is not a file that IACE can read": _is_no_file(Path(log.source)),
             "`gzip` packs its lines": "gzip" in options,
             f"`if={options.get('if')}` may hide requests by their result": not self._is_of_request(options.get("if")),
-            "`buffer=` without `flush=` holds lines back for any time; add `flush=1s`": (
+            "`buffer=` without `flush=` can delay lines indefinitely; add `flush=1s`": (
                 "buffer" in options and "flush" not in options
             ),
         }

@@ -124,7 +124,7 @@ def _log_advice(logs: LogChoice, state: State) -> Iterator[str]:
             continue
         if has_grpc and not {"grpc_status", "grpc_trailer"} <= fields:
             yield (
-                f"{log.source} lacks the status of gRPC, so IACE takes failed calls for good answers: add "
+                f"{log.source} lacks the gRPC status, so IACE takes failed calls for good answers: add "
                 '"$upstream_http_grpc_status" and "$upstream_trailer_grpc_status" to its `log_format`'
             )
         if not {"received_bytes", "announced_bytes"} <= fields:

@@ -223,7 +223,7 @@ class Nginx(Actuator):
             raise PlantUnavailableError(f"a change of nginx has just failed; IACE tries again within {RETRY_S:g} s")
         with self._reloads.exclusive(request, ends_s) as state:
             if state.upstreams.get(upstream.name) != upstream:
-                raise PlantUnavailableError(f"the upstream {upstream.name} has just been changed by others")
+                raise PlantUnavailableError(f"the upstream {upstream.name} has just been changed by someone else")
             servers = {name: (key, server) for name, key, server in self._servers(state) if name in weights}
             lowers = any(_share(weights[name]) < _share(_weight(server)) for name, (_, server) in servers.items())
             if lowers and (problem := weights_problem(upstream, self._addresses)):

@@ -116,7 +116,7 @@ class Reloads:
         if state.problem or state.record is None or state.disk is None:
             raise DrainsBlockedError(request, state.problem)
         if any(state.disk.configuration.files.get(file) != text for file, text in change.after.items()):
-            raise PlantUnavailableError("the configuration of nginx has just been changed by others")
+            raise PlantUnavailableError("the configuration of nginx has just been changed by someone else")
         change = replace(change, signalled_s=uptime_s(), log_size=state.master.log_size())
         record = replace(state.record, workers=tuple(sorted(state.workers.keys)), change=change)
         self._loaded.save(replace(record, reloads_s=(*_recent(record), uptime_s())))
@@ -194,7 +194,7 @@ def replace_files(before: Mapping[str, str], after: Mapping[str, str]) -> None:
         try:
             _File(Path(file)).change(before[file], text)
         except FileChangedError as error:
-            raise PlantUnavailableError(f"{file} has just been changed by others") from error
+            raise PlantUnavailableError(f"{file} has just been changed by someone else") from error
 
 
 def _recent(record: Record) -> tuple[float, ...]:

@@ -63,7 +63,7 @@ class SharedFolder:
                     fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
                     break
                 if time.monotonic() > ends_s:
-                    raise PlantUnavailableError(f"another process of IACE is changing {self._main}: try again")
+                    raise PlantUnavailableError(f"another IACE process is changing {self._main}: try again")
                 time.sleep(_POLL_S)
             yield
         finally:

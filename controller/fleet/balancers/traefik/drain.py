@@ -173,7 +173,7 @@ class Traefik(Driver):
                 for name in weights:
                     self._wait_until_loaded(name, "to set weights", deadline)
                 return
-        raise PlantUnavailableError(f"{self._path} has just been changed by others")
+        raise PlantUnavailableError(f"{self._path} has just been changed by someone else")
 
     def _after_return(self, node: str, mark: Mark, service: _Service, ends_s: float) -> Absence | None:
         """None for a server that may return to the list now; else it first has to pass its health check."""

@@ -128,7 +128,9 @@ class PrometheusCounts:
                 if not 1.0 / CHANGE_MIN < ratio < CHANGE_MIN:
                     current = members()
                     latest = survey(self._fleet, current, moment)
-                    _log.warning("servers are scraped every %g s now: windows and ticks follow", latest.interval_s)
+                    _log.warning(
+                        "servers are scraped every %g s now, so IACE adapts its windows and ticks", latest.interval_s
+                    )
                     return self._follow(latest, current)
         return None
 

@@ -217,8 +217,8 @@ def test_recording_rules_are_chosen_by_their_labels():
 @pytest.mark.parametrize(
     ("expression", "reason"),
     [
-        (f"{share()} > 5", "no upper limit"),
-        (f"{share()} < 0.1", "no upper limit"),
+        (f"{share()} > 5", "not an upper limit"),
+        (f"{share()} < 0.1", "not an upper limit"),
         (f"{share()} > 0.1 unless {ALL} < 1", "`unless`"),
         (f"{share()} > 0.1 and on () hour() > 8", "`hour`"),
         (f"{share()} > bool 0.1", "`bool`"),
@@ -290,7 +290,7 @@ SHOP = [["shop-1", "shop-2"]]
 @pytest.mark.parametrize(
     ("text", "services", "servers", "note"),
     [
-        (LOGIN, ["shop"], [], "is for login, and this past has shop"),
+        (LOGIN, ["shop"], [], "is for login, and this history has shop"),
         (LOGIN, ["shop", "login"], [["login-1", "login-2"]], "no rule that is replayed for shop"),
         (LOGIN, ["all"], [["web-1", "web-2"]], "taken to be those of login"),
         (f"{LOGIN}- {{name: other, type: EDS}}", ["all"], [], "is for login, other"),
@@ -303,7 +303,7 @@ SHOP = [["shop-1", "shop-2"]]
         (alert(share('job=~"sh.+"') + " > 0.1"), ["shop", "api"], SHOP, "does not select api"),
         (alert(share('job!="api"') + " > 0.1"), ["shop", "api"], SHOP, "does not select api"),
         (alert(share('instance="shop-2"') + " > 0.1"), ["shop"], [["shop-2"]], "read from http_requests_total"),
-        (alert(share('env="prod"') + " > 0.1"), ["shop"], SHOP, 'taken to have env="prod"'),
+        (alert(share('env="prod"') + " > 0.1"), ["shop"], SHOP, 'assumed to have env="prod"'),
         (alert(share(metric="apiserver_request_total") + " > 0.1"), ["shop"], [], "apiserver"),
     ],
 )

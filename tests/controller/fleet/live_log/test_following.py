@@ -146,7 +146,7 @@ def test_a_burst_is_cut_to_its_latest_lines(log, followed, monkeypatch):
 
 def test_a_folder_is_no_log(tmp_path):
     """The problem names the path."""
-    assert FollowedFiles(str(tmp_path)).read().problem.text == f"{tmp_path} is no file of plain text"
+    assert FollowedFiles(str(tmp_path)).read().problem.text == f"{tmp_path} is not a plain text file"
 
 
 def test_a_full_queue_drops_its_oldest_lines(monkeypatch):

@@ -158,14 +158,17 @@ def test_a_recording_that_ends_too_soon_is_inconclusive(run, tmp_path, ticks, ph
     assert report["causes"] == [f"the recording ended after {ticks} ticks, before {phase} was over"]
 
 
-def test_a_recording_without_kpis_is_inconclusive(run, tmp_path):
-    """Node metrics do not contain the KPIs that Phase I checks; the log recommends `iace backtest`."""
+def test_a_recording_without_kpis_is_inconclusive(run, tmp_path, capsys):
+    """The run points to `iace backtest`. Neither command uses the terms of QECS for a table of other metrics."""
     path = tmp_path / "other.csv"
     path.write_text("time,node,cpu\n" + "".join(f"{at_s},a,0.5\n" for at_s in range(200)), encoding="utf-8")
     code, report, output = run("--from", path)
-    assert "has no KPIs, which the phases judge; `iace backtest` judges its nodes" in output
-    assert code == 61
-    assert statuses(report)["kpi.coherence"] == "inconclusive"
+    assert (code, report["phases"]) == (61, [])
+    assert "`iace backtest`" in report["causes"][0]
+    main(["backtest", "--from", str(path)])
+    output += capsys.readouterr().out
+    assert "200 rows used" in output
+    assert [word for word in ("sensor", "phase", "cluster", "coherence", "trial") if word in output.lower()] == []
 
 
 @pytest.mark.parametrize(

@@ -136,7 +136,7 @@ def test_a_pipe_is_read_completely(tmp_path):
 def test_a_column_of_unique_names_is_refused_as_node(read, monkeypatch):
     """A column that names requests instead of nodes is refused before it fills the memory."""
     monkeypatch.setattr("controller.recordings.samples.SERIES_MAX", 50)
-    with pytest.raises(BadDataError, match="more than 50 series: does"):
+    with pytest.raises(BadDataError, match="more than 50 series: check"):
         read(table(*(f"{row},request-{row},1" for row in range(60))))
 
 
@@ -331,7 +331,7 @@ def test_a_mostly_missing_metric_is_reported(read):
     """The recording is used, with a note about the missing values."""
     rows = [f"{row},{'N/A' if number else 7}" for number, row in enumerate(OWN.splitlines()[1:])]
     notes = read(table(*rows, header="time,node,errors,cpu")).notes
-    assert notes == ("cpu is missing in 92 % of the places where it could be",)
+    assert notes == ("cpu is missing in 92 % of the expected samples",)
 
 
 def test_an_unclosed_quote_costs_one_row(read):
