@@ -683,7 +683,7 @@ LIMITS = [
         SHOP,
         [Change(DOWN, until_s=20), Change(Fault(times=5.0), from_s=20)],
         seconds(live=120, prometheus=150),
-        limit="A server may be slow for three minutes after its start, so a fault in that time is found late.",
+        limit="Slowness right after a start is found late, since servers get [time to warm up](#after-a-start).",
     ),
     found(
         "a slow tail where clients stay with their server",
