@@ -108,7 +108,7 @@ class Life(Protocol):
         ...
 
     def assess_rest(self, observation: Observation, nodes: Assessment) -> Assessment:
-        """The same with KPIs, anomalies and forecasts."""
+        """Add KPIs, anomalies and forecasts to the assessment of the nodes."""
         ...
 
 

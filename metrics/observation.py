@@ -620,15 +620,15 @@ class Fleet:
     excuses: Mapping[NodeId, Excused] = field(default_factory=dict)
 
     def with_servers(self, **changes: Any) -> Fleet:  # noqa: ANN401 - fields of `Servers`
-        """The same with other values in `servers`."""
+        """Return a copy with other values in `servers`."""
         return Fleet(replace(self.servers, **changes), self.counts, self.excuses)
 
     def with_counts(self, **changes: Any) -> Fleet:  # noqa: ANN401 - fields of `Counts`
-        """The same with other values in `counts`."""
+        """Return a copy with other values in `counts`."""
         return Fleet(self.servers, replace(self.counts, **changes), self.excuses)
 
     def with_excuses(self, further: Mapping[NodeId, Excused]) -> Fleet:
-        """The same with further excuses, which replace those of the same servers."""
+        """Return a copy with further excuses, which replace those of the same servers."""
         return Fleet(self.servers, self.counts, {**self.excuses, **further})
 
     def watched_because(self, node: NodeId) -> str:

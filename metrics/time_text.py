@@ -34,7 +34,7 @@ def date_time(unix_s: float) -> str:
 
 
 def iso_time(unix_s: float) -> str:
-    """The same for programs: "2026-01-31T12:00:00.000+00:00".
+    """Format a Unix time for programs: "2026-01-31T12:00:00.000+00:00".
 
     Raises:
         ValueError, OverflowError: the clock shows no moment.

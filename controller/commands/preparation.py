@@ -110,7 +110,7 @@ class _Sources(argparse.Action):
 
 
 class _SourcesOnce(cli.Once):
-    """The same for a flag that may not be repeated."""
+    """Stores the sources of a flag that may not be repeated."""
 
     def __call__(
         self, parser: argparse.ArgumentParser, options: argparse.Namespace, value: object, flag: str | None = None

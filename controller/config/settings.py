@@ -351,7 +351,7 @@ class HealingSettings(Section):
     holdoff_s: float = _number(60.0, "s", ge=0)
     """No trial starts for this long after 1 % of the nodes left or returned, because KPIs change with them."""
     holdoff_model_s: float = _number(10.0, "s", ge=0)
-    """The same if the identified environment, which excludes those nodes, explains the KPIs."""
+    """Replaces `holdoff_s` if a change of the environment, and not those nodes, explains the KPIs."""
     suspect_s: float = _number(60.0, "s", ge=0)
     """How long single conspicuous but unconfirmed nodes delay trials."""
     trials_max: int = _number(6, "trials", ge=1)

@@ -58,7 +58,7 @@ class Admission:
     members: Sequence[Member] = ()
 
     def later(self, by_s: float) -> Admission:
-        """The same by a clock that is ahead by so many seconds."""
+        """Return this admission with its times converted to a clock that is `by_s` seconds ahead."""
         return replace(self, since_s=self.since_s + by_s, let_in_s=self.let_in_s + by_s)
 
 

@@ -334,7 +334,7 @@ def select_service(observation: Observation, service: str | None) -> Observation
 
 
 def _of_nodes(value: Any, chosen: NDArray[np.intp], nodes: int) -> Any:  # noqa: ANN401 - a fleet, or any of its parts
-    """The same with only the chosen ones out of so many nodes."""
+    """Return `value` with only the chosen nodes. `nodes` is the number of all nodes."""
     if isinstance(value, np.ndarray):
         return value[..., chosen] if value.shape[-1:] == (nodes,) else value
     if isinstance(value, RequestCounts):  # which has texts of some nodes, each by its index

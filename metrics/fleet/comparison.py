@@ -38,7 +38,7 @@ class SignalComparison(NamedTuple):
     basis: Callable[[int], Basis]  # of the node at an index, if it has evidence
 
     def replaced(self, nodes: Bools, other: SignalComparison) -> SignalComparison:
-        """The same with the results of `other` for these nodes, bool[N]."""
+        """Return a copy with the results of `other` for these nodes, bool[N]."""
         return SignalComparison(
             np.where(nodes, other.excess, self.excess),
             np.where(nodes, other.own, self.own),

@@ -1,4 +1,4 @@
-"""Has the arithmetic of evidence that the detector, the trials and the windows share.
+"""Computes how strongly counts indicate a fault. The detector, probations and windows share these formulas.
 
 Evidence is a log-likelihood ratio in *nats*, of "the server has a fault" against "it is as good as its peers". It is
 added up by Page's test (`accumulated`), or over a window with the fault's share estimated from it (`nats_between`).

@@ -75,7 +75,7 @@ def _add_health(routes: Routes, port: Port) -> None:
 
     @get("/docs", rule=Rule.OPEN, media="text/html")
     def docs(call: Call) -> Json | Response:
-        """The same page."""
+        """The same page as at `/`."""
         return root(call)
 
     @get("/runbooks/<alert>", rule=Rule.OPEN, media="text/plain", errors=(404,))

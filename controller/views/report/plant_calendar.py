@@ -99,7 +99,7 @@ class PlantCalendar:
         return ours_s[index] + (at_s - plant_s[index]) / pace
 
     def sample_unix_s(self, at_s: float) -> float | None:
-        """The same for a stored sample: one at the plant second of a restart was taken before it."""
+        """Return the Unix time of a stored sample. A sample in the second of a restart was taken before it."""
         unix_s = self.unix_s(at_s - RESTART_S)
         return None if unix_s is None else round(unix_s + RESTART_S, 6)
 

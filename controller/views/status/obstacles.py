@@ -1,4 +1,4 @@
-"""Words what keeps IACE from seeing, draining or readmitting servers, whether or not one of them is bad."""
+"""Describes what keeps IACE from seeing, draining or readmitting servers, whether or not one of them is bad."""
 
 from collections.abc import Iterator, Sequence
 
