@@ -138,7 +138,7 @@ def compare(name: str, path: Path, folder: Path) -> list[str]:
             runs.append(cost((*IACE, str(path))))
     times_s, megabytes = sorted(own for own, _ in runs), max(own for _, own in runs)
     iace_s = statistics.median(times_s)
-    row = [name, f"{path.stat().st_size / 1e6:.0f} MB", f"{iace_s:.1f} s ({times_s[0]:.1f} to {times_s[-1]:.1f})"]
+    row = [name, f"{path.stat().st_size / 1e6:.0f} MB", f"{iace_s:.1f} s", f"{times_s[0]:.1f} to {times_s[-1]:.1f} s"]
     row += [f"{megabytes:.0f} MB", *([f"{time_s:.1f} s" for time_s in rivals_s] or ["–", "–"])]
     has_halog = name == "haproxy" and shutil.which("halog")
     return [*row, f"{cost(('halog', '-srv'), source=path)[0]:.1f} s" if has_halog else "–"]
@@ -156,7 +156,7 @@ def main() -> None:
     options = parser.parse_args()
     if any(name not in GOACCESS for name, _ in options.log):
         parser.error(f"--log: expected one of the formats {', '.join(GOACCESS)}")
-    rows = [["log", "size", "IACE, median and range", "its memory", "GoAccess", "GoAccess, tuned", "halog -srv"]]
+    rows = [["log", "size", "IACE, median", "its range", "its memory", "GoAccess", "GoAccess, tuned", "halog -srv"]]
     tables = {"formats": rows}
     with tempfile.TemporaryDirectory() as folder:
         for name, own in options.log:
