@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from typing import Protocol
 
 from metrics.errors import UnsupportedError
-from metrics.observation import Capability, NodeId, Observation, Parameters, ServiceId
+from metrics.observation import Capability, NodeId, Observation, Parameters, Placement, ServiceId
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,6 +142,10 @@ class Plant(Protocol):
         """Learn which nodes are being repaired or on trial after that, and for how long each may warm up."""
         del warm_ups_s
 
+    def note_placement(self, placement: Placement) -> None:
+        """Learn which hosts are bad, for systems that place their nodes; `share_work` acts on that."""
+        del placement
+
     def expect(self, isolating: frozenset[NodeId], restoring: frozenset[NodeId]) -> None:
         """Learn that calls of `isolate` and `restore` for these nodes follow now, for systems that can join them."""
         del isolating, restoring
@@ -173,6 +177,11 @@ class Plant(Protocol):
 
     def isolate(self, node: NodeId, *, key: str, epoch: int, ttl_s: float, reason: str = "") -> None:
         """Isolate a node; the same key again has no further effect."""
+        del node, key, epoch, ttl_s, reason
+        raise UnsupportedError(Capability.ISOLATE)
+
+    def replace(self, node: NodeId, *, key: str, epoch: int, ttl_s: float, reason: str = "") -> None:
+        """Start another node, and isolate this one once that is ready."""
         del node, key, epoch, ttl_s, reason
         raise UnsupportedError(Capability.ISOLATE)
 

@@ -408,6 +408,33 @@ class BalancerNote:
     is_missing_field: bool = False
 
 
+class Cordon(StrEnum):
+    """Whether a host, which is a node of Kubernetes, is closed to new servers."""
+
+    FORBIDDEN = "forbidden"  # IACE has no permission to cordon it
+    POSSIBLE = "possible"
+    OURS = "ours"
+    LIFTED = "lifted"  # an operator has ended IACE's cordon
+    BY_OTHERS = "by others"  # an operator has cordoned or removed it
+
+
+@dataclass(frozen=True, slots=True)
+class Placement:
+    """What the governor wants of a platform that replaces servers.
+
+    Attributes:
+        bad_hosts: the hosts that should get no replacements.
+        cordons_s: the hosts that should be cordoned, each with the remaining time.
+        paused: the servers that must not be deleted now.
+        cordoned: the hosts whose cordon was read back. If it is gone, others have ended it.
+    """
+
+    bad_hosts: frozenset[str] = frozenset()
+    cordons_s: Mapping[str, float] = field(default_factory=dict)
+    paused: frozenset[NodeId] = frozenset()
+    cordoned: frozenset[str] = frozenset()
+
+
 class Prevented(StrEnum):
     """What an obstacle keeps the controller from doing."""
 
@@ -485,7 +512,10 @@ class Servers:
         watched_only: nodes that only operators may drain, because of their balancer; each with the reason.
         not_drainable: those of them that their balancer does not let IACE drain, not even for an operator.
         rollbacks: for the nodes of a recent rollout, the command that undoes it.
-        disposable: isolated nodes that others replace, and that are deleted when their isolation ends.
+        disposable: isolated nodes that others replace, and that do not return.
+        replaceable: nodes that an isolation would make disposable.
+        deleted: disposable nodes that no longer exist.
+        cordons: the state of each bad host; None if the balancer places no servers.
         adjustable: nodes whose weight IACE can lower.
         chosen_by_times: nodes of a balancer that prefers quick ones, and may leave a healthy one without requests.
         reduced: nodes whose weight this controller has lowered, as an isolation in part.
@@ -531,6 +561,9 @@ class Servers:
     stopped: frozenset[NodeId] = frozenset()
     hanging_check: frozenset[NodeId] = frozenset()
     keeping_clients: frozenset[NodeId] = frozenset()
+    replaceable: frozenset[NodeId] = frozenset()
+    deleted: frozenset[NodeId] = frozenset()
+    cordons: Mapping[str, Cordon] | None = None
 
     @classmethod
     def all_serving(cls, count: int) -> Servers:

@@ -198,7 +198,8 @@ class IsolateNode:
 
     With a `weight_share` the node is not drained: it keeps this share of its usual requests, by a lower weight. If that
     `is_precaution`, it is no isolation, and the plant ends it after `ttl_s`. A renewal that `moves_sessions` also
-    closes a drained node to the clients that stay with it.
+    closes a drained node to the clients that stay with it. With `replaces_first` the node serves until another one has
+    taken its place.
     """
 
     key: str
@@ -208,6 +209,7 @@ class IsolateNode:
     weight_share: float | None = None
     is_precaution: bool = False
     moves_sessions: bool = False
+    replaces_first: bool = False
 
 
 @dataclass(frozen=True, slots=True)

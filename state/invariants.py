@@ -226,7 +226,7 @@ def _require(name: str, detail: str | None) -> None:
 
 
 def _ours(state: DurableState, topology: Topology) -> list[int]:
-    replaced = {node for node, record in state.nodes.items() if record.to_backup}
+    replaced = {node for node, record in state.nodes.items() if record.to_backup or record.replaces_first}
     drained = state.out_of_service() - state.reduced() - replaced
     return [topology.index[node] for node in sorted(drained) if node in topology.index]
 

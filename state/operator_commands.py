@@ -28,7 +28,7 @@ from state.journal.repair_records import UNDER_WAY, RepairStage
 from state.journal.replay import SELF_ENDING
 from state.machine.event import EventKind, Phase
 from state.machine.state_machine import PAUSABLE
-from state.nodes import zones
+from state.nodes import bad_hosts, zones
 from state.nodes.candidate import IsolationOrder
 from state.nodes.guards import SAFETY_GUARDS, AllowedActions, Guard
 from state.nodes.intents import restore
@@ -237,7 +237,7 @@ class OperatorCommands:
             exempt = state.exemptions.get(node)
             reasons = (
                 (
-                    (request.cluster if request.to_backup else node) not in state.wells,
+                    (request.cluster if request.to_backup else node) not in state.wells and not request.to_cordon,
                     "it has recovered or no longer exists",
                 ),
                 (exempt is not None and exempt.holds(draft.now_s, draft.clock_s), "it is exempt from isolation"),
@@ -362,6 +362,12 @@ class OperatorCommands:
         if node not in draft.state.requests:
             _check(record is None or record.status not in records.OUT, f"{node} is isolated already")
             raise _RefusedError(f"no isolation of {node} waits for approval; iace approve lists those that do")
+        if draft.state.requests[node].to_cordon:
+            _check_allowed(draft, "isolate", node, allowed)
+            problem = "IACE has cordoned as many nodes as isolation.cordons_max allows"
+            _check(self._nodes.cordon(draft, node, commanded.actor), problem)
+            lasts = duration(draft.state.hosts[node].until_s - draft.now_s)
+            return _accepted(f"{node} will be cordoned for {lasts}; to end that: {iace_command('restore', node)}")
         if draft.state.requests[node].servers is not None:
             _check_allowed(draft, "isolate", node, allowed)
             problem = f"{node} is no longer worse than the other zones, or they cannot take its requests"
@@ -383,6 +389,8 @@ class OperatorCommands:
         candidate = self._nodes.repair_candidate(draft, node, allowed)
         if candidate is None:
             raise _RefusedError(f"IACE has no program to repair {node}: set command in [repair], see docs/repair.md")
+        is_replaced = node in candidate.part.view.servers.replaceable | candidate.part.view.servers.disposable
+        _check(not is_replaced, f"a replacement is the repair of {node}: {iace_command('isolate', node)}")
         record = draft.state.repair_of(node)
         _check(record is None or record.stage not in UNDER_WAY, f"the repair of {node} is under way", Guard.IN_FLIGHT)
         steps = len(candidate.repair.steps)
@@ -402,6 +410,10 @@ class OperatorCommands:
 
     def _restore(self, draft: Draft, command: cmd.Restore, commanded: Commanded, allowed: AllowedActions) -> Answer:
         node, state = command.node, draft.state
+        if node in state.hosts:
+            bad_hosts.clear(draft, node, commanded.reason, left_alone_by=commanded.actor)
+            return _accepted(f"{node} may get new pods again")
+        _check(not self._nodes.is_deleted(node), f"{node} cannot return, because it was replaced and deleted")
         if node in state.zones:
             zones.end(draft, node, commanded.reason, left_alone_by=commanded.actor)
             return _accepted(f"the servers of {node} get all of their requests again, one after the other")

@@ -140,7 +140,7 @@ def find_proposal(prometheus: Prometheus, options: argparse.Namespace, access: M
     if united is not None:
         metrics, backends = fleet_choice.united_metrics(counters, comparable), [united]
     elif "kubernetes" in balancers:  # each Service may have its own PodMonitor, and so its own job
-        metrics = fleet_choice.united_metrics(counters, backends) or counters
+        metrics = fleet_choice.united_metrics(counters, backends, options.job) or counters
     choice = fleet_choice.choose(metrics, backends)
     if choice is None:
         raise BadDataError(_no_usable_metric(prometheus.url, options.job, [item.metric.counter for item in counters]))

@@ -117,7 +117,8 @@ def _release_at(
     with ExitStack() as lease:
         if -math.inf < grace_s < 0:
             is_due = any(
-                isinstance(result, Release) and result.outcome in (Outcome.RELEASED, Outcome.COMPLETED)
+                isinstance(result, Release)
+                and result.outcome in (Outcome.RELEASED, Outcome.COMPLETED, Outcome.UNCORDONED)
                 for result in release(grace_s=grace_s, dry_run=True)
             )
             try:
@@ -311,17 +312,16 @@ def _marks(nodes: Mapping[str, NodeRecord]) -> dict[str, Mark]:
 def _sentence(release: Release, now_s: float, *, dry_run: bool) -> str:
     until_s = release.mark.until_s or 0.0
     until = f"{'was' if until_s < now_s else 'is'} {date_time_and_age(until_s, now_s)}"
-    match release.outcome:
-        case Outcome.RELEASED:
-            reason = f"its time limit {until}" if until_s < now_s else "its isolation ends early"
-            return f"{release.node} {'would be' if dry_run else 'is'} readmitted: {reason}"
-        case Outcome.COMPLETED:
-            return f"{release.node} {'would get' if dry_run else 'gets'} its full share of requests again"
-        case Outcome.WAITING:
-            return f"{release.node} stays isolated: its time limit {until}; --all readmits it now"
-        case Outcome.REDUCED:
-            return f"{release.node} keeps its lower weight: its time limit {until}; --all restores the weight now"
-        case Outcome.HELD:
-            return f"{release.node} stays out of service: it was not drained by IACE, or an operator has taken it over"
-        case _:
-            return f"{release.node} stays out of service: {release.reason}"
+    verb = "would be" if dry_run else "is"
+    reason = f"its time limit {until}" if until_s < now_s else "its isolation ends early"
+    endings = {
+        Outcome.RELEASED: f"{verb} readmitted: {reason}",
+        Outcome.REPLACED: f"{verb} deleted, because its replacement is ready",
+        Outcome.UNCORDONED: f"{verb} uncordoned",
+        Outcome.COMPLETED: f"{'would get' if dry_run else 'gets'} its full share of requests again",
+        Outcome.WAITING: f"stays isolated: its time limit {until}; --all readmits it now",
+        Outcome.REDUCED: f"keeps its lower weight: its time limit {until}; --all restores the weight now",
+        Outcome.HELD: "stays out of service: it was not drained by IACE, or an operator has taken it over",
+        Outcome.REFUSED: f"stays out of service: {release.reason}",
+    }
+    return f"{release.node} {endings[release.outcome]}"

@@ -210,6 +210,8 @@ def approvals(waiting: Sequence[ApprovalFields]) -> RenderableType:
 def _action(request: ApprovalFields) -> str:
     if "repair_step" in request:
         return f"repair, step {request['repair_step']}"
+    if request.get("to_cordon"):
+        return "cordon the node"
     if request.get("servers") or request.get("to_backup"):
         return "leave the zone" if request.get("servers") else "use the backup"
     share = request.get("weight_share")

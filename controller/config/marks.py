@@ -56,6 +56,9 @@ ONLY_FOR = {
         "isolation.takes_precautions",
         "isolation.zone_mode",
         "isolation.backup_mode",
+        "isolation.cordon_mode",
+        "isolation.cordons_max",
+        "isolation.bad_host_s",
         "prometheus.service_series_max",
     ),
 }

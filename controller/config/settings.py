@@ -103,6 +103,12 @@ class IsolationSettings(Section):
     backup_mode: Literal["observe", "approve", "act"] = "approve"
     """What IACE does about the only active server of an HAProxy backend if it is bad and has a healthy `backup`:
     nothing, or it drains the server, after `iace approve` or automatically."""
+    cordon_mode: Literal["observe", "approve", "act"] = "approve"
+    """Whether IACE cordons a bad Kubernetes node if it has the permission: never, after `iace approve`, or at once."""
+    cordons_max: int = _number(1, "nodes", ge=0)
+    """Kubernetes nodes that IACE may keep cordoned at a time."""
+    bad_host_s: float = _number(3600.0, "s", gt=0, le=604_800)
+    """For how long a bad Kubernetes node gets no replacements, or stays cordoned."""
     storm_fraction: float = _number(0.55, "1", gt=0, lt=1)
     """If this share of the assessed nodes looks bad in the same tick, IACE suspects a shared cause or wrong
     measurements instead, and isolates none of them."""

@@ -98,5 +98,13 @@ class EvidenceSource(Protocol):
     def past(self, span: Span, members: Sequence[Member] | None, ends_s: float) -> Iterator[Observation]:
         """Read earlier ticks, all of them by `ends_s`; if it is infinite, only each part has a limit."""
 
+    def skip(self) -> None:
+        """Drop what has arrived, in a tick without any servers."""
+        return
+
+    def publish_problems(self) -> None:
+        """Show lasting problems at the source itself, such as in Kubernetes' Events. A dry run does not call this."""
+        return
+
     def close(self) -> None:
         """Close the connections."""

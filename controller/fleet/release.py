@@ -38,6 +38,8 @@ class Outcome(StrEnum):
     WAITING = "waiting"  # its time limit has not passed yet
     HELD = "held"  # drained by an operator or another program
     REFUSED = "refused"
+    REPLACED = "replaced"  # it was deleted, because its replacement is ready
+    UNCORDONED = "uncordoned"  # a node of Kubernetes
 
 
 HELD_S = 30.0  # after which the process of an ended controller looks again whether another one governs
@@ -98,6 +100,8 @@ def release_overdue(
 
     marks = shortened({**journaled, **actuator.marks(deadline_s)})
     yield from _end_reductions(actuator, shortened, now_s - grace_s, deadline_s, dry_run=dry_run)
+    cordons = actuator.end_cordons(now_s - grace_s, deadline_s, dry_run=dry_run)
+    yield from (Release(host, mark, Outcome.UNCORDONED) for host, mark in cordons.items())
     partial_until_s = {
         node: min(until_s, returns.get(node, math.inf)) for node, until_s in actuator.partly_in(deadline_s).items()
     }
@@ -119,7 +123,7 @@ def release_overdue(
         elif dry_run:
             yield Release(member.name, mark, Outcome.RELEASED)
         else:
-            yield _released(actuator, member.name, mark, deadline_s)
+            yield _ended(actuator, member, mark, deadline_s)
     expired = {node for node, until_s in partial_until_s.items() if now_s >= until_s + grace_s}
     if not dry_run:
         actuator.complete(frozenset({*partial_until_s, *on_probation} - expired), deadline_s, renew=False)
@@ -148,6 +152,16 @@ def _end_reductions(
             yield Release(node, mark, Outcome.REDUCED if node in waiting else Outcome.COMPLETED)
     if not dry_run:
         reductions.keep(waiting, deadline_s, renew=False)
+
+
+def _ended(actuator: Actuator, member: Member, mark: Mark, deadline_s: float) -> Release:
+    """End the isolation of a node, which deletes it if another one has replaced it."""
+    release = _released(actuator, member.name, mark, deadline_s)
+    if release.outcome is Outcome.RELEASED and member.is_disposable:
+        remaining = actuator.nodes(frozenset(), deadline_s)
+        if not any(other.name == member.name and other.admitted for other in remaining):
+            return replace(release, outcome=Outcome.REPLACED)
+    return release
 
 
 def _released(actuator: Actuator, node: str, mark: Mark, deadline_s: float) -> Release:

@@ -84,6 +84,8 @@ class ActionExecutor:
                 self.plant.reduce(node, share, key=key, epoch=self.epoch, ttl_s=ttl_s, is_precaution=is_precaution)
             case IsolateNode(moves_sessions=True):
                 self.plant.move_sessions(action.node, key=key, epoch=self.epoch, ttl_s=action.ttl_s)
+            case IsolateNode(replaces_first=True):
+                self.plant.replace(action.node, key=key, epoch=self.epoch, ttl_s=action.ttl_s, reason=action.reason)
             case IsolateNode():
                 self.plant.isolate(action.node, key=key, epoch=self.epoch, ttl_s=action.ttl_s, reason=action.reason)
             case RestoreNode():

@@ -28,6 +28,7 @@ from state.healing import HealingPolicy
 from state.journal.journal import Entry, Journal
 from state.journal.records import DurableState, IntentKind
 from state.machine.event import Event, EventKind, Phase
+from state.nodes.bad_hosts import placement
 from state.nodes.isolation import IsolationPolicy
 from state.nodes.readmission import earned_shares, nodes_with_partial_load
 
@@ -143,6 +144,7 @@ class Loop:
         """The plant's new ticks, oldest first, each with its delay."""
         self.plant.remember(frozenset(self.governor.state.out_of_service()))
         self.plant.note_repairs(self.governor.repair_warm_ups_s())
+        self.plant.note_placement(placement(self.governor.state, self.now_s))
         on_probation = self._nodes_with_partial_load()
         self.plant.share_work(on_probation, self.deadline_s / 2)
         if shares := earned_shares(self.governor.state, on_probation):
@@ -341,7 +343,8 @@ def write_events(
         StoreFailedError: the journal cannot be written.
     """
     # If the plant has lost nodes, isolations may exceed a budget without any new action.
-    isolated = [str(event.data["node"]) for event in events if event.kind is EventKind.ISOLATION_INTENDED]
+    intended = [event.data for event in events if event.kind is EventKind.ISOLATION_INTENDED]
+    isolated = [str(data["node"]) for data in intended if not data.get("replaces_first")]
     if not any(event.kind is EventKind.INVARIANT_BREACHED for event in events):
         invariants.check(governor.state, governor.policies, topology, isolated=isolated)
     return tuple(journal.append(events, epoch=governor.state.epoch, wall_time=wall_time))

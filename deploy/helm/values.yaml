@@ -1,38 +1,54 @@
 image: iace:2.2.0 # the registry to which you have pushed what the Dockerfile builds
+imagePullPolicy: ""
+imagePullSecrets: [] # such as [{name: registry}]
 
 # The namespace whose Services are governed; with "" all namespaces are. Each Service opts in by a label:
 #   kubectl label service NAME iace.dev/govern=yes
 # Before you change it, readmit the isolated pods: iace release --all
 namespace: ""
 
-# How a pod is isolated: with `replace` its Deployment starts another one, see docs/balancers/kubernetes.md.
+# With `replace` a bad pod is evicted, and with `label` it is kept: see docs/balancers/kubernetes.md.
 isolate: replace
 
-# With the namespace of your ingress controller, IACE follows its access log: see docs/logs.md. That is enough to
-# judge the pods behind it. To do without Prometheus, set `prometheus` to "", and remove the signals from `config`.
+# Permits IACE to cordon a bad node. It asks first, unless config.isolation.cordon_mode is `act`.
+cordon: false
+
+# IACE finds your gateway, and follows its access log.
 ingress:
-  namespace: ""
-  selector: app.kubernetes.io/name=ingress-nginx,app.kubernetes.io/component=controller
+  enabled: null # not set: true without Prometheus, or with a namespace
+  namespace: "" # of the gateway. With "" IACE may read the logs of all pods, and trusts any with a gateway's labels
+  selector: "" # of its pods in that namespace, for a gateway that IACE does not know
 
-prometheus: http://prometheus-operated.monitoring:9090
+# For judging pods by their own metrics. Without signals in `config`, IACE reads http_requests_total{code=~"5.."}.
+# Not set: http://prometheus-operated.monitoring:9090 if `config` has signals, and otherwise none.
+prometheus: null
+interval: 15 # how often the pods are scraped, in seconds
 
-# How often the pods are scraped, in seconds.
-interval: 15
+# Any settings of docs/configuration.md, merged over those that the values above imply. From Helm 3.17 on, this may also
+# be the text of a TOML file, such as the one that `iace init` proposes.
+config:
+#  plant:
+#    token_file: /etc/iace-secrets/prometheus/token
+#  fleet:
+#    log:
+#      trusted_proxies: [10.0.0.0/8]
 
-# The signals, as `iace init --prometheus URL --pods NAMESPACE` proposes them for all your Services; and other settings.
-config: |
-  [fleet.signals.errors]
-  bad = 'http_requests_total{code=~"5.."}'
-  of = 'http_requests_total'
-  # Without response times, a small Service may keep a bad pod: see docs/capacity.md.
-  # [fleet.signals.slow]
-  # histogram = 'http_request_duration_seconds'
+secrets: [] # names of Secrets with tokens; each key becomes the file /etc/iace-secrets/NAME/KEY
+env: []
 
-# Holds IACE to labels and marks of pods, as a Role knows no fields. Left out before Kubernetes 1.30, which lacks it.
+# Restricts which fields of pods and nodes IACE may change. Left out before Kubernetes 1.30, which lacks such policies.
 policy: true
 
 storage: 2Gi # for the journal
+storageClass: "" # "" for the cluster's default, "-" for none
 
 resources:
   requests: {cpu: 100m, memory: 256Mi}
   limits: {memory: 1Gi}
+
+nodeSelector: {}
+tolerations: []
+affinity: {}
+priorityClassName: ""
+podLabels: {}
+podAnnotations: {}

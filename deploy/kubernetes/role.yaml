@@ -1,5 +1,5 @@
-# What the controller may do, in this namespace alone: list pods, change them (within policy.yaml), see which of them
-# get the requests of which Service, note that it is the one that acts, and write an event for each isolation.
+# What the controller may do, in this namespace alone: list pods, change them (within policy.yaml), evict them, see
+# which get the requests of which Service, note that it is the one that acts, and write an event for each isolation.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -23,12 +23,12 @@ rules:
     resources: [leases]
     verbs: [list, create, patch]
   - apiGroups: [""]
-    resources: [events]
+    resources: [events, pods/eviction]
     verbs: [create]
-  - apiGroups: [apps] # this rule and the next are only for `iace doctor`
+  - apiGroups: [apps]
     resources: [replicasets, statefulsets, daemonsets]
     verbs: [list]
-  - apiGroups: [policy]
+  - apiGroups: [policy] # only for `iace doctor`
     resources: [poddisruptionbudgets]
     verbs: [list]
 ---

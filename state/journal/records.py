@@ -97,6 +97,7 @@ class NodeRecord:
         earned_share: the share of its usual requests that it has earned on probation; None before the first step.
         for_repair_of: the other server whose repair it was drained for; None if it was isolated for itself.
         was_starting: True if a start may have caused this isolation; else None.
+        replaces_first: whether it serves until its replacement is ready; None if it gets no replacement.
     """
 
     status: NodeStatus
@@ -123,6 +124,7 @@ class NodeRecord:
     earned_share: float | None = None
     for_repair_of: str | None = None
     was_starting: bool | None = None
+    replaces_first: bool | None = None
 
     @property
     def has_other_services(self) -> bool:
@@ -245,6 +247,7 @@ class IsolationRequest:
         weight_share: the share of its usual requests that it would keep; None if it would be drained.
         servers: if the request is to leave a whole zone, the nodes of that zone; else None.
         to_backup: as in `NodeRecord`.
+        to_cordon: True if the request is to cordon a bad host; else None.
     """
 
     reason: str
@@ -255,6 +258,26 @@ class IsolationRequest:
     weight_share: float | None = None
     servers: Sequence[str] | None = None
     to_backup: bool | None = None
+    to_cordon: bool | None = None
+
+
+@dataclass(slots=True)
+class BadHost:
+    """A node of Kubernetes that gets no replacements.
+
+    Attributes:
+        service: one of the services with bad pods there.
+        reason: what is wrong with it.
+        until_s: plant time at which it is tried again, and its cordon ends.
+        cordoned_by: the policy, or the operator who approved its cordon; None if none is wanted.
+        is_cordoned: whether that cordon was read back.
+    """
+
+    service: str
+    reason: str
+    until_s: float
+    cordoned_by: Actor | None = None
+    is_cordoned: bool = False
 
 
 @dataclass(slots=True)
@@ -452,6 +475,8 @@ ADDED = (  # to records since version 4
     "zone",
     "servers",
     "to_backup",
+    "to_cordon",
+    "replaces_first",
     "for_repair_of",
     "was_starting",
     "neighbours",
@@ -517,6 +542,7 @@ class DurableState:
         repairs: the repairs of each node that has had one lately, by name.
         limits: the load that last overloaded each group of servers, by its name.
         failed_programs: the programs of repairs that have failed, and have not worked since.
+        hosts: the bad nodes of Kubernetes, by name.
     """
 
     machine: PhaseMachine
@@ -558,6 +584,7 @@ class DurableState:
     repairs: dict[str, RepairRecord] = field(default_factory=dict)
     limits: dict[str, LoadLimit] = field(default_factory=dict)
     failed_programs: dict[str, FailedProgram] = field(default_factory=dict)
+    hosts: dict[str, BadHost] = field(default_factory=dict)
 
     @property
     def phase(self) -> Phase:
@@ -591,6 +618,7 @@ class DurableState:
             "repairs",
             "limits",
             "failed_programs",
+            "hosts",
         ):
             if not values[name]:  # added since version 4, and omitted so that older journals give the same bytes
                 del values[name]

@@ -166,6 +166,36 @@ def _zone_shift_started(state: DurableState, event: Event) -> None:
     state.blocked.pop(event.data["zone"], None)
 
 
+@_on(E.HOST_FOUND_BAD)
+def _host_found_bad(state: DurableState, event: Event) -> None:
+    state.hosts[event.data["host"]] = _record(records.BadHost, event)
+
+
+@_on(E.CORDON_REQUESTED)
+def _cordon_requested(state: DurableState, event: Event) -> None:
+    request = _record(records.IsolationRequest, event, since_s=event.at_s, cluster="", to_cordon=True)
+    state.requests[event.data["host"]] = request
+
+
+@_on(E.CORDON_INTENDED)
+def _cordon_intended(state: DurableState, event: Event) -> None:
+    record = state.hosts[event.data["host"]]
+    record.cordoned_by = event.data["by"]
+    record.until_s = event.data["until_s"]
+    state.requests.pop(event.data["host"], None)
+
+
+@_on(E.CORDON_VERIFIED)
+def _cordon_verified(state: DurableState, event: Event) -> None:
+    state.hosts[event.data["host"]].is_cordoned = True
+
+
+@_on(E.HOST_CLEARED)
+def _host_cleared(state: DurableState, event: Event) -> None:
+    del state.hosts[event.data["host"]]
+    state.requests.pop(event.data["host"], None)
+
+
 @_on(E.ACTION_APPLIED, E.ACTION_REFUSED, E.ACTION_UNKNOWN)
 def _replied(state: DurableState, event: Event) -> None:
     key = event.data["key"]

@@ -1,6 +1,6 @@
 """Defines candidates: changes to a server that somebody proposes, with all that the guards need to know about them."""
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 
 from metrics.observation import NodeId
@@ -87,6 +87,7 @@ class Candidate:
         target_share: the share of its requests that it keeps in the end, if this is a step towards that; else None.
         follows_peer: whether the isolation of another server of its group is under way.
         reserved: the indices of servers that keep their place among the isolated ones, although they serve.
+        replaces_first: whether it serves until its replacement is ready.
     """
 
     situation: Situation
@@ -97,6 +98,7 @@ class Candidate:
     target_share: float | None = None
     follows_peer: bool = False
     reserved: tuple[int, ...] = ()
+    replaces_first: bool = False
 
     @property
     def server(self) -> NodeId:
@@ -154,6 +156,11 @@ class Candidate:
         return self.server in self.view.servers.has_backup
 
     @property
+    def is_replaceable(self) -> bool:
+        """Whether another server replaces it if it is isolated."""
+        return self.server in self.view.servers.replaceable
+
+    @property
     def mode(self) -> Mode:
         """What the policy may do about it."""
         if self.view.findings.watched_because(self.index):
@@ -171,7 +178,10 @@ class Candidate:
         if not self.leaves_fewer:
             return None
         budget = self.situation.budget.exchanged(leaving=self.reserved) if self.reserved else self.situation.budget
-        return budget.removal(self.policy, self.group, count=1)
+        removal = budget.removal(self.policy, self.group, count=1)
+        if self.replaces_first:  # replaced servers still count in the size that sets how many must be judged
+            return replace(removal, assessed=removal.assessed + removal.service_out - 1)
+        return removal
 
 
 @dataclass(frozen=True, slots=True)

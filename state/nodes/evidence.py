@@ -33,7 +33,9 @@ class ServingChanges:
             self._changed = {name: min(change, (now_s, view.received_s)) for name, change in self._changed.items()}
         self._now, previous, self._view = (now_s, view.received_s), self._view, view
         if previous is not None:
-            for node in (view.servers.in_maintenance - previous.servers.in_maintenance) & view.topology.index.keys():
+            leaving = view.servers.disposable - view.servers.deleted  # they may serve until they are replaced
+            moved = view.servers.in_maintenance - previous.servers.in_maintenance
+            for node in (moved | leaving) & view.topology.index.keys():
                 self._changed[view.topology.services[view.topology.service_of[view.topology.index[node]]]] = self._now
         if (
             previous is not None

@@ -33,6 +33,7 @@ from state.nodes.repair import checks as repair_checks
 from state.nodes.repair.candidate import RepairCandidate
 
 MINUTE_MIN = 10  # the guard `minute_rate` always allows this many isolations a minute, across all services
+REPLACEMENTS_MIN = 3  # that are always allowed in a service within a back-off
 
 
 class Kind(StrEnum):
@@ -240,6 +241,15 @@ def _exceeds_minute_rate(candidate: Candidate) -> Objection:
     return count > limit and Figures(count, limit)
 
 
+def _exceeds_replacements(candidate: Candidate) -> Objection:
+    """More than 30 % of a service's pods, and more than 3, would be replaced within a back-off."""
+    if not candidate.replaces_first:
+        return None
+    size, out = candidate.situation.budget.count()
+    limit = max(REPLACEMENTS_MIN, int(candidate.policy.fraction_max * size + ROUNDING))
+    return out >= limit and Figures(out + 1, limit)
+
+
 def _lacks_capacity(candidate: Candidate) -> Objection:
     """The other servers [cannot take](capacity.md) even a part of the server's requests."""
     if capacity_steps.safe_step(candidate) is not None:
@@ -431,6 +441,7 @@ class Guard(StrEnum):
     QUORUM = Row("quorum", budget=_breaks_quorum, kind=Kind.LIMIT)
     # Each isolation also leaves one server fewer to compare. The budgets come first, since they are the real reason.
     EVIDENCE_NODES = Row("evidence_nodes", budget=_has_too_few_to_compare, kind=Kind.SAFETY)
+    REPLACEMENTS = Row("replacements", _exceeds_replacements, kind=Kind.SAFETY)
     RATE = Row("rate_limit", budget=_exceeds_rate)
     LOAD_UNKNOWN = Row("load_unknown", _is_load_unknown, kind=Kind.SAFETY)
     LOAD = Row("load", _overloads_others, kind=Kind.LIMIT)
@@ -536,6 +547,8 @@ class Guard(StrEnum):
 
 # Where one of these forbids a drain, the server may get a lower weight.
 LIMIT_GUARDS = frozenset(guard for guard in Guard if guard.row.kind is Kind.LIMIT)
+# These keep enough capacity in service, so they do not apply to a server that is replaced first.
+SHORTAGE_GUARDS = LIMIT_GUARDS - {Guard.BUDGET_ABSOLUTE} | {Guard.LOAD_UNKNOWN, Guard.CAPACITY, Guard.CAPACITY_UNKNOWN}
 # These limit the number of drained servers, so IACE can readmit one server to make room for a worse one.
 BUDGET_GUARDS = frozenset(guard for guard in LIMIT_GUARDS if guard.row.budget is not None)
 # These are not temporary: a bad server that one of them keeps in service is reported as blocked.
@@ -559,7 +572,11 @@ def refusals(candidate: Candidate, *, ignoring: Collection[Guard] = ()) -> Itera
     """Yield the refusals of an isolation in the order of the table. Guards are checked lazily."""
     removal = candidate.removal()
     for guard, row in _TABLE:
-        if candidate.origin in row.exempt or guard in ignoring:
+        if (
+            candidate.origin in row.exempt
+            or guard in ignoring
+            or (candidate.replaces_first and guard in SHORTAGE_GUARDS)
+        ):
             continue
         objection: Objection = guard == candidate.situation.stopped_by
         if not objection and row.isolation is not None:

@@ -62,11 +62,13 @@ def isolate(candidate: Candidate, benefit: BenefitWatch) -> None:
         **known(service=situation.part.journal_name or None, approved_by=order.approver),
         **({} if planned is None else known(**planned._asdict())),
         **known(to_backup=candidate.has_backup or None),
+        **known(replaces_first=candidate.replaces_first if candidate.is_replaceable else None),
         **known(for_repair_of=order.for_repair_of, is_excused=is_excused or None, was_starting=is_starting or None),
         **({} if order.for_s is None else draft.on_clock(until=order.for_s)),
         **_figures_to_judge(candidate, benefit),
     )
-    draft.act(IsolateNode(key, node, ttl_s, reason, None if planned is None else planned.weight_share))
+    share = None if planned is None else planned.weight_share
+    draft.act(IsolateNode(key, node, ttl_s, reason, share, replaces_first=candidate.replaces_first))
 
 
 def request_approval(candidate: Candidate) -> None:

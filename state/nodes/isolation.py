@@ -87,6 +87,8 @@ class IsolationPolicy:
         checks_capacity: whether the rules of `capacity.py` apply, which need `judges_benefit` too.
         takes_precautions: whether a node gets a lower weight for some seconds at the first sign of a fault.
         repair: how a bad node is repaired; None for no repairs.
+        cordon_mode, cordons_max: what is done about a bad host, and how many may be cordoned at a time.
+        bad_host_s: for how long a bad host is avoided or cordoned.
     """
 
     gravity_critical: float = 1.5
@@ -122,6 +124,9 @@ class IsolationPolicy:
     checks_capacity: bool = True
     takes_precautions: bool = True
     repair: RepairPolicy | None = None
+    cordon_mode: str = Mode.APPROVE
+    cordons_max: int = 1
+    bad_host_s: float = 3600.0
 
     def rate(self, nodes: int) -> tuple[float, float]:
         """Tokens a second, and the size of the bucket, for a plant of `nodes`."""

@@ -17,7 +17,7 @@ from state.action import RESTART, ProbeServer, Refusal, Reply
 from state.governor_inputs import Draft, NodeView, ServicePart, parts, view_nodes
 from state.journal.records import POLICY, Actor, DurableState, Intent, IntentKind, NodeStatus
 from state.machine.event import EventKind
-from state.nodes import precautions
+from state.nodes import bad_hosts, precautions
 from state.nodes.bad_nodes import PULLED_MAX, BadNodeDetector
 from state.nodes.candidate import IsolationOrder
 from state.nodes.doubts import EvidenceDoubts
@@ -193,6 +193,11 @@ class NodeGovernance:
                 stopped_by = allowed_in_service(part.record(draft.state), allowed).forbidden_by
                 service.repairs.advance(draft, part, stopped_by)
             service.readmit(draft, part, allowed)
+        if view.servers.cordons is not None or draft.state.hosts:
+            hosts = bad_hosts.BadHosts(self._policies, draft, view, self.evidence)
+            hosts.settle()
+            if allowed.forbidden_by is None:
+                hosts.propose()
 
     def _services_to_govern(self, draft: Draft, view: NodeView) -> list[tuple[ServicePart, ServiceGovernance]]:
         """The services with bad or isolated nodes; a single service is always included."""
@@ -340,6 +345,17 @@ class NodeGovernance:
             return False
         part, service = self._service_of_node(self._view, node)
         return service.zone_shifts(draft, part).start(zone, approver)
+
+    def cordon(self, draft: Draft, host: str, approver: Actor) -> bool:
+        """Start a cordon that an operator has approved; returns False if the limit forbids it."""
+        is_allowed = bad_hosts.may_cordon(draft.state, self._policy)
+        if is_allowed:
+            bad_hosts.cordon(draft, host, self._policy, approver)
+        return is_allowed
+
+    def is_deleted(self, node: str) -> bool:
+        """Whether the latest tick showed that `node` was replaced and deleted."""
+        return self._view is not None and node in self._view.servers.deleted
 
     def needs_approval(self, node: str) -> bool:
         """Whether the isolation of `node` waits for approval in the present mode of its service."""

@@ -29,7 +29,7 @@ from state.action import IsolateNode, Refusal
 from state.governor_inputs import Draft, NodeView, ServicePart, known, parts
 from state.journal.records import POLICY, Actor, DurableState, IntentKind, NodeRecord, NodeStatus
 from state.machine.event import EventKind, Phase
-from state.nodes import guards, isolation, reduction
+from state.nodes import guards, isolation, reduction, replacements
 from state.nodes.benefit import NOT_EFFECTIVE, BenefitWatch
 from state.nodes.benefit_verdict import beyond_chance
 from state.nodes.candidate import ReturnCandidate, Turn
@@ -175,6 +175,9 @@ class Readmission:
 
     def _return_reason(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> str | None:
         """Why an isolated node may return; None if it stays isolated, which is recorded and renewed if necessary."""
+        if node in view.servers.disposable:
+            self._await_replacement(draft, node, view, allowed)
+            return None
         if repair_returns.must_stay_out(draft, node, self._evidence):
             self._stay_for_repair(draft, node, allowed)
             return None
@@ -182,6 +185,15 @@ class Readmission:
         if reason is not None and guards.forbid_return(self._return_of(draft, node, allowed)) is None:
             return reason
         return self._usual_return_reason(draft, node, view, allowed)
+
+    def _await_replacement(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> None:
+        """Keep a node isolated until it is deleted, and its isolation could be judged."""
+        record = draft.state.nodes[node]
+        isolated_s = draft.now_s - record.isolated_s
+        if node in view.servers.deleted and isolated_s >= self._benefit.min_isolation_s(record, isolated_s):
+            replacements.finish(draft, node)
+        else:
+            self._renew_if_due(draft, node, allowed, trusted=True)
 
     def _usual_return_reason(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> str | None:
         """Why an isolated node may return whose isolation no repair prolongs or ends; None if it may not."""
@@ -305,7 +317,10 @@ class Readmission:
         draft.act(IsolateNode(key, node, ttl_s, weight_share=record.weight_share))
 
     def _forget_if_gone(self, draft: Draft, node: str, record: NodeRecord) -> None:
-        """Drop the record of a node that has been missing for longer than the longest back-off."""
+        """Drop the record of a node that has been missing for longer than the longest back-off, or was replaced."""
+        if record.replaces_first is not None and node in draft.state.settled_isolations():
+            replacements.finish(draft, node)
+            return
         away_s = draft.now_s - self._missed_since_s.setdefault(node, draft.now_s)
         if away_s >= self.policy.backoff_max_s and record.status in (NodeStatus.HEALTHY, NodeStatus.PROBATION):
             draft.record(EventKind.NODE_FORGOTTEN, node=node)

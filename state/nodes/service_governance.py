@@ -19,7 +19,7 @@ from state.action import Refusal
 from state.governor_inputs import Draft, ServicePart, known
 from state.journal.records import POLICY, IntentKind, NodeStatus, ServiceRecord
 from state.machine.event import EventKind
-from state.nodes import capacity_steps, early_returns, guards, intents, isolation, reduction, zones
+from state.nodes import capacity_steps, early_returns, guards, intents, isolation, reduction, replacements, zones
 from state.nodes.benefit import BenefitWatch
 from state.nodes.candidate import Candidate, Change, IsolationOrder, Origin, Situation
 from state.nodes.capacity import CapacityWatch
@@ -108,12 +108,14 @@ class ServiceGovernance:
             candidate = Candidate(
                 self._situation(draft, part, allowed.forbidden_by), index, Origin.OPERATOR, order=order
             )
+            candidate = replacements.in_safe_order(candidate)
             # An operator first hears of what no setting and no other command about this node would change.
             first = (Guard.IN_FLIGHT, allowed.forbidden_by)
             refusal = min(guards.refusals(candidate), key=lambda item: item.guard not in first, default=None)
         else:
             stopped_by = allowed_in_service(part.record(draft.state), allowed).forbidden_by
             candidate = Candidate(self._situation(draft, part, stopped_by), index, Origin.APPROVAL, order=order)
+            candidate = replacements.in_safe_order(candidate)
             refusal = guards.forbid(candidate)
             if not self._is_simulated(stopped_by) and (lower := self._lower_weight_instead(candidate, refusal)):
                 candidate, refusal = lower, guards.forbid(lower)
@@ -143,6 +145,7 @@ class ServiceGovernance:
         candidate = Candidate(situation, index, Origin.DETECTOR)
         if candidate.has_backup:
             candidate = replace(candidate, origin=Origin.BACKUP)
+        candidate = replace(candidate, replaces_first=candidate.is_replaceable)
         is_bad = candidate.server in draft.state.wells
         return guards.forbid(candidate, ignoring=_NOT_YET if is_bad else _NOT_YET | LIMIT_GUARDS)
 
@@ -154,7 +157,7 @@ class ServiceGovernance:
         """End the isolations that the service cannot afford, and those that are of no use."""
         has_servers = np.count_nonzero(part.of(part.view.active))
         returns = self._urgent_returns(draft, part) if has_servers else returns_in_outage(draft, part)
-        early_returns.carry_out(draft, returns)
+        early_returns.carry_out(draft, [early for early in returns if early.server not in part.view.servers.disposable])
 
     def _urgent_returns(self, draft: Draft, part: ServicePart) -> list[EarlyReturn]:
         view, returns = part.view, []
@@ -203,7 +206,8 @@ class ServiceGovernance:
 
     def _start(self, candidate: Candidate) -> None:
         """Start an isolation that has passed the guards, or the first step of it."""
-        step = candidate if candidate.origin in Guard.CAPACITY.row.exempt else capacity_steps.safe_step(candidate)
+        is_exempt = candidate.replaces_first or candidate.origin in Guard.CAPACITY.row.exempt
+        step = candidate if is_exempt else capacity_steps.safe_step(candidate)
         if step is not None:
             intents.isolate(step, self._benefit)
 
@@ -227,7 +231,7 @@ class ServiceGovernance:
                 follows_peer=group in busy_groups and topology.nodes[index] not in waiting,
                 reserved=() if index in worse else worse,
             )
-            if self._decide_on_confirmed(drain):
+            if self._decide_on_confirmed(replacements.in_safe_order(drain)):
                 busy_groups.add(group)
 
     def _decide_on_confirmed(self, drain: Candidate) -> bool:
@@ -281,7 +285,7 @@ class ServiceGovernance:
             for node, record in drain.state.settled_isolations().items()
             if part.has(node) and record.by == POLICY and not record.is_reduced and not view.is_drained(node)
             if _is_far_worse(own_harm, than=record.harm) or (is_useless and self._benefit.did_most_work(node))
-            if node not in drain.state.under_repair()
+            if node not in drain.state.under_repair() and node not in view.servers.disposable
         )
         for _, node in better:
             budget = situation.budget.exchanged(returning=[view.topology.index[node]])

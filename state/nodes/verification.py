@@ -142,7 +142,8 @@ class ActionVerification:
         elif is_refused:
             self._abandon(draft, intent, GONE)  # a node that has left can be neither isolated nor restored
         elif is_shown and not renewal_unconfirmed:
-            draft.record(_VERIFIED[intent.kind], key=key, node=intent.node, **record.reduction)
+            replaced = known(replaced_node=intent.node if intent.node in view.servers.disposable else None)
+            draft.record(_VERIFIED[intent.kind], key=key, node=intent.node, **record.reduction, **replaced)
             self._forget(key)
         elif self._is_awaited(view, intent, observed_for_s):
             return False

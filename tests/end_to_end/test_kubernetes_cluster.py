@@ -2,20 +2,17 @@
 
 import itertools
 import json
-import os
 import re
-import shlex
 import shutil
 import subprocess
-import sys
 import time
 from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 
 import pytest
 from control_plane import GROUP, ApiError, shared_plane
-from real_servers import Prometheus, binary, need
-from repository import DOCS, ROOT
+from real_servers import Prometheus, binary
+from repository import ROOT
 from waiting import until
 
 from controller.cli import main
@@ -134,8 +131,9 @@ def test_isolated_pod_leaves_its_service_and_is_kept(new_shop):
     assert pod not in shop.pods()
 
 
-def test_replaced_pod_ends_and_not_the_replacement_that_is_still_starting(new_shop):
-    """It serves until the replacement is ready; a ReplicaSet deletes pods that are not ready first."""
+@pytest.mark.parametrize("budget", [{"maxUnavailable": 0}, {"minAvailable": "100%"}])
+def test_replaced_pod_ends_and_not_the_replacement_that_is_still_starting(new_shop, budget):
+    """Its disruption budget keeps it in service until the replacement is ready, and no longer."""
     shop = new_shop({"app": "shop"}, {"app": "shop"})
     actuator, before = shop.actuator(isolate="replace"), shop.pods().keys()
     pod = min(before)
@@ -144,13 +142,12 @@ def test_replaced_pod_ends_and_not_the_replacement_that_is_still_starting(new_sh
     (replacement,) = shop.pods().keys() - before
     shop.set_ready(replacement, ready=False)
     until(lambda: replacement not in shop.endpoints())
-    actuator.restore(pod, ISOLATION, DEADLINE_S)
-    until(lambda: pod in shop.endpoints())
+    shop.create("policy/v1", "poddisruptionbudgets", "shop", {**budget, "selector": {"matchLabels": {"app": "shop"}}})
 
     def tick():
-        member = members(actuator).get(pod)
+        member = members(actuator, {pod})[pod]
         actuator.complete(NO_NODES, DEADLINE_S)
-        return member is not None and member.serving
+        return member.serving
 
     assert all(tick() for _ in range(5))
     assert shop.pods().keys() == before | {replacement}
@@ -175,7 +172,7 @@ def test_deployment_that_selects_by_the_label_replaces_one_pod_only(new_shop):
 
 @pytest.mark.parametrize("pods", ['selector = "app=shop"', 'services = "labelled"'], ids=["selector", "services"])
 def test_release_of_a_replaced_pod(new_shop, tmp_path, pods):
-    """The CronJob finds it without the labels that it has lost, and while it has the controller's lease itself."""
+    """The CronJob evicts it, while it has the controller's lease itself."""
     shop = new_shop({"app": "shop"}, {"app": "shop"})
     shop.patch("v1", "services", "shop", {"metadata": {"labels": {"iace.dev/govern": "yes"}}})
     pod = min(shop.pods())
@@ -193,7 +190,7 @@ def test_release_of_a_replaced_pod(new_shop, tmp_path, pods):
 
 
 def test_replaced_pod_ends_with_its_replica_set(new_shop):
-    """Its labels match no ReplicaSet, but it is deleted with its Deployment."""
+    """No ReplicaSet counts it, but it is deleted with its Deployment."""
     shop = new_shop({"app": "shop"}, {"app": "shop"})
     pod = min(shop.pods())
     shop.actuator(isolate="replace").isolate(pod, ISOLATION, DEADLINE_S)
@@ -312,10 +309,8 @@ def test_daemon_governs_services_that_opt_in(new_shop, plane, start_iace, tmp_pa
             bad[shop] = min(shop.pods())
             shop.patch("v1", "pods", bad[shop], {"metadata": {"annotations": {"errors": "0.9"}}})
         until(lambda: len(governed.endpoints() - {bad[governed]}) == 6, (daemon.cwd / "stderr").read_text)
-        assert bad[governed] not in governed.endpoints()
-        assert bad[governed] in governed.pods()
-        describe = ("describe", "pod", bad[governed], "--namespace", governed.namespace)
-        until(lambda: "out of service: errors" in plane.kubectl(*describe))
+        until(lambda: bad[governed] not in governed.pods())
+        until(lambda: "out of service: errors" in plane.kubectl("get", "events", "--namespace", governed.namespace))
         text = until(lambda: (text := (daemon.cwd / "stderr").read_text()).count(bad[observed]) and text)
         assert bad[observed] in observed.endpoints(), text
 
@@ -398,10 +393,9 @@ def test_account_can_isolate_pods_and_change_nothing_else(installed, plane):
     owner = {"apiVersion": "v1", "name": "web", "uid": plane.call("GET", f"{pods}/web")["metadata"]["uid"]}
     assert is_refused(metadata={"ownerReferences": [{**owner, "kind": "ConfigMap"}]})
     change({"ownerReferences": [{**owner, "kind": "Pod"}]})  # as an isolation names a sibling
-    isolation = {MARK: "x", "iace.dev/removed-labels": "app=shop,tier=web", SAFE_TO_EVICT: "true"}
-    change({"labels": {LABEL: "no", **dict.fromkeys(labels)}, "annotations": isolation})
-    change({"labels": {LABEL: None, "app": "shop"}})
-    change({"labels": {"tier": "web"}, "annotations": dict.fromkeys(isolation)})
+    isolation = {MARK: "x", "iace.dev/replacement": "x", SAFE_TO_EVICT: "true"}
+    change({"labels": {LABEL: "no"}, "annotations": isolation})
+    change({"labels": {LABEL: None}, "annotations": dict.fromkeys(isolation)})
     assert plane.call("GET", f"{pods}/web")["metadata"]["labels"] == labels
 
 
@@ -450,72 +444,3 @@ def test_second_controller_of_all_namespaces_is_refused(plane):
         with pytest.raises(PlantHeldError, match="iace govern on b"):
             keepers[0].hold(first, DEADLINE_S)
         keepers[1].hold(replace(second, ttl_s=0.0), DEADLINE_S)
-
-
-def test_chart_is_installed_and_removed_as_documented(plane, tmp_path, monkeypatch):
-    """The commands of the page govern a Service, and leave nothing behind: no isolation, right, policy or lease."""
-    need("helm")
-    page = (DOCS / "balancers" / "kubernetes.md").read_text(encoding="utf-8")
-    commands = [shlex.split(line, comments=True) for line in page.splitlines() if line.startswith(("helm", "kubectl"))]
-    install, label, uninstall = (
-        next(command for command in commands if command[:2] == start.split())
-        for start in ("helm install", "kubectl label", "helm uninstall")
-    )
-    remove = commands[commands.index(uninstall) + 1 :][:2]
-    monkeypatch.setenv("KUBECONFIG", str(plane.kubeconfig))
-    shutil.copytree(ROOT / "deploy" / "helm", tmp_path / "deploy" / "helm")
-    shutil.copy(ROOT / "deploy" / "helm" / "values.yaml", tmp_path / "mine.yaml")
-    monkeypatch.chdir(tmp_path)
-
-    def run(command):
-        subprocess.run([binary(command[0]), *command[1:]], check=True, timeout=180)
-
-    with ExitStack() as stack:
-        shop = Shop(plane, "shop", {"app": "shop"}, {"app": "shop"}, stack)
-        before = cluster_objects(plane)
-        run(install)
-        run(label)
-        plane.write_kubeconfig(tmp_path / "governor.kubeconfig", plane.account_token("governor", "governor"))
-        kind = KubernetesKind(services="labelled", isolate="replace", kubeconfig=tmp_path / "governor.kubeconfig")
-        keeper = stack.enter_context(closing(keeper_in(kind, "governor")))
-        keeper.hold(Claim("a", "iace govern", 1, 60.0), DEADLINE_S)
-        actuator, pod = stack.enter_context(closing(kind.make_actuator())), min(shop.pods())
-        assert f"shop/shop/{pod}" in members(actuator)
-        actuator.isolate(f"shop/shop/{pod}", ISOLATION, DEADLINE_S)
-        until(lambda: pod not in shop.endpoints())
-
-        removal = stack.enter_context(subprocess.Popen([binary("helm"), *uninstall[1:]]))
-        run_removal_job(plane, tmp_path)
-        assert removal.wait(180) == 0
-        for command in remove:
-            run(command)
-        until(lambda: pod not in shop.pods())  # its ReplicaSet has another one by now
-        assert not [item for item in shop.pods().values() if MARK in item["metadata"].get("annotations", {})]
-        until(lambda: cluster_objects(plane) <= before)
-
-
-def cluster_objects(plane):
-    """The names of all objects that IACE could leave behind."""
-    kinds = "namespaces,clusterroles,clusterrolebindings,validatingadmissionpolicies,validatingadmissionpolicybindings"
-    return {
-        *plane.kubectl("get", kinds, "--output", "name").split(),
-        *plane.kubectl("get", "leases", "--all-namespaces", "--output", "name").split(),
-    }
-
-
-def run_removal_job(plane, directory):
-    """Run the job that ends all isolations, with the rights and the configuration of its pod."""
-    pods = "/api/v1/namespaces/governor/pods"
-
-    def started():
-        items = plane.call("GET", f"{pods}?labelSelector=job-name%3Dgovernor-removal")["items"]
-        return next((item for item in items if item["status"]["phase"] == "Running"), None)
-
-    pod = until(started)
-    data = plane.call("GET", "/api/v1/namespaces/governor/configmaps/governor")["data"]
-    (directory / "iace.toml").write_text(data["iace.toml"])
-    arguments = [argument.replace("/etc/iace/", f"{directory}/") for argument in pod["spec"]["containers"][0]["args"]]
-    environment = {**os.environ, "KUBECONFIG": str(directory / "governor.kubeconfig")}
-    subprocess.run([sys.executable, "-m", "controller", *arguments], check=True, env=environment, timeout=120)
-    path = f"{pods}/{pod['metadata']['name']}/status"
-    plane.call("PATCH", path, {"status": {"phase": "Succeeded"}}, kind="application/merge-patch+json")

@@ -124,7 +124,7 @@ def test_one_namespace_is_governed(config):
 def test_role_is_the_smallest_that_suffices():
     """With it pods are isolated and restored under a lease; without any one of its rights they are not.
 
-    IACE also acts without EndpointSlices, without events, and without what only `iace doctor` reads.
+    IACE also acts without EndpointSlices, without events and evictions, and without what only `iace doctor` reads.
     """
     rights = granted(OBJECTS["Role"]["rules"])
     with KubernetesStage() as stage:
@@ -139,7 +139,8 @@ def test_role_is_the_smallest_that_suffices():
             actuator.restore("web-a", MARK, 60.0)
 
         act()
-        optional = {("list", resource) for resource in ("endpointslices", *FOR_DOCTOR)} | {("create", "events")}
+        optional = {("list", resource) for resource in ("endpointslices", *FOR_DOCTOR)}
+        optional |= {("create", "events"), ("create", "pods/eviction")}
         stage.server.rights["iace"] = rights - optional
         act()
         for right in sorted(rights - optional):
@@ -241,7 +242,7 @@ def render(need_programs):
 @pytest.mark.parametrize("namespace", ["", "shop"])
 def test_helm_chart_every_object_follows_the_published_schema(render, namespace):
     """Each has the form that Kubernetes' own OpenAPI document gives it, for one namespace and for all."""
-    objects = render(namespace=namespace)
+    objects = render(namespace=namespace, **{"ingress.namespace": namespace})
     assert ("Role" in objects, "ClusterRole" in objects) == (bool(namespace), not namespace)
     for kind, document in objects.items():
         assert problems(definition_of(document["apiVersion"], kind), document) == []
@@ -249,7 +250,9 @@ def test_helm_chart_every_object_follows_the_published_schema(render, namespace)
 
 def test_configuration_governs_the_services_that_opt_in(render, tmp_path):
     """The chart is valid and contains the values."""
-    (tmp_path / "iace.toml").write_text(render(namespace="shop", interval=5)["ConfigMap"]["data"]["iace.toml"])
+    (tmp_path / "iace.toml").write_text(
+        render(namespace="shop", interval=5, prometheus="http://p:9090")["ConfigMap"]["data"]["iace.toml"]
+    )
     config = configuration.load(tmp_path / "iace.toml", {}, {})
     actuator = config.fleet.actuator
     assert (actuator.services, actuator.namespace, actuator.isolate) == ("labelled", "shop", "replace")
@@ -271,6 +274,74 @@ def test_chart_follows_the_log_of_an_ingress_controller(render, tmp_path):
     ]
     for document in (role, binding):
         assert problems(definition_of(document["apiVersion"], document["kind"]), document) == []
+
+
+SIGNALS = "[fleet.signals.load]\nvalue = 'load'\n"
+
+
+@pytest.fixture
+def settings(render, tmp_path):
+    """Call it with a file's values for the settings that IACE gets."""
+
+    def loaded(values):
+        (tmp_path / "values.json").write_text(json.dumps(values))
+        text = render(f"--values={tmp_path / 'values.json'}")["ConfigMap"]["data"]["iace.toml"]
+        (tmp_path / "iace.toml").write_text(text)
+        return configuration.load(tmp_path / "iace.toml", {}, {})
+
+    return loaded
+
+
+@pytest.mark.parametrize(
+    ("values", "url", "signals", "sources"),
+    [
+        ({}, None, [], ["gateway:*"]),
+        ({"ingress": {"namespace": "edge"}}, None, [], ["gateway:edge"]),
+        ({"prometheus": "http://p"}, "http://p", ["errors"], []),
+        ({"prometheus": "http://p", "ingress": {"enabled": True}}, "http://p", ["errors"], ["gateway:*"]),
+        ({"config": SIGNALS}, "http://prometheus-operated.monitoring:9090", ["load"], []),
+        ({"config": SIGNALS, "prometheus": "http://p", "ingress": {"selector": "a=b"}}, "http://p", ["load"], []),
+    ],
+)
+def test_chart_chooses_the_sources(settings, values, url, signals, sources):
+    """It follows the gateway's log by default. The values of earlier releases keep their meaning."""
+    config = settings(values)
+    assert (config.plant.url, list(config.fleet.signals), list(config.fleet.log.sources)) == (url, signals, sources)
+
+
+def test_chart_merges_any_setting(settings):
+    """Tables that the chart writes too are merged, and numbers, flags and odd names keep their types."""
+    tables = {
+        "fleet": {"log": {"trusted_proxies": ["10.0.0.0/8"]}},
+        "isolation": {"quorum": 2, "fraction_max": 0.25, "checks_capacity": False},
+        "services": {"shop/*": {"mode": "observe"}},
+        "api": {"host": "::"},
+    }
+    config = settings({"config": tables})
+    assert (config.fleet.log.sources, config.fleet.log.trusted_proxies) == (("gateway:*",), ("10.0.0.0/8",))
+    assert config.isolation.model_dump(exclude_unset=True) == tables["isolation"]
+    assert (list(config.services), config.api.host) == (["shop/*"], "::")
+
+
+@pytest.mark.parametrize("values", [{"isolate": "evict"}, {"tolerate": []}, {"config": "[plant"}, {"cordon": "yes"}])
+def test_chart_refuses_wrong_values(settings, values):
+    """Helm fails, so no pod starts with them."""
+    with pytest.raises(subprocess.CalledProcessError):
+        settings(values)
+
+
+def test_chart_places_all_of_its_pods(render):
+    """The jobs need the pull secret, the tokens and the tolerations too."""
+    values = {"imagePullSecrets[0].name": "registry", "nodeSelector.pool": "ops", "tolerations[0].key": "ops"}
+    objects = render(storageClass="fast", secrets="{tokens}", cordon="true", **values)
+    for kind, document in objects.items():
+        assert problems(definition_of(document["apiVersion"], kind), document) == []
+    assert objects["PersistentVolumeClaim"]["spec"]["storageClassName"] == "fast"
+    for workload in (objects["Deployment"], objects["Job"], objects["CronJob"]["spec"]["jobTemplate"]):
+        pod = workload["spec"]["template"]["spec"]
+        assert pod.keys() >= {"imagePullSecrets", "nodeSelector", "tolerations"}
+        assert pod["volumes"][1]["secret"]["secretName"] == "tokens"
+        assert pod["containers"][0]["volumeMounts"][1]["mountPath"] == "/etc/iace-secrets/tokens"
 
 
 def test_chart_has_the_rights_and_the_policy_of_the_other_manifests(render):

@@ -58,6 +58,7 @@ def isolation(
     is_settling=False,
     follows_peer=False,
     has_backup=False,
+    replaces_first=False,
     stopped_by=None,
     state=None,
     **settings,
@@ -112,7 +113,7 @@ def isolation(
     draft = Draft(DurableState(PhaseMachine(daemon=True), **(state or {})), NOW_S)
     budget = budget_state(policy, draft.state, part, assessed=servers, at_s=NOW_S)
     situation = Situation(policy, draft, part, evidence, capacity, budget, stopped_by)
-    refusal = guards.forbid(Candidate(situation, 0, origin, follows_peer=follows_peer))
+    refusal = guards.forbid(Candidate(situation, 0, origin, follows_peer=follows_peer, replaces_first=replaces_first))
     return refusal and refusal.guard
 
 
@@ -224,6 +225,9 @@ CASES = [
     (Guard.MINUTE_RATE, isolation, {"services": 2, **drained(10, first=10)}, drained(9, first=10)),
     (Guard.MINUTE_RATE, isolation, {"services": 2, **drained(10, first=10)}, drained(10, first=10, ago_s=60)),
     (Guard.MINUTE_RATE, isolation, {"services": 21, **drained(10, first=10)}, {"services": 22}),
+    (Guard.REPLACEMENTS, isolation, {"replaces_first": True, **drained(3)}, drained(2)),
+    (Guard.CAPACITY, isolation, {"has_room": False}, {"replaces_first": True}),
+    (Guard.BUDGET_ABSOLUTE, isolation, {"replaces_first": True, "absolute_max": 0}, {"absolute_max": 1}),
     (Guard.CAPACITY, isolation, {"has_room": False}, ORDERED),
     (Guard.CAPACITY, isolation, {**APPROVED, "has_room": False}, {"has_room": True}),
     (Guard.CAPACITY_UNKNOWN, isolation, {"has_room": False, "knows_load": False}, {"has_room": True}),

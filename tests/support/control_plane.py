@@ -55,7 +55,8 @@ class ControlPlane:
         unserved: how many requests to each Service have found no endpoint, by "namespace/name"; `PodRunner` counts.
     """
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, *, has_scheduler: bool = False) -> None:
+        self._has_scheduler = has_scheduler
         self.directory = directory
         self.kubeconfig = directory / "admin.kubeconfig"
         self.targets = directory / "targets.json"
@@ -88,6 +89,8 @@ class ControlPlane:
             "service-account-issuer": "https://kubernetes.default.svc",
             "service-account-key-file": accounts,
             "service-account-signing-key-file": accounts,
+            "kubelet-preferred-address-types": "InternalIP",
+            "disable-admission-plugins": "TaintNodesByCondition",
         }
         self._start("kube-apiserver", flags, self._is_ready)
         self.write_kubeconfig(self.kubeconfig, self.token)
@@ -101,6 +104,9 @@ class ControlPlane:
             "controllers": "*,-node-lifecycle-controller,-node-ipam-controller",
         }
         self._start("kube-controller-manager", flags, lambda: True)
+        if self._has_scheduler:
+            flags = {"kubeconfig": self.kubeconfig, "secure-port": 0, "leader-elect": "false"}
+            self._start("kube-scheduler", flags, lambda: True)
         self.call("POST", "/api/v1/nodes", {"metadata": {"name": "node-1"}})
         return self
 

@@ -12,7 +12,7 @@ import json
 import re
 import ssl
 import threading
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime
 from functools import cache
 from typing import Any
@@ -55,13 +55,16 @@ def service(name: str, selector: Mapping[str, str]) -> Document:
     }
 
 
-def endpoint_slices(services: Mapping[str, Document], pods: Mapping[str, Document]) -> Iterator[Document]:
+def endpoint_slices(
+    services: Mapping[str, Document], pods: Mapping[str, Document], ports: Sequence[int] = ()
+) -> Iterator[Document]:
     """The EndpointSlices of each Service, which decide where requests go."""
     for name, described in services.items():
         selector = described["spec"]["selector"].items()
         yield {
             "metadata": {"name": f"{name}-1", "labels": {"kubernetes.io/service-name": name}},
             "addressType": "IPv4",
+            "ports": [{"port": port} for port in ports],
             "endpoints": [
                 {
                     "addresses": [pod_document["status"]["podIP"]],
@@ -100,13 +103,14 @@ def merge_metadata(metadata: Document, patch: Document, manager: str) -> None:
 
 
 def selected(things: Mapping[str, Document], query: Mapping[str, str]) -> Iterator[Document]:
-    """Select objects by labels that must exist, or have a value, the only kinds that the tests need."""
-    terms = [term.partition("=") for term in query.get("labelSelector", "").split(",") if term]
+    """Select objects by their name, and by labels that must exist, or have one of some values."""
+    terms = re.findall(r"([^,= ]+)(?:=([^,]*)| in \(([^)]*)\))?", query.get("labelSelector", ""))
     names = query.get("fieldSelector", "").removeprefix("metadata.name=")
     for name, thing in things.items():
         labels = thing["metadata"].get("labels", {})
         if names in ("", name) and all(
-            labels.get(key) == value if sign else key in labels for key, sign, value in terms
+            labels.get(key) in (value or values).split(",") if value or values else key in labels
+            for key, value, values in terms
         ):
             yield thing
 
@@ -193,7 +197,9 @@ class KubernetesServer(ServedHttp):
 
     Attributes:
         namespace: the only namespace.
-        pods, services, replica_sets, budgets, leases: by name, as the API has them.
+        pods, services, replica_sets, budgets, leases, nodes: by name, as the API has them.
+        ports: those in all EndpointSlices.
+        allows_evictions: whether disruption budgets do.
         events: all that were created.
         rights: the rights of each user, by bearer token, or by name for impersonated users.
         before_change: called once before the next change of a pod is processed.
@@ -213,6 +219,9 @@ class KubernetesServer(ServedHttp):
         self.events: list[Document] = []
         self.requests: list[str] = []
         self.guards_owners = False
+        self.nodes: dict[str, Document] = {}
+        self.ports: Sequence[int] = ()
+        self.allows_evictions = True
         self._roles: dict[str, Rights] = {}
         self._changes = 100
         self._turn = threading.RLock()
@@ -283,10 +292,12 @@ class KubernetesServer(ServedHttp):
     ) -> tuple[int, Document]:
         if path.endswith("/selfsubjectaccessreviews"):
             attributes = body["spec"]["resourceAttributes"]
-            allowed = attributes["namespace"] == self.namespace and _allows(
-                rights, attributes["verb"], attributes["resource"]
-            )
+            resource = "/".join(filter(None, (attributes["resource"], attributes.get("subresource"))))
+            is_in_scope = attributes["namespace"] == self.namespace or resource == "nodes"
+            allowed = is_in_scope and _allows(rights, attributes["verb"], resource)
             return 201, {**body, "metadata": {}, "status": {"allowed": allowed}}
+        if path.endswith("/eviction"):
+            return 201, self._evict(body, rights, is_dry_run="dryRun" in query)
         resource, name = re.fullmatch(r".+?(?:/namespaces/[^/]+)?/([a-z]+)(?:/([^/]+))?", path).groups()
         verb = {"GET": "list", "PATCH": "patch", "POST": "create", "DELETE": "delete"}[method]
         if not _allows(rights, verb, resource):
@@ -298,7 +309,7 @@ class KubernetesServer(ServedHttp):
             return 200, {"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success"}
         kinds = {"services": self.services, "replicasets": self.replica_sets, "leases": self.leases}
         kinds["poddisruptionbudgets"] = self.budgets
-        objects = {"pods": self.pods, **kinds}.get(resource, {})
+        objects = {"pods": self.pods, "nodes": self.nodes, **kinds}.get(resource, {})
         if verb == "patch":
             if query.get("dryRun") == "All":
                 objects = copy.deepcopy(objects)
@@ -306,8 +317,23 @@ class KubernetesServer(ServedHttp):
                 raise Refusal(403, f"{resource} is forbidden: cannot set an ownerRef on a resource you can't delete")
             return 200, self._patch(resource, objects, name, body, query["fieldManager"])
         slices = resource == "endpointslices"
-        matching = endpoint_slices(self.services, self.pods) if slices else selected(objects, query)
+        matching = endpoint_slices(self.services, self.pods, self.ports) if slices else selected(objects, query)
         return 200, {"metadata": {"resourceVersion": "1"}, "items": [*matching]}
+
+    def _evict(self, eviction: Document, rights: Rights, *, is_dry_run: bool) -> Document:
+        name = eviction["metadata"]["name"]
+        act, self.before_change = self.before_change, None
+        if act is not None:
+            act()
+        if not _allows(rights, "create", "pods/eviction"):
+            raise Refusal(403, 'User "iace" cannot create resource "pods/eviction"')
+        if not self.allows_evictions:
+            raise Refusal(429, "Cannot evict pod as it would violate the pod's disruption budget.")
+        if not eviction["deleteOptions"]["preconditions"].items() <= self.pods[name]["metadata"].items():
+            raise Refusal(409, "the ResourceVersion in the precondition does not match")
+        if not is_dry_run:
+            del self.pods[name]
+        return {"kind": "Status", "status": "Success"}
 
     def _create(self, resource: str, body: Document) -> Document:
         name = body["metadata"].get("name")
@@ -345,11 +371,11 @@ class KubernetesServer(ServedHttp):
         if patch["metadata"].pop("resourceVersion", None) not in (None, objects[name]["metadata"]["resourceVersion"]):
             text = f'Operation cannot be fulfilled on {resource} "{name}": the object has been modified; please apply '
             raise Refusal(409, f"{text}your changes to the latest version and try again")
-        if resource == "pods":
+        if resource in ("pods", "nodes"):
             merge_metadata(objects[name]["metadata"], patch["metadata"], manager)
         else:
             objects[name]["metadata"]["annotations"].update(patch["metadata"]["annotations"])
-            objects[name]["spec"].update(patch["spec"])
+        objects[name]["spec"].update(patch.get("spec", {}))
         self._changed(objects[name])
         return objects[name]
 

@@ -164,12 +164,16 @@ def check_groups(doctor: Doctor) -> str:
     doctor.balancer  # noqa: B018 - skips the check without one
     topology, fleet = doctor.latest
     backed_up = sorted(fleet.servers.has_backup)
+    replacing = {topology.services[topology.service_of[topology.index[node]]] for node in fleet.servers.replaceable}
     problems, pairs, usable = list[str](), list[str](), list[int]()
     for number, service in enumerate(topology.services):
         groups = np.unique(topology.cluster_of[topology.service_of == number]).tolist()
         sizes = {topology.clusters[group]: int(topology.sizes[group]) for group in groups}
         policy = doctor.config.isolation_of(service, sum(sizes.values()))
         group_problems = list(_too_small(policy, sizes))
+        if service in replacing and min(sizes.values()) >= PAIR:
+            usable += sizes.values()
+            continue
         if sum(sizes.values()) == PAIR and policy.quorum >= PAIR:
             pairs += sizes
             continue

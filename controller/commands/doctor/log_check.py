@@ -9,6 +9,7 @@ import numpy as np
 from controller.commands.doctor.log_advice import format_advice, format_limits
 from controller.commands.doctor.readings import Doctor
 from controller.fleet.balancers.kind import Member, MissingLogError
+from controller.fleet.live_log.follower import LogRemedies
 from controller.fleet.live_log.lines import BLINDING_SHARE, LATE_S, Block, LiveLog
 from controller.fleet.live_log.opening import open_logs
 from controller.fleet.live_log.settings import SourceKind
@@ -53,7 +54,7 @@ def check_log(doctor: Doctor) -> str:
     with_lines = [(log, own) for log, own in checked if log.counts.total or log.problem] or checked[:1]
     texts = [_check_lines(log, own) for log, own in with_lines]
     servers, *advice = _check_servers(
-        [Block(log.name, 0, part) for log, own in checked for part in own], members, naming
+        [Block(log.name, 0, part) for log, own in checked for part in own], members, naming, checked[0][0].remedies
     )
     advice += dict.fromkeys(text for log, own in with_lines for text in format_advice(_main_format(log), own))
     advice += [f"no line has arrived from {log.name}" for log, own in checked if (log, own) not in with_lines]
@@ -93,14 +94,14 @@ def _needs_more_lines(log: LiveLog, new_lines: int, waited_s: float) -> bool:
 
 
 def _may_buffer(log: LiveLog) -> bool:
-    return any(log_format.name in BUFFERING_FORMATS for log_format in log.counts.formats)
+    return bool(log.remedies.late) or any(log_format.name in BUFFERING_FORMATS for log_format in log.counts.formats)
 
 
 def _require_unbuffered(log: LiveLog, arrived: Sequence[Requests]) -> None:
     """Check that the lines which have just arrived together are about the same moment."""
     span_s = max((float(np.ptp(block.end_s)) for block in arrived if len(block)), default=0.0)
     text = f"{log.name}: the lines of {duration(span_s)} arrive at once, so IACE would see faults late or not at all"
-    require(span_s < BUFFERED_S or not _may_buffer(log), text, _FLUSH)
+    require(span_s < BUFFERED_S or not _may_buffer(log), text, log.remedies.late or _FLUSH)
 
 
 def _main_format(log: LiveLog) -> Format:
@@ -112,18 +113,21 @@ def _check_lines(log: LiveLog, requests: Sequence[Requests]) -> str:
     counts = log.counts
     if log.problem is not None:
         raise CheckFailedError(f"{log.name}: {log.problem.text}", log.problem.to_do)
-    to_do = ". ".join(filter(None, [_SEND, log.obstacle]))
+    to_do = ". ".join(filter(None, [_SEND, log.obstacle, log.remedies.off]))
     require(counts.read or counts.unread, f"{log.name}: no request was logged within {LISTEN_S:g} s", to_do)
     unread_share = counts.unread / (counts.read + counts.unread)
     if unread_share >= BLINDING_SHARE:
         sample = f", such as: {counts.unread_samples[0].text[:SAMPLE_MAX]}" if counts.unread_samples else ""
         text = f"{log.name}: {percent(unread_share)} of its lines are in no known format{sample}"
-        raise CheckFailedError(text, "set fleet.log.format to the name of the format, or to a template of its lines")
+        to_do = "set fleet.log.format to the name of the format, or to a template of its lines"
+        if log.remedies.off and not counts.read:
+            to_do = f"turn the access log on. {log.remedies.off}. If it is on, {to_do}"
+        raise CheckFailedError(text, to_do)
     main = _main_format(log)
     if not main.names_servers or not main.has_durations:
         lacks = "the time that a request took" if main.names_servers else "the server that answered"
         mend = "\n    ".join([f"{main.remedy}:", *main.lines_to_add]) if main.remedy else "add that to the format"
-        raise CheckFailedError(f"{log.name}: its lines ({main.title}) lack {lacks}", mend)
+        raise CheckFailedError(f"{log.name}: its lines ({main.title}) lack {lacks}", log.remedies.no_server or mend)
     unread = f", {counts.unread} not understood" if counts.unread else ""
     lines, age = counted(counts.read, "line"), duration(_age_s(requests))
     fields = ", ".join(f"{question} from {field}" for question, field in main.reading.items())
@@ -136,7 +140,9 @@ def _age_s(requests: Sequence[Requests]) -> float:
     return max(0.0, min((time.time() - float(own.end_s.max()) for own in requests if len(own)), default=0.0))
 
 
-def _check_servers(blocks: Sequence[Block], members: Sequence[Member], naming: ServiceNaming) -> Iterator[str]:
+def _check_servers(
+    blocks: Sequence[Block], members: Sequence[Member], naming: ServiceNaming, remedies: LogRemedies
+) -> Iterator[str]:
     """Say which servers the lines name, then give advice."""
     tries, requests = TryFinder(naming).find(blocks, members), [block.requests for block in blocks]
     is_named = np.bincount(tries.requests.server, minlength=len(members)) > 0
@@ -144,12 +150,13 @@ def _check_servers(blocks: Sequence[Block], members: Sequence[Member], naming: S
         logged = {
             own.names.servers[number].name for own in requests for number in set(own.server.tolist()) - {NO_SERVER}
         }
-        require(logged, "no line is about a request that reached a server", _SEND)
+        require(logged, "no line is about a request that reached a server", remedies.no_server or _SEND)
         known = listed(member.address or member.name for member in members)
         text = f"the log names the servers {listed(sorted(logged))}, and the balancer has {known}"
-        raise CheckFailedError(
-            text, "name the log of this balancer; with a `command`, let it list each server's IP:port"
-        )
+        to_do = "name the log of this balancer; with a `command`, let it list each server's IP:port"
+        if remedies.no_server:
+            to_do = f"send requests to a governed Service. If it has some, the log lacks the pod. {remedies.no_server}"
+        raise CheckFailedError(text, to_do)
     yield f"they name {np.count_nonzero(is_named)} of {counted(len(members), 'server')}"
     serving = (member for member, named in zip(members, is_named, strict=True) if not named)
     if without := [member.name for member in serving if member.serving and not member.waiting]:

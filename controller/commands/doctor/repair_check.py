@@ -40,6 +40,8 @@ def check_repair(doctor: Doctor) -> str:
         text += f"; {listed(units, '; ')}. IACE drains such servers together, if their services' limits allow it"
     elif servers:
         text += f"; each repair affects only one of {counted(len(servers), 'server')}"
+    if (balancer := config.fleet.actuator.balancer) is not None and (note := balancer.repair_note()):
+        text += f"; {note}"
     return f"{text}\nTo test the program and its permissions, repair one server: iace repair SERVER --reason TEXT"
 
 

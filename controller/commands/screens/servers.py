@@ -131,12 +131,12 @@ def _out(node: OutFields, *, is_fleet: bool) -> Iterator[RenderableType]:
         yield line(repair["text"], indent=4)
     if repair and repair["stage"] in OUT_OF_SERVICE:
         yield line("it returns on probation after its repair", indent=4)
+    elif node.get("disposable"):
+        yield line("another server replaces it, so it does not return", indent=4)
     elif node.get("by") != POLICY:
         yield line(f"returns {when(node, 'until')}", indent=4)
     elif node.get("flapping"):
         yield line("only an operator can readmit it, because it has failed again and again", indent=4)
-    elif node.get("disposable"):
-        yield line("another server replaces it, and it is deleted when its isolation ends", indent=4)
     elif is_fleet:
         yield line(
             "IACE tries it again with real requests after a waiting time, and isolates it again if they fail", indent=4

@@ -65,6 +65,10 @@ class CommandKind(BalancerKind):
         if not self.command:
             yield "command", 'needs a program, such as ["/etc/iace/nginx.py", "/etc/nginx/shop.servers"]'
 
+    def addresses(self) -> Sequence[str]:
+        """The program with its arguments."""
+        return [" ".join(self.command)]
+
     def make_actuator(self) -> Actuator:
         """Create what calls the program."""
         return Command(self.command)

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from controller.fleet.balancers.tuning import Tuning
     from controller.fleet.prometheus.signal_kinds import Labels, Placed, Signal
     from controller.leadership.plant_lease import LeaseKeeper
-    from metrics.observation import Activity, BalancerNote, MissingSource, Obstacle, ServiceId
+    from metrics.observation import Activity, BalancerNote, Cordon, MissingSource, Obstacle, Placement, ServiceId
 
 
 _MARK = "iace"
@@ -76,7 +76,7 @@ class Member:
     # Whether it is isolated and can return with a lower weight, see `Reductions.restore_on_probation`.
     returns_by_weight: bool = False
     rollback: str = ""  # the command that undoes the recent rollout which has started it; "" without one
-    is_disposable: bool = False  # another server replaces it, and it is deleted when its isolation ends
+    is_disposable: bool = False  # another server replaces it, and it does not return
     # Where and what it runs, by the names in `common_causes.Attribute`.
     attributes: Mapping[str, str] = field(default_factory=dict, hash=False)
     other_addresses: tuple[str, ...] = ()  # "IP:port" of each address of its host name, as an access log has them
@@ -88,6 +88,8 @@ class Member:
     open_requests: int = 0  # of a drained server, such as WebSockets, as far as the balancer tells
     keeps_sessions: bool = False  # we have drained it, and `Actuator.move_sessions` would close it to cookies too
     is_in_maintenance: bool = False  # we have done that
+    is_replaceable: bool = False  # an isolation would make it disposable, and `Actuator.replace` is possible
+    is_deleted: bool = False  # it was disposable, and is listed for as long as the caller counts it as isolated
 
 
 @dataclass(frozen=True, slots=True)
@@ -245,6 +247,24 @@ class Actuator(Protocol):
         Raises:
             HeldByOthersError: it was drained by others.
         """
+
+    def replace(self, node: str, mark: Mark, deadline_s: float) -> None:
+        """Isolate a node with `Member.is_replaceable`, but let it serve until its replacement is ready."""
+        del mark, deadline_s
+        raise BalancerRefusedError(f"to replace {node!r}", "it can only drain servers")
+
+    def note_placement(self, placement: Placement) -> None:
+        """Learn which hosts are bad; `complete` acts on that."""
+        del placement
+
+    def cordons(self) -> Mapping[str, Cordon] | None:
+        """The state of each bad host as of the latest `complete`; None if the balancer places no servers."""
+        return None
+
+    def end_cordons(self, due_s: float, deadline_s: float, *, dry_run: bool) -> Mapping[str, Mark]:
+        """End IACE's cordons with a time limit before `due_s`, and return their marks by host."""
+        del due_s, deadline_s, dry_run
+        return {}
 
     def move_sessions(self, node: str, mark: Mark, deadline_s: float) -> None:
         """Close a node with `Member.keeps_sessions` to all requests until `restore`, and renew its mark.
@@ -413,6 +433,19 @@ class BalancerKind(Section):
     def service_name(self) -> str:
         """The operators' name for the servers if there is a single service; else ""."""
         return ""
+
+    def addresses(self) -> Sequence[str]:
+        """What tells this balancer from others of its kind, such as its sockets; empty if nothing does."""
+        return ()
+
+    def repair_note(self) -> str:
+        """For which of its servers the programs of [repair] do not run, and why; "" if they run for all."""
+        return ""
+
+    @property
+    def gains_services(self) -> bool:
+        """Whether services opt in at the balancer later, so that signals must not be restricted to today's jobs."""
+        return False
 
     @abstractmethod
     def make_actuator(self) -> Actuator:

@@ -152,6 +152,7 @@ class LogEvidence(EvidenceSource):
         self._arrived_s: dict[tuple[str, str | None], float] = {}  # when each server was first seen at its address
         self._unknown = 0  # tries at other servers since the latest one at a known server
         self._known_s = -math.inf
+        self._latest_problems: Mapping[str, LogProblem] = {}
         self._readings: dict[tuple[str, str], int] = {}  # in a row with a problem, by log and remedy
 
     @property
@@ -194,6 +195,18 @@ class LogEvidence(EvidenceSource):
     def past(self, span: Span, members: Sequence[Member] | None, ends_s: float) -> Iterator[Observation]:
         """Read the stored counts, which have no single requests."""
         return self._counted.past(span, members, ends_s)
+
+    def skip(self) -> None:
+        """Drop the new lines, which would otherwise seem late once there are servers."""
+        self._logs.earlier()
+        self._latest_problems = {}
+
+    def publish_problems(self) -> None:
+        """Show each lasting problem at the source of its log."""
+        for log in self._logs.logs:
+            problem = self._latest_problems.get(log.name)
+            if problem is not None and self._readings[log.name, problem.to_do] >= WARNED_READINGS:
+                log.report(problem)
 
     def close(self) -> None:
         """Stop following, and store the latest counts."""
@@ -325,7 +338,8 @@ class LogEvidence(EvidenceSource):
         """Why lines are missing, by log."""
         problems, first = dict(reading.problems), self._logs.logs[0].name
         if self._unknown >= UNKNOWN_MIN and self._clock_s() - self._known_s >= 4 * REMEMBERED_S:
-            problems.setdefault(first, _OTHER_SERVERS)
+            to_do = ". ".join(filter(None, [_OTHER_SERVERS.to_do, self._logs.logs[0].remedies.no_server]))
+            problems.setdefault(first, _OTHER_SERVERS._replace(to_do=to_do))
         elif not problems and not is_covered.any() and self._judge.windows[1, Tally.TRIES].any():
             problems[first] = _INCOMPLETE
         return problems
@@ -335,6 +349,7 @@ class LogEvidence(EvidenceSource):
         self._readings = {
             (name, own.to_do): self._readings.get((name, own.to_do), 0) + 1 for name, own in problems.items()
         }
+        self._latest_problems = problems
         for name, problem in problems.items():
             if self._readings[name, problem.to_do] == WARNED_READINGS:
                 _log.warning("access log %s: %s. %s", name, problem.text, problem.to_do)

@@ -130,6 +130,14 @@ class CombinedEvidence(EvidenceSource):
         """Read earlier ticks of the metrics, or of the counters while those do not answer."""
         return (self._metrics if self._pace else self._counters).past(span, members, ends_s)
 
+    def skip(self) -> None:
+        """Drop the new lines of a log."""
+        self._counters.skip()
+
+    def publish_problems(self) -> None:
+        """Show the problems of a log at its source."""
+        self._counters.publish_problems()
+
     def close(self) -> None:
         """Close both."""
         self._metrics.close()

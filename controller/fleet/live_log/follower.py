@@ -17,6 +17,14 @@ class LogProblem(NamedTuple):
     to_do: str  # without a full stop
 
 
+class LogRemedies(NamedTuple):
+    """The settings of the product that writes a log, for each problem, without full stops; "" if they are unknown."""
+
+    off: str = ""
+    late: str = ""
+    no_server: str = ""
+
+
 @dataclass(frozen=True, slots=True)
 class NewLines:
     """What a log has gained since the last reading.
@@ -38,6 +46,11 @@ class Follower(Protocol):
     """Follows one source of lines. It never raises an error: it reports a problem, and tries again."""
 
     name: str  # for messages
+    remedies: LogRemedies = LogRemedies()
+
+    def report(self, problem: LogProblem) -> None:
+        """Show a lasting problem where the operators of this source look for it, without waiting."""
+        del problem
 
     def read(self) -> NewLines:
         """The lines since the last call, without waiting. The first call begins to follow."""

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from controller.fleet.live_log.follower import TOO_MANY, Follower, LogProblem, NewLines
+from controller.fleet.live_log.follower import TOO_MANY, Follower, LogProblem, LogRemedies, NewLines
 from controller.fleet.logs.formats import networks_in
 from controller.fleet.logs.parser import LogOptions, LogParser
 from controller.fleet.logs.requests import LineCounts, Requests
@@ -110,6 +110,15 @@ class LiveLog:
         """What became of all lines so far."""
         return self._parser.counts
 
+    @property
+    def remedies(self) -> LogRemedies:
+        """The settings of its writer, as far as that is known."""
+        return self._follower.remedies
+
+    def report(self, problem: LogProblem) -> None:
+        """Show a lasting problem at the source, if that is possible."""
+        self._follower.report(problem)
+
     def earlier(self) -> dict[str, Requests]:
         """The next requests by stream, however old they are. The first call begins to follow."""
         new = _limited(self._follower.read())
@@ -172,30 +181,36 @@ class LiveLog:
         self._latest.append(lines)
         while self._latest[0].at_s <= lines.at_s - REMEMBERED_S:
             self._latest.popleft()
-        if lines.total:
+        if lines.total > lines.unread:  # a gateway prints other lines even if its access log is off
             self._line_s, self._rate = lines.at_s, sum(own.total for own in self._latest) / REMEMBERED_S
 
     def _problem(self, now_s: float) -> LogProblem | None:
         """The most important problem of the latest lines."""
         formats = self._parser.counts.formats
         if formats and not any(own.names_servers for own in formats):
-            return LogProblem("its lines do not name the server", "Add that to the format, as `iace doctor` shows")
+            to_do = self.remedies.no_server or "Add that to the format, as `iace doctor` shows"
+            return LogProblem("its lines do not name the server", to_do)
         _, total, _, late, unread = np.sum(self._latest, axis=0).tolist()
         enough = max(LINES_MIN, REPORTED_SHARE * total)
         if unread >= enough:
-            return LogProblem(f"{percent(unread / total)} of its lines are in no known format", _UNREAD)
+            return LogProblem(f"{percent(unread / total)} of its lines are in no known format", self._if_off(_UNREAD))
         if late >= enough:
             flush = next((_FLUSH[own.name] for own in formats if own.name in _FLUSH), _FLUSH_ANY)
             text = f"{percent(late / total)} of its lines arrive {duration(self._late_s)} late"
-            return LogProblem(text, f"{flush}. {_SYNCHRONISE}")
+            return LogProblem(text, f"{self.remedies.late or flush}. {_SYNCHRONISE}")
         if self._lost is not None and now_s - self._lost[0] < REMEMBERED_S:
             return self._lost[1]
         if self._line_s is None:
             is_due = now_s - (self._started_s or now_s) >= FIRST_LINE_S
-            return LogProblem("no line has arrived since IACE started", self.obstacle or _QUIET) if is_due else None
+            to_do = self.obstacle or self._if_off(_QUIET)
+            return LogProblem("no line has arrived since IACE started", to_do) if is_due else None
         quiet_s = now_s - self._line_s
         is_quiet = quiet_s >= QUIET_S and self._rate * min(quiet_s, 4 * REMEMBERED_S) >= QUIET_LINES
-        return LogProblem("lines have stopped arriving", _QUIET) if is_quiet else None
+        return LogProblem("lines have stopped arriving", self._if_off(_QUIET)) if is_quiet else None
+
+    def _if_off(self, to_do: str) -> str:
+        """A remedy, followed by the setting that turns the access log on if that is known."""
+        return f"{to_do}. The access log may be off. {self.remedies.off}" if self.remedies.off else to_do
 
 
 def _limited(new: NewLines) -> NewLines:

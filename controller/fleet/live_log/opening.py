@@ -64,12 +64,12 @@ def _follower(text: str, fleet: FleetSettings, earlier_bytes: int, earlier_lines
     source = parse_source(text)
     if source.kind is SourceKind.FILES:
         return FollowedFiles(str(Path(source.place).absolute()), earlier_bytes)
-    if source.kind is not SourceKind.PODS:
+    if source.kind not in (SourceKind.PODS, SourceKind.GATEWAY):
         return SyslogSocket(text, source)
     from controller.fleet.balancers.kubernetes.api import connect_api  # noqa: PLC0415 - few fleets need it
     from controller.fleet.balancers.kubernetes.pod_logs import PodLogs  # noqa: PLC0415 - the same
 
     # [fleet.actuator] has the credentials, whatever its kind is.
     credentials = {name: getattr(fleet.actuator, name) for name in ("kubeconfig", "context", "server")}
-    api = connect_api(KubernetesKind(namespace=source.place, **credentials))
+    api = connect_api(KubernetesKind(namespace=source.place or None, **credentials))
     return PodLogs(text, api, source.selector, fleet.log.container, earlier_lines)

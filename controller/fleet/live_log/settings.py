@@ -18,7 +18,7 @@ PORT_MAX = 65_535
 _HOST_AND_PORT = re.compile(r"(?:\[(?P<ipv6>[0-9A-Fa-f:.]+)\]|(?P<host>[^\s:/\[\]]+)):(?P<port>[0-9]{1,5})")
 _NAMESPACE = re.compile(r"[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?")
 _OTHER_SCHEME = re.compile(r"(syslog|tcp|https?|journald?):")
-_NOTATIONS = "a file or pattern, unix:PATH, udp:HOST:PORT or pods:NAMESPACE/SELECTOR"
+_NOTATIONS = "a file or pattern, unix:PATH, udp:HOST:PORT, gateway:NAMESPACE or pods:NAMESPACE/SELECTOR"
 
 
 class SourceKind(Enum):
@@ -28,6 +28,7 @@ class SourceKind(Enum):
     UNIX = "unix"
     UDP = "udp"
     PODS = "pods"
+    GATEWAY = "gateway"
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,9 +58,13 @@ def parse_source(text: str) -> LogSource:
     if colon and scheme == SourceKind.PODS.value:
         namespace, _, selector = rest.partition("/")
         if not _NAMESPACE.fullmatch(namespace) or not selector.strip():
-            example = "pods:ingress-nginx/app.kubernetes.io/component=controller"
+            example = "pods:traefik/app.kubernetes.io/name=traefik"
             raise ValueError(f"expected a namespace and a selector, as in {example}, got {text!r}")
         return LogSource(SourceKind.PODS, namespace, selector=selector)
+    if colon and scheme == SourceKind.GATEWAY.value:
+        if rest != "*" and not _NAMESPACE.fullmatch(rest):
+            raise ValueError(f"expected a namespace or *, as in gateway:*, got {text!r}")
+        return LogSource(SourceKind.GATEWAY, rest.strip("*"))
     return LogSource(SourceKind.FILES, text)
 
 
@@ -70,7 +75,8 @@ class AccessLogSettings(Section):
         default=(),
         strict=False,
         description="Where the lines come from: a file or a pattern of files; a syslog socket on which IACE listens, "
-        "`unix:PATH` or `udp:HOST:PORT`; or the pods of an ingress controller, `pods:NAMESPACE/SELECTOR`.",
+        "`unix:PATH` or `udp:HOST:PORT`; the gateways in Kubernetes, `gateway:*` or `gateway:NAMESPACE`; or "
+        "other pods, `pods:NAMESPACE/SELECTOR`.",
     )
     format: str = Field(
         default="", description="The name of the format, or the text of nginx's `log_format`. Not set: recognised."

@@ -177,10 +177,11 @@ def united_backend(backends: Sequence[Backend], left_out: Collection[str]) -> Ba
     return None if balancer is None else Backend(EVERY_BACKEND, tuple(members), balancer)
 
 
-def united_metrics(metrics: Sequence[Counted], backends: Sequence[Backend]) -> list[Counted]:
+def united_metrics(metrics: Sequence[Counted], backends: Sequence[Backend], job: str | None = None) -> list[Counted]:
     """The metrics of these backends' servers; those that differ only in their job or backend are merged.
 
-    Those of balancers are left out unless they have every backend: some balancers may not be scraped.
+    Those of balancers are left out unless they have every backend: some balancers may not be scraped. If services
+    may opt in later, the selectors match all jobs, unless the user has named a `job`.
     """
     alike: dict[tuple[object, ...], list[Counted]] = {}
     for metric in metrics:
@@ -188,13 +189,18 @@ def united_metrics(metrics: Sequence[Counted], backends: Sequence[Backend]) -> l
             key = (metric.metric, metric.node, metric.backend is None, _anywhere(metric.bad), metric.histogram is None)
             alike.setdefault(key, []).append(metric)
     names = {backend.name for backend in backends}
-    return [_united(same) for same in alike.values() if {metric.backend or "" for metric in same} in ({""}, names)]
+    is_open = all(backend.balancer.gains_services for backend in backends) and not job
+    return [
+        _united(same, any_job=is_open)
+        for same in alike.values()
+        if {metric.backend or "" for metric in same} in ({""}, names)
+    ]
 
 
-def _united(metrics: Sequence[Counted]) -> Counted:
+def _united(metrics: Sequence[Counted], *, any_job: bool) -> Counted:
     first, jobs = metrics[0], sorted({metric.job for metric in metrics})
     operator, value = ("=", jobs[0]) if len(jobs) == 1 else ("=~", promql.one_of(jobs))
-    of_jobs = ANY_SERIES.where("job", operator, value)
+    of_jobs = ANY_SERIES if any_job else ANY_SERIES.where("job", operator, value)
 
     def select(selector: Selector | None) -> Selector | None:
         return selector and like(str(_anywhere(selector)), of_jobs)

@@ -173,6 +173,8 @@ def survey(fleet: FleetSettings, members: Sequence[Member] | None, moment: Momen
     Raises `PlantError` if Prometheus does not answer, or if the configuration does not match its metrics. That is not a
     `ConfigInvalidError`, as a selector without matches may match once its targets are scraped again.
     """
+    if members is not None and not members and fleet.actuator.balancer and fleet.actuator.balancer.gains_services:
+        raise PlantUnavailableError("no Service with pods has opted in yet: see docs/balancers/kubernetes.md")
     signals = [make_signal(name, settings) for name, settings in fleet.signals.items()]
     if fleet.load.gauge is not None and fleet.actuator.balancer is not None:
         signals.append(Gauge("gauge", _LOAD, parse_selector(fleet.load.gauge), 1.0, 1.0, rarely=True))

@@ -25,6 +25,7 @@ from controller.incidents.recorder import IncidentRecorder
 from controller.leadership.plant_lease import PlantLease, describe_process, identify
 from controller.loop.executor import ActionExecutor
 from controller.loop.lifecycle import cleanup
+from controller.loop.lifecycle.plant_identity import note_plant, require_same_plant
 from controller.loop.loop import Loop, ProcessedTick, write_events
 from controller.loop.phases.checks import CHECKED_PHASES, checks_of
 from controller.loop.phases.session import Session, Ticking
@@ -42,7 +43,7 @@ from controller.views.telemetry.counters import Meter
 from controller.views.telemetry.final_metrics import FinalMetrics
 from controller.views.telemetry.prometheus_snapshot import snapshot
 from controller.views.telemetry.sinks import Sinks, prepare
-from metrics.errors import ConfigInvalidError, NotPermittedError, PlantError, PlantRefusedError, PlantUnavailableError
+from metrics.errors import NotPermittedError, PlantError, PlantRefusedError, PlantUnavailableError
 from metrics.export.snapshot import ExportSnapshot
 from metrics.observation import Capability
 from metrics.store.frame_stream import Telemetry
@@ -62,7 +63,6 @@ if TYPE_CHECKING:
 
 HISTORY_VALUES_MAX = 50_000  # nodes times ticks, which a daemon reads before it begins to observe
 BODIES_MAX = 3600  # an hour of an embedded plant's transactions
-PLANT_NOTE = "plant"
 AUDIT_NOTE = "ledger_audit"
 LOST = "the plant was lost"
 CHECK_TURN_S = 0.5  # a longer check is interrupted for a tick and for commands
@@ -239,7 +239,9 @@ class PlantConnection:
         # After a refusal, ask for the lease first: surveying the plant at every attempt would be expensive.
         epoch = self._lead(config) if self.lease.refused_by else None
         info = self._reach(config.plant.connect_s, again=again)
-        self._require_same(info)
+        if state.phase is not Phase.IDLE:
+            require_same_plant(self.journal, info, config.fleet.actuator.balancer, self.job.data_dir)
+        note_plant(self.journal, info, config.fleet.actuator.balancer)
         epoch = epoch or self._lead(config)
         self.time.rebase()
         if self.monitor is not None:
@@ -288,6 +290,7 @@ class PlantConnection:
             )
         drains = config.plant.kind == "fleet" and config.fleet.actuator.balancer is not None and not self.dry_run
         if drains and self.readmission is None:
+            _warn_of_unused_repairs(config)
             self.readmission = cleanup.ReadmissionProcess(
                 config,
                 self._directory / readmission_process.FILE,
@@ -370,18 +373,6 @@ class PlantConnection:
             if not again:
                 raise
             raise PlantUnavailableError(str(error)) from error
-
-    def _require_same(self, info: PlantInfo) -> None:
-        """Raise `ConfigInvalidError` unless this is the journal's plant."""
-        journal_plant = None if self.governor.state.phase is Phase.IDLE else self.journal.noted(PLANT_NOTE)
-        if journal_plant is not None and not _share_address(journal_plant, (info.name, *info.other_names)):
-            problem = (
-                f"{self.job.data_dir} has the history of {journal_plant}, not of {info.name}: choose another directory "
-                f"with --data-dir, or govern {journal_plant}. Do so too if only the address is new: IACE begins anew "
-                "there, and servers that it has isolated return at their time limit"
-            )
-            raise ConfigInvalidError("plant", [problem])
-        self.journal.note(PLANT_NOTE, info.name)
 
     def _claim(self, info: PlantInfo, epoch: int) -> None:
         """Send this controller's epoch to the plant, so that it refuses late requests of an earlier controller.
@@ -473,6 +464,15 @@ class PlantConnection:
         )
 
 
+def _warn_of_unused_repairs(config: Config) -> None:
+    balancer = config.fleet.actuator.balancer
+    has_repairs = any(
+        settings.model_fields_set for settings in (config.repair, *map(config.repair_of, config.services))
+    )
+    if has_repairs and balancer is not None and (note := balancer.repair_note()):
+        _log.warning("%s", note)
+
+
 def start_facts(session: Session) -> dict[str, object]:
     """The data with which the journal records the start of governing."""
     return {
@@ -482,12 +482,6 @@ def start_facts(session: Session) -> dict[str, object]:
         "config_sha256": fingerprint(session.config),
         "dry_run": session.dry_run,
     }
-
-
-def _share_address(former: str, names: Iterable[str]) -> bool:
-    """Whether one of the names has an address of the former one: balancers may be added to others, and removed."""
-    addresses = set(former.split(", "))
-    return any(not addresses.isdisjoint(name.split(", ")) for name in names)
 
 
 @dataclass(slots=True)

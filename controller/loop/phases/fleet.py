@@ -89,6 +89,9 @@ def _evidence(session: Session, last: Assessment | None) -> CheckResult:
     name = "fleet.evidence"
     reading, topology, active = (None,) * 3 if last is None else (last.findings, last.topology, last.active)
     if reading is None or topology is None or active is None or not topology.nodes:
+        balancer = session.config.fleet.actuator.balancer
+        if session.daemon and balancer is not None and balancer.gains_services:  # so `helm install --wait` ends
+            return CheckResult(name, CheckStatus.INCONCLUSIVE, "no service has opted in yet", only_reported=True)
         return CheckResult(name, CheckStatus.INCONCLUSIVE, "there is no data on any server")
     needed = min(settings.evidence_nodes_min for settings in _isolation_settings(session, topology))
     is_assessed = active & ~reading.unseen()
@@ -114,13 +117,13 @@ def _evidence(session: Session, last: Assessment | None) -> CheckResult:
 
 
 def _size(session: Session, last: Assessment) -> CheckResult:
-    """Report the groups that are too small for a drain, and have no weights; they are still watched."""
+    """Report the groups that are too small for a drain, a lower weight or a replacement; they are still watched."""
     name, topology = "fleet.groups", last.topology
     if topology is None or not topology.clusters:
         return CheckResult(name, CheckStatus.SKIPPED, "no group is known", required=False)
     quorums = [settings.quorum for settings in _isolation_settings(session, topology)]
     quorum_of = dict(zip(topology.cluster_of.tolist(), (quorums[at] for at in topology.service_of), strict=True))
-    adjustable = last.servers.adjustable
+    adjustable = last.servers.adjustable | last.servers.replaceable
     weighted = {int(topology.cluster_of[index]) for index, node in enumerate(topology.nodes) if node in adjustable}
     small = [
         group

@@ -38,6 +38,7 @@ from metrics.observation import (
     NodeId,
     Observation,
     Obstacle,
+    Placement,
     Prevented,
     ServiceId,
     Topology,
@@ -178,6 +179,7 @@ class FleetPlant(Plant):
             self._actuator.keep(ours, max(0.0, (ends_s - time.monotonic()) / 2))
         members = self._members(ends_s)
         if members is not None and not members:  # scaled to zero
+            self._source.skip()
             self._last = latest
             return (self._empty_observation(latest),)
         standing = None if members is None else self._admissions.look(members, ours, now_s, self._warm_ups_s)
@@ -202,6 +204,11 @@ class FleetPlant(Plant):
         """Let the evidence of these nodes begin with a warm-up of this length."""
         self._warm_ups_s = warm_ups_s
 
+    def note_placement(self, placement: Placement) -> None:
+        """Tell the balancer which hosts are bad."""
+        if self._actuator is not None:
+            self._actuator.note_placement(placement)
+
     def expect(self, isolating: frozenset[NodeId], restoring: frozenset[NodeId]) -> None:
         """Let the balancer make these changes together, as each may cost a reload."""
         if self._actuator is not None:
@@ -215,6 +222,7 @@ class FleetPlant(Plant):
         If no signal counts requests, all of them get all, because gauges cannot judge a node with a part of the load.
         """
         if self._actuator is not None and self._left is not None and self._reductions is not None:
+            self._source.publish_problems()
             self._left.end_expired(deadline_s)
             on_probation = on_probation if on_probation and self._fleet.kpis else frozenset()
             self._actuator.complete(on_probation, deadline_s)
@@ -282,6 +290,11 @@ class FleetPlant(Plant):
         self._isolated |= {node}  # before the command, so that our isolation is recognised even if the answer is lost
         self._balancer().isolate(node, Mark(key, epoch, time.time() + ttl_s, reason), self._deadline_s)
         self._weighted().end(node, self._deadline_s)
+
+    def replace(self, node: NodeId, *, key: str, epoch: int, ttl_s: float, reason: str = "") -> None:
+        """Start another node, and isolate this one once that is ready; errors as for `isolate`."""
+        self._isolated |= {node}
+        self._balancer().replace(node, Mark(key, epoch, time.time() + ttl_s, reason), self._deadline_s)
 
     def move_sessions(self, node: NodeId, *, key: str, epoch: int, ttl_s: float) -> None:
         """Renew the isolation of a drained node, and close it also to the clients that stay with it.
@@ -352,6 +365,8 @@ class FleetPlant(Plant):
             "unused": {own.name: own.note for own in members if own.waiting and own.note},
             "rollbacks": {own.name: own.rollback for own in members if own.rollback},
             "disposable": frozenset(own.name for own in members if own.is_disposable),
+            "replaceable": frozenset(member.name for member in in_use if member.is_replaceable),
+            "deleted": frozenset(member.name for member in members if member.is_deleted),
             "chosen_by_times": frozenset(own.name for own in members if own.goes_by_times),
             "adjustable": frozenset(own.name for own in members if own.has_weight) - self._weighted().refused(),
         }
@@ -370,6 +385,7 @@ class FleetPlant(Plant):
             "stopped": frozenset(member.name for member in failing if not member.still_runs),
             "hanging_check": frozenset(member.name for member in failing if member.check_hangs),
             "keeping_clients": frozenset(m.name for m in in_use if m.keeps_clients and not m.goes_by_times),
+            "cordons": self._actuator.cordons(),
             "repaired": frozenset(self._warm_ups_s),
         }
         self._moving_clients = frozenset(own.name for own in members if own.drain_moves_clients)

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 from controller.plant import Plant, PlantInfo
 from metrics.errors import PlantUnavailableError, UnsupportedError
-from metrics.observation import NodeId, ServiceId
+from metrics.observation import NodeId, Placement, ServiceId
 
 if TYPE_CHECKING:
     from controller.system.clock import Clock
@@ -21,7 +21,18 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 READING = ("connect", "epoch_seen", "observe", "past", "isolated", "parameters", "ledger", "blocks", "balance")
-CHANGING = ("isolate", "move_sessions", "reduce", "restore", "apply", "keep_trial", "inject", "clear", "commit")
+CHANGING = (
+    "isolate",
+    "replace",
+    "move_sessions",
+    "reduce",
+    "restore",
+    "apply",
+    "keep_trial",
+    "inject",
+    "clear",
+    "commit",
+)
 
 
 class WrappedPlant(Plant):
@@ -47,6 +58,10 @@ class WrappedPlant(Plant):
     def note_repairs(self, warm_ups_s: Mapping[NodeId, float]) -> None:
         """Learn which nodes are repaired; this changes nothing."""
         self._plant.note_repairs(warm_ups_s)
+
+    def note_placement(self, placement: Placement) -> None:
+        """Learn which hosts are bad; this changes nothing."""
+        self._plant.note_placement(placement)
 
     def expect(self, isolating: frozenset[NodeId], restoring: frozenset[NodeId]) -> None:
         """Learn which calls follow now; this changes nothing."""

@@ -348,8 +348,8 @@ def _of_services(state: StateFields, service_of: Callable[[str], str], now_s: fl
 
 
 def _is_for_service(request: ApprovalFields) -> bool:
-    """Whether a request for approval is the problem of a service: to leave a zone, or to use its backup."""
-    return bool(request.get("servers") or request.get("to_backup"))
+    """Whether a request for approval is the problem of a service: about a zone, a backup or a cordon."""
+    return bool(request.get("servers") or request.get("to_backup") or request.get("to_cordon"))
 
 
 def _of_causes(state: StateFields, now_s: float) -> dict[str, Notice]:

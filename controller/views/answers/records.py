@@ -53,6 +53,7 @@ class ApprovalFields(TypedDict):
     weight_share: NotRequired[Annotated[float | None, f"{WEIGHT_SHARE} after the approval; absent for a drain.", 0.1]]
     servers: NotRequired[Annotated[Sequence[str] | None, "If `node` is a zone that would be left: its servers.", None]]
     to_backup: NotRequired[Annotated[bool | None, "True if it serves alone, and its backup would take over.", None]]
+    to_cordon: NotRequired[Annotated[bool, "True if `node` is a Kubernetes node that would be cordoned.", False]]
     repair_step: NotRequired[Annotated[int, "If a repair waits: its step, from 1 on.", 1]]
     since: Annotated[str | None, "When it was requested.", AT]
     until: Annotated[str | None, "When the request expires.", LATER]

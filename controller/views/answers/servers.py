@@ -62,7 +62,7 @@ class OutFields(TypedDict, total=False):
     offences: Annotated[int, "Isolations by the policy that still count.", 1]
     flapping: Annotated[bool, "Whether it was isolated so often that only an operator can readmit it.", False]
     balancer_note: Annotated[NoteFields | None, "What its balancer says about it.", None]
-    disposable: Annotated[bool, "Whether it is deleted when its isolation ends.", False]
+    disposable: Annotated[bool, "Whether another server replaces it, so that it does not return.", False]
     repair: Annotated[RepairFields, "Its repair; absent unless one is due, under way, or has not helped."]
 
 

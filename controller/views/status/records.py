@@ -77,6 +77,8 @@ def approval_fields(node: str, request: IsolationRequest, calendar: PlantCalenda
         del fields["servers"]
     if request.to_backup is None:
         del fields["to_backup"]
+    if request.to_cordon:
+        fields["to_cordon"] = True
     if isinstance(request, RepairRequest):
         fields["repair_step"] = request.step
     return fields

@@ -138,7 +138,7 @@ class ServerTexts:
         """What IACE does about it, and what to do."""
         rows = [_with_advice(row, is_fleet=self.is_fleet) for row in self._advice_rows()]
         to_do = _first(rows, "to_do")
-        is_noted = self.state is ServerState.OUT_ELSEWHERE and self.note is not None
+        is_noted = self.state is ServerState.OUT_ELSEWHERE or self.name in self.view.servers.disposable
         needs_action = self.note.needs_action if self.note and is_noted else to_do.get("needs_action", True)
         return Advice(self.text(_first(rows, "does")["does"]), self.text(to_do["to_do"]), needs_action)
 
@@ -219,11 +219,12 @@ class ServerTexts:
                 cases = {"known_cause": findings.missing_data_of(self.name) is not None}
             case ServerState.ISOLATED:
                 cases = {
+                    "deleted": self.name in self.view.servers.deleted,
+                    "disposable": self.name in self.view.servers.disposable and self.note is not None,
                     "under_repair": server.repair is not None and server.repair.stage in UNDER_WAY,
                     "still_failing": self.remaining is not None and self.remaining.bad > FAILURES_MIN,
                     "flapping": server.is_flapping,
                     "by_operator": server.by != POLICY,
-                    "disposable": self.name in self.view.servers.disposable,
                 }
             case ServerState.REDUCED:
                 cases = {"noted": self.note is not None}

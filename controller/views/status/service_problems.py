@@ -14,12 +14,13 @@ from metrics.fleet.service_limits import OverLimit, over_limits
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.number_text import counted, percent
 from metrics.observation import ServiceId
-from metrics.shell_text import iace_command
+from metrics.shell_text import iace_command, shell_command
 from state.governor_inputs import NodeView
 from state.machine.event import BEFORE_GOVERNING
 from state.status import HELD_OUT, ServiceStatus
 
 OUTAGE, WAITING, TRAFFIC_REDUCED = "IaceOutage", "IaceApprovalWaiting", "IaceTrafficReduced"
+COMMON_CAUSE = "IaceCommonCause"
 _REPAIR_ONLY_SERVER = "Repair it, or let a backup or a new server take over"
 _STOP_RELEASE = "Stop the deployment and roll back"
 _FIND_SHARED_CAUSE = "Look for a cause that {} share: the last release, a database, the network, the load"
@@ -98,11 +99,30 @@ def service_problems(
             text = f"its only active server is bad ({request.reason}), and waits for your decision"
             to_do = f"To let its backup take over: {iace_command('approve', server)}"
             problems[request.service] = ServiceProblem(WAITING, text, to_do)
+    for name, problem in _host_problems(status):
+        if name in samples and name not in with_suspects:
+            problems.setdefault(name, problem)
     failing = tuple(sorted(name for name, problem in problems.items() if problem.cause is Cause.SHARED))
     if len(failing) > 1:
         to_do = _FIND_SHARED_CAUSE.format(f"the services {named(failing)}")
         problems |= {name: replace(problems[name], to_do=to_do, shared_with=failing) for name in failing}
     return problems
+
+
+def _host_problems(status: DaemonStatus) -> Iterator[tuple[ServiceId, ServiceProblem]]:
+    """Each bad node of Kubernetes, as a problem of the service in which it was found."""
+    for host, record in status.durable.hosts.items():
+        service = status.decided.naming.full(record.service)
+        text = f"the node {host} is bad ({record.reason})"
+        to_do = f"Repair the node, then: {iace_command('restore', host)}"
+        if host in status.decided.requests:
+            to_do = f"To cordon it: {iace_command('approve', host)}"
+            yield service, ServiceProblem(WAITING, f"{text}, and waits for your decision", to_do)
+        elif record.is_cordoned:
+            yield service, ServiceProblem(COMMON_CAUSE, f"{text}, and IACE has cordoned it", to_do)
+        else:
+            to_do = f"Check the node. To keep all new pods away: {shell_command('kubectl', 'cordon', host)}"
+            yield service, ServiceProblem(COMMON_CAUSE, f"{text}, so replacements avoid it", to_do)
 
 
 def zone_problems(status: DaemonStatus) -> Iterator[tuple[str, ServiceId, ServiceProblem]]:

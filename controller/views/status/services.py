@@ -192,7 +192,8 @@ def _with_problem(
     elif servers:
         nodes = [node_fields(server) for server in first]
         more = [f"{len(indices) - len(first)} more"] if len(indices) > len(first) else []
-        texts = [*map(_server_text, nodes), *more]
+        serving = {server.name for server in first if view.has_balancer and view.servers.serving[server.index]}
+        texts = [*(_server_text(node, is_serving=node["node"] in serving) for node in nodes), *more]
         steps = _steps(servers)
         fields["bad_nodes"] = [_bad_node(node) for node in nodes if node["active"]]
     else:
@@ -246,7 +247,7 @@ def _notable_servers(status: DaemonStatus, view: NodeView, members: Sequence[int
     return sorted(ranks, key=ranks.__getitem__)
 
 
-def _server_text(node: NodeFields) -> str:
+def _server_text(node: NodeFields, *, is_serving: bool = False) -> str:
     name = node["node"].rpartition(SEPARATOR)[2]
     if node["status"] == ServerState.REDUCED:
         because = f", and is not isolated because {node['limited_by']}" if node["limited_by"] else ""
@@ -254,8 +255,11 @@ def _server_text(node: NodeFields) -> str:
     if node["status"] == NodeStatus.ISOLATED and node["by"] == POLICY:
         repair = f"; {node['repair']['text']}" if "repair" in node else ""
         note = node["balancer_note"]
-        reached = f"; {note['text']}" if note and "remaining_requests" in node else ""
-        return f"{name} is isolated by IACE ({node['reason']}, when it was found){repair}{reached}"
+        reached = f"; {note['text']}" if note and ("remaining_requests" in node or is_serving) else ""
+        action = "isolated"
+        if node["disposable"]:
+            action = "being replaced" if is_serving else "replaced"
+        return f"{name} is {action} by IACE ({node['reason']}, when it was found){repair}{reached}"
     if node["status"] == NodeStatus.SUSPECT:
         return f"{name} looks bad, and is not isolated ({node['why']})"
     if node["status"] == NodeStatus.HEALTHY:

@@ -5,6 +5,12 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 
 {{- define "iace.container" -}}
 image: {{ .Values.image }}
+{{- with .Values.imagePullPolicy }}
+imagePullPolicy: {{ . }}
+{{- end }}
+{{- with .Values.env }}
+env: {{ toJson . }}
+{{- end }}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
@@ -22,4 +28,29 @@ securityContext:
   {{- end }}
   seccompProfile:
     type: RuntimeDefault
+{{- end }}
+
+{{- /* What all pods of the release share. */}}
+{{- define "iace.pod" -}}
+serviceAccountName: {{ .Release.Name }}
+{{ include "iace.securityContext" . }}
+{{- range $name, $value := pick .Values "imagePullSecrets" "nodeSelector" "tolerations" "affinity" "priorityClassName" }}
+{{- if $value }}
+{{ $name }}: {{ toJson $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "iace.mounts" -}}
+- {name: config, mountPath: /etc/iace, readOnly: true}
+{{- range $number, $name := .Values.secrets }}
+- {name: secret-{{ $number }}, mountPath: /etc/iace-secrets/{{ $name }}, readOnly: true}
+{{- end }}
+{{- end }}
+
+{{- define "iace.volumes" -}}
+- {name: config, configMap: {name: {{ .Release.Name }}}}
+{{- range $number, $name := .Values.secrets }}
+- {name: secret-{{ $number }}, secret: {secretName: {{ quote $name }}, defaultMode: 0440}}
+{{- end }}
 {{- end }}

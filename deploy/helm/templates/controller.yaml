@@ -1,9 +1,14 @@
+{{- $api := (include "iace.settings" . | fromJson).api -}}
+{{- $scheme := ternary "HTTP" "HTTPS" (empty $api.tls_cert_file) -}}
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: {{ .Release.Name }}
 spec:
   accessModes: [ReadWriteOnce]
+  {{- with .Values.storageClass }}
+  storageClassName: {{ ternary "" . (eq . "-") | quote }}
+  {{- end }}
   resources:
     requests:
       storage: {{ .Values.storage }}
@@ -25,40 +30,39 @@ spec:
     metadata:
       labels:
         {{- include "iace.labels" . | nindent 8 }}
+        {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
       annotations:
+        {{- with .Values.podAnnotations }}{{ toYaml . | nindent 8 }}{{ end }}
         iace.dev/config: {{ include (print $.Template.BasePath "/config.yaml") . | sha256sum }} # a change restarts it
     spec:
-      serviceAccountName: {{ .Release.Name }}
-      {{- include "iace.securityContext" . | nindent 6 }}
+      {{- include "iace.pod" . | nindent 6 }}
       containers:
         - name: iace
           {{- include "iace.container" . | nindent 10 }}
           args: [govern, --config, /etc/iace/iace.toml]
           ports:
             - name: api
-              containerPort: 8470
+              containerPort: {{ $api.port | default 8470 }}
           startupProbe:
-            httpGet: {path: /livez, port: api}
+            httpGet: {path: /livez, port: api, scheme: {{ $scheme }}}
             periodSeconds: 2
             failureThreshold: 60
           livenessProbe:
-            httpGet: {path: /livez, port: api}
+            httpGet: {path: /livez, port: api, scheme: {{ $scheme }}}
             periodSeconds: 10
             timeoutSeconds: 5
           readinessProbe:
-            httpGet: {path: /readyz, port: api}
+            httpGet: {path: /readyz, port: api, scheme: {{ $scheme }}}
             periodSeconds: 10
             timeoutSeconds: 5
           resources:
             {{- toYaml .Values.resources | nindent 12 }}
           volumeMounts:
-            - {name: config, mountPath: /etc/iace, readOnly: true}
+            {{- include "iace.mounts" . | nindent 12 }}
             - {name: data, mountPath: /var/lib/iace}
             - {name: tmp, mountPath: /tmp}
       volumes:
-        - name: config
-          configMap:
-            name: {{ .Release.Name }}
+        {{- include "iace.volumes" . | nindent 8 }}
         - name: data
           persistentVolumeClaim:
             claimName: {{ .Release.Name }}

@@ -1,11 +1,19 @@
-{{- with .Values.ingress.namespace -}}
-# Lets IACE follow the ingress controller's access log. A Role cannot name pods by their labels, so it covers the logs
-# of all pods in that namespace.
+{{- $namespaces := list }}
+{{- range dig "fleet" "log" "sources" list (include "iace.settings" . | fromJson) }}
+  {{- with regexFind "^(pods|gateway):[^/]+" . }}{{ $namespaces = append $namespaces (splitList ":" . | last) }}{{ end }}
+{{- end }}
+{{- range uniq $namespaces }}
+{{- $kind := ternary "ClusterRole" "Role" (eq . "*") }}
+---
+# Lets IACE follow the gateway's access log. A role cannot name pods by their labels, so it covers the logs of all pods
+# in the gateway's namespace, or in the cluster if that is not given.
 apiVersion: rbac.authorization.k8s.io/v1
-kind: Role
+kind: {{ $kind }}
 metadata:
   name: {{ $.Release.Name }}-log
+  {{- if ne . "*" }}
   namespace: {{ . }}
+  {{- end }}
 rules:
   - apiGroups: [""]
     resources: [pods]
@@ -13,15 +21,22 @@ rules:
   - apiGroups: [""]
     resources: [pods/log]
     verbs: [get]
+  {{- if $.Values.namespace }}
+  - apiGroups: [""]
+    resources: [events]
+    verbs: [create]
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
-kind: RoleBinding
+kind: {{ $kind }}Binding
 metadata:
   name: {{ $.Release.Name }}-log
+  {{- if ne . "*" }}
   namespace: {{ . }}
+  {{- end }}
 roleRef:
   apiGroup: rbac.authorization.k8s.io
-  kind: Role
+  kind: {{ $kind }}
   name: {{ $.Release.Name }}-log
 subjects:
   - kind: ServiceAccount

@@ -1,9 +1,8 @@
 # Readmits the pods that a stopped controller has left isolated, within their time limit. When the chart is removed,
 # another job takes over from the controller, so that it isolates nothing more, and readmits all pods.
 {{- define "iace.releasePod" -}}
-serviceAccountName: {{ .Release.Name }}
 restartPolicy: Never
-{{- include "iace.securityContext" . | nindent 0 }}
+{{- include "iace.pod" . | nindent 0 }}
 containers:
   - name: release
     {{- include "iace.container" . | nindent 4 }}
@@ -13,11 +12,9 @@ containers:
       requests: {cpu: 10m, memory: 64Mi}
       limits: {memory: 256Mi}
     volumeMounts:
-      - {name: config, mountPath: /etc/iace, readOnly: true}
+      {{- include "iace.mounts" . | nindent 6 }}
 volumes:
-  - name: config
-    configMap:
-      name: {{ .Release.Name }}
+  {{- include "iace.volumes" . | nindent 2 }}
 {{- end }}
 apiVersion: batch/v1
 kind: CronJob

@@ -29,12 +29,12 @@ rules:
     resources: [leases]
     verbs: [list, create, patch]
   - apiGroups: [""]
-    resources: [events]
+    resources: [events, pods/eviction]
     verbs: [create]
-  - apiGroups: [apps] # this rule and the next are only for `iace doctor`
+  - apiGroups: [apps]
     resources: [replicasets, statefulsets, daemonsets]
     verbs: [list]
-  - apiGroups: [policy]
+  - apiGroups: [policy] # only for `iace doctor`
     resources: [poddisruptionbudgets]
     verbs: [list]
 ---

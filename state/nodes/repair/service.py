@@ -119,7 +119,8 @@ class ServiceRepairs:
     def _propose(self, candidate: RepairCandidate) -> None:
         draft = candidate.draft
         record = draft.state.repair_of(candidate.server)
-        if record is not None and record.stage in UNDER_WAY:
+        is_replaceable = candidate.server in candidate.part.view.servers.replaceable  # its drain would delete it
+        if is_replaceable or (record is not None and record.stage in UNDER_WAY):
             return
         refusal = guards.forbid_repair(candidate) or self._start(candidate, IsolationOrder(reason=FOR_REPAIR))
         if refusal is None:

@@ -14,7 +14,7 @@ from kubernetes_stage import KubernetesStage
 from controller.fleet.balancers.kind import BalancerRefusedError, Mark
 from controller.fleet.balancers.kubernetes import KubernetesKind
 from controller.fleet.balancers.kubernetes.lease import KubernetesLeaseKeeper
-from controller.fleet.balancers.kubernetes.pods import DELETION_COST, REMOVED_LABELS, SAFE_TO_EVICT, matches, read_pods
+from controller.fleet.balancers.kubernetes.pods import DELETION_COST, SAFE_TO_EVICT, matches, read_pods
 from controller.fleet.release import Outcome, release_overdue
 from controller.leadership.plant_lease import Claim
 from controller.system.doctor_findings import CheckFailedError
@@ -31,6 +31,7 @@ def stage():
     """Three pods of one ReplicaSet, unchanged for an hour."""
     with KubernetesStage() as running:
         owner = {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web-5d8f", "uid": "1", "controller": True}
+        running.server.replica_sets["web-5d8f"] = {"metadata": {"name": "web-5d8f"}, "spec": {"replicas": 3}}
         for pod in running.server.pods.values():
             pod["metadata"]["ownerReferences"] = [owner]
             pod["metadata"]["labels"]["pod-template-hash"] = "5d8f"
@@ -80,66 +81,6 @@ def test_isolated_pod_has_the_lowest_deletion_cost(stage):
         assert stage.server.pods[node]["metadata"]["annotations"] == after
 
 
-def test_replaced_pod_leaves_its_service_and_its_replica_set_until_it_is_restored(stage):
-    """A replaced pod stays a node of its fleet, and gets its labels back when it is restored."""
-    stage.server.services = {"shop": service("shop", {"app": "shop"})}
-    for name in stage.nodes:
-        stage.server.set_label(name, None)
-    pod = stage.server.pods["web-a"]["metadata"]
-    before = dict(pod["labels"])
-    actuator = stage.actuator(replace=True)
-    actuator.isolate("web-a", MARK, DEADLINE_S)
-    assert pod["labels"] == {LABEL: "no"}
-    assert pod["annotations"][REMOVED_LABELS] == "app=shop,pod-template-hash=5d8f"
-    assert [(owner["kind"], owner["controller"]) for owner in pod["ownerReferences"]] == [
-        ("ReplicaSet", False),
-        ("Pod", True),  # which satisfies `kubectl drain`
-    ]
-    pods = members(stage.actuator(), {"web-a"})
-    assert (pods["web-a"].drained, pods["web-a"].held) == (True, False)
-    assert all(pods[name].serving for name in ("web-b", "web-c"))
-    assert stage.actuator().marks(DEADLINE_S) == {"web-a": MARK}
-
-    restoring = stage.actuator()
-    restoring.restore("web-a", MARK, DEADLINE_S)
-    assert pod["labels"] == before
-    assert pod["annotations"] == {DELETION_COST: str(-(2**31))}  # its ReplicaSet deletes it first
-    members(restoring)
-    restoring.complete(NO_NODES, DEADLINE_S)  # its ReplicaSet has kept it
-    assert pod["annotations"] == {}
-
-
-@pytest.mark.parametrize("has_ended", [False, True], ids=["running", "ended"])
-@pytest.mark.parametrize("other", [{"ready": False}, {"cost": str(-(2**31))}], ids=["starting", "karpenter"])
-def test_replaced_pod_stays_outside_its_replica_set_while_that_would_delete_another_one(stage, other, has_ended):
-    """It serves in the meantime, and can be isolated again. If IACE ends, it returns to its ReplicaSet immediately."""
-    stage.server.services = {"shop": service("shop", {"app": "shop"})}
-    for name in stage.nodes:
-        stage.server.set_label(name, None)
-    pod, actuator = stage.server.pods["web-a"]["metadata"], stage.actuator(replace=True)
-    before = dict(pod["labels"])
-
-    def change_other(*, ready=True, cost=None):
-        stage.server.set_ready("web-b", ready=ready)
-        merge_metadata(stage.server.pods["web-b"]["metadata"], {"annotations": {DELETION_COST: cost}}, "karpenter")
-
-    change_other(**other)
-    for _ in range(2):
-        actuator.isolate("web-a", MARK, DEADLINE_S)
-        assert pod["labels"] == {LABEL: "no"}
-        actuator.restore("web-a", MARK, DEADLINE_S)
-        assert pod["labels"] == {"app": "shop", LABEL: "yes"}
-        assert all(member.admitted for member in members(actuator).values())
-    actuator.complete(NO_NODES, DEADLINE_S, renew=not has_ended)
-    assert (pod["labels"] == before) is has_ended
-    if not has_ended:
-        change_other()
-        members(actuator)
-        actuator.complete(NO_NODES, DEADLINE_S)
-    assert pod["labels"] == before
-    assert pod["annotations"] == {DELETION_COST: str(-(2**31))}
-
-
 @pytest.mark.parametrize("own", [None, "false"])
 def test_replaced_pod_lets_the_autoscaler_remove_its_node(stage, own):
     """Otherwise a pod without a controller keeps its node; an operator's own annotation stays."""
@@ -166,18 +107,6 @@ def test_no_second_pod_is_isolated_if_the_first_was_replaced(stage):
     actuator.isolate("web-a", LATER, DEADLINE_S)
     actuator.restore("web-a", MARK, DEADLINE_S)
     assert [stage.label(name) for name in stage.nodes] == ["yes"] * 3
-
-
-def test_replaced_pod_that_an_operator_readmits_gets_its_labels_back(stage):
-    """The label alone would not suffice, as its Service selects by the others."""
-    stage.server.services = {"shop": service("shop", {"app": "shop"})}
-    stage.actuator(replace=True).isolate("web-a", MARK, DEADLINE_S)
-    stage.server.set_label("web-a", "yes")
-    actuator = stage.actuator(replace=True)
-    assert "web-a" in members(actuator)
-    actuator.complete(NO_NODES, DEADLINE_S)
-    assert stage.server.pods["web-a"]["metadata"]["labels"]["app"] == "shop"
-    assert members(actuator)["web-a"].serving
 
 
 def test_isolated_pod_that_is_not_selected_any_more_is_readmitted(stage):

@@ -66,6 +66,9 @@ class EnvoyKind(BalancerKind):
     def service_name(self) -> str:
         return self.cluster or ""
 
+    def addresses(self) -> Sequence[str]:
+        return self.admin
+
     def make_actuator(self) -> Actuator:
         from controller.fleet.balancers.envoy.drain import Envoy
 

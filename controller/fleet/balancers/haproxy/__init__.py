@@ -73,6 +73,9 @@ class HAProxyKind(BalancerKind):
     def service_name(self) -> str:
         return self.backend or ""
 
+    def addresses(self) -> Sequence[str]:
+        return self.sockets
+
     def make_actuator(self) -> Actuator:
         from controller.fleet.balancers.haproxy.drain import HAProxy
 

@@ -1,4 +1,4 @@
-"""Kubernetes: removes pods from their Service by changing a label."""
+"""Kubernetes: replaces pods, or takes them out of their Service by a label."""
 
 from __future__ import annotations
 
@@ -43,6 +43,22 @@ class KubernetesKind(KubernetesSettings, BalancerKind):
             yield "label", f"{self.label!r} is not a label of Kubernetes: expected [domain/]name"
         if self.server is not None and (self.kubeconfig is not None or self.context is not None):
             yield "server", "excludes kubeconfig and context: remove them, or the server"
+
+    def addresses(self) -> Sequence[str]:
+        """The API server, if the settings name one. A pod's volume cannot belong to another cluster."""
+        return [self.server or self.context or "cluster"]
+
+    def repair_note(self) -> str:
+        if self.isolate != "replace":
+            return ""
+        return (
+            "the programs of [repair] do not run for the pods of Deployments, because a replacement is their repair; "
+            'to run them, set fleet.actuator.isolate = "label"'
+        )
+
+    @property
+    def gains_services(self) -> bool:
+        return self.services is not None
 
     def make_actuator(self) -> Actuator:
         from controller.fleet.balancers.kubernetes.api import connect_api

@@ -14,8 +14,10 @@ import json
 import logging
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
 from email.utils import parsedate_to_datetime
 from http import HTTPStatus
+from operator import itemgetter
 from typing import Any, TypeVar
 from urllib.parse import quote, urlencode
 
@@ -40,6 +42,7 @@ MANAGER = "iace"  # the name under which the API server records IACE's changes
 _GROUPS = {
     "pods": "",
     "services": "",
+    "nodes": "",
     "events": "",
     "endpointslices": "discovery.k8s.io",
     "poddisruptionbudgets": "policy",
@@ -51,6 +54,7 @@ _GROUPS = {
 PART = 500  # objects in one answer, which need about 20 MB while they are parsed
 _REVIEWS = "/apis/authorization.k8s.io/v1/selfsubjectaccessreviews"
 _LATER = (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.REQUEST_TIMEOUT)  # temporary refusals
+_BUDGET_REFUSALS = (HTTPStatus.TOO_MANY_REQUESTS, HTTPStatus.INTERNAL_SERVER_ERROR)  # the latter for several budgets
 _MESSAGE_MAX = 300  # characters
 
 _T = TypeVar("_T")
@@ -58,6 +62,10 @@ _T = TypeVar("_T")
 
 class ConflictError(ChangedMeanwhileError):
     """The object was changed or created in the meantime: read it again, and repeat the decision."""
+
+
+class EvictionRefusedError(PlantRefusedError):
+    """A disruption budget does not allow an eviction now."""
 
 
 class KubernetesApi:
@@ -130,6 +138,16 @@ class KubernetesApi:
         """Create an object, or raise `ConflictError` if the name exists already."""
         self._change("POST", self._route(resource), document, ends_s)
 
+    def evict(self, pod: str, version: str, ends_s: float) -> None:
+        """Delete a pod if it still has this version; `EvictionRefusedError` if its disruption budget forbids that."""
+        eviction = {
+            "apiVersion": "policy/v1",
+            "kind": "Eviction",
+            "metadata": {"name": pod, "namespace": self.namespace},
+            "deleteOptions": {"preconditions": {"resourceVersion": version}},
+        }
+        self._change("POST", f"{self._route('pods')}/{quote(pod, safe='')}/eviction", eviction, ends_s)
+
     def log(self, pod: str, query: Mapping[str, str], deadline_s: float, silence_s: float) -> Stream:
         """Start to read the log of a pod, which ends after `silence_s` without a line."""
         route = f"{self._route('pods')}/{quote(pod, safe='')}/log?{urlencode(query)}"
@@ -143,7 +161,9 @@ class KubernetesApi:
 
     def may(self, verb: str, resource: str, ends_s: float) -> bool:
         """Whether we have this permission in the namespace; changes nothing."""
-        attributes = {"namespace": self.namespace, "verb": verb, "group": _GROUPS[resource], "resource": resource}
+        kind, _, subresource = resource.partition("/")
+        attributes = {"namespace": self.namespace, "verb": verb, "group": _GROUPS[kind], "resource": kind}
+        attributes |= {"subresource": subresource} if subresource else {}
         review = {
             "apiVersion": "authorization.k8s.io/v1",
             "kind": "SelfSubjectAccessReview",
@@ -174,6 +194,9 @@ class KubernetesApi:
         answer = self._send(method, target, ends_s, body=document, content_type=kind, repeatable=False)
         if answer.status == HTTPStatus.CONFLICT:
             raise ConflictError
+        if document.get("kind") == "Eviction" and answer.status in _BUDGET_REFUSALS:
+            reason = self._read(replace(answer, status=HTTPStatus.OK), "to evict a pod", itemgetter("message"))
+            raise EvictionRefusedError("to evict a pod", str(reason)[:_MESSAGE_MAX].rstrip("."), "Kubernetes")
         self._read(answer, f"{method} {route}", lambda _: None)
 
     def _send(

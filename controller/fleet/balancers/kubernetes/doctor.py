@@ -36,6 +36,7 @@ def check_access(settings: KubernetesSettings, deadline_s: float) -> str:
         snapshot, fleets = _read_fleets(api, settings, ends_s)
         require(fleets, f"no Service in {api.place} has the label {GOVERN}", f"kubectl label service NAME {GOVERN}")
         problems = [problem for fleet, pods in fleets for problem in _ignored_label(fleet, pods, settings, snapshot)]
+        notes = _missing_for_replacements(api, ends_s) if settings.isolate == "replace" else []
         refusals = [] if problems else _refusals(settings, api.trying(), ends_s)
     require_none(
         problems,
@@ -47,7 +48,7 @@ def check_access(settings: KubernetesSettings, deadline_s: float) -> str:
         "exempt IACE's account from the rule that refuses it; OpenShift also wants the permission to delete pods",
     )
     if settings.isolate == "replace":
-        return "pods may be changed, and their Deployment replaces an isolated one"
+        return "\n".join(["pods may be changed, and their Deployment replaces an isolated one", *notes])
     return f"pods may be changed, and a Service selects them by {settings.label}"
 
 
@@ -63,7 +64,7 @@ def check_owners(settings: KubernetesSettings, deadline_s: float) -> str:
                 for name, selector in _selectors(api, resource, ends_s)
                 if label in selector
             ]
-            # A budget that counts isolated pods allows too many evictions. Pods that are replaced lose its labels.
+            # A budget that counts isolated pods allows too many evictions. Pods that are replaced are evicted.
             budgets = [
                 name
                 for fleet, pods in _read_fleets(api, settings, ends_s)[1]
@@ -85,8 +86,18 @@ def check_owners(settings: KubernetesSettings, deadline_s: float) -> str:
         "isolated",
     )
     if settings.isolate == "replace":
-        return "an isolated pod is kept, and its Deployment starts another one"
+        return "a bad pod keeps its labels, is replaced by its Deployment, and is evicted within its disruption budget"
     return "an isolated pod is kept, and not replaced"
+
+
+def _missing_for_replacements(api: KubernetesApi, ends_s: float) -> list[str]:
+    """What replacements do without, for lack of a permission."""
+    notes = []
+    if not api.may("create", "pods/eviction", ends_s):
+        notes.append("IACE may not create pods/eviction, so a bad pod serves until its replacement is ready")
+    if not api.within("").may("patch", "nodes", ends_s):
+        notes.append("IACE may not cordon a bad node; the chart allows that with `cordon: true`")
+    return notes
 
 
 def _read_fleets(
@@ -137,7 +148,9 @@ def _selectors(api: KubernetesApi, resource: str, ends_s: float) -> Sequence[tup
     """The name and the selector of each owner or disruption budget."""
 
     def read(items: Sequence[Document]) -> Iterator[tuple[str, str]]:
-        return ((item["metadata"]["name"], _selector_text(item["spec"].get("selector") or {})) for item in items)
+        return (
+            (item["metadata"]["name"], _selector_text((item.get("spec") or {}).get("selector") or {})) for item in items
+        )
 
     return api.list(resource, read, ends_s)[0]
 

@@ -1,15 +1,14 @@
-"""Isolates and restores pods by the labels that Services select them by.
+"""Lists the pods of the governed Services, and isolates and restores them.
 
 With `isolate = "label"` the serving label becomes "no". A Service that selects by this label stops sending requests,
-and the pod stays in its ReplicaSet, StatefulSet or DaemonSet. With `isolate = "replace"` the pod also loses the labels
-by which its Services and its ReplicaSet select it, so the ReplicaSet starts another pod. When the isolation ends the
-pod gets its labels back, and the ReplicaSet removes the pod with the lowest deletion cost, which is this one. While the
-ReplicaSet would remove another one, such as a replacement that is still starting, it does not count this pod yet.
+and the pod stays in its ReplicaSet, StatefulSet or DaemonSet. With `isolate = "replace"` the pod of a ReplicaSet is
+replaced and evicted: see `replacement.py`.
 
 EndpointSlices show which pods get requests. Pods that start while IACE is not running serve. Every change requires that
 the pod has not changed since it was read, so manual changes are never overwritten. Open connections continue.
 """
 
+import dataclasses
 import logging
 import re
 import time
@@ -18,13 +17,14 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import chain
-from typing import Any
 
 from controller.fleet.balancers.driver import Driver, Order, Target
 from controller.fleet.balancers.kind import BalancerRefusedError, Mark, Member
-from controller.fleet.balancers.kubernetes import pods as kubernetes
-from controller.fleet.balancers.kubernetes.api import MANAGER, ConflictError, Document, KubernetesApi
+from controller.fleet.balancers.kubernetes import events, pods as kubernetes
+from controller.fleet.balancers.kubernetes.api import ConflictError, KubernetesApi
+from controller.fleet.balancers.kubernetes.cordons import Cordons
 from controller.fleet.balancers.kubernetes.lease import OtherControllers
+from controller.fleet.balancers.kubernetes.pod_changes import Metadata, change, isolated, restored
 from controller.fleet.balancers.kubernetes.pods import (
     ISOLATED,
     SERVES,
@@ -33,68 +33,17 @@ from controller.fleet.balancers.kubernetes.pods import (
     PodKey,
     Service,
     Snapshot,
-    label_command,
 )
+from controller.fleet.balancers.kubernetes.replacement import Replacements
 from controller.fleet.balancers.plan import Goal, ServerState, Step
 from metrics.errors import PlantError, PlantUnavailableError
-from metrics.observation import ServiceId
-from metrics.shell_text import iace_command
-
-Metadata = dict[str, Any]
+from metrics.observation import BalancerNote, Cordon, Placement, ServiceId
+from metrics.shell_text import iace_command, shell_command
 
 _NAME = re.compile(r"[a-z0-9]([a-z0-9.-]*[a-z0-9])?")  # other texts could change the request
 _SIBLINGS_MIN = 2  # pods that lack the label because of their template, and not because an operator removed it
 
 _log = logging.getLogger(f"iace.{__name__}")
-
-
-def isolated(
-    pod: Pod, mark: str, label: str, services: Sequence[Service], sibling: Pod | None, *, replace: bool
-) -> Metadata:
-    """The changes that isolate a pod.
-
-    With `replace` its ReplicaSet starts another pod; pods of other owners are isolated by the label alone.
-    """
-    annotations: dict[str, str | None] = {kubernetes.MARK: mark, kubernetes.REMOVED_LABELS: None}
-    if kubernetes.DELETION_COST not in pod.annotations:  # an operator's own cost stays
-        annotations[kubernetes.DELETION_COST] = kubernetes.LOWEST_COST
-    changes: Metadata = {"labels": {label: ISOLATED}, "annotations": annotations}
-    if replace and pod.is_replaceable:
-        selected_by = {name for service in services for name in service.selector}
-        selected_by |= {kubernetes.TEMPLATE_HASH, label}
-        # A pod that has not returned to its ReplicaSet yet still lacks some of those that it had at first.
-        removed = pod.removed or {name: pod.labels[name] for name in sorted(selected_by & pod.labels.keys())}
-        annotations[kubernetes.REMOVED_LABELS] = ",".join(f"{name}={value}" for name, value in removed.items())
-        changes["labels"] = {**dict.fromkeys(removed), label: ISOLATED}
-        # Without an owner the pod would never be deleted; as a dependant it is deleted with its ReplicaSet. `kubectl
-        # drain` refuses pods without a controller. Another pod can be that, as it ends with the ReplicaSet, too.
-        changes["ownerReferences"] = [{**owner, "controller": False} for owner in _without_pods(pod.owners)]
-        if sibling:
-            reference = {"apiVersion": "v1", "kind": "Pod", "name": sibling.name, "uid": sibling.uid}
-            changes["ownerReferences"].append({**reference, "controller": True})
-        # The cluster autoscaler removes no node with a pod that has no controller, unless that is declared as safe.
-        if kubernetes.SAFE_TO_EVICT not in pod.annotations:
-            annotations[kubernetes.SAFE_TO_EVICT] = "true"
-    return changes
-
-
-def restored(pod: Pod, label: str, *, waits: bool = False) -> Metadata:
-    """The changes that end an isolation, and remove its metadata, also from a pod that an operator has readmitted.
-
-    If a replaced pod `waits`, it serves, but its ReplicaSet does not count it yet, and the metadata stays.
-    """
-    if waits:
-        return {"labels": {**pod.removed, label: SERVES, kubernetes.TEMPLATE_HASH: None}}
-    annotations: dict[str, str | None] = dict.fromkeys([kubernetes.MARK, kubernetes.REMOVED_LABELS, *pod.set_by_us])
-    if pod.removed:  # its ReplicaSet now has a surplus pod, and should delete this one
-        annotations[kubernetes.DELETION_COST] = kubernetes.LOWEST_COST
-        owners = _without_pods(pod.owners)  # so that its ReplicaSet may adopt it
-        return {"labels": {label: None, **pod.removed}, "annotations": annotations, "ownerReferences": owners}
-    return {"labels": {label: SERVES} if pod.isolated else {}, "annotations": annotations}
-
-
-def _without_pods(owners: Sequence[Document]) -> list[Document]:
-    return [owner for owner in owners if owner["kind"] != "Pod"]
 
 
 class Kubernetes(Driver):
@@ -113,11 +62,17 @@ class Kubernetes(Driver):
         self._replace = replace
         self._others = OtherControllers(api, label)
         self._rollouts = kubernetes.Rollouts()
+        self._undo_commands: Mapping[PodKey, str] = {}
         self._fleets: Mapping[ServiceId, Fleet] = {}
         self._may_be_empty = selector is None
         self._unlabelled: list[Pod] = []  # pods that get no requests, as their template lacks the label
         self._with_leftovers: list[Pod] = []  # pods in service with metadata of an earlier isolation
-        self._waiting: set[str] = set()  # nodes that were restored, but not to their ReplicaSet
+        self._replacements = Replacements(api, label)
+        self._cordons = Cordons(api)
+        self._placement = Placement()
+        self._released: dict[str, Pod] = {}  # the pods that are being replaced, by node
+        self._replaced: dict[str, Member] = {}  # how each of them is listed once it is deleted
+        self._addresses: dict[PodKey, str | None] = {}  # as of the latest reading
         self._problems: dict[ServiceId, str] = {}  # why no more pods of a service can be isolated
         self._orphans: set[PodKey] = set()  # the pods whose loss of their owner was logged
         self._remedy = f'add the label {label}: "{SERVES}" to the pod template, and then to the selector of the Service'
@@ -131,62 +86,91 @@ class Kubernetes(Driver):
             raise PlantUnavailableError(f"there is no pod in {scope}: correct [fleet.actuator], or start some")
         self._may_be_empty = True  # after the first pods, the fleet may be scaled to zero
         self._unlabelled, self._with_leftovers, self._problems = [], [], {}
+        self._released = {}
         members: dict[PodKey, Member] = {}
         fleets = {service: snapshot.pods_of(fleet) for service, fleet in self._fleets.items()}
-        undo_commands = self._rollouts.undo_commands([*chain(*fleets.values())], snapshot.now_s)
+        self._undo_commands = self._rollouts.undo_commands([*chain(*fleets.values())], snapshot.now_s)
         for service, pods in fleets.items():
             self._note_labels(pods, snapshot)
             if not self._replace and (problem := kubernetes.isolation_problem(pods, self._label, self._remedy)):
                 self._problems[service] = problem
             for pod in pods:
-                members.setdefault(pod.key, self._member(service, pod, pods, snapshot, undo_commands.get(pod.key, "")))
+                members.setdefault(pod.key, self._member(service, pod, pods, snapshot))
         for pod in self._abandoned(members.keys(), snapshot):
             if pod.isolated:
-                members[pod.key] = self._member(self._former_service(pod, snapshot), pod, (), snapshot, "")
+                members[pod.key] = self._member(self._former_service(pod, snapshot), pod, (), snapshot)
             else:
                 self._with_leftovers.append(pod)
         self._orphans &= {key for key, member in members.items() if member.drained}
-        return [*members.values()]
+        self._addresses = {key: member.address for key, member in members.items()}
+        return [*members.values(), *self._deleted(members.values())]
 
-    def find(self, order: Order, *, may_wait: bool = True) -> Target:
+    def replace(self, node: str, mark: Mark, deadline_s: float) -> None:
+        """Start the replacement of a pod, which serves until that is ready."""
+        order = Order(node, Goal.DRAINED, mark, time.monotonic() + deadline_s)
+        self._carry_out(order, partial(self.find, replaces_first=True))
+
+    def find(self, order: Order, *, replaces_first: bool = False) -> Target:
         """Read the pod. An isolated one is found whether or not IACE still governs its Service."""
         pod = self._find(order.node, order.deadline)
+        if pod is None and order.node in self._replaced:
+            return Target(ServerState(is_out=True, is_marked=True), "", lambda _: None)
         services: Sequence[Service] = ()
         if order.goal is Goal.DRAINED and not (pod and pod.isolated):
             services = self._services_to_leave(order, pod)
         if pod is None:
             raise BalancerRefusedError(order.request, "there is no such pod, or it is terminating")
-        is_out = pod.serving_label != SERVES
+        is_out = pod.isolated or pod.serving_label != SERVES
         if pod.serving_label is None:  # it serves behind a Service that ignores the label
             services = services or Snapshot(self._api, self._label, order.deadline).services_of(pod)
             is_out = not self._ignoring_label(services)
         state = ServerState(is_out, is_marked=pod.isolated if is_out else kubernetes.MARK in pod.annotations)
         note = kubernetes.held_note(pod, self._label)
-        return Target(
-            state, f"{note.text}. {note.to_do}", partial(self._write, order, pod, services, may_wait=may_wait)
-        )
+        write = partial(self._write, order, pod, services, replaces_first=replaces_first)
+        return Target(state, f"{note.text}. {note.to_do}", write)
 
-    def _write(self, order: Order, pod: Pod, services: Sequence[Service], step: Step, *, may_wait: bool) -> None:
+    def _write(self, order: Order, pod: Pod, services: Sequence[Service], step: Step, *, replaces_first: bool) -> None:
         node, _, mark, deadline = order
-        if step is Step.DRAIN:
-            siblings = self._siblings(pod, self._fleet_of(order).selector, deadline) if self._replace else []
-            sibling = next(iter(siblings), None)
-            self._change(pod, isolated(pod, mark.text, self._label, services, sibling, replace=self._replace), deadline)
-            self._write_event(pod, node, mark.reason, deadline)
+        reason = f"{mark.reason}. More: {iace_command('explain', node)}"
+        if step is Step.DRAIN and self._is_replaceable(pod):
+            by_label = any(self._label in service.selector for service in services)
+            self._replacements.start(pod, mark, deadline, comes_first=replaces_first, leaves_by_label=by_label)
+            self._released[node] = pod
+            self._note_replaced(node, pod)
+            text = f"IACE replaces this pod, and it is deleted to take it out of service: {reason}"
+            events.warn(self._api, pod, "Isolated", text, deadline)
+        elif step is Step.DRAIN:
+            self._change(pod, isolated(pod, mark.text, self._label), deadline)
+            events.warn(self._api, pod, "Isolated", f"IACE has taken this pod out of service: {reason}", deadline)
         elif step is Step.RENEW_MARK and pod.annotations[kubernetes.MARK] != mark.text:
             self._change(pod, {"annotations": {kubernetes.MARK: mark.text}}, deadline)
         elif step in (Step.RESTORE, Step.REMOVE_MARK):
-            waits = may_wait and self._would_displace(pod, deadline)
-            self._change(pod, restored(pod, self._label, waits=waits), deadline)
-            if waits:
-                self._waiting.add(node)
+            is_evicted = pod.isolated and pod.replacement is not None and self._replacements.finish(pod, deadline)
+            if not is_evicted:
+                self._change(pod, restored(pod, self._label), deadline)
+
+    def note_placement(self, placement: Placement) -> None:
+        """Learn which nodes are bad."""
+        self._placement = placement
+        self._replacements.bad_hosts = placement.bad_hosts
+
+    def cordons(self) -> Mapping[str, Cordon]:
+        """The state of each bad node."""
+        return self._cordons.states
+
+    def end_cordons(self, due_s: float, deadline_s: float, *, dry_run: bool) -> Mapping[str, Mark]:
+        """Uncordon the nodes whose time limit is before `due_s`."""
+        ends_s = time.monotonic() + deadline_s
+        while True:  # until the deadline, since a kubelet may report at the same time
+            with suppress(ConflictError):
+                return self._cordons.end_due(due_s, ends_s, dry_run=dry_run)
 
     def complete(self, on_probation: frozenset[str], deadline_s: float, *, renew: bool = True) -> None:
-        """Correct labels that prevent pods from serving.
+        """Continue replacements and cordons, and correct labels that prevent pods from serving.
 
         Pods get the serving label if they get no requests because it is missing in their template, as after a rollback.
         Marks of isolations are removed from pods in service. What fails is repeated at the next call. Without `renew`
-        there is none, so restored pods return to their ReplicaSet immediately.
+        the caller does not govern, and only labels are corrected.
         """
         del on_probation
         ends_s, labelled = time.monotonic() + deadline_s, 0
@@ -199,11 +183,12 @@ class Kubernetes(Driver):
             _log.warning(text, labelled, self._remedy)
         for pod in self._with_leftovers:
             with suppress(ConflictError, PlantError):
-                self._change(pod, restored(pod, self._label, waits=self._would_displace(pod, ends_s)), ends_s)
-        for node in () if renew else self._waiting:
-            with suppress(PlantError):
-                self._carry_out(Order(node, Goal.IN_SERVICE, Mark("", 0), ends_s), partial(self.find, may_wait=False))
-        self._unlabelled, self._with_leftovers, self._waiting = [], [], set()
+                self._change(pod, restored(pod, self._label), ends_s)
+        self._unlabelled, self._with_leftovers = [], []
+        if renew:
+            self._cordons.follow(self._placement, ends_s)
+            released = [pod for node, pod in self._released.items() if node not in self._placement.paused]
+            self._replacements.advance(released, ends_s)
 
     def marks(self, deadline_s: float) -> Mapping[str, Mark]:
         """The marks of all pods."""
@@ -243,30 +228,36 @@ class Kubernetes(Driver):
             snapshot.read_pods("", labelSelector=f"{self._label}={ISOLATED}", resourceVersion="0")
         return snapshot
 
-    def _member(self, service: ServiceId, pod: Pod, peers: Sequence[Pod], snapshot: Snapshot, rollback: str) -> Member:
+    def _member(self, service: ServiceId, pod: Pod, peers: Sequence[Pod], snapshot: Snapshot) -> Member:
         """The state of a pod; `peers` are the pods of its fleet."""
         name = _node_name(service, pod)
-        admitted = pod.serving_label == SERVES
+        admitted = pod.serving_label == SERVES and not pod.isolated
         if pod.serving_label is None:  # while a rollout adds the label, older pods serve without it
             is_used = any(peer.serving_label == SERVES and not peer.removed for peer in peers)
             admitted = not is_used or not any(self._label in own.selector for own in snapshot.services_of(pod))
         held = ServerState(not admitted, pod.isolated).is_held_by_others(is_ours=name in self._ours)
         endpoints = snapshot.endpoints(pod.namespace) or {}
-        serving = admitted and not snapshot.unrouted(pod) and (pod.ready or pod.name in endpoints)
+        if admitted:
+            serving = not snapshot.unrouted(pod) and (pod.ready or pod.name in endpoints)
+        else:  # EndpointSlices need a moment to follow the label
+            serving = bool(endpoints.get(pod.name)) and (pod.replacement is not None or snapshot.is_settled(pod))
         is_starting = admitted and not serving and pod.is_starting(snapshot.now_s)
-        note = kubernetes.held_note(pod, self._label) if held else kubernetes.state_note(pod, self._label, snapshot)
-        if note is None and kubernetes.is_orphaned(pod, peers):
-            note = kubernetes.orphan_note(self._label)
-            if pod.key not in self._orphans:
-                self._orphans.add(pod.key)
-                _log.warning("%s: %s. %s", name, note.text, note.to_do)
+        is_released = pod.isolated and pod.replacement is not None
+        if is_released:
+            self._released[name] = pod
+            note: BalancerNote | None = self._replacements.note(pod, snapshot.now_s, is_serving=serving)
+        else:
+            note = kubernetes.held_note(pod, self._label) if held else self._note(name, pod, peers, snapshot)
+        address, *other_addresses = self._addresses_of(pod, peers, snapshot)
         return Member(
             name=name,
-            address=pod.address,
-            alias=None if not service else pod.name if self._api.namespace else f"{pod.namespace}/{pod.name}",
+            address=address,
+            other_addresses=tuple(filter(None, other_addresses)),
+            alias=self._alias(service, pod),
             admitted=admitted,
             serving=serving,
-            waiting=is_starting and any(peer.ready for peer in peers),  # without any, the service is down
+            # Without any ready pod the service is down.
+            waiting=pod.is_placeholder or (is_starting and any(peer.ready for peer in peers)),
             held=held,
             drained=pod.isolated,
             unchanged_s=pod.unchanged_s(snapshot.now_s),
@@ -274,11 +265,79 @@ class Kubernetes(Driver):
             service=service,
             passes_check=pod.ready,
             still_runs=pod.still_runs,
-            rollback=rollback,
-            is_disposable=pod.isolated and bool(pod.removed),
-            drain_problem=self._problems.get(service, ""),
+            rollback=self._undo_commands.get(pod.key, ""),
+            is_disposable=is_released,
+            is_replaceable=self._is_replaceable(pod),
+            drain_problem=self._problems.get(service) or self._drain_problem(pod, snapshot),
             attributes=pod.attributes,
         )
+
+    def _alias(self, service: ServiceId, pod: Pod) -> str | None:
+        return None if not service else pod.name if self._api.namespace else f"{pod.namespace}/{pod.name}"
+
+    def _note(self, name: str, pod: Pod, peers: Sequence[Pod], snapshot: Snapshot) -> BalancerNote | None:
+        """The note on a pod that is neither held nor being replaced."""
+        note = kubernetes.state_note(pod, self._label, snapshot)
+        if note is None and kubernetes.is_orphaned(pod, peers):
+            note = kubernetes.orphan_note(self._label)
+            if pod.key not in self._orphans:
+                self._orphans.add(pod.key)
+                _log.warning("%s: %s. %s", name, note.text, note.to_do)
+        return note
+
+    def _addresses_of(self, pod: Pod, peers: Sequence[Pod], snapshot: Snapshot) -> Sequence[str | None]:
+        """Where a pod gets requests. The first address stays while it is valid, as a new one means a new server."""
+        previous = self._addresses.get(pod.key)
+        addresses = sorted(snapshot.addresses(pod, peers), key=lambda address: address != previous)
+        if previous and previous.rpartition(":")[0] == pod.ip and (pod.isolated or not addresses):
+            return [*dict.fromkeys([previous, *addresses])]
+        return addresses or [pod.address]
+
+    def _is_replaceable(self, pod: Pod) -> bool:
+        return self._replace and pod.is_replaceable and not self._replacements.has_no_room(pod)
+
+    def _drain_problem(self, pod: Pod, snapshot: Snapshot) -> str:
+        """With `replace`, why a pod can be neither replaced nor isolated by its label; "" if it can."""
+        if not self._replace or self._is_replaceable(pod) or pod.isolated:
+            return ""
+        if pod.serving_label is not None and any(self._label in own.selector for own in snapshot.services_of(pod)):
+            return ""
+        if pod.is_replaceable:
+            drain = shell_command("kubectl", "drain", pod.host, "--ignore-daemonsets")
+            return f"its replacements only start on the bad node {pod.host}: make room elsewhere, then run {drain}"
+        return f"only the pods of Deployments are replaced: {self._remedy}"
+
+    def _note_replaced(self, node: str, pod: Pod) -> None:
+        """Remember how a released pod is listed once it is deleted."""
+        service = node.rpartition("/")[0]
+        self._replaced[node] = Member(
+            name=node,
+            address=self._addresses.get(pod.key, pod.address),
+            alias=self._alias(service, pod),
+            admitted=False,
+            serving=False,
+            held=False,
+            drained=True,
+            service=service,
+            rollback=self._undo_commands.get(pod.key, ""),
+            is_disposable=True,
+            is_deleted=True,
+            note=BalancerNote("replaced and deleted", "Nothing", needs_action=False),
+            attributes=pod.attributes,
+        )
+
+    def _deleted(self, members: Collection[Member]) -> list[Member]:
+        """The replaced pods that are gone, and that the caller still counts as isolated."""
+        for node, pod in self._released.items():
+            self._note_replaced(node, pod)
+        self._replaced = {node: member for node, member in self._replaced.items() if node in self._ours}
+        names = {member.name for member in members}
+        addresses = {member.address for member in members}  # a new pod may have got the same one
+        return [
+            dataclasses.replace(member, address=None) if member.address in addresses else member
+            for node, member in self._replaced.items()
+            if node not in names
+        ]
 
     def _note_labels(self, pods: Sequence[Pod], snapshot: Snapshot) -> None:
         """Remember pods whose labels `complete` should correct."""
@@ -321,23 +380,6 @@ class Kubernetes(Driver):
         snapshot.read_pods(namespace, fieldSelector=f"metadata.name={name}")
         return snapshot.pods[namespace].get(name)
 
-    def _would_displace(self, pod: Pod, ends_s: float) -> bool:
-        """Whether the ReplicaSet of a replaced pod would delete another one if it counted this one again.
-
-        It deletes pods that are not ready first. Karpenter also sets the lowest cost, on nodes that it drains.
-        """
-        if (template := pod.removed.get(kubernetes.TEMPLATE_HASH)) is None:
-            return False
-        return any(
-            not other.ready or other.annotations.get(kubernetes.DELETION_COST) == kubernetes.LOWEST_COST
-            for other in self._siblings(pod, f"{kubernetes.TEMPLATE_HASH}={template}", ends_s)
-        )
-
-    def _siblings(self, pod: Pod, selector: str, ends_s: float) -> list[Pod]:
-        """The other pods of the same owner that match a selector."""
-        pods = Snapshot(self._api, self._label, ends_s).read_pods(pod.namespace, labelSelector=selector)
-        return [other for other in pods if other.owner == pod.owner and other.name != pod.name]
-
     def _fleet_of(self, order: Order) -> Fleet:
         """The governed fleet that the node of an order names."""
         service = order.node.rpartition("/")[0]
@@ -359,7 +401,7 @@ class Kubernetes(Driver):
             raise BalancerRefusedError(order.request, problem)
         if pod.serving_label not in (SERVES, None):
             return []  # it has left them
-        replaceable = self._replace and pod.is_replaceable
+        replaceable = self._is_replaceable(pod)
         if pod.serving_label is None and not replaceable:
             raise BalancerRefusedError(order.request, self._remedy)
         services = Snapshot(self._api, self._label, order.deadline).services_of(pod)
@@ -376,29 +418,8 @@ class Kubernetes(Driver):
         """The names of those Services that still send requests to isolated pods."""
         return [service.name for service in services if self._label not in service.selector]
 
-    def _write_event(self, pod: Pod, node: str, reason: str, ends_s: float) -> None:
-        """Show an isolation in `kubectl describe pod`, if IACE may create events."""
-        end = "It returns once it is healthy"
-        if self._replace and pod.is_replaceable:
-            keep = label_command(pod, f"{self._label}=mine")
-            end = f"Another pod replaces it, and it is deleted when its isolation ends. To keep it: {keep}"
-        now, explain = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime()), iace_command("explain", node)
-        event = {
-            "metadata": {"generateName": f"{pod.name}-"},
-            "involvedObject": {"kind": "Pod", "namespace": pod.namespace, "name": pod.name, "uid": pod.uid},
-            "type": "Warning",
-            "reason": "Isolated",
-            "message": f"IACE has taken this pod out of service: {reason}. {end}. More: {explain}",
-            "source": {"component": MANAGER},
-            "firstTimestamp": now,
-            "lastTimestamp": now,
-        }
-        with suppress(ConflictError, PlantError):
-            self._api.within(pod.namespace).create("events", event, ends_s)
-
     def _change(self, pod: Pod, metadata: Metadata, ends_s: float) -> None:
-        changes = {"metadata": {"resourceVersion": pod.version, **metadata}}
-        self._api.within(pod.namespace).patch("pods", pod.name, changes, ends_s)
+        change(self._api, pod, metadata, ends_s)
 
 
 def _node_name(service: ServiceId, pod: Pod) -> str:

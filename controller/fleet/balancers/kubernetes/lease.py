@@ -64,18 +64,20 @@ def is_of_another(lease: LeaseRecord, claim: Claim, now_s: float | None) -> bool
 def read_leases(items: Sequence[Document]) -> Iterator[LeaseRecord]:
     """The leases of IACE's controllers in a list."""
     for item in items:
-        metadata, spec, annotations = item["metadata"], item["spec"], item["metadata"].get("annotations") or {}
+        metadata = item["metadata"]
+        spec = item.get("spec") or {}
+        annotations = metadata.get("annotations") or {}
         if CONTROLLER in annotations:
-            renewed_s = datetime.fromisoformat(spec["renewTime"]).timestamp()
+            renewed_s = datetime.fromisoformat(spec["renewTime"]).timestamp() if spec.get("renewTime") else 0.0
             yield LeaseRecord(
                 namespace=metadata.get("namespace", ""),
                 lease=metadata["name"],
                 selector=annotations.get(SELECTOR, ""),
                 version=metadata["resourceVersion"],
                 holder=annotations[CONTROLLER],
-                name=spec["holderIdentity"],
+                name=spec.get("holderIdentity") or "",
                 epoch=int(annotations[EPOCH]),
-                ends_s=renewed_s + spec["leaseDurationSeconds"],
+                ends_s=renewed_s + (spec.get("leaseDurationSeconds") or 0),
                 renewed_s=renewed_s,
             )
 

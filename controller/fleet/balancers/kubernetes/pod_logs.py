@@ -1,33 +1,45 @@
-"""Follows the logs of an ingress controller's pods through the Kubernetes API.
+"""Follows the logs of a gateway's pods through the Kubernetes API.
 
 One thread lists the pods, and one for each pod reads its log. The kubelet puts its time before every line. After a
 broken connection the log is requested from the second of the last line, and the lines up to that one are skipped.
 The kubelet reads only its current file. If that lacks the last line, a rotation during the break may have hidden more.
 """
 
+import math
+import socket
 import threading
 import time
 from collections import deque
 from collections.abc import Iterator, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from datetime import datetime
 from typing import NamedTuple
 
+from controller.fleet.balancers.kubernetes import events, gateways
 from controller.fleet.balancers.kubernetes.api import Document, KubernetesApi
+from controller.fleet.balancers.kubernetes.credentials import own_namespace
+from controller.fleet.balancers.kubernetes.pods import Snapshot
 from controller.fleet.live_log.follower import Follower, LineQueue, LogProblem, NewLines, whole_lines
 from controller.system.http_client import Stream
 from metrics.errors import PlantError, PlantRefusedError
 
 LIST_EVERY_S = 5.0
+SEARCH_EVERY_S = 30.0  # for further gateways
+REPORT_EVERY_S = 600.0  # between two Events about the same problem
 RETRY_S = 1.0
 DEADLINE_S = 10.0
 SILENCE_S = 15.0  # after which a log is requested again: a connection may be dead, or left behind by a rotation
 RESUMED_LINES_MAX = 50_000  # older ones are too late to count
 PODS_MAX = 200
 _DEFAULT_CONTAINER = "kubectl.kubernetes.io/default-container"
-_ALLOW = "Allow IACE to list these pods and to get pods/log; the Helm chart does with `ingress.namespace`"
+_ALLOW = "Allow IACE to list these pods and to get pods/log; the Helm chart does with `ingress`"
 _CHECK = "Check the API server, and the kubelet of that pod"
+_NO_POD = LogProblem("no running pod matches", "Correct the namespace and the selector")
+_NO_GATEWAY = LogProblem(
+    f"no pod of {', '.join(gateway.name for gateway in gateways.GATEWAYS)} is running",
+    "Name your gateway with `ingress.namespace` and `ingress.selector` in the chart, or set `prometheus`",
+)
 _ROTATED = "the log of {} was rotated while the connection to it was broken, so lines of that time may be missing"
 
 
@@ -35,6 +47,8 @@ class _Container(NamedTuple):
     pod: str
     uid: str
     name: str
+    namespace: str = ""
+    gateway: gateways.Gateway | None = None
 
 
 class PodLogs(Follower):
@@ -43,7 +57,7 @@ class PodLogs(Follower):
     Args:
         name: the source as configured.
         api: of the pods' namespace; it is closed with this object.
-        selector: of the pods.
+        selector: of the pods; "" for those of all known gateways.
         container: the one that writes the log; "" for each pod's default one.
         earlier_lines: how many existing lines of each log come first.
     """
@@ -58,6 +72,16 @@ class PodLogs(Follower):
         self._problem: LogProblem | None = None
         self._stop = threading.Event()
         self._thread: threading.Thread | None = None
+        self._selectors_in_use: Sequence[str] = ()  # those of `gateways.SELECTORS` that have matched
+        self._search_at_s = -math.inf  # monotonic time
+        self._to_report: deque[LogProblem] = deque(maxlen=1)
+        self._reported_at_s: dict[str, float] = {}  # by remedy
+
+    def report(self, problem: LogProblem) -> None:
+        """Write an Event for IACE's own pod, and for a pod of each gateway."""
+        if time.monotonic() - self._reported_at_s.get(problem.to_do, -math.inf) >= REPORT_EVERY_S:
+            self._reported_at_s[problem.to_do] = time.monotonic()
+            self._to_report.append(problem)
 
     def read(self) -> NewLines:
         """The lines of all pods since the last call, without the kubelet's times."""
@@ -77,6 +101,8 @@ class PodLogs(Follower):
     def _follow_pods(self) -> None:
         while not self._stop.is_set():
             self._problem = self._update_readers()
+            if self._to_report:
+                self._write_events(self._to_report.pop())
             self._stop.wait(LIST_EVERY_S)
         for reader in self._readers.values():
             reader.stop()
@@ -85,11 +111,10 @@ class PodLogs(Follower):
     def _update_readers(self) -> LogProblem | None:
         """Read the logs of new pods, and no longer those of pods that are gone."""
         try:
-            listed, _ = self._api.list(
-                "pods", self._containers, time.monotonic() + DEADLINE_S, labelSelector=self._selector
-            )
+            listed = self._list(labelSelector=self._selector) if self._selector else self._find_gateways()
         except PlantError as error:
             return LogProblem(str(error), _ALLOW if isinstance(error, PlantRefusedError) else "Check the API server")
+        self.remedies = gateways.remedies_for(container.gateway for container in listed if container.gateway)
         before = self._readers
         self._readers = {
             container: before.get(container) or _LogReader(self._api, container, self._queue, self._earlier_lines)
@@ -99,15 +124,50 @@ class PodLogs(Follower):
             before[container].stop()
         if len(listed) > PODS_MAX:
             return LogProblem(f"{len(listed)} pods match, and IACE reads {PODS_MAX} at most", "Narrow the selector")
-        return None if listed else LogProblem("no running pod matches", "Correct the namespace and the selector")
+        return None if listed else _NO_POD if self._selector else _NO_GATEWAY
+
+    def _find_gateways(self) -> Sequence[_Container]:
+        """The containers of all known gateways. The lists come from the API server's cache, which is much cheaper."""
+        selectors = self._selectors_in_use
+        if not selectors or time.monotonic() >= self._search_at_s:
+            selectors = gateways.SELECTORS
+            self._search_at_s = time.monotonic() + SEARCH_EVERY_S
+        matches = {selector: self._list(labelSelector=selector, resourceVersion="0") for selector in selectors}
+        self._selectors_in_use = [selector for selector, containers in matches.items() if containers]
+        listed = list(dict.fromkeys(container for containers in matches.values() for container in containers))
+        without_cilium = [container for container in listed if container.gateway is not gateways.CILIUM]
+        return without_cilium if without_cilium and len(listed) > PODS_MAX else listed
+
+    def _list(self, **query: str) -> Sequence[_Container]:
+        return self._api.list("pods", self._containers, time.monotonic() + DEADLINE_S, **query)[0]
 
     def _containers(self, pods: Sequence[Document]) -> Iterator[_Container]:
         for pod in pods:
             metadata = pod["metadata"]
-            if pod.get("status", {}).get("phase") == "Running":
-                default = (metadata.get("annotations") or {}).get(_DEFAULT_CONTAINER)
-                name = self._container or default or pod["spec"]["containers"][0]["name"]
-                yield _Container(metadata["name"], metadata.get("uid", ""), name)
+            names = [container["name"] for container in (pod.get("spec") or {}).get("containers") or ()]
+            gateway = gateways.gateway_of(metadata.get("labels") or {}, names)
+            if (pod.get("status") or {}).get("phase") == "Running" and names and (gateway or self._selector):
+                default = (metadata.get("annotations") or {}).get(_DEFAULT_CONTAINER) or names[0]
+                name = self._container or (gateway.container if gateway and gateway.container in names else default)
+                namespace = metadata.get("namespace") or self._api.namespace
+                yield _Container(metadata["name"], metadata.get("uid", ""), name, namespace, gateway)
+
+    def _write_events(self, problem: LogProblem) -> None:
+        ends_s = time.monotonic() + DEADLINE_S
+        examples = {container.gateway: (container.namespace, container.pod) for container in self._readers}
+        message = f"IACE cannot judge pods by {self.name}: {problem.text}. {problem.to_do}"
+        for namespace, name in [*self._own_pods(ends_s), *examples.values()]:
+            with suppress(PlantError):
+                for pod in Snapshot(self._api, "", ends_s).read_pods(namespace, fieldSelector=f"metadata.name={name}"):
+                    events.warn(self._api, pod, "AccessLogUnusable", message, ends_s)
+
+    def _own_pods(self, ends_s: float) -> list[tuple[str, str]]:
+        """The pod in which IACE runs. If the host has another name, as in a host's network, that is its only pod."""
+        with suppress(PlantError):
+            pods = Snapshot(self._api, "", ends_s).read_pods("", labelSelector="app.kubernetes.io/name=iace")
+            if len(pods) == 1:
+                return [pods[0].key]
+        return [(own_namespace(), socket.gethostname())]
 
 
 class _LogReader:
@@ -153,7 +213,9 @@ class _LogReader:
         resumed = _instant(self._last_time) if self._last_time else None
         if resumed is not None:
             query["sinceTime"] = resumed.second.isoformat()
-        with closing(self._api.log(self._container.pod, query, DEADLINE_S, SILENCE_S)) as self._stream:
+        with closing(
+            self._api.within(self._container.namespace).log(self._container.pod, query, DEADLINE_S, SILENCE_S)
+        ) as self._stream:
             self._problem, partial, repeated = None, b"", self._last_count
             while not self._stop.is_set() and (data := self._stream.read()):
                 text, partial = whole_lines(partial + data)

@@ -1,21 +1,23 @@
 """Reads pods, Services and EndpointSlices: which pods may serve, which of them get requests, and why the others do not.
 
 One label says whether a pod may serve: "yes" from its start, by the pod template. IACE sets it to "no" and adds its
-mark. If the pod should be replaced, it also removes the labels that its Services select by, and saves them with the
 mark. If a pod has no label, another value or no mark, an operator has taken it out of service.
 """
 
+import json
 import math
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from datetime import datetime
 from functools import cache
+from typing import NamedTuple
 
 from controller.fleet.balancers.kind import Mark
 from controller.fleet.balancers.kubernetes.api import MANAGER, Document, KubernetesApi
+from controller.system.documents import load_json
 from metrics.errors import PlantRefusedError
 from metrics.fleet.common_causes import Attribute
 from metrics.observation import BalancerNote, ServiceId
@@ -26,7 +28,8 @@ PodKey = tuple[str, str]  # namespace and name
 SERVES = "yes"
 ISOLATED = "no"
 MARK = "iace.dev/isolated"
-REMOVED_LABELS = "iace.dev/removed-labels"  # such as "app=shop,tier=web"
+REMOVED_LABELS = "iace.dev/removed-labels"  # such as "app=shop,tier=web"; only earlier releases remove labels
+REPLACEMENT = "iace.dev/replacement"
 DELETION_COST = "controller.kubernetes.io/pod-deletion-cost"
 TEMPLATE_HASH = "pod-template-hash"
 LOWEST_COST = str(-(2**31))
@@ -35,6 +38,22 @@ _ENDED = frozenset({"Succeeded", "Failed"})
 _USUAL_WAITS = (None, "ContainerCreating", "PodInitializing")  # unlike ImagePullBackOff, for example
 _SETTLED_S = 5.0  # time in which EndpointSlices follow a change of a pod
 STARTING_S = 300.0  # after its creation, in which a pod need not be ready
+
+
+@dataclass(frozen=True, slots=True)
+class Replacement:
+    """What is stored at a pod that IACE has released from its ReplicaSet."""
+
+    since_s: float  # time of day by the API server's clock; infinite if unknown
+    ready_min: float  # other pods of the ReplicaSet that must be ready before this one is evicted
+    had_label: bool  # whether it had the serving label
+    keeps_label: bool = False  # that label stays "yes", since it must serve until it is evicted
+    is_placeholder: bool = False  # it was itself a replacement, and was scheduled on a bad node
+
+    @property
+    def text(self) -> str:
+        """The value of the annotation."""
+        return json.dumps(asdict(self))
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +66,7 @@ class Pod:
     version: str  # changes with every change of the pod, also of its status
     created_s: float  # time of day, s
     labels: Mapping[str, str]  # all labels, including those that an isolation has removed
-    removed: Mapping[str, str]  # the labels that our isolation has removed, so that its ReplicaSet replaces it
+    removed: Mapping[str, str]  # the labels that an isolation by an earlier release has removed
     serving_label: str | None  # the value of the serving label; None without it
     mark: Mark | None  # the mark of our latest isolation; None without one, or if an operator has changed it
     # The clients that have set the serving label, by the API server's record; empty if unknown.
@@ -55,12 +74,24 @@ class Pod:
     owners: tuple[Document, ...]  # its owner references
     annotations: Mapping[str, str]
     set_by_us: frozenset[str]  # the annotations for Kubernetes' controllers that IACE has set
-    address: str | None  # "IP:port", or the IP alone where it has not exactly one port; None before it has an IP
+    address: str | None  # "IP:port" if it declares exactly one port, else the IP; None before it has an IP
     attributes: Mapping[str, str]  # where and what it runs; "" where that is unknown
     ready: bool  # passes its readiness checks
     has_failed: bool  # it was ready before, or one of its containers has restarted or cannot start
     changed_s: float  # time of day at which the label or the readiness was last changed, s; -inf if unknown
     still_runs: bool = False  # it is not ready, but its containers have been running since before that
+    replacement: Replacement | None = None  # None unless IACE has released it
+    ip: str = ""  # in brackets for IPv6
+
+    @property
+    def host(self) -> str:
+        """Its node; "" before it is scheduled."""
+        return self.attributes[Attribute.NODE]
+
+    @property
+    def is_placeholder(self) -> bool:
+        """Whether it only keeps further replacements off a bad node."""
+        return self.isolated and self.replacement is not None and self.replacement.is_placeholder
 
     @property
     def key(self) -> PodKey:
@@ -69,7 +100,9 @@ class Pod:
 
     @property
     def isolated(self) -> bool:
-        """Whether IACE has isolated it."""
+        """Whether IACE has isolated it, or is replacing it."""
+        if self.replacement is not None and self.replacement.keeps_label:
+            return self.serving_label == SERVES and self.mark is not None
         is_ours = not self.labelled_by or MANAGER in self.labelled_by
         return self.serving_label == ISOLATED and self.mark is not None and is_ours
 
@@ -85,8 +118,8 @@ class Pod:
         It has the mark, and maybe lacks labels, if an operator has readmitted it. It has the deletion cost if its
         ReplicaSet has not deleted it.
         """
-        if self.removed:
-            return self.serving_label == SERVES
+        if self.replacement is not None:
+            return self.serving_label in (SERVES, None) and not self.isolated
         return self.serving_label in (SERVES, None) and (MARK in self.annotations or bool(self.set_by_us))
 
     @property
@@ -96,7 +129,7 @@ class Pod:
 
     @property
     def is_replaceable(self) -> bool:
-        """Whether its owner would replace it, under a new name, if it lost its labels."""
+        """Whether its owner would replace it, under a new name, if it were released."""
         return self.owner[0] == "ReplicaSet"
 
     @property
@@ -121,19 +154,19 @@ def read_pods(items: Sequence[Document], label: str) -> Iterator[Pod]:
     `AttributeError`, as for all functions that read items.
     """
     for item in items:
-        metadata, status = item["metadata"], item.get("status", {})
-        if "deletionTimestamp" not in metadata and status.get("phase") not in _ENDED:
-            yield _pod(metadata, item.get("spec", {}), status, label)
+        metadata, status = item["metadata"], item.get("status") or {}
+        if not metadata.get("deletionTimestamp") and status.get("phase") not in _ENDED:
+            yield _pod(metadata, item.get("spec") or {}, status, label)
 
 
 def _pod(metadata: Document, spec: Document, status: Document, label: str) -> Pod:
     present, annotations = metadata.get("labels") or {}, metadata.get("annotations") or {}
-    removed = dict(term.split("=", 1) for term in annotations.get(REMOVED_LABELS, "").split(",") if term)
+    removed = dict(term.split("=", 1) for term in annotations.get(REMOVED_LABELS, "").split(",") if "=" in term)
     labels = {**removed, **present}
     ready: Document = next((entry for entry in status.get("conditions") or () if entry["type"] == "Ready"), {})
     label_changes, ready_s = [*_changes(metadata, "f:labels", label)], _time_s(ready.get("lastTransitionTime"))
-    was_ready = "startTime" in status and ready_s > _time_s(status["startTime"]) + _SETTLED_S
-    running = [own.get("state", {}).get("running") or {} for own in status.get("containerStatuses") or ()]
+    was_ready = bool(status.get("startTime")) and ready_s > _time_s(status["startTime"]) + _SETTLED_S
+    running = [(own.get("state") or {}).get("running") or {} for own in status.get("containerStatuses") or ()]
     is_older = [-math.inf < _time_s(own.get("startedAt")) < ready_s - _SETTLED_S for own in running]
     return Pod(
         name=metadata["name"],
@@ -155,21 +188,38 @@ def _pod(metadata: Document, spec: Document, status: Document, label: str) -> Po
         ),
         address=_address(spec, status),
         attributes={
-            Attribute.NODE: spec.get("nodeName", ""),
+            Attribute.NODE: spec.get("nodeName") or "",
             Attribute.ZONE: labels.get("topology.kubernetes.io/zone", ""),
             Attribute.VERSION: labels.get("app.kubernetes.io/version") or labels.get("version", ""),
-            Attribute.IMAGE: ", ".join(container.get("image", "") for container in spec.get("containers") or ()),
+            Attribute.IMAGE: ", ".join(container.get("image") or "" for container in spec.get("containers") or ()),
             Attribute.REVISION: labels.get(TEMPLATE_HASH) or labels.get("controller-revision-hash", ""),
         },
         ready=ready.get("status") == "True",
         has_failed=was_ready or any(map(_has_failed, status.get("containerStatuses") or ())),
         changed_s=max([ready_s, *(changed_s for _, changed_s in label_changes)]),
         still_runs=ready.get("status") != "True" and bool(is_older) and all(is_older),
+        replacement=_replacement(annotations.get(REPLACEMENT), removed, label),
+        ip=_in_brackets(status.get("podIP") or ""),
     )
 
 
+def _replacement(text: str | None, removed: Mapping[str, str], label: str) -> Replacement | None:
+    """Read the annotation. If it is damaged, or only labels were removed, all other pods must be ready."""
+    if text is None and not removed:
+        return None
+    with suppress(ValueError, LookupError, TypeError, OverflowError):
+        fields = load_json(text or "")
+        flags = {name: fields[name] is True for name in ("had_label", "keeps_label", "is_placeholder")}
+        return Replacement(float(fields["since_s"]), float(fields["ready_min"]), **flags)
+    return Replacement(math.inf, math.inf, had_label=label in removed or not removed)
+
+
+def _in_brackets(ip: str) -> str:
+    return f"[{ip}]" if ":" in ip else ip
+
+
 def _has_failed(container: Document) -> bool:
-    waiting = container.get("state", {}).get("waiting", {})
+    waiting = (container.get("state") or {}).get("waiting") or {}
     return bool(container.get("restartCount")) or waiting.get("reason") not in _USUAL_WAITS
 
 
@@ -184,7 +234,7 @@ def _changes(metadata: Document, part: str, key: str) -> Iterator[tuple[str, flo
     """
     for entry in metadata.get("managedFields") or ():
         fields = (entry.get("fieldsV1") or {}).get("f:metadata") or {}
-        if f"f:{key}" in (fields.get(part) or {}):
+        if entry.get("manager") and f"f:{key}" in (fields.get(part) or {}):
             yield entry["manager"], _time_s(entry.get("time"))
 
 
@@ -194,7 +244,7 @@ def _address(spec: Document, status: Document) -> str | None:
         return None
     containers = spec.get("containers") or ()
     ports = {port["containerPort"] for container in containers for port in container.get("ports") or ()}
-    host_text = f"[{host}]" if ":" in host else host
+    host_text = _in_brackets(host)
     return f"{host_text}:{ports.pop()}" if len(ports) == 1 else host_text
 
 
@@ -246,7 +296,7 @@ class Service:
 def read_services(items: Sequence[Document]) -> Iterator[Service]:
     """The Services of a list that select pods; the endpoints of others are managed manually."""
     for item in items:
-        metadata, spec = item["metadata"], item["spec"]
+        metadata, spec = item["metadata"], item.get("spec") or {}
         if selector := spec.get("selector"):
             settings = {
                 key.removeprefix(_SETTING): value
@@ -282,6 +332,16 @@ def find_fleets(api: KubernetesApi, selector: str | None, label: str, ends_s: fl
     return fleets
 
 
+class Endpoint(NamedTuple):
+    """A pod in an EndpointSlice."""
+
+    pod: str
+    service: str
+    is_headless: bool
+    is_ready: bool
+    addresses: tuple[str, ...]  # "IP:port"
+
+
 class Snapshot:
     """What the API server says at one time; each list is read once, and only if it is needed.
 
@@ -299,6 +359,7 @@ class Snapshot:
         self._label = label
         self._services: dict[str, Sequence[Service]] = {}
         self._endpoints: dict[str, Mapping[str, set[str]] | None] = {}
+        self._addresses = defaultdict[PodKey, set[str]](set)
 
     def read_pods(self, namespace: str, **query: str) -> Sequence[Pod]:
         """Add the pods of a namespace, or with "" of all, that match a query, and return them."""
@@ -335,10 +396,20 @@ class Snapshot:
             with suppress(PlantRefusedError):  # as with a Role of an earlier version
                 endpoints, _ = self._api.within(namespace).list("endpointslices", read_endpoints, self.ends_s)
                 services = defaultdict[str, set[str]](set)
-                for pod, service in endpoints:
-                    services[pod].update(service)
+                for endpoint in endpoints:
+                    self._addresses[namespace, endpoint.pod].update(endpoint.addresses)
+                    if endpoint.is_ready:
+                        services[endpoint.pod].update(() if endpoint.is_headless else [endpoint.service])
                 self._endpoints[namespace] = services
         return self._endpoints[namespace]
+
+    def addresses(self, pod: Pod, peers: Sequence[Pod]) -> list[str]:
+        """Each "IP:port" at which EndpointSlices have a pod. One that they lack has the ports of a peer."""
+        self.endpoints(pod.namespace)
+        if addresses := self._addresses.get(pod.key):
+            return sorted(addresses)
+        of_peer = next(filter(None, (self._addresses.get(peer.key) for peer in peers)), set[str]())
+        return sorted({f"{pod.ip}:{address.rpartition(':')[2]}" for address in of_peer if pod.ip})
 
     def is_settled(self, pod: Pod) -> bool:
         """Whether a pod is ready, and EndpointSlices had time to follow its latest change."""
@@ -351,17 +422,19 @@ class Snapshot:
         return [] if endpoints is None or pod.name in endpoints or not may_serve else self.services_of(pod)
 
 
-def read_endpoints(items: Sequence[Document]) -> Iterator[tuple[str, set[str]]]:
-    """The ready endpoints of EndpointSlices: the pod and its Service, or none if that is headless."""
+def read_endpoints(items: Sequence[Document]) -> Iterator[Endpoint]:
+    """The pods in EndpointSlices."""
     for item in items:
         labels = item["metadata"].get("labels") or {}
         service = labels.get("kubernetes.io/service-name")
+        ports = [port["port"] for port in item.get("ports") or () if port.get("port")]
         for endpoint in item.get("endpoints") or ():
             target = endpoint.get("targetRef") or {}
             # The API defines that an unknown readiness counts as ready.
             is_ready = (endpoint.get("conditions") or {}).get("ready") is not False
-            if service and is_ready and target.get("kind") == "Pod":
-                yield target["name"], set() if "service.kubernetes.io/headless" in labels else {service}
+            addresses = tuple(f"{_in_brackets(ip)}:{port}" for ip in endpoint.get("addresses") or () for port in ports)
+            if service and target.get("name") and target.get("kind") in ("Pod", None):
+                yield Endpoint(target["name"], service, "service.kubernetes.io/headless" in labels, is_ready, addresses)
 
 
 def isolation_problem(pods: Sequence[Pod], label: str, remedy: str) -> str:
@@ -383,7 +456,7 @@ def isolation_problem(pods: Sequence[Pod], label: str, remedy: str) -> str:
 
 def is_orphaned(pod: Pod, peers: Sequence[Pod]) -> bool:
     """Whether the owner of an isolated pod has given it up."""
-    return pod.isolated and not pod.removed and not pod.owners and any(peer.owners for peer in peers)
+    return pod.isolated and pod.replacement is None and not pod.owners and any(peer.owners for peer in peers)
 
 
 def orphan_note(label: str) -> BalancerNote:

@@ -36,7 +36,7 @@ class KubernetesSettings(Section):
     isolate: Literal["label", "replace"] = Field(
         default="label",
         description="How a pod is isolated. `label`: its Deployment, StatefulSet or DaemonSet keeps it, and it returns "
-        "once it is healthy. `replace`: a Deployment starts another pod for it, which needs no preparation; pods of "
+        "once it is healthy. `replace`: it is evicted, and its Deployment starts another pod; pods of "
         "other kinds are isolated by the label.",
     )
     kubeconfig: Path | None = Field(

@@ -69,6 +69,9 @@ class NginxKind(BalancerKind):
     def service_name(self) -> str:
         return self.upstream or ""
 
+    def addresses(self) -> Sequence[str]:
+        return [str(self.nginx_conf)]
+
     def make_actuator(self) -> Nginx:
         from controller.fleet.balancers.nginx.drain import Nginx
 

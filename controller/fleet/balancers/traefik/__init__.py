@@ -33,6 +33,9 @@ class TraefikKind(BalancerKind):
     def service_name(self) -> str:
         return self.service or ""
 
+    def addresses(self) -> Sequence[str]:
+        return [self.api]
+
     def make_actuator(self) -> Actuator:
         from controller.fleet.balancers.traefik.drain import Traefik
 

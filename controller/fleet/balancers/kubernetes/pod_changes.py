@@ -1,0 +1,63 @@
+"""Plans and writes the changes of a pod's metadata. Each is one request, so a crash leaves none half done."""
+
+from typing import Any
+
+from controller.fleet.balancers.kubernetes.api import Document, KubernetesApi
+from controller.fleet.balancers.kubernetes.pods import (
+    DELETION_COST,
+    ISOLATED,
+    LOWEST_COST,
+    MARK,
+    REMOVED_LABELS,
+    REPLACEMENT,
+    SAFE_TO_EVICT,
+    SERVES,
+    Pod,
+    Replacement,
+)
+
+Metadata = dict[str, Any]
+
+
+def change(api: KubernetesApi, pod: Pod, metadata: Metadata, ends_s: float) -> None:
+    """Write changes; `ConflictError` if the pod has changed since it was read."""
+    changes = {"metadata": {"resourceVersion": pod.version, **metadata}}
+    api.within(pod.namespace).patch("pods", pod.name, changes, ends_s)
+
+
+def isolated(pod: Pod, mark: str, label: str) -> Metadata:
+    """The changes that isolate a pod by its serving label."""
+    annotations = {MARK: mark}
+    if DELETION_COST not in pod.annotations:  # an operator's own cost stays
+        annotations[DELETION_COST] = LOWEST_COST
+    return {"labels": {label: ISOLATED}, "annotations": annotations}
+
+
+def released(pod: Pod, mark: str, label: str, replacement: Replacement, controller: Document) -> Metadata:
+    """The changes that give a pod another controller, so that its ReplicaSet starts a replacement."""
+    changes = isolated(pod, mark, label)
+    changes["annotations"][REPLACEMENT] = replacement.text
+    if replacement.keeps_label:
+        del changes["labels"]
+    if SAFE_TO_EVICT not in pod.annotations:  # the cluster autoscaler only knows the usual controllers
+        changes["annotations"][SAFE_TO_EVICT] = "true"
+    replica_set, *others = original_owners(pod)
+    reference = {key: controller[key] for key in ("apiVersion", "kind", "name", "uid")}
+    changes["ownerReferences"] = [{**replica_set, "controller": False}, *others, {**reference, "controller": True}]
+    return changes
+
+
+def restored(pod: Pod, label: str) -> Metadata:
+    """The changes that end an isolation, and remove its metadata, also from a pod that an operator has readmitted."""
+    annotations: dict[str, str | None] = dict.fromkeys([MARK, REMOVED_LABELS, REPLACEMENT, *pod.set_by_us])
+    if pod.replacement is None:
+        return {"labels": {label: SERVES} if pod.isolated else {}, "annotations": annotations}
+    annotations.pop(DELETION_COST, None)  # its ReplicaSet now has a surplus pod, and should delete this one
+    labels = {label: SERVES if pod.replacement.had_label else None} if pod.isolated else {}
+    return {"labels": {**pod.removed, **labels}, "annotations": annotations, "ownerReferences": original_owners(pod)}
+
+
+def original_owners(pod: Pod) -> list[Document]:
+    """The owner references of a pod with its ReplicaSet as the controller."""
+    others = [owner for owner in pod.owners[1:] if not owner.get("controller")]
+    return [{**owner, "controller": True} for owner in pod.owners[:1]] + others

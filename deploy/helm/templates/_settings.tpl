@@ -1,0 +1,75 @@
+{{- /* IACE's settings as JSON: those that the other values imply, with `config` merged over them. */}}
+{{- define "iace.settings" -}}
+{{- $config := .Values.config | default dict }}
+{{- if kindIs "string" $config }}
+  {{- /* Through `tpl`, so that a Helm before 3.17, which lacks `fromToml`, can render the rest of the chart. */}}
+  {{- $config = tpl "{{ .Values.config | fromToml | toJson }}" . | fromJson }}
+  {{- with $config.Error }}{{ fail (printf "config is not valid TOML: %s" .) }}{{ end }}
+{{- end }}
+
+{{- $hasSelectors := false }}
+{{- range dig "fleet" "signals" dict $config }}
+  {{- if omit . "slower_by_s" "worse_by" }}{{ $hasSelectors = true }}{{ end }}
+{{- end }}
+{{- $url := dig "plant" "url" .Values.prometheus $config }}
+{{- if and $hasSelectors (kindIs "invalid" $url) }}{{ $url = "http://prometheus-operated.monitoring:9090" }}{{ end }}
+
+{{- $plant := dict "kind" "fleet" }}
+{{- $actuator := dict "kind" "kubernetes" "isolate" .Values.isolate }}
+{{- $fleet := dict "actuator" $actuator }}
+{{- with .Values.namespace }}{{ $_ := set $actuator "namespace" . }}{{ end }}
+{{- if not (dig "fleet" "actuator" "selector" "" $config) }}{{ $_ := set $actuator "services" "labelled" }}{{ end }}
+{{- with $url }}
+  {{- $_ := set $plant "url" . }}
+  {{- if not $hasSelectors }}
+    {{- $errors := dict "bad" `http_requests_total{code=~"5.."}` "of" "http_requests_total" }}
+    {{- $_ := set $fleet "signals" (dict "errors" $errors) }}
+  {{- end }}
+{{- end }}
+
+{{- with .Values.ingress }}
+  {{- $isImplied := or (not $url) (not (empty .namespace)) }}
+  {{- if ternary .enabled $isImplied (kindIs "bool" .enabled) }}
+    {{- $source := printf "gateway:%s" (.namespace | default "*") }}
+    {{- if and .namespace .selector }}{{ $source = printf "pods:%s/%s" .namespace .selector }}{{ end }}
+    {{- $_ := set $fleet "log" (dict "sources" (list $source)) }}
+  {{- end }}
+{{- end }}
+
+{{- /* Every request to the API but /livez and /readyz needs a token. */}}
+{{- $settings := dict "plant" $plant "fleet" $fleet "api" (dict "host" "0.0.0.0") "log" (dict "format" "json") }}
+{{- $_ := set $settings "schedule" (dict "interval_s" (float64 .Values.interval)) }}
+{{- mergeOverwrite $settings (deepCopy $config) | toJson }}
+{{- end }}
+
+{{- /* The `table` at a `path` as TOML. Helm's `toToml` would write whole numbers as 3.0, which IACE refuses. */}}
+{{- define "iace.tomlTable" -}}
+{{- $lines := list }}
+{{- $tables := "" }}
+{{- range $name, $value := .table }}
+  {{- $key := ternary $name (toRawJson $name) (regexMatch "^[A-Za-z0-9_-]+$" $name) }}
+  {{- if kindIs "map" $value }}
+    {{- $tables = print $tables (include "iace.tomlTable" (dict "path" (append $.path $key) "table" $value)) }}
+  {{- else if not (kindIs "invalid" $value) }}
+    {{- $lines = append $lines (printf "%s = %s" $key (include "iace.tomlValue" $value)) }}
+  {{- end }}
+{{- end }}
+{{- if and .path (or $lines (not $tables)) }}{{ printf "\n[%s]\n" (join "." .path) }}{{ end }}
+{{- range $lines }}{{ println . }}{{ end }}
+{{- $tables }}
+{{- end }}
+
+{{- define "iace.tomlValue" -}}
+{{- $parts := list }}
+{{- if kindIs "map" . }}
+  {{- range $name, $value := . }}
+    {{- $parts = append $parts (printf "%s = %s" (toRawJson $name) (include "iace.tomlValue" $value)) }}
+  {{- end }}
+  {{- printf "{%s}" (join ", " $parts) }}
+{{- else if kindIs "slice" . }}
+  {{- range . }}{{ $parts = append $parts (include "iace.tomlValue" .) }}{{ end }}
+  {{- printf "[%s]" (join ", " $parts) }}
+{{- else }}
+  {{- toRawJson . }}
+{{- end }}
+{{- end }}

@@ -1,0 +1,101 @@
+"""Finds gateways by the labels that their charts and controllers set, and names the settings of their logs."""
+
+import json
+import re
+import time
+from contextlib import closing
+
+import pytest
+import yaml
+from pod_log_server import PodLogServer
+from waiting import until
+
+from controller.fleet.balancers.kubernetes import gateways
+from controller.fleet.balancers.kubernetes.api import KubernetesApi
+from controller.fleet.balancers.kubernetes.credentials import Credentials
+from controller.fleet.balancers.kubernetes.pod_logs import PodLogs
+from controller.fleet.live_log.follower import Follower, NewLines
+from controller.fleet.live_log.lines import FIRST_LINE_S, LiveLog
+
+NAME = "app.kubernetes.io/name"
+OF_GATEWAY = {"gateway.networking.k8s.io/gateway-name": "web"}
+NOW_S = 1_800_000_000.0
+
+
+@pytest.mark.parametrize(
+    ("labels", "container", "setting"),
+    [
+        ({NAME: "traefik"}, "traefik", "--accesslog=true"),
+        ({NAME: "envoy", "app.kubernetes.io/managed-by": "envoy-gateway", **OF_GATEWAY}, "envoy", "EnvoyProxy"),
+        ({"istio": "ingressgateway"}, "istio-proxy", "meshConfig.accessLogFile"),
+        ({"gateway.istio.io/managed": "istio.io-gateway-controller", **OF_GATEWAY}, "istio-proxy", "Telemetry"),
+        ({"kgateway": "kube-gateway", **OF_GATEWAY}, "kgateway-proxy", "ListenerPolicy"),
+        ({"k8s-app": "cilium-envoy"}, "cilium-envoy", "CiliumGatewayClassConfig"),
+        ({"app.kubernetes.io/managed-by": "ngf-nginx", **OF_GATEWAY}, "nginx", "NginxProxy"),
+        ({NAME: "ingress-nginx", "app.kubernetes.io/component": "controller"}, "controller", "disable-access-log"),
+    ],
+)
+def test_gateway_is_found_and_its_silence_explained(labels, container, setting, monkeypatch):
+    """Only its proxy's log is read, and the Events of its pod and of IACE's have the setting."""
+    monkeypatch.setattr("controller.fleet.balancers.kubernetes.pod_logs.LIST_EVERY_S", 0.05)
+    with PodLogServer("web") as server:
+        for name, own in (("proxy", labels), ("waypoint", OF_GATEWAY), ("governor", {NAME: "iace"})):
+            server.add_pod(name, own)
+        server.pods["proxy"]["spec"]["containers"].append({"name": container})
+        api = KubernetesApi(Credentials(server.url, "the test"), "")
+        with closing(LiveLog(PodLogs("gateway:*", api, ""))) as log:
+            log.read(time.time())
+            until(lambda: server.followed)
+            log.read(time.time() + FIRST_LINE_S)
+            log.report(log.problem)
+            until(lambda: len(server.events) == 2)
+    assert {(pod, query["container"]) for pod, query in server.followed} == {("proxy", container)}
+    assert [event["involvedObject"]["name"] for event in server.events] == ["governor", "proxy"]
+    assert all(setting in event["message"] for event in server.events)
+
+
+def envoy_line():
+    values = {"START_TIME": "2027-01-15T08:00:00.000Z", "REQ(:METHOD)": "GET", "REQ(:PATH)": "/", "DURATION": 5}
+    values |= {"RESPONSE_CODE": 200, "UPSTREAM_HOST": "10.0.0.1:8080", "DOWNSTREAM_REMOTE_ADDRESS": "10.1.0.1:999"}
+    fields = yaml.safe_load(gateways.ENVOY_FORMAT)
+    return json.dumps({key: values.get(operator.strip("%"), "-") for key, operator in fields.items()})
+
+
+def nginx_line():
+    values = {"remote_addr": "10.1.0.1", "msec": f"{NOW_S:.3f}", "request": "GET / HTTP/1.1", "proxy_host": "shop"}
+    values |= {"status": "200", "upstream_status": "200", "upstream_addr": "10.0.0.1:8080", "request_completion": "OK"}
+    values |= {"request_time": "0.005", "upstream_response_time": "0.005"}
+    return re.sub(r"\$(\w+)", lambda variable: values.get(variable[1], "-"), gateways.NGINX_FORMAT)
+
+
+class Repeating(Follower):
+    """Has the same lines at each reading."""
+
+    name = "gateway:*"
+    remedies = gateways.remedies_for(gateways.GATEWAYS)
+
+    def __init__(self, line):
+        self._lines = NewLines({"proxy": f"{line}\n".encode() * 30})
+
+    def read(self):
+        return self._lines
+
+
+@pytest.mark.parametrize(
+    ("line", "late_s", "remedy"),
+    [
+        (envoy_line(), 0, None),
+        (nginx_line(), 0, None),
+        (envoy_line(), 12, "late"),
+        ('10.1.0.1 - - [15/Jan/2027:08:00:00 +0000] "GET / HTTP/1.1" 200 2 "-" "curl"', 0, "no_server"),
+    ],
+    ids=["advised for Envoy", "advised for nginx", "late", "nginx's default"],
+)
+def test_each_problem_has_the_products_setting(line, late_s, remedy):
+    """The formats that IACE advises have no problem."""
+    log = LiveLog(Repeating(line))
+    requests = log.read(NOW_S + late_s)
+    if remedy is None:
+        assert (log.problem, len(requests["proxy"])) == (None, 30)
+    else:
+        assert getattr(log.remedies, remedy) in log.problem.to_do

@@ -1,0 +1,293 @@
+"""Replacements of pods and cordons of nodes, step by step at the fake API server."""
+
+import copy
+import math
+from contextlib import closing
+from dataclasses import replace
+from itertools import product
+
+import pytest
+from kubernetes_server import LABEL, endpoint_slices, merge_metadata, service
+from kubernetes_stage import KubernetesStage
+
+from controller.fleet.balancers.kind import Mark
+from controller.fleet.balancers.kubernetes import cordons, lease, pods as kubernetes, replacement
+from controller.fleet.balancers.kubernetes.cordons import CORDONED
+from controller.fleet.balancers.kubernetes.pod_logs import PodLogs
+from controller.fleet.release import Outcome, release_overdue
+from controller.leadership.plant_lease import Claim
+from metrics.observation import Cordon, Placement
+
+MARK = Mark("run/isolate-1", 1, 2_000_000_000.0)
+DEADLINE_S = 60.0
+LABELS = {"app": "shop", "pod-template-hash": "5d8f"}
+REPLICA_SET = {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web-5d8f", "uid": "1", "controller": True}
+DEPLOYMENT = {**REPLICA_SET, "kind": "Deployment", "name": "web", "uid": "2"}
+AVOIDED = Placement(frozenset({"node-a"}))
+CORDON = Placement(frozenset({"node-a"}), {"node-a": 3600.0})
+
+
+class Shop(KubernetesStage):
+    """A Deployment with the pods `bad` on node-a and `good` on node-b. The test plays its ReplicaSet."""
+
+    nodes = ()
+
+    def __init__(self):
+        super().__init__()
+        self.pods = self.server.pods
+        self.server.services = {"shop": service("shop", {"app": "shop"})}
+        self.replica_set = {"metadata": {"ownerReferences": [DEPLOYMENT]}, "spec": {"replicas": 2}}
+        self.server.replica_sets["web-5d8f"] = self.replica_set
+        self.node = {"metadata": {"name": "node-a", "resourceVersion": "1", "managedFields": []}, "spec": {}}
+        self.server.nodes["node-a"] = self.node
+        for name, node in (("bad", "node-a"), ("good", "node-b")):
+            self.start(name, node)
+            self.pods[name]["metadata"]["creationTimestamp"] = "2020-01-01T00:00:00Z"
+        self.bad = self.pods["bad"]["metadata"]
+        self.restart()
+
+    def restart(self, user="admin"):
+        self.iace = self.actuator(user, replace=True)
+
+    def start(self, name, node="node-c", *, ready=True):
+        self.server.add_pod(name, LABELS)
+        self.pods[name]["metadata"]["ownerReferences"] = [REPLICA_SET]
+        self.pods[name]["spec"]["nodeName"] = node
+        self.server.set_ready(name, ready=ready)
+
+    def members(self):
+        return {member.name: member for member in self.iace.nodes(frozenset({"bad"}), DEADLINE_S)}
+
+    def tick(self, placement=None):
+        self.members()
+        self.iace.note_placement(placement or Placement())
+        self.iace.complete(frozenset(), DEADLINE_S)
+        return self.members()
+
+    def release(self, now_s=math.inf):
+        releases = release_overdue(self.actuator(replace=True), {}, now_s=now_s, grace_s=0.0, deadline_s=DEADLINE_S)
+        return [release.outcome for release in releases]
+
+
+@pytest.fixture
+def shop():
+    """The Deployment."""
+    with Shop() as running:
+        yield running
+
+
+def test_pod_keeps_its_labels_until_it_is_evicted(shop):
+    """It leaves once its replacement has a node, and stays listed while the journal has it."""
+    shop.iace.isolate("bad", MARK, DEADLINE_S)
+    assert shop.bad["labels"] == {**LABELS, LABEL: "no"}
+    assert shop.bad["ownerReferences"] == [{**REPLICA_SET, "controller": False}, DEPLOYMENT]
+    shop.start("new", ready=False)
+    member = shop.tick()["bad"]
+    assert (member.is_deleted, member.serving, list(shop.pods)) == (True, False, ["good", "new"])
+    shop.iace.isolate("bad", MARK, DEADLINE_S)  # a renewal
+    assert [member.name for member in shop.iace.nodes(frozenset(), DEADLINE_S)] == ["good", "new"]
+
+
+@pytest.mark.parametrize("is_prepared", [False, True])
+@pytest.mark.parametrize("cause", ["needed", "budget"])
+def test_pod_serves_until_its_replacement_is_ready(shop, cause, is_prepared):
+    """That also holds if its Service selects by the serving label, and if IACE crashes after each step."""
+    if is_prepared:
+        shop.server.services["shop"]["spec"]["selector"][LABEL] = "yes"
+        shop.server.set_label("bad", "yes")
+    shop.server.allows_evictions = cause != "budget"
+    (shop.iace.replace if cause == "needed" else shop.iace.isolate)("bad", MARK, DEADLINE_S)
+    shop.start("new", ready=False)
+    shop.restart()
+    member = shop.tick()["bad"]
+    assert (member.serving, member.drained, member.held, member.note.needs_action) == (True, True, False, False)
+    shop.server.set_ready("new", ready=True)
+    shop.server.allows_evictions = True
+    shop.restart()
+    assert shop.tick()["bad"].is_deleted
+
+
+def test_budget_that_keeps_refusing_is_reported(shop):
+    """The pod is not removed in any other way."""
+    shop.server.allows_evictions = False
+    shop.iace.isolate("bad", MARK, DEADLINE_S)
+    shop.start("new")
+    shop.tick()
+    note = shop.tick()["bad"].note
+    assert note.needs_action
+    assert "disruption budget" in note.text
+    assert DEPLOYMENT in shop.bad["ownerReferences"]
+    assert [event["reason"] for event in shop.server.events] == ["Isolated", "EvictionRefused"]
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_pod_leaves_if_a_rollout_needs_no_replacement(shop, is_deleted):
+    """Its ReplicaSet has shrunk, or is gone."""
+    shop.iace.replace("bad", MARK, DEADLINE_S)
+    shop.replica_set["spec"]["replicas"] = 1
+    if is_deleted:
+        shop.server.replica_sets.clear()
+    assert shop.tick()["bad"].is_deleted
+
+
+@pytest.mark.parametrize("value", ["mine", "yes", None])
+def test_pod_that_a_person_relabels_is_not_evicted(shop, value):
+    """Not even if that happens just before the eviction. A readmitted one returns to its ReplicaSet."""
+    shop.iace.isolate("bad", MARK, DEADLINE_S)
+    shop.start("new")
+    shop.server.before_change = lambda: shop.server.set_label("bad", value)
+    shop.tick()
+    member = shop.tick()["bad"]
+    assert (member.serving, member.held, shop.label("bad")) == (True, value == "mine", value)
+    assert (shop.bad["ownerReferences"] == [REPLICA_SET]) is (value != "mine")
+
+
+def test_no_pod_is_evicted_during_a_pause(shop):
+    """The replacement ends after it."""
+    shop.iace.isolate("bad", MARK, DEADLINE_S)
+    shop.start("new")
+    assert not shop.tick(Placement(paused=frozenset({"bad"})))["bad"].is_deleted
+    assert shop.tick()["bad"].is_deleted
+
+
+def test_earlier_role_leaves_the_deletion_to_the_replica_set(shop):
+    """That happens only once the replacement is ready, since it would otherwise be deleted itself."""
+    resources = ("pods", "services", "endpointslices", "replicasets")
+    shop.server.rights["old"] = frozenset(product(("list", "patch"), resources))
+    shop.restart("old")
+    shop.iace.isolate("bad", MARK, DEADLINE_S)
+    for is_ready in (False, True):
+        shop.start("new", ready=is_ready)
+        shop.tick()
+        assert (shop.bad["ownerReferences"] == [REPLICA_SET]) is is_ready
+    assert shop.bad["annotations"][kubernetes.DELETION_COST] == kubernetes.LOWEST_COST
+
+
+@pytest.mark.parametrize("is_replaced", [False, True])
+@pytest.mark.parametrize("is_of_earlier_release", [False, True])
+def test_release_evicts_a_replaced_pod_and_returns_a_needed_one(shop, is_replaced, is_of_earlier_release):
+    """Earlier releases have removed the pod's labels."""
+    if is_of_earlier_release:
+        annotations = {kubernetes.MARK: MARK.text, kubernetes.REMOVED_LABELS: "app=shop,pod-template-hash=5d8f"}
+        merge_metadata(shop.bad, {"labels": {**dict.fromkeys(LABELS), LABEL: "no"}, "annotations": annotations}, "iace")
+    else:
+        shop.iace.replace("bad", MARK, DEADLINE_S)
+    shop.start("new", ready=is_replaced)
+    assert shop.release() == [Outcome.REPLACED if is_replaced else Outcome.RELEASED]
+    assert ("bad" in shop.pods, shop.bad["labels"] == LABELS) == (not is_replaced, not is_replaced)
+
+
+def test_replacement_on_a_bad_node_holds_its_place_until_another_node_is_chosen(shop):
+    """It is then evicted, while the bad pod waits for the pod on the other node."""
+    shop.iace.replace("bad", MARK, DEADLINE_S)
+    shop.start("misplaced", "node-a", ready=False)
+    assert shop.tick(AVOIDED)["misplaced"].waiting
+    assert DEPLOYMENT in shop.pods["misplaced"]["metadata"]["ownerReferences"]
+    shop.start("new", ready=False)
+    assert shop.tick(AVOIDED).keys() == shop.pods.keys() == {"bad", "good", "new"}
+
+
+def test_replacements_stop_if_only_the_bad_node_has_room(shop):
+    """The last one stays, and the status says why."""
+    shop.iace.replace("bad", MARK, DEADLINE_S)
+    for name in ("first", "second", "third"):
+        shop.start(name, "node-a")
+        members = shop.tick(AVOIDED)
+    assert shop.pods.keys() == {"good", "third"}
+    assert "kubectl drain node-a" in members["third"].drain_problem
+
+
+def test_pod_of_a_stateful_set_is_never_evicted(shop):
+    """Without the serving label, the status says so before the pod fails."""
+    shop.bad["ownerReferences"] = [{**REPLICA_SET, "kind": "StatefulSet"}]
+    member = shop.members()["bad"]
+    assert not member.is_replaceable
+    assert LABEL in member.drain_problem
+
+
+def test_endpoint_slices_have_the_ports(shop):
+    """The declared port does not count. A further port, or the loss of its endpoint, makes no other server of a pod."""
+    shop.server.ports = [9000]
+    assert shop.members()["bad"].address == "10.0.0.1:9000"
+    shop.server.ports = [7000, 9000]
+    member = shop.members()["bad"]
+    assert (member.address, member.other_addresses) == ("10.0.0.1:9000", ("10.0.0.1:7000",))
+    shop.server.services.clear()
+    assert shop.members()["bad"].address == "10.0.0.1:9000"
+
+
+@pytest.mark.parametrize("end", ["decision", "release"])
+def test_cordon_survives_a_restart_and_ends(shop, end):
+    """Without a controller it ends at its time limit, and the next controller does not repeat it."""
+    shop.tick(AVOIDED)
+    assert (shop.iace.cordons(), shop.node["spec"]) == ({"node-a": Cordon.POSSIBLE}, {})
+    shop.tick(CORDON)
+    shop.restart()
+    assert shop.release(now_s=0.0) == []
+    shop.tick(CORDON)
+    assert (shop.iace.cordons(), shop.node["spec"]) == ({"node-a": Cordon.OURS}, {"unschedulable": True})
+    if end == "release":
+        assert shop.release() == [Outcome.UNCORDONED]
+        shop.tick(replace(CORDON, cordoned=CORDON.bad_hosts))
+    else:
+        shop.tick()
+    assert not shop.node["spec"]["unschedulable"]
+    assert shop.node["metadata"]["labels"] == shop.node["metadata"]["annotations"] == {}
+
+
+@pytest.mark.parametrize("change", ["uncordons", "cordons again", "removes the label", "cordons first"])
+def test_persons_change_of_a_cordon_stays(shop, change):
+    """IACE only removes its mark."""
+    if change != "cordons first":
+        shop.tick(CORDON)
+    shop.node["spec"]["unschedulable"] = is_cordoned = change != "uncordons"
+    if change == "cordons again":
+        fields = {"f:spec": {"f:unschedulable": {}}}
+        shop.node["metadata"]["managedFields"].append({"manager": "kubectl-cordon", "fieldsV1": fields})
+    if change == "removes the label":
+        del shop.node["metadata"]["labels"][CORDONED]
+    shop.tick(CORDON)
+    assert shop.iace.cordons() == {"node-a": Cordon.BY_OTHERS if is_cordoned else Cordon.LIFTED}
+    shop.tick()
+    assert bool(shop.node["spec"]["unschedulable"]) is is_cordoned
+    assert not shop.node["metadata"].get("annotations")
+
+
+# What the API requires, or the server always sets. IACE's own annotations are no fields.
+REQUIRED = {"metadata", "name", "resourceVersion", "type", "containerPort"}
+
+
+def without_a_field(document):
+    """Copies of a document, in each of which one optional field is missing or null."""
+    if isinstance(document, list):
+        for index, item in enumerate(document):
+            yield from ([*document[:index], other, *document[index + 1 :]] for other in without_a_field(item))
+    elif isinstance(document, dict):
+        for key, value in document.items():
+            if key not in REQUIRED:
+                yield {name: other for name, other in document.items() if name != key}
+                yield {**document, key: None}
+            if key not in ("labels", "annotations"):
+                yield from ({**document, key: other} for other in without_a_field(value))
+
+
+def test_optional_fields_may_be_missing(shop):
+    """Each kind of object is still read."""
+    shop.iace.replace("bad", MARK, DEADLINE_S)
+    shop.tick(CORDON)
+    with closing(lease.KubernetesLeaseKeeper(shop.api("admin"), "app=shop")) as keeper:
+        keeper.hold(Claim("a", "iace govern", 1, 60.0), DEADLINE_S)
+    pod = copy.deepcopy(shop.pods["bad"])
+    states = [{"running": {"startedAt": "2020-01-01T00:00:00Z"}}, {"waiting": {"reason": "ContainerCreating"}}]
+    pod["status"]["containerStatuses"] = [{"state": state, "restartCount": 0} for state in states]
+    pod["status"]["startTime"] = "2020-01-01T00:00:00Z"
+    for read, documents in (
+        (lambda items: kubernetes.read_pods(items, LABEL), [pod]),
+        (PodLogs("log", shop.api("admin"), "app=shop")._containers, [pod]),
+        (kubernetes.read_services, [*shop.server.services.values()]),
+        (kubernetes.read_endpoints, [*endpoint_slices(shop.server.services, shop.pods, [80])]),
+        (lease.read_leases, [*shop.server.leases.values()]),
+        (replacement._read_sets, [shop.replica_set]),
+        (cordons._read_nodes, [shop.node]),
+    ):
+        assert sum(len(list(read(items))) for items in without_a_field(documents))

@@ -1,0 +1,111 @@
+"""The decisions on pods that are replaced, and on their nodes."""
+
+from dataclasses import replace
+
+import numpy as np
+import pytest
+from fleet_stage import FleetStage
+from virtual_fleet import ServerFault, VirtualFleet
+
+from metrics.fleet.common_causes import Attribute
+from metrics.observation import Cordon, Placement
+from state.action import Approve, Restore
+from state.machine.event import EventKind as E
+from state.nodes.isolation import Mode
+
+
+class Pods(VirtualFleet):
+    """Pods that can be replaced: s1 and s2 run on host-0, s3 and s4 on host-1, and so on."""
+
+    def __init__(self, size, bad):
+        super().__init__(None, ["shop"], size, [ServerFault(30, 9999, "errors", bad, 1.0)])
+        self.waiting = set()  # for their replacements
+        self.placement = Placement()
+        self.cordon = None  # as an operator or the permissions have it
+
+    def replace(self, node, **_):
+        self.waiting.add(node)
+
+    def note_placement(self, placement):
+        self.placement = placement
+
+    def observe(self, *_):
+        (observation,) = super().observe()
+        nodes = observation.topology.nodes
+        states = dict.fromkeys(self.placement.bad_hosts, Cordon.POSSIBLE)
+        states |= dict.fromkeys(self.placement.cordons_s, Cordon.OURS)
+        fleet = observation.fleet.with_servers(
+            admitted=observation.fleet.servers.admitted & ~np.isin(nodes, list(self.waiting)),
+            replaceable=frozenset(nodes),
+            disposable=self.isolated() | self.waiting,
+            deleted=self.isolated(),
+            attributes={node: {Attribute.NODE: f"host-{index // 2}"} for index, node in enumerate(nodes)},
+            cordons={host: self.cordon or state for host, state in states.items()},
+        )
+        return [replace(observation, fleet=fleet)]
+
+
+def governed(size, bad, cordon=None, **policy):
+    stage = FleetStage(size, plant=Pods(size, bad), policy=policy)
+    stage.plant.cordon = cordon
+    stage.tick(55)
+    return stage
+
+
+def test_pod_that_can_be_spared_leaves_at_once_and_never_returns():
+    """Its isolation is judged, and then forgotten."""
+    stage = governed(6, ["s1"])
+    assert (stage.plant.isolated(), stage.plant.waiting) == ({"s1"}, set())
+    assert not stage.command(Restore("s1")).accepted
+    stage.until(E.NODE_FORGOTTEN)
+    assert [event.data["helped"] for event in stage.of(E.ISOLATION_JUDGED)] == [True]
+    assert not stage.of(E.RESTORATION_INTENDED)
+
+
+@pytest.mark.parametrize(("size", "duration_s"), [(2, 0.001), (6, 0.4)], ids=["pair", "busy"])
+def test_needed_pod_is_replaced_first(size, duration_s, monkeypatch):
+    """However long that takes, its isolation is neither judged nor ended."""
+    monkeypatch.setattr("virtual_fleet.IDLE_S", duration_s)
+    stage = governed(size, ["s1"], quorum=2, evidence_nodes_min=2)
+    stage.tick(100)
+    assert (stage.plant.isolated(), stage.plant.waiting) == (set(), {"s1"})
+    assert stage.of(E.ISOLATION_JUDGED) == stage.of(E.RESTORATION_INTENDED) == []
+
+
+@pytest.mark.parametrize(
+    ("bad", "settings", "expected"),
+    [
+        (["s1", "s3"], {"cordon_mode": "act"}, (0, 0, 0)),
+        (["s1", "s2"], {}, (1, 1, 0)),
+        (["s1", "s2"], {"cordon_mode": "act"}, (1, 0, 1)),
+        (["s1", "s2"], {"cordon_mode": "observe"}, (1, 0, 0)),
+        (["s1", "s2"], {"cordon_mode": "act", "cordon": Cordon.FORBIDDEN}, (1, 0, 0)),
+        (["s1", "s2"], {"cordon_mode": "act", "mode": Mode.OBSERVE}, (0, 0, 0)),
+        (["s1", "s2", "s3", "s4"], {"cordon_mode": "act"}, (2, 0, 1)),
+    ],
+)
+def test_bad_host_is_avoided_and_cordoned_as_allowed(bad, settings, expected):
+    """The figures are the avoided hosts, the requests for approval, and the cordons."""
+    stage = governed(14, bad, **settings)
+    placement = stage.plant.placement
+    assert (len(placement.bad_hosts), len(stage.state.requests), len(placement.cordons_s)) == expected
+
+
+@pytest.mark.parametrize("end", ["time limit", "restore", "uncordon"])
+def test_approved_cordon_survives_a_restart_and_ends(end):
+    """After an operator has ended it, IACE does not ask again although the bad pods are still known."""
+    stage = governed(8, ["s1", "s2"], bad_host_s=100.0)
+    assert stage.command(Approve("host-0")).accepted
+    stage.restart()
+    stage.until(E.CORDON_VERIFIED)
+    if end == "restore":
+        assert stage.command(Restore("host-0")).accepted
+    stage.plant.cordon = Cordon.LIFTED if end == "uncordon" else None
+    stage.tick(105 if end == "time limit" else 5)
+    assert (stage.plant.placement, stage.state.requests) == (Placement(), {})
+
+
+def test_approvals_do_not_exceed_the_limit_of_cordons():
+    """Two hosts wait, and only one may be cordoned."""
+    stage = governed(14, ["s1", "s2", "s3", "s4"])
+    assert [stage.command(Approve(host)).accepted for host in ("host-0", "host-1")] == [True, False]
