@@ -20,7 +20,9 @@ from typing import TYPE_CHECKING, cast
 
 from controller.backtest import backtest
 from controller.backtest.logs.document import document_of
-from controller.backtest.logs.reading import LogPast, read_log
+from controller.backtest.logs.past import LogPast
+from controller.backtest.logs.reading import read_log
+from controller.backtest.logs.replay import LogReplay
 from controller.backtest.logs.text import answer_lines, log_section, log_text
 from controller.commands import parser as cli
 from controller.commands.logs import open_logs, selected_requests
@@ -31,7 +33,6 @@ from controller.recordings.notation import Hints, Times, parsed
 from controller.recordings.samples import Intake
 from controller.replay.cluster import replay_nodes
 from controller.replay.moments import RequestedSuspects
-from controller.replay.settings import OF_UNCONFIGURED_FLEET, ReplaySettings
 from controller.replay.shadow_governor import is_worse, recorded_unix_time_s
 from controller.system.clock import VirtualClock
 from controller.system.data_dir import JOURNAL, TELEMETRY, has_journal
@@ -87,13 +88,15 @@ def run(options: argparse.Namespace) -> int:
     traffic = None if traffic_log is None else traffic_log.traffic
     try:
         if logs is not None:
-            settings = {name: ReplaySettings.of(config, as_fleet=True) for name, config in configs.items()}
-            settings = settings or {IN_FORCE: OF_UNCONFIGURED_FLEET}
+            replays = {name: LogReplay(config) for name, config in configs.items()} or {IN_FORCE: LogReplay(None)}
             past = read_log(
-                selected_requests(logs, options, hints), logs.names, settings, for_rules=own_rules is not None
+                selected_requests(logs, options, hints),
+                logs.names,
+                [*replays.values()],
+                for_rules=own_rules is not None,
             )
             times_s, only_text = _placed(at_s, past.last_s), _is_only_text(options)
-            report = document_of(past, logs.counts, logs.source, settings, times_s, only_text=only_text)
+            report = document_of(past, logs.counts, logs.source, replays, times_s, only_text=only_text)
             traffic = partial(_traffic_of_log, past)
         elif of_fleet:
             report = _of_fleet(options, configs, _placed(at_s, time.time()), traffic_log)

@@ -1,21 +1,17 @@
 """Holds what a replay needs of a configuration.
 
-Loading the configuration's models takes a tenth of the time for a large access log. A log without a configuration
-therefore gets `OF_UNCONFIGURED_FLEET`, and a test keeps that equal to the models' defaults.
+Loading the configuration's models takes a tenth of the time for a large access log. A log without a configuration is
+therefore searched with the defaults of `ServiceLimits`, and a test keeps these equal to the models' defaults.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import replace
 from typing import TYPE_CHECKING, NamedTuple
 
-from controller.config.sizes import for_size
 from metrics.fleet.detector.warm_ups import WARM_UP_S
 from metrics.observation import ServiceId
 from state.governor import GovernorSettings
-from state.healing import HealingPolicy
-from state.nodes.isolation import IsolationPolicy
 
 if TYPE_CHECKING:
     from controller.config.settings import Config
@@ -40,7 +36,7 @@ class ReplaySettings(NamedTuple):
 
     Attributes:
         governor: as for the daemon.
-        fingerprint: of the configuration; "" without one.
+        fingerprint: of the configuration.
         of_service: returns the limits of a service of a fleet.
     """
 
@@ -49,15 +45,12 @@ class ReplaySettings(NamedTuple):
     of_service: Callable[[ServiceId], ServiceLimits]
 
     @classmethod
-    def of(cls, config: Config, *, as_fleet: bool = False) -> ReplaySettings:
-        """From a configuration; `as_fleet` replays servers even if it is for another kind of plant."""
+    def of(cls, config: Config) -> ReplaySettings:
+        """Return the settings in a configuration."""
         from controller.config import loader, policies  # noqa: PLC0415 - see the module's docstring
 
-        governed = config
-        if as_fleet and config.plant.kind != "fleet":
-            governed = config.model_copy(update={"plant": config.plant.model_copy(update={"kind": "fleet"}), "kpi": {}})
         return cls(
-            policies.governor_settings(governed, dry_run=False, daemon=True),
+            policies.governor_settings(config, dry_run=False, daemon=True),
             loader.fingerprint(config),
             lambda service: ServiceLimits.of(config.fleet_of(service)),
         )
@@ -66,19 +59,3 @@ class ReplaySettings(NamedTuple):
     def gravity_critical(self) -> float:
         """The score above which a node looks bad."""
         return self.governor.isolation.gravity_critical
-
-
-_ISOLATION = IsolationPolicy(judges_benefit=True)
-
-OF_UNCONFIGURED_FLEET = ReplaySettings(
-    GovernorSettings(
-        _ISOLATION,
-        HealingPolicy(preventive=False),
-        auto_apply=False,
-        daemon=True,
-        own_isolation=lambda _service, nodes: replace(_ISOLATION, **for_size(nodes)),  # type: ignore[arg-type]
-        has_parameters=False,
-    ),
-    fingerprint="",
-    of_service=lambda _service: ServiceLimits(),
-)

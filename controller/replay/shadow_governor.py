@@ -18,6 +18,8 @@ from controller.replay.settings import ReplaySettings
 from controller.views.report.event_text import texts
 from controller.views.report.isolation_history import IsolationHistory
 from metrics.assessment import Anomaly, Assessment
+from metrics.excuses import EXCUSED, Excuse
+from metrics.findings import SHOWN_CRITICAL, Findings
 from metrics.kpi import ERROR_RATIO
 from metrics.number_text import UNIX_FROM_S
 from metrics.observation import NO_SERVERS, Capability, NodeId, Parameters
@@ -51,6 +53,7 @@ class ShadowGovernor:
 
     The governor starts in GOVERNING. Its actions always succeed, but the past does not react: this shows what a policy
     would have decided, never how the plant would have reacted. `unix_time_s` converts the past's times for the guards.
+    A subclass sets `reacts` if its `carry_out` changes the requests that follow.
     """
 
     def __init__(
@@ -59,17 +62,20 @@ class ShadowGovernor:
         capabilities: frozenset[Capability] = OF_NODES,
         new_suspects: Callable[[], Suspects] = Suspects,
         unix_time_s: Callable[[float], float | None] = recorded_unix_time_s,
+        *,
+        reacts: bool = False,
     ) -> None:
         self._unix_time_s = unix_time_s
         self._settings = settings
-        # A past does not react, so it cannot show whether an isolation would have helped, and no operator approves any.
-        self._governor = Governor(settings.governor.with_isolation(judges_benefit=False, mode=Mode.ACT))
+        # Only a past that reacts can show whether an isolation has helped. No operator approves any.
+        self._governor = Governor(settings.governor.with_isolation(judges_benefit=reacts, mode=Mode.ACT))
         self.isolated: dict[NodeId, float] = {}  # the time limit of each isolation
         self.shares: dict[NodeId, float] = {}  # of their requests, for those of them that only have a lower weight
         self.readmitted_s: dict[NodeId, float] = {}  # when a node was readmitted
         self.parameters: Parameters | None = None  # the applied ones
         self._decisions: list[DecisionFields] = []  # what it would have done, in order, as JSON values
         self._withheld: Counter[Refusal] = Counter()  # the ticks of each refusal, whose values are those of the first
+        self._refusals: list[Refusal] = []  # at the latest tick
         self._tolerated: list[Tolerated] = []
         self._watched: dict[NodeId, Tolerated] = {}  # those of them that went on at the latest tick
         self._reported: set[NodeId] = set()  # the servers of all of them
@@ -105,9 +111,15 @@ class ShadowGovernor:
         self._last_evidence.learn(moment)
         self._anomalies.extend(assessment.anomalies)
         self._note_watched(assessment, moment)
+        self._refusals = []
         earlier = len(self._decisions)
         self._replay.step(Assessed(assessment, parameters), moment.at_s, self._unix_time_s(moment.at_s))
         return self._decisions[earlier:]
+
+    def skip(self, ticks: int) -> None:
+        """Count further ticks like the latest one, without deciding."""
+        self._withheld.update(dict.fromkeys(self._refusals, ticks))
+        self._governor.skip(ticks)
 
     def carry_out(self, action: Action, now_s: float) -> Replied:
         """Simulate an action."""
@@ -166,7 +178,7 @@ class ShadowGovernor:
         earlier, self._watched = self._watched, {}
         findings, index = assessment.findings, moment.topology.index
         for node in sorted(self._bad & index.keys()):
-            if findings is None or not (reason := findings.watched_because(index[node])):
+            if findings is None or not (reason := _excuse_text(findings, index[node])):
                 continue
             period = earlier.get(node)
             if period is None or period["reason"] != reason:
@@ -185,6 +197,14 @@ class ShadowGovernor:
                     {"at_s": event.at_s, "kind": event.kind.value, "subject": subject, "data": dict(event.data)}
                 )
         self._withheld.update(decision.refusals)
+        self._refusals += decision.refusals
+
+
+def _excuse_text(findings: Findings, node: int) -> str:
+    """Return why the node at this index may look bad without a fault; "" if it has no excuse."""
+    if not findings.trusted[node] and findings.finding(node, SHOWN_CRITICAL).excuse is Excuse.WARMING_UP:
+        return EXCUSED[Excuse.WARMING_UP].text
+    return findings.watched_because(node)
 
 
 def _withheld_fields(refusal: Refusal, ticks: int) -> Withheld:

@@ -87,9 +87,9 @@ class ActivityEvidence:
         self._usual: Floats = np.zeros(0)
         self._error_ms = took_error_ms
         self._judge, self._open, self._durations = CounterJudge(), OpenRequests(), Durations(took_error_ms)
-        self._counts = RecentReadings(WINDOWS_S[-1] + ANSWER_S)
+        self._counts = RecentReadings(WINDOWS_S[-1] + ANSWER_S, divides=not judges)
         # Its rows are the slow seconds, all seconds with answers, and the answers that came too late for their clients.
-        self._slow = RecentReadings(WINDOWS_S[-1])
+        self._slow = RecentReadings(WINDOWS_S[-1], divides=not judges)
         self._service_of = self._group_of = np.zeros(0, np.intp)
         self._since_s = np.zeros(0)  # when the counts of each server begin, in wall-clock time
         self._starts = Starts()
@@ -122,7 +122,8 @@ class ActivityEvidence:
         """
         self._arrange(activity, service_of, service_of if group_of is None else group_of)
         self._at_s, length_s = activity.at_s, max(activity.length_s, 1e-3)
-        is_new = np.asarray(np.isnan(activity.counts).any(axis=0) | (length_s > PAUSE_S))
+        is_gap = self._judges and length_s > PAUSE_S  # a log knows by itself whether lines are missing
+        is_new = np.asarray(np.isnan(activity.counts).any(axis=0) | is_gap)
         self._counts.add(activity.at_s, length_s, np.where(is_new, np.float32(0.0), activity.counts))
         counts, judge, durations = self._counts.latest, self._judge, self._durations
         self._note_pauses(counts, length_s, is_new)

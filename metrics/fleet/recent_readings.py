@@ -1,5 +1,6 @@
 """Keeps the latest readings of all servers, and adds them up over any window."""
 
+import math
 from collections import deque
 from collections.abc import Sequence
 
@@ -9,15 +10,20 @@ from numpy.typing import NDArray
 from metrics.fleet.positions import rearranged
 from metrics.observation import Floats, Indices
 
+LONG_S = 1.5  # a longer reading is not merely late
+
 
 class RecentReadings:
     """The readings of the last `span_s` seconds; each is float32[rows, N], with a column for each server.
+
+    If it `divides` them, a long reading counts in a window only with the part of its time that lies in it.
 
     Attributes:
         at_s: the end of the latest one.
     """
 
-    def __init__(self, span_s: float) -> None:
+    def __init__(self, span_s: float, *, divides: bool = False) -> None:
+        self._divides = divides
         self._span_s, self.at_s = span_s, 0.0
         self._rows: deque[tuple[float, float, NDArray[np.float32]]] = deque()  # the end of each, and its length
         self._sums: dict[tuple[float, float], Floats] = {}  # until the rows change
@@ -40,8 +46,13 @@ class RecentReadings:
         for window_s in windows_s:
             if (window_s, before_s) not in self._sums:
                 total = np.zeros_like(self._rows[-1][2])
-                for at_s, _, row in self._rows:
-                    if before_s <= self.at_s - at_s < before_s + window_s:
+                for at_s, length_s, row in self._rows:
+                    age_s = self.at_s - at_s
+                    if self._divides and length_s > LONG_S:
+                        inside_s = min(age_s + length_s, before_s + math.ceil(window_s)) - max(age_s, before_s)
+                        if inside_s > 0.0:
+                            total += row * (inside_s / length_s)
+                    elif before_s <= age_s < before_s + window_s:
                         total += row
                 self._sums[window_s, before_s] = total.astype(np.float64)
         return np.array([self._sums[window_s, before_s] for window_s in windows_s])

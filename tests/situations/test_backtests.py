@@ -4,12 +4,13 @@ The daemon's loop governs simulated servers. The same traffic then passes withou
 """
 
 import random
+import statistics
 from dataclasses import replace
 
 import pytest
 from logging_servers import LoggingServers
 from night import at_night
-from queueing_servers import Client, Fault, idle, late
+from queueing_servers import FAULTS, Client, Fault, Service, idle, late
 from situation import ALWAYS, Change, Risk, Situation, Source, Visit, Want
 from situation_runs import backtests_of_logs, outcomes
 
@@ -60,48 +61,65 @@ def random_changes(draw):
         ],
         "log: failing client": [Visit(Client(draw.uniform(2.0, 8.0), status=500), ALWAYS), Change(Fault(errors=0.15))],
         "log: sticky client": [Visit(Client(draw.uniform(1.0, 4.0), status=500, server="web1"))],
+        "log: hang": [Change(FAULTS["hangs"])],
+        "log: pair, errors": [Change(errors)],
+        "log: pair, slow": [Change(slow)],
+        "log: busy, errors": [Change(errors)],
+        "log: busy, slow": [Change(slow)],
+        "log: busy, nothing": [],
     }
 
 
+def random_service(name, draw):
+    """Return the service for a kind of situation. A pair may lose no server, and busy peers may lack the capacity."""
+    if "busy" in name:
+        return Service(servers=draw.randint(3, 5), load=draw.uniform(0.5, 0.85), rate=8.0, work="steady")
+    servers = 8 if "rollout" in name else 2 if "pair" in name else draw.randint(5, 7)
+    return idle(draw.uniform(15.0, 30.0), servers, draw.uniform(4.0, 8.0))
+
+
 def random_situations(seed, *, with_log):
-    """Return one situation of each kind; only a log shows clients, and starts that take seconds."""
+    """Return one situation of each kind; only a log shows clients, queues, and starts that take seconds."""
     draw = random.Random(seed)
     situations = []
     for name, changes in random_changes(draw).items():
-        servers, balancer = (8, Pods) if "rollout" in name else (draw.randint(5, 7), LoggingServers)
-        service = idle(draw.uniform(15.0, 30.0), servers, draw.uniform(4.0, 8.0))
-        service = replace(service, seed=draw.randrange(10**6))
+        balancer = Pods if "rollout" in name else LoggingServers
+        service = replace(random_service(name, draw), seed=draw.randrange(10**6))
         seconds = dict.fromkeys(Source, LENGTH_S)
         if with_log or not name.startswith("log:"):
             situations.append(
-                Situation(name, Risk.HARM, service, tuple(changes), seconds, (1,), Want.DRAINED, balancer=balancer)
+                Situation(name, Risk.HARM, service, tuple(changes), seconds, (1,), Want.RELIEVED, balancer=balancer)
             )
     return situations
 
 
-def first_drains(situations, results):
-    """Return the time of each situation's first drain, by the situation and the server."""
-    drains = {}
+def first_actions(situations, results):
+    """Return the time of each situation's first action, by the situation, the server and the kind of action."""
+    actions = {}
     for situation, outcome in zip(situations, results, strict=True):
-        if times_s := outcome.first_s[Want.DRAINED]:
+        if times_s := outcome.first_s[Want.RELIEVED]:
             server = min(times_s, key=times_s.get)
-            drains[f"{situation.name}, web{server}"] = times_s[server]
-    return drains
+            kind = "drain" if outcome.first_s[Want.DRAINED].get(server) == times_s[server] else "lower weight"
+            actions[situation.name, server, kind] = times_s[server]
+    return actions
 
 
 @pytest.mark.parametrize("seed", [1, at_night(2), at_night(3)])
 def test_the_backtest_of_a_log_decides_as_the_daemon(seed):
-    """Both drain the same server first, or none, within ten seconds of each other."""
+    """Both begin with the same action on the same server, or take none, within ten seconds; mostly within one."""
     situations = random_situations(seed, with_log=True)
-    by_daemon = first_drains(situations, outcomes(situations, Source.LOG))
+    by_daemon = first_actions(situations, outcomes(situations, Source.LOG))
+    assert {kind for _, _, kind in by_daemon} == {"drain", "lower weight"}
     assert 0 < len(by_daemon) < len(situations)
-    assert first_drains(situations, backtests_of_logs(situations)) == pytest.approx(by_daemon, abs=10.0)
+    by_backtest = first_actions(situations, backtests_of_logs(situations))
+    assert by_backtest == pytest.approx(by_daemon, abs=10.0)
+    assert statistics.median(abs(by_backtest[action] - at_s) for action, at_s in by_daemon.items()) <= 1.0
 
 
 @pytest.mark.parametrize("seed", [1, at_night(2), at_night(3)])
 def test_the_backtest_of_a_table_decides_as_the_daemon(seed):
     """The daemon reads the same servers from Prometheus, which takes it up to five scrapes longer."""
     situations = random_situations(seed, with_log=False)
-    by_daemon = first_drains(situations, outcomes(situations, Source.PROMETHEUS))
+    by_daemon = first_actions(situations, outcomes(situations, Source.PROMETHEUS))
     assert 0 < len(by_daemon) < len(situations)
-    assert first_drains(situations, outcomes(situations, Source.TABLE)) == pytest.approx(by_daemon, abs=75.0)
+    assert first_actions(situations, outcomes(situations, Source.TABLE)) == pytest.approx(by_daemon, abs=75.0)

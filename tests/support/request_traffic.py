@@ -72,6 +72,6 @@ def faults_in(requests, *, is_live=False, service_of=None):
     if is_live:
         model, ended = each_second(requests, service_of=service_of)
     else:
-        paced = PacedModel()
+        paced = PacedModel([])
         ended, model = paced.add(requests, service_of)[0], paced.model
     return sorted([*ended, *model.open_faults()], key=lambda fault: (fault.proven_s, fault.since_s, fault.until_s))

@@ -10,13 +10,14 @@ import numpy as np
 from controller.backtest.backtest import PEERS, names_of_servers, span_text
 from controller.backtest.documents import LogFields, LogFinding, LogServer, RecordingFields, RequestFigures, Results
 from controller.backtest.logs.incidents import Incident, Scope, find_incidents
-from controller.backtest.logs.reading import PAUSE_MAX_S, LogPast
-from controller.backtest.logs.replay import in_service_until_s, replay
+from controller.backtest.logs.membership import in_service_until_s
+from controller.backtest.logs.past import LogPast
+from controller.backtest.logs.reading import PAUSE_MAX_S
+from controller.backtest.logs.replay import LogReplay
 from controller.backtest.logs.sums import By, Sum, quantile_ms
 from controller.backtest.logs.unknown_tries import UNKNOWN_ENDS
 from controller.fleet.logs.requests import Format, LineCounts, Names
 from controller.replay.outcome import Suspect, SuspectsAt, Unseen
-from controller.replay.settings import ReplaySettings
 from controller.replay.shadow_governor import NO_DATA
 from metrics.errors import BadDataError
 from metrics.findings import SHOWN_CRITICAL
@@ -31,7 +32,7 @@ READ_AS = ("server", "service", "time", "duration")
 NOT_APPLIED = (
     "A log cannot show how the other servers would have reacted to an isolation.",
     "The limit on isolations in all services together is not applied.",
-    "The daemon also checks that the other servers can take the load, and may only lower a weight.",
+    "The balancer is taken to have equal weights, and no health checks.",
     "A hang counts from its silence. The daemon waits for timeouts if its balancer does not show the hang.",
 )
 ALONE = "the only server of its service"
@@ -52,7 +53,7 @@ def document_of(
     past: LogPast,
     lines: LineCounts,
     source: str,
-    configs: Mapping[str, ReplaySettings],
+    replays: Mapping[str, LogReplay],
     at_s: Sequence[float],
     *,
     only_text: bool = False,
@@ -72,6 +73,8 @@ def document_of(
     notes = list(lines.notes)
     if past.late:
         notes.append(f"{past.late:,} requests were too far out of order to be compared")
+    if past.is_rewound and past.backlog.sample and past.faults:
+        notes.append("the files overlap and are too long to merge, so IACE's reaction may rest on only one")
     if lines.unknown:
         notes.append(f"the log does not tell how {lines.unknown:,} requests ended, so they count for no server")
     services = [past.names.services[past.names.servers[server].service] for server in used]
@@ -126,12 +129,12 @@ def document_of(
         "configurations": [
             {
                 "name": name,
-                **replay(past, past.verdicts[name], config, replayed),
+                **replay.finish(past, replayed),
                 "unseen": unseen,
                 "no_verdict": no_verdict,
                 "bad_at_end": bad_at_end,
             }
-            for name, config in configs.items()
+            for name, replay in replays.items()
         ],
         "log": log,
     }
@@ -192,7 +195,7 @@ def _unjudged(past: LogPast) -> dict[str, str]:
 
 def _silent_at_end(past: LogPast) -> list[int]:
     """The servers that have stopped answering while their service went on."""
-    service_of, until_s = past.service_of(), in_service_until_s(past)
+    service_of, until_s = past.service_of(), in_service_until_s(past.servers)
     last_s = np.full(len(past.names.services), -np.inf)
     np.maximum.at(last_s, service_of, past.servers.last_s)
     silent = {server for server in past.used_servers() if until_s[server] < last_s[service_of[server]]}

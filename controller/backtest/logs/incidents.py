@@ -13,7 +13,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from controller.backtest.logs.reading import PROOF_LINES, LogPast
+from controller.backtest.logs.past import LogPast
+from controller.backtest.logs.reading import PROOF_LINES
 from controller.backtest.logs.sums import CLIENT_GROUPS, By, Sum, spread
 from metrics.fleet.requests.table import Bools, Indices
 from metrics.observation import Floats

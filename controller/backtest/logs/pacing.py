@@ -1,6 +1,6 @@
 """Gives the requests of a past log to the model: in long intervals, but second by second where a fault begins.
 
-The daemon judges every second. That would take a minute for each day of a log.
+This finds the faults in the log as it was written. What IACE would have done about them is decided in `daemon.py`.
 """
 
 import math
@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from controller.backtest.logs.verdicts import Verdicts, key_of
+from controller.backtest.logs.verdicts import Verdict, Verdicts, key_of
 from metrics.excuses import Excuse
 from metrics.fleet.detector.interval import Symptom
 from metrics.fleet.detector.scores import AGAINST_OWN_PAST, AGAINST_PEERS, SIGN_NATS
@@ -41,17 +41,16 @@ class _Judged(NamedTuple):
 
 
 class PacedModel:
-    """Judges the batches of one pass over a log.
+    """Judges the batches of one pass over a log, and appends what it finds to `verdicts`.
 
     Attributes:
         model: the daemon's.
-        verdicts: what it has said so far.
         warm_up_s, slower_by_ms: these settings of each server; set them before `add`.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, verdicts: list[Verdict]) -> None:
         self.model = RequestModel()
-        self.verdicts = Verdicts()
+        self._verdicts = Verdicts(verdicts)
         self.warm_up_s: PerNode = WARM_UP_S
         self.slower_by_ms: PerNode = 0.0
         self._first_s = math.inf
@@ -71,7 +70,7 @@ class PacedModel:
         for edges in _intervals(requests, service_of):
             self._judge(requests, edges, is_long=True)
         for judged in self._judged:
-            self.verdicts.add(judged.to_s, judged.showing, [*judged.ended, *judged.open_faults])
+            self._verdicts.add(judged.to_s, judged.showing, [*judged.ended, *judged.open_faults])
         self._showing = self._judged[-1].showing
         ended = [fault for judged in self._judged for fault in judged.ended]
         return ended, np.concatenate([judged.was_slow for judged in self._judged])

@@ -3,19 +3,19 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field, replace
+from collections.abc import Iterable, Sequence
+from dataclasses import replace
 
 import numpy as np
 
 from controller.backtest.logs.ordering import Batch, Tries, in_order
 from controller.backtest.logs.pacing import PacedModel
-from controller.backtest.logs.sums import BUCKETS, LogSums, ServerSums, buckets_of, quantile_ms, spread
+from controller.backtest.logs.past import LogPast
+from controller.backtest.logs.replay import LogReplay
+from controller.backtest.logs.sums import BUCKETS, buckets_of, quantile_ms, spread
 from controller.backtest.logs.timeline import Timeline
 from controller.backtest.logs.unknown_tries import UnknownTries
-from controller.backtest.logs.verdicts import Verdict
 from controller.fleet.logs.requests import NO_SERVER, Names, Requests as LoggedRequests
-from controller.replay.settings import ReplaySettings
 from metrics.excuses import Excuse
 from metrics.fleet.requests.faults import ALL_ROUTES, BAD_ANSWERS, Fault, FaultKind
 from metrics.fleet.requests.table import NO_ROUTE, Answer, Bools, Indices, Integers, Requests, answers_of
@@ -29,73 +29,26 @@ PAUSE_MAX_S = 10.0  # between two parts of one fault
 _ANSWERS = {kind: answer for answer, kind in BAD_ANSWERS.items()}
 
 
-@dataclass(slots=True)
-class LogPast:
-    """What is kept of a log.
-
-    Attributes:
-        names: of its services, servers and routes.
-        faults: of servers, by their start; one for each time in which a server had a fault of some kind.
-        verdicts: what the daemon would have told its governor, by the name of each configuration.
-        proofs: masked lines that show faults, by server, kind and start.
-        silent: the servers that answer nothing at the end, while their peers go on.
-        compared: by server, the number of its requests that had requests of peers beside them.
-        requests, first_s, last_s: the number of all requests, and the time of the first and the last one.
-        late: the number of requests that were too far out of order to be judged.
-        doubtful: the servers with many tries of which the log does not tell the end.
-        for_rules: all, failed and slow tries by server; None unless that was asked for.
-    """
-
-    names: Names = field(default_factory=Names)
-    faults: list[Fault] = field(default_factory=list)
-    verdicts: dict[str, list[Verdict]] = field(default_factory=dict)
-    proofs: dict[tuple[int, FaultKind, float], list[str]] = field(default_factory=dict)
-    silent: list[int] = field(default_factory=list)
-    servers: ServerSums = field(default_factory=ServerSums)
-    sums: LogSums = field(default_factory=LogSums)
-    compared: Floats = field(default_factory=lambda: np.zeros(0))
-    requests: int = 0
-    first_s: float = math.inf
-    last_s: float = -math.inf
-    late: int = 0
-    doubtful: list[int] = field(default_factory=list)
-    for_rules: Timeline | None = None
-
-    def service_of(self) -> Indices:
-        """The service of each server."""
-        return np.array([server.service for server in self.names.servers], np.intp)
-
-    def nodes(self) -> list[str]:
-        """The name of each server; with its service if there are several."""
-        services, servers = self.names.services, self.names.servers
-        has_several = len({servers[server].service for server in self.used_servers()}) > 1
-        return [f"{services[own]}/{name}" if has_several and services[own] else name for own, name in servers]
-
-    def used_servers(self) -> list[int]:
-        """The servers that have requests."""
-        return [int(server) for server in np.flatnonzero(self.servers.answers.any(axis=1))]
-
-    def text_of(self, fault: Fault) -> str:
-        """The server beside its peers, as a sentence without a full stop."""
-        return fault.text("" if fault.route == ALL_ROUTES else str(self.names.routes[fault.route]))
-
-
 def read_log(
-    blocks: Iterable[LoggedRequests], names: Names, configs: Mapping[str, ReplaySettings], *, for_rules: bool = False
+    blocks: Iterable[LoggedRequests], names: Names, replays: Sequence[LogReplay], *, for_rules: bool = False
 ) -> LogPast:
-    """Judge a log under each configuration; the faults are those of the first. Raises what its `blocks` raise."""
-    reader = _Reader(LogPast(names, for_rules=Timeline(1, 3, RULE_STEPS_MAX) if for_rules else None), configs)
+    """Find the faults in a log for each replay, and keep those of the first. Raises what its `blocks` raise."""
+    past = LogPast(names, for_rules=Timeline(1, 3, RULE_STEPS_MAX) if for_rules else None)
+    reader = _Reader(past, replays)
     unknown = UnknownTries()
-    for batch in in_order(unknown.counted(blocks)):
+    for batch in in_order(unknown.counted(past.backlog.kept(blocks))):
         reader.add(batch)
+        if overflow := past.backlog.take_overflow():
+            for replay in replays:
+                replay.advance(past, overflow)
+            past.backlog.add_to_sample(overflow)
     return replace(reader.finish(), doubtful=unknown.doubtful_servers(names))
 
 
 class _Reader:
-    def __init__(self, past: LogPast, configs: Mapping[str, ReplaySettings]) -> None:
+    def __init__(self, past: LogPast, replays: Sequence[LogReplay]) -> None:
         self._past = past
-        self._configs = configs
-        self._models = {name: PacedModel() for name in configs}
+        self._models = {replay: PacedModel(replay.verdicts) for replay in replays}
         self._service_of: Indices = np.zeros(0, np.intp)
         self._judged_s = -math.inf
         self._ended: list[Fault] = []  # in this pass over the time of the log
@@ -108,8 +61,9 @@ class _Reader:
         past.first_s, past.last_s = min(past.first_s, float(tries.at_s[0])), max(past.last_s, float(tries.at_s[-1]))
         past.sums.add(batch)
         if batch.is_rewound:  # the requests of each balancer are a sample of their own
+            past.is_rewound = True
             self._end_pass()
-            self._models = {name: PacedModel() for name in self._configs}
+            self._models = {replay: PacedModel(replay.verdicts) for replay in self._models}
             self._judged_s = -math.inf
         if not (has_server := tries.server != NO_SERVER).all():
             tries = tries[np.flatnonzero(has_server)]
@@ -139,8 +93,8 @@ class _Reader:
     def _add_to_models(self, requests: Requests) -> tuple[list[Fault], Bools]:
         """Judge requests under each configuration; returns the result of the first."""
         results = []
-        for name, paced in self._models.items():
-            limits = [self._configs[name].of_service(service) for service in self._past.names.services]
+        for replay, paced in self._models.items():
+            limits = [replay.limits(service) for service in self._past.names.services]
             paced.warm_up_s = np.array([service.warm_up_s for service in limits])[self._service_of]
             slower_by_ms = np.array([service.slower_by_ms for service in limits])
             paced.slower_by_ms = slower_by_ms[self._service_of] if slower_by_ms.any() else 0.0
@@ -148,8 +102,6 @@ class _Reader:
         return results[0]
 
     def _end_pass(self) -> None:
-        for name, paced in self._models.items():
-            self._past.verdicts.setdefault(name, []).extend(paced.verdicts.all)
         faults, self._ended = [*self._ended, *self._paced.model.open_faults()], []
         # A server has no fault because its peers have become quicker.
         for group in _overlapping(fault for fault in faults if fault.excuse is not Excuse.OVERTAKEN):

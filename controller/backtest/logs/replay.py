@@ -1,81 +1,150 @@
-"""Gives the verdicts on a log to the real governor, as the daemon would get them once a second.
+"""Says what IACE would have done in a log, by giving each service with a finding to a daemon of its own.
 
-Ticks in which nothing changes are counted without being computed, so the work grows with the faults, not with the time.
-Each service has a governor of its own, so that its decisions do not depend on what else the log holds.
+So the decisions in one service do not depend on what else the log holds. A log without findings starts no daemon, and
+does not load its modules.
 """
 
 from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Container, Iterator, Sequence
-from functools import partial
+from collections.abc import Container, Iterator, Mapping, Sequence
 from operator import itemgetter
+from typing import TYPE_CHECKING
 
-import numpy as np
-
-from controller.backtest.logs.findings import LogFindings, score_of
-from controller.backtest.logs.reading import LogPast
-from controller.backtest.logs.verdicts import Verdict
-from controller.replay.moments import Moment, Suspects
-from controller.replay.outcome import Decided, Outcome, Tolerated
-from controller.replay.settings import ReplaySettings
-from controller.replay.shadow_governor import ShadowGovernor, periods_out
-from metrics.assessment import UNKNOWN, Assessment
-from metrics.excuses import EXCUSED, Excuse
+from controller.backtest.logs.backlog import of_service
+from controller.backtest.logs.membership import servers_of
+from controller.replay.settings import ServiceLimits
+from controller.replay.shadow_governor import periods_out
 from metrics.findings import SHOWN_CRITICAL
 from metrics.fleet.requests.faults import FaultKind
-from metrics.observation import Floats, NodeId, Servers, Topology
-from state.journal.records import NodeStatus
-from state.machine.event import Phase
-from state.nodes.isolation import RENEW_BEFORE_S
 
-GONE_S, GONE_PAUSES = 60.0, 20.0  # a server has left after this time without a request, and so many of its usual pauses
-SKIP_MAX_S = 300.0  # while the governor remembers a server
-PROBATION_STEP_S = 15.0
-ONE_GROUP = "log"
+if TYPE_CHECKING:
+    from controller.backtest.logs.daemon import ServiceDaemon
+    from controller.backtest.logs.past import LogPast
+    from controller.backtest.logs.verdicts import Verdict
+    from controller.config.settings import Config
+    from controller.fleet.logs.requests import Requests
+    from controller.replay.outcome import Decided, Outcome, Tolerated
 
-
-def in_service_until_s(past: LogPast) -> Floats:
-    """For each server, the time after its last request from which it is known to be silent."""
-    sums = past.servers
-    with np.errstate(invalid="ignore"):
-        pause_s = (sums.last_s - sums.first_s) / np.maximum(sums.answers.sum(axis=1) - 1, 1)
-        return np.asarray(sums.last_s + np.fmax(GONE_S, GONE_PAUSES * pause_s))
+_NAMING_FIELDS = ("node", "subject", "worse")  # of an event
 
 
-def replay(
-    past: LogPast, verdicts: Sequence[Verdict], settings: ReplaySettings, services: Container[str] | None = None
-) -> Decided:
-    """What a configuration would have done in some services or in all, as the JSON values of every backtest."""
-    service_of, nodes = past.service_of(), past.nodes()
-    by_service: dict[int, list[Verdict]] = defaultdict(list)
-    tolerated: list[Tolerated] = []
-    for verdict in verdicts:
-        fault = verdict.fault
-        service = int(service_of[fault.server])
-        name = past.names.services[service]
-        if services is not None and name not in services:
-            continue
-        if fault.excuse is not Excuse.WARMING_UP:  # the governor hears nothing of a warm-up
-            by_service[service].append(verdict)
-        if reason := _why_tolerated(verdict, settings, name):
-            tolerated.append(
-                {
-                    "node": nodes[fault.server],
-                    "since_s": fault.since_s,
-                    "until_s": verdict.until_s,
-                    "reason": reason,
-                    "finding": past.text_of(fault),
-                }
-            )
-    outcomes = [_ServiceReplay(past, service, part, settings).run() for service, part in by_service.items()]
+class LogReplay:
+    """The daemons of one configuration; None stands for the defaults, whose models take long to load.
+
+    Attributes:
+        verdicts: what has been found in the log under this configuration, as far as it has been read.
+    """
+
+    def __init__(self, config: Config | None) -> None:
+        self.verdicts: list[Verdict] = []
+        self._config = config
+        self._daemons: dict[int, ServiceDaemon] = {}
+
+    def limits(self, service: str) -> ServiceLimits:
+        """Return the settings by which the requests of a service are judged."""
+        return ServiceLimits() if self._config is None else ServiceLimits.of(self._config.fleet_of(service))
+
+    def advance(self, past: LogPast, blocks: Sequence[Requests]) -> None:
+        """Govern the time of these blocks, which leave the backlog. Their latest requests may not be complete."""
+        for service, verdicts in self._by_service(past).items():
+            requests = of_service(blocks, service)
+            if len(requests):
+                until_s = math.floor(requests.end_s[len(requests) // 2])
+                self._daemon(past, service, requests, verdicts).run(until_s, verdicts, is_last=False)
+
+    def finish(self, past: LogPast, services: Container[str] | None = None) -> Decided:
+        """Govern some services or all until the end of the log; returns the JSON values of every backtest."""
+        nodes = past.nodes()
+        outcomes = []
+        for service, verdicts in self._by_service(past).items():
+            if services is not None and past.names.services[service] not in services:
+                continue
+            requests = of_service(past.backlog.blocks, service)
+            if not len(requests) and service not in self._daemons:
+                continue
+            daemon = self._daemon(past, service, requests, verdicts)
+            daemon.run(math.floor(past.last_s) + 1, verdicts, is_last=True)
+            servers = zip(past.names.servers, nodes, strict=True)
+            names = {server.name: node for server, node in servers if server.service == service}
+            outcome = _renamed(daemon.outcome(), names)
+            outcome["tolerated"] += self._below_limits(past, service, verdicts)
+            outcomes.append(outcome)
+        return _combined(past, outcomes, self._fingerprint())
+
+    def _by_service(self, past: LogPast) -> dict[int, list[Verdict]]:
+        by_service = defaultdict(list)
+        for verdict in self.verdicts:
+            by_service[past.names.servers[verdict.fault.server].service].append(verdict)
+        return by_service
+
+    def _daemon(self, past: LogPast, service: int, requests: Requests, verdicts: Sequence[Verdict]) -> ServiceDaemon:
+        """Give further requests to the daemon of a service, and return it."""
+        from controller.backtest.logs.daemon import ServiceDaemon  # noqa: PLC0415 - see the module's docstring
+        from controller.config import loader  # noqa: PLC0415 - the same
+
+        servers = servers_of(service, requests, past.servers, (verdict.fault for verdict in verdicts))
+        if service in self._daemons:
+            self._daemons[service].extend(requests, servers)
+        else:
+            self._config = self._config or loader.load(None, environ={})
+            requests = of_service([*past.backlog.sample, requests], service)
+            self._daemons[service] = ServiceDaemon(self._config, past.names.services[service], requests, servers)
+        return self._daemons[service]
+
+    def _fingerprint(self) -> str:
+        if self._config is None:
+            return ""
+        from controller.config import loader  # noqa: PLC0415 - see the class's docstring
+
+        return loader.fingerprint(self._config)
+
+    def _below_limits(self, past: LogPast, service: int, verdicts: Sequence[Verdict]) -> Iterator[Tolerated]:
+        """Yield the faults that are smaller than a setting requires. This explains, and decides nothing."""
+        bad_min = self.limits(past.names.services[service]).bad_min
+        critical = SHOWN_CRITICAL if self._config is None else self._config.gravity.critical
+        for verdict in verdicts:
+            fault = verdict.fault
+            if fault.excuse or fault.kind is FaultKind.SILENT:
+                continue
+            if verdict.bad < bad_min:
+                reason = f"{verdict.bad:,} of its requests were bad, and a drain needs {bad_min:,.0f} (fleet.bad_min)"
+            elif (score := SHOWN_CRITICAL * fault.excess) <= critical:
+                reason = f"its score was {score:.1f}, and a drain needs more than {critical:g} (gravity.critical)"
+            else:
+                continue
+            yield {
+                "node": past.nodes()[fault.server],
+                "since_s": fault.since_s,
+                "until_s": verdict.until_s,
+                "reason": reason,
+                "finding": past.text_of(fault),
+            }
+
+
+def _renamed(outcome: Outcome, names: Mapping[str, str]) -> Outcome:
+    """Give the servers of one service the names that they have in the whole log, which only its end shows."""
+    for decision in outcome["decisions"]:
+        data = decision["data"]
+        decision["subject"] = names.get(decision["subject"], decision["subject"])
+        decision["data"] = {**data, **{key: names[data[key]] for key in _NAMING_FIELDS if data.get(key) in names}}
+    for refusal in outcome["withheld"]:
+        refusal["subject"] = names.get(refusal["subject"], refusal["subject"])
+    for period in outcome["tolerated"]:
+        period["node"] = names[period["node"]]
+    return outcome
+
+
+def _combined(past: LogPast, outcomes: Sequence[Outcome], fingerprint: str) -> Decided:
+    """Join the outcomes of the services, and measure them by the faults that were found."""
+    nodes = past.nodes()
     decisions = sorted((decision for part in outcomes for decision in part["decisions"]), key=itemgetter("at_s"))
     periods = {
         node: [(from_s, min(to_s, past.last_s)) for from_s, to_s, _ in times_out if from_s < past.last_s]
         for node, times_out in periods_out(decisions).items()
     }
-    bad: dict[NodeId, list[tuple[float, float]]] = {}
+    bad: dict[str, list[tuple[float, float]]] = {}
     for fault in past.faults:
         bad.setdefault(nodes[fault.server], []).append((fault.since_s, fault.until_s))
     either_s = sum(_length_s([*bad.get(node, ()), *periods.get(node, ())]) for node in {*bad, *periods})
@@ -84,7 +153,7 @@ def replay(
     return {
         "decisions": decisions,
         "withheld": [refusal for part in outcomes for refusal in part["withheld"]],
-        "tolerated": tolerated,
+        "tolerated": [period for part in outcomes for period in part["tolerated"]],
         "anomalies": [],
         "totals": {
             "wells": sum(part["wells"] for part in totals),
@@ -92,12 +161,12 @@ def replay(
             "blocked": sum(part["blocked"] for part in totals),
             "storms": sum(part["storms"] for part in totals),
             "trials": sum(part["trials"] for part in totals),
-            "anomalies": sum(part["anomalies"] for part in totals),
+            "anomalies": 0,
             "exposure_node_s": either_s - sum(out_s.values()),
             "collateral_node_s": either_s - sum(map(_length_s, bad.values())),
         },
         "out_s": out_s,
-        "fingerprint": settings.fingerprint,
+        "fingerprint": fingerprint,
         "incidents": [],
     }
 
@@ -108,108 +177,3 @@ def _length_s(periods: Sequence[tuple[float, float]]) -> float:
     for from_s, to_s in sorted(periods):
         length_s, reached_s = length_s + max(to_s - max(from_s, reached_s), 0.0), max(reached_s, to_s)
     return length_s
-
-
-def _why_tolerated(verdict: Verdict, settings: ReplaySettings, service: str) -> str | None:
-    """Explain why the governor does not act on a verdict; None if it may. This decides nothing."""
-    fault = verdict.fault_at(verdict.until_s)
-    bad_min = settings.of_service(service).bad_min
-    if fault.excuse:
-        return EXCUSED[fault.excuse].text
-    if fault.kind is not FaultKind.SILENT and fault.bad < bad_min:
-        return f"{fault.bad:,} of its requests were bad, and a drain needs {bad_min:,.0f} (fleet.bad_min)"
-    if (score := SHOWN_CRITICAL * score_of(fault, bad_min)) <= settings.gravity_critical:
-        return (
-            f"its score was {score:.1f}, and a drain needs more than {settings.gravity_critical:g} (gravity.critical)"
-        )
-    return None
-
-
-class _ServiceReplay(ShadowGovernor):
-    """The governor of one service, with its servers and their verdicts."""
-
-    def __init__(self, past: LogPast, service: int, verdicts: Sequence[Verdict], settings: ReplaySettings) -> None:
-        super().__init__(settings, new_suspects=partial(Suspects, 1, settings.gravity_critical))
-        self._past, self._nodes, self._name = past, past.nodes(), past.names.services[service]
-        self._servers = np.flatnonzero(past.service_of() == service)
-        self._first_s, self._until_s = past.servers.first_s[self._servers], in_service_until_s(past)[self._servers]
-        self._coming = sorted(verdicts, key=lambda verdict: -verdict.from_s)
-        self._active: list[Verdict] = []
-        self._topology = Topology((), (), np.zeros(0, np.int32))
-
-    def run(self) -> Outcome:
-        """Govern from the first verdict to the end of the log; returns the outcome."""
-        end_s, now_s = math.floor(self._past.last_s) + 1, math.ceil(self._coming[-1].from_s)
-        changed_s, evidence = now_s, list[Verdict]()
-        while now_s <= end_s:
-            while self._coming and self._coming[-1].from_s <= now_s:
-                self._active.append(self._coming.pop())
-            self._active = [verdict for verdict in self._active if now_s <= math.ceil(verdict.until_s)]
-            shown = [verdict for verdict in self._active if self._shown_from_s(verdict) <= now_s]
-            withheld = self._withheld.copy()
-            if self._tick(now_s, shown) or shown != evidence:
-                changed_s, evidence = now_s, shown
-            due_s = [at_s for at_s in self._due_s(now_s, changed_s) if now_s < at_s <= end_s]
-            skipped = math.ceil(min(due_s, default=end_s + 1)) - now_s - 1
-            self._withheld.update(dict.fromkeys(self._withheld - withheld, skipped))
-            self._governor.skip(skipped)
-            now_s += skipped + 1
-        return self.outcome()
-
-    def _due_s(self, now_s: int, changed_s: int) -> Iterator[float]:
-        """The times at which the evidence changes, or the governor may act without that."""
-        state = self._governor.state
-        # What waits for a guard, or for a number of ticks, is tried again after ever longer pauses.
-        soon_s = now_s + min(max(now_s - changed_s, 1), SKIP_MAX_S)
-        yield from (verdict.from_s for verdict in self._coming[-1:])
-        for verdict in self._active:
-            if (shown_s := self._shown_from_s(verdict)) < math.inf:
-                yield from (shown_s if shown_s > now_s else soon_s, math.ceil(verdict.until_s) + 1)
-        if state.intents or (state.phase is Phase.SAFE_MODE and not self._active):
-            yield now_s + 1
-        if state.wells - self.isolated.keys():
-            yield soon_s
-        for record in state.nodes.values():
-            if record.status is NodeStatus.ISOLATED:
-                yield record.until_s - RENEW_BEFORE_S
-                if not record.flapping:
-                    yield back_s if (back_s := record.isolated_s + record.backoff_s) > now_s else soon_s
-            elif record.status is NodeStatus.PROBATION:
-                probation_ticks = self._settings.governor.isolation.probation_ticks
-                yield max(record.since_s + probation_ticks, now_s + PROBATION_STEP_S)
-            elif record.offences:
-                yield now_s + SKIP_MAX_S
-
-    def _shown_from_s(self, verdict: Verdict) -> float:
-        """When a verdict begins; infinite while its server is out. After a return the proof takes as long again."""
-        fault = verdict.fault
-        node = self._nodes[fault.server]
-        if node in self.isolated:
-            return math.inf
-        back_s = self.readmitted_s.get(node, -math.inf)
-        return max(verdict.from_s, back_s + 1.0 + fault.proven_s - fault.since_s if back_s > fault.since_s else 0.0)
-
-    def _tick(self, now_s: int, verdicts: Sequence[Verdict]) -> bool:
-        """Govern one tick with these verdicts; returns whether anything was decided."""
-        is_out = np.array([self._nodes[server] in self.isolated for server in self._servers.tolist()])
-        is_there = is_out | ((self._first_s <= now_s) & (now_s <= self._until_s))
-        nodes, is_in = tuple(self._nodes[server] for server in self._servers[is_there].tolist()), ~is_out[is_there]
-        if not nodes:
-            return False
-        if nodes != self._topology.nodes:
-            self._topology = Topology(nodes, (self._name or ONE_GROUP,), np.zeros(len(nodes), np.int32), (self._name,))
-        topology, held = self._topology, np.zeros_like(is_in)
-        bad_min = self._settings.of_service(self._name).bad_min
-        faults = [verdict.fault_at(now_s) for verdict in verdicts]
-        worst = {
-            topology.index[self._nodes[fault.server]]: (fault, self._past.text_of(fault))
-            for fault in sorted(faults, key=lambda fault: (fault.excuse is None, score_of(fault, bad_min)))
-            if self._nodes[fault.server] in topology.index
-        }
-        findings, at_s = LogFindings(now_s, is_in, worst, bad_min), float(now_s)
-        servers = Servers(is_in, is_in, held)
-        assessment = Assessment(
-            now_s, at_s, at_s, UNKNOWN, topology, findings, is_in, admitted=is_in, held=held, servers=servers
-        )
-        moment = Moment(at_s, topology, np.zeros(len(nodes)), is_in, lambda _node: [])
-        return bool(self.judge(assessment, None, moment, frozenset()))

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from textwrap import fill
 
@@ -13,7 +13,7 @@ from controller.backtest.logs.document import REQUESTS_MIN, UNREAD_MAX, reading_
 from controller.backtest.logs.incidents import Scope
 from controller.fleet.logs.masking import HIDDEN
 from controller.replay.outcome import Outcome
-from controller.replay.shadow_governor import NO_DATA, periods_out
+from controller.replay.shadow_governor import NO_DATA, OutPeriod, periods_out
 from controller.system.terminal import terminal_width
 from controller.views.report.event_text import because, named, times, visible
 from metrics.fleet.detector.hypotheses import HYPOTHESES, SLOW_TIMES
@@ -30,6 +30,7 @@ SERVERS_ON_PAGE = 200
 NAME_MAX = 40
 TAIL_TIMES = 2.0  # the peers' p99, from which that of a server is mentioned
 ROUNDING_MS = 1.0
+LAG_S = 15.0  # by which an action may follow the last bad request
 SMALL_FAULT_S = max(own.lasts_s for own in HYPOTHESES if math.isfinite(own.lasts_s))
 
 
@@ -232,15 +233,31 @@ def _reaction(finding: LogFinding, document: Results) -> str:
     outcome = document["configurations"][0]
     server = finding["server"] or ""
     periods = periods_out(outcome["decisions"]).get(server, ())
-    if starts_s := [at_s for at_s, _, _ in periods if finding["since_s"] <= at_s <= finding["until_s"] + 1.0]:
-        drained = f"IACE would have drained it after {duration(round(starts_s[0] - finding['since_s']))}"
-        if retries := len(starts_s) - 1:
-            again = "each time" if retries > 1 else "again"
-            return f"{drained}, readmitted it on probation {times(retries)}, and drained it {again}."
-        return f"{drained}."
-    if any(from_s < finding["since_s"] < to_s for from_s, to_s, _ in periods):
-        return "IACE would already have drained it for an earlier fault."
+    during = [period for period in periods if finding["since_s"] <= period.from_s <= finding["until_s"] + LAG_S]
+    if during:
+        return _actions(during, finding["since_s"])
+    for period in periods:
+        if period.from_s < finding["since_s"] < period.until_s:
+            return f"IACE would already have {_action(period)} for an earlier fault."
     return f"IACE would not have drained it: {_why_not_drained(finding, outcome)}."
+
+
+def _actions(periods: Sequence[OutPeriod], since_s: float) -> str:
+    """Describe the actions against one fault. The steps after a lower weight depend on the peers' reaction."""
+    first = periods[0]
+    text = f"IACE would have {_action(first)} after {duration(round(first.from_s - since_s))}"
+    if "weight_share" in first.intent:
+        return f"{text}, to {percent(first.intent['weight_share'])} at first."
+    again = [period for before, period in pairwise(periods) if before.until_s < period.from_s]
+    if not again:
+        return f"{text}."
+    how_often = "each time" if len(again) > 1 else "again"
+    actions = " or ".join(sorted(set(map(_action, again))))
+    return f"{text}, readmitted it on probation {times(len(again))}, and {actions} {how_often}."
+
+
+def _action(period: OutPeriod) -> str:
+    return "lowered its weight" if "weight_share" in period.intent else "drained it"
 
 
 def _reaction_without_server(finding: LogFinding, document: Results) -> str:
@@ -258,7 +275,9 @@ def _why_not_drained(finding: LogFinding, outcome: Outcome) -> str:
     excuses = [
         period
         for period in outcome.get("tolerated", ())
-        if period["node"] == finding["server"] and finding["since_s"] <= period["since_s"] <= finding["until_s"]
+        if period["node"] == finding["server"]
+        and period["since_s"] <= finding["until_s"] + LAG_S
+        and period["until_s"] >= finding["since_s"]
     ]
     for refusal in outcome["withheld"]:
         is_excused = excuses and (
@@ -268,7 +287,7 @@ def _why_not_drained(finding: LogFinding, outcome: Outcome) -> str:
             return because(refusal["guard"], refusal["observed"], refusal["limit"], refusal["servers"])
     if excuses:
         return excuses[-1]["reason"]
-    return f"the {'log' if finding['lasts'] else 'fault'} ended before IACE would have acted (isolation.confirm_ticks)"
+    return f"the {'log' if finding['lasts'] else 'fault'} ended before IACE would have acted"
 
 
 _ANY_SERVER = "This log cannot show whether one server caused it."

@@ -2,7 +2,7 @@
 
 import numpy as np
 
-from controller.backtest.logs.reading import LogPast
+from controller.backtest.logs.past import LogPast
 from controller.backtest.rules.traffic import Traffic
 from metrics.fleet.requests.faults import FaultKind
 from metrics.observation import ServiceNaming

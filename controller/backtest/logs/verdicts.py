@@ -1,9 +1,7 @@
-"""Records what the daemon's model says of each server in the course of a log, so that the governor can be given it."""
+"""Records when each fault showed in a log, so that the daemon can read those times second by second."""
 
 from collections.abc import Iterable
-from dataclasses import dataclass, replace
-
-import numpy as np
+from dataclasses import dataclass
 
 from metrics.excuses import Excuse
 from metrics.fleet.requests.faults import Fault, FaultKind
@@ -25,21 +23,12 @@ class Verdict:
     until_s: float
     bad: int
 
-    def fault_at(self, at_s: float) -> Fault:
-        """Return the fault with about the bad requests that it had at this time."""
-        bad = np.interp(at_s, (self.from_s, self.until_s), (self.fault.bad, self.bad))
-        return replace(self.fault, bad=int(bad))
-
 
 class Verdicts:
-    """The verdicts of one pass over a log.
+    """Appends the verdicts of one pass over a log to a list, in the order in which they become known."""
 
-    Attributes:
-        all: in the order in which they became known.
-    """
-
-    def __init__(self) -> None:
-        self.all: list[Verdict] = []
+    def __init__(self, verdicts: list[Verdict]) -> None:
+        self._verdicts = verdicts
         self._open: dict[tuple[FaultKey, Excuse | None], Verdict] = {}
 
     def add(self, at_s: float, showing: Iterable[Fault], faults: Iterable[Fault]) -> None:
@@ -50,7 +39,7 @@ class Verdicts:
             key = (key_of(fault), fault.excuse)
             if (verdict := earlier.pop(key, None)) is None:
                 verdict = Verdict(fault, at_s, at_s, fault.bad)
-                self.all.append(verdict)
+                self._verdicts.append(verdict)
             self._open[key] = verdict
         # A verdict ends with the last bad request, since a drained server would not have had the requests after it.
         for verdicts, end_s in ((self._open, at_s), (earlier, at_s - 1.0)):
@@ -60,7 +49,7 @@ class Verdicts:
                 verdict.bad = max(verdict.bad, fault.bad)
         # Only the requests that end a silence show that it was a hang.
         hangs = (fault for fault in latest.values() if fault.kind is FaultKind.SILENT)
-        self.all += [Verdict(fault, fault.proven_s, fault.until_s, 0) for fault in hangs]
+        self._verdicts += [Verdict(fault, fault.proven_s, fault.until_s, 0) for fault in hangs]
 
 
 def key_of(fault: Fault) -> FaultKey:

@@ -10,7 +10,7 @@ import math
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 import numpy as np
 
@@ -113,6 +113,13 @@ class _LogCounters(ServerCounters):
         return Activity(at_s, length_s, tuple(servers), counts.astype(np.float32))
 
 
+class _LastReading(NamedTuple):
+    at_s: float
+    admission: Admission
+    reading: LogReading
+    tries: Tries
+
+
 class LogEvidence(EvidenceSource):
     """The requests in access logs.
 
@@ -147,6 +154,7 @@ class LogEvidence(EvidenceSource):
         self._finder, self._judge = TryFinder(services.naming), LogJudge()
         self._suspects = SuspectReports()
         self._strays = StrayFailures()
+        self._last: _LastReading | None = None
         self._has_started = False
         self._gap_s = -math.inf  # the latest reading that lacked many lines
         self._arrived_s: dict[tuple[str, str | None], float] = {}  # when each server was first seen at its address
@@ -186,11 +194,21 @@ class LogEvidence(EvidenceSource):
                 return [observation]
             reading, _ = self._read(admission)
         else:
-            reading, tries = self._read(admission)
-            self._own.counts = None if reading.is_gap else tries.counts()
+            reading, tries = self._count(admission, self._own)
             (observation,) = self._counted.latest(span, admission, ends_s)
             observation = self._strays.added_to(observation, tries)
         return [replace(observation, fleet=self._judged(*fleet_of(observation), reading))]
+
+    def read_ahead(self) -> bool:
+        """Give only the detector the new lines, and return whether it now shows a fault without an excuse.
+
+        That takes a quarter of the time of `latest`, which counts these lines later. It requires a log without
+        counters, and servers that have not changed since the last call of `latest`.
+        """
+        if self._own is None or self._last is None:
+            return True
+        self._count(self._last.admission, self._own)
+        return any(fault.excuse is None for fault in self._judge.faults())
 
     def past(self, span: Span, members: Sequence[Member] | None, ends_s: float) -> Iterator[Observation]:
         """Read the stored counts, which have no single requests."""
@@ -223,6 +241,16 @@ class LogEvidence(EvidenceSource):
             if time.monotonic() < ends_s:
                 part = tries.take(step == number)
                 self._judge.add(now_s - number * WINDOWS_S[0], servers, part.requests, part.stream, is_whole=False)
+
+    def _count(self, admission: Admission, counters: _LogCounters) -> tuple[LogReading, Tries]:
+        """Read the new lines and add them to the next reading of the counters, unless that has just been done."""
+        now_s = self._clock_s()
+        if self._last is None or self._last.at_s != now_s or counters.counts is None:
+            reading, tries = self._read(admission)
+            earlier = 0.0 if counters.counts is None else counters.counts
+            counters.counts = None if reading.is_gap else tries.counts() + earlier
+            self._last = _LastReading(now_s, admission, reading, tries)
+        return self._last.reading, self._last.tries
 
     def _read(self, admission: Admission) -> tuple[LogReading, Tries]:
         """Give the new requests to the judge."""
@@ -336,7 +364,8 @@ class LogEvidence(EvidenceSource):
 
     def _problems(self, reading: LogReading, is_covered: Bools) -> Mapping[str, LogProblem]:
         """Why lines are missing, by log."""
-        problems, first = dict(reading.problems), self._logs.logs[0].name
+        problems = dict(reading.problems)
+        first = next((log.name for log in self._logs.logs), self.name)
         if self._unknown >= UNKNOWN_MIN and self._clock_s() - self._known_s >= 4 * REMEMBERED_S:
             to_do = ". ".join(filter(None, [_OTHER_SERVERS.to_do, self._logs.logs[0].remedies.no_server]))
             problems.setdefault(first, _OTHER_SERVERS._replace(to_do=to_do))

@@ -158,7 +158,7 @@ class Detector(ServerState):
 
     def looks_slow_again(self) -> Bools:
         """bool[N], the servers with a sign of slowness that the latest interval has added to. That fails probation."""
-        is_slowness = np.isin(self.hypotheses.symptom, (Symptom.LATE, Symptom.SLOW))
+        is_slowness = (self.hypotheses.symptom == Symptom.LATE) | (self.hypotheses.symptom == Symptom.SLOW)
         return np.asarray(
             ((self.scores.nats[AGAINST_OWN_PAST] >= SIGN_NATS) & (self.evidence > 0.0))[is_slowness].any(axis=0)
         )

@@ -13,6 +13,8 @@ SOON_S = 6.0  # within which its evidence must have come, and its proof may foll
 
 def early_signs(detector: Detector, *, may_stall: bool) -> dict[int, Symptom]:
     """The servers with such a sign in the latest interval. Where servers `may_stall`, late requests are none."""
+    if not (detector.is_suspect.any() or (detector.evidence >= SUSPECT_NATS).any()):
+        return {}
     hypotheses = detector.hypotheses
     scores = detector.scores
     symptom = hypotheses.symptom[:, None]

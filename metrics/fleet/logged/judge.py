@@ -1,7 +1,7 @@
 """Judges the requests of a live log, reading by reading.
 
-Only the detector can make a server bad, so a backtest of the same log gives the same verdict. Windows of
-counts are kept beside it: they show that a server is healthy, and whether an action has helped.
+Only the detector can make a server bad. Windows of counts are kept beside it: they show that a server is healthy, and
+whether an action has helped.
 """
 
 import math
@@ -62,7 +62,7 @@ class LogJudge:
     def __init__(self) -> None:
         self.windows = np.zeros((len(WINDOWS_S), len(Tally), 0))
         self.hangs = Hangs()
-        self._recent = RecentReadings(WINDOWS_S[-1])
+        self._recent = RecentReadings(WINDOWS_S[-1], divides=True)
         self.slower_by_ms: PerNode = 0.0
         self._model = RequestModel()
         self._open = OpenRequests()
@@ -90,7 +90,10 @@ class LogJudge:
             streams: the number of the file, socket or pod of each try.
             is_whole: False if lines may be missing.
         """
-        length_s, self._at_s = min(at_s - self._at_s, WINDOWS_S[0]) if -math.inf < self._at_s < at_s else 1.0, at_s
+        length_s = at_s - self._at_s if -math.inf < self._at_s < at_s else 1.0
+        if not is_whole:
+            length_s = min(length_s, WINDOWS_S[0])
+        self._at_s = at_s
         self._follow(servers)
         weights = servers.weight * servers.serving * np.where(servers.partly, PART, 1.0)
         in_order = requests[requests.in_order()]
@@ -235,7 +238,7 @@ class LogJudge:
         # What was found to be a fault is no excuse, also if it began before this process did.
         self._model.detector.expect_alike(servers.isolated | servers.partly)
         self._model.acquit(np.flatnonzero(was_serving != servers.serving))
-        self._model.pauses.starts.explain_pause(~servers.serving | servers.partly)
+        self._model.pauses.starts.explain_pause(~was_serving | ~servers.serving | servers.partly)
         self._servers = servers
 
     def _without_single_clients(self, counts: RequestCounts) -> RequestCounts:

@@ -5,7 +5,6 @@ import json
 import re
 import subprocess
 import sys
-from dataclasses import replace
 from functools import cache
 from pathlib import Path
 
@@ -16,10 +15,13 @@ import pytest
 from log_lines import ZERO_S, Request, log_text
 from repository import ROOT
 
-from controller.backtest.logs import ordering, replay, timeline
+from controller.backtest.logs import backlog, ordering, timeline
+from controller.backtest.logs.daemon import ServiceDaemon
+from controller.backtest.logs.schedule import Schedule
 from controller.cli import main
 from controller.config import loader
-from controller.replay.settings import OF_UNCONFIGURED_FLEET, ReplaySettings
+from controller.fleet.logs.files import LogFiles
+from controller.replay.settings import ServiceLimits
 
 ONSET_S, END_S = ZERO_S + 100, ZERO_S + 200
 BAD = "10.0.0.3:8080"
@@ -297,6 +299,7 @@ def test_the_answer_says_why_a_server_is_not_drained(iace, requests, settings, c
     assert cause in text.partition("IACE would not have drained it: ")[2], text
 
 
+@pytest.mark.proof
 @pytest.mark.parametrize(("ms", "expected"), [(60, []), (400, [BAD])], ids=["a cold cache", "a fault"])
 @pytest.mark.parametrize("refuses", [False, True], ids=["a pause", "refused requests"])
 def test_a_restarted_server_may_be_slow(iace, refuses, ms, expected):
@@ -311,13 +314,14 @@ def test_a_restarted_server_may_be_slow(iace, refuses, ms, expected):
 
 
 def test_guards_and_settings_apply(iace):
-    """One of two servers is not drained, and a new server may be slow while it warms up."""
+    """One of two servers only gets a lower weight, and a new server may be slow while it warms up."""
     _, text = iace(with_fault(lambda r: r.server.startswith("10.0.0.1"), requests=healthy(servers=2)))
-    assert "IACE would not have drained it" in text
+    assert "IACE would have lowered its weight after" in text
     joined = [r for r in with_fault(ms=400) if r.server != BAD or r.end_s >= ONSET_S]
     assert isolations(iace(joined, "--format", "json")[1]) == []
     Path("iace.toml").write_text("[fleet]\nwarm_up_s = 20\n")
-    assert isolations(iace(joined, "--format", "json")[1])[0] == (BAD, pytest.approx(ONSET_S + 21, abs=2))
+    # The daemon judges the first full window after the warm-up.
+    assert isolations(iace(joined, "--format", "json")[1])[0] == (BAD, pytest.approx(ONSET_S + 25, abs=2))
 
 
 def test_skipped_ticks_change_no_decision(iace, monkeypatch):
@@ -329,7 +333,8 @@ def test_skipped_ticks_change_no_decision(iace, monkeypatch):
         return [(own["kind"], own["at_s"]) for own in document["configurations"][0]["decisions"]]
 
     skipping = decisions()
-    monkeypatch.setattr(replay, "SKIP_MAX_S", 1.0)
+    monkeypatch.setattr(Schedule, "next_s", lambda _self, now_s, *_: now_s + 1.0)
+    monkeypatch.setattr(ServiceDaemon, "_may_omit_tick", lambda *_: False)
     every_tick = decisions()
     assert [kind for kind, _ in skipping] == [kind for kind, _ in every_tick]
     actions = ("ISOLATION_INTENDED", "RESTORATION_INTENDED")
@@ -339,13 +344,13 @@ def test_skipped_ticks_change_no_decision(iace, monkeypatch):
 
 def test_a_sparse_week_takes_few_ticks(iace, monkeypatch):
     """The work grows with the faults and not with the time, also for a fault that lasts for days."""
-    ticks, judge = [], replay.ShadowGovernor.judge
-    monkeypatch.setattr(replay.ShadowGovernor, "judge", lambda *arguments: ticks.append(1) or judge(*arguments))
+    ticks, judge = [], ServiceDaemon.judge
+    monkeypatch.setattr(ServiceDaemon, "judge", lambda *arguments: ticks.append(1) or judge(*arguments))
     week = healthy(length_s=7 * 86_400, per_second=0.01)
     _, document = iace(with_fault(requests=week, from_s=ZERO_S + 5 * 86_400, until_s=np.inf), "--format", "json")
     assert {subject for subject, _ in isolations(document)} == {BAD}
     assert document["configurations"][0]["bad_at_end"] == [BAD]
-    assert len(ticks) < 2000
+    assert len(ticks) < 1000
 
 
 def test_files_may_overlap_and_be_packed(iace, monkeypatch):
@@ -361,6 +366,42 @@ def test_files_may_overlap_and_be_packed(iace, monkeypatch):
         log = iace("", "--format", "json", source=source)[1]["log"]
         assert (log["requests"], [own["server"] for own in log["findings"]]) == (len(requests), [BAD])
         assert log["findings"][0]["bad"] == sum(r.status == 500 for r in requests)
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("change", [{"status": 500}, {"ms": 400}], ids=["errors", "slow"])
+def test_a_log_that_does_not_fit_into_memory_gets_the_same_drain(iace, monkeypatch, change):
+    """The daemon then starts with a sample of the early requests, and runs while the log is read."""
+    requests = with_fault(requests=healthy(per_second=60), from_s=ZERO_S + 150, until_s=ZERO_S + 180, **change)
+    ((server, at_s),) = isolations(iace(requests, "--format", "json")[1])
+    blocks = LogFiles.blocks
+
+    def small_blocks(*arguments):
+        for block in blocks(*arguments):
+            yield from map(block.take, np.array_split(np.arange(len(block)), len(block) // 500 + 1))
+
+    monkeypatch.setattr(LogFiles, "blocks", small_blocks)
+    monkeypatch.setattr(ordering, "BATCH", 500)
+    monkeypatch.setattr(ordering, "HELD", 500)
+    monkeypatch.setattr(backlog, "ROWS_MAX", 4000)
+    assert isolations(iace(requests, "--format", "json")[1]) == [(server, pytest.approx(at_s, abs=1))]
+
+
+@pytest.mark.proof
+def test_a_server_with_busy_peers_is_not_drained_at_once(iace):
+    """Each server has several requests open, so the daemon's check of capacity only allows a step."""
+    busy = [r._replace(ms=25 * r.ms) for r in healthy(servers=3, length_s=75)]
+    requests = with_fault(requests=busy, from_s=ZERO_S + 65)
+    assert "IACE would have lowered its weight after" in iace(requests)[1]
+    Path("iace.toml").write_text("[isolation]\nchecks_capacity = false\n")
+    assert "IACE would have drained it after" in iace(requests)[1]
+
+
+def test_one_of_two_servers_gets_a_lower_weight(iace):
+    """The daemon's limits forbid its drain, and its other remedy applies."""
+    pair = healthy(servers=2, length_s=28)
+    requests = with_fault(lambda r: r.server.startswith("10.0.0.1"), requests=pair, from_s=ZERO_S + 20)
+    assert "IACE would have lowered its weight after" in iace(requests)[1]
 
 
 def test_a_pipe_is_read(tmp_path):
@@ -455,8 +496,8 @@ def test_real_traffic_has_no_bad_server(iace, name):
 
 
 def test_a_log_does_not_wait_for_the_modules_of_other_sources(tmp_path):
-    """The start is much of the time for a log, so what only fleets, recordings and terminals need is not loaded."""
-    (tmp_path / "access.log").write_text(log_text("nginx", with_fault()))
+    """The start is much of the time for a healthy log, so it loads no daemon, and nothing for other sources."""
+    (tmp_path / "access.log").write_text(log_text("nginx", healthy()))
     program = "import sys, controller.cli as cli; cli.main(['backtest', '--from', 'access.log']); print(*sys.modules)"
     done = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, env={}, capture_output=True, check=True)
     *report, modules = done.stdout.decode().splitlines()
@@ -467,11 +508,7 @@ def test_a_log_does_not_wait_for_the_modules_of_other_sources(tmp_path):
 
 def test_a_log_without_a_configuration_gets_the_defaults():
     """The settings that spare a log the configuration's models are those that the models give."""
-    quick, loaded = OF_UNCONFIGURED_FLEET, ReplaySettings.of(loader.load(None, environ={}), as_fleet=True)
-    assert replace(quick.governor, own_isolation=None) == replace(loaded.governor, own_isolation=None)
-    for nodes in range(1, 12):
-        assert quick.governor.own_isolation("shop", nodes) == loaded.governor.own_isolation("shop", nodes)
-    assert quick.of_service("shop") == loaded.of_service("shop")
+    assert ServiceLimits() == ServiceLimits.of(loader.load(None, environ={}).fleet_of("shop"))
 
 
 @pytest.mark.parametrize("place", ["nowhere", "file", "variable"])
@@ -527,8 +564,8 @@ def test_a_canary_in_a_table_is_selected_by_its_column(iace, options, new):
 def test_the_text_replays_only_the_service_that_it_reports(iace, monkeypatch):
     """The text is the same as when every service is replayed, which an exit code by isolations requires."""
     log = sorted([*with_fault(), *with_fault(requests=healthy(service="api"), until_s=ONSET_S + 30)])
-    services, run = [], replay._ServiceReplay.run
-    monkeypatch.setattr(replay._ServiceReplay, "run", lambda own: services.append(own._name) or run(own))
+    services, start = [], ServiceDaemon.__init__
+    monkeypatch.setattr(ServiceDaemon, "__init__", lambda *given: services.append(given[2]) or start(*given))
     _, text = iace(log, writer="haproxy")
     assert services == ["shop"]
     assert "would have drained it after" in text

@@ -1,0 +1,94 @@
+"""Infers from a past log what the daemon learns from the balancer: when each server joined, was down, and left."""
+
+import math
+from collections.abc import Iterable, Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from controller.backtest.logs.sums import ServerSums
+from controller.fleet.logs.requests import Requests
+from metrics.fleet.detector.starts import MISSED_MIN, PAUSE_S
+from metrics.fleet.requests.faults import Fault, FaultKind
+from metrics.observation import Floats
+
+GONE_S, GONE_PAUSES = 60.0, 20.0  # a server has left after this time without a request, and so many of its usual pauses
+
+
+class Presence(NamedTuple):
+    """The time for which a balancer has listed a server.
+
+    Attributes:
+        number: the server's index in the log's names.
+        from_s, until_s: whole seconds; infinite if it was there before the log, or after it.
+        downtimes: the beginning and the end of each time in between in which it got no requests.
+        hangs: its silences, if the requests after them had been waiting.
+    """
+
+    number: int
+    from_s: float
+    until_s: float
+    downtimes: Sequence[tuple[float, float]]
+    hangs: Sequence[Fault]
+
+    def changes_s(self) -> list[float]:
+        """Return the times at which it begins or ceases to get requests."""
+        return [self.from_s, self.until_s, *(at_s for downtime in self.downtimes for at_s in downtime)]
+
+    def is_down(self, at_s: float) -> bool:
+        """Whether this time is in one of its downtimes."""
+        return any(from_s <= at_s < until_s for from_s, until_s in self.downtimes)
+
+    def has_waiting_requests(self, at_s: float) -> bool:
+        """Whether later lines show that the balancer sent it requests while it was silent at this time."""
+        return any(hang.since_s <= at_s <= hang.until_s for hang in self.hangs)
+
+
+def servers_of(service: int, requests: Requests, sums: ServerSums, faults: Iterable[Fault]) -> dict[str, Presence]:
+    """Return the servers of a service by name, with their downtimes among these of its requests."""
+    names = requests.names
+    used = np.flatnonzero(np.isfinite(sums.first_s)).tolist()
+    numbers = [number for number in used if names.servers[number].service == service]
+    first_s = sums.first_s[numbers]
+    last_s = sums.last_s[numbers]
+    has_joined = first_s - first_s.min() >= np.maximum(PAUSE_S, MISSED_MIN * _usual_pause_s(sums)[numbers])
+    from_s = np.where(has_joined, np.floor(first_s), -np.inf)
+    gaps = [_long_gaps(requests, number, len(numbers)) for number in numbers]
+    starts_s = np.append(from_s, [back_s for server_gaps in gaps for _, back_s in server_gaps])
+    gone_s = in_service_until_s(sums)
+    hangs = [fault for fault in faults if fault.kind is FaultKind.SILENT]
+
+    def left_s(silent_s: float, otherwise_s: float) -> float:
+        # Without a successor, a silent server may still serve: a peer's quick errors may attract all requests.
+        has_successor = (np.abs(starts_s - silent_s) < GONE_S).any()
+        return math.floor(silent_s if has_successor else otherwise_s) + 2.0
+
+    return {
+        names.servers[number].name: Presence(
+            number,
+            from_s=float(from_s[place]),
+            until_s=left_s(last_s[place], gone_s[number]) if gone_s[number] < last_s.max() else math.inf,
+            downtimes=[(left_s(silent_s, silent_s + GONE_S), back_s) for silent_s, back_s in gaps[place]],
+            hangs=[hang for hang in hangs if hang.server == number],
+        )
+        for place, number in enumerate(numbers)
+    }
+
+
+def in_service_until_s(sums: ServerSums) -> Floats:
+    """For each server, the time after its last request from which it is known to be silent."""
+    return np.asarray(sums.last_s + np.fmax(GONE_S, GONE_PAUSES * _usual_pause_s(sums)))
+
+
+def _long_gaps(requests: Requests, server: int, servers: int) -> list[tuple[float, float]]:
+    """Return the times in which one of so many servers got no request, although it should have got many."""
+    rows = np.flatnonzero(requests.server == server)
+    silent_s = requests.end_s[rows[:-1]]
+    back_s = np.floor(requests.end_s[rows[1:]] - np.fmax(requests.duration_ms[rows[1:]], 0.0) / 1000.0)
+    rows_per_turn = max(servers, len(requests) / max(len(rows), 1))
+    is_long = (back_s - silent_s >= GONE_S) & (np.diff(rows) >= GONE_PAUSES * rows_per_turn)
+    return list(zip(silent_s[is_long].tolist(), back_s[is_long].tolist(), strict=True))
+
+
+def _usual_pause_s(sums: ServerSums) -> Floats:
+    return np.asarray((sums.last_s - sums.first_s) / np.maximum(sums.answers.sum(axis=1) - 1, 1))
