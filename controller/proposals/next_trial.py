@@ -14,7 +14,8 @@ from metrics.number_text import counted
 from metrics.observation import Parameters
 from state.healing import Change
 from state.healing.expectations import Expectations
-from state.healing.steering import fixed_step, steer
+from state.healing.steering import fixed_step
+from state.journal.records import GRAY_BOX
 
 _SMALL_FACTOR = 1.42  # a change by at most this factor has a low risk
 
@@ -82,4 +83,6 @@ def _next_step(trials: Sequence[TrialSummary], situation: Situation, parameters:
         )
     expectations = Expectations(policy)
     expectations.count(situation.environment, parameters, {})
-    return steer(expectations, parameters, policy.min_effect, "the best setting of the model")
+    best = expectations.best()
+    gain = expectations.penalty(parameters) - expectations.penalty(best)
+    return Change(GRAY_BOX, best, "the best setting of the model") if gain > policy.min_effect else None

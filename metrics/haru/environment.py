@@ -34,7 +34,7 @@ SETTLED_TICKS = 45  # by then an average over 15 ticks holds less than 5 % of wh
 FLOW_TICKS = 15.0  # the plant smooths its I_eff likewise, so κ is exact and not only correct on average
 LAMBDA_OPT_TICKS = 30.0  # time constant of the plant's λ_opt
 AT_LIMIT_SHARE = 0.8  # of I_lim, from which the limiter may have been active in the average effort
-SPENT_ERROR = 0.04  # of all costs: effort is what remains of them, and the flows are averaged over 60 ticks only
+SPENT_ERROR = 0.04  # of all costs: effort is what remains of them, so it has all their errors
 SLOPE_ERRORS = 3.0  # times that error, from which the latest ticks count instead of the average
 UNLIMITED_SHARE = 0.95  # of the couplings; a smaller shortage may be the noise of the reported phases
 DEMAND_TICKS = 30.0  # time constant of a node's average arrivals: those of one tick are mostly noise
@@ -56,7 +56,6 @@ STEP_SIGNIFICANCE = 10.0  # noise passes for a step at a given tick with a proba
 _UNSMEARED = math.exp(
     plant_model.REPORT_NOISE**2 / 2.0
 )  # corrects an order parameter for the noise of the reported phases
-_FLOWS = 7  # figures in `_Tick.flows`
 _HEALTHY = plant_model.Environment()
 _bias_values = attrgetter("coherence", "gas", "action_cost")
 
@@ -96,7 +95,7 @@ class _Tick:
     gain: float  # g = K1² + K2², with which the coupling adds its own noise to that of the phases
     smear: float  # variance of the surplus that comes from the noise of reported phases
     arrivals: Floats  # float64[N]
-    flows: Floats  # arrivals, commits, retries, shed and invalid transactions of all; active nodes, and their effort
+    flows: Floats  # moving averages: arrivals, commits, retries, shed and invalid transactions of all; active nodes
     known: _Known
     lambda_opt: float  # as the plant has published it
     strength: float  # share of the couplings that the plant's limiter has left; 1 where unknown
@@ -117,7 +116,6 @@ class EnvironmentIdentifier:
     def __init__(self) -> None:
         self._topology: Topology | None = None
         self._ticks: list[_Tick] = []
-        self._flows: Floats = np.zeros((0, _FLOWS))  # those of `_ticks` in one array, as every tick averages them
         self._settling_ticks = 0  # for how long κ is kept: the plant's I_eff averages over ticks that the flows lack
         self._costs: CostShares | None = None
         self._environment: plant_model.Environment | None = None
@@ -148,13 +146,13 @@ class EnvironmentIdentifier:
             earlier_ticks = [tick for tick in self._ticks if tick.tick <= observation.tick - BACK_TICKS]
             if len(earlier_ticks) < len(self._ticks):
                 self._ticks, self._environment = earlier_ticks, _estimated(earlier_ticks)
-                self._flows = self._flows[: len(earlier_ticks)]
             self._settling_ticks = SETTLED_TICKS
         elif observation.tick != last_tick:
             last = self._ticks[-1] if self._ticks else None
             latest = _learned(observation, topology, signals, parameters, last)
             self._ticks = [*self._ticks[1 - WINDOW_TICKS :], latest]
-            self._flows = np.concatenate([self._flows[1 - WINDOW_TICKS :], latest.flows[np.newaxis]])
+            if last is not None:
+                latest.flows = last.flows + (latest.flows - last.flows) / min(len(self._ticks), FLOW_TICKS)
             self._learn_costs(observation.kpis.get("action_cost", math.nan))
             if self._environment is None or observation.tick % EVERY_TICKS == 0:
                 self._environment = _estimated(self._ticks)
@@ -163,12 +161,12 @@ class EnvironmentIdentifier:
 
     def _learn_costs(self, action_cost: float) -> None:
         """Learn κ and the components of the action cost."""
-        _, commits, retries, shed, invalid, _, effort = _average_flows(self._flows)
+        _, commits, retries, shed, invalid, _ = self._ticks[-1].flows.tolist()
         spent = action_cost * commits - (plant_model.RETRY_COST * retries + shed + invalid)
         self._settling_ticks = max(0, self._settling_ticks - 1)
         if math.isfinite(spent) and not self._settling_ticks:
             self._ticks[-1].spent = spent
-            price = _price(self._ticks, spent, effort, error=SPENT_ERROR * action_cost * commits)
+            price = _price(self._ticks, spent, error=SPENT_ERROR * action_cost * commits)
             if price > 0.0:
                 self._know(price=price)
         if math.isfinite(spent):
@@ -259,7 +257,7 @@ def _learned(
         gain=k1**2 + k2**2,
         smear=smear,
         arrivals=np.where(valid[0], signals.arrivals, math.nan),
-        flows=np.array([*sums, active, effort]),
+        flows=np.maximum([*sums, active], 1e-9),
         known=latest,
         lambda_opt=lambda_opt,
         strength=strength,
@@ -315,7 +313,7 @@ def _estimated(ticks: Sequence[_Tick]) -> plant_model.Environment | None:
     load = mean(demand) if demand.size else 0.0
     # Arrivals are Poisson: their variance equals their mean, and averaging reduces it.
     load_spread = max(float(demand.var()) - load * demand_left, 0.0) / load**2 if load > 0.0 else 0.0
-    arrivals, commits, _, _, invalid, active, _ = _average_flows(np.array([tick.flows for tick in ticks]))
+    arrivals, commits, _, _, invalid, active = ticks[-1].flows.tolist()
     return plant_model.Environment(
         **ticks[-1].known._asdict(),
         nodes=nodes,
@@ -347,16 +345,10 @@ def _latest(values: Floats) -> float:
     return float(values @ _weights(len(values), NOISE_TICKS))
 
 
-def _average_flows(rows: Floats) -> list[float]:
-    """The average flows, which the plant's own I_eff averages likewise; never 0."""
-    flows: Floats = _weights(len(rows), FLOW_TICKS) @ rows
-    return list(np.maximum(flows, 1e-9).tolist())
-
-
-def _price(ticks: Sequence[_Tick], spent: float, effort: float, *, error: float) -> float:
-    """κ, from the average effort `spent`, known to within `error`, and the `effort` of the full couplings at κ = 1."""
+def _price(ticks: Sequence[_Tick], spent: float, *, error: float) -> float:
+    """κ, from the average effort `spent`, which is known to within `error`."""
     weights = _weights(len(ticks), FLOW_TICKS)
-    budget = np.array([tick.budget for tick in ticks])
+    budget, strength, full = np.array([(tick.budget, tick.strength, tick.effort) for tick in ticks]).T
     # The average takes half a minute to show a step of the price, but its slope shows it at once.
     averages = np.array([tick.spent for tick in ticks[-EVERY_TICKS - 1 :]])
     lately = (
@@ -367,11 +359,10 @@ def _price(ticks: Sequence[_Tick], spent: float, effort: float, *, error: float)
     if abs(lately - spent) > SLOPE_ERRORS * error:
         weights = np.repeat([0.0, 1.0 / EVERY_TICKS], [len(ticks) - EVERY_TICKS, EVERY_TICKS])
         spent = lately
-        effort = float(weights @ [tick.effort for tick in ticks])
     if not 0.0 < AT_LIMIT_SHARE * min(float(weights @ budget), float(budget[-1])) <= spent + error:
-        return spent / effort
-    strength, full = np.array([(tick.strength, tick.effort) for tick in ticks]).T
-    if strength[-1] < 1.0:  # then the whole budget is spent, so that ticks before a change of κ need not count
+        # The limiter is idle, but the average may still contain ticks from before I_lim was raised.
+        strength = np.where(ticks[-1].known.price * full > AT_LIMIT_SHARE * budget, strength, 1.0)
+    elif strength[-1] < 1.0:  # then the whole budget is spent, so that ticks before a change of κ need not count
         weights = weights * (strength < 1.0)
         spent = float(weights @ budget)
     return spent / max(float(weights @ (strength * full)), 1e-9)

@@ -7,21 +7,21 @@ again. A measurement is forgotten when the environment has changed.
 """
 
 import math
-from collections import deque
 from collections.abc import Mapping
-from dataclasses import fields, replace
+from dataclasses import replace
 from functools import lru_cache
-from statistics import fmean
-from typing import Any, NamedTuple
+from typing import NamedTuple
 
 import numpy as np
 
 from metrics.haru.environment import AT_LIMIT_SHARE, EVERY_TICKS
-from metrics.haru.plant_model import GLOBAL_COUPLING, Bias, Environment, Prediction, limited_gains, predict
+from metrics.haru.plant_model import Environment, Gains, Prediction, limited_gains, predict
 from metrics.haru.tuning import is_throttled
 from metrics.observation import PARAMETER_BOUNDS, Floats, Parameters
 from state.healing import HealingPolicy
+from state.healing.steady_environment import SteadyEnvironment
 from state.healing.window import Window
+from state.journal.records import Trial
 
 GRID = np.round(np.geomspace(0.05, 1.0, 21), 2)  # the values of each coupling that are compared
 OPEN_LIMIT = PARAMETER_BOUNDS["action_cost_limit"][1]
@@ -30,13 +30,13 @@ COST_WEIGHT = 0.2  # in the penalty; it decides between settings that hold all m
 # Of about equally good settings, one near the defaults is chosen, because those suit most environments.
 DISTANCE_WEIGHT = 0.001  # penalty for a coupling that differs from its default by the factor e
 ERROR_NOISE_MIN = 0.1  # two errors of the model differ by chance by up to this share,
-ERROR_NOISE_OF_NODE = 0.8  # plus this over the root of the number of nodes
+ERROR_NOISE_OF_NODE = 1.1  # plus this over the root of the number of nodes
 USUAL_ERROR = 1.2  # a factor by which the model often misses a loss
 MEMORY_TICKS = 7200  # after which a measurement is forgotten, because a cause that the model misses may be gone
 CHANGED_FACTOR = 1.6  # a prediction that moves by this factor shows another environment
 LOSS_RANGE = (1e-3, 2.5)  # phases that slip still commit in a part of each turn, which the model leaves out
 MEASURED_TICKS_MIN = 15
-ESTIMATES_MAX = 24  # in the average environment: those of two minutes
+CALM_WINDOWS = 3  # of `measure_ticks`, whose average tells a brief excursion from a fault
 MEASUREMENTS_MAX = 20
 CONTRADICTION_FACTOR = 3.0  # a model that predicts so many times the measured disorder is not used
 
@@ -47,6 +47,7 @@ class _Measurement(NamedTuple):
     predicted: Floats
     measured: Floats
     tick: int
+    is_complete: bool  # a shorter one, which steering has cut off, may not show the full effect of a fault
 
     @property
     def error(self) -> Floats:
@@ -57,18 +58,19 @@ class Expectations:
     """What the model and the measurements say about one cluster; volatile.
 
     Attributes:
-        environment: the latest identified one; None without a model, and then nothing can be expected.
+        environment: the average since it last changed; None without a model, and then nothing can be expected.
     """
 
     def __init__(self, policy: HealingPolicy) -> None:
         self.environment: Environment | None = None
         self._policy = policy
         self._ticks = 0
-        self._estimates: deque[Environment] = deque(maxlen=ESTIMATES_MAX)
+        self.steady = SteadyEnvironment()
         self._best: Parameters | None = None  # until there is a new estimate or measurement
         self._parameters = Parameters()
         self._measurements: dict[Parameters, _Measurement] = {}  # the latest comes last
-        self._window = Window(max(policy.measure_ticks, MEASURED_TICKS_MIN), policy.limits)
+        self._measure_ticks = max(policy.measure_ticks, MEASURED_TICKS_MIN)
+        self._window = Window(CALM_WINDOWS * self._measure_ticks, policy.limits)
         self._predictions: list[Floats] = []  # for the ticks since the parameters or the environment have changed
 
     def count(self, environment: Environment | None, parameters: Parameters | None, kpis: Mapping[str, float]) -> None:
@@ -77,11 +79,11 @@ class Expectations:
             self.environment = None
             self._predictions.clear()
             return
-        environment = replace(environment, bias=Bias())
-        if environment != self.environment:
-            self._estimates.append(environment)
+        environment = self.steady.update(environment, parameters)
         if (environment, parameters) != (self.environment, self._parameters):
             self._best = None
+        if self.environment is not None and environment.nodes != self.environment.nodes:
+            self._predictions.clear()  # the ticks so far may show a bad node that has been isolated
         self.environment = environment
         predicted = _predicted_losses(self.environment, parameters)
         if not self._predictions or parameters != self._parameters:
@@ -95,15 +97,15 @@ class Expectations:
             self._window.clear()
             return
         self._window.add(kpis)
-        del self._predictions[: -self._policy.settle_ticks - len(self._window)]
+        ticks = min(len(self._window), self._measure_ticks)
+        del self._predictions[: -self._policy.settle_ticks - ticks]
         self._ticks += 1
-        is_due = len(self._window) >= MEASURED_TICKS_MIN and self._ticks % EVERY_TICKS == 0
-        if is_due and (means := self._window.without_lag(len(self._window))):
-            measured = _measured_losses(means)
+        is_due = ticks >= MEASURED_TICKS_MIN and self._ticks % EVERY_TICKS == 0
+        if is_due and (means := self._window.without_lag(ticks)):
+            predicted = np.mean(self._predictions[-ticks:], axis=0)
+            is_complete = ticks == self._measure_ticks
             self._measurements.pop(parameters, None)
-            self._measurements[parameters] = _Measurement(
-                np.mean(self._predictions[-len(self._window) :], axis=0), measured, self._ticks
-            )
+            self._measurements[parameters] = _Measurement(predicted, _measured_losses(means), self._ticks, is_complete)
             self._best = None
             if len(self._measurements) > MEASUREMENTS_MAX:
                 del self._measurements[next(iter(self._measurements))]
@@ -120,44 +122,44 @@ class Expectations:
         is_refuted = latest is not None and CONTRADICTION_FACTOR * latest.error[:2].min() < 1.0
         return self.environment is not None and not is_refuted
 
-    def kpis(self, parameters: Parameters, environment: Environment | None = None) -> dict[str, float]:
-        """The KPIs at which the cluster would settle with these parameters, by default in the latest environment."""
+    def kpis(self, parameters: Parameters) -> dict[str, float]:
+        """The KPIs at which the cluster would settle with these parameters."""
+        predicted = _predicted_losses(self._known_environment, parameters)
         error = self._errors().get(parameters)
-        if error is None:
-            error = self._error_near(*self._couplings(parameters))
-        losses = _predicted_losses(environment or self._known_environment, parameters) * error
+        gains = limited_gains(self._known_environment, parameters)
+        losses = self._corrected(predicted, gains) if error is None else predicted * error
         return {name: float(value) for name, value in _kpis(losses).items()}
 
-    def without_trial(self, previous: Parameters, baseline: Mapping[str, float]) -> dict[str, float]:
+    def without_trial(self, trial: Trial) -> dict[str, float]:
         """The KPIs that the values from before a trial would give now; a cautious estimate, to judge the trial by.
 
-        If these values were not measured, the model's present error may be the trial's own doing. So it counts only as
-        far as it is small, or the `baseline` before the trial had it too.
+        If these values were not measured for long, the model's present error may be the trial's own doing. So it counts
+        only as far as it is small, or the baseline before the trial had it too.
         """
+        previous = Parameters.parse(trial.previous)
         predicted = _predicted_losses(self._known_environment, previous)
-        if previous in self._errors():
+        if previous in self._errors() and (trial.proposal or self._measurements[previous].is_complete):
             losses = predicted * self._measurements[previous].error
         else:
-            plausible = np.maximum(USUAL_ERROR * predicted, _measured_losses(baseline))
+            plausible = np.maximum(USUAL_ERROR * predicted, _measured_losses(trial.baseline))
             losses = np.minimum(_measured_losses(self.kpis(previous)), plausible)
         return {name: float(value) for name, value in _kpis(losses).items()}
 
-    def penalty(self, parameters: Parameters, environment: Environment | None = None) -> float:
+    def penalty(self, parameters: Parameters) -> float:
         """What steering minimises: how far the limits and their margins would be missed, and a little of the cost."""
-        return float(self._penalty(self.kpis(parameters, environment)))
+        return float(self._penalty(self.kpis(parameters)))
 
-    def average_environment(self) -> Environment:
-        """The mean of the estimates since `restart_average`, which has less noise than the latest one."""
-        latest = self._known_environment
-        names = [field.name for field in fields(latest) if field.type is float]
-        means: dict[str, Any] = {
-            name: fmean(getattr(each, name) for each in self._estimates or [latest]) for name in names
-        }
-        return replace(latest, **means)
+    def holds(self, parameters: Parameters, *, margins: bool = False) -> bool:
+        """Whether these parameters would hold all limits on average, or also their `margins`."""
+        limits = self._policy.limits.with_margins() if margins else self._policy.limits
+        return not limits.violation(self.kpis(parameters))
 
-    def restart_average(self) -> None:
-        """Leave the estimates so far out of the average."""
-        self._estimates.clear()
+    @property
+    def is_calm(self) -> bool:
+        """Whether the model expects the present parameters to hold the limits, and the measured averages agree."""
+        predicted = _kpis(_predicted_losses(self._known_environment, self._parameters))
+        measured = self._window.measure(len(self._window)) or self.kpis(self._parameters)
+        return not (self._policy.limits.violation(predicted) or self._policy.limits.with_margins().violation(measured))
 
     def best(self) -> Parameters:
         """The couplings with the least penalty, and an I_lim that allows them; α stays as it is."""
@@ -170,7 +172,8 @@ class Expectations:
         lambda1, lambda2 = (axis.ravel() for axis in axes)
         unlimited = replace(present, action_cost_limit=OPEN_LIMIT)
         environment = self._known_environment
-        losses = _losses(predict(environment, unlimited, lambda1, lambda2)) * self._error_near(lambda1, lambda2)
+        predicted = _losses(predict(environment, unlimited, lambda1, lambda2))
+        losses = self._corrected(predicted, limited_gains(environment, unlimited, lambda1, lambda2))
         penalties = self._penalty(_kpis(losses))
         defaults = Parameters()
         index = np.argmin(penalties + DISTANCE_WEIGHT * _distance(lambda1, lambda2, defaults.lambda1, defaults.lambda2))
@@ -208,19 +211,19 @@ class Expectations:
         noise = math.exp(ERROR_NOISE_MIN + ERROR_NOISE_OF_NODE / math.sqrt(environment.nodes))
         return {setting: np.clip(latest, error / noise, error * noise) for setting, error in errors.items()}
 
-    def _error_near(self, lambda1: Floats, lambda2: Floats) -> Floats:
-        """float64[..., 3], the error to expect at couplings that have not been measured."""
-        errors = self._errors()
+    def _corrected(self, predicted: Floats, gains: Gains) -> Floats:
+        """float64[..., 3], the losses to expect at couplings that have not been measured."""
+        environment, errors = self._known_environment, self._errors()
         if not errors:
-            return np.ones(1)
-        nearest = np.argmin([_distance(lambda1, lambda2, *self._couplings(setting)) for setting in errors], axis=0)
+            return predicted
+        measured = (limited_gains(environment, setting) for setting in errors)
+        nearest = np.argmin([_distance(gains.k1, gains.k2, other.k1, other.k2) for other in measured], axis=0)
         rows = np.array(list(errors.values()))
-        return np.asarray(np.maximum(rows[nearest], rows[-1]))
-
-    def _couplings(self, parameters: Parameters) -> tuple[Floats, Floats]:
-        """λ1 and λ2 as far as I_lim allows them."""
-        gains = limited_gains(self._known_environment, parameters)
-        return gains.k1, gains.k2 / GLOBAL_COUPLING
+        error = np.maximum(rows[nearest], rows[-1])
+        losses: Floats = predicted * error
+        # A cluster that wastes less than predicted still pays the full price of its couplings.
+        losses[..., 2] += np.maximum(1.0 - error[..., 2], 0.0) * gains.effort / max(environment.load, 1e-9)
+        return losses
 
     def _penalty(self, kpis: Mapping[str, float | Floats]) -> Floats:
         limits = self._policy.limits

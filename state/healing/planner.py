@@ -52,6 +52,7 @@ class Planner:
         assessment = tick.assessment
         if doubted:
             self.gate.doubt(assessment)
+            self.expectations.steady.estimates.clear()
             self.returns.interrupt()
             return
         self.gate.count(assessment)
@@ -68,11 +69,8 @@ class Planner:
         need = self.gate.need(tick)
         if parameters is None:
             return None if need is None else Plan(None, need)
-        usual = usual_values(state, parameters)
-        usual_alpha = usual.get(ALPHA)
+        usual_alpha = usual_values(state, parameters).get(ALPHA)
         if need is not None:
-            if usual.keys() <= {ALPHA}:  # the estimates from before a fault would delay its healing
-                self.expectations.restart_average()
             self.returns.interrupt()
             change = self.step(state, assessment, parameters, need)
             if change is None and (lower := self.supply.end_relief(parameters, usual_alpha, assessment)):
@@ -101,8 +99,11 @@ class Planner:
             change = fixed_step(
                 policy, parameters, unhealthy, last_direction=state.last_direction, last_kept=state.last_kept
             )
+        elif self.expectations.is_calm:
+            change = None  # a KPI is only briefly outside, as happens in small healthy clusters
         elif need.breached:
-            change = steer(self.expectations, parameters, policy.min_effect, f"{labels(need.breached)} outside limits")
+            gain_min = policy.min_effect if self.expectations.holds(parameters) else 0.0
+            change = steer(self.expectations, parameters, gain_min, f"{labels(need.breached)} outside limits")
         else:
             reason = f"{labels(need.heading)} near the limit" if need.heading else "the margins are too small"
             change = steer(self.expectations, parameters, policy.early_gain / state.trust, reason)
@@ -124,9 +125,9 @@ class Planner:
         if assessment.tick % LOOK_TICKS or not (expectations.has_model and expectations.is_measured):
             return None
         present = expectations.kpis(parameters)
-        if policy.limits.violation(present) > 0.0 or contradicted(assessment, parameters) is not None:
+        if not expectations.holds(parameters) or contradicted(assessment, parameters) is not None:
             return None
-        if policy.limits.with_margins().violation(present) > 0.0:
+        if not expectations.holds(parameters, margins=True):
             return self.step(state, assessment, parameters, Need())
         if now_s - state.trial_tokens_at_s < policy.improve_every_s / state.trust or now_s - self._needed_at_s < CALM_S:
             return None

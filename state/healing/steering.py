@@ -6,6 +6,7 @@ one appears. Without one, as for a cluster that reports no phases, it takes fixe
 Source: docs/qecs/model.md section 6.
 """
 
+import math
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
@@ -14,9 +15,11 @@ from state.healing import COUPLINGS, KPI_LABELS, TUNABLE_KPIS, Change, HealingPo
 from state.healing.expectations import Expectations
 from state.journal.records import GRAY_BOX
 
-GAIN_SHARE = 0.1  # of the present penalty, that a step must be expected to gain; less may be the estimate's noise
-GAIN_ENOUGH = 0.02  # this gain is worth a step however large the penalty is
-URGENT_SHARE = 0.5  # a smaller gain must also hold in the average environment, so that steering comes to rest
+# A step may seem to gain this share of the penalty by chance:
+CHANCE_OF_NODE = 1.1  # over the root of the nodes in all averaged estimates,
+CHANCE_MIN = 0.08  # but at least this
+GAIN_ENOUGH = 0.025  # this gain is worth a step however much is lost
+UNMEASURED_GAIN = 0.12  # a step that gains less, and leaves a limit broken, waits for a measurement
 DIGITS = 6  # of a coupling after a fixed step
 # In the order in which they are tried; exponents of the step for λ1 and λ2.
 FIXED_STEPS: Mapping[str, tuple[int, int]] = {
@@ -28,15 +31,19 @@ FIXED_STEPS: Mapping[str, tuple[int, int]] = {
 
 
 def steer(expectations: Expectations, parameters: Parameters, gain_min: float, reason: str) -> Change | None:
-    """The step to the best setting; None unless it lowers the penalty clearly, and by more than `gain_min`."""
+    """The step to the best setting, if it gains more than `gain_min` and than chance, or ends a measured violation."""
     present = expectations.penalty(parameters)
     best = expectations.best()
-    gain = present - expectations.penalty(best)
-    gain_min = max(gain_min, min(GAIN_SHARE * present, GAIN_ENOUGH))
-    if gain_min < gain < URGENT_SHARE * present:
-        average = expectations.average_environment()
-        gain = expectations.penalty(parameters, average) - expectations.penalty(best, average)
-    return Change(GRAY_BOX, best, reason) if gain > gain_min else None
+    samples = sum(estimate.nodes for estimate in expectations.steady.estimates) or 1
+    by_chance = max(CHANCE_OF_NODE / math.sqrt(samples), CHANCE_MIN)
+    if not expectations.holds(best):  # it may turn out worse, and the model errs by a share of the whole cost
+        error = by_chance * max(present, expectations.kpis(parameters)["action_cost"])
+        gain_min = max(gain_min, min(error, GAIN_ENOUGH) if expectations.is_measured else max(error, UNMEASURED_GAIN))
+    elif expectations.is_measured and not expectations.holds(parameters):
+        gain_min = 0.0
+    else:
+        gain_min = max(gain_min, by_chance * present)
+    return Change(GRAY_BOX, best, reason) if present - expectations.penalty(best) > gain_min else None
 
 
 def labels(kpis: Iterable[str]) -> str:

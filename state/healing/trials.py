@@ -385,7 +385,7 @@ class TrialGovernance(Trials):
             or (measured := self._measured()) is None
         ):
             return None
-        expected = measured | self._expectations.without_trial(Parameters.parse(trial.previous), trial.baseline)
+        expected = measured | self._expectations.without_trial(trial)
         return expected | figures(expected, self._policy.limits)
 
     def _is_harmful(self, trial: Trial, violation: float) -> bool:

@@ -76,12 +76,46 @@ def test_a_model_that_predicts_a_collapse_of_a_healthy_cluster_is_refuted():
 
 
 def test_a_small_gain_must_last():
-    """One noisy estimate moves nothing."""
+    """One noisy estimate moves nothing, and the same environment does once it has lasted."""
     expensive = replace(CALM, price=8.0)
     settled = shown(expensive).best()
     noisy = replace(expensive, frequency_spread=0.08**2)
-    assert steer(shown(noisy, settled), settled, 0.002, "") is not None
-    expectations = Expectations(BRIEF)
-    for environment in [*(replace(expensive, load=20.0 + step / 100) for step in range(10)), noisy]:
-        shown(environment, settled, expectations=expectations)
-    assert steer(expectations, settled, 0.002, "") is None
+    expectations = shown(expensive, settled, 50)
+    assert steer(shown(noisy, settled, 1, expectations), settled, 0.002, "") is None
+    assert steer(shown(noisy, settled, 240, expectations), settled, 0.002, "") is not None
+
+
+def test_the_smallest_gain_is_taken_if_it_ends_a_violation():
+    """A KPI does not stay just outside its limit."""
+    expectations = shown(drift(0.1), ticks=20, gas=0.9495)
+    assert expectations.holds(steer(expectations, USUAL, 1.0, "").parameters)
+
+
+def test_a_cluster_that_does_better_than_predicted_is_not_sold_dearer_couplings():
+    """The model alone would raise I_lim, but what it wants to save is not wasted."""
+    environment = replace(CALM, nodes=10, clusters=3, price=7.0, cluster_spread=0.04**2)
+    assert shown(environment).best().action_cost_limit > USUAL.action_cost_limit
+    for ticks in (1, 60):
+        expectations = shown(environment, ticks=ticks, coherence=0.94, gas=0.97, action_cost=0.065)
+        assert steer(expectations, USUAL, 0.0, "") is None
+
+
+@pytest.mark.parametrize(("ticks", "is_calm"), [(10, True), (45, False)])
+def test_a_brief_excursion_is_no_fault(ticks, is_calm):
+    """One that lasts is, although the model does not explain it."""
+    assert shown(CALM, USUAL, ticks, shown(CALM, ticks=60), action_cost=0.06).is_calm is is_calm
+
+
+def test_estimates_are_averaged_until_the_environment_changes():
+    """A real change counts in full at once."""
+    expectations = shown(replace(CALM, drift=0.01), expectations=shown(CALM, ticks=45))
+    assert expectations.environment.drift == pytest.approx(0.001, rel=0.2)
+    assert shown(replace(CALM, drift=0.05), expectations=expectations).environment.drift == 0.05
+
+
+def test_the_noise_of_the_couplings_is_remembered_while_they_are_weak():
+    """Later estimates blame the nodes for it, which would make stronger couplings look harmless."""
+    weak = Parameters(0.1, 0.25)
+    expectations = shown(replace(CALM, sensing_noise=1.04), weak, 50)
+    shown(replace(CALM, phase_noise=CALM.phase_noise + 0.1**2 + 0.15**2), weak, 240, expectations)
+    assert expectations.environment.sensing_noise == pytest.approx(1.04)
