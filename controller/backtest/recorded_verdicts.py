@@ -59,7 +59,7 @@ class AnswerJudge(_RowJudge):
         sums[Sum.REQUESTS] = np.fmax(requests, 0.0)
         for symptom, counts in bad.items():
             sums[symptom] = np.minimum(np.fmax(counts, 0.0), sums[Sum.REQUESTS])
-        self._detector.add(self._empty._replace(sums=sums, evidence=sums))
+        self._detector.add(self._empty._replace(sums=sums, blamable=sums))
 
     def has_fault(self) -> Bools:
         """bool[N], the servers with a proven fault that is not over."""
@@ -104,10 +104,10 @@ class DurationJudge(_RowJudge):
         evidence, levels = sums.copy(), np.log(np.where(is_timed, durations, 1.0))
         evidence[Sum.LOG_DURATION] = sums[Sum.TIMED] * levels
         sums[Sum.LOG_DURATION] = sums[Sum.TIMED] * (levels - np.log(good))
-        self._detector.add(self._empty._replace(sums=sums, evidence=evidence))
+        self._detector.add(self._empty._replace(sums=sums, blamable=evidence))
         self._note_starts(requests, is_timed)
         row = np.array([durations, self._detector.peers_duration]) - self._empty.tolerated / 2.0
-        np.copyto(self._slow_row, row, where=(self._detector.evidence > 0.0).any(axis=0))
+        np.copyto(self._slow_row, row, where=(self._detector.latest_nats > 0.0).any(axis=0))
 
     def gauge(self, name: str, durations: Floats) -> GaugeValues:
         """The latest `durations` as a signal, by which only a server with a proven fault is bad."""

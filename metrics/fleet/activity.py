@@ -27,7 +27,7 @@ from metrics.fleet.detector.interval import Symptom
 from metrics.fleet.detector.signals import (
     ERRORS,
     ERRORS_WORSE_BY,
-    PART,
+    PROBATION_SHARE,
     REJECTED,
     SLOW,
     UNANSWERED,
@@ -267,7 +267,7 @@ class ActivityEvidence:
         # they come from sticky clients, and are not used as evidence.
         started = self._counts.totals(WINDOWS_S)[1, Count.STARTED]
         is_out = self._is_drained & ((started == 0.0) | (started > counts[Count.STARTED]))
-        shares = weights * np.where(self._on_probation | self._is_drained, PART, 1.0) * ~is_out
+        shares = weights * np.where(self._on_probation | self._is_drained, PROBATION_SHARE, 1.0) * ~is_out
         slow, measured = (np.bincount(self._service_of, own)[self._service_of] for own in durations.seconds)
         judge.add(length_s, counts, self._open, Timing(means, self._usual, tolerated_ms, 2.0 * slow > measured), shares)
         self._rejected_s[list(judge.faults(REJECTED))] = self._at_s

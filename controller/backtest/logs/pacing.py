@@ -147,7 +147,7 @@ class PacedModel:
     def _has_warmed_up(self, seconds: float) -> bool:
         """Whether a cold server has become quick. A score falls only so far in one interval, however long that is."""
         detector = self.model.detector
-        is_over = detector.is_showing() & (detector.evidence < -SIGN_NATS)
+        is_over = detector.is_showing() & (detector.latest_nats < -SIGN_NATS)
         return seconds > PARTS and bool((is_over & detector.warm_ups.may_be_cold).any())
 
     def _has_burst(self, is_known: Bools) -> bool:
@@ -191,7 +191,7 @@ def _may_have_new_fault(before: RequestModel, after: RequestModel, seconds: floa
     """Whether the latest interval of so many seconds speaks clearly for a young fault, or ends in a silence."""
     detector = after.detector
     is_known = _known_symptoms(before)[detector.hypotheses.symptom]
-    is_new = ((detector.evidence > SIGN_NATS) | detector.is_proven) & ~before.detector.is_proven & ~is_known
+    is_new = ((detector.latest_nats > SIGN_NATS) | detector.is_proven) & ~before.detector.is_proven & ~is_known
     is_young = detector.scores.age_s[AGAINST_PEERS] < PARTS * seconds
     # A fault that must last for many such intervals needs no shorter ones.
     if (is_new & is_young & (detector.hypotheses.lasts_s < LASTING_INTERVALS * seconds)).any():

@@ -35,7 +35,7 @@ class Means(NamedTuple):
     worth: Floats  # so many answers without a rounding error would give as accurate a mean
     level: Floats  # the logarithm of their mean duration in ms
     as_peer: Floats  # the part of that worth in a mean of all servers, since one that stays slow has a mean more often
-    is_second: Bools  # whether the reading before was as slow, and that was not believed then
+    counts_twice: Bools  # whether the reading before was as slow, and that was not believed then
 
 
 class Durations(ServerState):

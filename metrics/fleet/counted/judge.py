@@ -78,7 +78,7 @@ class CounterJudge:
         sums[Sum.REQUESTS] = good + answered_errors + failed + np.maximum(sums[Symptom.GIVEN_UP], waiting.became_late)
 
         # In doubt, unusual answers took no time at a peer, and as long as the others at the server that is judged.
-        (worth, level, as_peer, is_second), usual, evidence = timing.means, timing.usual, sums.copy()
+        (worth, level, as_peer, counts_twice), usual, evidence = timing.means, timing.usual, sums.copy()
         sums[Sum.TIMED :] = worth * as_peer * usual * [np.ones(len(good)), level - np.log(usual)]
         has_peers = sum_of_others(np.where(usual > MOSTLY, serves, 0.0), self.group) > 0.0
         evidence[Sum.TIMED :] = worth * usual * has_peers * [np.ones(len(good)), level]
@@ -95,15 +95,15 @@ class CounterJudge:
                 server=np.arange(len(good)),
                 route=np.full(len(good), NO_ROUTE),
                 sums=sums * serves,
-                evidence=evidence * serves,
+                blamable=evidence * serves,
                 may_stall=False,
-                usual=np.where(timing.are_most_slow, 0.0, 1.0),
+                learned_share=np.where(timing.are_most_slow, 0.0, 1.0),
                 unit_s=0.001,
                 tolerated=timing.tolerated_ms,
                 weights=weights,
                 is_overdue=waiting.is_silent,
                 silence_max=surprise,
-                is_second=is_second,
+                counts_twice=counts_twice,
                 stops=[(server, waiting.stopped_s[server]) for server in stopped.tolist()],
             )
         )

@@ -61,7 +61,9 @@ class MissingAnswers(ServerState):
         self._offered_s = np.zeros(0)  # the time of that past, times the server's weight
         self._missing = np.zeros((TESTS, len(Symptom), 0))  # the answers that were expected since its latest request
 
-    def limit(self, hypotheses: Hypotheses, interval: Interval, totals: Floats, trust: Floats, is_new: Bools) -> Floats:
+    def evidence_max(
+        self, hypotheses: Hypotheses, interval: Interval, totals: Floats, trust: Floats, is_new: Bools
+    ) -> Floats:
         """float64[TESTS, H, N], the most nats that these counts allow; for a silence, all of its evidence.
 
         A server rightly rejects what a client sends in addition. So where clients are unknown, a rejection only counts

@@ -5,8 +5,8 @@
    `durations.py` and `stops.py`.
 3. Proof. A sequential test adds that up (`scores.py`). A low score makes a server suspect, a high one proves its
    fault, and a falling one ends it.
-4. Change. The same test runs against the server's own past. A server that is worse than its peers, but as good as it
-   has been, has an excuse. A start (`warm_ups.py`) or a sticky client may be an excuse too.
+4. Change. A second score counts only what is also worse than the server's own past. Without that proof, the server has
+   an excuse for slowness and rejections. A start (`warm_ups.py`) or a sticky client may be an excuse too.
 5. Trust. The more suspect a server is, the less it counts as a peer, and the less its past learns.
 
 Slowness must outlast a busy period, which takes a multiple of the time that its requests wait. A share of bad requests
@@ -62,8 +62,9 @@ class Detector(ServerState):
     Attributes:
         hypotheses: the H that are tested.
         scores: their attempts.
-        evidence: float64[H, N], in the latest interval, in nats.
-        is_proven: bool[H, N], from the proof that a server is worse than its peers until that is over.
+        latest_nats: float64[H, N], the evidence of the latest interval in the test against the peers.
+        is_proven: bool[H, N], from the proof that a server is worse than its peers until that is over. Unlike
+            `scores.is_proven`, it waits until the excuse is clear. Only `is_showing` leads to an action.
         is_suspect: bool[H, N], from when it has probably become worse than them until the end of that attempt.
         stands_out: bool[len(Symptom), N], far more requests with a symptom than the peers in the latest interval.
         peers_duration: float64[N], on each server's routes in its latest interval with durations.
@@ -77,9 +78,9 @@ class Detector(ServerState):
     def __init__(self, symptoms: Iterable[Symptom] = Symptom) -> None:
         self.hypotheses = Hypotheses.of(symptoms)
         self.scores = Scores(self.hypotheses)
-        self.evidence = np.zeros((len(self.hypotheses.symptom), 0))
-        self.is_proven = np.zeros(self.evidence.shape, np.bool_)
-        self.is_suspect = np.zeros(self.evidence.shape, np.bool_)
+        self.latest_nats = np.zeros((len(self.hypotheses.symptom), 0))
+        self.is_proven = np.zeros(self.latest_nats.shape, np.bool_)
+        self.is_suspect = np.zeros(self.latest_nats.shape, np.bool_)
         self.stands_out = np.zeros((len(Symptom), 0), np.bool_)
         self._group = np.zeros(0, np.intp)
         self.peers_duration = np.zeros(0)
@@ -114,7 +115,7 @@ class Detector(ServerState):
         self._is_new[servers] = True
 
     def note_starts(self, up_s: Floats | None, warm_up_s: PerNode, is_active: Bools) -> PerNode:
-        """Note each server's uptime, once in each interval; returns the warm-up that its latest start gives it."""
+        """Note each server's uptime, once in each tick; returns the warm-up that its latest start gives it."""
         if up_s is None:
             return warm_up_s
         warm_ups = self.warm_ups
@@ -147,7 +148,7 @@ class Detector(ServerState):
         compared = self._references.compare(interval, trust, has_past=self._durations.was_alike | ~self._is_new)
         evidence = self._weigh(interval, compared, trust)
         self._update_verdicts(is_due=self.scores.add(evidence))
-        self.evidence = evidence.nats[AGAINST_PEERS]
+        self.latest_nats = evidence.nats[AGAINST_PEERS]
         self.stands_out = compared.bad > 2.0 * compared.peers_share * compared.requests + PROOF_NATS / REQUEST_NATS_MAX
         self.warm_ups.add(interval.seconds, compared.timed, compared.lag, compared.past_lag)
         self._learn(interval, compared)
@@ -160,7 +161,7 @@ class Detector(ServerState):
         """bool[N], the servers with a sign of slowness that the latest interval has added to. That fails probation."""
         is_slowness = (self.hypotheses.symptom == Symptom.LATE) | (self.hypotheses.symptom == Symptom.SLOW)
         return np.asarray(
-            ((self.scores.nats[AGAINST_OWN_PAST] >= SIGN_NATS) & (self.evidence > 0.0))[is_slowness].any(axis=0)
+            ((self.scores.nats[AGAINST_OWN_PAST] >= SIGN_NATS) & (self.latest_nats > 0.0))[is_slowness].any(axis=0)
         )
 
     def proof(self, hypothesis: int, server: int) -> Proof:
@@ -180,7 +181,10 @@ class Detector(ServerState):
         return np.asarray(np.minimum(self.scores.nats[AGAINST_PEERS].max(axis=0) / PROOF_NATS, 1.0))
 
     def excuse(self, server: int, symptom: Symptom) -> Excuse | None:
-        """Why a proven difference may be no fault of the server; None if it is one."""
+        """Why a proven difference may be no fault of the server; None if it is one.
+
+        This is never `WARMING_UP`: `peers.py` leaves out the slowness of a warm-up, by the result of `note_starts`.
+        """
         hypotheses = self.hypotheses.symptom == symptom
         if symptom.is_rejection and self._is_shared(server, hypotheses):
             return Excuse.SHARED
@@ -217,7 +221,7 @@ class Detector(ServerState):
 
     def _trust(self) -> Floats:
         """float64[N], how much each server counts as a peer, from nearly 0 to 1."""
-        return np.maximum(_odds_below(SUSPECT_NATS, self.scores.nats[AGAINST_PEERS]), TRUST_MIN)
+        return np.maximum(_weight_if_below(SUSPECT_NATS, self.scores.nats[AGAINST_PEERS]), TRUST_MIN)
 
     def _weigh(self, interval: Interval, compared: Comparison, trust: Floats) -> Evidence:
         """Return what an interval says about each hypothesis."""
@@ -234,7 +238,7 @@ class Detector(ServerState):
             explained=requests * compared.peers_share[symptom],
             backlog_s=backlog_s,
             busy_period_s=busy_period_s,
-            is_second=(symptom == Symptom.SLOW)[:, None] & interval.is_second,
+            counts_twice=(symptom == Symptom.SLOW)[:, None] & interval.counts_twice,
         )
 
     def _test_hypotheses(self, interval: Interval, compared: Comparison, trust: Floats) -> Floats:
@@ -245,7 +249,9 @@ class Detector(ServerState):
         nats = np.full(self.scores.nats.shape, np.inf)  # a silence has no other evidence than the missing answers
         if by_share.any():
             nats[:, by_share] = self._bad.evidence(hypotheses.take(by_share), compared, interval.seconds, self._is_new)
-            nats = np.minimum(nats, self._missing.limit(hypotheses, interval, compared.totals, trust, self._is_new))
+            nats = np.minimum(
+                nats, self._missing.evidence_max(hypotheses, interval, compared.totals, trust, self._is_new)
+            )
         if hypotheses.by_stops.any():
             # Stops are remembered for a while, so those of a warm-up would count after it.
             nats[:, hypotheses.by_stops] = np.where(self.warm_ups.is_warming_up, -np.inf, self.stops.evidence(interval))
@@ -283,7 +289,7 @@ class Detector(ServerState):
     def _update_verdicts(self, is_due: Bools) -> None:
         """Update `is_proven` and `is_suspect`. `is_due` has the attempts that are strong and long enough."""
         scores = self.scores
-        scores.is_proven |= self._exceeds_peers(is_due)
+        scores.is_proven |= self._keep_if_above_peers(is_due)
         # A proof waits until it is clear whether the server has changed, since that decides about its excuse.
         has_changed = scores.is_proven[AGAINST_OWN_PAST]
         is_unchanged = scores.nats[AGAINST_OWN_PAST] < SIGN_NATS
@@ -291,10 +297,10 @@ class Detector(ServerState):
 
         self.is_suspect &= scores.nats[AGAINST_OWN_PAST] > 0.0
         may_be_suspect = (scores.nats >= SUSPECT_NATS) & ~self.is_suspect
-        self.is_suspect |= self._exceeds_peers(may_be_suspect)[AGAINST_OWN_PAST]
+        self.is_suspect |= self._keep_if_above_peers(may_be_suspect)[AGAINST_OWN_PAST]
 
-    def _exceeds_peers(self, attempts: Bools) -> Bools:
-        """Of these attempts, bool[TESTS, H, N], drop any with a share of bad requests not clearly above the peers'."""
+    def _keep_if_above_peers(self, attempts: Bools) -> Bools:
+        """Clear in place the attempts, bool[TESTS, H, N], whose share of bad requests is not clearly the higher one."""
         scores = self.scores
         has_share = self.hypotheses.symptom < Symptom.SLOW
         tested = attempts & has_share[:, None]
@@ -315,7 +321,7 @@ class Detector(ServerState):
         # A server that has never been like its peers must learn its difference, so only a change stops it.
         nats = self.scores.nats
         suspicion_nats = np.where(was_alike[self.hypotheses.symptom], nats[AGAINST_PEERS], nats[AGAINST_OWN_PAST])
-        learning = _odds_below(LEARNING_NATS, suspicion_nats[~self.hypotheses.by_stops]) * interval.usual
+        learning = _weight_if_below(LEARNING_NATS, suspicion_nats[~self.hypotheses.by_stops]) * interval.learned_share
         usual_requests = np.bincount(interval.group, compared.totals[Sum.REQUESTS])[interval.group]
         passed = np.minimum(interval.seconds / PAST_S, usual_requests / group_sizes(interval.group) / PAST_REQUESTS)
         kept = np.exp(-passed * learning)
@@ -325,6 +331,6 @@ class Detector(ServerState):
         self._durations.learn(compared, learning, kept)
 
 
-def _odds_below(limit: float, nats: Floats) -> Floats:
+def _weight_if_below(limit: float, nats: Floats) -> Floats:
     """float64[N], near 1 for a server whose scores, float64[H, N], are all below the limit; else near 0."""
     return np.asarray(1.0 / (1.0 + np.exp(nats.max(axis=0) - limit)))

@@ -54,7 +54,7 @@ class Durations(ServerState):
     ) -> Floats:
         """float64[TESTS, H, N], in nats: against the peers alone, and against these and the server's own past.
 
-        `factor` is float64[H, 1]. `learn` must follow.
+        `factor` is float64[H, 1]. This also updates the variances, so call it once, and then `learn`.
         """
         timed = compared.timed
         faulty_lag = np.log(factor)

@@ -13,7 +13,7 @@ SOON_S = 6.0  # within which its evidence must have come, and its proof may foll
 
 def early_signs(detector: Detector, *, may_stall: bool) -> dict[int, Symptom]:
     """The servers with such a sign in the latest interval. Where servers `may_stall`, late requests are none."""
-    if not (detector.is_suspect.any() or (detector.evidence >= SUSPECT_NATS).any()):
+    if not (detector.is_suspect.any() or (detector.latest_nats >= SUSPECT_NATS).any()):
         return {}
     hypotheses = detector.hypotheses
     scores = detector.scores
@@ -23,10 +23,10 @@ def early_signs(detector: Detector, *, may_stall: bool) -> dict[int, Symptom]:
     is_soon = np.maximum(scores.age_s[AGAINST_OWN_PAST], scores.needed_s[AGAINST_OWN_PAST] * is_slow) < SOON_S
     has_same_symptom = symptom == hypotheses.symptom
     is_suspect = has_same_symptom @ (detector.is_suspect & is_soon)
-    has_sign = is_suspect & (detector.evidence > 0.0) & hypotheses.is_largest[:, None] & (symptom != Symptom.REFUSED)
+    has_sign = is_suspect & (detector.latest_nats > 0.0) & hypotheses.is_largest[:, None] & (symptom != Symptom.REFUSED)
     # A single interval counts if it has many errors or late requests.
     is_sudden = np.isin(symptom, (Symptom.ERRORS, Symptom.LATE)) & (hypotheses.size >= SUDDEN_SHARE)
-    has_sign |= is_sudden & (detector.evidence >= SUSPECT_NATS)
+    has_sign |= is_sudden & (detector.latest_nats >= SUSPECT_NATS)
 
     has_sign &= (scores.bad[AGAINST_PEERS] >= SIGN_BAD_MIN) | is_slow
     if may_stall:

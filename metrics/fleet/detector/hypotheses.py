@@ -21,9 +21,10 @@ class Hypothesis(NamedTuple):
     Attributes:
         symptom: how it shows.
         size: the share of the other answers that it replaces. For `Symptom.SLOW` it is a factor, and durations speak
-            for it from the root of that factor on.
+            for it from the square root of that factor on. That is on top of a small lag that the server's past has
+            learned, so a slowdown just above the root may never be proven.
         lasts_s: for how long intervals must speak for it. If that is infinite, it is only ever a suspicion.
-        intervals: the fewest that can prove it. A pause or a burst spoils two at most.
+        intervals_min: the fewest intervals that can prove it. A pause or a burst spoils two at most.
         times, more: a healthy server has at most `times` its peers' share of such requests, plus `more`.
         counts_stops: whether its evidence is the number of a server's stops, and not that of its requests.
     """
@@ -31,7 +32,7 @@ class Hypothesis(NamedTuple):
     symptom: Symptom
     size: float
     lasts_s: float
-    intervals: int = 4
+    intervals_min: int = 4
     times: float = 1.25
     more: float = 0.006
     counts_stops: bool = False
@@ -39,29 +40,29 @@ class Hypothesis(NamedTuple):
 
 # Within a symptom, the largest comes first.
 HYPOTHESES = (
-    Hypothesis(Symptom.ERRORS, 0.99, lasts_s=1.5, intervals=1),
-    Hypothesis(Symptom.ERRORS, 0.3, lasts_s=2.5, intervals=3),
+    Hypothesis(Symptom.ERRORS, 0.99, lasts_s=1.5, intervals_min=1),
+    Hypothesis(Symptom.ERRORS, 0.3, lasts_s=2.5, intervals_min=3),
     Hypothesis(Symptom.ERRORS, 0.05, lasts_s=2.5),
     Hypothesis(Symptom.ERRORS, 0.012, lasts_s=math.inf, more=0.0),  # retries may leave no more
     # A restart of up to three seconds is no fault.
-    Hypothesis(Symptom.REFUSED, 0.5, lasts_s=4.5, intervals=3),
+    Hypothesis(Symptom.REFUSED, 0.5, lasts_s=4.5, intervals_min=3),
     Hypothesis(Symptom.REFUSED, 0.05, lasts_s=4.5),
     *(
         hypothesis
         for symptom in Symptom
         if symptom.is_rejection or symptom is Symptom.GIVEN_UP
         for hypothesis in (
-            Hypothesis(symptom, 0.99, lasts_s=2.5, intervals=1, more=0.03),
+            Hypothesis(symptom, 0.99, lasts_s=2.5, intervals_min=1, more=0.03),
             Hypothesis(symptom, 0.25, lasts_s=4.5, times=1.5, more=0.06),
         )
     ),
     Hypothesis(Symptom.LATE, 0.5, lasts_s=15.0, times=2.0, more=0.01),  # a balancer may leave it few requests
     Hypothesis(Symptom.LATE, 0.06, lasts_s=12.0, times=2.0, more=0.01),
-    Hypothesis(Symptom.LATE, 0.04, lasts_s=0.0, intervals=2, counts_stops=True),
-    Hypothesis(Symptom.SLOW, 6.0, lasts_s=2.5, intervals=3),
+    Hypothesis(Symptom.LATE, 0.04, lasts_s=0.0, intervals_min=2, counts_stops=True),
+    Hypothesis(Symptom.SLOW, 6.0, lasts_s=2.5, intervals_min=3),
     Hypothesis(Symptom.SLOW, 3.0, lasts_s=30.0),
     Hypothesis(Symptom.SLOW, 2.0, lasts_s=190.0),  # a nightly job or a busy neighbour does as much for minutes
-    Hypothesis(Symptom.SILENT, 1.0 - 1e-9, lasts_s=2.5, intervals=1),  # a single answer ends it
+    Hypothesis(Symptom.SILENT, 1.0 - 1e-9, lasts_s=2.5, intervals_min=1),  # a single answer ends it
 )
 
 
@@ -71,7 +72,7 @@ class Hypotheses(NamedTuple):
     symptom: Indices
     size: Floats
     lasts_s: Floats
-    intervals: Floats
+    intervals_min: Floats
     times: Floats
     more: Floats
     counts_stops: Floats

@@ -57,16 +57,16 @@ class Interval(NamedTuple):
         group: intp[N], for each server from 0 on; servers with equal numbers are peers.
         server, route: intp[n], each pair once. The route may be `NO_ROUTE`.
         sums: float64[ROWS, n], by `Symptom` and `Sum`. They show what is usual.
-        evidence: the part of `sums` that may count against a server.
-        knows_clients: whether `evidence` lacks the bad requests that a single client may have caused.
+        blamable: the part of `sums` that may count against a server.
+        knows_clients: whether `blamable` lacks the bad requests that a single client may have caused.
         may_stall: False if requests only count as late where no long request is known to hold up others.
-        usual: how far it shows what is usual for each server, from 0 to 1.
+        learned_share: the part of this interval that may enter each server's past, from 0 to 1.
         unit_s: of the durations; 0 if it is unknown.
         tolerated: by how much each server may always take longer than its peers, in that unit.
         weights: of each server at the balancer; 0 for one that gets no requests.
         is_overdue: bool[N], the servers whose answers are known to be due, so that their absence is evidence.
         silence_max: the most evidence that this absence can be, in nats.
-        is_second: bool[N], the servers that are now known to have been as slow in the interval before.
+        counts_twice: bool[N], the servers that are now known to have been as slow in the interval before.
         stuck: float64[N], the requests that took over `STUCK_TIMES` the usual time; None if that is unknown.
         stops: the server and the length in seconds of each stop that has ended; see `stops.py`.
     """
@@ -76,15 +76,15 @@ class Interval(NamedTuple):
     server: Indices
     route: Indices
     sums: Floats
-    evidence: Floats
+    blamable: Floats
     knows_clients: bool = False
     may_stall: bool = True
-    usual: PerNode = 1.0
+    learned_share: PerNode = 1.0
     unit_s: float = 0.0
     tolerated: PerNode = 0.0
     weights: PerNode = 1.0
     is_overdue: Bools | np.bool_ = np.False_
     silence_max: PerNode = np.inf
-    is_second: Bools | np.bool_ = np.False_
+    counts_twice: Bools | np.bool_ = np.False_
     stuck: Floats | None = None
     stops: Sequence[tuple[int, float]] = ()

@@ -151,7 +151,7 @@ class References:
         has_route = interval.route != NO_ROUTE
         comparable = np.minimum(by_route.requests / (PEERS_PART * remembered[cells] + TINY), 1.0)
         may_be_own_route = has_route & (remembered[cells] >= OWN_ROUTE_REQUESTS)
-        evidence = _without_failures(interval.evidence, is_broken) * np.where(may_be_own_route, comparable, 1.0)
+        evidence = _without_failures(interval.blamable, is_broken) * np.where(may_be_own_route, comparable, 1.0)
         counts = sums_by(server, evidence[: Sum.REQUESTS + 1], len(group))
         by_route.share[FAILURES, is_broken] = 0.0
         expected_bad = sums_by(server, by_route.share * (evidence[Sum.REQUESTS] * has_route), len(group))
@@ -159,7 +159,7 @@ class References:
         slack = (overall.past_level + np.log(SLACK))[server]
         own_past = _levels(self._memories[_PAST, _DURATIONS].take(cells, axis=1))
         past_level = np.where(has_past[server] & np.isfinite(own_past), own_past, by_route.past_level)
-        level = _with_slack(_levels(interval.evidence[_DURATIONS]), slack)
+        level = _with_slack(_levels(interval.blamable[_DURATIONS]), slack)
         peers_level = _with_slack(by_route.present_level, slack)
         lag = (level - peers_level).clip(-LAG_MAX, LAG_MAX)
         past_lag = (level - _with_slack(past_level, slack)).clip(-LAG_MAX, LAG_MAX)

@@ -43,7 +43,7 @@ class Evidence(NamedTuple):
         explained: the bad requests that it would have had with its peers' share.
         backlog_s: how long an attempt that begins now must last, since the server may be working off a backlog.
         busy_period_s: how long any attempt must last, since a queue may have built up by chance.
-        is_second: whether the interval before is now known to have had the same evidence.
+        counts_twice: whether the interval before is now known to have had the same evidence.
     """
 
     seconds: float
@@ -54,7 +54,7 @@ class Evidence(NamedTuple):
     explained: Floats
     backlog_s: Floats
     busy_period_s: Floats
-    is_second: Bools
+    counts_twice: Bools
 
 
 class Scores(ServerState):
@@ -87,7 +87,7 @@ class Scores(ServerState):
         """Take in an interval, and return the attempts that are now strong and long enough for a proof."""
         goes_on = self.nats > 0.0
         rises = evidence.nats > 0.0
-        step_max = PROOF_NATS / (self._hypotheses.intervals - 0.5)  # so many suffice, and one fewer does not
+        step_max = PROOF_NATS / (self._hypotheses.intervals_min - 0.5)  # so many suffice, and one fewer does not
         steps = np.minimum(np.maximum(evidence.nats, -step_max), step_max)
         self.nats = accumulated(self.nats, steps, SCORE_MAX)
 
@@ -102,8 +102,8 @@ class Scores(ServerState):
         self._idle_s *= evidence.nats == 0.0
         self.needed_s = np.maximum(np.where(goes_on, self.needed_s, evidence.backlog_s), evidence.busy_period_s)
 
-        if evidence.is_second.any():
-            self._count_twice(evidence.is_second & rises, steps, evidence.seconds)
+        if evidence.counts_twice.any():
+            self._count_twice(evidence.counts_twice & rises, steps, evidence.seconds)
         if (is_over := self.is_proven & (self.nats <= SIGN_NATS)).any():
             self._end(is_over, evidence.nats)
         has_lasted = self.shown_s >= np.maximum(self._hypotheses.lasts_s, self.needed_s)

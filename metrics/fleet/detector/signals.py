@@ -18,7 +18,7 @@ ERRORS_WORSE_BY = 0.02  # of a server's requests may fail or stay unanswered, be
 REJECTED_WORSE_BY = 0.1  # of a server's answers may be rejections beyond the usual ones
 UNPROVEN_MAX = 0.99  # the most excess that windows may show without a proof, where 1 is critical
 PROVEN_MIN = 1.5  # the least excess of a proven fault
-PART = 0.1  # of its requests, that a server is taken to get while it gets a part of them
+PROBATION_SHARE = 0.1  # of its requests, which a server on probation or with a lower weight is taken to get
 
 
 def signal_of(symptom: Symptom) -> str:

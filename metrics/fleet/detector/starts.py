@@ -88,7 +88,10 @@ class Starts(ServerState):
         self._has_started[servers] = True
 
     def explain_pause(self, servers: Bools) -> None:
-        """Let the pause of these servers so far show no start, since it has another cause such as a drain."""
+        """Let the pause of these servers so far show no start, since it has another cause such as a drain.
+
+        Later intervals count again, so call this also after the last interval of that pause.
+        """
         self.idle_s[servers] = 0.0
         self.missed[servers] = 0.0
 

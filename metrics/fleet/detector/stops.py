@@ -34,7 +34,7 @@ class Stops(ServerState):
         return float(self._total_s[server] / (self._count[server] + TINY))
 
     def evidence(self, interval: Interval) -> Floats:
-        """float64[N], the evidence that a server stops again and again while its peers do not, in nats."""
+        """Count the stops of an interval; returns the evidence that only this server keeps stopping, float64[N]."""
         kept = np.exp(-interval.seconds / PAST_S)
         self._count *= kept
         self._total_s *= kept

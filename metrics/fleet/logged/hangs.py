@@ -18,7 +18,7 @@ from dataclasses import replace
 import numpy as np
 
 from metrics.fleet.detector.server_state import ServerState
-from metrics.fleet.detector.signals import PART
+from metrics.fleet.detector.signals import PROBATION_SHARE
 from metrics.fleet.logged.recent import Tally
 from metrics.fleet.logged.servers import LoggedServers
 from metrics.fleet.model import share_nats
@@ -73,7 +73,7 @@ class Hangs(ServerState):
 
     def add(self, at_s: float, servers: LoggedServers, counts: Floats, requests: Requests, streams: Integers) -> None:
         """Take in the requests of a reading, with their counts and the stream of each."""
-        share = servers.weight * servers.serving * np.where(servers.partly, -PART, 1.0)
+        share = servers.weight * servers.serving * np.where(servers.partly, -PROBATION_SHARE, 1.0)
         is_changed, self._share = share != self._share, share
         self._changed_s[is_changed], self._tries[is_changed], self._expected[is_changed] = at_s, 0.0, 0.0
         tries, weight = counts[Tally.TRIES], np.abs(share)
@@ -128,7 +128,7 @@ class Hangs(ServerState):
         return missing
 
     def _rate_now(self, server: int, servers: LoggedServers) -> float:
-        return float(self._rate[server]) * (PART if servers.partly[server] else 1.0)
+        return float(self._rate[server]) * (PROBATION_SHARE if servers.partly[server] else 1.0)
 
 
 def _lost_rate(silence: Fault, servers: LoggedServers, recent: RecentReadings) -> float:

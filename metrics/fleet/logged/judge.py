@@ -15,7 +15,7 @@ from metrics.fleet.detector.early_signs import early_signs
 from metrics.fleet.detector.signals import (
     ERRORS,
     ERRORS_WORSE_BY,
-    PART,
+    PROBATION_SHARE,
     REJECTED,
     UNANSWERED,
     UNPROVEN_MAX,
@@ -95,7 +95,7 @@ class LogJudge:
             length_s = min(length_s, WINDOWS_S[0])
         self._at_s = at_s
         self._follow(servers)
-        weights = servers.weight * servers.serving * np.where(servers.partly, PART, 1.0)
+        weights = servers.weight * servers.serving * np.where(servers.partly, PROBATION_SHARE, 1.0)
         in_order = requests[requests.in_order()]
         self._model.add(at_s - length_s, at_s, in_order, self.slower_by_ms, weights)
         counts = tally(in_order, self._model.was_slow, len(servers.keys), self._model.repeated)

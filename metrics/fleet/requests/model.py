@@ -142,7 +142,7 @@ class RequestModel:
                 server=server,
                 route=route,
                 sums=without(common),
-                evidence=without(self.repeated),
+                blamable=without(self.repeated),
                 knows_clients=True,
                 unit_s=0.001,
                 tolerated=tolerated_ms,

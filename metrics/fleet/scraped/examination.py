@@ -63,12 +63,12 @@ class _ConfirmingDetector(Detector):
 
     def __init__(self, symptoms: Sequence[Symptom]) -> None:
         super().__init__(symptoms)
-        self._new_nats = self.evidence.copy()
+        self._new_nats = self.latest_nats.copy()
 
     def confirm(self, seconds: float, is_valid: Bools) -> None:
         """Count the latest interval for these servers, and begin anew for the others."""
         self._new_nats[self.is_proven] *= np.exp(-seconds / CONFIRMED_S)
-        self._new_nats = accumulated(self._new_nats, self.evidence, SCORE_MAX) * is_valid
+        self._new_nats = accumulated(self._new_nats, self.latest_nats, SCORE_MAX) * is_valid
 
     def is_showing(self) -> Bools:
         """bool[H, N], the proven faults that are confirmed."""
