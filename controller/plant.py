@@ -139,7 +139,7 @@ class Plant(Protocol):
         del isolated
 
     def note_repairs(self, warm_ups_s: Mapping[NodeId, float]) -> None:
-        """Learn which nodes are being repaired or on trial after that, and for how long each may warm up."""
+        """Learn which nodes are being repaired or on probation after that, and for how long each may warm up."""
         del warm_ups_s
 
     def note_placement(self, placement: Placement) -> None:

@@ -88,7 +88,7 @@ class TrialResult(IntEnum):
 
 
 class Trial(NamedTuple):
-    """The trial of a server so far, and its requests in it."""
+    """The probation of a server so far, and its requests in it."""
 
     result: TrialResult
     requests: float
@@ -304,7 +304,7 @@ class Findings(ABC):
         return None
 
     def trial(self, _node: int, /) -> Trial | None:
-        """The trial of the node at this index; None unless it was seen to return lately."""
+        """The probation of the node at this index; None unless it was seen to return lately."""
         return None
 
     def judged_clusters(self) -> Bools | None:

@@ -528,7 +528,7 @@ class Servers:
         failing_check: nodes whose latest health check has failed, except those that others have drained.
         stopped, hanging_check: those of them for which it has found no process, and for which it has timed out.
         keeping_clients: nodes whose clients stay with them, as far as their balancer's settings show that.
-        repaired: nodes that this controller is repairing, or has on trial after that.
+        repaired: nodes that this controller is repairing, or has on probation after that.
         with_sessions: nodes that this controller has drained, and that their balancer can also close to their sessions.
         in_maintenance: nodes for which it has done that.
     """

@@ -145,7 +145,7 @@ class Governor:
         return replace(status, stopped_by=self._forbidding_guards(self._assessment))
 
     def repair_warm_ups_s(self) -> dict[str, float]:
-        """The nodes that are being repaired or are on trial after that, each with the length of its warm-up."""
+        """The nodes that are being repaired or are on probation after that, each with the length of its warm-up."""
         return {
             name: record.warm_up_s
             for node, record in self.state.repairs.items()

@@ -141,7 +141,7 @@ def _end_reductions(
     *,
     dry_run: bool,
 ) -> Iterator[Release]:
-    """End the reductions and trials whose time limit is before `due_s`; yield these, and the other reductions."""
+    """End the reductions and probations whose time limit is before `due_s`; yield these, and the other reductions."""
     reductions = Reductions(actuator)
     marks = shortened(reductions.marks(deadline_s))
     waiting = {node for node, mark in marks.items() if due_s < (mark.until_s or 0.0)}

@@ -234,11 +234,11 @@ class _Candidate:
             assessment = replace(self._quiet[1], tick=tick, plant_time_s=now_s, received_s=now_s, anomalies=())
             self._skipped = None if drained is fleet else observation
         else:
-            if self._skipped is not None:  # the trial of a returning node begins at its last tick out of service
+            if self._skipped is not None:  # the probation of a returning node begins at its last tick out of service
                 self._assessor.assess(self._skipped)
             assessment, self._skipped = self._assessor.assess(observation), None
-            trials = cast("PeerFindings", assessment.findings).trials.values()
-            is_quiet = state and all(trial.result is TrialResult.PASSED for trial in trials)
+            probations = cast("PeerFindings", assessment.findings).probations.values()
+            is_quiet = state and all(probation.result is TrialResult.PASSED for probation in probations)
             self._quiet = (state, assessment) if is_quiet else None
         return assessment, cast("PeerFindings", assessment.findings) if drained is fleet else None
 
@@ -301,7 +301,7 @@ class _Candidate:
 def _since_return(counts: RequestCounts, served_s: Floats) -> RequestCounts:
     """The counts with an empty shortest window for nodes that have served for less time; `served_s` is float64[N].
 
-    A trial reads that window from the first tick on, and recorded requests of the time out of service must not fail it.
+    A probation reads that window from the first tick on, and recorded requests during the drain must not fail it.
     """
     if not counts.counts_requests:
         return counts

@@ -142,7 +142,7 @@ class ActivityEvidence:
         late = np.maximum(counts[Count.ENDED] - counts[Count.ERRORS], 0.0) * is_late
         self._slow.add(activity.at_s, length_s, np.array([*durations.seconds, late], np.float32))
 
-    def note_trials(self, *, drained: Bools, partly: Bools) -> None:
+    def note_probations(self, *, drained: Bools, partly: Bools) -> None:
         """Note which servers the controller has drained, and which ones get only a part of their requests.
 
         A gap in a server's requests usually means a restart, and earns it time to warm up. A drain must not have that

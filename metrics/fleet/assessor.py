@@ -18,8 +18,8 @@ from metrics.findings import SHOWN_CRITICAL
 from metrics.fleet import coverage
 from metrics.fleet.peer_findings import PeerFindings
 from metrics.fleet.peers import PeerComparison
+from metrics.fleet.probations import Probations
 from metrics.fleet.service_totals import fleet_shares, reduced_nodes
-from metrics.fleet.trials import Trials
 from metrics.kpi import FLEET_CATALOGUE, Kpi, Persistence
 from metrics.observation import Bools, Fleet, Observation, Topology, fleet_of
 
@@ -50,7 +50,7 @@ class _FleetLife:
         self.last: Assessment | None = None
         self._catalogue = catalogue
         self._gravity_critical = gravity_critical
-        self._peers, self._trials = PeerComparison(), Trials()
+        self._peers, self._probations = PeerComparison(), Probations()
         self._persistence = {name: Persistence(kpi, persistence_ticks) for name, kpi in catalogue.items()}
         self._detector = IncidentDetector(len(catalogue))
         self._watch = AnomalyWatch(catalogue)
@@ -68,7 +68,7 @@ class _FleetLife:
             received_s=observation.received_s,
             kpis=UNKNOWN,
             topology=topology,
-            findings=self._trials.update(self._peers.update(observation), observation.plant_time_s),
+            findings=self._probations.update(self._peers.update(observation), observation.plant_time_s),
             active=fleet.servers.active(),
             admitted=fleet.servers.admitted,
             held=fleet.servers.held,

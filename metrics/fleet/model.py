@@ -13,7 +13,7 @@ from metrics.fleet.statistics import TINY
 from metrics.observation import Floats, PerNode
 
 NATS_MIN = 10.0  # one of 22,000 windows
-TRIAL_NATS = 7.0  # one of 1,100 trials
+PROBATION_NATS = 7.0  # one of 1,100 probations
 
 
 def share_nats(bad: PerNode, total: PerNode, share: PerNode, usual: PerNode) -> Floats:

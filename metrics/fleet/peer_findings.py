@@ -64,7 +64,7 @@ class PeerFindings(Findings):
         groups_judged: bool[M], groups about which this tick has evidence.
         by_service: the requests of each service by each signal.
         accounts: what the users of each service got.
-        trials: of the servers that have lately returned from a drain, by index.
+        probations: of the servers that have lately returned from a drain, by index.
     """
 
     critical: ClassVar[float] = 1.0
@@ -83,7 +83,7 @@ class PeerFindings(Findings):
     groups_judged: Bools
     by_service: ServiceTotals
     accounts: Accounts
-    trials: Mapping[int, Trial] = field(default_factory=dict)
+    probations: Mapping[int, Trial] = field(default_factory=dict)
 
     @property
     def score(self) -> Floats:
@@ -137,8 +137,8 @@ class PeerFindings(Findings):
         return self.proven
 
     def trial(self, node: int, /) -> Trial | None:
-        """The trial of the server at this index; None unless it was seen to return lately."""
-        return self.trials.get(node)
+        """The probation of the server at this index; None unless it was seen to return lately."""
+        return self.probations.get(node)
 
     def judged_clusters(self) -> Bools:
         """bool[M], groups in which some server is to take part; none if the tick is repeated."""

@@ -5,7 +5,7 @@ become ready together, so one returns at a time, the healthiest first, at the ra
 are more problems than when the last node returned.
 
 On probation a node gets only a part of its usual load, where the balancer supports weights, and more as its requests
-prove good: see `metrics/fleet/trials.py`. Until it has all of them it counts as isolated for the budgets, and gets its
+prove good: see `probations.py`. Until it has all of them it counts as isolated for the budgets, and gets its
 full load where they would not allow one more isolated node. It also gets its full load if its trial stays undecided for
 long. The probation continues either way.
 

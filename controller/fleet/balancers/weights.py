@@ -1,4 +1,4 @@
-"""Carries out reductions and trials at any balancer that has weights, by reading and writing its `WeightTable`.
+"""Carries out reductions and probations at any balancer that has weights, by reading and writing its `WeightTable`.
 
 `plan.py` decides on the weights. Those that programs set are no operator's, see `Reductions._with_automatic_changes`.
 """
@@ -54,7 +54,7 @@ class Reductions:
         self._since_s: Mapping[str, float] = {}  # of each reduction, as far as this object has seen it
         self._serves: dict[str, bool] = {}  # of each server beside a reduced one, at the latest reading
         self._scaled_s: dict[str, float] = {}  # monotonic time at which one of these last joined or left
-        self._interrupted_trials: set[str] = set()  # the servers whose trial an operator's weight has ended
+        self._interrupted_probations: set[str] = set()  # the servers whose probation an operator's weight has ended
 
     def shown(self, timeout_s: float) -> tuple[frozenset[str], frozenset[str]]:
         """The reduced servers at the latest reading, and those in whose backend an operator has changed a weight."""
@@ -64,22 +64,22 @@ class Reductions:
         return frozenset(reduced - reweighted), frozenset(reweighted)
 
     def on_probation(self) -> dict[str, float]:
-        """The share of its requests of each server that was on trial at the latest `shown`."""
+        """The share of its requests of each server that was on probation at the latest `shown`."""
         return {node: share for table in self._tables for node, (share, _) in probations_in(shares_in(table)).items()}
 
     def put_on_probation(self, node: str, share: float, timeout_s: float) -> None:
-        """Give a server on trial `share` of its usual requests, which is no isolation. `keep` ends that."""
-        if node not in self.refused() | self._interrupted_trials:
-            self.reduce(node, share, _trial_mark(), timeout_s)
+        """Give a server on probation `share` of its usual requests, which is no isolation. `keep` ends that."""
+        if node not in self.refused() | self._interrupted_probations:
+            self.reduce(node, share, _probation_mark(), timeout_s)
 
     def restore_on_probation(self, node: str, share: float, timeout_s: float) -> None:
         """Restore a server that `returns_by_weight`, so that it never gets more than `share` of its usual requests."""
         deadline = time.monotonic() + timeout_s
-        trial = Lower(node, share, _trial_mark(), returns=True)
-        self._interrupted_trials.discard(node)
+        probation = Lower(node, share, _probation_mark(), returns=True)
+        self._interrupted_probations.discard(node)
         if node not in self.refused():
-            self._lower(trial, timeout_s)
-            self._actuator.restore(node, trial.mark, max(0.0, deadline - time.monotonic()))
+            self._lower(probation, timeout_s)
+            self._actuator.restore(node, probation.mark, max(0.0, deadline - time.monotonic()))
 
     def notes(self, signals: Sequence[RequestCounts], topology: Topology, at_s: float) -> dict[str, BalancerNote]:
         """A note for each server in `shown` that gets far more requests than by its weight, at the time `at_s`."""
@@ -129,7 +129,7 @@ class Reductions:
     def keep(self, ours: Collection[str], timeout_s: float, *, renew: bool = True) -> None:
         """End the lower weights of all servers but `ours`, and repeat those that a balancer has missed or forgotten.
 
-        With `renew`, trials get a later time limit once half of it has passed.
+        With `renew`, probations get a later time limit once half of it has passed.
         """
         deadline = time.monotonic() + timeout_s
         with suppress(PlantError):  # repeated at the next call
@@ -137,7 +137,7 @@ class Reductions:
             if nodes := {node for table, changes in due if changes for node in table.weights}:
                 tables = self._read(nodes, timeout_s)  # the first reading may be a tick old
                 for table in filter(is_reweighted, tables):
-                    self._interrupted_trials.update(probations_in(shares_in(table)))
+                    self._interrupted_probations.update(probations_in(shares_in(table)))
                 for table, changes in self._due(tables, ours, renew=renew):
                     _write(table, changes, deadline)
 
@@ -148,10 +148,10 @@ class Reductions:
         everywhere = [item for table in tables for item in shares_in(table).items() if item[0] in ours]
         shares = dict(sorted(everywhere, key=lambda item: item[1][1].until_s or 0.0))
         for node, (share, mark) in probations_in(shares).items():
-            if node in self._interrupted_trials:
+            if node in self._interrupted_probations:
                 del shares[node]
             elif renew and (mark.until_s or 0.0) < time.time() + PROBATION_S / 2:
-                shares[node] = share, _trial_mark()
+                shares[node] = share, _probation_mark()
         return [
             (table, plan(table, Keep({node: shares[node] for node in shares if node in table.weights})))
             for table in tables
@@ -210,7 +210,7 @@ class Reductions:
         return replace(table, weights=weights)
 
 
-def _trial_mark() -> Mark:
+def _probation_mark() -> Mark:
     return Mark(PROBATION, 0, time.time() + PROBATION_S)
 
 

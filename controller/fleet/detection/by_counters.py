@@ -118,7 +118,7 @@ class BalancerEvidence(EvidenceSource):
         activity = self._read(_names(members), span.end_s, ends_s)
         self._keep(activity)
         self._add(self._evidence, activity, members)
-        self._evidence.note_trials(
+        self._evidence.note_probations(
             drained=np.array([member.drained and not member.held for member in members], np.bool_),
             partly=np.array([member.partly for member in members], np.bool_),
         )

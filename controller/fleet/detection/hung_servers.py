@@ -1,4 +1,4 @@
-"""Turns a proven silence in Prometheus into the signal of unanswered requests, and judges the server's trial.
+"""Turns a proven silence in Prometheus into the signal of unanswered requests, and judges the server's probation.
 
 `missing_data.py` finds the servers whose requests are lost. That is a proof only if the balancer deals each request by
 weight, see `Member.turns`. The weights and the peers' answers then tell how many requests wait at such a server.

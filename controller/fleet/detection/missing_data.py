@@ -23,7 +23,7 @@ from controller.fleet.prometheus.promql import parse_selector
 from controller.fleet.prometheus.signal_kinds import TOO_FEW, Signal
 from controller.fleet.sources.prometheus.scrape import LOOK_EVERY_S, Scrape
 from metrics.errors import PlantError
-from metrics.fleet.model import TRIAL_NATS, limit_nats, share_nats
+from metrics.fleet.model import PROBATION_NATS, limit_nats, share_nats
 from metrics.observation import Bools, Fleet, Floats, MissingData, NodeId, Observation, Topology, fleet_of
 from metrics.shell_text import iace_command
 from metrics.time_text import duration
@@ -84,7 +84,9 @@ def are_requests_lost(requests: Floats, server: int, periods: int) -> bool:
     earlier, ratio = before[:, is_peer].sum(), len(after) / len(before)
     later = ratio * earlier + abs(after[:, is_peer].sum() - ratio * earlier)
     if_moved = ratio * (1.0 + before[:, server].sum() / np.nansum(np.delete(before, server, axis=1)))
-    return bool(share_nats(later, earlier + later, ratio / (1.0 + ratio), if_moved / (1.0 + if_moved)) >= TRIAL_NATS)
+    return bool(
+        share_nats(later, earlier + later, ratio / (1.0 + ratio), if_moved / (1.0 + if_moved)) >= PROBATION_NATS
+    )
 
 
 def _is_even(requests: Floats, usual: Floats) -> Bools:

@@ -324,7 +324,7 @@ class FleetPlant(Plant):
         Raises:
             HeldByOthersError: others have drained it since; it is not restored.
         """
-        if node not in self._weighted().on_probation():  # a repeated call must not end the trial
+        if node not in self._weighted().on_probation():  # a repeated call must not end the probation
             self._weighted().end(node, self._deadline_s)
         if node in self._returning_by_weight and 0.0 < self._first_share < 1.0 and self._fleet.kpis:
             with suppress(PlantError):  # it then returns with all of its requests

@@ -29,12 +29,12 @@ from metrics.fleet.logged.recent import SUMMED_S, OpenRequests, Tally, tally
 from metrics.fleet.logged.servers import LoggedServers
 from metrics.fleet.logged.suspects import Suspect, suspects
 from metrics.fleet.positions import previous_positions, rearranged
+from metrics.fleet.probations import LONGEST_WINDOWS
 from metrics.fleet.recent_readings import RecentReadings
 from metrics.fleet.requests.faults import ALL_ROUTES, SLOW_WORSE_BY, Fault, FaultKind
 from metrics.fleet.requests.model import RequestModel
 from metrics.fleet.requests.table import Bools, Integers, Requests
 from metrics.fleet.statistics import sum_of_others
-from metrics.fleet.trials import LONGEST_WINDOWS
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Floats, PerNode, ProvenFaults, RequestCounts, Traffic
 

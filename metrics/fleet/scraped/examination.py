@@ -22,7 +22,7 @@ from metrics.fleet.detector.references import WEIGHT_MIN
 from metrics.fleet.detector.scores import SCORE_MAX
 from metrics.fleet.detector.server_state import sums_by
 from metrics.fleet.histograms import Histograms
-from metrics.fleet.model import TRIAL_NATS, accumulated
+from metrics.fleet.model import PROBATION_NATS, accumulated
 from metrics.fleet.scraped.scrapes import Scrapes, Standing
 from metrics.fleet.statistics import TINY, group_sizes
 from metrics.observation import Bools, Floats, Indices, NodeId, PerNode
@@ -72,7 +72,7 @@ class _ConfirmingDetector(Detector):
 
     def is_showing(self) -> Bools:
         """bool[H, N], the proven faults that are confirmed."""
-        return np.asarray(super().is_showing() & (self._new_nats >= TRIAL_NATS))
+        return np.asarray(super().is_showing() & (self._new_nats >= PROBATION_NATS))
 
 
 class Examination:

@@ -52,7 +52,7 @@ def test_errors_of_a_drained_server_do_not_become_usual():
     """The next server with a few errors is found as soon as the first one was."""
     servers = CountedServers(seed=1)
     watch = Watch(servers).take(servers.seconds(120)).take(servers.seconds(8, {5: Fault(errors=1.0)}))
-    watch.evidence.note_trials(drained=np.arange(10) == 5, partly=np.zeros(10, np.bool_))
+    watch.evidence.note_probations(drained=np.arange(10) == 5, partly=np.zeros(10, np.bool_))
     watch.take(servers.seconds(5)).take(servers.seconds(6, {3: Fault(errors=0.3)}))
     assert watch.found[3][1].startswith("errors: ")
     assert watch.reading.proven[3]
@@ -60,11 +60,11 @@ def test_errors_of_a_drained_server_do_not_become_usual():
 
 @pytest.mark.parametrize(("own_ms", "bad"), [(0.0, []), (400.0, [3])])
 def test_a_server_on_probation_is_not_blamed_for_a_slowdown_of_all(own_ms, bad):
-    """All servers were slow for most of its trial, and have just recovered."""
+    """All servers were slow for most of its probation, and have just recovered."""
     servers = CountedServers(seed=1)
     watch, third = Watch(servers).take(servers.seconds(120)), np.arange(10) == 3
-    watch.evidence.note_trials(drained=third, partly=third)
-    watch.evidence.note_trials(drained=np.zeros(10, np.bool_), partly=third)
+    watch.evidence.note_probations(drained=third, partly=third)
+    watch.evidence.note_probations(drained=np.zeros(10, np.bool_), partly=third)
     watch.take(servers.seconds(20, dict.fromkeys(range(10), late(100.0)) | {3: late(100.0 + own_ms)}))
     watch.take(servers.seconds(12, {3: late(own_ms)}))
     assert list(watch.found) == bad
@@ -274,12 +274,12 @@ def test_each_service_has_its_own_minute_of_learning():
     assert (slow.of[0] > 0.0).tolist() == [True] * 5 + [False] * 5
 
 
-def test_a_trial_with_few_very_slow_answers_fails():
+def test_a_probation_with_few_very_slow_answers_fails():
     """Its answers come in one second of six, and are not taken for single long requests."""
     servers = CountedServers(seed=1)
     watch, third = Watch(servers).take(servers.seconds(120)), np.arange(10) == 3
-    watch.evidence.note_trials(drained=third, partly=third)
-    watch.evidence.note_trials(drained=np.zeros(10, np.bool_), partly=third)
+    watch.evidence.note_probations(drained=third, partly=third)
+    watch.evidence.note_probations(drained=np.zeros(10, np.bool_), partly=third)
     for second, activity in enumerate(servers.seconds(25)):
         answers = 3 * (second % 6 == 5)
         activity.counts[:, 3] = 0.0

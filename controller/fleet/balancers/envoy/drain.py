@@ -459,25 +459,25 @@ class Entry:
 
     @property
     def has_stale_notes(self) -> bool:
-        """Whether it has the notes of a drain or a trial that an operator has ended."""
-        return bool(self._notes) and not self.is_isolated and self._former_trial is None
+        """Whether it has the notes of a drain or a probation that an operator has ended."""
+        return bool(self._notes) and not self.is_isolated and self._former_probation is None
 
     @property
     def has_weight_note(self) -> bool:
         """Whether IACE has set its weight, for its own sake or that of a peer."""
-        return bool(_get(self.fields, "metadata", "filter_metadata", _WEIGHT_NOTE) or self._former_trial)
+        return bool(_get(self.fields, "metadata", "filter_metadata", _WEIGHT_NOTE) or self._former_probation)
 
     @property
     def weight(self) -> Weight:
         """Its weight with the note."""
-        if trial := self._former_trial:
-            return Weight(trial.weight, trial, is_stored=False)
+        if probation := self._former_probation:
+            return Weight(probation.weight, probation, is_stored=False)
         note = WeightNote.read(str(_get(self.fields, "metadata", "filter_metadata", _WEIGHT_NOTE, "note")))
         return Weight(int(_get(self.fields, _WEIGHT) or 1), note)
 
     @property
-    def _former_trial(self) -> WeightNote | None:
-        """The note for a trial in the format of earlier releases: `probation`, `weight` and `part` beside the mark."""
+    def _former_probation(self) -> WeightNote | None:
+        """The note for a probation of an earlier release: `probation`, `weight` and `part` beside the mark."""
         notes = self._notes
         mark = Mark.read(str(notes.get("probation")))
         match notes.get("weight"), notes.get("part"):

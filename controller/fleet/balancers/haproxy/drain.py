@@ -319,7 +319,7 @@ class Balancer:
         if self._former_share is not None:
             returned = self.servers.keys() & on_probation
             for name in returned - self._marks.read(returned, ends_s).keys():  # so HAProxy was reloaded since
-                self.weights.recover_former_trial(self.servers[name], self._former_share, ends_s)
+                self.weights.recover_former_probation(self.servers[name], self._former_share, ends_s)
             self._former_share = None
 
     def _read_servers(self, request: str, ends_s: float, nodes: AbstractSet[str] | None) -> None:
@@ -418,7 +418,7 @@ class HAProxy(Actuator):
     """The servers of some backends, at one HAProxy or at several that share the work.
 
     `sockets` need `level admin`, see `StatsSocket` for their forms. `backends` may be the name of a single one.
-    `readmit_share` serves to recognise the trials of earlier releases. Raises `ConfigInvalidError` for an invalid
+    `readmit_share` serves to recognise the probations of earlier releases. Raises `ConfigInvalidError` for an invalid
     address or backend.
     """
 

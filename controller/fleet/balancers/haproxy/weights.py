@@ -1,10 +1,11 @@
-"""Reads and sets the weights of servers at one HAProxy, for reductions and trials.
+"""Reads and sets the weights of servers at one HAProxy, for reductions and probations.
 
 A variable beside each server contains a `WeightNote`, which shows that its weight is IACE's; an empty one means that it
 is not. A restart of HAProxy deletes the variables, and its state file may be older than the end of a reduction. So the
 latest note of each server is saved in a file too, also after its end. It counts only while the variable is missing.
 
-Earlier releases noted a trial in another variable, as "WEIGHT/TIME LIMIT". It is read, and emptied at the next write.
+Earlier releases noted a probation in another variable, as "WEIGHT/TIME LIMIT". IACE reads it, and empties it at the
+next write.
 """
 
 import re
@@ -30,8 +31,8 @@ class ServerWeights:
         self._path = backends.path
         self._saved = saved
         self._notes = ServerVariables(socket, "iace_reduced", backends)
-        self._former_trials = ServerVariables(socket, "iace_weight", backends)
-        self._with_former_trial: set[str] = set()
+        self._former_probations = ServerVariables(socket, "iace_weight", backends)
+        self._with_former_probation: set[str] = set()
 
     def may_have_note(self, server: Server) -> bool:
         """Whether a server may have a note."""
@@ -43,7 +44,7 @@ class ServerWeights:
         changed = [
             server.name for server in servers if server.weight != server.configured and not texts.get(server.name)
         ]
-        trials = self._former_trials.read(changed, deadline)
+        probations = self._former_probations.read(changed, deadline)
         weights = {}
         copies = {}
         for server in servers:
@@ -53,9 +54,9 @@ class ServerWeights:
             is_stored = True
             if note is not None:
                 copies[self._path(name)] = note.text
-            elif trials.get(name):
-                self._with_former_trial.add(name)
-                note = _former_trial(server, trials[name])
+            elif probations.get(name):
+                self._with_former_probation.add(name)
+                note = _former_probation(server, probations[name])
                 is_stored = False
             elif saved is not None and name not in texts:
                 note = _after_reload(server, saved)
@@ -78,15 +79,15 @@ class ServerWeights:
             if refused:
                 self._notes.write(name, "", deadline)
                 raise BalancerRefusedError(f"to set the weight of {name!r}", f"{self._socket.address}: {refused}")
-            if name in self._with_former_trial:
-                self._former_trials.write(name, "", deadline)
-                self._with_former_trial.remove(name)
+            if name in self._with_former_probation:
+                self._former_probations.write(name, "", deadline)
+                self._with_former_probation.remove(name)
 
-    def recover_former_trial(self, server: Server, share: float, deadline: float) -> None:
-        """Note the trial of a server again, if an earlier release began it and a reload has kept only its weight."""
+    def recover_former_probation(self, server: Server, share: float, deadline: float) -> None:
+        """Note a server's probation again, if an earlier release began it and a reload has kept only its weight."""
         is_lowered = 0 < server.weight == round(share * server.configured) < server.configured
         if is_lowered and not self._saved.get(self._path(server.name)):
-            self._former_trials.write(server.name, f"{server.weight}/{time.time() + PROBATION_S:.0f}", deadline)
+            self._former_probations.write(server.name, f"{server.weight}/{time.time() + PROBATION_S:.0f}", deadline)
 
 
 def _after_reload(server: Server, saved: WeightNote) -> WeightNote:
@@ -95,8 +96,8 @@ def _after_reload(server: Server, saved: WeightNote) -> WeightNote:
     return saved if is_kept else replace(saved, original=server.weight, weight=server.weight)
 
 
-def _former_trial(server: Server, text: str) -> WeightNote:
-    """The note for a trial of an earlier release; a note without effect if an operator has changed the weight since."""
+def _former_probation(server: Server, text: str) -> WeightNote:
+    """The note for a probation of an earlier release; it has no effect if an operator has changed the weight since."""
     match = re.fullmatch(rf"{server.weight}/(\d{{1,10}})", text)
     if match is None or not 0 < server.weight < server.configured:
         return WeightNote(server.weight, server.weight)

@@ -1,16 +1,16 @@
 """Judges a server that returns after a drain by the requests that it has had since, however long they take to come.
 
-It was proven bad before. So `bad_min` bad requests of the same kind fail its trial, if its peers had clearly fewer in
-the same time: that needs neither a full window nor a confirmation. Wald's sequential test weighs its good requests. A
-few rule out that it fails often, and about ninety rule out a fault of one request in twenty.
+It was proven bad before. So `bad_min` bad requests of the same kind fail its probation, if its peers had clearly fewer
+in the same time: that needs neither a full window nor a confirmation. Wald's sequential test weighs its good requests.
+A few rule out that it fails often, and about ninety rule out a fault of one request in twenty.
 
 With counters or a log, a server also fails as soon as the detector suspects it of slowness again. Slow
 requests in a histogram must also show in the windows, since only these know routes and cold caches.
 
-A repaired server may be slow while it warms up. Each slow reading then begins its trial anew, so it keeps its low
-weight until it is quick, or until the end of its warm-up lets the trial fail.
+A repaired server may be slow while it warms up. Each slow reading then begins its probation anew, so it keeps its low
+weight until it is quick, or until the end of its warm-up lets the probation fail.
 
-Trials are volatile. After a restart of the controller, the windows alone judge a server on probation.
+Probations are volatile. After a restart of the controller, the windows alone judge a server on probation.
 
 Source: docs/isolation.md.
 """
@@ -27,52 +27,52 @@ import numpy as np
 from metrics.findings import Check, Measured, Trial, TrialResult
 from metrics.fleet.comparison import Basis, SignalComparison
 from metrics.fleet.detector.signals import PROVEN_MIN
-from metrics.fleet.model import TRIAL_NATS, nats_between, share_nats
+from metrics.fleet.model import PROBATION_NATS, nats_between, share_nats
 from metrics.fleet.peer_findings import ComparedNodes, PeerFindings
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Counted, Floats, NodeId, RequestCounts, columns_of
 
 HEALTH_NATS = math.log(100.0)  # evidence that rules a fault out: one in a hundred gets past it
-RARE_SHARE = 0.05  # of the requests: the smallest fault that a trial rules out
+RARE_SHARE = 0.05  # of the requests: the smallest fault that a probation rules out
 PATIENCE_MIN_S = 15.0  # after which a server without bad requests gets more, however few it has had
 FULL_PATIENCE = 3.0  # times that time, after which it gets all of them
 REPAIRED_PATIENCE_S = 20.0  # the same for a repaired server, whose fault has probably ended
-LONGEST_WINDOWS = 2.0  # after which a trial ends without a result
+LONGEST_WINDOWS = 2.0  # after which a probation ends without a result
 _KINDS = (ERROR_RATIO, SLOW_RATIO)
 
 
-class Trials:
-    """The trials of the servers of one fleet."""
+class Probations:
+    """The probations of the servers of one fleet."""
 
     def __init__(self) -> None:
         self._nodes: tuple[NodeId, ...] = ()
         self._bad_s = np.zeros((len(_KINDS), 0))  # when each server last looked bad by each kind of signal, or NaN
-        self._trials: dict[NodeId, _Trial] = {}  # from the drain on
+        self._probations: dict[NodeId, _Probation] = {}  # from the drain on
         self._at_s = -math.inf
 
     def update(self, findings: PeerFindings, at_s: float) -> PeerFindings:
-        """Add the trials to the findings of the tick at `at_s`; a server that has failed its trial is proven bad."""
+        """Add the probations to the findings of the tick at `at_s`; a server that has failed one is proven bad."""
         servers, signals, topology = findings.fleet.servers, findings.counts.requests, findings.topology
         self._bad_s, self._nodes = columns_of(self._bad_s, self._nodes, topology.nodes), topology.nodes
         longest_s = max((counts.windows_s[-1] for counts in signals), default=0.0)
-        self._trials = {
-            node: trial
-            for node, trial in self._trials.items()
+        self._probations = {
+            node: probation
+            for node, probation in self._probations.items()
             if node in topology.index and node not in servers.replaced and not servers.held[topology.index[node]]
-            if at_s >= self._at_s and (trial.is_drained or at_s - trial.began_s <= LONGEST_WINDOWS * longest_s)
+            if at_s >= self._at_s and (probation.is_drained or at_s - probation.began_s <= LONGEST_WINDOWS * longest_s)
         }
         is_new, self._at_s = at_s != self._at_s, at_s
         is_drained = ~servers.admitted & ~servers.held
         for index in np.flatnonzero(is_drained).tolist():
-            trial = self._trials.get(topology.nodes[index])
-            if trial is None or not trial.is_drained:
+            probation = self._probations.get(topology.nodes[index])
+            if probation is None or not probation.is_drained:
                 were_bad = self._bad_s[:, index] >= at_s - longest_s
                 faults = {kind for kind, was_bad in zip(_KINDS, were_bad, strict=True) if was_bad}
-                self._trials[topology.nodes[index]] = _Trial(faults, drained_s=at_s)
-        if self._trials:
+                self._probations[topology.nodes[index]] = _Probation(faults, drained_s=at_s)
+        if self._probations:
             tick = _Tick(findings, at_s)
-            for node, trial in self._trials.items() if is_new else ():
-                trial.follow(tick, topology.index[node], is_drained=bool(is_drained[topology.index[node]]))
+            for node, probation in self._probations.items() if is_new else ():
+                probation.follow(tick, topology.index[node], is_drained=bool(is_drained[topology.index[node]]))
             findings = self._with_results(findings, is_new=is_new)
         if np.count_nonzero(findings.score > 1.0):
             for column, counts in enumerate(signals):
@@ -81,25 +81,25 @@ class Trials:
 
     def _with_results(self, findings: PeerFindings, *, is_new: bool) -> PeerFindings:
         nodes, has_failed, results = findings.nodes, np.zeros_like(findings.proven), {}
-        for node, trial in self._trials.items():
+        for node, probation in self._probations.items():
             index = findings.topology.index[node]
-            if not trial.is_drained:
-                results[index] = trial.result
-            if trial.failure is not None:
-                nodes, has_failed[index] = _with_failure(nodes, index, trial.failure), True
+            if not probation.is_drained:
+                results[index] = probation.result
+            if probation.failure is not None:
+                nodes, has_failed[index] = _with_failure(nodes, index, probation.failure), True
         trusted, proven = findings.trusted | (has_failed & is_new), findings.proven | has_failed
-        return replace(findings, nodes=nodes, trusted=trusted, proven=proven, trials=results)
+        return replace(findings, nodes=nodes, trusted=trusted, proven=proven, probations=results)
 
 
 class _Failure(NamedTuple):
-    """Why a trial has failed."""
+    """Why a probation has failed."""
 
     column: int  # of the signal
     basis: Basis
 
 
 def _with_failure(nodes: ComparedNodes, index: int, failure: _Failure) -> ComparedNodes:
-    """The comparison in which the server at this index looks bad by its trial, unless the windows say more."""
+    """The comparison in which the server at this index looks bad by its probation, unless the windows say more."""
     column, basis = failure
     if nodes.by_signal[index, column] >= PROVEN_MIN:
         return nodes
@@ -112,7 +112,7 @@ def _with_failure(nodes: ComparedNodes, index: int, failure: _Failure) -> Compar
 
 
 class _Tick:
-    """What all trials need of one tick."""
+    """What all probations need of one tick."""
 
     def __init__(self, findings: PeerFindings, at_s: float) -> None:
         self.fleet, self.topology, self.nodes, self.at_s = findings.fleet, findings.topology, findings.nodes, at_s
@@ -131,8 +131,8 @@ class _Tick:
 
 
 @dataclass(slots=True)
-class _Trial:
-    """One server from its drain until the end of its trial.
+class _Probation:
+    """One server from its drain until the end of its probation.
 
     Attributes:
         faults: the kinds of signals by which it was bad, as the names of their KPIs.
@@ -175,9 +175,9 @@ class _Trial:
             if is_drained:
                 test.wait(tick, counts, index)
             elif (verdict := judge(tick, counts, index, self.began_s)) is not None:
-                judged.append(verdict.trial)
+                judged.append(verdict.probation)
                 if is_warming_up and counts.kpi == SLOW_RATIO:
-                    is_slow |= verdict.trial.result in (TrialResult.DOUBTFUL, TrialResult.RARELY_BAD)
+                    is_slow |= verdict.probation.result in (TrialResult.DOUBTFUL, TrialResult.RARELY_BAD)
                     continue
                 # A health check that has begun to fail comes first.
                 may_fail = counts.kpi in self.faults and servers.serving[index] and node not in servers.notes
@@ -206,9 +206,9 @@ class _Trial:
 
 
 class _Verdict(NamedTuple):
-    """What one signal shows; `fault` is the evidence that would fail the trial."""
+    """What one signal shows; `fault` is the evidence that would fail the probation."""
 
-    trial: Trial
+    probation: Trial
     fault: Basis | None = None
 
 
@@ -248,7 +248,7 @@ class _RequestTest:
         self._totals.clear()
 
     def add(self, tick: _Tick, counts: RequestCounts, index: int, began_s: float) -> _Verdict | None:
-        """Take in a tick of the trial; None if the peers have no requests by this signal."""
+        """Take in a tick of the probation; None if the peers have no requests by this signal."""
         window_s, elapsed_s = counts.windows_s[0], tick.at_s - began_s
         own, peers = tick.latest(counts, index)
         if elapsed_s < window_s:  # it reaches back into the drain, which would dilute a new fault of all servers
@@ -264,19 +264,19 @@ class _RequestTest:
         total, peers_bad = max(total, bad), min(peers_bad, peers_total)
         usual, worse_by = (peers_bad + 1.0) / (peers_total + 2.0), tick.limit(counts.worse_by, index)
         good = max(0.0, total - bad - self._idle[1] * max(0.0, elapsed_s / window_s - 1.0))
-        trial = Trial(_progress(counts, index, elapsed_s, *_fault_nats(bad, good, usual, worse_by)), total)
+        probation = Trial(_progress(counts, index, elapsed_s, *_fault_nats(bad, good, usual, worse_by)), total)
         # Requests that came in spite of the drain prove no health. But some fail by chance, so they count in the share.
         total += float(self._idle[1]) * (elapsed_s / window_s % 1.0)  # the part of a window that left them out
         self._has_failed = bool(
             (bad > bad_before or (self._has_failed and own[0] > 0.0))
             and bad + 0.5 >= tick.limit(tick.fleet.counts.bad_min, index)
             and bad > (usual + worse_by) * total
-            and nats_between(bad, total, peers_bad + 1.0, peers_total + 2.0) >= TRIAL_NATS
+            and nats_between(bad, total, peers_bad + 1.0, peers_total + 2.0) >= PROBATION_NATS
         )
         if not self._has_failed:
-            return _Verdict(trial)
+            return _Verdict(probation)
         measured = Measured(bad / total, bad, total), Measured(peers_bad / peers_total, peers_bad, peers_total)
-        return _Verdict(trial, Basis(Check.TRIAL, *measured, Counted.REQUESTS, elapsed_s))
+        return _Verdict(probation, Basis(Check.TRIAL, *measured, Counted.REQUESTS, elapsed_s))
 
     def _totals_at(self, at_s: float, began_s: float) -> Floats:
         """The totals at an earlier time, which is later at each call."""
@@ -289,9 +289,9 @@ class _RequestTest:
 
 def _by_slow_seconds(tick: _Tick, counts: RequestCounts, index: int, began_s: float) -> _Verdict | None:
     """The verdict of a signal that counts them. Quick seconds give none: other signals count their requests."""
-    trial, elapsed_s = Trial(TrialResult.DOUBTFUL, 0.0), tick.at_s - began_s
+    probation, elapsed_s = Trial(TrialResult.DOUBTFUL, 0.0), tick.at_s - began_s
     if counts.in_doubt is not None and counts.in_doubt[index]:
         own = Measured(1.0, elapsed_s, elapsed_s)
-        return _Verdict(trial, Basis(Check.TRIAL, own, Measured(0.0), Counted.TIME, elapsed_s))
+        return _Verdict(probation, Basis(Check.TRIAL, own, Measured(0.0), Counted.TIME, elapsed_s))
     is_slow = counts.bad[0, index] > tick.limit(counts.worse_by, index) * counts.of[0, index]
-    return _Verdict(trial) if is_slow else None
+    return _Verdict(probation) if is_slow else None

@@ -1,11 +1,11 @@
-"""The trial of a server that returns after a drain, by requests that are counted in windows."""
+"""The probation of a server that returns after a drain, by requests that are counted in windows."""
 
 import numpy as np
 import pytest
 
 from metrics.findings import Check, TrialResult
 from metrics.fleet.peers import PeerComparison
-from metrics.fleet.trials import Trials
+from metrics.fleet.probations import Probations
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Counts, Fleet, Observation, RequestCounts, Servers, Topology
 
@@ -18,7 +18,7 @@ class Returned:
 
     def __init__(self, pace=EACH_SECOND, *, fault=(20, 0), peers=(20, 0, 0), bad_min=5.0):
         (self._tick_s, self._windows), self.peers, self._bad_min = pace, peers, bad_min
-        self._comparison, self._trials, self._history = PeerComparison(), Trials(), []
+        self._comparison, self._probations, self._history = PeerComparison(), Probations(), []
         self._since = -np.inf
         for _ in range(self._windows[0]):
             self.tick(20, *fault)
@@ -27,7 +27,7 @@ class Returned:
         self._since = len(self._history)
 
     def tick(self, requests, errors=0, slow=0, *, is_drained=False):
-        """Count these requests of web1, and return the result of its trial."""
+        """Count these requests of web1, and return the result of its probation."""
         self._history.append(np.array([(requests, errors, slow), *[self.peers] * 3], float).T)
         of, *bad = np.stack([np.sum(self._history[-ticks:], axis=0) for ticks in self._windows], axis=1)
         windows_s, tick = tuple(self._tick_s * ticks for ticks in self._windows), len(self._history)
@@ -40,12 +40,12 @@ class Returned:
         counts = Counts(signals, (), evidence_s, bad_min=self._bad_min)
         fleet, at_s = Fleet(Servers(serves, serves, np.zeros(4, bool)), counts), tick * self._tick_s
         observation = Observation(tick, at_s, at_s, {}, TOPOLOGY, fleet=fleet)
-        self.findings = self._trials.update(self._comparison.update(observation), at_s)
+        self.findings = self._probations.update(self._comparison.update(observation), at_s)
         return None if is_drained or tick <= self._windows[0] else self.findings.trial(0).result
 
 
 @pytest.mark.parametrize("pace", [EACH_SECOND, EACH_MINUTE])
-def test_the_first_tick_can_fail_a_trial(pace):
+def test_the_first_tick_can_fail_a_probation(pace):
     """The server is proven bad without a full window, and the finding names the test and its counts."""
     server = Returned(pace)
     assert server.tick(8, errors=6) is TrialResult.FAILED
@@ -84,7 +84,7 @@ def test_a_quiet_server_passes_unless_something_speaks_against_it(errors, passes
     [((20, 0), (20, 0, 0), (0, 6)), ((0, 0), (20, 0, 0), (6, 0)), ((20, 0), (20, 12, 0), (6, 0))],
     ids=["another fault", "drained without a fault", "peers fail too"],
 )
-def test_only_its_own_former_fault_fails_a_trial(fault, peers, own):
+def test_only_its_own_former_fault_fails_a_probation(fault, peers, own):
     """Anything else needs the usual proof."""
     server = Returned(fault=fault)
     server.peers = peers
