@@ -176,6 +176,8 @@ def main() -> None:
                     *compare("haproxy", path, Path(folder))[1:],
                 ]
             )
+            all_s, _ = cost((*IACE, str(path), "--format", "json"))
+            tables["decisions"] = [["the same faults", "IACE"], ["with all decisions, as JSON", f"{all_s:.0f} s"]]
     if options.memory_lines and not options.log:
         cpu_s, megabytes = cost((*IACE, "-"), ever_new(parts("haproxy", options.memory_lines)))
         tables["memory"] = [
