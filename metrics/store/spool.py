@@ -134,6 +134,7 @@ class Outbox:
         self._bytes_max = bytes_max
         self._space = space
         self._memory: deque[Sequence[str]] = deque()
+        self._being_stored = 0  # points that have left that list, and may return to it if the disk fails
         self._sending_to = 0  # id of the newest row that is being sent
         self._stored = False  # nothing more will be written to disk
         self._deadline_s: float | None = None  # monotonic; nothing is sent after it; None until `close`
@@ -211,8 +212,8 @@ class Outbox:
             self._changed.notify_all()
 
     def _shed(self) -> None:
-        """Drop the oldest lines in memory while there are too many."""
-        while self._points["memory"] > self._pace.memory_points_max and self._memory:
+        """Drop the oldest lines in memory while there are too many, not counting those on their way to the disk."""
+        while self._points["memory"] - self._being_stored > self._pace.memory_points_max and self._memory:
             self._points["memory"] -= len(self._memory.popleft())
 
     @contextmanager
@@ -229,6 +230,7 @@ class Outbox:
                 self._changed.wait_for(self._batch_is_due, self._pace.linger_s)
                 closed = self._deadline_s is not None
                 parts, self._memory = self._memory, deque()
+                self._being_stored = sum(map(len, parts))
             try:
                 self._store([line for part in parts for line in part])
                 self._disk_failure = None
@@ -237,6 +239,7 @@ class Outbox:
                     _log.warning("telemetry stays in memory, the disk failed: %s", error)
                 with self._changed:
                     self._disk_failure = error
+                    self._being_stored = 0
                     self._memory.extendleft(reversed(parts))
                     self._shed()
         if lost := self._points["memory"]:
@@ -267,7 +270,9 @@ class Outbox:
                     database.execute("DELETE FROM records WHERE id = ?", oldest[:1])
                     points, size = points - oldest[1], size - oldest[2]
             self._size = size
-            self._count(memory=-len(lines), disk=points)
+            with self._changed:
+                self._being_stored = 0
+                self._count(memory=-len(lines), disk=points)
 
     def _send_until_closed(self) -> None:
         """Send what is on disk, until the outbox is closed and nothing is left, or its time is over."""

@@ -269,8 +269,8 @@ def test_a_full_disk_keeps_lines_in_memory_within_the_bound(open_outbox, server,
         until(lambda: outbox.failure)
         assert "disk" in str(outbox.failure)
         outbox.put(["x"] * 1000)
-        assert outbox.accounts() == StoreAccounts(produced=1001, written=0, rejected=0, dropped=1, buffered=1000)
         until(lambda: not outbox.accounts().buffered)
+        assert outbox.accounts() == StoreAccounts(produced=1001, written=1000, rejected=0, dropped=1, buffered=0)
         assert len(server.taken) == 1000
         outbox.put([noise(3 * 2**20)])
         outbox.close(PATIENCE_S)
