@@ -19,9 +19,11 @@ from typing import NamedTuple
 import numpy as np
 
 from metrics.figures import SharedFault
+from metrics.fleet.account import Accounts
 from metrics.fleet.coverage import served
 from metrics.fleet.model import limit_nats, nats_against
 from metrics.fleet.statistics import TINY, group_limits, group_quantile, has_requests
+from metrics.kpi import ERROR_RATIO
 from metrics.number_text import percent
 from metrics.observation import Fleet, Floats, Indices, RequestCounts, Topology, in_both
 
@@ -168,8 +170,11 @@ def failing_releases(fleet: Fleet, topology: Topology) -> list[SharedFault]:
     return [faults[service] for service in sorted(faults)]
 
 
-def outages(fleet: Fleet, topology: Topology, share_max: float) -> list[SharedFault]:
-    """The servers of each service in which most servers fail more than this share of their requests."""
+def outages(fleet: Fleet, topology: Topology, share_max: float, accounts: Accounts | None = None) -> list[SharedFault]:
+    """The servers of each service in which most servers fail more than this share of their requests.
+
+    The reported share of failures is that of the service's account, which counts a retried request once.
+    """
     faults: dict[int, SharedFault] = {}
     by_service = partial(np.bincount, topology.service_of, minlength=len(topology.services))
     servers = np.bincount(topology.service_of, minlength=len(topology.services))
@@ -182,6 +187,9 @@ def outages(fleet: Fleet, topology: Topology, share_max: float) -> list[SharedFa
         is_outage = (count >= servers_min) & (failed >= group_limits(fleet.counts.bad_min, topology.service_of))
         for service in np.flatnonzero(is_outage & (failing >= MOST * count)).tolist():
             share = float(failed[service] / by_service(total)[service])
+            account = accounts.of_service(service) if accounts and counts.kpi == ERROR_RATIO else None
+            if account is not None and account.sees_users and account.requests:
+                share = account.share
             figures = int(failing[service]), share, counts.meaning
             fault = SharedFault(*figures, service=topology.services[service], busy=int(count[service]))
             faults.setdefault(service, fault)

@@ -264,7 +264,7 @@ class PeerFindings(Findings):
 
     def outages(self, share_max: float) -> Sequence[SharedFault]:
         """The services of which most servers fail more than this share of their requests."""
-        return outages(self.fleet, self.topology, share_max)
+        return outages(self.fleet, self.topology, share_max, self.accounts)
 
     def _worst_signal(self, node: int) -> int:
         return int(np.nanargmax(self.signal_scores[node]))

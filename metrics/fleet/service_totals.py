@@ -11,6 +11,7 @@ from metrics.kpi import ERROR_RATIO
 from metrics.observation import Fleet, Floats, Topology
 
 DEVIATIONS = 3.0  # by which a service is better than its share of bad requests, in doubt
+CERTAIN_BAD = (2.0 * DEVIATIONS) ** 2  # bad requests, of which chance explains less than half
 
 
 class ServiceTotals(NamedTuple):
@@ -46,9 +47,9 @@ def fleet_shares(
 ) -> dict[str, float]:
     """Share of bad requests for each KPI in the middle window; failures are those of the accounts.
 
-    Of several services the worst counts, because the average would hide a failing one. To exclude chance, its share
-    is reduced by three standard deviations. If several signals belong to a KPI, the worst counts as well. NaN
-    without requests.
+    Of several services the worst counts, because the average would hide a failing one. If it has only a few bad
+    requests, they may be chance, and its share is reduced by three standard deviations. If several signals belong to
+    a KPI, the worst counts as well. NaN without requests.
 
     `totals` and `accounts` save adding up the requests again.
     """
@@ -65,7 +66,7 @@ def fleet_shares(
     for kpi, bad, total in by_signal:
         share = math.nan
         if total.any():
-            least = (bad - DEVIATIONS * np.sqrt(bad)) / np.maximum(total, 1.0)
+            least = np.where(bad < CERTAIN_BAD, bad - DEVIATIONS * np.sqrt(bad), bad) / np.maximum(total, 1.0)
             share = max(float(bad.sum() / total.sum()), float(least.max()))
         shares[kpi] = float(np.fmax(shares.get(kpi, math.nan), share))
     return shares
