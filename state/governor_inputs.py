@@ -370,6 +370,11 @@ class NodeView:
         """Whether the plant shows `node` with a weight that this controller has lowered."""
         return node in self.servers.reduced
 
+    def keeps_clients(self, node: str) -> bool:
+        """Whether the clients of a server stay with it, as by a cookie or a hash."""
+        traits = self.findings.counts.traits
+        return node in self.servers.keeping_clients or (traits is not None and node in traits.with_own_clients)
+
     def has_restarted(self, index: int) -> bool:
         """Whether the node at this index has been down since this controller isolated it, and is up again."""
         return self.topology.nodes[index] in self.servers.restarted

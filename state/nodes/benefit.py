@@ -21,6 +21,7 @@ from itertools import compress
 import numpy as np
 
 from metrics.figures import FAILURES_MIN, Account, BlindSpot, FleetFigure
+from metrics.kpi import ERROR_RATIO
 from metrics.observation import NodeId, ServiceId
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY, IneffectiveIsolation, IntentKind, NodeRecord, NodeStatus
@@ -109,6 +110,9 @@ class BenefitWatch:
             self._undo_without_gain(draft, part, totals)
             for signal, total in totals.items():
                 self._judge(draft, part, signal, total)
+        if not part.intents(draft.state):
+            for node in waiting:
+                self._undo_if_unproven(draft, part, node)
 
     def figures(self, draft: Draft, part: ServicePart, index: int) -> dict[str, object]:
         """The figures to journal with the isolation of the node at this index, to judge it later; may be empty."""
@@ -215,6 +219,34 @@ class BenefitWatch:
                 facts["before"] = user_gain.unserved_share(before.account)
                 index = part.view.topology.index[node]
                 self._record_verdict(draft, part.view, verdict, index, before.signal, share, **facts)
+
+    def _undo_if_unproven(self, draft: Draft, part: ServicePart, node: NodeId) -> None:
+        """Record that an isolation did not help, if it may be a client's doing and has shown no gain in time.
+
+        Other changes and other bad servers usually postpone a verdict. They must not keep a healthy server out.
+        """
+        view = part.view
+        record = draft.state.nodes[node]
+        before = self._baselines.get(node)
+        began_s = before.at_s if before else record.isolated_s
+        is_due = record.status is NodeStatus.ISOLATED and draft.now_s - began_s >= LOOKS * self._wait_s
+        if not record.signals or not is_due or not part.has(node) or node in draft.state.held_for_repair():
+            return
+        signal = record.signals[0]
+        counts = view.findings.counts.named(signal)
+        total = view.findings.totals(part.index).get(signal)
+        if counts is None or total is None or counts.kpi != ERROR_RATIO or not view.keeps_clients(node):
+            return
+        # After a restart of IACE, only the server's share of failures is known.
+        may_be_healthy = before.did_most_work if before else (record.harm or 0.0) < ENOUGH
+        usual_rate = total.requests / total.window_s / part.size
+        failure_rate = before.failure_rate if before else (record.harm or 0.0) * usual_rate
+        index = view.topology.index[node]
+        peers = np.flatnonzero(part.of(view.active & ~view.among([node]))).tolist()
+        at_server = view.findings.server_account(index, -1)
+        at_peers = [account for peer in peers if (account := view.findings.server_account(peer))]
+        if may_be_healthy and at_server and user_gain.failures_continue(failure_rate, at_server, at_peers):
+            self._record_verdict(draft, view, _ineffective(node, record), index, signal, total.share)
 
     def _loss(self, draft: Draft, part: ServicePart, before: Baseline, after: Account) -> dict[str, object]:
         """The useful answers a second before a recent action and now, if users have lost by it; else empty."""

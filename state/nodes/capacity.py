@@ -97,6 +97,7 @@ class _Isolation:
         gain_s: the harm that a drain saves, spread over all requests of the group.
         fault: that of the node; None if the beginning was not observed.
         target: the share of its requests that the node is to keep in the end, if steps lead there; else None.
+        crowded_before_s: the `Workload.crowded_wait_s` of the other nodes before it.
         debt: the seconds by which the cost has exceeded the gain, summed over time.
         periods: the work of the node and of its peers in the latest ticks that show the effect of the latest step.
     """
@@ -105,6 +106,7 @@ class _Isolation:
     gain_s: float
     fault: _Fault | None = None
     target: float | None = None
+    crowded_before_s: float = 0.0
     debt: float = 0.0
     periods: deque[tuple[Work, Work]] = field(default_factory=lambda: deque(maxlen=PERIODS_MAX))
 
@@ -166,6 +168,14 @@ class CapacityWatch:
     def knows_load(self, view: NodeView, index: int) -> bool:
         """Whether the work of a node and of its peers is known."""
         return self._workload.of(index) is not None and self._workload.usual(_peers(view, index)) is not None
+
+    def may_serve_a_broken_client(self, draft: Draft, view: NodeView, index: int) -> bool:
+        """Whether a node's errors may be a client's, and its peers are too busy to find that out by a drain."""
+        if not self.applies or not self._evidence.added_errors.may_be_added(view.topology.nodes[index]):
+            return False
+        usual = self._workload.usual(_peers(view, index))
+        load = _GroupLoad(draft, view, index, self._workload.demand(view.group_of(index)))
+        return usual is not None and usual.open * load.at(0.0) > IDLE_MAX * load.at(1.0)
 
     def can_take_sessions(self, draft: Draft, view: NodeView, index: int, sessions: Account) -> bool:
         """Whether users gain if the peers of a drained node also get the failing requests that still reach it.
@@ -259,7 +269,8 @@ class CapacityWatch:
         if self._has_slowed_peers(view, index, peers):  # only its requests can show when that price is paid in vain
             yield SHARE_MIN
         sensitivity = self._sensitivity(draft, view, index)
-        if (not fault.is_total or sensitivity.value >= COSTLY) and self.is_settling(draft, view, index):
+        needs_caution = not fault.is_total or sensitivity.value >= COSTLY or self._has_shrunk(draft, view, index)
+        if needs_caution and self.is_settling(draft, view, index):
             yield 1.0
         healthy = self._healthy_peers(view, index)
         has_risen = self._workload.rise(healthy) > 1.0
@@ -345,7 +356,9 @@ class CapacityWatch:
             gain_s = max(0.0, fault.harm_s - usual.harm_s) / (int(np.count_nonzero(peers)) + 1)
             if not fault.is_total:
                 gain_s *= self._requests_left(index, usual)
-            self._isolations[node] = _Isolation(usual.harm_s, min(gain_s, max(GAIN_MAX_S, usual.harm_s)), fault, target)
+            gain_s = min(gain_s, max(GAIN_MAX_S, usual.harm_s))
+            crowded_s = self._workload.crowded_wait_s(peers)
+            self._isolations[node] = _Isolation(usual.harm_s, gain_s, fault, target, crowded_s)
 
     def overloads(self, draft: Draft, part: ServicePart) -> list[Overload]:
         """Count a tick, and return the isolations and probations that must end now.
@@ -383,16 +396,23 @@ class CapacityWatch:
         node = view.topology.nodes[index]
         load = _GroupLoad(draft, view, index, self._workload.demand(view.group_of(index)))
         before_s, rate = self._isolations.pop(node).before_s, load.at(_share(draft, view, index))
-        return Overload(node, _group(view, index), before_s, peers.harm_s, rate)
+        now_s = peers.harm_s + self._workload.crowded_wait_s(_peers(view, index))
+        return Overload(node, _group(view, index), before_s, now_s, rate)
 
     def is_settling(self, draft: Draft, view: NodeView, index: int) -> bool:
-        """Whether the latest action against another node of this one's group has not shown its effect yet."""
+        """Whether another node of this one's group was isolated or has left, and the effect does not show yet."""
         traffic, group, own = view.findings.counts.traffic, view.group_of(index), view.topology.nodes[index]
         settling_s = (traffic.window_s if traffic else 0.0) + self._evidence.tick_s
-        return any(
+        return self._has_shrunk(draft, view, index) or any(
             group[view.topology.index[node]] and draft.now_s - draft.state.nodes[node].isolated_s < settling_s
             for node in (draft.state.out_of_service() & view.topology.index.keys()) - {own}
         )
+
+    def _has_shrunk(self, draft: Draft, view: NodeView, index: int) -> bool:
+        """Whether people or health checks have just given a node's peers more than a step of further requests."""
+        service = view.topology.service_of[index]
+        lost = self._evidence.changes.recent_losses(view.topology.services[service], draft.state.out_of_service())
+        return lost > (STEP - 1.0) * int(np.count_nonzero(view.active & (view.topology.service_of == service)))
 
     def is_in_steps(self, node: NodeId) -> bool:
         """Whether the weight of a node is being lowered in steps."""
@@ -447,7 +467,8 @@ class CapacityWatch:
         tolerated_s = _alike_up_to_s(isolation.before_s) + gain_s
         if view.reduced[index] and np.count_nonzero(_peers(view, index)) == 1:
             peers = peers._replace(errors=0.0)  # they may be its own fault: `reduction.py` decides on these
-        excess_s = (peers.harm_s if peers.open > IDLE_MAX else 0.0) - tolerated_s
+        crowded_s = max(0.0, self._workload.crowded_wait_s(_peers(view, index)) - isolation.crowded_before_s)
+        excess_s = (peers.harm_s if peers.open > IDLE_MAX else 0.0) + crowded_s - tolerated_s
         isolation.debt = max(0.0, isolation.debt + tick_s * excess_s)
         settling_s = (traffic.window_s if traffic else 0.0) + SETTLING_DURATIONS * min(peers.duration_s, PATIENCE_S)
         if own is not None and draft.now_s - draft.state.nodes[view.topology.nodes[index]].since_s >= settling_s:

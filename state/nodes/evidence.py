@@ -8,9 +8,12 @@ import numpy as np
 
 from metrics.observation import Bools, NodeId, ServiceId
 from state.governor_inputs import NodeView, ServicePart
+from state.nodes.added_errors import AddedErrors
 from state.nodes.bad_nodes import BadNodeDetector
 from state.nodes.repair.start_watch import StartWatch
 from state.nodes.workload import Workload
+
+RECENT_S = 20.0  # after which the queues of a service show that it has lost a node
 
 
 class ServingChanges:
@@ -26,6 +29,7 @@ class ServingChanges:
         self._serving: dict[ServiceId, set[NodeId]] = {}
         self._changed: dict[ServiceId, tuple[float, float]] = {}
         self._came_s: dict[ServiceId, dict[NodeId, float]] = {}  # when each node began to serve, if that was observed
+        self._left_s: dict[ServiceId, dict[NodeId, float]] = {}  # when nodes have stopped serving, if that is recent
 
     def update(self, view: NodeView, now_s: float) -> None:
         """Compare the nodes that serve at plant time `now_s` with those at the last call."""
@@ -54,6 +58,16 @@ class ServingChanges:
                 self._changed[service] = self._now
                 came_s = {node: at_s for node, at_s in self._came_s.get(service, {}).items() if node in serving}
                 self._came_s[service] = came_s | dict.fromkeys(serving - served if served else (), now_s)
+                left_s = self._left_s.get(service, {}) | dict.fromkeys((served or serving) - serving, now_s)
+                self._left_s[service] = {node: at_s for node, at_s in left_s.items() if now_s - at_s < RECENT_S}
+
+    def recent_losses(self, service: ServiceId, ignoring: Collection[NodeId]) -> int:
+        """By how many nodes a service has shrunk in the last `RECENT_S`, not counting the nodes in `ignoring`."""
+        left, came = (
+            sum(self._now[0] - at_s < RECENT_S for node, at_s in times.get(service, {}).items() if node not in ignoring)
+            for times in (self._left_s, self._came_s)
+        )
+        return max(0, left - came)
 
     def quiet_s(self, service: ServiceId) -> float:
         """For how long the same nodes have served."""
@@ -75,6 +89,7 @@ class Evidence:
         detector: which nodes look bad, and for how long.
         changes: since when the same nodes serve.
         workload: how much work the nodes of a fleet have.
+        added_errors: which servers may only look bad because of a client.
         renewals_due: isolated nodes whose remaining time is unknown.
         starts: which servers are down or starting.
         replaced: isolated nodes whose name now belongs to another machine.
@@ -90,6 +105,7 @@ class Evidence:
     tick_s: float = 1.0
     starts: StartWatch = field(default_factory=StartWatch)
     replaced: frozenset[NodeId] = frozenset()
+    added_errors: AddedErrors = field(default_factory=AddedErrors)
 
     def bad_clusters(self, part: ServicePart) -> list[int]:
         """The clusters of a service that are confirmed to be bad as a whole."""

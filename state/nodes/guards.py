@@ -210,6 +210,12 @@ def _has_silent_peers(candidate: Candidate) -> Objection:
     return harm is not None and harm < silent / peers and Figures(silent, peers)
 
 
+def _may_have_added_errors(candidate: Candidate) -> Objection:
+    """The peers are busy, and the server's errors [may be a client's](capacity.md#a-client-is-not-a-fault)."""
+    situation = candidate.situation
+    return situation.capacity.may_serve_a_broken_client(situation.draft, candidate.view, candidate.index)
+
+
 def _follows_peer(candidate: Candidate) -> Objection:
     """A peer is being isolated, so IACE first measures this server again, unless it has twice the critical score."""
     limit = PULLED_MAX * candidate.policy.gravity_critical
@@ -446,6 +452,12 @@ class Guard(StrEnum):
     LOAD_UNKNOWN = Row("load_unknown", _is_load_unknown, kind=Kind.SAFETY)
     LOAD = Row("load", _overloads_others, kind=Kind.LIMIT)
     SILENT_PEERS = Row("silent_peers", _has_silent_peers, kind=Kind.SAFETY, exempt=_BY_A_PERSON, because=_DECIDED)
+    ADDED_ERRORS = Row(
+        "added_errors",
+        _may_have_added_errors,
+        exempt=(*_BY_A_PERSON, Origin.ZONE, Origin.BACKUP, Origin.NEXT_STEP, Origin.REPAIR),
+        because="a person has decided, the requests go to another group, or the isolation or repair is under way",
+    )
     LOOK_AGAIN = Row("look_again", _follows_peer)
 
     # The health of a server that is to return.

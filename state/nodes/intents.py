@@ -35,6 +35,7 @@ def isolate(candidate: Candidate, benefit: BenefitWatch) -> None:
     offence = record.offences if record else 0
     is_starting = situation.evidence.starts.excuses_isolation(node, draft.now_s, draft.now_s)
     is_excused = order.for_repair_of is not None or (is_starting and offence > 0)
+    is_excused |= candidate.origin is Origin.LOWER_WEIGHT  # the lower weight has already counted for this fault
     if order.actor == POLICY and not is_next_step and not is_excused:
         offence += 1
     window_s = _window_s(candidate) if planned is None else 0.0

@@ -32,6 +32,7 @@ from state.nodes.repair.start_watch import StartWatch
 from state.nodes.service_governance import ServiceGovernance, allowed_in_service, worst_first
 from state.nodes.statuses import StatusKeeper, observed_status
 from state.nodes.verification import ActionVerification
+from state.nodes.workload import has_errors
 from state.status import Status
 
 NO_EVIDENCE = "nothing shows that it is healthy"
@@ -98,6 +99,8 @@ class NodeGovernance:
         workload, suspects = self.evidence.workload, self._detector.looking_bad
         tick_s = self.evidence.tick_s if self.evidence.tick_s > 0.0 else 1.0  # the plant's clock may stand still
         workload.update(view, tick_s)
+        failing = suspects & has_errors(view, self._policy.gravity_critical) if suspects.any() else suspects
+        self.evidence.added_errors.update(view, workload, failing, tick_s)
         if self._policy.checks_capacity and suspects.any():
             critical, acts = self._policy.gravity_critical, self._policy.judges_benefit
             chance_s = workload.chance_s(view, suspects, critical, acts=acts)

@@ -6,7 +6,8 @@ Source: docs/account.md.
 """
 
 import math
-from collections.abc import Iterable
+import statistics
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 import numpy as np
@@ -163,6 +164,21 @@ def failures_follow(move: SessionMove, at_peers: Account) -> bool:
     if added_rate < ENOUGH * move.sessions.bad / move.sessions.window_s or not move.at_peers.requests:
         return False
     return beyond_chance(at_peers.share, at_peers.requests, expected=move.at_peers.share, nats_min=CHANGE_NATS_MIN)
+
+
+def failures_continue(failure_rate: float, at_server: Account, at_peers: Sequence[Account]) -> bool:
+    """Whether servers that do their usual work still have at least half of the failures of an isolated server.
+
+    The failures of a server that has lost good answers are its own fault, and do not count.
+    """
+    if not at_peers:
+        return False
+    usual_rate = statistics.fmean(account.good / account.window_s for account in (at_server, *at_peers))
+    working = [account for account in at_peers if account.good >= ENOUGH * usual_rate * account.window_s]
+    if at_server.good >= USUAL_WORK * usual_rate * at_server.window_s:
+        working.append(at_server)
+    has_many = sum(account.bad for account in working) >= 2.0 * FAILURES_MIN
+    return has_many and sum(account.bad / account.window_s for account in working) >= ENOUGH * failure_rate
 
 
 def at_servers(view: NodeView, nodes: Iterable[NodeId], window_s: float) -> Account:

@@ -46,6 +46,7 @@ HISTORY_TICKS = 120  # from which the sensitivity is estimated
 ERRORS_EXPECTED = 3.0  # of which chance leaves none in one of twenty cases
 
 FEWER = 0.8  # share of a peer's answers, below which a node is not merely busy
+CROWDED_S = 15.0  # for which the requests of nodes are compared, to find one that gets more than the others
 MEMORY_MAX_S = 300.0  # for which a sign of queues may keep IACE from confirming a fault, or from acting
 
 
@@ -70,6 +71,11 @@ class Work(NamedTuple):
     def duration_s(self) -> float:
         """For how long a request waits, by Little's law; 0 without any."""
         return float(_duration_s(np.array(self)))
+
+    @property
+    def good_rate(self) -> float:
+        """Its good answers a second."""
+        return max(0.0, self.ended - self.errors)
 
     @property
     def error_share(self) -> float:
@@ -172,6 +178,27 @@ class Workload:
     def usual(self, nodes: Bools) -> Work | None:
         """The same in the last minute. It follows a rise by half at once, since a rise is what matters."""
         return _typical(self._recent(nodes))
+
+    def usual_good_rate(self, index: int) -> float:
+        """The good answers a second of the node at this index in the last minute; 0 if that is unknown."""
+        work = _typical(self._usual[:, [index]])
+        return work.good_rate if work else 0.0
+
+    def crowded_wait_s(self, nodes: Bools) -> float:
+        """The wait that a typical node does not show, because a few of these nodes get more requests than it does.
+
+        A hash can send all clients of a drained node to one peer. Unlike a faulty node, that peer is slow while it
+        gives at least as many good answers as the others. The result is a mean over the requests of all these nodes.
+        """
+        typical = self.typical(nodes)
+        if typical is None or not self._history:
+            return 0.0
+        recent = islice(reversed(self._history), math.ceil(CROWDED_S / self._tick_s))
+        started, _, good = np.nansum([row[:, nodes] for row in recent], axis=0) * self._tick_s
+        middle = np.argsort(started)[(len(started) - 1) // 2]
+        has_more = np.array([are_more(count, than=started[middle] / FEWER) for count in started.tolist()])
+        longer_s = np.fmax(_duration_s(self._latest[:, nodes]) - typical.duration_s, 0.0)
+        return float((longer_s * started)[has_more & (good >= good[middle])].sum() / max(started.sum(), 1e-9))
 
     def demand(self, nodes: Bools) -> float:
         """The requests a second of these nodes together, in the last minute."""

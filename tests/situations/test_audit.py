@@ -93,6 +93,8 @@ def test_random_situations(setup, count):
         pytest.param([1080, 1188], id="users leave a hang unseen; a busy service queues for an ended fault"),
         pytest.param([20274], id="busy peers cannot take the sessions"),
         pytest.param([22, 1072], id="a drain sends requests to a silent peer; to one that fails all"),
+        pytest.param([30036, 30192, 30276, 32928], id="a client fails at busy servers, or beside other changes"),
+        pytest.param([30026], id="a hash sends all users of a drained server to one peer"),
     ],
 )
 def test_hard_situations(seeds):

@@ -56,6 +56,7 @@ def isolation(
     has_room=True,
     knows_load=True,
     is_settling=False,
+    may_be_client=False,
     follows_peer=False,
     has_backup=False,
     replaces_first=False,
@@ -108,6 +109,7 @@ def isolation(
     capacity = SimpleNamespace(
         share_to_keep=lambda *_: 0.0 if has_room else None,
         knows_load=lambda *_: knows_load,
+        may_serve_a_broken_client=lambda *_: may_be_client,
         is_settling=lambda *_: is_settling,
     )
     draft = Draft(DurableState(PhaseMachine(daemon=True), **(state or {})), NOW_S)
@@ -216,6 +218,7 @@ CASES = [
     (Guard.LOAD_UNKNOWN, isolation, loads(0.1, missing=5), loads(0.1, missing=4)),
     (Guard.LOAD, isolation, loads(0.57), loads(0.5625)),
     (Guard.LOAD, isolation, loads(0.57, missing=4), loads(0.5625, missing=4)),
+    (Guard.ADDED_ERRORS, isolation, {"may_be_client": True}, {"may_be_client": False}),
     (Guard.SILENT_PEERS, isolation, {"silent_peers": 3}, {"silent_peers": 2}),
     (Guard.LOOK_AGAIN, isolation, {"follows_peer": True, "score": 3.0}, {"score": 3.01}),
     (Guard.LOOK_AGAIN, isolation, {"has_room": False, "is_settling": True}, {"has_room": True}),

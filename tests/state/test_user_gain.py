@@ -9,6 +9,7 @@ from virtual_fleet import ServerFault
 from metrics.figures import Account, BlindSpot
 from state.machine.event import EventKind
 from state.nodes import user_gain
+from state.nodes.added_errors import Answers
 from state.nodes.sessions import must_move
 
 
@@ -107,6 +108,37 @@ def test_failures_that_follow_the_sessions_are_a_clients(earlier, later, expecte
 def test_sessions_move_only_if_most_of_their_requests_fail(remaining, failed_for_users, expected):
     """Users lose their sessions by that."""
     assert must_move(remaining, account(800, failed_for_users)) is expected
+
+
+@pytest.mark.parametrize(
+    ("at_server", "at_peer", "expected"),
+    [
+        pytest.param(account(0), account(200, 45), True, id="a client has moved to a peer"),
+        pytest.param(account(180, 45), account(200), True, id="it has stayed, like most users"),
+        pytest.param(account(110, 45), account(200), False, id="users have stayed at a faulty server"),
+        pytest.param(account(0), account(20, 180), False, id="a peer has a fault of its own"),
+        pytest.param(account(0), account(200, 15), False, id="most failures have ended"),
+    ],
+)
+def test_an_isolation_is_in_vain_if_working_servers_keep_its_failures(at_server, at_peer, expected):
+    """The isolated server had three failures a second."""
+    assert user_gain.failures_continue(3.0, at_server, [at_peer, account(200), account(200)]) is expected
+
+
+@pytest.mark.parametrize(
+    ("good", "errors", "length_s", "expected"),
+    [
+        pytest.param(200, 60, 20, True, id="the server gives its usual good answers"),
+        pytest.param(140, 60, 20, False, id="errors have taken their place"),
+        pytest.param(0, 20, 2, False, id="all requests fail"),
+        pytest.param(95, 5, 10, True, id="a few errors show nothing yet"),
+        pytest.param(380, 20, 40, False, id="they do not delay the isolation for long"),
+        pytest.param(3000, 900, 300, False, id="users may be repeating each failed request"),
+    ],
+)
+def test_a_client_adds_errors_and_a_fault_replaces_good_answers(good, errors, length_s, expected):
+    """The server usually gives ten good answers a second."""
+    assert Answers(good, errors, 10 * length_s, length_s).may_be_added is expected
 
 
 def drained_stage(change_counts):

@@ -140,11 +140,6 @@ class RepairCandidate:
         is_measured = account is not None and account.sees_users and not self.view.findings.missing_sources()
         return account is not None and is_measured and not account.requests and not account.waiting > 0.0
 
-    def keeps_clients(self, node: NodeId) -> bool:
-        """Whether the clients of a server stay with it, as by a cookie or a hash."""
-        traits = self.view.findings.counts.traits
-        return node in self.view.servers.keeping_clients or (traits is not None and node in traits.with_own_clients)
-
     def repairs_in_service(self) -> dict[NodeId, RepairRecord]:
         """The records of the repairs in its service, including its own."""
         service = self.part.journal_name

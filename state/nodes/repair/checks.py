@@ -89,7 +89,7 @@ def may_follow_client(candidate: RepairCandidate) -> Objection:
     """Clients stay with their server, and it has failed neither a probe nor a second time."""
     starts = candidate.evidence.starts
     node = candidate.server
-    if not candidate.keeps_clients(node) or not starts.is_ready(node) or candidate.fails_probe:
+    if not candidate.view.keeps_clients(node) or not starts.is_ready(node) or candidate.fails_probe:
         return None
     isolation = candidate.state.nodes.get(node)
     if candidate.has_own_drain or isolation is None:  # only a drain shows whether the failures move
@@ -105,7 +105,7 @@ def awaits_verdict_on_drain(candidate: RepairCandidate) -> Objection:
     isolation = candidate.state.nodes.get(node)
     if isolation is None or not isolation.signals or candidate.has_own_drain:
         return None
-    needs_verdict = candidate.step > 1 or (candidate.keeps_clients(node) and not candidate.fails_probe)
+    needs_verdict = candidate.step > 1 or (candidate.view.keeps_clients(node) and not candidate.fails_probe)
     return needs_verdict and candidate.draft.now_s - isolation.isolated_s < VERDICT_MAX_S
 
 

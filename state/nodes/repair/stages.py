@@ -113,8 +113,8 @@ class RepairStages:
     def _awaits_peers(self, candidate: RepairCandidate, drained_s: float) -> bool:
         """Whether a shared cause may still show. That of a server with its own drain would have shown before it."""
         if candidate.has_own_drain:  # it only waits to see whether clients still reach it
-            is_sticky = candidate.origin is not Origin.OPERATOR and any(map(candidate.keeps_clients, candidate.unit))
-            return is_sticky and drained_s < SPREAD_S
+            is_sticky = any(map(candidate.view.keeps_clients, candidate.unit))
+            return is_sticky and candidate.origin is not Origin.OPERATOR and drained_s < SPREAD_S
         suspects = self._evidence.detector.looking_bad & ~candidate.view.among(candidate.state.wells)
         return drained_s < (SPREAD_MAX_S if np.count_nonzero(candidate.part.of(suspects)) else SPREAD_S)
 

@@ -95,7 +95,7 @@ def _is_true_share(record: Record, claim: Claim, share: float) -> bool:
     back_s = TIMEOUT_S if record.situation.setup is Setup.HAPROXY else 0.0
     overdue = record.results.waiting(claim.at_s, OVERDUE_S)
     highest = _shares(record, claim, back_s, overdue).max()
-    if claim.admits_blind_spot:  # a server that works off its backlog ends all of these within one window
+    if back_s or claim.admits_blind_spot:  # these requests can end in one window, together with new failures
         begin_s = claim.at_s - claim.window_s
         failed, requests = record.results.ended(begin_s, claim.at_s)
         highest = max(highest, (failed + record.results.given_up(begin_s - back_s, begin_s)) / max(requests, 1))
@@ -120,6 +120,9 @@ def _verdicts(record: Record) -> Iterator[Violation]:
             reference_s = record.unaided.cost_s(*period)
             if any(change.until_s < event.at_s for change in faults):
                 reference_s = max(reference_s, record.results.cost_s(began_s[node] - COMPARED_S, began_s[node]))
+                since_action = (began_s[node], event.at_s)
+                if record.results.cost_s(*since_action) < record.unaided.cost_s(*since_action):
+                    continue  # it has helped while the fault lasted
             if (after_s := record.results.cost_s(*period)) >= reference_s:
                 text = f"{node} at {event.at_s:.0f} s: a request cost {after_s:.3f} s instead of {reference_s:.3f} s"
                 yield Violation(Rule.HELPED, text)

@@ -17,8 +17,6 @@ SESSIONS = 840  # which each number of servers divides evenly
 SERVER_FAULTS = {**FAULTS, "resets connections": Fault(refuses=True), "60 % errors": Fault(errors=0.6)}
 BACKEND_FAULTS = ("5 % errors", "30 % errors", "0.5 s late")
 CLIENT_SHARE = 0.07  # of the users' requests, which a failing client sends in addition
-# Bare counters show no overload, and IACE still drains a server that fails most requests: see docs/account.md.
-BLIND_LOAD_MAX = 0.5
 
 
 class Setup(StrEnum):
@@ -121,9 +119,6 @@ def draw(seed: int, setup: Setup | None = None) -> Situation:
     affinity = chance.choice(affinities)
     methods = ["roundrobin", "roundrobin", "leastconn", *(["tuned"] if setup is Setup.HAPROXY else [])]
     load = chance.choice((0.05, 0.1, 0.3, 0.5, 0.7, 0.85))
-    faults = [SERVER_FAULTS[change.fault] for change in changes if change.fault]
-    if setup is Setup.COUNTERS and any(fault.errors >= 0.5 or fault.stuck == 1.0 or fault.refuses for fault in faults):
-        load = min(load, BLIND_LOAD_MAX)
     service = Service(
         seed=seed,
         servers=servers,
