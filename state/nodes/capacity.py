@@ -66,6 +66,7 @@ FAR_SLOWER = 3.0  # times the response time of its peers; a quicker node still a
 DOUBT_MAX = 0.3  # the most that is added to the sensitivity if there are no steps, and no queue explains a fault
 MILD_LASTS = 0.5  # part of a fault's harm that counts as saved if it is mild, or its peers queue: it may end by itself
 COSTLY = 0.5  # the sensitivity from which more requests cost the users of the peers noticeably
+SHRUNK_S = 10.0  # in which queues build up after a service has lost a node; they show a window later
 CAUGHT_UP_S = 120.0  # a node that looks bad again so soon after it has caught up was not only unlucky
 
 
@@ -230,10 +231,12 @@ class CapacityWatch:
             if self.policy.load_max is not None:  # a gauge says more
                 return target
             failed = 1.0 if hanging(view)[index] else _judged_error_share(view, index)
-            if failed < USELESS_ERRORS and _counts_only_answers(view, index):
+            is_blind = _counts_only_answers(view, index)
+            if failed < USELESS_ERRORS and is_blind:
                 return None
             step = STEP if is_adjustable else min(max(1.0 + failed, STEP), BLIND_STEP)
-            return _step(load.share_for(step * load.at(1.0)), present, target, is_adjustable=is_adjustable)
+            share = self._blind_share(draft, view, index, step) if is_blind else load.share_for(step * load.at(1.0))
+            return _step(share, present, target, is_adjustable=is_adjustable)
         # If retries hide its errors, users gain so little that even short queues at the others may outweigh it.
         open_max = MAY_QUEUE if fault.is_hidden else IDLE_MAX
         limits, is_in_doubt = [target], usual.open * load.at(target) > open_max * load.at(present)
@@ -410,9 +413,44 @@ class CapacityWatch:
 
     def _has_shrunk(self, draft: Draft, view: NodeView, index: int) -> bool:
         """Whether people or health checks have just given a node's peers more than a step of further requests."""
-        service = view.topology.service_of[index]
-        lost = self._evidence.changes.recent_losses(view.topology.services[service], draft.state.out_of_service())
-        return lost > (STEP - 1.0) * int(np.count_nonzero(view.active & (view.topology.service_of == service)))
+        in_service = view.active & (view.topology.service_of == view.topology.service_of[index])
+        traffic = view.findings.counts.traffic
+        lost = self._recent_losses(draft, view, index, SHRUNK_S + (traffic.window_s if traffic else 0.0))
+        return lost > (STEP - 1.0) * int(np.count_nonzero(in_service))
+
+    def _recent_losses(self, draft: Draft, view: NodeView, index: int, within_s: float) -> int:
+        service = view.topology.services[view.topology.service_of[index]]
+        return self._evidence.changes.recent_losses(service, within_s, draft.state.out_of_service())
+
+    def _blind_share(self, draft: Draft, view: NodeView, index: int, step: float) -> float:
+        """The share that a node must keep, so that all isolations and recent losses together are only one `step`.
+
+        Another bad node counts as lost, since its users try again at the healthy ones.
+        """
+        others = view.group_of(index) & ~view.among([view.topology.nodes[index]])
+        isolated = others & view.among(draft.state.out_of_service())
+        records = (draft.state.nodes[view.topology.nodes[other]] for other in np.flatnonzero(isolated).tolist())
+        moved = sum(1.0 - (record.weight_share or 0.0) for record in records)
+        moved += self._recent_losses(draft, view, index, MEMORY_MAX_S)
+        serving = others & view.active & ~isolated
+        is_bad = self._evidence.detector.looking_bad
+        moved += int(np.count_nonzero(serving & is_bad))
+        return 1.0 + moved - (step - 1.0) * int(np.count_nonzero(serving & ~is_bad))
+
+    def unseen_overloads(self, draft: Draft, part: ServicePart) -> Iterator[NodeId]:
+        """The isolated nodes that may be needed since a peer has left, where nothing would show an overload."""
+        view = part.view
+        if not self.applies or self.policy.load_max is not None or view.findings.counts.traffic is not None:
+            return
+        for node, record in sorted(draft.state.settled_isolations().items()):
+            if not part.has(node) or record.by != POLICY or record.to_backup or view.is_drained(node):
+                continue
+            index = view.topology.index[node]
+            if node in draft.state.held_for_repair() or not self._recent_losses(draft, view, index, SHRUNK_S):
+                continue
+            needed_share = self._blind_share(draft, view, index, BLIND_STEP)
+            if _counts_only_answers(view, index) and needed_share > _share(draft, view, index) + STEP_MIN:
+                yield node
 
     def is_in_steps(self, node: NodeId) -> bool:
         """Whether the weight of a node is being lowered in steps."""

@@ -11,9 +11,7 @@ from state.governor_inputs import NodeView, ServicePart
 from state.nodes.added_errors import AddedErrors
 from state.nodes.bad_nodes import BadNodeDetector
 from state.nodes.repair.start_watch import StartWatch
-from state.nodes.workload import Workload
-
-RECENT_S = 20.0  # after which the queues of a service show that it has lost a node
+from state.nodes.workload import MEMORY_MAX_S, Workload
 
 
 class ServingChanges:
@@ -59,12 +57,12 @@ class ServingChanges:
                 came_s = {node: at_s for node, at_s in self._came_s.get(service, {}).items() if node in serving}
                 self._came_s[service] = came_s | dict.fromkeys(serving - served if served else (), now_s)
                 left_s = self._left_s.get(service, {}) | dict.fromkeys((served or serving) - serving, now_s)
-                self._left_s[service] = {node: at_s for node, at_s in left_s.items() if now_s - at_s < RECENT_S}
+                self._left_s[service] = {node: at_s for node, at_s in left_s.items() if now_s - at_s < MEMORY_MAX_S}
 
-    def recent_losses(self, service: ServiceId, ignoring: Collection[NodeId]) -> int:
-        """By how many nodes a service has shrunk in the last `RECENT_S`, not counting the nodes in `ignoring`."""
+    def recent_losses(self, service: ServiceId, within_s: float, ignoring: Collection[NodeId]) -> int:
+        """By how many nodes a service has shrunk in the last `within_s`, not counting the nodes in `ignoring`."""
         left, came = (
-            sum(self._now[0] - at_s < RECENT_S for node, at_s in times.get(service, {}).items() if node not in ignoring)
+            sum(self._now[0] - at_s < within_s for node, at_s in times.get(service, {}).items() if node not in ignoring)
             for times in (self._left_s, self._came_s)
         )
         return max(0, left - came)

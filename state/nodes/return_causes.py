@@ -37,6 +37,11 @@ class ReturnCause(StrEnum):
 
     OUTAGE = Row("outage", "no other node is in service", ends_zone_shift=False)
     OVERLOAD = Row("overload", "the other servers are too busy", is_withdrawn=True)
+    PEER_LOST = Row(
+        "peer_lost",
+        "a peer has left, and without response times IACE cannot tell whether the other servers have enough capacity",
+        is_withdrawn=True,
+    )
     CAUGHT_UP = Row(
         "caught_up", "it is as quick as its peers again: its requests had only queued by chance", is_withdrawn=True
     )

@@ -164,6 +164,7 @@ class ServiceGovernance:
         for node, cluster, before_s, now_s, rate in self._capacity.overloads(draft, part):
             facts = {"harm_before_s": before_s, "harm_after_s": now_s, "cluster": cluster, "rate_limit": rate}
             returns.append(EarlyReturn(node, ReturnCause.OVERLOAD, facts))
+        returns += [EarlyReturn(node, ReturnCause.PEER_LOST) for node in self._capacity.unseen_overloads(draft, part)]
         in_flight = draft.state.in_flight()
         caught_up = [node for node in self._capacity.caught_up(draft, part) if node not in in_flight]
         returns += [EarlyReturn(node, ReturnCause.CAUGHT_UP) for node in caught_up]
