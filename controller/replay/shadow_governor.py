@@ -26,6 +26,7 @@ from metrics.observation import NO_SERVERS, Capability, NodeId, Parameters
 from state.action import Action, ApplyParameters, IsolateNode, Refusal, RestoreNode
 from state.governor import Governor
 from state.governor_inputs import Assessed, Decision, Replied, Started
+from state.journal.records import NodeStatus
 from state.machine.event import Event, EventKind
 from state.nodes.isolation import ROUNDING, Mode
 
@@ -177,8 +178,10 @@ class ShadowGovernor:
         """Note the bad servers that the daemon would only report, each with the reason."""
         earlier, self._watched = self._watched, {}
         findings, index = assessment.findings, moment.topology.index
+        records = self._governor.state.nodes
         for node in sorted(self._bad & index.keys()):
-            if findings is None or not (reason := _excuse_text(findings, index[node])):
+            has_returned = node in records and records[node].status is not NodeStatus.HEALTHY
+            if findings is None or not (reason := _excuse_text(findings, index[node], has_returned=has_returned)):
                 continue
             period = earlier.get(node)
             if period is None or period["reason"] != reason:
@@ -200,9 +203,10 @@ class ShadowGovernor:
         self._refusals += decision.refusals
 
 
-def _excuse_text(findings: Findings, node: int) -> str:
+def _excuse_text(findings: Findings, node: int, *, has_returned: bool) -> str:
     """Return why the node at this index may look bad without a fault; "" if it has no excuse."""
-    if not findings.trusted[node] and findings.finding(node, SHOWN_CRITICAL).excuse is Excuse.WARMING_UP:
+    may_have_started = not findings.trusted[node] and not has_returned  # a readmission looks like a start at first
+    if may_have_started and findings.finding(node, SHOWN_CRITICAL).excuse is Excuse.WARMING_UP:
         return EXCUSED[Excuse.WARMING_UP].text
     return findings.watched_because(node)
 

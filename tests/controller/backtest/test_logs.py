@@ -102,6 +102,13 @@ def test_the_message_for_an_unknown_file_has_no_personal_data(iace, line):
     assert [word for word in (log_lines.CLIENTS, log_lines.SECRET, "2001:db8") if word in text] == []
 
 
+@pytest.mark.proof
+def test_a_readmission_is_no_start(iace):
+    """A slow server gets no warm-up after its drain, however long the daemon's readings were during that."""
+    document = iace(with_fault(ms=400), "--format", "json")[1]
+    assert (len(isolations(document)), document["configurations"][0]["tolerated"]) == (2, [])
+
+
 def test_the_first_screen_answers(iace):
     """It says how the log was read, then the answer, the servers beside their peers, and three of its lines."""
     _, text = iace(with_fault(until_s=np.inf, ms=400))
