@@ -44,7 +44,7 @@ class RecordedBalancer(Actuator):
             Member(
                 name,
                 address=None,
-                alias=None,
+                alias=name if name.startswith(f"{self._service}/") else None,  # a match by name drops that prefix
                 admitted=name not in self._drained,
                 serving=self._serves(name),
                 held=False,

@@ -72,10 +72,10 @@ class ServiceDaemon(ShadowGovernor):
         with _without_warnings():
             while (now_s := self._balancer.now_s) < until_s:
                 next_s = self._schedule.next_s(now_s, self._governor.state, self._bad_servers(), self._log.next_s())
-                if is_last and math.isinf(next_s):
+                if is_last and math.isinf(next_s) and self._assessment is not None:
                     return
                 if self._assessment is not None and self._assessment.plant_time_s < now_s:
-                    next_s = min(next_s, now_s + OMITTED_MAX_S)
+                    next_s = min(next_s, now_s + OMITTED_MAX_S)  # the omitted tick is due before the servers change
                 self._move_to(min(next_s, until_s))
                 if not self._may_omit_tick(until_s) or self._evidence.read_ahead():
                     self._tick()

@@ -411,6 +411,28 @@ def test_one_of_two_servers_gets_a_lower_weight(iace):
     assert "IACE would have lowered its weight after" in iace(requests)[1]
 
 
+@pytest.mark.proof
+@pytest.mark.parametrize(
+    ("change", "settings"),
+    [
+        (lambda r: r._replace(server=f"shop/{r.server}"), ""),
+        (lambda r: r._replace(end_s=r.end_s - 3e7) if r.number == 0 else r, ""),
+        (lambda r: r._replace(end_s=r.end_s - 900, server=f"1{r.server}") if r.end_s < ZERO_S + 30 else r, ""),
+        (
+            lambda r: r,
+            '[plant]\nkind = "fleet"\n[fleet.actuator]\nkind = "haproxy"\nsockets = ["none"]\nbackend = "shop"',
+        ),
+    ],
+    ids=["names with the service", "a wrong date", "a time without servers", "a configured balancer"],
+)
+def test_an_unusual_log_reaches_the_daemon(iace, change, settings):
+    """The recorded balancer lists its servers all the same."""
+    Path("iace.toml").write_text(settings)
+    requests = map(change, with_fault(requests=healthy(length_s=110)))
+    ((server, at_s),) = isolations(iace(list(requests), "--format", "json", writer="table")[1])
+    assert (server.endswith(BAD), at_s) == (True, pytest.approx(ONSET_S + 2, abs=2))
+
+
 def test_a_pipe_is_read(tmp_path):
     """`-` reads standard input."""
     command = [sys.executable, "-m", "controller", "backtest", "--from", "-", "--format", "json"]
