@@ -155,8 +155,11 @@ def document(
         "blocked": [blocked.as_dict() for blocked in timeline_.blocked],
         "refusals": [refused.as_dict() for refused in record.refusals.values()],
         "healing": [_trial(trial) for trial in timeline_.trials],
-        "healed": any(item.verified and item.probe is None for item in timeline_.isolations)
-        or any(trial.outcome == "kept" for trial in timeline_.trials),
+        "healed": outcome.coherent
+        and (
+            any(item.verified and item.probe is None for item in timeline_.isolations)
+            or any(trial.outcome == "kept" for trial in timeline_.trials)
+        ),
         "proposals": [_proposal(proposal) for proposal in proposals],
         "still_isolated": [{"node": node, "until_s": until_s} for node, until_s in record.still_isolated],
         "unseen": record.unseen,
