@@ -118,6 +118,16 @@ def test_a_plant_with_a_fault_at_the_start_is_governed(governed, fault):
         governed.until(lambda: governed.node()["status"] == "isolated")
 
 
+@pytest.mark.proof
+def test_a_retried_phase_injects_its_test_fault_anew(governed, monkeypatch):
+    """With the key of the first attempt, the plant would ignore the second fault, and the phase could never pass."""
+    with monkeypatch.context() as patched:
+        patched.setattr("controller.loop.phases.field_security.RECOVER_TICKS", 1)
+        governed.until(lambda: governed.phase is Phase.SAFE_MODE)
+    governed.until(lambda: governed.phase is Phase.GOVERNING, 900)
+    assert governed.kinds().count(E.ISOLATION_INTENDED) == 2
+
+
 def test_a_bad_node_is_isolated_and_explained(governed):
     """The isolation is verified, and `explain` has the reason and why the node stays isolated."""
     governed.governing().inject()

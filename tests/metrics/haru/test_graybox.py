@@ -40,6 +40,15 @@ def test_gains_are_those_of_the_plant(lambda1, lambda2, kappa):
     )
 
 
+def test_the_price_stays_known_when_the_limit_of_effort_is_raised():
+    """The average effort still contains throttled ticks, which must not pass for a lower price."""
+    plant = Plant(10, 0, action_cost_limit=0.006)
+    identifier = identified(plant, 80)
+    plant.cluster.apply(PlantParameters())
+    prices = [identified(plant, 5, identifier).environment().price for _ in range(5)]
+    assert prices == pytest.approx([1.0] * 5, rel=0.1)
+
+
 def test_nodes_without_money_shed():
     """Load that nodes could carry with what they began with is shed where they hold too little, as in the plant."""
     busy = replace(Environment(), load=30.0, load_spread=0.0)
