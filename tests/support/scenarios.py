@@ -192,7 +192,7 @@ SCENARIOS: Mapping[str, Scenario] = {
     "queued-busy": Queued(
         seconds=120, service=Service(seed=1, work="steady", fault="30 % errors", fault_s=(70.0, END), length_s=130.0)
     ),
-    "qecs-byzantine": Qecs(seconds=90, steps={30: byzantine(3), 70: Restore("node-0003")}),
+    "qecs-byzantine": Qecs(seconds=90, steps={30: byzantine(3), 60: Isolate("node-0003"), 70: Restore("node-0003")}),
     "qecs-budget": Qecs(
         seconds=70, settings={"isolation": {"absolute_max": 1}}, steps={30: byzantine(3, 8), 60: Isolate("node-0001")}
     ),

@@ -19,6 +19,7 @@ from controller.commands.screens.services import cluster_text, notes, overview
 from controller.commands.tables import line, section, styled, when
 from controller.views.alerting.alerts import dated, refusal
 from controller.views.report.event_text import (
+    LIKELY_CAUSE,
     changes,
     headline,
     named,
@@ -86,14 +87,23 @@ def _status(state: StateFields, services_max: int) -> RenderableType:
         more = iace_command("explain", slower[0])
         parts.append(line(f"slower than peers, too slightly or briefly to drain: {named(slower)}. More: {more}"))
     problems = _problems(state)
-    styles = [tables.SEVERITY_STYLES.get(str(problem.get("severity")), "") for problem in problems]
-    texts = [f"{problem.get('what')} (since {when(problem, 'since')})" for problem in problems]
-    parts += map(line, texts, styles)
+    parts += _problem_lines(problems)
     parts += section("to do now", _to_do(state, services, problems, several=counts["total"] > 1))
     if counts["total"] <= 1:
         events = [event for event in state.get("changes") or () if event.get("kind") not in _UNINTERESTING]
         parts += section("latest events", map(_short_event, events[-LISTED_MAX:]))
     return Group(*parts, styled(_governed(state), "dim"))
+
+
+def _problem_lines(problems: Sequence[ProblemFields]) -> Iterator[RenderableType]:
+    """A line for each problem, and then each likely cause once, because the problems of a cluster share them."""
+    causes: list[str] = []
+    for problem in problems:
+        text, _, cause = str(problem.get("what")).partition(LIKELY_CAUSE)
+        causes += filter(None, cause.split("; "))
+        style = tables.SEVERITY_STYLES.get(str(problem.get("severity")), "")
+        yield line(f"{text} (since {when(problem, 'since')})", style)
+    yield from (line(f"likely cause: {cause}") for cause in dict.fromkeys(causes))
 
 
 def _briefly(service: ServiceFields, explained: set[str]) -> ServiceFields:

@@ -21,7 +21,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
-from controller.views.report.event_text import failed_program_text, named, refused_action, times
+from controller.views.report.event_text import LIKELY_CAUSE, failed_program_text, named, refused_action, times
 from metrics.kpi import CATALOGUE, EVERY_KPI, Kpi, KpiStatus, Limit, Side
 from metrics.number_text import percent, quantity
 from metrics.shell_text import iace_command, with_name
@@ -310,7 +310,7 @@ def kpi_limit(name: str, levels: Mapping[KpiStatus, str], now: LiveStatus) -> Ma
     bound = limit.critical if level == "critical" and limit.critical is not None else limit.healthy
     texts = {"title": kpi_title(kpi), "now": quantity(verdict.value), "side": wrong_side(limit), "level": level}
     cause = now.likely_cause()
-    return when(quantity(bound), subject=name, cause=f". Likely cause: {cause}" if cause else "", **texts)
+    return when(quantity(bound), subject=name, cause=LIKELY_CAUSE + cause if cause else "", **texts)
 
 
 def _not_leading(now: LiveStatus) -> Matches:
@@ -389,7 +389,7 @@ def _healing_failed(now: LiveStatus) -> Matches:
 def _healing_exhausted(now: LiveStatus) -> Matches:
     if now.metrics.healing_exhausted:
         cause, remedy = now.likely_cause(), now.remedy()
-        yield {"cause": f". Likely cause: {cause}" if cause else "", "to_do": remedy[:1].upper() + remedy[1:]}
+        yield {"cause": LIKELY_CAUSE + cause if cause else "", "to_do": remedy[:1].upper() + remedy[1:]}
 
 
 def _rollback_failed(now: LiveStatus) -> Matches:
@@ -466,7 +466,7 @@ def _blocked(now: LiveStatus) -> Matches:
     groups = [name for name in blocked if name in now.groups]
     names = [f"most servers of {name}" if name in groups else name for name in blocked]
     cause = now.likely_cause() if groups else ""
-    because = f". Likely cause: {cause}" if cause else ""
+    because = LIKELY_CAUSE + cause if cause else ""
     return when(blocked, servers=named(names), cause=because, to_do=shared_cause(groups) if groups else "")
 
 

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from state.journal.repair_records import FailedProgram
 
 Json = Mapping[str, Any]
+LIKELY_CAUSE = ". Likely cause: "  # between a problem of a cluster and its causes
 _ROUNDING = 1.0015  # an answer has a third as 0.333
 _UNCHANGED = 0.75  # ratio of two shares of bad requests from which they show that nothing has improved
 NAMED_MAX = 10  # maximum number of names in a sentence
@@ -145,11 +146,12 @@ def named(nodes: Sequence[str], total: int | None = None) -> str:
 
 
 def changes(old: Mapping[str, float], new: Mapping[str, float]) -> str:
-    """Format the difference of two sets of parameters, e.g. "lambda1 0.3 → 0.375", sorted by name."""
+    """Format the difference of two sets of parameters with the names that operators know, e.g. "λ1 0.3 → 0.375"."""
+    labels = {"lambda1": "λ1", "lambda2": "λ2", "alpha": "α", "action_cost_limit": "I_lim"}
     return ", ".join(
-        f"{name} {quantity(old[name])} → {quantity(value)}"
-        for name, value in sorted(new.items())
-        if name in old and old[name] != value
+        f"{label} {quantity(old[name])} → {quantity(new[name])}"
+        for name, label in labels.items()
+        if name in old and name in new and old[name] != new[name]
     )
 
 
@@ -306,17 +308,6 @@ def _measured_text(data: Json) -> str:
     )
 
 
-def _changed_parameters(data: Json) -> str:
-    """The change of a trial's step, with the names that operators know."""
-    old, new = data["from"], data["to"]
-    labels = {"lambda1": "λ1", "lambda2": "λ2", "alpha": "α", "action_cost_limit": "I_lim"}
-    return ", ".join(
-        f"{label} {quantity(old[name])} → {quantity(new[name])}"
-        for name, label in labels.items()
-        if old.get(name) != new.get(name)
-    )
-
-
 def repair_step(step: int, steps: int) -> str:
     """Name a step of a repair: "a repair" if there is only one, else "repair step 1 of 2"."""
     return "a repair" if steps == 1 else f"repair step {step} of {steps}"
@@ -362,7 +353,7 @@ _COMPUTED: Mapping[str, Callable[[Json], str]] = {
     "because": _reason_text,
     "benefit_text": benefit,
     "by_hand": lambda data: by_hand(data.get("by", POLICY)),
-    "changed_parameters": _changed_parameters,
+    "changed_parameters": lambda data: changes(data["from"], data["to"]),
     "changed_settings": lambda data: ", ".join(data["changed"]),
     "check_results": _check_results,
     "command_text": _command_text,

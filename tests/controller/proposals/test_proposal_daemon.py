@@ -83,7 +83,7 @@ def test_an_approved_proposal_heals_the_plant(governed, capsys):
     document = governed.drifted()
     jsonschema.validate(document, SCHEMA)
     assert (document["status"], document["direction"]) == ("proposed", "gray_box")
-    assert document["title"].startswith("Try lambda2 0.35 → ")
+    assert document["title"].startswith("Try λ2 0.35 → ")
     effects = document["expectation"]["effects"]
     assert effects["coherence"]["low"] < effects["coherence"]["change"] < effects["coherence"]["high"]
     assert [entry["name"] for entry in document["optimisation"]] == ["lambda2"]

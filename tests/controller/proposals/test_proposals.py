@@ -79,7 +79,7 @@ def test_kept_trials_are_proposed_with_their_measured_effect(eventful_run):
     """From the first to the last value, with the measured effect and its standard error."""
     in_force = Parameters(lambda2=0.4375)
     (proposal,) = of_kind(proposals(eventful_run, parameters=in_force), "parameters")
-    assert (proposal["conditions"], proposal["title"]) == (in_force.as_dict(), "Keep lambda2 0.35 → 0.4375")
+    assert (proposal["conditions"], proposal["title"]) == (in_force.as_dict(), "Keep λ2 0.35 → 0.4375")
     assert proposal["change"]["parameters"] == {"lambda2": {"from": 0.35, "to": 0.4375}}
     assert proposal["expectation"]["estimated"] is True
     assert proposal["expectation"]["basis"] == (
