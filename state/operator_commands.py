@@ -432,7 +432,8 @@ class OperatorCommands:
         overruled = self._overruled(allowed, node)
         restore(draft, node, commanded.reason, commanded.actor)
         exemption = self._exempt_restored(draft, node, commanded)
-        return _accepted(f"{node} will return to service, on probation{exemption}", overruled)
+        unless = ", unless its replacement is ready" if self._nodes.is_disposable(node) else ""
+        return _accepted(f"{node} will return to service, on probation{unless}{exemption}", overruled)
 
     def _overruled(self, allowed: AllowedActions, node: str) -> tuple[str, ...]:
         """The guards that an operator overrules, including a storm that affects only the peers of this node."""

@@ -60,4 +60,7 @@ class Publisher:
 def _isolated(assessment: Assessment) -> list[NodeId]:
     if assessment.topology is None or assessment.active is None:
         return []
-    return [assessment.topology.nodes[index] for index in (~assessment.active).nonzero()[0]]
+    servers = assessment.servers
+    leaving = servers.disposable - servers.deleted  # they may serve until they are replaced
+    inactive = (assessment.topology.nodes[index] for index in (~assessment.active).nonzero()[0])
+    return [node for node in inactive if node not in leaving]

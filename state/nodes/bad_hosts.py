@@ -11,6 +11,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from itertools import compress
+from typing import NamedTuple
 
 from metrics.fleet.common_causes import SERVERS_MIN, Attribute
 from metrics.observation import Cordon, NodeId, Placement
@@ -20,6 +21,16 @@ from state.machine.event import EventKind
 from state.nodes import zones
 from state.nodes.evidence import Evidence
 from state.nodes.isolation import IsolationPolicy, Mode, ServicePolicies, lasting_ticks
+
+REMEMBERED_S = 900.0  # for which a replaced server counts against its host, since its replacement may start slowly
+
+
+class ReplacedServer(NamedTuple):
+    """A bad server that was deleted, and the plant time at which it was last listed."""
+
+    host: str
+    service: str
+    at_s: float
 
 
 def placement(state: DurableState, now_s: float) -> Placement:
@@ -49,16 +60,18 @@ def clear(draft: Draft, host: str, reason: str, *, left_alone_by: Actor | None =
 
 @dataclass(frozen=True)
 class BadHosts:
-    """The hosts of all services in one decision."""
+    """The hosts of all services in one decision. The caller keeps `replaced` for the next one."""
 
     policies: ServicePolicies
     draft: Draft
     view: NodeView
     evidence: Evidence
+    replaced: dict[NodeId, ReplacedServer]
 
     def settle(self) -> None:
         """Record what has become of the known bad hosts, and of their cordons."""
         draft = self.draft
+        self._remember_replaced()
         for host, record in sorted(draft.state.hosts.items()):
             shown = self._cordon_of(host)
             if record.cordoned_by and shown is Cordon.LIFTED:
@@ -75,12 +88,13 @@ class BadHosts:
     def propose(self) -> None:
         """Record new bad hosts, and cordon the known ones or ask for that."""
         state = self.draft.state
-        for host, servers in sorted(self._bad_servers.items()):
+        for host, present in sorted(self._bad_servers.items()):
+            servers = sorted({*present, *(name for name, server in self.replaced.items() if server.host == host)})
             if host and host not in state.hosts and host not in state.exemptions and self._is_cause(host, servers):
                 self.draft.record(
                     EventKind.HOST_FOUND_BAD,
                     host=host,
-                    service=self.view.topology.naming.short(self._service_of(servers[0])),
+                    service=self.view.topology.naming.short(self._service_of(present[0])),
                     reason=f"{len(servers)} of its pods became bad, unlike their peers on other nodes",
                     until_s=self.draft.now_s + self.policies.common.bad_host_s,
                 )
@@ -88,6 +102,15 @@ class BadHosts:
             is_open = not record.cordoned_by and host not in state.requests and not _is_paused(state, record.service)
             if is_open and self._cordon_of(host) is Cordon.POSSIBLE and may_cordon(state, self.policies.common):
                 self._propose_cordon(host, record)
+
+    def _remember_replaced(self) -> None:
+        now_s = self.draft.now_s
+        for host, servers in self._bad_servers.items():
+            for name in self.view.servers.deleted.intersection(servers):
+                self.replaced[name] = ReplacedServer(host, self._service_of(name), now_s)
+        for name, server in list(self.replaced.items()):
+            if now_s - server.at_s > REMEMBERED_S or name in self.draft.state.left_in:
+                del self.replaced[name]
 
     def _propose_cordon(self, host: str, record: BadHost) -> None:
         """Cordon a host or ask for that. One that also runs healthy pods always needs an approval."""
@@ -103,10 +126,14 @@ class BadHosts:
         """Whether the services of these bad servers have no healthy one on the host, and mostly such elsewhere."""
         if len(servers) < SERVERS_MIN:
             return False
+        if set(map(self._revision_of, self._bad_servers[host])).isdisjoint(
+            map(self._revision_of, self._healthy_servers)
+        ):
+            return False  # a bad release explains them too
         services = set(map(self._service_of, servers))
         healthy = Counter(self._host_of(peer) for peer in self._healthy_servers if self._service_of(peer) in services)
         bad = sum(self._service_of(peer) in services for peers in self._bad_servers.values() for peer in peers)
-        return not healthy[host] and bad - len(servers) < healthy.total()
+        return not healthy[host] and bad - len(self._bad_servers[host]) < healthy.total()
 
     def _has_recovered(self, host: str, record: BadHost) -> bool:
         """Whether a host has no bad server, and one of the affected service has been healthy for a probation."""
@@ -141,7 +168,12 @@ class BadHosts:
     def _host_of(self, server: NodeId) -> str:
         return self.view.servers.attributes.get(server, {}).get(Attribute.NODE, "")
 
+    def _revision_of(self, server: NodeId) -> str:
+        return self.view.servers.attributes.get(server, {}).get(Attribute.REVISION, "")
+
     def _service_of(self, server: NodeId) -> str:
+        if server in self.replaced:
+            return self.replaced[server].service
         topology = self.view.topology
         return topology.services[int(topology.service_of[topology.index[server]])]
 

@@ -48,6 +48,7 @@ class NodeGovernance:
         self.doubts = EvidenceDoubts(policy)
         self._verification = ActionVerification(policy.verify_s)
         self.statuses = StatusKeeper(policies, self.evidence)
+        self._replaced: dict[NodeId, bad_hosts.ReplacedServer] = {}
         self._maintained: frozenset[str] = frozenset()
         self._services: dict[ServiceId, ServiceGovernance] = {}
         self._view: NodeView | None = None
@@ -197,7 +198,7 @@ class NodeGovernance:
                 service.repairs.advance(draft, part, stopped_by)
             service.readmit(draft, part, allowed)
         if view.servers.cordons is not None or draft.state.hosts:
-            hosts = bad_hosts.BadHosts(self._policies, draft, view, self.evidence)
+            hosts = bad_hosts.BadHosts(self._policies, draft, view, self.evidence, self._replaced)
             hosts.settle()
             if allowed.forbidden_by is None:
                 hosts.propose()
@@ -355,6 +356,10 @@ class NodeGovernance:
         if is_allowed:
             bad_hosts.cordon(draft, host, self._policy, approver)
         return is_allowed
+
+    def is_disposable(self, node: str) -> bool:
+        """Whether the latest tick showed that another server replaces `node`."""
+        return self._view is not None and node in self._view.servers.disposable
 
     def is_deleted(self, node: str) -> bool:
         """Whether the latest tick showed that `node` was replaced and deleted."""

@@ -156,6 +156,15 @@ def test_replaced_pod_ends_and_not_the_replacement_that_is_still_starting(new_sh
     assert shop.pods().keys() == before - {pod} | {replacement}
 
 
+def test_doctor_tries_a_replacement_without_any_change(new_shop):
+    """That includes the eviction by which it asks the disruption budget."""
+    shop = new_shop()
+    before = shop.pods()
+    kind = KubernetesKind(namespace=shop.namespace, selector="app=shop", isolate="replace", kubeconfig=shop.kubeconfig)
+    assert "replaces an isolated one" in kind.check_access(DEADLINE_S)
+    assert shop.pods() == before
+
+
 def test_deployment_that_selects_by_the_label_replaces_one_pod_only(new_shop):
     """`iace doctor` names it with IACE's own account. IACE itself sees that an isolated pod has lost its owner."""
     shop = new_shop(deployment_selector=LABELS)

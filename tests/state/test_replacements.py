@@ -17,10 +17,12 @@ from state.nodes.isolation import Mode
 class Pods(VirtualFleet):
     """Pods that can be replaced: s1 and s2 run on host-0, s3 and s4 on host-1, and so on."""
 
-    def __init__(self, size, bad):
-        super().__init__(None, ["shop"], size, [ServerFault(30, 9999, "errors", bad, 1.0)])
+    def __init__(self, size, bad, later=()):
+        faults = [ServerFault(at_s, 9999, "errors", list(pods), 1.0) for at_s, pods in ((30, bad), (130, later))]
+        super().__init__(None, ["shop"], size, faults)
         self.waiting = set()  # for their replacements
         self.placement = Placement()
+        self.revisions = {}
         self.cordon = None  # as an operator or the permissions have it
 
     def replace(self, node, **_):
@@ -39,7 +41,10 @@ class Pods(VirtualFleet):
             replaceable=frozenset(nodes),
             disposable=self.isolated() | self.waiting,
             deleted=self.isolated(),
-            attributes={node: {Attribute.NODE: f"host-{index // 2}"} for index, node in enumerate(nodes)},
+            attributes={
+                node: {Attribute.NODE: f"host-{index // 2}", Attribute.REVISION: self.revisions.get(node, "old")}
+                for index, node in enumerate(nodes)
+            },
             cordons={host: self.cordon or state for host, state in states.items()},
         )
         return [replace(observation, fleet=fleet)]
@@ -109,3 +114,19 @@ def test_approvals_do_not_exceed_the_limit_of_cordons():
     """Two hosts wait, and only one may be cordoned."""
     stage = governed(14, ["s1", "s2", "s3", "s4"])
     assert [stage.command(Approve(host)).accepted for host in ("host-0", "host-1")] == [True, False]
+
+
+def test_replaced_pod_still_counts_against_its_host():
+    """A replacement that starts slowly fails there long after the first pod is gone."""
+    stage = FleetStage(8, plant=Pods(8, ["s1"], later=["s2"]))
+    stage.until(E.NODE_FORGOTTEN)
+    assert not stage.state.hosts
+    assert stage.until(E.HOST_FOUND_BAD).data["host"] == "host-0"
+
+
+def test_host_is_not_blamed_for_a_bad_release():
+    """The only pods of a new revision happen to run there."""
+    stage = FleetStage(8, plant=Pods(8, ["s1", "s2"]))
+    stage.plant.revisions = {"s1": "new", "s2": "new"}
+    stage.tick(55)
+    assert (stage.isolated(), stage.state.hosts) == (["s1", "s2"], {})

@@ -466,9 +466,7 @@ class PlantConnection:
 
 def _warn_of_unused_repairs(config: Config) -> None:
     balancer = config.fleet.actuator.balancer
-    has_repairs = any(
-        settings.model_fields_set for settings in (config.repair, *map(config.repair_of, config.services))
-    )
+    has_repairs = any(settings.steps for settings in (config.repair, *map(config.repair_of, config.services)))
     if has_repairs and balancer is not None and (note := balancer.repair_note()):
         _log.warning("%s", note)
 

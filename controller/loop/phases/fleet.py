@@ -89,8 +89,7 @@ def _evidence(session: Session, last: Assessment | None) -> CheckResult:
     name = "fleet.evidence"
     reading, topology, active = (None,) * 3 if last is None else (last.findings, last.topology, last.active)
     if reading is None or topology is None or active is None or not topology.nodes:
-        balancer = session.config.fleet.actuator.balancer
-        if session.daemon and balancer is not None and balancer.gains_services:  # so `helm install --wait` ends
+        if _awaits_services(session):
             return CheckResult(name, CheckStatus.INCONCLUSIVE, "no service has opted in yet", only_reported=True)
         return CheckResult(name, CheckStatus.INCONCLUSIVE, "there is no data on any server")
     needed = min(settings.evidence_nodes_min for settings in _isolation_settings(session, topology))
@@ -116,10 +115,17 @@ def _evidence(session: Session, last: Assessment | None) -> CheckResult:
     return replace(check, only_reported=session.daemon and len(topology.nodes) <= max(needed - 1, PAIR))
 
 
+def _awaits_services(session: Session) -> bool:
+    """Whether a daemon has no servers because none has opted in. It is ready, so that `helm install --wait` ends."""
+    balancer = session.config.fleet.actuator.balancer
+    has_servers = session.loop.topology is not None and bool(session.loop.topology.nodes)
+    return session.daemon and not has_servers and balancer is not None and balancer.gains_services
+
+
 def _size(session: Session, last: Assessment) -> CheckResult:
     """Report the groups that are too small for a drain, a lower weight or a replacement; they are still watched."""
     name, topology = "fleet.groups", last.topology
-    if topology is None or not topology.clusters:
+    if topology is None or not topology.nodes:
         return CheckResult(name, CheckStatus.SKIPPED, "no group is known", required=False)
     quorums = [settings.quorum for settings in _isolation_settings(session, topology)]
     quorum_of = dict(zip(topology.cluster_of.tolist(), (quorums[at] for at in topology.service_of), strict=True))
@@ -151,6 +157,8 @@ def check_past(session: Session) -> CheckResult:
     name, span_s = "fleet.quiet", session.config.fleet.quiet_check_s
     if span_s <= 0.0:
         return CheckResult(name, CheckStatus.SKIPPED, "switched off (fleet.quiet_check_s = 0)", required=False)
+    if _awaits_services(session):
+        return CheckResult(name, CheckStatus.SKIPPED, "no service has opted in yet", required=False)
     try:
         past = session.plant.past(span_s, PAST_DEADLINE_S)
     except PlantError as error:

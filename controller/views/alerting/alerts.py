@@ -474,7 +474,9 @@ def _waiting(now: LiveStatus) -> Matches:
     waiting = now.decided.requests
     to_do = f"See the reasons with `iace approve`, then: {iace_command('approve', min(waiting, default=''))}"
     their, since_s = "its" if len(waiting) == 1 else "their", _earliest_s(now, waiting.values())
-    action = waiting_action(isinstance(request, RepairRequest) for request in waiting.values())
+    action = waiting_action(isinstance(request, RepairRequest) for request in waiting.values() if not request.to_cordon)
+    if any(request.to_cordon for request in waiting.values()):
+        action = f"{action} or cordon" if action else "cordon"
     servers = servers_are(len(waiting), waiting)
     return when(waiting, servers=servers, their=their, action=action, since_s=since_s, to_do=to_do)
 

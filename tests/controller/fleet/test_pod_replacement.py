@@ -142,6 +142,14 @@ def test_pod_that_a_person_relabels_is_not_evicted(shop, value):
     assert (shop.bad["ownerReferences"] == [REPLICA_SET]) is (value != "mine")
 
 
+def test_pod_that_is_restored_too_late_is_no_longer_listed(shop):
+    """Otherwise its return would seem to have failed, which pauses its service."""
+    shop.iace.replace("bad", MARK, DEADLINE_S)
+    shop.start("new")
+    shop.iace.restore("bad", MARK, DEADLINE_S)
+    assert shop.members().keys() == {"good", "new"}
+
+
 def test_no_pod_is_evicted_during_a_pause(shop):
     """The replacement ends after it."""
     shop.iace.isolate("bad", MARK, DEADLINE_S)

@@ -39,6 +39,7 @@ class Case(NamedTuple):
     kind: str = "Deployment"
     budget: dict[str, int] | None = None
     reaction: str = ""  # the arguments of a person's kubectl, once IACE has marked the pod
+    reaction_s: float = 0.0  # after the start of the fault, at the earliest
 
 
 COMPARED = (
@@ -47,9 +48,11 @@ COMPARED = (
     Case("a bad node of four", "spread", 6, is_of_node=True),
 )
 _PUT_BACK = "label pod {pod} --overwrite iace.dev/serving=yes"
+_GROW = "scale deployment/{name} --replicas=7"
 DISTURBED = (
     Case("a label is put back in a StatefulSet", "stateful", 4, kind="StatefulSet", reaction=_PUT_BACK),
     Case("a rollout during the replacement", "rolled", 2, reaction="rollout restart deployment/{name}"),
+    Case("a new pod lands on a bad node", "grown", 6, is_of_node=True, reaction=_GROW, reaction_s=25.0),
     Case("a budget allows no missing pod", "strict", 4, Fault.RESETS, budget={"maxUnavailable": 0}),
     Case("a budget refuses for good", "refusing", 3, budget={"minAvailable": 9}),
 )
@@ -67,6 +70,7 @@ class Outcome:
         bad_pods_left: those that were not deleted.
         healthy_pods_marked: those without a fault that IACE has taken out.
         lost_labels: the labels that any pod has lost.
+        status: what `iace status` says of the service at the end.
     """
 
     case: Case
@@ -74,6 +78,7 @@ class Outcome:
     bad_pods_left: int
     healthy_pods_marked: int
     lost_labels: set[str]
+    status: str
 
     @property
     def lost(self) -> tuple[int, int]:
@@ -97,9 +102,9 @@ def run(cases: Sequence[Case], seed: int, cluster: Cluster) -> list[Outcome]:
         trial.begins_at = time.time() + number * APART_S
     while time.time() < trials[-1].begins_at + FAULT_S:
         state = cluster.state()
-        services = {service["service"].rpartition("/")[2]: service for service in state["services"]}
+        services = {service["service"]: service for service in state["services"]}
         for trial in trials:
-            trial.claims.append(claim_of(time.time() - trial.begins_at, services[trial.case.name], state))
+            trial.claims.append(claim_of(time.time() - trial.begins_at, services[trial.service], state))
         for trial in trials:
             trial.advance()
         time.sleep(1.0)
@@ -132,6 +137,7 @@ class _Trial:
     def __init__(self, cluster: Cluster, case: Case, seed: int, setup: Setup) -> None:
         self.case = case
         self.claims = []
+        self.service = case.name if setup.is_scraped else f"{NAMESPACE}/{case.name}"
         self.begins_at = math.inf
         self._has_begun = False
         self._cluster = cluster
@@ -169,7 +175,7 @@ class _Trial:
     def _react(self) -> None:
         """Do what a person does about the first isolation."""
         marked = [pod for pod in self._cluster.pods(self.case.name) if pod.labels.get("iace.dev/serving") == "no"]
-        if marked and not self._has_reacted:
+        if marked and not self._has_reacted and time.time() >= self.begins_at + self.case.reaction_s:
             self._has_reacted = True
             arguments = self.case.reaction.format(pod=marked[0].name, name=self.case.name).split()
             self._cluster.run("kubectl", *arguments, "--namespace", NAMESPACE)
@@ -197,6 +203,7 @@ class _Trial:
             bad_pods_left=sum(not pods[name].is_deleted.is_set() for name in bad),
             healthy_pods_marked=len(marked.difference(bad)),
             lost_labels={label for pod in pods.values() for label in pod.lost_labels},
+            status=self._cluster.iace("status", self.service),
         )
 
     def _is_bad(self, pod: RunningPod) -> bool:

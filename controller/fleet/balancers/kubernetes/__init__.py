@@ -45,7 +45,7 @@ class KubernetesKind(KubernetesSettings, BalancerKind):
             yield "server", "excludes kubeconfig and context: remove them, or the server"
 
     def addresses(self) -> Sequence[str]:
-        """The API server, if the settings name one. A pod's volume cannot belong to another cluster."""
+        """The API server or the context, if the settings name one."""
         return [self.server or self.context or "cluster"]
 
     def repair_note(self) -> str:

@@ -113,6 +113,8 @@ class Kubernetes(Driver):
     def find(self, order: Order, *, replaces_first: bool = False) -> Target:
         """Read the pod. An isolated one is found whether or not IACE still governs its Service."""
         pod = self._find(order.node, order.deadline)
+        if order.goal is Goal.IN_SERVICE:  # if it is deleted instead, the caller must see that it is gone
+            self._replaced.pop(order.node, None)
         if pod is None and order.node in self._replaced:
             return Target(ServerState(is_out=True, is_marked=True), "", lambda _: None)
         services: Sequence[Service] = ()
