@@ -66,6 +66,7 @@ FAR_SLOWER = 3.0  # times the response time of its peers; a quicker node still a
 DOUBT_MAX = 0.3  # the most that is added to the sensitivity if there are no steps, and no queue explains a fault
 MILD_LASTS = 0.5  # part of a fault's harm that counts as saved if it is mild, or its peers queue: it may end by itself
 COSTLY = 0.5  # the sensitivity from which more requests cost the users of the peers noticeably
+GIVEN_UP_MAX = 0.02  # share of failures at slow peers; with more, their users may be giving up
 SHRUNK_S = 10.0  # in which queues build up after a service has lost a node; they show a window later
 CAUGHT_UP_S = 120.0  # a node that looks bad again so soon after it has caught up was not only unlucky
 
@@ -276,13 +277,16 @@ class CapacityWatch:
         if needs_caution and self.is_settling(draft, view, index):
             yield 1.0
         healthy = self._healthy_peers(view, index)
+        rise = self._workload.above_quiet(healthy)
+        if limit is None and is_beyond_estimate(peers, rise, _judged_error_share(view, index)):
+            yield self._blind_share(draft, view, index, STEP)
+            return
         has_risen = self._workload.rise(healthy) > 1.0
         if (has_risen or sensitivity.value >= 1.0) and peers.duration_s > LONG_WAIT_S:
             yield 1.0
         has_queues = has_risen or sensitivity.value >= max(1.0, sensitivity.doubt)  # beyond chance
         has_queues = self._queued_lately(draft, _group(view, index), has_queues=has_queues)
         is_mild = (fault.is_hidden or not fault.is_errors) and fault.harm_s < FAR_SLOWER * peers.harm_s
-        rise = self._workload.above_quiet(healthy)
         if has_steps or is_mild or has_queues or fault.may_be_a_queue:
             # At worst the peers share one queue, which shows its limit the latest.
             least = NO_QUEUE_MAX if is_mild and not has_steps else 0.0  # so short a queue may not show
@@ -588,6 +592,16 @@ class _Choice(NamedTuple):
         own_s = peers.harm_s + lasts * (fault.harm_s - peers.harm_s)
         peers_s = peers.duration_s * queue.slowdown(load.more(shares)) + PATIENCE_S * peers.error_share
         return float(self.shares[np.argmin(load.harm_s(shares, own_s, peers_s))])
+
+
+def is_beyond_estimate(peers: Work, rise: float, failed: float) -> bool:
+    """Whether a node that fails this share is useless, in a service where users wait for long even at quiet times.
+
+    A failure costs such users more than `PATIENCE_S`, so the estimate would keep the node for ever. It gets the single
+    step that is allowed without an estimate. `rise` is the peers' response time in multiples of its quiet level.
+    """
+    is_patient = peers.error_share < GIVEN_UP_MAX and peers.duration_s / max(rise, 1.0) > PATIENCE_S / 2.0
+    return failed >= HANGING and is_patient
 
 
 def _weights_between(lowest: float, highest: float) -> Floats:
