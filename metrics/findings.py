@@ -76,7 +76,7 @@ class Unjudged(StrEnum):
     NO_DATA = "no_data"
 
 
-class TrialResult(IntEnum):
+class ProbationResult(IntEnum):
     """What the requests of a server show since it returned from a drain; higher is better."""
 
     FAILED = 0  # it has its fault again
@@ -87,10 +87,10 @@ class TrialResult(IntEnum):
     PASSED = 5  # so is a rare one, or it has had too few requests for one to matter
 
 
-class Trial(NamedTuple):
+class Probation(NamedTuple):
     """The probation of a server so far, and its requests in it."""
 
-    result: TrialResult
+    result: ProbationResult
     requests: float
 
 
@@ -303,7 +303,7 @@ class Findings(ABC):
         """bool[N], nodes whose fault is known to last, so that no further tick must confirm it; None for no node."""
         return None
 
-    def trial(self, _node: int, /) -> Trial | None:
+    def probation(self, _node: int, /) -> Probation | None:
         """The probation of the node at this index; None unless it was seen to return lately."""
         return None
 

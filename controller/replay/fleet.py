@@ -26,7 +26,7 @@ from controller.replay.shadow_governor import ShadowGovernor, periods_out
 from controller.system.suggestions import suggestion
 from metrics.assessment import Assessment
 from metrics.errors import BadDataError
-from metrics.findings import SHOWN_CRITICAL, TrialResult
+from metrics.findings import SHOWN_CRITICAL, ProbationResult
 from metrics.fleet.peer_findings import PeerFindings
 from metrics.fleet.peers import PeerComparison
 from metrics.observation import (
@@ -238,7 +238,7 @@ class _Candidate:
                 self._assessor.assess(self._skipped)
             assessment, self._skipped = self._assessor.assess(observation), None
             probations = cast("PeerFindings", assessment.findings).probations.values()
-            is_quiet = state and all(probation.result is TrialResult.PASSED for probation in probations)
+            is_quiet = state and all(probation.result is ProbationResult.PASSED for probation in probations)
             self._quiet = (state, assessment) if is_quiet else None
         return assessment, cast("PeerFindings", assessment.findings) if drained is fleet else None
 

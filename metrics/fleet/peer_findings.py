@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from metrics.excuses import Excuse
 from metrics.figures import Account, FleetFigure, NodeFigure, SharedFault
-from metrics.findings import Finding, Findings, Trial, Unjudged, Verdict
+from metrics.findings import Finding, Findings, Probation, Unjudged, Verdict
 from metrics.fleet import coverage
 from metrics.fleet.account import Accounts
 from metrics.fleet.comparison import SignalComparison
@@ -83,7 +83,7 @@ class PeerFindings(Findings):
     groups_judged: Bools
     by_service: ServiceTotals
     accounts: Accounts
-    probations: Mapping[int, Trial] = field(default_factory=dict)
+    probations: Mapping[int, Probation] = field(default_factory=dict)
 
     @property
     def score(self) -> Floats:
@@ -136,7 +136,7 @@ class PeerFindings(Findings):
         """bool[N], servers whose fault a sequential test has proven."""
         return self.proven
 
-    def trial(self, node: int, /) -> Trial | None:
+    def probation(self, node: int, /) -> Probation | None:
         """The probation of the server at this index; None unless it was seen to return lately."""
         return self.probations.get(node)
 

@@ -24,7 +24,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from metrics.findings import Check, Measured, Trial, TrialResult
+from metrics.findings import Check, Measured, Probation, ProbationResult
 from metrics.fleet.comparison import Basis, SignalComparison
 from metrics.fleet.detector.signals import PROVEN_MIN
 from metrics.fleet.model import PROBATION_NATS, nats_between, share_nats
@@ -146,7 +146,7 @@ class _Probation:
     began_s: float = 0.0
     is_drained: bool = True
     tests: dict[str, _RequestTest] = field(default_factory=dict)
-    result: Trial = Trial(TrialResult.OPEN, 0.0)  # noqa: RUF009 - it is immutable
+    result: Probation = Probation(ProbationResult.OPEN, 0.0)  # noqa: RUF009 - it is immutable
     failure: _Failure | None = None
     was_slow: bool = False
 
@@ -163,7 +163,7 @@ class _Probation:
         self.is_drained, self.failure = is_drained, None
         if is_drained:
             self.began_s = tick.at_s
-        if self.result.result is TrialResult.PASSED:
+        if self.result.result is ProbationResult.PASSED:
             return
         judged = []
         is_slow = False
@@ -177,23 +177,23 @@ class _Probation:
             elif (verdict := judge(tick, counts, index, self.began_s)) is not None:
                 judged.append(verdict.probation)
                 if is_warming_up and counts.kpi == SLOW_RATIO:
-                    is_slow |= verdict.probation.result in (TrialResult.DOUBTFUL, TrialResult.RARELY_BAD)
+                    is_slow |= verdict.probation.result in (ProbationResult.DOUBTFUL, ProbationResult.RARELY_BAD)
                     continue
                 # A health check that has begun to fail comes first.
                 may_fail = counts.kpi in self.faults and servers.serving[index] and node not in servers.notes
                 may_fail &= not counts.bounds_s or tick.nodes.by_signal[index, column] > 1.0
                 if may_fail and verdict.fault is not None and self.failure is None:
                     self.failure = _Failure(column, verdict.fault)
-        self.result = min(judged, default=Trial(TrialResult.OPEN, 0.0))
+        self.result = min(judged, default=Probation(ProbationResult.OPEN, 0.0))
         in_doubt = any(own.in_doubt is not None and own.in_doubt[index] for own in tick.fleet.counts.requests)
         has_waited = is_repaired and tick.at_s - self.began_s >= REPAIRED_PATIENCE_S
-        if has_waited and self.result.result is TrialResult.MOSTLY_GOOD:
-            self.result = self.result._replace(result=TrialResult.PASSED)
+        if has_waited and self.result.result is ProbationResult.MOSTLY_GOOD:
+            self.result = self.result._replace(result=ProbationResult.PASSED)
         if is_slow:
             self._begin_anew(tick)
-        in_doubt |= self.was_slow and self.result.result < TrialResult.MOSTLY_GOOD
+        in_doubt |= self.was_slow and self.result.result < ProbationResult.MOSTLY_GOOD
         if self.failure is not None or tick.nodes.excess[index] > 1.0 or in_doubt:
-            result = TrialResult.DOUBTFUL if self.failure is None else TrialResult.FAILED
+            result = ProbationResult.DOUBTFUL if self.failure is None else ProbationResult.FAILED
             self.result = self.result._replace(result=result)
 
     def _begin_anew(self, tick: _Tick) -> None:
@@ -208,19 +208,19 @@ class _Probation:
 class _Verdict(NamedTuple):
     """What one signal shows; `fault` is the evidence that would fail the probation."""
 
-    probation: Trial
+    probation: Probation
     fault: Basis | None = None
 
 
-def _progress(counts: RequestCounts, index: int, elapsed_s: float, frequent: float, rare: float) -> TrialResult:
+def _progress(counts: RequestCounts, index: int, elapsed_s: float, frequent: float, rare: float) -> ProbationResult:
     """How far a server has come, by the log-likelihood ratios of a frequent and of a rare fault against none."""
     patience_s = max(PATIENCE_MIN_S, counts.windows_s[0])
     is_quiet = rare <= 0.0 and math.isfinite(counts.of[0, index])  # nothing speaks against it, and no data is missing
     if rare <= -HEALTH_NATS or (is_quiet and elapsed_s >= FULL_PATIENCE * patience_s):
-        return TrialResult.PASSED
+        return ProbationResult.PASSED
     if frequent <= -HEALTH_NATS or (is_quiet and elapsed_s >= patience_s):
-        return TrialResult.MOSTLY_GOOD if rare <= 0.0 else TrialResult.RARELY_BAD
-    return TrialResult.OPEN if rare <= 0.0 else TrialResult.DOUBTFUL
+        return ProbationResult.MOSTLY_GOOD if rare <= 0.0 else ProbationResult.RARELY_BAD
+    return ProbationResult.OPEN if rare <= 0.0 else ProbationResult.DOUBTFUL
 
 
 def _fault_nats(bad: float, good: float, usual: float, worse_by: float) -> tuple[float, float]:
@@ -264,7 +264,7 @@ class _RequestTest:
         total, peers_bad = max(total, bad), min(peers_bad, peers_total)
         usual, worse_by = (peers_bad + 1.0) / (peers_total + 2.0), tick.limit(counts.worse_by, index)
         good = max(0.0, total - bad - self._idle[1] * max(0.0, elapsed_s / window_s - 1.0))
-        probation = Trial(_progress(counts, index, elapsed_s, *_fault_nats(bad, good, usual, worse_by)), total)
+        probation = Probation(_progress(counts, index, elapsed_s, *_fault_nats(bad, good, usual, worse_by)), total)
         # Requests that came in spite of the drain prove no health. But some fail by chance, so they count in the share.
         total += float(self._idle[1]) * (elapsed_s / window_s % 1.0)  # the part of a window that left them out
         self._has_failed = bool(
@@ -289,7 +289,7 @@ class _RequestTest:
 
 def _by_slow_seconds(tick: _Tick, counts: RequestCounts, index: int, began_s: float) -> _Verdict | None:
     """The verdict of a signal that counts them. Quick seconds give none: other signals count their requests."""
-    probation, elapsed_s = Trial(TrialResult.DOUBTFUL, 0.0), tick.at_s - began_s
+    probation, elapsed_s = Probation(ProbationResult.DOUBTFUL, 0.0), tick.at_s - began_s
     if counts.in_doubt is not None and counts.in_doubt[index]:
         own = Measured(1.0, elapsed_s, elapsed_s)
         return _Verdict(probation, Basis(Check.TRIAL, own, Measured(0.0), Counted.TIME, elapsed_s))

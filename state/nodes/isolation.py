@@ -259,12 +259,12 @@ def harm(findings: Findings, node: int) -> float | None:
 
     It is the share that fails. Slow requests do less harm, and so does a bad gauge.
     """
-    harms, is_on_trial = [], findings.trial(node) is not None
+    harms, is_on_probation = [], findings.probation(node) is not None
     for figure in findings.figures(node):
         if figure.kpi:
             bad, requests = (float(rates[node]) for rates in findings.latest_rates(figure.signal))
             share = bad / requests if requests else 0.0
-            if is_on_trial:  # its latest requests are too few
+            if is_on_probation:  # its latest requests are too few
                 share = max(share, figure.own)
             harms.append(share if figure.kpi == ERROR_RATIO else SLOW_HARM * share)
     return max(harms, default=None)

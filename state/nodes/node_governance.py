@@ -11,7 +11,7 @@ Source: docs/qecs/model.md sections 3 and 5, docs/isolation.md.
 import numpy as np
 
 from metrics.assessment import Assessment
-from metrics.findings import TrialResult
+from metrics.findings import ProbationResult
 from metrics.observation import NodeId, ServiceId
 from state.action import RESTART, ProbeServer, Refusal, Reply
 from state.governor_inputs import Draft, NodeView, ServicePart, parts, view_nodes
@@ -153,8 +153,9 @@ class NodeGovernance:
                 if record is not None and record.to_backup and group in draft.state.wells:  # only this node was bad
                     draft.record(EventKind.GRAVITY_WELL_GONE, subject=group)
             elif intent.node in index and intent.kind is IntentKind.RESTORE:
-                trial = view.findings.trial(index[intent.node])
-                if trial is None or trial.result is not TrialResult.FAILED:  # else the evidence is from after it
+                probation = view.findings.probation(index[intent.node])
+                # The evidence of a failed probation is from after the return.
+                if probation is None or probation.result is not ProbationResult.FAILED:
                     self._detector.restart_node(index[intent.node])
         for node in self._verification.record_outside_changes(draft, view):
             self._detector.restart_node(index[node])

@@ -6,7 +6,7 @@ are more problems than when the last node returned.
 
 On probation a node gets only a part of its usual load, where the balancer supports weights, and more as its requests
 prove good: see `probations.py`. Until it has all of them it counts as isolated for the budgets, and gets its
-full load where they would not allow one more isolated node. It also gets its full load if its trial stays undecided for
+full load where they would not allow one more isolated node. It also gets its full load if it stays undecided for
 long. The probation continues either way.
 
 A long tick holds many requests, so with such ticks the requests decide, not the number of ticks: a probation ends once
@@ -23,7 +23,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from metrics.findings import TrialResult
+from metrics.findings import ProbationResult
 from metrics.observation import NodeId
 from state.action import IsolateNode, Refusal
 from state.governor_inputs import Draft, NodeView, ServicePart, known, parts
@@ -42,7 +42,7 @@ from state.nodes.repair import returns as repair_returns
 from state.nodes.return_causes import ReturnCause
 
 PROBATIONS_MAX = 2.0  # longest time on partial load, as a multiple of the shortest probation
-EARNED_SHARES = {TrialResult.RARELY_BAD: 0.5, TrialResult.MOSTLY_GOOD: 0.5, TrialResult.PASSED: 1.0}
+EARNED_SHARES = {ProbationResult.RARELY_BAD: 0.5, ProbationResult.MOSTLY_GOOD: 0.5, ProbationResult.PASSED: 1.0}
 
 
 class ReadmissionCandidate(NamedTuple):
@@ -147,10 +147,13 @@ class Readmission:
                     yield ReadmissionCandidate(gravity, record.offences, record.isolated_s, node, reason, actor)
 
     def _advance_probation(self, draft: Draft, view: NodeView, node: str, clean: int, allowed: AllowedActions) -> None:
-        """End the probation of a node that has been `clean` for enough ticks, or give it what its trial has earned."""
+        """End the probation of a node that has been `clean` for enough ticks, or give it what it has earned."""
         record, index = draft.state.nodes[node], view.topology.index[node]
-        trial = view.findings.trial(index) if self.policy.probation_ticks == PROBATION_TICKS else None
-        may_be_bad = trial is not None and trial.result in (TrialResult.DOUBTFUL, TrialResult.RARELY_BAD)
+        probation = view.findings.probation(index) if self.policy.probation_ticks == PROBATION_TICKS else None
+        may_be_bad = probation is not None and probation.result in (
+            ProbationResult.DOUBTFUL,
+            ProbationResult.RARELY_BAD,
+        )
         has_served = clean >= self._probation_ticks or (clean > 0 and self._may_end_early(draft, view, node))
         if has_served and not may_be_bad:
             draft.record(EventKind.NODE_READMITTED, node=node)
@@ -158,10 +161,10 @@ class Readmission:
             draft.record(EventKind.NODE_READMITTED, node=node, reason=repair_returns.ONLY_FOR_REPAIR)
         elif node in draft.state.left_in:  # it stays in service although it is bad
             draft.record(EventKind.NODE_READMITTED, node=node, reason=NOT_EFFECTIVE)
-        elif trial is not None and view.servers.gets_part(index) and allowed.forbidden_by is None:
-            share = EARNED_SHARES.get(trial.result, 0.0)
+        elif probation is not None and view.servers.gets_part(index) and allowed.forbidden_by is None:
+            share = EARNED_SHARES.get(probation.result, 0.0)
             if share > (record.earned_share or 0.0):
-                requests = round(trial.requests)
+                requests = round(probation.requests)
                 draft.record(EventKind.PROBATION_ADVANCED, node=node, earned_share=share, requests=requests)
 
     def _may_end_early(self, draft: Draft, view: NodeView, node: str) -> bool:
@@ -169,7 +172,7 @@ class Readmission:
         record, index, tick_s = draft.state.nodes[node], view.topology.index[node], self._evidence.tick_s
         if tick_s <= TICK_MAX_S or self.policy.probation_ticks != PROBATION_TICKS or node in draft.state.wells:
             return False
-        is_judged_by_requests = record.weight_share is not None or view.findings.trial(index) is not None
+        is_judged_by_requests = record.weight_share is not None or view.findings.probation(index) is not None
         is_settled = draft.now_s - record.since_s >= isolation.TICKS_MIN * tick_s - isolation.ROUNDING
         return is_judged_by_requests and is_settled and not view.servers.gets_part(index)
 
@@ -355,7 +358,7 @@ def nodes_with_partial_load(
     """
     coming = {intent.node for intent in state.intents.values() if intent.kind is IntentKind.RESTORE}
     coming -= {node for node, record in state.nodes.items() if record.is_needed}
-    back = {node: record.since_s for node, record in state.nodes.items() if _is_on_trial(record)}
+    back = {node: record.since_s for node, record in state.nodes.items() if _is_on_probation(record)}
     if not back or view is None or state.phase in (Phase.PAUSED, Phase.SAFE_MODE):  # in which nothing is changed
         return frozenset(coming | back.keys())
     for part in parts(view, back):
@@ -380,10 +383,10 @@ def nodes_with_partial_load(
 def earned_shares(state: DurableState, with_partial_load: Iterable[NodeId]) -> dict[NodeId, float]:
     """The share of its usual load of each of these nodes that gets more than it did at first."""
     records = {node: state.nodes[node] for node in with_partial_load if node in state.nodes}
-    return {node: own.earned_share for node, own in records.items() if own.earned_share and _is_on_trial(own)}
+    return {node: own.earned_share for node, own in records.items() if own.earned_share and _is_on_probation(own)}
 
 
-def _is_on_trial(record: NodeRecord) -> bool:
+def _is_on_probation(record: NodeRecord) -> bool:
     """Whether a node is on probation after a drain, can be spared, and has not shown its health; a reduced node has."""
     is_unproven = record.weight_share is None and record.earned_share != 1.0
     return record.status is NodeStatus.PROBATION and is_unproven and not record.is_needed

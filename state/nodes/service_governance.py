@@ -37,7 +37,7 @@ from state.nodes.sessions import SessionWatch
 
 FAR_WORSE = 6.0  # times the harm; nodes that are about equally bad never take turns
 USELESS_HARM = 0.99  # from which a node also takes the place of any that did most of its work
-TRIAL_S = 60.0  # for which a readmitted node keeps its place among the isolated ones, in case it fails again
+PLACE_KEPT_S = 60.0  # for which a readmitted node keeps its place among the isolated ones, in case it fails again
 # The guard `capacity` keeps its estimates for a while, so it is asked only when an isolation is about to start.
 _NOT_YET = frozenset({Guard.CAPACITY})
 
@@ -215,7 +215,7 @@ class ServiceGovernance:
     def _propose_confirmed(self, situation: Situation) -> None:
         """Propose the nodes that are confirmed to be bad, the worst first."""
         draft, part, budget, view = situation.draft, situation.part, situation.budget, situation.part.view
-        topology, on_trial = view.topology, self._harm_on_trial(draft, part)
+        topology, on_probation = view.topology, self._harm_on_probation(draft, part)
         if self._is_simulated(situation.stopped_by):
             self._add_simulated(draft, budget)
         confirmed = part.of(self._detector.confirmed() & view.active & ~budget.out & ~budget.reduced)
@@ -223,8 +223,8 @@ class ServiceGovernance:
         busy_groups = {int(topology.cluster_of[topology.index[node]]) for node in waiting if node in topology.index}
         for index in worst_first(np.flatnonzero(confirmed), view.findings.score):
             group = int(topology.cluster_of[index])
-            own_harm = isolation.harm(view.findings, index) if on_trial else None
-            worse = tuple(node for node, harm in on_trial.items() if _is_far_worse(harm, than=own_harm))
+            own_harm = isolation.harm(view.findings, index) if on_probation else None
+            worse = tuple(node for node, harm in on_probation.items() if _is_far_worse(harm, than=own_harm))
             drain = Candidate(
                 situation,
                 index,
@@ -365,7 +365,7 @@ class ServiceGovernance:
                 budget.add_isolated(index, is_reduced=refusal.rule == "reduce")
                 draft.note(refusal)
 
-    def _harm_on_trial(self, draft: Draft, part: ServicePart) -> dict[int, float]:
+    def _harm_on_probation(self, draft: Draft, part: ServicePart) -> dict[int, float]:
         """The nodes on probation that have done harm before, and have not been clean for a minute since, by index."""
         index, clean_s = part.view.topology.index, self._detector.nodes.clean * self._evidence.tick_s
         return {
@@ -374,7 +374,7 @@ class ServiceGovernance:
             if record.status is NodeStatus.PROBATION
             and record.harm is not None
             and node in index
-            and clean_s[index[node]] < TRIAL_S
+            and clean_s[index[node]] < PLACE_KEPT_S
         }
 
     def _refuse_clusters(self, situation: Situation) -> None:

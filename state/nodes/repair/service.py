@@ -207,7 +207,7 @@ def _bad_servers(draft: Draft, part: ServicePart) -> tuple[list[NodeId], list[No
         for node, record in state.settled_isolations().items()
         if part.has(node) and _is_for_fault(record) and node not in view.servers.disposable
     }
-    # One that somebody else has restarted gets its trial first.
+    # One that somebody else has restarted gets its probation first.
     drained = [node for node in isolated if not isolated[node].is_reduced and node not in view.servers.restarted]
     blocked = {node for node, guard in state.blocked.items() if guard == Guard.CAPACITY}
     records = part.nodes(state).items()

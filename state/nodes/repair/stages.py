@@ -1,6 +1,6 @@
 """Takes one repair from its start to its verdict, a stage at a time.
 
-The guards are asked again before each program. Only the server's trial shows whether the repair has helped. A further
+The guards are asked again before each program. Only the probation shows whether the repair has helped. A further
 step may follow only if the program has worked and the server was seen to restart; otherwise a person has to look.
 
 Source: docs/repair.md.
@@ -8,7 +8,7 @@ Source: docs/repair.md.
 
 import numpy as np
 
-from metrics.findings import TrialResult
+from metrics.findings import ProbationResult
 from metrics.observation import NodeId
 from metrics.time_text import duration
 from state.action import Refusal
@@ -31,8 +31,8 @@ SPREAD_MAX_S = 20.0  # the same while another server has begun to look bad
 GUARDS_WAIT_S = 10.0  # for which a drained server waits for a guard that has begun to refuse
 CHECK_S = 3.0  # after a program, in which a health check notices that the server is down
 STOP_WAIT_MAX_S = 45.0  # in place of `STOP_WAIT_S`, while the old process still fails its probes
-TRIAL_MAX_S = 900.0  # after the warm-up; a trial without enough requests then ends without a verdict
-_IN_DOUBT = (TrialResult.FAILED, TrialResult.DOUBTFUL, TrialResult.RARELY_BAD)
+PROBATION_MAX_S = 900.0  # after the warm-up; a probation without enough requests then ends without a verdict
+_IN_DOUBT = (ProbationResult.FAILED, ProbationResult.DOUBTFUL, ProbationResult.RARELY_BAD)
 
 
 class RepairStages:
@@ -119,7 +119,7 @@ class RepairStages:
         return drained_s < (SPREAD_MAX_S if np.count_nonzero(candidate.part.of(suspects)) else SPREAD_S)
 
     def _await_start(self, candidate: RepairCandidate, record: RepairRecord) -> None:
-        """Begin the trial once the server is up; one that stays down has not been helped."""
+        """Begin the probation once the server is up; one that stays down has not been helped."""
         draft = candidate.draft
         node = candidate.server
         starts = self._evidence.starts
@@ -152,7 +152,7 @@ class RepairStages:
         return start is not None and start.has_restarted
 
     def _judge(self, candidate: RepairCandidate, record: RepairRecord) -> None:
-        """Record the verdict on a repair once the server's trial has one."""
+        """Record the verdict on a repair once the server's probation has one."""
         draft = candidate.draft
         node = candidate.server
         elapsed_s = draft.now_s - record.since_s
@@ -164,11 +164,11 @@ class RepairStages:
             _record_verdict(draft, node, helped=True, reason="it has passed its trial", has_restarted=has_restarted)
         elif is_out and (candidate.view.is_drained(node) or _is_kept_out(draft, node, record)):
             abandon(draft, node, "an operator keeps the server out of service, so it has no trial")
-        elif elapsed_s >= max(candidate.repair.warm_up_s, candidate.repair.start_timeout_s) + TRIAL_MAX_S:
+        elif elapsed_s >= max(candidate.repair.warm_up_s, candidate.repair.start_timeout_s) + PROBATION_MAX_S:
             abandon(draft, node, "its trial has had no result")
 
     def _remaining_fault(self, candidate: RepairCandidate, record: RepairRecord) -> str | None:
-        """What is wrong with a server on trial; None if nothing is, or if a start or a client may explain it."""
+        """What is wrong with a server on probation; None if nothing is, or if a start or a client may explain it."""
         draft = candidate.draft
         node = candidate.server
         findings = candidate.view.findings
@@ -207,9 +207,9 @@ class RepairStages:
         is_clean = self._evidence.detector.nodes.clean[candidate.index] >= ticks
         if not is_clean or not view.active[candidate.index] or candidate.server in candidate.state.out_of_service():
             return False
-        trial = view.findings.trial(candidate.index)
-        if trial is not None:
-            return trial.result not in _IN_DOUBT
+        probation = view.findings.probation(candidate.index)
+        if probation is not None:
+            return probation.result not in _IN_DOUBT
         return view.findings.sees_isolated or elapsed_s >= candidate.repair.warm_up_s + ticks * tick_s
 
 

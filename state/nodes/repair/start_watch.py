@@ -219,6 +219,8 @@ class StartWatch:
             node = view.topology.nodes[index]
             start = self._starts[node]
             repair = draft.state.repair_of(node)
-            is_on_trial = view.servers.gets_part(index) or (repair is not None and repair.stage in AFTER_PROGRAM_BEGAN)
-            if not is_on_trial and draft.now_s - max(start.at_s, start.not_ready_s) >= ticks * tick_s:
+            is_on_probation = view.servers.gets_part(index) or (
+                repair is not None and repair.stage in AFTER_PROGRAM_BEGAN
+            )
+            if not is_on_probation and draft.now_s - max(start.at_s, start.not_ready_s) >= ticks * tick_s:
                 self.forget(node)

@@ -3,7 +3,7 @@
 import numpy as np
 import pytest
 
-from metrics.findings import Check, TrialResult
+from metrics.findings import Check, ProbationResult
 from metrics.fleet.peers import PeerComparison
 from metrics.fleet.probations import Probations
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
@@ -41,14 +41,14 @@ class Returned:
         fleet, at_s = Fleet(Servers(serves, serves, np.zeros(4, bool)), counts), tick * self._tick_s
         observation = Observation(tick, at_s, at_s, {}, TOPOLOGY, fleet=fleet)
         self.findings = self._probations.update(self._comparison.update(observation), at_s)
-        return None if is_drained or tick <= self._windows[0] else self.findings.trial(0).result
+        return None if is_drained or tick <= self._windows[0] else self.findings.probation(0).result
 
 
 @pytest.mark.parametrize("pace", [EACH_SECOND, EACH_MINUTE])
 def test_the_first_tick_can_fail_a_probation(pace):
     """The server is proven bad without a full window, and the finding names the test and its counts."""
     server = Returned(pace)
-    assert server.tick(8, errors=6) is TrialResult.FAILED
+    assert server.tick(8, errors=6) is ProbationResult.FAILED
     finding = server.findings.finding(0, 1.5)
     assert (finding.test, finding.signal, finding.own.bad, finding.own.total) == (Check.TRIAL, "errors", 6, 8)
     assert server.findings.proven_nodes().tolist() == [True, False, False, False]
@@ -59,8 +59,8 @@ def test_a_broken_server_costs_bad_min_requests(every, bad_min):
     """That holds however rare its errors are, and it never passes meanwhile."""
     server = Returned(bad_min=bad_min)
     results = [server.tick(1, errors=number % every == 0) for number in range(1, every * bad_min + 1)]
-    assert results.index(TrialResult.FAILED) == len(results) - 1
-    assert TrialResult.PASSED not in results
+    assert results.index(ProbationResult.FAILED) == len(results) - 1
+    assert ProbationResult.PASSED not in results
 
 
 @pytest.mark.parametrize("pace", [EACH_SECOND, EACH_MINUTE])
@@ -68,7 +68,7 @@ def test_good_requests_decide_and_not_ticks(pace):
     """Ten good requests rule out a frequent fault, and a hundred a rare one."""
     server = Returned(pace, peers=(200, 0, 0))
     results = [server.tick(requests) for requests in (2, 8, 100)]
-    assert results == [TrialResult.OPEN, TrialResult.MOSTLY_GOOD, TrialResult.PASSED]
+    assert results == [ProbationResult.OPEN, ProbationResult.MOSTLY_GOOD, ProbationResult.PASSED]
 
 
 @pytest.mark.parametrize(("errors", "passes_s"), [(0, 45), (1, None)])
@@ -76,7 +76,7 @@ def test_a_quiet_server_passes_unless_something_speaks_against_it(errors, passes
     """Its few requests cannot prove anything."""
     server = Returned()
     results = [server.tick(1, errors), *(server.tick(0) for _ in range(50))]
-    assert next((second for second, own in enumerate(results, 1) if own is TrialResult.PASSED), None) == passes_s
+    assert next((second for second, own in enumerate(results, 1) if own is ProbationResult.PASSED), None) == passes_s
 
 
 @pytest.mark.parametrize(
@@ -88,7 +88,7 @@ def test_only_its_own_former_fault_fails_a_probation(fault, peers, own):
     """Anything else needs the usual proof."""
     server = Returned(fault=fault)
     server.peers = peers
-    assert server.tick(8, *own) is not TrialResult.FAILED
+    assert server.tick(8, *own) is not ProbationResult.FAILED
     assert not server.findings.proven_nodes().any()
 
 
@@ -97,6 +97,6 @@ def test_healthy_servers_pass_in_a_service_with_errors():
     chance = np.random.default_rng(1)
     for _ in range(20):
         server, results = Returned(peers=(20, 1, 0)), []
-        while len(results) < 60 and TrialResult.PASSED not in results:
+        while len(results) < 60 and ProbationResult.PASSED not in results:
             results.append(server.tick(10, chance.binomial(10, 0.05)))
-        assert TrialResult.FAILED not in results
+        assert ProbationResult.FAILED not in results

@@ -3,7 +3,7 @@
 import pytest
 from fleet_nodes import errors, seen
 
-from metrics.findings import TrialResult
+from metrics.findings import ProbationResult
 from metrics.fleet.assessor import FleetAssessor
 
 
@@ -16,4 +16,4 @@ def test_errors_after_a_return_are_a_share_of_all_requests(bad, has_failed):
         observation = seen(errors([own, 10, 10, 10], [2500] * 4), tick=tick, admitted=[admitted, True, True, True])
         results += [probation.result for probation in assessor.assess(observation).findings.probations.values()]
     assert results
-    assert (TrialResult.FAILED in results) == has_failed
+    assert (ProbationResult.FAILED in results) == has_failed
