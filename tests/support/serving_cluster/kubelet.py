@@ -97,11 +97,17 @@ class Kubelet:
 
     def _watch(self) -> None:
         headers = {"Authorization": f"Bearer {self._plane.token}"}
-        request = urllib.request.Request(f"{self._plane.url}/api/v1/pods?watch=true", headers=headers)
-        with urllib.request.urlopen(request, context=ssl.create_default_context(cafile=self._plane.authority)) as lines:
-            for document in (json.loads(line)["object"] for line in lines):
-                if document["spec"].get("nodeName"):
-                    self._update(document)
+        url = f"{self._plane.url}/api/v1/pods?watch=true&resourceVersion=0"
+        trust = ssl.create_default_context(cafile=self._plane.authority)
+        while True:  # the server may end a watch with an error
+            with (
+                suppress(OSError),
+                urllib.request.urlopen(urllib.request.Request(url, headers=headers), context=trust) as lines,
+            ):
+                for document in (json.loads(line)["object"] for line in lines):
+                    if document.get("spec", {}).get("nodeName"):
+                        self._update(document)
+            time.sleep(1.0)
 
     def _update(self, document: Any) -> None:
         metadata = document["metadata"]
