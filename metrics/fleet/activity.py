@@ -66,6 +66,7 @@ PATIENCE_MS = 10_000.0  # if the balancer cannot see clients leave, they are ass
 # Some clients may have left if the mean duration exceeds both `DOUBT_MS` and `DOUBT_TIMES` the usual duration.
 DOUBT_MS = 1000.0 * ANSWER_S
 DOUBT_TIMES = 2.0
+_LONG_QUEUED, _TOO_LATE = -2, -1  # the last rows of `ActivityEvidence._slow`
 
 
 class ActivityEvidence:
@@ -88,7 +89,8 @@ class ActivityEvidence:
         self._error_ms = took_error_ms
         self._judge, self._open, self._durations = CounterJudge(), OpenRequests(), Durations(took_error_ms)
         self._counts = RecentReadings(WINDOWS_S[-1] + ANSWER_S, divides=not judges)
-        # Its rows are the slow seconds, all seconds with answers, and the answers that came too late for their clients.
+        # Its rows are the slow seconds, all seconds with answers, the requests with a long wait in the balancer's
+        # queue, and the answers that came too late for their clients.
         self._slow = RecentReadings(WINDOWS_S[-1], divides=not judges)
         self._service_of = self._group_of = np.zeros(0, np.intp)
         self._since_s = np.zeros(0)  # when the counts of each server begin, in wall-clock time
@@ -140,7 +142,10 @@ class ActivityEvidence:
         patience_ms = np.maximum(PATIENCE_MS, PATIENCE_TIMES * durations.usual_ms)
         is_late = (answered >= REQUESTS_MIN) & (took_ms > answered * patience_ms)
         late = np.maximum(counts[Count.ENDED] - counts[Count.ERRORS], 0.0) * is_late
-        self._slow.add(activity.at_s, length_s, np.array([*durations.seconds, late], np.float32))
+        # The durations of answers lack the wait in the balancer's own queue, which follows from the queue's length.
+        service_rate = self._counts.totals(WINDOWS_S)[0, Count.SERVICE_REQUESTS] / WINDOWS_S[0]
+        long_queued = np.maximum(counts[Count.SERVICE_QUEUED] - ANSWER_S * service_rate, 0.0)
+        self._slow.add(activity.at_s, length_s, np.array([*durations.seconds, long_queued, late], np.float32))
 
     def note_probations(self, *, drained: Bools, partly: Bools) -> None:
         """Note which servers the controller has drained, and which ones get only a part of their requests.
@@ -228,20 +233,21 @@ class ActivityEvidence:
         windows = np.concatenate([self._counts.totals(WINDOWS_S), self._slow.totals(WINDOWS_S)], axis=1)
         rows = (Count.SERVICE_REQUESTS, Count.SERVICE_FAILED, Count.STARTED, Count.ENDED, Count.ERRORS, Count.GIVEN_UP)
         requests, failed, started, ended, errors, given_up, late = np.array(
-            [[np.bincount(self._service_of, window[row], services) for window in windows] for row in (*rows, -1)]
+            [[np.bincount(self._service_of, window[row], services) for window in windows] for row in (*rows, _TOO_LATE)]
         )
         given_up = np.minimum(given_up, np.maximum(started - ended, 0.0))  # the others were closed after their answer
         is_counted = requests[-1] > 0.0
         requests = np.where(is_counted, requests, ended + given_up)
         failed = np.where(is_counted, failed, errors + given_up) + (0.0 if sees_clients_leave else late)
         queued = np.bincount(self._service_of, self._counts.latest[Count.SERVICE_QUEUED], services)
-        of_nodes = windows[:, Count.ERRORS] + windows[:, Count.GIVEN_UP] + windows[:, -1]
+        of_nodes = windows[:, Count.ERRORS] + windows[:, Count.GIVEN_UP] + windows[:, _TOO_LATE]
         failed = np.minimum(failed, requests)
         answered = windows[:, Count.ANSWERED]
         may_be_late = windows[:, Count.TOOK_MS] > answered * np.fmax(DOUBT_MS, DOUBT_TIMES * self._durations.usual_ms)
+        doubtful_at_servers = answered * may_be_late + windows[:, _LONG_QUEUED]
         rejected, doubtful = (
             np.array([np.bincount(self._service_of, window, services) for window in answers], np.float64)
-            for answers in (windows[:, Count.REJECTED] + windows[:, Count.SERVICE_REJECTED], answered * may_be_late)
+            for answers in (windows[:, Count.REJECTED] + windows[:, Count.SERVICE_REJECTED], doubtful_at_servers)
         )
         return ServiceRequests(
             WINDOWS_S,
@@ -334,7 +340,7 @@ class ActivityEvidence:
 
     def _slow_seconds(self) -> RequestCounts:
         """Return the signal of seconds with an unusually long mean duration."""
-        slow, measured, _ = self._slow.totals(WINDOWS_S).swapaxes(0, 1)
+        slow, measured, *_ = self._slow.totals(WINDOWS_S).swapaxes(0, 1)
         limit_ms = self._durations.limit_ms
         times = ResponseTimes(np.where(np.isnan(limit_ms), np.inf, limit_ms), *self._means_ms(WINDOWS_S[0]))
         counts = RequestCounts(SLOW, "slower than usual", SLOW_RATIO, WINDOWS_S, slow, measured, SLOW_WORSE_BY)

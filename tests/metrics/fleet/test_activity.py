@@ -217,6 +217,16 @@ def test_requests_that_the_balancer_refuses_are_failures():
     assert reading.counts.service_requests.queued.tolist() == [7]
 
 
+@pytest.mark.parametrize(("queued", "is_doubtful"), [(7, False), (900, True)])
+def test_users_may_have_left_a_long_queue_at_the_balancer(queued, is_doubtful):
+    """The servers answer a hundred requests a second, and quickly."""
+    evidence = ActivityEvidence(took_error_ms=512.0)
+    for activity in CountedServers(seed=1, count=4, rate=25.0).seconds(20):
+        activity.counts[[Count.SERVICE_REQUESTS, Count.SERVICE_QUEUED], 0] = 100, queued
+        evidence.add(activity, np.zeros(4, np.int32))
+    assert evidence.service_requests(1, sees_clients_leave=False).late.any() == is_doubtful
+
+
 def test_a_server_that_refused_all_connections_has_been_restarted():
     """So it may be slow for a while, also where no health check has seen the restart."""
     servers = CountedServers(seed=1)
