@@ -82,6 +82,7 @@ class BenefitWatch:
         self._moved_errors = MovedErrors(evidence)
         self._baselines: dict[NodeId, Baseline] = {}  # of the isolations that this process has begun
         self._session_moves: dict[NodeId, SessionMove] = {}  # until their effect is known
+        self._unproven: set[NodeId] = set()  # nodes that have returned only because their fault was not proven
 
     def advance(self, draft: Draft, part: ServicePart, *, has_price: bool = False) -> None:
         """Judge the isolations that can be judged, and end the protection of nodes that need none any more.
@@ -106,6 +107,7 @@ class BenefitWatch:
         for node, reason in list(self._ended(draft, part, totals, quiet=quiet)):
             draft.record(EventKind.LEFT_IN_ENDED, node=node, reason=reason)
             self._recovered_since_s.pop(node, None)
+            self._unproven.discard(node)
         if quiet:
             self._undo_without_gain(draft, part, totals)
             for signal, total in totals.items():
@@ -245,7 +247,12 @@ class BenefitWatch:
         peers = np.flatnonzero(part.of(view.active & ~view.among([node]))).tolist()
         at_server = view.findings.server_account(index, -1)
         at_peers = [account for peer in peers if (account := view.findings.server_account(peer))]
-        if may_be_healthy and at_server and user_gain.failures_continue(failure_rate, at_server, at_peers):
+        if not may_be_healthy or at_server is None:
+            return
+        is_own_fault = self._evidence.added_errors.is_own_fault(node)
+        if user_gain.failures_continue(failure_rate, at_server, at_peers, is_own_fault=is_own_fault):
+            if not is_own_fault:
+                self._unproven.add(node)
             self._record_verdict(draft, view, _ineffective(node, record), index, signal, total.share)
 
     def _loss(self, draft: Draft, part: ServicePart, before: Baseline, after: Account) -> dict[str, object]:
@@ -395,6 +402,8 @@ class BenefitWatch:
             cause = node if node in causes else groups.get((left.cluster, left.signals[0]))
             if node in own_faults:
                 yield node, own_faults[node]
+            elif node in self._unproven and self._evidence.added_errors.is_own_fault(node):
+                yield node, f"{node} gives fewer good answers than usual, so no client has added its errors"
             elif cause == node or (cause is not None and left.back_s is None):
                 yield node, f"there are more bad requests since {cause} returned"
             elif now_s >= left.until_s:

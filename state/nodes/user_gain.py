@@ -166,16 +166,19 @@ def failures_follow(move: SessionMove, at_peers: Account) -> bool:
     return beyond_chance(at_peers.share, at_peers.requests, expected=move.at_peers.share, nats_min=CHANGE_NATS_MIN)
 
 
-def failures_continue(failure_rate: float, at_server: Account, at_peers: Sequence[Account]) -> bool:
-    """Whether servers that do their usual work still have at least half of the failures of an isolated server.
+def failures_continue(
+    failure_rate: float, at_server: Account, at_peers: Sequence[Account], *, is_own_fault: bool
+) -> bool:
+    """Whether servers that may be healthy still have at least half of the failures of an isolated server.
 
-    The failures of a server that has lost good answers are its own fault, and do not count.
+    The failures of a server that has lost good answers are its own fault, and do not count. An isolated server has
+    fewer anyway, so `is_own_fault` says whether it had lost them with its full weight.
     """
     if not at_peers:
         return False
     usual_rate = statistics.fmean(account.good / account.window_s for account in (at_server, *at_peers))
     working = [account for account in at_peers if account.good >= ENOUGH * usual_rate * account.window_s]
-    if at_server.good >= USUAL_WORK * usual_rate * at_server.window_s:
+    if not is_own_fault or at_server.good >= USUAL_WORK * usual_rate * at_server.window_s:
         working.append(at_server)
     has_many = sum(account.bad for account in working) >= 2.0 * FAILURES_MIN
     return has_many and sum(account.bad / account.window_s for account in working) >= ENOUGH * failure_rate

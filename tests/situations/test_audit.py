@@ -54,6 +54,15 @@ def test_sessions_leave_a_broken_server_and_a_client_keeps_none_out():
 
 
 @pytest.mark.proof
+def test_a_faulty_server_that_keeps_most_users_is_drained_in_the_end():
+    """Its first drain cannot tell it from a client. With its full weight, it lacks good answers."""
+    fault = BROKEN._replace(fault="30 % errors", until_s=300.0)
+    service = replace(STICKY, length_s=300.0)
+    (record,) = audited([replace(COOKIES, service=service, changes=(fault,), sticky_share=0.7)])
+    assert any("still gets requests" in (claim.problem or "") for claim in record.claims[-30:])
+
+
+@pytest.mark.proof
 def test_a_label_that_is_put_back_shows_in_the_status():
     """The server counts as drained, and fails a fifth of all requests."""
     (record,) = audited([Situation(Setup.NGINX, IDLE, (BROKEN, Change(Kind.LABEL, ("web1",), 125.0, END_S)))])
@@ -93,7 +102,7 @@ def test_random_situations(setup, count):
         pytest.param([1080, 1188], id="users leave a hang unseen; a busy service queues for an ended fault"),
         pytest.param([20274], id="busy peers cannot take the sessions"),
         pytest.param([22, 1072], id="a drain sends requests to a silent peer; to one that fails all"),
-        pytest.param([30036, 30192, 30276, 32928], id="a client fails at busy servers, or beside other changes"),
+        pytest.param([30036, 30192, 30276, 32928, 40230], id="a client fails at busy servers, or beside other changes"),
         pytest.param([30026], id="a hash sends all users of a drained server to one peer"),
         pytest.param([31487, 32867], id="bare counters at 85 % load: two servers fail; a peer leaves"),
     ],

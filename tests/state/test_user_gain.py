@@ -124,7 +124,13 @@ def test_sessions_move_only_if_most_of_their_requests_fail(remaining, failed_for
 )
 def test_an_isolation_is_in_vain_if_working_servers_keep_its_failures(at_server, at_peer, expected):
     """The isolated server had three failures a second."""
-    assert user_gain.failures_continue(3.0, at_server, [at_peer, account(200), account(200)]) is expected
+    at_peers = [at_peer, account(200), account(200)]
+    assert user_gain.failures_continue(3.0, at_server, at_peers, is_own_fault=True) is expected
+
+
+def test_failures_that_stay_may_be_a_clients_until_a_fault_is_proven():
+    """Half of the users have stayed too, so the isolated server's few good answers show nothing."""
+    assert user_gain.failures_continue(3.0, account(110, 45), [account(200)] * 3, is_own_fault=False)
 
 
 @pytest.mark.parametrize(
