@@ -7,6 +7,7 @@ from dataclasses import replace
 
 import numpy as np
 
+from controller.fleet.live_log.departures import DepartedServers
 from controller.fleet.live_log.tries import Tries
 from metrics.fleet.positions import previous_positions
 from metrics.fleet.recent_readings import RecentReadings
@@ -19,6 +20,7 @@ class StrayFailures:
 
     def __init__(self) -> None:
         self._services: tuple[ServiceId, ...] = ()
+        self._departed = DepartedServers()
         self._recent = RecentReadings(USUAL_WINDOWS_S[-1])
 
     def added_to(self, observation: Observation, tries: Tries) -> Observation:
@@ -37,4 +39,6 @@ class StrayFailures:
         self._recent.add(observation.plant_time_s, 1.0, np.array(rows, np.float32))
         earlier, elsewhere = self._recent.totals(users.windows_s).swapaxes(0, 1)
         users = replace(users, earlier=earlier, elsewhere=elsewhere, counts_waiting=False)
+        if fleet.counts.activity is not None:
+            users = self._departed.added_to(users, fleet.counts.activity, topology)
         return replace(observation, fleet=fleet.with_counts(service_requests=users))

@@ -176,6 +176,7 @@ def _with_problem(
     indices = _notable_servers(status, view, members)
     servers = [ServerTexts(status, view, index) for index in indices[:DESCRIBED_MAX]]
     first = servers[:SERVERS_MAX]
+    serving = {server.name for server in servers if view.has_balancer and view.servers.serving[server.index]}
     # If a whole group is bad, no server is the worst.
     has_worst = sample.has_problem and (shared is None or sample.outage or sample.release_failing)
     fields = {**fields, "worst_nodes": [server.name for server in first] if has_worst else []}
@@ -186,13 +187,16 @@ def _with_problem(
             :SERVERS_MAX
         ]
         reduced = [server for server in treated if server.state is ServerState.REDUCED]
-        texts = [shared.text, *(_server_text(node_fields(server)) for server in treated)]
-        steps = [shared.to_do, *_steps([*reduced, *(server for server in others if server.fails_check)])]
+        texts = [
+            shared.text,
+            *(_server_text(node_fields(server), is_serving=server.name in serving) for server in treated),
+        ]
+        stuck = [server for server in treated if server.name in serving and server.note and server.note.needs_action]
+        steps = [shared.to_do, *_steps([*reduced, *stuck, *(server for server in others if server.fails_check)])]
         fields["alert"] = shared.alert
     elif servers:
         nodes = [node_fields(server) for server in first]
         more = [f"{len(indices) - len(first)} more"] if len(indices) > len(first) else []
-        serving = {server.name for server in first if view.has_balancer and view.servers.serving[server.index]}
         texts = [*(_server_text(node, is_serving=node["node"] in serving) for node in nodes), *more]
         steps = _steps(servers)
         fields["bad_nodes"] = [_bad_node(node) for node in nodes if node["active"]]
@@ -247,7 +251,7 @@ def _notable_servers(status: DaemonStatus, view: NodeView, members: Sequence[int
     return sorted(ranks, key=ranks.__getitem__)
 
 
-def _server_text(node: NodeFields, *, is_serving: bool = False) -> str:
+def _server_text(node: NodeFields, *, is_serving: bool) -> str:
     name = node["node"].rpartition(SEPARATOR)[2]
     if node["status"] == ServerState.REDUCED:
         because = f", and is not isolated because {node['limited_by']}" if node["limited_by"] else ""
