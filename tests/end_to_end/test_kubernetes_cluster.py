@@ -132,7 +132,7 @@ def test_isolated_pod_leaves_its_service_and_is_kept(new_shop):
 
 
 @pytest.mark.parametrize("budget", [{"maxUnavailable": 0}, {"minAvailable": "100%"}])
-def test_replaced_pod_ends_and_not_the_replacement_that_is_still_starting(new_shop, budget):
+def test_budget_waits_for_the_replacement(new_shop, budget):
     """Its disruption budget keeps it in service until the replacement is ready, and no longer."""
     shop = new_shop({"app": "shop"}, {"app": "shop"})
     actuator, before = shop.actuator(isolate="replace"), shop.pods().keys()
