@@ -48,7 +48,8 @@ def main() -> int:
         rows.append([setup, len(records), wrong, *_figures(records)])
         failed += wrong
         print(f"{setup}: {wrong} of {len(records)} situations have a violation", file=sys.stderr, flush=True)
-    header = ["source", "situations", "untrue or harmful", "ticks without a blind spot", "isolations", "said to help"]
+    header = ["source", "situations", "untrue or harmful", "statuses checked", "without a blind spot", "isolations"]
+    header += ["said to help"]
     name = "audit_real" if options.real else "audit"
     figures.publish(name, {"sources": [[*header, "failed without / with IACE"], *rows]}, options.save)
     return int(failed > 0)
@@ -83,6 +84,7 @@ def _report(record: Record, *, is_wanted: bool) -> bool:
 def _figures(records: Sequence[Record]) -> Iterator[object]:
     """How much IACE has claimed and done, since an IACE that says and does nothing would pass the audit too."""
     claims = [claim for record in records for claim in record.claims]
+    yield f"{len(claims):,}"
     yield f"{100 * np.mean([claim.error_ratio is not None and not claim.admits_blind_spot for claim in claims]):.0f} %"
     events = [event for record in records for event in record.events]
     yield sum(event.kind is EventKind.ISOLATION_INTENDED and "is_next_step" not in event.data for event in events)

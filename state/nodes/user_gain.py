@@ -13,11 +13,13 @@ from dataclasses import dataclass
 import numpy as np
 
 from metrics.figures import FAILURES_MIN, Account, BlindSpot
+from metrics.fleet.model import nats_between
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import NodeId
 from state.governor_inputs import NodeView, ServicePart
 from state.nodes.benefit_verdict import CHANGE_NATS_MIN, ENOUGH, LIKELY_NATS_MIN, beyond_chance
 
+GAIN_NATS_MIN = 2.0  # evidence that failures have become fewer: two standard deviations
 KEPT_MIN = 0.9  # of the good answers a second; fewer are harm
 UNCHANGED = 0.7  # of a server's requests or failures a second; if it still has more, its isolation has left them there
 USERS_KEPT_MAX = 0.5  # of a server's good answers a second; with more, its balancer may be ignoring a lower weight
@@ -108,10 +110,14 @@ def has_gained(before: Baseline, after: Account, at_server: Account) -> bool:
     if not after.sees_users or not after.requests or not is_relieved:
         return False
     earlier, later = unserved_share(before.account), unserved_share(after)
-    differs = beyond_chance(later, after.requests, expected=earlier, nats_min=LIKELY_NATS_MIN)
     if before.is_slowness:
-        return later <= earlier or not differs
-    return later < earlier and differs
+        return later <= earlier or not beyond_chance(later, after.requests, expected=earlier, nats_min=LIKELY_NATS_MIN)
+    if later >= earlier:
+        return False
+    # The earlier share is a sample too, and a fault is found when its failures bunch by chance.
+    requests_before = _demand(before.account)
+    nats = nats_between(earlier * requests_before, requests_before, later * after.requests, after.requests)
+    return bool(nats >= GAIN_NATS_MIN)
 
 
 def has_ended_most_failures(before: Baseline, after: Account) -> bool:

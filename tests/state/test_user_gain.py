@@ -40,6 +40,7 @@ REPORTED = {"blind_spot": BlindSpot.SERVERS_ONLY}
     [
         pytest.param(BEFORE, account(900), 0, True, id="the failures have ended"),
         pytest.param(BEFORE, account(900, 60, past=60), 0, True, id="old requests time out"),
+        pytest.param(replace(BEFORE, account=account(365, 5)), account(355, 1), 0, False, id="it may be chance"),
         pytest.param(BEFORE, account(858, 42), 0, False, id="they continue"),
         pytest.param(BEFORE, account(900), 140, False, id="they pause, while the server keeps its requests"),
         pytest.param(BEFORE, account(850, overdue=50), 0, False, id="requests wait instead"),
