@@ -59,8 +59,8 @@ def _cluster_headline(tables: Tables) -> str:
     _, isolated, delay, others, _ = tables["isolation"][1]
     return (
         f"Of {runs} simulated runs, {well} ended with a healthy cluster. In {named}, IACE named a fault that remained, "
-        f"and {wrong} ended wrongly. While governing, it isolated {isolated} bad nodes, after a median of {delay} "
-        f"ticks, and {others} other nodes."
+        f"and {wrong} ended wrongly. In the runs where nodes failed while it governed, it isolated {isolated} bad "
+        f"nodes, after a median of {delay} ticks, and {others} other nodes."
     )
 
 
