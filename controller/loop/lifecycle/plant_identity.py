@@ -43,8 +43,8 @@ def require_same_plant(journal: Journal, info: PlantInfo, balancer: BalancerKind
 def _is_same_fleet(journal: Journal, former: str, balancer: BalancerKind | None) -> bool:
     """Whether the journal is that of a fleet, and nothing shows that it had another balancer."""
     former_balancer = journal.noted(BALANCER_NOTE)
-    if former_balancer is not None:
-        return not former_balancer or balancer is None or _share_address(former_balancer, [_name_of(balancer)])
+    if former_balancer:
+        return balancer is None or _share_address(former_balancer, [_name_of(balancer)])
     if former.startswith(NAME_PREFIX) or (balancer is not None and _share_address(former, balancer.addresses())):
         return True
     systems = (entry.event.data["system"] for entry in journal.entries() if "system" in entry.event.data)
