@@ -124,12 +124,12 @@ def _detect(sums: Floats, symptoms: Indices, interval_s: float) -> list[_Signs]:
     detector = Detector(map(Symptom, symptoms.tolist()))
     detector.resize(len(servers))
     detector.expect_alike(servers)
-    rises: Bools = np.zeros((len(sums), len(detector.evidence), len(new)), np.bool_)
+    rises: Bools = np.zeros((len(sums), len(detector.latest_nats), len(new)), np.bool_)
     bad_intervals = np.zeros(len(new), np.intp)
     for index, own in enumerate(sums):
         # A new version has no past that shows which rejections come in addition, so all of them are evidence.
         detector.add(Interval(interval_s, servers // 2, servers, no_routes, own, own, knows_clients=True))
-        rises[index] = detector.evidence[:, new] > 0.0
+        rises[index] = detector.latest_nats[:, new] > 0.0
         bad_intervals += detector.stands_out[symptoms, new] | (rises[index] & detector.is_proven[:, new]).any(axis=0)
 
     ages = np.rint(detector.scores.age_s[AGAINST_PEERS][:, new] / interval_s).astype(np.intp)
