@@ -65,6 +65,7 @@ class BadNodeDetector:
         self.storm: tuple[int, int] | None = None
         self.assessed_nodes = np.zeros(0, dtype=np.bool_)
         self.drifting = np.zeros(0, dtype=np.bool_)
+        self._has_drifted = np.zeros(0, dtype=np.bool_)  # since each node was last healthy
         self._findings: Findings | None = None
         self._bad_since_s: dict[str, float] = {}  # plant time, by node
         self._drift_ticks = 0
@@ -114,10 +115,23 @@ class BadNodeDetector:
         if np.count_nonzero(self.in_storm) and not np.count_nonzero(assessed & ~self.in_storm):
             self.storm = (int(np.count_nonzero(self.looking_bad)), self.assessed)
         self.suspect = np.ones_like(self.in_storm) if doubted else self.in_storm
-        self.drifting = self.looking_bad & (self.drifting if drifting is None else drifting)
+        self._note_drifting(view, drifting)
         self._count_nodes(view, trusted, extra_ticks)
         self._note_beginnings(now_s)
         self._count_clusters(view, doubted=doubted or (self.storm is not None and not by_cluster))
+
+    def _note_drifting(self, view: NodeView, drifting: Bools | None) -> None:
+        """Note which nodes look bad because of a drift.
+
+        A healed drift can leave a node near the critical gravity, which it then crosses by chance. That is still the
+        same deviation, until the node has been healthy or has become clearly worse.
+        """
+        findings = view.findings
+        if drifting is None:
+            is_clearly_worse = findings.above(DRIFT_SPREAD * self._policy.gravity_critical)
+            drifting = self.drifting | (self._has_drifted & ~is_clearly_worse)
+        self.drifting = self.looking_bad & drifting
+        self._has_drifted = self.drifting | (self._has_drifted & (self.nodes.clean == 0))
 
     def _count_nodes(self, view: NodeView, trusted: Bools, extra_ticks: int) -> None:
         findings, policy = view.findings, self._policy
@@ -272,6 +286,7 @@ class BadNodeDetector:
         self.nodes = self.nodes.moved_to(before.nodes, current.nodes)
         self._usual = self._usual.moved_to(before.nodes, current.nodes)
         self.drifting = view.among([before.nodes[index] for index in np.flatnonzero(self.drifting).tolist()])
+        self._has_drifted = view.among([before.nodes[index] for index in np.flatnonzero(self._has_drifted).tolist()])
         self.clusters = self.clusters.moved_to(before.clusters, current.clusters)
         for cluster in clusters_left.intersection(current.clusters):
             self.confirm_again(view, current.clusters.index(cluster), PULLED_MAX * self._policy.gravity_critical)

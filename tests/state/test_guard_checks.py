@@ -271,3 +271,14 @@ def test_a_guard_refuses_only_beyond_its_limit(guard, ask, facts, change):
 def test_every_guard_has_a_case():
     """A new guard needs a row in `CASES`."""
     assert {guard for guard in Guard if guard.row.repair is None} <= {guard for guard, *_ in CASES}
+
+
+@pytest.mark.parametrize(("between", "score", "is_confirmed"), [(1.4, 1.6, False), (1.4, 3.0, True), (0.2, 1.6, True)])
+def test_a_node_that_a_drift_left_near_the_limit_is_still_drifting(between, score, is_confirmed):
+    """It is a gravity well only if it becomes clearly worse, or was healthy in between."""
+    all_nodes = np.ones(5, bool)
+    detector = BadNodeDetector(IsolationPolicy())
+    for gravity, drifting in [(1.6, all_nodes)] + [(between, None)] * 30 + [(score, None)] * 5:
+        findings = reading_of(1, np.array([gravity, 0.2, 0.2, 0.2, 0.2]), all_nodes, 1)
+        detector.count(NodeView(topology_of(5, 1), findings, all_nodes, NOW_S), drifting=drifting)
+    assert detector.confirmed()[0] == is_confirmed
