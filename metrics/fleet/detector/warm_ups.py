@@ -152,6 +152,8 @@ class _LagsByAge(ServerState):
         later = max(later, self.present.mean()[server] - _SLOW_LAG)  # a fault may have just begun
         gain = _reduced(earlier, QUICKER) - later
         by_chance = math.sqrt(1.0 / earlier_timed + 1.0 / later_timed)  # two deviations with a typical spread
+        if length * AGE_STEP_S < TREND_S and earlier - later > by_chance:
+            return True  # shorter periods cannot show the whole gain yet
         return in_doubt if abs(gain) < by_chance else bool(gain > 0.0)
 
     def had_same_lag(self, server: int, step: int, peers: Bools) -> bool:
