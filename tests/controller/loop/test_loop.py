@@ -48,6 +48,7 @@ class Scene:
                 observe=self.observe,
                 remember=lambda _nodes: None,
                 note_repairs=lambda _nodes: None,
+                note_placement=lambda _placement: None,
                 share_work=lambda *_: None,
                 info=SimpleNamespace(interval_s=1.0),
             ),

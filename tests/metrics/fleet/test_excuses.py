@@ -59,6 +59,7 @@ def slow_for(seconds, times):
         pytest.param(slow_for(np.inf, 10.0), {}, 185, id="very slow"),
         pytest.param(slow_for(np.inf, 3.0), {}, 365, id="like a cache that never fills"),
         pytest.param(lambda up_s: 1.0 + 9.0 * np.exp(-up_s / 200.0), {}, None, id="getting quicker"),
+        pytest.param(lambda up_s: max(10.0 - up_s / 66.0, 1.0), {}, None, id="getting quicker evenly"),
         pytest.param(lambda up_s: 1.0 + 50.0 * np.exp(-up_s / 250.0), {}, 905, id="getting quicker for too long"),
         pytest.param(slow_for(600, 6.0), {"peer_times": slow_for(600, 6.0)}, None, id="like a peer at that age"),
         pytest.param(slow_for(600, 12.0), {"peer_times": slow_for(600, 6.0)}, 185, id="worse than that peer"),
