@@ -8,7 +8,7 @@ After an action: it is undone as soon as it costs the users of the other nodes m
 one. No back-off and no doubt about the evidence delays that. For a while, the service then stays below that load.
 
 Both compare `Work.harm_s`, what a request costs its user. Without a measurement of durations nothing would show an
-overload, so a node that still does most of its work keeps all of it. Otherwise the others get a single step.
+overload, so a node that still does a fifth of its work keeps all of it. Otherwise the others get a single step.
 
 Source: docs/capacity.md.
 """
@@ -53,6 +53,7 @@ BLIND_STEP = 1.2  # the largest factor if their load is unknown and the node has
 SHARE_MIN = 0.1  # of its requests, which a node keeps at least before its drain
 STEP_MIN = 0.05  # of its requests; a smaller step is not worth taking
 USELESS_ERRORS = 0.5  # share of errors from which a node does almost no useful work
+BLIND_ERRORS = 0.8  # share of errors that is worth a step where nothing would show an overload
 PERIODS_MAX = 30  # ticks by which the effect of a step is measured
 LONG_WAIT_S = 1.5  # peers that take so long, partly in a queue, get no more requests: their users would give up
 GAIN_MAX_S = 1.0  # a longer queue at the others is the start of a collapse, whatever the isolation saves
@@ -233,7 +234,7 @@ class CapacityWatch:
                 return target
             failed = 1.0 if hanging(view)[index] else _judged_error_share(view, index)
             is_blind = _counts_only_answers(view, index)
-            if failed < USELESS_ERRORS and is_blind:
+            if failed < BLIND_ERRORS and is_blind:
                 return None
             step = STEP if is_adjustable else min(max(1.0 + failed, STEP), BLIND_STEP)
             share = self._blind_share(draft, view, index, step) if is_blind else load.share_for(step * load.at(1.0))

@@ -104,7 +104,7 @@ def test_random_situations(setup, count):
         pytest.param([22, 1072], id="a drain sends requests to a silent peer; to one that fails all"),
         pytest.param([30036, 30192, 30276, 32928, 40230], id="a client fails at busy servers, or beside other changes"),
         pytest.param([30026], id="a hash sends all users of a drained server to one peer"),
-        pytest.param([31487, 32867], id="bare counters at 85 % load: two servers fail; a peer leaves"),
+        pytest.param([31487, 32867, 50255], id="bare counters at 85 % load"),
     ],
 )
 def test_hard_situations(seeds):
