@@ -27,6 +27,7 @@ class Account:
         past: the bad requests that were sent to a server before it went out of service.
         rejected: the good answers with a 4xx. They are usually the client's fault, but servers also shed load so.
         blind_spot: why users may have met more failures; None if the source sees what they got.
+        measured_share: the part of the middle window between its first and last scrape; the rest is extrapolated.
     """
 
     window_s: float
@@ -37,6 +38,7 @@ class Account:
     past: float = 0.0
     rejected: float = 0.0
     blind_spot: BlindSpot | None = None
+    measured_share: float = 1.0
 
     @property
     def requests(self) -> float:

@@ -19,6 +19,7 @@ from numpy.typing import NDArray
 
 from metrics.figures import FAILURES_MIN, Account, BlindSpot
 from metrics.fleet.statistics import has_requests
+from metrics.fleet.windows import USUAL_WINDOWS_S, WINDOW_SCRAPES
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import ANSWER_S, Bools, Fleet, Floats, RequestCounts, Topology
 
@@ -83,6 +84,7 @@ class Accounts:
             return None
         window = self.middle if window is None else window
         counts = self._services
+        follows_scrapes = self._users is None and window == 1 and self.windows_s[window] > USUAL_WINDOWS_S[window]
         return Account(
             window_s=self.windows_s[window],
             good=counts.good.item(window, service),
@@ -92,6 +94,7 @@ class Accounts:
             past=counts.past.item(window, service),
             rejected=counts.rejected.item(window, service),
             blind_spot=self._blind_spots[service],
+            measured_share=1.0 - 1.0 / WINDOW_SCRAPES[window] if follows_scrapes else 1.0,
         )
 
     @cached_property

@@ -105,6 +105,7 @@ def test_random_situations(setup, count):
         pytest.param([30036, 30192, 30276, 32928, 40230], id="a client fails at busy servers, or beside other changes"),
         pytest.param([30026], id="a hash sends all users of a drained server to one peer"),
         pytest.param([31487, 32867, 50255], id="bare counters at 85 % load"),
+        pytest.param([50116], id="a short burst of errors between scrapes"),
     ],
 )
 def test_hard_situations(seeds):

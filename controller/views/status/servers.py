@@ -142,11 +142,11 @@ def node_fields(texts: ServerTexts) -> NodeFields:
 
 
 def account_fields(account: Account) -> AccountFields:
-    """An account as JSON fields."""
+    """An account as JSON fields, without what Prometheus has extrapolated."""
     return {
-        "window_s": account.window_s,
-        "good": round(account.good),
-        "bad": round(account.bad),
+        "window_s": account.window_s * account.measured_share,
+        "good": round(account.good * account.measured_share),
+        "bad": round(account.bad * account.measured_share),
         "waiting": round(account.waiting) if math.isfinite(account.waiting) else None,
         "blind_spot": account.blind_spot,
     }
