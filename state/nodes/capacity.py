@@ -195,6 +195,9 @@ class CapacityWatch:
         if usual.open * (1.0 + added) <= IDLE_MAX:
             return True
         sensitivity = self._sensitivity(draft, view, index)
+        isolation = self._isolations.get(view.topology.nodes[index])
+        if isolation is not None and usual.harm_s > _alike_up_to_s(isolation.before_s) and sensitivity.may_queue:
+            return False  # the drain itself has made the peers queue
         assumed = sensitivity.value + min(sensitivity.doubt, DOUBT_MAX)
         queue = Queue(usual.open, assumed, self._workload.above_quiet(peers), usual.open)
         longer_s = usual.duration_s * (float(queue.slowdown(np.array([1.0 + added]))[0]) - 1.0)
