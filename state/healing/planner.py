@@ -81,6 +81,8 @@ class Planner:
             return Plan(change, Need(breached=(SUPPLY_KPI,)) if is_breached else Need(heading=(SUPPLY_KPI,)))
         if state.phase is not Phase.GOVERNING or self.gate.nodes_await_return(assessment):
             return None
+        if self._would_drain_supply(state, parameters):
+            self.returns.interrupt()
         change = self.returns.next_change(state, self.expectations, parameters, assessment.plant_time_s)
         if change is None and self._policy.preventive and not assessment.unhealthy():
             change = self._improvement(state, assessment, parameters)
@@ -112,6 +114,17 @@ class Planner:
         if has_settled and "action_cost" in need.breached:
             return self.supply.relieve(parameters, change, assessment)
         return change
+
+    def _would_drain_supply(self, state: DurableState, parameters: Parameters) -> bool:
+        """Whether the usual values would leave too little coherence for a level supply, unlike the present ones."""
+        usual = usual_values(state, parameters)
+        if not usual or not self.expectations.has_model:
+            return False
+        is_level, stays_level = (
+            self.supply.can_stay_level(self.expectations.kpis(setting)["coherence"])
+            for setting in (parameters, replace(parameters, **usual))
+        )
+        return is_level and not stays_level
 
     def _raise_emission(self, parameters: Parameters) -> Change | None:
         """Better couplings for a supply that α cannot hold, because emission follows coherence."""

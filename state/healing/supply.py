@@ -71,6 +71,12 @@ class SupplyBalance:
             self._growth.value < 0.0 and self._is_running_away() and self._balancing_alpha(self._supply, 0.0) >= highest
         )
 
+    def can_stay_level(self, coherence: float) -> bool:
+        """Whether some α would replace the present burn at this coherence."""
+        if not coherence - self._target > REWARD_MIN:
+            return False
+        return self._balancing_alpha(self._supply, 0.0, coherence) < PARAMETER_BOUNDS[ALPHA][1]
+
     def note_change(self) -> None:
         """Note that the parameters have changed, so that the earlier course of the supply says nothing about them."""
         self._supplies.clear()
@@ -164,7 +170,7 @@ class SupplyBalance:
             self._supply if environment is None else environment.balance / plant_model.GENESIS_BALANCE * self._genesis
         )
 
-    def _balancing_alpha(self, supply: float, pull: float) -> float:
+    def _balancing_alpha(self, supply: float, pull: float, coherence: float | None = None) -> float:
         """The α that replaces the burn, and pulls `supply` back to its start; NaN while the burn is unknown."""
         if not math.isfinite(self._burn.value):
             return math.nan
@@ -172,7 +178,7 @@ class SupplyBalance:
             burn=self._burn.value,
             supply=supply,
             supply_genesis=self._genesis,
-            coherence=self._coherence.value,
+            coherence=self._coherence.value if coherence is None else coherence,
             gas_target=self._target,
             pull=pull,
         )
