@@ -361,12 +361,13 @@ class FleetPlant(Plant):
         in_use = [member for member in members if not member.waiting]
         reduced, reweighted = self._weighted().shown(max(0.0, ends_s - time.monotonic()))
         reduced &= self._ours() & {member.name for member in members if member.admitted}
+        pods = [member for member in members if member.is_disposable or member.is_replaceable or member.is_deleted]
         self._reported = {
             "unused": {own.name: own.note for own in members if own.waiting and own.note},
             "rollbacks": {own.name: own.rollback for own in members if own.rollback},
-            "disposable": frozenset(own.name for own in members if own.is_disposable),
-            "replaceable": frozenset(member.name for member in in_use if member.is_replaceable),
-            "deleted": frozenset(member.name for member in members if member.is_deleted),
+            "disposable": frozenset(pod.name for pod in pods if pod.is_disposable),
+            "replaceable": frozenset(pod.name for pod in pods if pod.is_replaceable and not pod.waiting),
+            "deleted": frozenset(pod.name for pod in pods if pod.is_deleted),
             "chosen_by_times": frozenset(own.name for own in members if own.goes_by_times),
             "adjustable": frozenset(own.name for own in members if own.has_weight) - self._weighted().refused(),
         }
