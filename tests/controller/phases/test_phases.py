@@ -580,6 +580,7 @@ def test_the_only_service_is_paused_like_one_of_several():
     only = VirtualFleet(VirtualClock(), ["shop"], 6, faults=[ServerFault(0, 999, "errors", ["s1", "s2"], share=0.3)])
     past, stimuli = [only.observe()[0] for _ in range(310)], []
     loop = SimpleNamespace(governor=SimpleNamespace(state=SimpleNamespace(services={})), submit=stimuli.append)
+    loop.topology = past[-1].topology
     config = Config.model_validate({"plant": {"kind": "fleet", "url": "http://127.0.0.1:9090"}})
     session = session_of(plant=SimpleNamespace(past=lambda *_: past), loop=loop, config=config, daemon=True)
     assert fleet.check_past(session).status is PASSED
@@ -598,6 +599,7 @@ def test_a_service_whose_servers_differ_is_paused():
     past = [fleet_of_two.observe()[0] for _ in range(310)]
     stimuli, services = [], {"search": ServiceRecord(pause=PauseRecord(fleet.CHECKER, "", 0.0, 9e9))}
     loop = SimpleNamespace(governor=SimpleNamespace(state=SimpleNamespace(services=services)), submit=stimuli.append)
+    loop.topology = past[-1].topology
     config = Config.model_validate({"plant": {"kind": "fleet", "url": "http://127.0.0.1:9090"}})
     session = session_of(plant=SimpleNamespace(past=lambda *_: past), loop=loop, config=config)
     result = fleet.check_past(session)
