@@ -35,6 +35,7 @@ WORKERS = 3  # for two cores, since many tests wait for servers; one more runs t
 BUDGET_S = 480.0  # of elapsed time, for the jobs that do not always run
 SHARES = 12  # every test file runs once in so many commits
 PART_MAX_S = 150.0  # a file that needs more processor time runs in parts
+PUNCTUAL_PART_MAX_S = 280.0  # so does a file of punctual tests that takes longer
 RECENT_S = 12 * 3600  # commits that are at most this much older than the last one count as its change
 UNMEASURED = {"cpu_s": 30.0, "wall_s": 30.0}
 
@@ -113,7 +114,7 @@ def all_jobs() -> list[Job]:
         name = path.relative_to(ROOT).as_posix()
         times = seconds.get(name, UNMEASURED)
         is_punctual = 'xdist_group("punctual")' in path.read_text(encoding="utf-8")
-        parts = 1 if is_punctual else math.ceil(times["cpu_s"] / PART_MAX_S)
+        parts = math.ceil(times["wall_s"] / PUNCTUAL_PART_MAX_S if is_punctual else times["cpu_s"] / PART_MAX_S)
         job = Job(name, times["cpu_s"] / parts, times["wall_s"] / parts, is_punctual)
         jobs += [job._replace(part=f"{part}/{parts}") for part in range(1, parts + 1)]
     return jobs

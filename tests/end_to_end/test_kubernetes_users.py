@@ -4,11 +4,10 @@ from functools import partial
 
 import pytest
 from audit.checks import violations
-from proofs import PUNCTUAL
 from serving_cluster import manual, situations
 from serving_cluster.cluster import PROGRAMS, run_in_cluster
 
-pytestmark = [pytest.mark.process, pytest.mark.xdist_group(PUNCTUAL)]
+pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 
 
 @pytest.fixture
