@@ -153,6 +153,15 @@ def endings_table(finished: Sequence[Finished]) -> Iterator[Sequence[object]]:
         yield title, len(members), *(counts[kind] for kind in Ending)
 
 
+def rounds_table(finished: Sequence[Finished], rounds: int) -> Iterator[Sequence[object]]:
+    """How the runs of each round have ended. Each round has every kind of fault, with other seeds."""
+    yield "first seed", "runs", *Ending
+    size = len(finished) // rounds
+    for first in range(0, len(finished), size):
+        counts = Counter(ending(item.case, item.result) for item in finished[first : first + size])
+        yield finished[first].case.seed, size, *(counts[kind] for kind in Ending)
+
+
 def isolation_table(finished: Sequence[Finished]) -> Iterator[Sequence[object]]:
     """Each method in the runs that all were tried on: faults of nodes while governing, and no fault."""
     compared = [item for item in finished if RIVALS.keys() <= item.courses.keys()]
@@ -204,7 +213,8 @@ def compare_with_oracle(options: argparse.Namespace) -> int:
             contests.append(item)
             scores = f"alone {item.alone.score:.4f}, IACE {item.iace.score:.4f}, oracle {item.oracle.score:.4f}"
             print(f"{len(contests)}/{len(cases)}: {item.case}: {scores}", file=sys.stderr, flush=True)
-    figures.publish("healing", {"oracle": oracle_table(contests), "kinds": kinds_table(contests)}, options.save)
+    tables = {"oracle": oracle_table(contests, options.rounds), "kinds": kinds_table(contests)}
+    figures.publish("healing", tables, options.save)
     return int(any(item.iace.is_collapsed and not item.oracle.is_collapsed for item in contests))
 
 
@@ -224,6 +234,7 @@ def main() -> int:
     cases = [case for case in matrix(options.first_seed, options.rounds) if case.kind in (options.kind or [case.kind])]
     finished = finish_all(cases, options.jobs, options.results, options.save.commit if options.save else None)
     tables = {"endings": endings_table, "isolation": isolation_table, "healing": healing_table, "wrong": wrong_table}
+    tables["rounds"] = partial(rounds_table, rounds=options.rounds)
     figures.publish("cluster", {title: table(finished) for title, table in tables.items()}, options.save)
     return int(any(ending(item.case, item.result) is Ending.WRONG for item in finished))
 

@@ -141,12 +141,21 @@ def gain_share(contests: Sequence[Contest]) -> float:
     return sum(each.alone.score - each.iace.score for each in contests) / possible if possible else math.nan
 
 
-def oracle_table(contests: Sequence[Contest]) -> Iterator[Sequence[object]]:
+def _gain_range(contests: Sequence[Contest], rounds: int) -> str:
+    """Return the lowest and the highest `gain_share` of the rounds."""
+    size = len(contests) // rounds
+    shares = [gain_share(contests[first : first + size]) for first in range(0, len(contests), size)]
+    return f"{100 * min(shares):.0f} to {100 * max(shares):.0f} %"
+
+
+def oracle_table(contests: Sequence[Contest], rounds: int) -> Iterator[Sequence[object]]:
     """The totals for the reference cluster, and for clusters that differ from the model."""
     groups = [[each for each in contests if each.differs is differs] for differs in (False, True)]
     yield "strong faults of the environment", "cluster as modelled", "cluster up to 40 % off the model"
     yield "runs", *map(len, groups)
     yield "IACE's share of the oracle's gain", *(f"{100 * gain_share(group):.0f} %" for group in groups)
+    if rounds > 1:
+        yield f"its range over {rounds} sets of seeds", *(_gain_range(group, rounds) for group in groups)
     for title, method in (("without IACE", "alone"), ("with IACE", "iace"), ("with the oracle", "oracle")):
         yield f"collapsed {title}", *(sum(getattr(each, method).is_collapsed for each in group) for group in groups)
     yield (
