@@ -325,7 +325,8 @@ class ServiceRequests:
         rejected: float64[W, S], the answers with a 4xx; None if that is unknown.
         late: float64[W, S], good answers so late that their users may have left unnoticed; None for none.
         earlier: float64[W, S], failures that count for no node, since they began before it was drained or readmitted.
-        elsewhere: float64[W, S], failures at addresses that are no nodes. Both are None unless the source is a log.
+        past: float64[W, S], the earlier failures that new requests cannot meet, since their node is out or has left.
+        elsewhere: float64[W, S], failures at addresses that are no nodes. Only a log has these three; else None.
         by_servers: bool[S], the services whose counts are only the sums of their servers'; None for none.
         counts_waiting: False if the requests at a server that hangs are only estimated, as from a log.
     """
@@ -339,6 +340,7 @@ class ServiceRequests:
     rejected: Floats | None = None
     late: Floats | None = None
     earlier: Floats | None = None
+    past: Floats | None = None
     elsewhere: Floats | None = None
     by_servers: Bools | None = None
     counts_waiting: bool = True

@@ -18,6 +18,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.figures import FAILURES_MIN, Account, BlindSpot
+from metrics.fleet.departed_requests import Departure, remaining_requests
 from metrics.fleet.statistics import has_requests
 from metrics.fleet.windows import USUAL_WINDOWS_S, WINDOW_SCRAPES
 from metrics.kpi import ERROR_RATIO
@@ -60,12 +61,18 @@ class _ServiceCounts(NamedTuple):
 class Accounts:
     """The accounts of all services at one tick. Nothing is computed until one is read.
 
+    Args:
+        fleet, topology: those of the tick.
+        at_s: its plant time.
+        previous: the accounts of the tick before, which have the requests of servers that have left since.
+
     Attributes:
         windows_s: the length of each window; empty if nothing counts failed requests.
         middle: the index of the usual window.
     """
 
-    def __init__(self, fleet: Fleet, topology: Topology) -> None:
+    def __init__(self, fleet: Fleet, topology: Topology, at_s: float = 0.0, previous: "Accounts | None" = None) -> None:
+        self._at_s = at_s
         self._fleet = fleet
         self._topology = topology
         signals = [counts for counts in fleet.counts.requests if counts.kpi == ERROR_RATIO]
@@ -77,6 +84,27 @@ class Accounts:
         self._signals = [
             counts for counts in signals if counts not in self._reported and counts.windows_s == self.windows_s
         ]
+        self._departures: list[Departure] = []
+        if previous is not None and self._users is None and self.windows_s and previous.windows_s == self.windows_s:
+            self._departures = previous.departures(topology, at_s)
+
+    def departures(self, later: Topology, later_s: float) -> list[Departure]:
+        """Return the servers that a later tick no longer has, although its windows still cover their requests."""
+        departures = list(self._departures)
+        topology = self._topology
+        if later.nodes != topology.nodes:
+            bad = self._servers.bad
+            good = self._servers.requests - bad
+            for index, node in enumerate(topology.nodes):
+                service = topology.services[topology.service_of[index]]
+                departures.append(Departure(node, service, self._at_s, good[:, index], bad[:, index]))
+        return [
+            departure
+            for departure in departures
+            if departure.node not in later.index
+            and departure.service in later.services
+            and 0.0 <= later_s - departure.at_s < self.windows_s[-1]
+        ]
 
     def of_service(self, service: int, window: int | None = None) -> Account | None:
         """The account of the service at this index; None if nothing counts failed requests."""
@@ -84,7 +112,8 @@ class Accounts:
             return None
         window = self.middle if window is None else window
         counts = self._services
-        follows_scrapes = self._users is None and window == 1 and self.windows_s[window] > USUAL_WINDOWS_S[window]
+        is_usual_window = window == self.middle and len(self.windows_s) == len(USUAL_WINDOWS_S)
+        follows_scrapes = self._users is None and is_usual_window and self.windows_s[window] > USUAL_WINDOWS_S[window]
         return Account(
             window_s=self.windows_s[window],
             good=counts.good.item(window, service),
@@ -176,7 +205,10 @@ class Accounts:
             bad = self._by_service(servers.bad)
             nothing = np.zeros_like(bad)
             good = self._by_service(servers.requests) - bad
-            return _ServiceCounts(good, bad, self._past(servers.bad), nothing, nothing)
+            gone_good, gone_bad = remaining_requests(self._departures, self._topology, self.windows_s, self._at_s)
+            return _ServiceCounts(
+                good + gone_good, bad + gone_bad, self._past(servers.bad) + gone_bad, nothing, nothing
+            )
         overdue = self._overdue
         hangs = (servers.unanswered > HANGING_SHARE * servers.requests).any(axis=0)
         lost = overdue * (hangs & users.counts_waiting)
@@ -184,7 +216,7 @@ class Accounts:
         wrong = self._by_service(servers.wrong)
         good = np.maximum(users.requests - users.failed - wrong, 0.0)
         bad = users.requests - good + self._by_service(lost)
-        past = self._past(self._counted + servers.wrong + lost) + (0.0 if users.earlier is None else users.earlier)
+        past = self._past(self._counted + servers.wrong + lost) + (0.0 if users.past is None else users.past)
         rejected = 0.0 if users.rejected is None else users.rejected - wrong
         return _ServiceCounts(good, bad, np.minimum(past, bad), self._by_service(waits), np.clip(rejected, 0.0, good))
 

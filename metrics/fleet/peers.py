@@ -47,6 +47,7 @@ class PeerComparison:
         self._samples: NDArray[np.int32] = np.zeros(0, dtype=np.int32)
         self._tick: int | None = None
         self._groups = GroupFailures()
+        self._accounts: Accounts | None = None
 
     def update(self, observation: Observation) -> PeerFindings:
         """Compare the nodes of one observation.
@@ -71,6 +72,7 @@ class PeerComparison:
             new_evidence &= ~counts.repeated
         trusted = self._count(observation.tick, topology.nodes, new_evidence)
         takes_part = np.bincount(topology.cluster_of, servers.admitted & ~servers.held, len(topology.clusters))
+        self._accounts = Accounts(fleet, topology, observation.plant_time_s, self._accounts)
         return PeerFindings(
             tick=observation.tick,
             trusted=trusted,
@@ -83,7 +85,7 @@ class PeerComparison:
             groups=self._groups.update(fleet, topology, nodes.excess, observation.plant_time_s),
             groups_judged=(takes_part > 0) & is_new,
             by_service=service_totals(fleet, topology),
-            accounts=Accounts(fleet, topology),
+            accounts=self._accounts,
         )
 
     def _count(self, tick: int, nodes: tuple[str, ...], has_evidence: Bools) -> Bools:

@@ -106,6 +106,7 @@ def test_random_situations(setup, count):
         pytest.param([30026], id="a hash sends all users of a drained server to one peer"),
         pytest.param([31487, 32867, 50255], id="bare counters at 85 % load"),
         pytest.param([50116], id="a short burst of errors between scrapes"),
+        pytest.param([50079], id="requests from before its return fail at a server in service"),
     ],
 )
 def test_hard_situations(seeds):

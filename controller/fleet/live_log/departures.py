@@ -23,7 +23,7 @@ class DepartedServers:
         self._recent = RecentReadings(USUAL_WINDOWS_S[-1], divides=True)
 
     def added_to(self, users: ServiceRequests, activity: Activity, topology: Topology) -> ServiceRequests:
-        """Note a reading, and add the requests of departed servers. Their failures count as `earlier` ones."""
+        """Note a reading, and add the requests of departed servers. Their failures count as `past` ones."""
         self._follow(topology, activity.at_s)
         present = len(topology.nodes)
         counts = np.zeros((2, len(self._columns)), np.float32)
@@ -33,8 +33,13 @@ class DepartedServers:
             return users
         belongs = np.array([[service == name for name in topology.services] for service, _ in self._departed.values()])
         requests, failed = (self._recent.totals(users.windows_s)[..., present:] @ belongs).swapaxes(0, 1)
-        earlier = failed if users.earlier is None else users.earlier + failed
-        return replace(users, requests=users.requests + requests, failed=users.failed + failed, earlier=earlier)
+        return replace(
+            users,
+            requests=users.requests + requests,
+            failed=users.failed + failed,
+            earlier=failed if users.earlier is None else users.earlier + failed,
+            past=failed if users.past is None else users.past + failed,
+        )
 
     def _follow(self, topology: Topology, now_s: float) -> None:
         before = self._topology

@@ -11,6 +11,7 @@ from controller.fleet.live_log.departures import DepartedServers
 from controller.fleet.live_log.tries import Tries
 from metrics.fleet.positions import previous_positions
 from metrics.fleet.recent_readings import RecentReadings
+from metrics.fleet.service_totals import reduced_nodes
 from metrics.fleet.windows import USUAL_WINDOWS_S
 from metrics.observation import Observation, ServiceId, fleet_of
 
@@ -32,13 +33,15 @@ class StrayFailures:
         if topology.services != self._services:
             self._recent.rearrange(previous_positions(self._services, topology.services))
             self._services = topology.services
+        is_out = ~fleet.servers.serving
+        is_out[reduced_nodes(fleet, topology)] = True
         rows = [
             np.bincount(topology.service_of, failed, len(self._services))
-            for _, failed in (tries.earlier, tries.elsewhere)
+            for _, failed in (tries.earlier, tries.earlier * is_out, tries.elsewhere)
         ]
         self._recent.add(observation.plant_time_s, 1.0, np.array(rows, np.float32))
-        earlier, elsewhere = self._recent.totals(users.windows_s).swapaxes(0, 1)
-        users = replace(users, earlier=earlier, elsewhere=elsewhere, counts_waiting=False)
+        earlier, past, elsewhere = self._recent.totals(users.windows_s).swapaxes(0, 1)
+        users = replace(users, earlier=earlier, past=past, elsewhere=elsewhere, counts_waiting=False)
         if fleet.counts.activity is not None:
             users = self._departed.added_to(users, fleet.counts.activity, topology)
         return replace(observation, fleet=fleet.with_counts(service_requests=users))

@@ -10,6 +10,7 @@ from fleet_nodes import WINDOWS_S, errors, seen
 from controller.views.report.event_text import bad_shares
 from metrics.figures import BlindSpot
 from metrics.fleet.account import Accounts
+from metrics.fleet.peers import PeerComparison
 from metrics.observation import ServiceRequests
 
 EVEN = [50, 50, 50, 50]
@@ -98,7 +99,7 @@ def test_requests_that_time_out_after_the_drain_are_not_new():
     all_accounts = accounts(*signals, users=balancer(200, 50), serving=FIRST_IS_OUT)
     account = all_accounts.of_service(0)
     assert (all_accounts.remaining(0), account.share, account.ongoing_share) == (None, 0.25, 0.0)
-    by_log = accounts(errors(NONE, EVEN), users=replace(balancer(250, 50), earlier=50 * LONGER)).of_service(0)
+    by_log = accounts(errors(NONE, EVEN), users=replace(balancer(250, 50), past=50 * LONGER)).of_service(0)
     assert (by_log.share, by_log.ongoing_share) == (0.2, 0.0)
 
 
@@ -111,3 +112,22 @@ def test_remaining_requests_in_a_servers_own_metrics(bad, requests, out_for_s, i
     signal = errors([bad, 0, 0, 0], [requests, 50, 50, 50])
     remaining = accounts(signal, serving=FIRST_IS_OUT, evidence_s=[out_for_s, 99, 99, 99]).remaining(0)
     assert (remaining is not None) == is_reached
+
+
+@pytest.mark.parametrize(("failed", "leaves_failures"), [([50, 0, 0, 0], False), ([0, 0, 0, 50], True)])
+def test_the_reports_of_a_departed_server_count_until_they_leave_the_window(failed, leaves_failures):
+    """The last of four servers leaves after the first second. Its failures are none that new requests meet."""
+    comparison = PeerComparison()
+    comparison.update(seen(errors(failed, EVEN)))
+    later = [comparison.update(seen(errors(failed[:3], EVEN[:3]), tick=tick)).account(0) for tick in (2, 11, 16)]
+    assert [account.requests for account in later] == pytest.approx([450 + 140, 450 + 50, 450])
+    assert [account.past for account in later] == pytest.approx([140, 50, 0] if leaves_failures else [0, 0, 0])
+    assert later[0].share == pytest.approx(0.25, abs=0.02)
+
+
+def test_a_server_that_reappears_counts_once():
+    """Its own counts cover the whole window again."""
+    comparison = PeerComparison()
+    for tick, servers in enumerate((4, 3, 4), start=1):
+        findings = comparison.update(seen(errors(NONE[:servers], EVEN[:servers]), tick=tick))
+    assert findings.account(0).requests == 600
