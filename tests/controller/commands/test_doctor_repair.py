@@ -49,3 +49,16 @@ def test_a_program_must_be_executable_for_the_daemons_user(tmp_path):
         False,
         True,
     ]
+
+
+@pytest.mark.parametrize(("isolate", "is_unused"), [("replace", True), ("label", False)])
+def test_it_says_that_replaced_pods_are_not_repaired(tmp_path, isolate, is_unused):
+    """The message names the setting with which the program would run."""
+    actuator = {"kind": "kubernetes", "services": "labelled", "isolate": isolate}
+    fleet = {"actuator": actuator, "log": {"sources": [str(tmp_path / "access.log")]}}
+    config = loader.load(
+        None, {"plant": {"kind": "fleet"}, "fleet": fleet, "repair": {"command": [sys.executable]}}, {}
+    )
+    options = SimpleNamespace(data_dir=tmp_path, skip=())
+    result = run_check(SimpleNamespace(config=config, members=[], options=options), "repair")
+    assert ('set fleet.actuator.isolate = "label"' in result["text"]) == is_unused
