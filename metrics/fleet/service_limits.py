@@ -66,6 +66,18 @@ def over_limits(
     return by_service
 
 
+def has_failed_until_now(findings: Findings, service: int, catalogue: Mapping[str, Kpi]) -> bool:
+    """Whether failures have exceeded their limit in the latest window and before it, even if a drain has ended them."""
+    limit = _limit(catalogue, ERROR_RATIO)
+    recent = findings.account(service)
+    if limit is None or recent is None or not recent.past:
+        return False
+    overall = findings.account(service, -1) or recent
+    bad = np.array([recent.bad, overall.bad - recent.bad])
+    requests = np.array([recent.requests, overall.requests - recent.requests])
+    return bool(((bad > FAILURES_MIN) & (bad > limit.healthy * requests)).all())
+
+
 def _limit(catalogue: Mapping[str, Kpi], kpi: str) -> Limit | None:
     return catalogue[kpi].alert_limit if kpi in catalogue else None
 

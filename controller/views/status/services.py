@@ -26,6 +26,7 @@ from controller.views.telemetry.server_states import service_samples
 from metrics.export.snapshot import ServiceSample
 from metrics.figures import Account
 from metrics.findings import Verdict
+from metrics.fleet.service_limits import has_failed_until_now
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import BalancerNote
 from metrics.shell_text import iace_command
@@ -58,11 +59,12 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
         if index in notes:
             fields["not_judged"] = note_fields(notes[index])
         errors = limits.get(name, {}).get(ERROR_RATIO)
-        if name in problems or sample.has_problem or errors:
+        has_failed = has_failed_until_now(view.findings, index, status.record.catalogue)
+        if name in problems or sample.has_problem or errors or has_failed:
             members = np.flatnonzero(view.topology.service_of == index).tolist()
             fields = _with_problem(fields, status, view, members, sample, problems.get(name))
-            if errors and name not in problems and not _needs_action(status, view, members):
-                fields = _with_failures(fields, failures_problem(errors))
+            if (errors or has_failed) and name not in problems and not _needs_action(status, view, members):
+                fields = _with_failures(fields, failures_problem(errors)) if errors else _with_recent_failures(fields)
         if not fields["problem"] and incomparable[index]:
             fields["unjudged"] = "too few requests" if sample.servers > 1 else "a single server, which has no peers"
         elif not fields["problem"] and sample.unmeasured == sample.servers:
@@ -217,6 +219,12 @@ def _with_failures(fields: ServiceFields, failures: ServiceProblem) -> ServiceFi
     """A service whose users meet too many failures always has something to do. The alert is that of its bad server."""
     problem = "; ".join(filter(None, (fields["problem"], failures.text)))
     return {**fields, "problem": problem, **advice_fields([failures.to_do])}
+
+
+def _with_recent_failures(fields: ServiceFields) -> ServiceFields:
+    """Add the advice to look again, since the account does not show yet that users are served."""
+    problem = fields["problem"] or "requests have failed at a server that has just left"
+    return {**fields, "problem": problem, **advice_fields(["Check again in a minute that the failures have ended"])}
 
 
 def _bad_node(node: NodeFields) -> BadNodeFields:

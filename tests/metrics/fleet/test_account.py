@@ -11,6 +11,8 @@ from controller.views.report.event_text import bad_shares
 from metrics.figures import BlindSpot
 from metrics.fleet.account import Accounts
 from metrics.fleet.peers import PeerComparison
+from metrics.fleet.service_limits import has_failed_until_now
+from metrics.kpi import FLEET_CATALOGUE
 from metrics.observation import ServiceRequests
 
 EVEN = [50, 50, 50, 50]
@@ -131,3 +133,14 @@ def test_a_server_that_reappears_counts_once():
     for tick, servers in enumerate((4, 3, 4), start=1):
         findings = comparison.update(seen(errors(NONE[:servers], EVEN[:servers]), tick=tick))
     assert findings.account(0).requests == 600
+
+
+@pytest.mark.parametrize(
+    ("failed", "expected"), [([50, 150, 600], True), ([50, 100, 100], False), ([0, 0, 400], False)]
+)
+def test_lasting_failures_count_until_a_window_shows_their_end(failed, expected):
+    """A server has just gone out of service, with these failures in the three windows."""
+    signal = errors(NONE, EVEN)
+    signal.bad[:, 0] = failed
+    findings = PeerComparison().update(seen(signal, serving=FIRST_IS_OUT, evidence_s=[0, 99, 99, 99]))
+    assert has_failed_until_now(findings, 0, FLEET_CATALOGUE) is expected
