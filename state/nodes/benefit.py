@@ -77,6 +77,7 @@ class BenefitWatch:
         self._evidence, self._changes = evidence, evidence.changes
         self._wait_s = 0.0  # for how long the same nodes must have served
         self._has_price = False
+        self._added_wait_s = 0.0
         self._recovered_since_s: dict[str, float] = {}  # of nodes that are kept in service
         self._healthy_before: dict[NodeId, Share] = {}  # at healthy nodes, before each isolation that is not judged yet
         self._moved_errors = MovedErrors(evidence)
@@ -84,12 +85,14 @@ class BenefitWatch:
         self._session_moves: dict[NodeId, SessionMove] = {}  # until their effect is known
         self._unproven: set[NodeId] = set()  # nodes that have returned only because their fault was not proven
 
-    def advance(self, draft: Draft, part: ServicePart, *, has_price: bool = False) -> None:
+    def advance(self, draft: Draft, part: ServicePart, *, has_price: bool = False, added_wait_s: float = 0.0) -> None:
         """Judge the isolations that can be judged, and end the protection of nodes that need none any more.
 
         `has_price` says that the other nodes' users pay more for an isolation than it saves; none has helped then.
+        `added_wait_s` is how much longer they wait, which lowers the gain.
         """
         self._has_price = has_price
+        self._added_wait_s = added_wait_s
         waiting = [node for node, record in part.nodes(draft.state).items() if record.signals]
         self._healthy_before = {node: share for node, share in self._healthy_before.items() if node in waiting}
         self._moved_errors.keep_only(part.view, waiting, draft.now_s)
@@ -290,7 +293,8 @@ class BenefitWatch:
         before, after = self._baselines.get(node), part.view.findings.account(part.index)
         if before is None or after is None:
             return False
-        return user_gain.has_gained(before, after, user_gain.at_servers(part.view, [node], after.window_s))
+        at_server = user_gain.at_servers(part.view, [node], after.window_s)
+        return user_gain.has_gained(before, after, at_server, self._added_wait_s)
 
     def _has_ended_most_failures(self, part: ServicePart, node: NodeId) -> bool:
         before, after = self._baselines.get(node), part.view.findings.account(part.index)

@@ -92,26 +92,55 @@ class _Fault(NamedTuple):
 
 
 @dataclass(slots=True)
+class _Debt:
+    """The seconds by which an isolation has cost the peers' users more than it saves, summed over time."""
+
+    before_s: float  # what a request had cost them before it
+    amount: float = 0.0
+
+    def add(self, net_cost_s: float, tick_s: float) -> None:
+        """Count a tick in which a request costs so much, after the gain of the isolation is subtracted."""
+        self.amount = max(0.0, self.amount + tick_s * (net_cost_s - _alike_up_to_s(self.before_s)))
+
+    @property
+    def share_of_limit(self) -> float:
+        """The amount in multiples of what chance explains."""
+        return self.amount / (DEBT_MIN + DEBT_USUAL_S * self.before_s)
+
+
+@dataclass(slots=True)
 class _Isolation:
     """What an isolation is judged by.
 
     Attributes:
-        before_s: the harm of a request at the other nodes before it.
+        harm: the debt by the whole harm of a request at the other nodes.
+        wait: the debt by its wait alone, since errors that these nodes already had could hide a growing queue.
         gain_s: the harm that a drain saves, spread over all requests of the group.
         fault: that of the node; None if the beginning was not observed.
         target: the share of its requests that the node is to keep in the end, if steps lead there; else None.
         crowded_before_s: the `Workload.crowded_wait_s` of the other nodes before it.
-        debt: the seconds by which the cost has exceeded the gain, summed over time.
+        added_wait_s: how much longer their requests may take now, with a margin for chance; 0 if they cannot queue.
         periods: the work of the node and of its peers in the latest ticks that show the effect of the latest step.
     """
 
-    before_s: float
+    harm: _Debt
+    wait: _Debt
     gain_s: float
     fault: _Fault | None = None
     target: float | None = None
     crowded_before_s: float = 0.0
-    debt: float = 0.0
+    added_wait_s: float = 0.0
     periods: deque[tuple[Work, Work]] = field(default_factory=lambda: deque(maxlen=PERIODS_MAX))
+
+    @property
+    def before_s(self) -> float:
+        """The harm of a request at the other nodes before the isolation."""
+        return self.harm.before_s
+
+    @property
+    def debt(self) -> float:
+        """The larger debt, as a share of its limit."""
+        return max(self.harm.share_of_limit, self.wait.share_of_limit)
 
 
 class Overload(NamedTuple):
@@ -155,6 +184,11 @@ class CapacityWatch:
     def is_in_debt(self) -> bool:
         """Whether some isolation has lately cost more than it saves."""
         return any(isolation.debt > 0.0 for isolation in self._isolations.values())
+
+    @property
+    def added_wait_s(self) -> float:
+        """How much longer requests may take now than before the isolations, at peers that may queue."""
+        return max((isolation.added_wait_s for isolation in self._isolations.values()), default=0.0)
 
     def share_to_keep(self, draft: Draft, view: NodeView, index: int, target: float) -> float | None:
         """The share of its requests that a node keeps for now, if it is to keep `target`; None if no step is safe."""
@@ -280,13 +314,16 @@ class CapacityWatch:
         needs_caution = not fault.is_total or sensitivity.value >= COSTLY or self._has_shrunk(draft, view, index)
         if needs_caution and self.is_settling(draft, view, index):
             yield 1.0
+        if view.reduced[index] and not self._workload.has_history:  # IACE has restarted between two steps
+            yield 1.0
         healthy = self._healthy_peers(view, index)
         rise = self._workload.above_quiet(healthy)
         if limit is None and is_beyond_estimate(peers, rise, _judged_error_share(view, index)):
             yield self._blind_share(draft, view, index, STEP)
             return
         has_risen = self._workload.rise(healthy) > 1.0
-        if (has_risen or sensitivity.value >= 1.0) and peers.duration_s > LONG_WAIT_S:
+        longest_s = max(peers.duration_s, self._workload.longest_duration_s(healthy))  # a step gives each peer more
+        if (has_risen or sensitivity.value >= 1.0) and longest_s > LONG_WAIT_S:
             yield 1.0
         has_queues = has_risen or sensitivity.value >= max(1.0, sensitivity.doubt)  # beyond chance
         has_queues = self._queued_lately(draft, _group(view, index), has_queues=has_queues)
@@ -367,9 +404,11 @@ class CapacityWatch:
             gain_s = max(0.0, fault.harm_s - usual.harm_s) / (int(np.count_nonzero(peers)) + 1)
             if not fault.is_total:
                 gain_s *= self._requests_left(index, usual)
-            gain_s = min(gain_s, max(GAIN_MAX_S, usual.harm_s))
+            gain_s = min(gain_s, max(GAIN_MAX_S, usual.duration_s))
             crowded_s = self._workload.crowded_wait_s(peers)
-            self._isolations[node] = _Isolation(usual.harm_s, gain_s, fault, target, crowded_s)
+            self._isolations[node] = _Isolation(
+                _Debt(usual.harm_s), _Debt(usual.duration_s), gain_s, fault, target, crowded_s
+            )
 
     def overloads(self, draft: Draft, part: ServicePart) -> list[Overload]:
         """Count a tick, and return the isolations and probations that must end now.
@@ -428,7 +467,8 @@ class CapacityWatch:
 
     def _recent_losses(self, draft: Draft, view: NodeView, index: int, within_s: float) -> int:
         service = view.topology.services[view.topology.service_of[index]]
-        return self._evidence.changes.recent_losses(service, within_s, draft.state.out_of_service())
+        ignored = {*draft.state.out_of_service(), view.topology.nodes[index]}  # its own return makes up for no peer
+        return self._evidence.changes.recent_losses(service, within_s, ignored)
 
     def _blind_share(self, draft: Draft, view: NodeView, index: int, step: float) -> float:
         """The share that a node must keep, so that all isolations and recent losses together are only one `step`.
@@ -445,10 +485,10 @@ class CapacityWatch:
         moved += int(np.count_nonzero(serving & is_bad))
         return 1.0 + moved - (step - 1.0) * int(np.count_nonzero(serving & ~is_bad))
 
-    def unseen_overloads(self, draft: Draft, part: ServicePart) -> Iterator[NodeId]:
-        """The isolated nodes that may be needed since a peer has left, where nothing would show an overload."""
+    def needed_after_loss(self, draft: Draft, part: ServicePart) -> Iterator[NodeId]:
+        """The isolated nodes that may be needed since a peer has left, where an overload would show late or never."""
         view = part.view
-        if not self.applies or self.policy.load_max is not None or view.findings.counts.traffic is not None:
+        if not self.applies or self.policy.load_max is not None:
             return
         for node, record in sorted(draft.state.settled_isolations().items()):
             if not part.has(node) or record.by != POLICY or record.to_backup or view.is_drained(node):
@@ -456,9 +496,21 @@ class CapacityWatch:
             index = view.topology.index[node]
             if node in draft.state.held_for_repair() or not self._recent_losses(draft, view, index, SHRUNK_S):
                 continue
-            needed_share = self._blind_share(draft, view, index, BLIND_STEP)
-            if _counts_only_answers(view, index) and needed_share > _share(draft, view, index) + STEP_MIN:
+            if self._lacks_room(draft, view, index):
                 yield node
+
+    def _lacks_room(self, draft: Draft, view: NodeView, index: int) -> bool:
+        """Whether an isolated node's peers may be unable to take the requests of those that have just left."""
+        if view.findings.counts.traffic is None:
+            needed_share = self._blind_share(draft, view, index, BLIND_STEP)
+            return _counts_only_answers(view, index) and needed_share > _share(draft, view, index) + STEP_MIN
+        return bool(view.reduced[index]) and self._has_shrunk(draft, view, index) and self._may_queue(view, index)
+
+    def _may_queue(self, view: NodeView, index: int) -> bool:
+        """Whether the healthy peers of a node are busy, and a queue at them cannot be ruled out."""
+        peers = self._healthy_peers(view, index)
+        usual = self._workload.usual(peers)
+        return usual is not None and usual.open > IDLE_MAX and self._workload.sensitivity(peers).may_queue
 
     def is_in_steps(self, node: NodeId) -> bool:
         """Whether the weight of a node is being lowered in steps."""
@@ -507,15 +559,16 @@ class CapacityWatch:
         gain_s = isolation.gain_s * (1.0 - _share(draft, view, index))
         if self._have_errors_stopped(isolation, own):  # so the isolation saves nothing any more
             gain_s = 0.0
-        debt_max = DEBT_MIN + DEBT_USUAL_S * isolation.before_s
+        debt_max = 1.0
         if self._workload.is_surging(view.group_of(index)):  # no gain outweighs a queue that keeps growing
             gain_s, debt_max = 0.0, debt_max / 2.0
-        tolerated_s = _alike_up_to_s(isolation.before_s) + gain_s
         if view.reduced[index] and np.count_nonzero(_peers(view, index)) == 1:
             peers = peers._replace(errors=0.0)  # they may be its own fault: `reduction.py` decides on these
         crowded_s = max(0.0, self._workload.crowded_wait_s(_peers(view, index)) - isolation.crowded_before_s)
-        excess_s = (peers.harm_s if peers.open > IDLE_MAX else 0.0) + crowded_s - tolerated_s
-        isolation.debt = max(0.0, isolation.debt + tick_s * excess_s)
+        for debt, cost_s in ((isolation.harm, peers.harm_s), (isolation.wait, peers.duration_s)):
+            debt.add((cost_s if peers.open > IDLE_MAX else 0.0) + crowded_s - gain_s, tick_s)
+        longer_s = WORSE * peers.duration_s - isolation.wait.before_s if peers.open > IDLE_MAX else 0.0
+        isolation.added_wait_s = max(0.0, longer_s) + crowded_s
         settling_s = (traffic.window_s if traffic else 0.0) + SETTLING_DURATIONS * min(peers.duration_s, PATIENCE_S)
         if own is not None and draft.now_s - draft.state.nodes[view.topology.nodes[index]].since_s >= settling_s:
             isolation.periods.append((own, peers))
@@ -649,7 +702,7 @@ def _harm_of_errors_s(own: Work, peers: Work, failed: float) -> float:
 def _after_restart(record: NodeRecord, peers: Work, view: NodeView, index: int) -> _Isolation:
     """An isolation whose beginning was not observed: it is judged from now on, by the harm in its record."""
     gain_s = PATIENCE_S * (record.harm or 0.0) / (int(np.count_nonzero(_peers(view, index))) + 1)
-    return _Isolation(peers.harm_s, min(gain_s, GAIN_MAX_S))
+    return _Isolation(_Debt(peers.harm_s), _Debt(peers.duration_s), min(gain_s, GAIN_MAX_S))
 
 
 def _peers(view: NodeView, index: int) -> Bools:

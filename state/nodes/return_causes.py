@@ -39,7 +39,7 @@ class ReturnCause(StrEnum):
     OVERLOAD = Row("overload", "the other servers are too busy", is_withdrawn=True)
     PEER_LOST = Row(
         "peer_lost",
-        "a peer has left, and without response times IACE cannot tell whether the other servers have enough capacity",
+        "a peer has left, and the other servers may not have enough capacity",
         is_withdrawn=True,
     )
     CAUGHT_UP = Row(

@@ -83,7 +83,9 @@ class ServiceGovernance:
         """Check whether earlier isolations helped, and propose the candidates of this tick."""
         stopped_by = allowed_in_service(part.record(draft.state), allowed).forbidden_by
         if stopped_by is None and not np.count_nonzero(part.of(self._detector.suspect)):
-            self._benefit.advance(draft, part, has_price=self._capacity.is_in_debt)
+            self._benefit.advance(
+                draft, part, has_price=self._capacity.is_in_debt, added_wait_s=self._capacity.added_wait_s
+            )
         # Only confirmed bad nodes are isolated. A dry run must also update its simulated isolations at every tick.
         if draft.state.wells or self._is_simulated(stopped_by):
             situation = self._situation(draft, part, stopped_by)
@@ -164,7 +166,7 @@ class ServiceGovernance:
         for node, cluster, before_s, now_s, rate in self._capacity.overloads(draft, part):
             facts = {"harm_before_s": before_s, "harm_after_s": now_s, "cluster": cluster, "rate_limit": rate}
             returns.append(EarlyReturn(node, ReturnCause.OVERLOAD, facts))
-        returns += [EarlyReturn(node, ReturnCause.PEER_LOST) for node in self._capacity.unseen_overloads(draft, part)]
+        returns += [EarlyReturn(node, ReturnCause.PEER_LOST) for node in self._capacity.needed_after_loss(draft, part)]
         in_flight = draft.state.in_flight()
         caught_up = [node for node in self._capacity.caught_up(draft, part) if node not in in_flight]
         returns += [EarlyReturn(node, ReturnCause.CAUGHT_UP) for node in caught_up]

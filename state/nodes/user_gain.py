@@ -18,6 +18,7 @@ from metrics.kpi import ERROR_RATIO
 from metrics.observation import NodeId
 from state.governor_inputs import NodeView, ServicePart
 from state.nodes.benefit_verdict import CHANGE_NATS_MIN, ENOUGH, LIKELY_NATS_MIN, beyond_chance
+from state.nodes.workload import PATIENCE_S
 
 GAIN_NATS_MIN = 2.0  # evidence that failures have become fewer: two standard deviations
 KEPT_MIN = 0.9  # of the good answers a second; fewer are harm
@@ -104,18 +105,23 @@ def baseline(part: ServicePart, index: int, signal: str, now_s: float) -> Baseli
     )
 
 
-def has_gained(before: Baseline, after: Account, at_server: Account) -> bool:
-    """Whether the server has fewer requests, and the service fewer failures; after slowness, no more failures."""
+def has_gained(before: Baseline, after: Account, at_server: Account, longer_s: float = 0.0) -> bool:
+    """Whether the server has fewer requests, and the service fewer failures; after slowness, no more failures.
+
+    The gain cannot exceed the failures that the server had, and must outweigh that requests now take `longer_s` more.
+    """
     is_relieved = at_server.requests < UNCHANGED * before.request_rate * at_server.window_s
     if not after.sees_users or not after.requests or not is_relieved:
         return False
     earlier, later = unserved_share(before.account), unserved_share(after)
     if before.is_slowness:
         return later <= earlier or not beyond_chance(later, after.requests, expected=earlier, nats_min=LIKELY_NATS_MIN)
+    requests_before = _demand(before.account)
+    own_share = before.failure_rate * before.account.window_s / max(requests_before, 1e-9)
+    later = max(later, earlier - own_share) + longer_s / PATIENCE_S
     if later >= earlier:
         return False
     # The earlier share is a sample too, and a fault is found when its failures bunch by chance.
-    requests_before = _demand(before.account)
     nats = nats_between(earlier * requests_before, requests_before, later * after.requests, after.requests)
     return bool(nats >= GAIN_NATS_MIN)
 

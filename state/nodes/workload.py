@@ -155,6 +155,11 @@ class Workload:
                 calm.ticks[nodes] = 0
                 self._queued_s.pop(topology.clusters[group], None)
 
+    @property
+    def has_history(self) -> bool:
+        """Whether enough ticks have been measured to show queues."""
+        return len(self._history) >= HISTORY_MIN
+
     def covers(self, view: NodeView) -> bool:
         """Whether the work of these nodes is counted at all; that of a QECS cluster is not."""
         return view.topology.nodes == self._nodes
@@ -178,6 +183,10 @@ class Workload:
     def usual(self, nodes: Bools) -> Work | None:
         """The same in the last minute. It follows a rise by half at once, since a rise is what matters."""
         return _typical(self._recent(nodes))
+
+    def longest_duration_s(self, nodes: Bools) -> float:
+        """The response time of the slowest of these nodes, measured as for `usual`; 0 if it is unknown."""
+        return float(np.nanmax(_duration_s(self._recent(nodes)), initial=0.0))
 
     def usual_good_rate(self, index: int) -> float:
         """The good answers a second of the node at this index in the last minute; 0 if that is unknown."""
@@ -258,7 +267,7 @@ class Workload:
                 if acts and not self._has_instants:
                     has_weight = view.among(view.servers.adjustable)
                     lasts_s = lasts_s + np.where(has_weight | hanging(view), 0.0, self._window_s + self._tick_s)
-                if len(self._history) < HISTORY_MIN:  # nothing is known of its queues yet
+                if not self.has_history:
                     lasts_s = np.where(hanging(view), lasts_s, np.inf)
                 chance_s = np.where(nodes & suspects, lasts_s, chance_s)
             if (peers := self.usual(nodes & ~suspects)) is not None and peers.open <= IDLE_MAX:

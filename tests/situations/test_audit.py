@@ -107,6 +107,10 @@ def test_random_situations(setup, count):
         pytest.param([31487, 32867, 50255], id="bare counters at 85 % load"),
         pytest.param([50116], id="a short burst of errors between scrapes"),
         pytest.param([50079], id="requests from before its return fail at a server in service"),
+        pytest.param([60001, 60127], id="longer waits use up the gain; another server's failures pause"),
+        pytest.param([60163], id="an operator takes out a server that has long failed"),
+        pytest.param([60189, 60235], id="a client's errors hide that the peers' queues grow"),
+        pytest.param([60068], id="IACE restarts between two steps, and a busy peer leaves"),
     ],
 )
 def test_hard_situations(seeds):

@@ -41,6 +41,7 @@ REPORTED = {"blind_spot": BlindSpot.SERVERS_ONLY}
         pytest.param(BEFORE, account(900), 0, True, id="the failures have ended"),
         pytest.param(BEFORE, account(900, 60, past=60), 0, True, id="old requests time out"),
         pytest.param(replace(BEFORE, account=account(365, 5)), account(355, 1), 0, False, id="it may be chance"),
+        pytest.param(replace(BEFORE, failure_rate=0.3), account(900), 0, False, id="most were another server's"),
         pytest.param(BEFORE, account(858, 42), 0, False, id="they continue"),
         pytest.param(BEFORE, account(900), 140, False, id="they pause, while the server keeps its requests"),
         pytest.param(BEFORE, account(850, overdue=50), 0, False, id="requests wait instead"),
@@ -54,6 +55,12 @@ REPORTED = {"blind_spot": BlindSpot.SERVERS_ONLY}
 def test_a_gain_must_show_in_the_account(before, after, at_server, expected):
     """What the servers' signals say is not enough."""
     assert user_gain.has_gained(before, after, account(at_server)) is expected
+
+
+@pytest.mark.parametrize(("longer_s", "expected"), [(0.1, True), (0.5, False)])
+def test_a_gain_must_outweigh_longer_waits(longer_s, expected):
+    """Ending 5 % of failures is worth half a second for each request."""
+    assert user_gain.has_gained(BEFORE, account(900), account(0), longer_s) is expected
 
 
 @pytest.mark.parametrize(
