@@ -322,8 +322,9 @@ class CapacityWatch:
             yield self._blind_share(draft, view, index, STEP)
             return
         has_risen = self._workload.rise(healthy) > 1.0
-        longest_s = max(peers.duration_s, self._workload.longest_duration_s(healthy))  # a step gives each peer more
-        if (has_risen or sensitivity.value >= 1.0) and longest_s > LONG_WAIT_S:
+        # A step gives each peer more, so the slowest ones count, unless users wait even longer at the bad node.
+        long_s = max(peers.duration_s, self._workload.long_duration_s(healthy) if fault.is_errors else 0.0)
+        if (has_risen or sensitivity.value >= 1.0) and long_s > LONG_WAIT_S:
             yield 1.0
         has_queues = has_risen or sensitivity.value >= max(1.0, sensitivity.doubt)  # beyond chance
         has_queues = self._queued_lately(draft, _group(view, index), has_queues=has_queues)

@@ -184,9 +184,10 @@ class Workload:
         """The same in the last minute. It follows a rise by half at once, since a rise is what matters."""
         return _typical(self._recent(nodes))
 
-    def longest_duration_s(self, nodes: Bools) -> float:
-        """The response time of the slowest of these nodes, measured as for `usual`; 0 if it is unknown."""
-        return float(np.nanmax(_duration_s(self._recent(nodes)), initial=0.0))
+    def long_duration_s(self, nodes: Bools) -> float:
+        """The response time that the slowest fifth of these nodes reach, measured as for `usual`; 0 if unknown."""
+        durations_s = np.sort(np.nan_to_num(_duration_s(self._recent(nodes))))
+        return float(durations_s[-math.ceil(len(durations_s) / 5)]) if durations_s.size else 0.0
 
     def usual_good_rate(self, index: int) -> float:
         """The good answers a second of the node at this index in the last minute; 0 if that is unknown."""
