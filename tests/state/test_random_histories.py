@@ -80,6 +80,8 @@ class Histories(stateful.RuleBasedStateMachine):
         bad_ticks: for how many ticks each node has looked bad without a good one in between.
         suspect: whether the latest evidence is suspect as a whole.
         failed: whether the plant has ever failed to carry out an action.
+        held, down: the nodes that others had drained, and those that failed their health check, in the latest tick.
+            The governor cannot know of a later change.
     """
 
     @stateful.initialize(shape=st.sampled_from([(4, 1), (5, 1), (6, 2)]), fleet=st.booleans(), in_phase=RARELY)
@@ -88,6 +90,7 @@ class Histories(stateful.RuleBasedStateMachine):
         self.stage.reach(Phase.PHASE_III if in_phase else Phase.GOVERNING)
         self.fleet, self.suspect, self.failed, self.good_parameters = fleet, False, False, None
         self.bad_ticks = dict.fromkeys(self.stage.topology.nodes, 0)
+        self.held = self.down = frozenset()
         if fleet:
             self.stage.plant = Balancer(self.stage.held)
 
@@ -97,6 +100,8 @@ class Histories(stateful.RuleBasedStateMachine):
     def observe(self, gravity, *, doubted=False):
         """Advance by one tick in which the nodes have this |g|, and check what the governor decides."""
         stage = self.stage
+        self.held = frozenset(stage.held)
+        self.down = frozenset(stage.down)
         out = stage.held | stage.down | stage.plant.out.keys()
         stage.gravity = np.array(gravity[: len(stage.topology.nodes)])
         stage.trusted = np.isfinite(stage.gravity)
@@ -165,10 +170,10 @@ class Histories(stateful.RuleBasedStateMachine):
             elif event.kind in (E.ISOLATION_FAILED, E.ROLLBACK_FAILED):
                 assert self.failed, f"26: {event.data} counts as a failure of the plant"
             elif event.kind in ON_NODES:
-                assert event.data["node"] not in stage.held, f"25: {event.kind} of {event.data['node']}"
+                assert event.data["node"] not in self.held, f"25: {event.kind} of {event.data['node']}"
             if event.kind is E.ISOLATION_INTENDED and self.fleet:
                 out = stage.state.out_of_service()
-                able = set(stage.topology.nodes) - (stage.held | stage.down) | out
+                able = set(stage.topology.nodes) - (self.held | self.down) | out
                 assert len(out) <= HASTY.fraction_max * len(able), f"27: {len(out)} of {len(able)} nodes are out"
 
     @stateful.rule(
