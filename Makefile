@@ -68,7 +68,7 @@ bench: $(VENV)/installed  ## what it costs, as ratios
 	  printf '\n== %s\n' $$bench; $(BIN)/python $$bench || failed=1; done; exit $$failed
 
 crashes: compiled  ## 208 times kill -9 of a daemon that acts, instead of the 7 of make proof
-	@CRASH_LIVES=16 $(PYTEST) -n 2 tests/end_to_end/test_crash_govern.py
+	@CRASH_LIVES=16 $(PYTEST) -n 2 --dist load tests/end_to_end/test_crash_govern.py
 
 failovers: $(VENV)/installed-test  ## 300 faults against two controllers that share a journal; ARGS: --rounds N --seed N
 	@$(BIN)/python tests/support/failover_campaign.py $(ARGS)

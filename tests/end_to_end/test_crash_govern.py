@@ -37,7 +37,7 @@ from controller.views.report.plant_calendar import PlantCalendar
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 
 E = EventKind
 TICK_S_CRASH_GOVERN = 0.05
