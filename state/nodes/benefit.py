@@ -293,7 +293,11 @@ class BenefitWatch:
         before, after = self._baselines.get(node), part.view.findings.account(part.index)
         if before is None or after is None:
             return False
-        at_server = user_gain.at_servers(part.view, [node], after.window_s)
+        view = part.view
+        peers = list(compress(view.topology.nodes, view.among(before.peer_failure_rates) & view.active & ~view.reduced))
+        if user_gain.have_peers_recovered(before, peers, user_gain.at_servers(view, peers, after.window_s)):
+            return False
+        at_server = user_gain.at_servers(view, [node], after.window_s)
         return user_gain.has_gained(before, after, at_server, self._added_wait_s)
 
     def _has_ended_most_failures(self, part: ServicePart, node: NodeId) -> bool:

@@ -7,8 +7,8 @@ Source: docs/account.md.
 
 import math
 import statistics
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 
 import numpy as np
 
@@ -39,6 +39,7 @@ class Baseline:
         request_rate: all requests of the server.
         failure_rate, good_rate: the server's requests since its fault began, which may be later than the window.
         peer_good_rate: the good answers of a typical peer.
+        peer_failure_rates: the failures of each peer that had any.
     """
 
     at_s: float
@@ -49,6 +50,7 @@ class Baseline:
     failure_rate: float
     good_rate: float
     peer_good_rate: float
+    peer_failure_rates: Mapping[NodeId, float] = field(default_factory=dict)
 
     @property
     def did_most_work(self) -> bool:
@@ -93,6 +95,7 @@ def baseline(part: ServicePart, index: int, signal: str, now_s: float) -> Baseli
     rate = max(latest_requests, float(requests[index]))
     peers = part.view.active & part.view.group_of(index)
     peers[index] = False
+    failing_peers = [] if is_slowness else np.flatnonzero(peers & (bad > 0.0)).tolist()
     return Baseline(
         at_s=now_s,
         signal=signal,
@@ -102,6 +105,7 @@ def baseline(part: ServicePart, index: int, signal: str, now_s: float) -> Baseli
         failure_rate=0.0 if is_slowness else share * rate,
         good_rate=(1.0 - share) * rate,
         peer_good_rate=float(np.median((requests - bad)[peers])) if peers.any() else math.inf,
+        peer_failure_rates={part.view.topology.nodes[peer]: float(bad[peer]) for peer in failing_peers},
     )
 
 
@@ -124,6 +128,12 @@ def has_gained(before: Baseline, after: Account, at_server: Account, longer_s: f
     # The earlier share is a sample too, and a fault is found when its failures bunch by chance.
     nats = nats_between(earlier * requests_before, requests_before, later * after.requests, after.requests)
     return bool(nats >= GAIN_NATS_MIN)
+
+
+def have_peers_recovered(before: Baseline, peers: Iterable[NodeId], at_peers: Account) -> bool:
+    """Whether as many failures have ended at these peers, which IACE has left alone. That points to a shared cause."""
+    ended = sum(before.peer_failure_rates[peer] for peer in peers) * at_peers.window_s - at_peers.bad
+    return ended >= max(2.0 * FAILURES_MIN, ENOUGH * before.failure_rate * at_peers.window_s)
 
 
 def has_ended_most_failures(before: Baseline, after: Account) -> bool:

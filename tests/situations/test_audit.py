@@ -111,6 +111,7 @@ def test_random_situations(setup, count):
         pytest.param([60163], id="an operator takes out a server that has long failed"),
         pytest.param([60189, 60235], id="a client's errors hide that the peers' queues grow"),
         pytest.param([60068], id="IACE restarts between two steps, and a busy peer leaves"),
+        pytest.param([62175], id="a shared fault ends just before a drain"),
     ],
 )
 def test_hard_situations(seeds):

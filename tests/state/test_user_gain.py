@@ -213,3 +213,12 @@ def test_the_servers_own_reports_prove_no_help():
 def test_a_weight_that_keeps_no_users_away_says_nothing_about_clients(good, expected):
     """A faulty server also keeps its failures if the balancer ignores its lower weight."""
     assert user_gain.has_lost_users(BEFORE, account(good, 45)) is expected
+
+
+@pytest.mark.parametrize(
+    ("left_alone", "failed", "expected"), [(["s2"], 0, True), (["s2"], 40, False), (["s3"], 0, False), ([], 0, False)]
+)
+def test_failures_that_also_end_elsewhere_prove_no_help(left_alone, failed, expected):
+    """Before the isolation, s2 failed as often as the isolated server, and s3 rarely."""
+    before = replace(BEFORE, peer_failure_rates={"s2": 3.0, "s3": 0.2})
+    assert user_gain.have_peers_recovered(before, left_alone, account(110, failed)) is expected
