@@ -25,6 +25,7 @@ from state.machine.event import EventKind
 pytestmark = [pytest.mark.process, pytest.mark.proof]
 
 QUICK_S, FAULT_S = 0.0005, 900
+WARM_UP_S = 180
 CONFIG = """
 [plant]
 kind = "fleet"
@@ -55,20 +56,22 @@ def test_only_slowness_without_an_explanation_is_a_fault(is_large, tmp_path, cap
     services = {  # the work of its first server, and of the others
         "faulty": ([slower], [usual]),
         "tolerant": ([slower], [usual]),
-        "restarted": ([slower], [usual]),
+        "restarted": ([Work(60, np.where(fleet.ago_s < WARM_UP_S, 3, 1) * QUICK_S, **item)], [usual]),
+        "never-warm": ([slower], [usual]),
         "older": ([Work(60, 3 * QUICK_S, **item)], [usual]),
         "worse": ([Work(60, np.where(lately, 6, 2) * QUICK_S / 2, **item)], [Work(60, QUICK_S / 2, **item)]),
         "released": ([usual], [Work(60, QUICK_S / np.where(lately, 3, 1), **item)]),
         "routes": ([usual, Work(np.where(lately, 150, 5), **reports)], [usual, Work(5, **reports)]),
     }
+    starts_ago_s = {"restarted": [WARM_UP_S - 15], "never-warm": [FAULT_S - 15]}
     for service, (first, others) in services.items():
-        fleet.server(f"{service}-0", *first, job=service, starts_ago_s=[FAULT_S - 15] * (service == "restarted"))
+        fleet.server(f"{service}-0", *first, job=service, starts_ago_s=starts_ago_s.get(service, []))
         for number in range(1, 5):
             fleet.server(f"{service}-{number}", *others, job=service)
     with fleet.serve() as prometheus:
         (tmp_path / "iace.toml").write_text(CONFIG.format(url=prometheus.url), encoding="utf-8")
         found = isolated(tmp_path / "iace.toml", capsys, last="30m")
-    assert {name.split("/")[-1] for name in found} == {"faulty-0", "worse-0"}
+    assert {name.split("/")[-1] for name in found} == {"faulty-0", "never-warm-0", "worse-0"}
     assert all("slow: response time " in reason for reason in found.values())
 
 
