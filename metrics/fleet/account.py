@@ -112,8 +112,6 @@ class Accounts:
             return None
         window = self.middle if window is None else window
         counts = self._services
-        is_usual_window = window == self.middle and len(self.windows_s) == len(USUAL_WINDOWS_S)
-        follows_scrapes = self._users is None and is_usual_window and self.windows_s[window] > USUAL_WINDOWS_S[window]
         return Account(
             window_s=self.windows_s[window],
             good=counts.good.item(window, service),
@@ -123,7 +121,7 @@ class Accounts:
             past=counts.past.item(window, service),
             rejected=counts.rejected.item(window, service),
             blind_spot=self._blind_spots[service],
-            measured_share=1.0 - 1.0 / WINDOW_SCRAPES[window] if follows_scrapes else 1.0,
+            measured_share=self._measured_share if window == self.middle else 1.0,
         )
 
     @cached_property
@@ -164,6 +162,13 @@ class Accounts:
             bad=float(bad[window]),
             blind_spot=None if self._users else BlindSpot.SERVERS_ONLY,
         )
+
+    @cached_property
+    def _measured_share(self) -> float:
+        """The part of the middle window that lies between scrapes, if the scrape interval has set its length."""
+        is_scraped = self._users is None and len(self.windows_s) == len(WINDOW_SCRAPES)
+        follows_scrapes = is_scraped and self.windows_s[self.middle] > USUAL_WINDOWS_S[self.middle]
+        return 1.0 - 1.0 / WINDOW_SCRAPES[self.middle] if follows_scrapes else 1.0
 
     @cached_property
     def _servers(self) -> _ServerCounts:

@@ -70,7 +70,7 @@ def has_failed_until_now(findings: Findings, service: int, catalogue: Mapping[st
     """Whether failures have exceeded their limit in the latest window and before it, even if a drain has ended them."""
     limit = _limit(catalogue, ERROR_RATIO)
     recent = findings.account(service)
-    if limit is None or recent is None or not recent.past:
+    if limit is None or recent is None:
         return False
     overall = findings.account(service, -1) or recent
     bad = np.array([recent.bad, overall.bad - recent.bad])

@@ -59,7 +59,7 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
         if index in notes:
             fields["not_judged"] = note_fields(notes[index])
         errors = limits.get(name, {}).get(ERROR_RATIO)
-        has_failed = has_failed_until_now(view.findings, index, status.record.catalogue)
+        has_failed = account and account.past and has_failed_until_now(view.findings, index, status.record.catalogue)
         if name in problems or sample.has_problem or errors or has_failed:
             members = np.flatnonzero(view.topology.service_of == index).tolist()
             fields = _with_problem(fields, status, view, members, sample, problems.get(name))
