@@ -17,7 +17,7 @@ from queueing_servers import QueueingServers
 from controller.config import loader
 from controller.fleet.detection.by_counters import BalancerEvidence
 from controller.fleet.detection.by_log import LogEvidence
-from controller.fleet.live_log.follower import NewLines
+from controller.fleet.live_log.follower import Follower, NewLines
 from controller.fleet.live_log.lines import LiveLog, LiveLogs
 from controller.fleet.services import Services
 
@@ -140,7 +140,7 @@ class LeastTime(LoggingServers):
             self._time_out(request, server)
 
 
-class _Follower:
+class _Follower(Follower):
     name = "the log"
 
     def __init__(self, servers):
