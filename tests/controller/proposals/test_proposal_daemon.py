@@ -183,7 +183,7 @@ def test_a_changed_document_cannot_be_approved(governed):
     document = governed.drifted()
     file = governed.directory / "govern" / "proposals" / f"{document['id']}.json"
     content = file.read_bytes()
-    for damaged_content in (content.replace(b"Try lambda", b"Try nothing"), content + b" ", None):
+    for damaged_content in (content.replace(b'"title": "', b'"title": "Do not '), content + b" ", None):
         if damaged_content is None:
             file.unlink()
         else:
