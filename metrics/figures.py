@@ -5,6 +5,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 
 FAILURES_MIN = 5.0  # requests; fewer show nothing, as for `fleet.bad_min`
+MANY_LATE = 0.1  # of the answers; fewer may be ordinary long requests
 
 
 class BlindSpot(StrEnum):
@@ -24,6 +25,7 @@ class Account:
         good, bad: the requests that were answered, and those that failed.
         waiting: the requests without an answer at the end of the window; NaN if the source cannot see them.
         overdue: those of them that have waited unusually long, and may still be answered.
+        late: the good answers that came so late that their users may have left.
         past: the bad requests that were sent to a server before it went out of service.
         rejected: the good answers with a 4xx. They are usually the client's fault, but servers also shed load so.
         blind_spot: why users may have met more failures; None if the source sees what they got.
@@ -35,6 +37,7 @@ class Account:
     bad: float
     waiting: float = math.nan
     overdue: float = 0.0
+    late: float = 0.0
     past: float = 0.0
     rejected: float = 0.0
     blind_spot: BlindSpot | None = None
@@ -57,6 +60,11 @@ class Account:
         if not self.requests or (lacks_requests and self.bad <= FAILURES_MIN):
             return math.nan
         return self.bad / self.requests
+
+    @property
+    def has_many_late(self) -> bool:
+        """Whether so many answers are late that users may be failing, although no error is counted."""
+        return self.late > FAILURES_MIN and self.late > MANY_LATE * self.requests
 
     @property
     def ongoing(self) -> float:

@@ -118,6 +118,7 @@ class Accounts:
             bad=counts.bad.item(window, service),
             waiting=self._waiting.item(service),
             overdue=counts.overdue.item(window, service),
+            late=0.0 if self._users is None or self._users.late is None else self._users.late.item(window, service),
             past=counts.past.item(window, service),
             rejected=counts.rejected.item(window, service),
             blind_spot=self._blind_spots[service],

@@ -112,6 +112,7 @@ def test_random_situations(setup, count):
         pytest.param([60189, 60235], id="a client's errors hide that the peers' queues grow"),
         pytest.param([60068], id="IACE restarts between two steps, and a busy peer leaves"),
         pytest.param([62175], id="a shared fault ends just before a drain"),
+        pytest.param([64266], id="all users leave HAProxy's queue unseen"),
     ],
 )
 def test_hard_situations(seeds):

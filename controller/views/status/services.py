@@ -59,12 +59,13 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
         if index in notes:
             fields["not_judged"] = note_fields(notes[index])
         errors = limits.get(name, {}).get(ERROR_RATIO)
-        has_failed = account and account.past and has_failed_until_now(view.findings, index, status.record.catalogue)
-        if name in problems or sample.has_problem or errors or has_failed:
+        doubt = _doubt(status, view, index, account) if account and (account.past or account.late) else None
+        if name in problems or sample.has_problem or errors or doubt:
             members = np.flatnonzero(view.topology.service_of == index).tolist()
             fields = _with_problem(fields, status, view, members, sample, problems.get(name))
-            if (errors or has_failed) and name not in problems and not _needs_action(status, view, members):
-                fields = _with_failures(fields, failures_problem(errors)) if errors else _with_recent_failures(fields)
+            failures = failures_problem(errors) if errors else doubt
+            if failures and name not in problems and not _needs_action(status, view, members):
+                fields = _with_failures(fields, failures)
         if not fields["problem"] and incomparable[index]:
             fields["unjudged"] = "too few requests" if sample.servers > 1 else "a single server, which has no peers"
         elif not fields["problem"] and sample.unmeasured == sample.servers:
@@ -221,10 +222,15 @@ def _with_failures(fields: ServiceFields, failures: ServiceProblem) -> ServiceFi
     return {**fields, "problem": problem, **advice_fields([failures.to_do])}
 
 
-def _with_recent_failures(fields: ServiceFields) -> ServiceFields:
-    """Add the advice to look again, since the account does not show yet that users are served."""
-    problem = fields["problem"] or "requests have failed at a server that has just left"
-    return {**fields, "problem": problem, **advice_fields(["Check again in a minute that the failures have ended"])}
+def _doubt(status: DaemonStatus, view: NodeView, service: int, account: Account) -> ServiceProblem | None:
+    """Return why users may be failing, although no failures are known to continue."""
+    if account.has_many_late:
+        text = "many answers come so late that their users may have left"
+        return ServiceProblem("", text, "Look for an overload, or a queue at the load balancer")
+    if account.past and has_failed_until_now(view.findings, service, status.record.catalogue):
+        text = "requests have failed until a moment ago"
+        return ServiceProblem("", text, "Check again in a minute that the failures have ended")
+    return None
 
 
 def _bad_node(node: NodeFields) -> BadNodeFields:

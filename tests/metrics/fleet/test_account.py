@@ -144,3 +144,10 @@ def test_lasting_failures_count_until_a_window_shows_their_end(failed, expected)
     signal.bad[:, 0] = failed
     findings = PeerComparison().update(seen(signal, serving=FIRST_IS_OUT, evidence_s=[0, 99, 99, 99]))
     assert has_failed_until_now(findings, 0, FLEET_CATALOGUE) is expected
+
+
+@pytest.mark.parametrize(("late", "expected"), [(0, False), (10, False), (150, True)])
+def test_many_late_answers_are_a_problem_without_any_error(late, expected):
+    """So many of 200 answers come after their users may have left."""
+    account = accounts(errors(NONE, EVEN), users=balancer(200, 0, late=late * LONGER)).of_service(0)
+    assert account.has_many_late is expected
