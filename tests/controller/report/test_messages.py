@@ -62,8 +62,10 @@ def iace(tmp_path, monkeypatch, capsys):
 
 
 def test_a_backtest_of_a_log_says_in_words_why_a_server_stays(iace, tmp_path):
-    """Of two servers none is drained. The JSON keeps the guard and its figures."""
+    """Of two servers none is drained, even if no weight may be lowered. The JSON keeps the guard and its figures."""
     (tmp_path / "log").write_text(log_text("haproxy", list(requests(2))))
+    assert "would have lowered its weight" in iace("backtest", "--from", "log")
+    (tmp_path / "iace.toml").write_text("[isolation]\nreduced_share = 1\n")
     refusal = json.loads(iace("backtest", "--from", "log", "--format", "json"))["configurations"][0]["withheld"][0]
     text = iace("backtest", "--from", "log")
     assert because(*(refusal[name] for name in ("guard", "observed", "limit", "servers"))) in text
