@@ -220,7 +220,8 @@ class ServerTexts:
             case ServerState.ISOLATED:
                 cases = {
                     "deleted": self.name in self.view.servers.deleted,
-                    "disposable": self.name in self.view.servers.disposable and self.note is not None,
+                    "noted_replacement": self.name in self.view.servers.disposable and self.note is not None,
+                    "disposable": self.name in self.view.servers.disposable,
                     "under_repair": server.repair is not None and server.repair.stage in UNDER_WAY,
                     "still_failing": self.remaining is not None and self.remaining.bad > FAILURES_MIN,
                     "flapping": server.is_flapping,

@@ -233,8 +233,9 @@ def test_server_that_will_be_deleted_is_not_said_to_return():
     assessment = with_servers(assessment, disposable=frozenset({"s7"}))
     state = state_of(assessment, nodes={"s7": ISOLATED})
     node = servers.explained(state, "s7")["node"]
-    for text in (node["why"], node["does"], drawn(status_screen({"out_nodes": [node]}))):
-        assert ("is deleted" in text, "healthy" in text) == (True, False)
+    screen = drawn(status_screen({"out_nodes": [node]}))
+    for text, words in ((node["why"], "being replaced"), (node["does"], "deletes it"), (screen, "does not return")):
+        assert (words in text, "healthy" in text) == (True, False)
     refusal = {"rule": "restore", "because": "it can return in 46 s"}
     assert "can return" not in drawn(explanation_screen({"node": node, "not_done": [refusal]}))
     vars(state)["isolations"] = {"shop/gone": {"reason": "errors"}}
