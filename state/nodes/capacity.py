@@ -54,6 +54,7 @@ SHARE_MIN = 0.1  # of its requests, which a node keeps at least before its drain
 STEP_MIN = 0.05  # of its requests; a smaller step is not worth taking
 USELESS_ERRORS = 0.5  # share of errors from which a node does almost no useful work
 BLIND_ERRORS = 0.8  # share of errors that is worth a step where nothing would show an overload
+RETRIED = 0.3  # share of the failed requests that users are assumed to send again
 PERIODS_MAX = 30  # ticks by which the effect of a step is measured
 LONG_WAIT_S = 1.5  # peers that take so long, partly in a queue, get no more requests: their users would give up
 GAIN_MAX_S = 1.0  # a longer queue at the others is the start of a collapse, whatever the isolation saves
@@ -274,7 +275,9 @@ class CapacityWatch:
             if failed < BLIND_ERRORS and is_blind:
                 return None
             step = STEP if is_adjustable else min(max(1.0 + failed, STEP), BLIND_STEP)
-            share = self._blind_share(draft, view, index, step) if is_blind else load.share_for(step * load.at(1.0))
+            share = load.share_for(step * load.at(1.0))
+            if is_blind:  # the requests that it still fails come back to the peers, and use up a part of the step
+                share = self._blind_share(draft, view, index, step) / (1.0 - RETRIED)
             return _step(share, present, target, is_adjustable=is_adjustable)
         # If retries hide its errors, users gain so little that even short queues at the others may outweigh it.
         open_max = MAY_QUEUE if fault.is_hidden else IDLE_MAX

@@ -104,7 +104,7 @@ def test_random_situations(setup, count):
         pytest.param([22, 1072], id="a drain sends requests to a silent peer; to one that fails all"),
         pytest.param([30036, 30192, 30276, 32928, 40230], id="a client fails at busy servers, or beside other changes"),
         pytest.param([30026], id="a hash sends all users of a drained server to one peer"),
-        pytest.param([31487, 32867, 50255], id="bare counters at 85 % load"),
+        pytest.param([31487, 32867, 50255, 64145], id="bare counters at 85 % load"),
         pytest.param([50116], id="a short burst of errors between scrapes"),
         pytest.param([50079], id="requests from before its return fail at a server in service"),
         pytest.param([60001, 60127], id="longer waits use up the gain; another server's failures pause"),

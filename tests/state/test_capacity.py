@@ -80,8 +80,8 @@ def test_the_check_can_be_turned_off():
 @pytest.mark.parametrize(
     ("servers", "fault", "has_weights", "expected"),
     [
-        (4, "only errors", True, [0.64]),
-        (6, "only errors", True, [0.4]),
+        (4, "only errors", True, [0.92]),
+        (6, "only errors", True, [0.58]),
         (3, "only errors", False, []),
         (4, "only errors", False, []),
         (5, "only errors", False, []),
