@@ -18,7 +18,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.figures import FAILURES_MIN, Account, BlindSpot
-from metrics.fleet.departed_requests import Departure, remaining_requests
+from metrics.fleet.departed_requests import Departure, departed_requests
 from metrics.fleet.statistics import has_requests
 from metrics.fleet.windows import USUAL_WINDOWS_S, WINDOW_SCRAPES
 from metrics.kpi import ERROR_RATIO
@@ -96,6 +96,8 @@ class Accounts:
             bad = self._servers.bad
             good = self._servers.requests - bad
             for index, node in enumerate(topology.nodes):
+                if node in later.index:
+                    continue
                 service = topology.services[topology.service_of[index]]
                 departures.append(Departure(node, service, self._at_s, good[:, index], bad[:, index]))
         return [
@@ -211,7 +213,7 @@ class Accounts:
             bad = self._by_service(servers.bad)
             nothing = np.zeros_like(bad)
             good = self._by_service(servers.requests) - bad
-            gone_good, gone_bad = remaining_requests(self._departures, self._topology, self.windows_s, self._at_s)
+            gone_good, gone_bad = departed_requests(self._departures, self._topology, self.windows_s, self._at_s)
             return _ServiceCounts(
                 good + gone_good, bad + gone_bad, self._past(servers.bad) + gone_bad, nothing, nothing
             )

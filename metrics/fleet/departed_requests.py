@@ -22,7 +22,7 @@ class Departure(NamedTuple):
     bad: Floats
 
 
-def remaining_requests(
+def departed_requests(
     departures: list[Departure], topology: Topology, windows_s: tuple[float, ...], now_s: float
 ) -> Floats:
     """Return float64[2, W, S], the good and the bad requests of these servers in the windows that end now."""
