@@ -294,6 +294,10 @@ class Findings(ABC):
         scores = zip(self.names, self.signal_scores[node].tolist(), strict=True)
         return {name: self.shown(score) for name, score in scores if math.isfinite(score)}
 
+    def serving_as_peers(self) -> Bools:
+        """Return bool[N], the nodes that are known to do their work as well as their peers, whatever their score."""
+        return np.zeros(len(self.score), dtype=np.bool_)
+
     @property
     def spread(self) -> float:
         """How much all nodes differ from each other, as a multiple of the usual; it grows in a drift of all."""

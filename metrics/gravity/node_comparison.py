@@ -47,6 +47,7 @@ SHORTFALL_SHARE = 2.0 / 3.0  # of S, counted as k: keeps healthy nodes as far be
 FAILING_MIN = 0.3  # S or k from which a node is left out of the common spread
 # A node that serves this share more of its work than its peers is in step, and they are not. Its |g| is limited.
 BETTER_MIN, BETTER_GRAVITY_MAX = 0.15, 1.35
+EQUAL_SERVICE_MAX = 0.1  # a node that usually falls behind by less than this share of its work serves as its peers do
 SETTLED_SPREAD_MAX = 0.16  # spread of q above which the environment may be drifting: healthy in 99 ticks of 100
 USUAL_CONTRACTION = 0.5  # λ_opt at the couplings for which g0 is calibrated, 1/s; q falls in proportion as it rises
 STRENGTH_MAX = 3.2  # times that, at the upper bounds of both couplings; a larger λ_opt is invalid
@@ -83,6 +84,7 @@ class FieldReading(Findings):
         names: names of the columns of `components`.
         silent: bool[N], no evidence for more than `SILENT_TICKS`, or too little in total; None if that is not
             tracked, and then nodes without any evidence count as silent.
+        keeps_up: bool[N], nodes that serve as well as their peers, both now and on average; None if that is unknown.
     """
 
     critical: ClassVar[float] = GRAVITY_CRITICAL
@@ -101,6 +103,7 @@ class FieldReading(Findings):
     spread: float = 1.0
     names: tuple[str, ...] = COMPONENTS
     silent: Bools | None = None
+    keeps_up: Bools | None = None
 
     @property
     def score(self) -> Floats:
@@ -116,6 +119,10 @@ class FieldReading(Findings):
     def signal_scores(self) -> Floats:
         """float64[N, K], the components of g."""
         return self.components
+
+    def serving_as_peers(self) -> Bools:
+        """Return bool[N], the nodes whose gravity comes from their phase alone, and costs them no work."""
+        return Findings.serving_as_peers(self) if self.keeps_up is None else self.keeps_up
 
     def unseen(self) -> Bools:
         """bool[N], nodes without enough evidence: their |g| shows neither health nor a fault."""
@@ -180,7 +187,7 @@ class GravityField:
         if topology is None or signals is None:
             return None
         self._follow(topology, tick)
-        h, q, commits, arrivals, shortfall, _, stood_out, samples, seen_tick = rows = _NodeRows(*self._nodes)
+        h, q, commits, arrivals, shortfall, usual, stood_out, samples, seen_tick = rows = _NodeRows(*self._nodes)
         usable = np.isfinite(signals.phase) & np.isfinite(signals.participation)
         for counts in (signals.arrivals, signals.commits):
             usable &= (counts >= 0.0) & (counts <= COUNT_MAX)  # NaN fails every comparison
@@ -239,6 +246,7 @@ class GravityField:
             unit=unit,
             spread=unit / self._g0,
             silent=new | (tick - seen_tick > SILENT_TICKS),
+            keeps_up=~failing & (usual < EQUAL_SERVICE_MAX),
         )
 
     def _follow(self, topology: Topology, tick: int) -> None:

@@ -8,7 +8,8 @@ at the same time. The counters are kept in memory only, so every node must be co
 SAFE_MODE. The journal records just the results: that a node was confirmed, and that it has recovered.
 
 When all nodes of a QECS cluster drift apart, stronger coupling is a better remedy than isolation. So a node that is
-only out of phase must then look bad for much longer. While the phases of most nodes slip, it is not confirmed at all.
+only out of phase must then look bad for much longer. It is not confirmed at all while it serves as well as its peers,
+or while the phases of most nodes slip.
 
 Source: docs/qecs/model.md sections 3 and 5.
 """
@@ -40,6 +41,7 @@ DRIFT_SPREAD = 1.15
 PULLED_MAX = 2.0
 DRIFT_TICKS = 60  # how long a drift is remembered, because isolating the worst nodes narrows the spread for a while
 DRIFTING_CONFIRM_TICKS = 90  # a trial begins within some 30 ticks of a drift, and takes 50
+BACK_IN_STEP = 0.5  # below this share of the critical gravity, a drift has left no trace on a node
 
 
 class BadNodeDetector:
@@ -65,11 +67,11 @@ class BadNodeDetector:
         self.storm: tuple[int, int] | None = None
         self.assessed_nodes = np.zeros(0, dtype=np.bool_)
         self.drifting = np.zeros(0, dtype=np.bool_)
-        self._has_drifted = np.zeros(0, dtype=np.bool_)  # since each node was last healthy
+        self._has_drifted = np.zeros(0, dtype=np.bool_)  # since each node was last in step with its peers
         self._findings: Findings | None = None
         self._bad_since_s: dict[str, float] = {}  # plant time, by node
         self._drift_ticks = 0
-        self._is_out_of_lock = False
+        self._is_blameless = np.zeros(0, dtype=np.bool_)  # nodes that may drift for any length of time
         self._may_be_queued: Bools | np.bool_ = np.False_
         self._usual = UsualGravity(policy, 0)
 
@@ -95,7 +97,6 @@ class BadNodeDetector:
             drifting: bool[N], nodes with no fault other than their phase; None unless all nodes drift apart.
             is_out_of_lock: whether the phases of most nodes slip.
         """
-        self._is_out_of_lock = is_out_of_lock
         self.storm, self.assessed_nodes, self._may_be_queued = None, np.zeros(0, dtype=np.bool_), np.False_
         self._findings = None if view is None else view.findings
         if view is None:
@@ -115,23 +116,25 @@ class BadNodeDetector:
         if np.count_nonzero(self.in_storm) and not np.count_nonzero(assessed & ~self.in_storm):
             self.storm = (int(np.count_nonzero(self.looking_bad)), self.assessed)
         self.suspect = np.ones_like(self.in_storm) if doubted else self.in_storm
-        self._note_drifting(view, drifting)
+        self._note_drifting(view, drifting, is_out_of_lock=is_out_of_lock)
         self._count_nodes(view, trusted, extra_ticks)
         self._note_beginnings(now_s)
         self._count_clusters(view, doubted=doubted or (self.storm is not None and not by_cluster))
 
-    def _note_drifting(self, view: NodeView, drifting: Bools | None) -> None:
+    def _note_drifting(self, view: NodeView, drifting: Bools | None, *, is_out_of_lock: bool) -> None:
         """Note which nodes look bad because of a drift.
 
         A healed drift can leave a node near the critical gravity, which it then crosses by chance. That is still the
-        same deviation, until the node has been healthy or has become clearly worse.
+        same deviation, until the node has been back in step, or both its gravity and its service have become worse.
         """
-        findings = view.findings
+        findings, critical = view.findings, self._policy.gravity_critical
+        serves_well = findings.serving_as_peers()
         if drifting is None:
-            is_clearly_worse = findings.above(DRIFT_SPREAD * self._policy.gravity_critical)
+            is_clearly_worse = findings.above(DRIFT_SPREAD * critical) & ~serves_well
             drifting = self.drifting | (self._has_drifted & ~is_clearly_worse)
         self.drifting = self.looking_bad & drifting
-        self._has_drifted = self.drifting | (self._has_drifted & (self.nodes.clean == 0))
+        self._has_drifted = self.drifting | (self._has_drifted & findings.above(BACK_IN_STEP * critical))
+        self._is_blameless = serves_well | is_out_of_lock
 
     def _count_nodes(self, view: NodeView, trusted: Bools, extra_ticks: int) -> None:
         findings, policy = view.findings, self._policy
@@ -211,7 +214,7 @@ class BadNodeDetector:
 
     def awaiting_healing(self) -> NDArray[np.bool_]:
         """Return bool[N], the drifting nodes that stay unconfirmed because stronger couplings may bring them back."""
-        return np.asarray(self.drifting & (self._is_out_of_lock | (self.nodes.bad < DRIFTING_CONFIRM_TICKS)))
+        return np.asarray(self.drifting & (self._is_blameless | (self.nodes.bad < DRIFTING_CONFIRM_TICKS)))
 
     def clean_below(self, index: int) -> float:
         """Return the score below which the node at this index counts as healthy, on the scale that users see."""

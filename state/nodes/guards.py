@@ -551,8 +551,7 @@ class Guard(StrEnum):
     # This guard has no check here. `BadNodeDetector` applies it by not confirming the node.
     DRIFT = Row(
         "common_drift",
-        note="A QECS node is only out of phase while [all nodes drift apart](qecs/model.md#3-the-gravity-field), and "
-        "has looked bad for fewer than 90 ticks, or most nodes are out of phase: "
+        note="A QECS node is only out of phase while [all nodes drift apart](qecs/model.md#3-the-gravity-field), so "
         "[healing](qecs/governing.md#healing) comes first.",
     )
 

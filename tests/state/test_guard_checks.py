@@ -282,3 +282,15 @@ def test_a_node_that_a_drift_left_near_the_limit_is_still_drifting(between, scor
         findings = reading_of(1, np.array([gravity, 0.2, 0.2, 0.2, 0.2]), all_nodes, 1)
         detector.count(NodeView(topology_of(5, 1), findings, all_nodes, NOW_S), drifting=drifting)
     assert detector.confirmed()[0] == is_confirmed
+
+
+@pytest.mark.parametrize("keeps_up", [True, False])
+def test_a_drifted_node_is_confirmed_only_if_it_serves_worse(keeps_up):
+    """Neither a long deviation nor a pause in it turns a node that does its work into a gravity well."""
+    all_nodes = np.ones(5, bool)
+    detector = BadNodeDetector(IsolationPolicy())
+    for gravity, drifting in [(1.6, all_nodes)] + [(1.0, None)] * 30 + [(2.0, None)] * 100:
+        findings = reading_of(1, np.array([gravity, 0.2, 0.2, 0.2, 0.2]), all_nodes, 1)
+        findings = replace(findings, keeps_up=all_nodes & keeps_up)
+        detector.count(NodeView(topology_of(5, 1), findings, all_nodes, NOW_S), drifting=drifting)
+    assert detector.confirmed()[0] != keeps_up
