@@ -325,14 +325,14 @@ class CapacityWatch:
             yield self._blind_share(draft, view, index, STEP)
             return
         has_risen = self._workload.rise(healthy) > 1.0
-        # A step gives each peer more, so the slowest ones count, unless users wait even longer at the bad node.
-        long_s = max(peers.duration_s, self._workload.long_duration_s(healthy) if fault.is_errors else 0.0)
-        if (has_risen or sensitivity.value >= 1.0) and long_s > LONG_WAIT_S:
-            yield 1.0
         has_queues = has_risen or sensitivity.value >= max(1.0, sensitivity.doubt)  # beyond chance
         has_queues = self._queued_lately(draft, _group(view, index), has_queues=has_queues)
+        # A step gives each peer more, so the slowest ones count, unless users wait even longer at the bad node.
+        long_s = max(peers.duration_s, self._workload.long_duration_s(healthy) if fault.is_errors else 0.0)
+        if (has_queues or sensitivity.value >= 1.0) and long_s > LONG_WAIT_S:
+            yield 1.0
         is_mild = (fault.is_hidden or not fault.is_errors) and fault.harm_s < FAR_SLOWER * peers.harm_s
-        if has_steps or is_mild or has_queues or fault.may_be_a_queue:
+        if has_steps or is_mild or has_queues or fault.may_be_a_queue or not self._workload.has_history:
             # At worst the peers share one queue, which shows its limit the latest.
             least = NO_QUEUE_MAX if is_mild and not has_steps else 0.0  # so short a queue may not show
             queue = Queue(load.peers * peers.open, max(sum(sensitivity), least), rise, peers.open)

@@ -121,11 +121,19 @@ def test_hard_situations(seeds):
 
 
 @pytest.mark.proof
+@pytest.mark.parametrize(("seed", "setup"), [(17, Setup.NGINX), (10, Setup.PODS), (17, Setup.PODS)])
+def test_a_restart_is_no_sign_of_spare_capacity(seed, setup):
+    """IACE has forgotten how quick the busy peers usually are, and must not overload them."""
+    audited([replace(draw(seed, setup), restarts_iace=True)])
+
+
+@pytest.mark.proof
 @pytest.mark.night
 @pytest.mark.parametrize("setup", real.SETUPS)
-def test_situations_at_a_real_balancer(setup, tmp_path):
+def test_situations_at_a_real_balancer(setup, tmp_path_factory):
     """No claim in the API of `iace govern` is untrue, and no action does harm."""
-    without_violations(real.run(real.situations(setup, 0, 4), tmp_path))
+    folder = tmp_path_factory.mktemp("audit")  # the test's name would make the path of HAProxy's socket too long
+    without_violations(real.run(real.situations(setup, 0, 4), folder))
 
 
 def losing(one_in):
