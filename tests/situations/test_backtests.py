@@ -26,6 +26,13 @@ class Pods(LoggingServers):
     def nodes(self, *details):
         return [member for member in super().nodes(*details) if not self.named[member.name].fault.is_down]
 
+    def schedule(self, at_s, fault, *names):
+        """A pod that does not exist at the beginning must get no requests before the first health check either."""
+        if at_s:
+            super().schedule(at_s, fault, *names)
+        else:
+            self.suffer(fault, *names)
+
 
 def random_changes(draw):
     """Return what happens to the servers in each kind of situation."""
