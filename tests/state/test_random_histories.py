@@ -197,6 +197,13 @@ class Histories(stateful.RuleBasedStateMachine):
         if recovers:
             self.all_healthy(15)
 
+    @stateful.rule(number=NODES)
+    def doubt_begins_with_the_confirmation(self, number):
+        """The sensors come into doubt in the very tick that would confirm a bad node."""
+        gravity = [4.0 if index == number else 0.2 for index in range(6)]
+        for tick in range(1, HASTY.confirm_ticks + 1):
+            self.observe(gravity, doubted=tick == HASTY.confirm_ticks)
+
     @stateful.rule(ticks=st.sampled_from([1, 5, 20]), cost=st.sampled_from([0.02, 0.08]))
     def all_healthy(self, ticks, cost=0.02):
         """No node is bad; a high cost leads to a trial."""
@@ -237,6 +244,14 @@ class Histories(stateful.RuleBasedStateMachine):
     @stateful.rule(number=NODES)
     def health_check_changes(self, number):
         self.stage.down ^= {self.node(number)}
+
+    @stateful.precondition(lambda self: self.fleet)
+    @stateful.rule(number=NODES)
+    def bad_node_goes_down(self, number):
+        """A node fails its health check after its isolation, so it gets no requests when it is readmitted."""
+        self.one_bad_node(number, 4.0)
+        self.stage.down.add(self.node(number))
+        self.all_healthy(15)
 
     @stateful.rule(
         number=NODES,
