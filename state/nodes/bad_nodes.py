@@ -22,7 +22,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.findings import Excuse, Finding, Findings, Verdict
-from metrics.observation import Bools, Floats, PerNode, Topology
+from metrics.observation import Bools, Floats, PerNode, Topology, columns_of
 from state.governor_inputs import Draft, NodeView, known
 from state.machine.event import EventKind
 from state.nodes.confirmation import Confirmation
@@ -41,6 +41,7 @@ DRIFT_SPREAD = 1.15
 PULLED_MAX = 2.0
 DRIFT_TICKS = 60  # how long a drift is remembered, because isolating the worst nodes narrows the spread for a while
 DRIFTING_CONFIRM_TICKS = 90  # a trial begins within some 30 ticks of a drift, and takes 50
+LASTING_DRIFT_TICKS = 20  # a new bad node can look like a drift for a shorter time
 BACK_IN_STEP = 0.5  # below this share of the critical gravity, a drift has left no trace on a node
 
 
@@ -67,7 +68,7 @@ class BadNodeDetector:
         self.storm: tuple[int, int] | None = None
         self.assessed_nodes = np.zeros(0, dtype=np.bool_)
         self.drifting = np.zeros(0, dtype=np.bool_)
-        self._has_drifted = np.zeros(0, dtype=np.bool_)  # since each node was last in step with its peers
+        self._drifted_ticks: Floats = np.zeros(0)  # in drifts, since each node was last in step with its peers
         self._findings: Findings | None = None
         self._bad_since_s: dict[str, float] = {}  # plant time, by node
         self._drift_ticks = 0
@@ -124,16 +125,17 @@ class BadNodeDetector:
     def _note_drifting(self, view: NodeView, drifting: Bools | None, *, is_out_of_lock: bool) -> None:
         """Note which nodes look bad because of a drift.
 
-        A healed drift can leave a node near the critical gravity, which it then crosses by chance. That is still the
-        same deviation, until the node has been back in step, or both its gravity and its service have become worse.
+        A drift can leave a node apart from its peers, so that it crosses the critical gravity later by chance. That is
+        still the same deviation, until the node has been back in step or serves worse than they do.
         """
-        findings, critical = view.findings, self._policy.gravity_critical
-        serves_well = findings.serving_as_peers()
+        serves_well = view.findings.serving_as_peers()
         if drifting is None:
-            is_clearly_worse = findings.above(DRIFT_SPREAD * critical) & ~serves_well
-            drifting = self.drifting | (self._has_drifted & ~is_clearly_worse)
+            drifting = self.drifting | ((self._drifted_ticks >= LASTING_DRIFT_TICKS) & serves_well)
+        else:
+            self._drifted_ticks += drifting
         self.drifting = self.looking_bad & drifting
-        self._has_drifted = self.drifting | (self._has_drifted & findings.above(BACK_IN_STEP * critical))
+        self._drifted_ticks[self.drifting] = LASTING_DRIFT_TICKS
+        self._drifted_ticks *= view.findings.above(BACK_IN_STEP * self._policy.gravity_critical)
         self._is_blameless = serves_well | is_out_of_lock
 
     def _count_nodes(self, view: NodeView, trusted: Bools, extra_ticks: int) -> None:
@@ -289,7 +291,7 @@ class BadNodeDetector:
         self.nodes = self.nodes.moved_to(before.nodes, current.nodes)
         self._usual = self._usual.moved_to(before.nodes, current.nodes)
         self.drifting = view.among([before.nodes[index] for index in np.flatnonzero(self.drifting).tolist()])
-        self._has_drifted = view.among([before.nodes[index] for index in np.flatnonzero(self._has_drifted).tolist()])
+        self._drifted_ticks = np.nan_to_num(columns_of(self._drifted_ticks[None], before.nodes, current.nodes)[0])
         self.clusters = self.clusters.moved_to(before.clusters, current.clusters)
         for cluster in clusters_left.intersection(current.clusters):
             self.confirm_again(view, current.clusters.index(cluster), PULLED_MAX * self._policy.gravity_critical)

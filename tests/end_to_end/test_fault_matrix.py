@@ -29,6 +29,8 @@ SAMPLE.append(at_night(Case("frequencies of clusters", "strong", Time.PHASE_III.
 SAMPLE.append(Case("tight I_lim", "weak", Time.PHASE_II.value, 50, "run", 71146))
 # Healing pulls a node below the critical gravity for a while. It serves as well as its peers throughout.
 SAMPLE.append(Case("frequencies of nodes", "weak", Time.PHASE_I.value, 10, "govern", 73074))
+# The nodes at the tail become wells and are left out of the dispersion, so that the drift seems to be over.
+SAMPLE.append(Case("frequencies of nodes", "strong", Time.GOVERNING.value, 10, "govern", 74127))
 DEFAULTS = {"lambda1": 0.3, "lambda2": 0.35, "alpha": 1.0, "action_cost_limit": 0.05}
 NOTHING = {name: [] for name in ("causes", "raised", "broken", "outside", "failing", "warned", "delays")}
 NOTHING |= {"others_failing": [], "others_serving": [], "problems": {}, "trials": 0, "unhealthy_ticks": 0}

@@ -273,24 +273,24 @@ def test_every_guard_has_a_case():
     assert {guard for guard in Guard if guard.row.repair is None} <= {guard for guard, *_ in CASES}
 
 
-@pytest.mark.parametrize(("between", "score", "is_confirmed"), [(1.4, 1.6, False), (1.4, 3.0, True), (0.2, 1.6, True)])
-def test_a_node_that_a_drift_left_near_the_limit_is_still_drifting(between, score, is_confirmed):
-    """It is a gravity well only if it becomes clearly worse, or was healthy in between."""
+@pytest.mark.parametrize(
+    ("in_drift", "afterwards", "keeps_up", "is_confirmed"),
+    [
+        pytest.param([1.6], [1.4] * 30 + [1.6] * 5, True, False, id="it crosses the limit again by chance"),
+        pytest.param([1.6], [1.0] * 30 + [2.0] * 100, True, False, id="it stays far out"),
+        pytest.param([0.9] * 30, [1.7] * 5, True, False, id="it crosses the limit only after the drift"),
+        pytest.param([1.6], [1.4] * 30 + [3.0] * 5, False, True, id="it serves worse"),
+        pytest.param([1.6], [0.2] * 30 + [1.6] * 5, True, True, id="it was back in step"),
+        pytest.param([0.9] * 5, [1.7] * 5, True, True, id="the drift did not last"),
+    ],
+)
+def test_a_node_that_a_drift_has_moved_is_judged_by_its_service(in_drift, afterwards, keeps_up, is_confirmed):
+    """The lists have its gravity in each tick."""
     all_nodes = np.ones(5, bool)
     detector = BadNodeDetector(IsolationPolicy())
-    for gravity, drifting in [(1.6, all_nodes)] + [(between, None)] * 30 + [(score, None)] * 5:
-        findings = reading_of(1, np.array([gravity, 0.2, 0.2, 0.2, 0.2]), all_nodes, 1)
-        detector.count(NodeView(topology_of(5, 1), findings, all_nodes, NOW_S), drifting=drifting)
+    for gravities, drifting in ((in_drift, all_nodes), (afterwards, None)):
+        for gravity in gravities:
+            findings = reading_of(1, np.array([gravity, 0.2, 0.2, 0.2, 0.2]), all_nodes, 1)
+            findings = replace(findings, keeps_up=all_nodes & keeps_up)
+            detector.count(NodeView(topology_of(5, 1), findings, all_nodes, NOW_S), drifting=drifting)
     assert detector.confirmed()[0] == is_confirmed
-
-
-@pytest.mark.parametrize("keeps_up", [True, False])
-def test_a_drifted_node_is_confirmed_only_if_it_serves_worse(keeps_up):
-    """Neither a long deviation nor a pause in it turns a node that does its work into a gravity well."""
-    all_nodes = np.ones(5, bool)
-    detector = BadNodeDetector(IsolationPolicy())
-    for gravity, drifting in [(1.6, all_nodes)] + [(1.0, None)] * 30 + [(2.0, None)] * 100:
-        findings = reading_of(1, np.array([gravity, 0.2, 0.2, 0.2, 0.2]), all_nodes, 1)
-        findings = replace(findings, keeps_up=all_nodes & keeps_up)
-        detector.count(NodeView(topology_of(5, 1), findings, all_nodes, NOW_S), drifting=drifting)
-    assert detector.confirmed()[0] != keeps_up
