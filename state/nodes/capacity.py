@@ -294,13 +294,18 @@ class CapacityWatch:
     def _limit(self, draft: Draft, view: NodeView, index: int) -> LoadLimit | None:
         """The load that has lately overloaded a node's group; None once the step that led there may be tried again.
 
-        A lower weight may have been undone because the peers queued by chance, so it is tried again sooner. With a
-        single peer it is not: a second overload would leave no healthy server.
+        A lower weight may have been undone because the peers queued by chance, so it is tried again sooner if they have
+        recovered. With a single peer it is not: a second overload would leave no healthy server.
         """
         limit, lasts_s = draft.state.limits.get(_group(view, index)), 2.0 * self._memory_s
-        if view.topology.nodes[index] in view.servers.adjustable and np.count_nonzero(_peers(view, index)) > 1:
+        if limit is None:
+            return None
+        peers = _peers(view, index)
+        usual = self._workload.usual(peers)
+        has_recovered = usual is not None and usual.harm_s <= _alike_up_to_s(limit.harm_s)
+        if has_recovered and view.topology.nodes[index] in view.servers.adjustable and np.count_nonzero(peers) > 1:
             lasts_s = self._memory_s / 2.0
-        return limit if limit and 0.0 <= draft.now_s - limit.since_s < min(lasts_s, MEMORY_MAX_S) else None
+        return limit if 0.0 <= draft.now_s - limit.since_s < min(lasts_s, MEMORY_MAX_S) else None
 
     def _limits_in_doubt(self, draft: Draft, view: NodeView, index: int, choice: _Choice) -> Iterator[float]:
         """The shares that a node must keep if its peers may lack capacity."""
@@ -332,7 +337,10 @@ class CapacityWatch:
         if (has_queues or sensitivity.value >= 1.0) and long_s > LONG_WAIT_S:
             yield 1.0
         is_mild = (fault.is_hidden or not fault.is_errors) and fault.harm_s < FAR_SLOWER * peers.harm_s
-        if has_steps or is_mild or has_queues or fault.may_be_a_queue or not self._workload.has_history:
+        may_be_full = (
+            has_queues or sensitivity.value >= max(COSTLY, sensitivity.doubt) or not self._workload.has_history
+        )
+        if has_steps or is_mild or may_be_full or fault.may_be_a_queue:
             # At worst the peers share one queue, which shows its limit the latest.
             least = NO_QUEUE_MAX if is_mild and not has_steps else 0.0  # so short a queue may not show
             queue = Queue(load.peers * peers.open, max(sum(sensitivity), least), rise, peers.open)
