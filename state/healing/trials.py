@@ -48,6 +48,7 @@ class _Progress:
     replaced_ticks: int = 0
     last_shown: Parameters | None = None  # the latest step that was read back
     ending: str = ""  # why the trial ends as soon as its latest step is read back
+    unanswered_step_back: str = ""  # the key of a return to the previous step, until the plant has confirmed it
 
 
 class TrialGovernance(Trials):
@@ -96,6 +97,7 @@ class TrialGovernance(Trials):
         self._replies.add(key, received_s)
         if reply is Reply.APPLIED:
             self._repeats = 0  # the plant has this controller's epoch, and refuses requests with an earlier one
+            self._progress.unanswered_step_back = ""
         draft.record(REPLY_EVENTS[reply], key=key, **known(reason=reason or None))
         if reply is Reply.REFUSED and (trial := self._open(draft)) and trial.rollback_key is None:
             # A refused rollback is verified like any other, by the current values.
@@ -297,6 +299,7 @@ class TrialGovernance(Trials):
             self.roll_back(draft, reason, RollbackFault.PLANT)
         else:
             self._take_step(draft, trial, progress.last_shown, "the latest step has failed")
+            progress.unanswered_step_back = trial.key
             progress.last_shown = None
             progress.ending = reason
 
@@ -320,6 +323,8 @@ class TrialGovernance(Trials):
         waited_s = self._replies.observed_for_s(key, draft.now_s, tick.assessment.received_s)
         if waited_s is None:
             return None
+        if key == self._progress.unanswered_step_back and waited_s < self._policy.verify_s:
+            return None  # the plant had these values before, so the request may still arrive and undo a later one
         if tick.parameters is not None and tick.parameters.as_dict() == expected:
             return True
         return False if waited_s >= self._policy.verify_s else None
