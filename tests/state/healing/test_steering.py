@@ -140,6 +140,14 @@ def test_a_failed_step_ends_at_the_step_before(plant):
     assert stage.of(E.ROLLBACK_INTENDED) == []
 
 
+def test_an_unanswered_step_back_may_still_arrive():
+    """The plant already shows its values, so only time can tell that the request will not undo a later one."""
+    stage = in_second_step(obeys=False, replies=[Reply.UNKNOWN] * 2)
+    stage.until(E.TRIAL_KEPT, 16)
+    waited_s = stage.of(E.TRIAL_KEPT)[-1].at_s - stage.of(E.TRIAL_STEERED)[-1].at_s
+    assert waited_s >= stage.settings.healing.verify_s
+
+
 @pytest.mark.parametrize("make", [after_first_step, in_second_step])
 def test_a_pause_keeps_values_that_help(make):
     """It waits until the latest step is read back."""
