@@ -36,6 +36,7 @@ from state.nodes.workload import has_errors
 from state.status import Status
 
 NO_EVIDENCE = "nothing shows that it is healthy"
+STANDSTILL_S = 1e-4  # no tick is this short, so the plant's clock stood still or was set back
 
 
 class NodeGovernance:
@@ -74,9 +75,10 @@ class NodeGovernance:
         """Count the tick's evidence, in any phase; that of `maintained` nodes and of reduced ones does not count."""
         if self._latest_tick is not None and assessment.tick > self._latest_tick[0]:
             step_s = (assessment.plant_time_s - self._latest_tick[1]) / (assessment.tick - self._latest_tick[0])
-            # The shorter of the last two, so that a stall or a clock jump does not make ticks seem long.
-            self.evidence.tick_s = step_s if self._latest_step_s is None else min(step_s, self._latest_step_s)
-            self._latest_step_s = step_s
+            if step_s > STANDSTILL_S:
+                # The shorter of the last two, so that a stall or a clock jump does not make ticks seem long.
+                self.evidence.tick_s = step_s if self._latest_step_s is None else min(step_s, self._latest_step_s)
+                self._latest_step_s = step_s
         self._latest_tick = (assessment.tick, assessment.plant_time_s)
         self._view, self._maintained = view_nodes(assessment), maintained
         self._detector.count(

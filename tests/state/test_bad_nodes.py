@@ -474,3 +474,16 @@ def test_suspect_nodes(clusters, bad, suspect):
     looking_bad = np.isin(np.arange(10), list(bad))
     in_storm = suspect_nodes(FLEET, topology, looking_bad, np.ones(10, bool), by_cluster=True)
     assert np.flatnonzero(in_storm).tolist() == list(suspect)
+
+
+@pytest.mark.parametrize("step_s", [0.0, 1e-12])
+def test_a_clock_that_stands_still_does_not_shorten_the_ticks(step_s):
+    """Waits are counted in ticks, so a storm in a tick without length would ask for endless ones."""
+    stage = governed()
+    stage.tick(3)
+    stage.gravity[:] = 4.0
+    stage.tick_s = step_s
+    stage.tick()
+    stage.tick_s = 1.0
+    stage.gravity[1:] = 0.2
+    assert stage.until(E.ISOLATION_INTENDED) >= IsolationPolicy().storm_cooldown_s
