@@ -57,10 +57,13 @@ def _origin_text(origin: Origin) -> str:
 def _cluster_headline(tables: Tables) -> str:
     _, runs, well, named, wrong = tables["endings"][-1]
     _, isolated, delay, others, _ = tables["isolation"][1]
+    rounds = tables["rounds"][1:]
+    healthy = [int(ended_well) for _, _, ended_well, *_ in rounds]
     return (
-        f"Of {runs} simulated runs, {well} ended with a healthy cluster. In {named}, IACE named a fault that remained, "
-        f"and {wrong} ended wrongly. In the runs where nodes failed while it governed, it isolated {isolated} bad "
-        f"nodes, after a median of {delay} ticks, and {others} other nodes."
+        f"Of {runs} simulated runs, {well} ended with a healthy cluster: {min(healthy)} to {max(healthy)} in each of "
+        f"{len(rounds)} rounds with different seeds. In {named}, IACE named a fault that remained, and {wrong} ended "
+        f"wrongly. In the runs where nodes failed while it governed, it isolated {isolated} bad nodes, after a median "
+        f"of {delay} ticks, and {others} other nodes."
     )
 
 
