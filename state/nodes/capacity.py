@@ -294,16 +294,14 @@ class CapacityWatch:
     def _limit(self, draft: Draft, view: NodeView, index: int) -> LoadLimit | None:
         """The load that has lately overloaded a node's group; None once the step that led there may be tried again.
 
-        A lower weight may have been undone because the peers queued by chance, so it is tried again sooner if they have
-        recovered. With a single peer it is not: a second overload would leave no healthy server.
+        A lower weight may have been undone because the peers queued by chance, so it is tried again sooner. That is
+        too risky with a single peer, or if requests at the peers had already cost their users long waits before it.
         """
         limit, lasts_s = draft.state.limits.get(_group(view, index)), 2.0 * self._memory_s
         if limit is None:
             return None
-        peers = _peers(view, index)
-        usual = self._workload.usual(peers)
-        has_recovered = usual is not None and usual.harm_s <= _alike_up_to_s(limit.harm_s)
-        if has_recovered and view.topology.nodes[index] in view.servers.adjustable and np.count_nonzero(peers) > 1:
+        is_risky = np.count_nonzero(_peers(view, index)) <= 1 or limit.harm_s > LONG_WAIT_S
+        if view.topology.nodes[index] in view.servers.adjustable and not is_risky:
             lasts_s = self._memory_s / 2.0
         return limit if 0.0 <= draft.now_s - limit.since_s < min(lasts_s, MEMORY_MAX_S) else None
 

@@ -113,7 +113,7 @@ def test_random_situations(setup, count):
         pytest.param([60068], id="IACE restarts between two steps, and a busy peer leaves"),
         pytest.param([62175], id="a shared fault ends just before a drain"),
         pytest.param([64266], id="all users leave HAProxy's queue unseen"),
-        pytest.param([66130, 66147], id="peers with short queues and no weights; peers that have not recovered"),
+        pytest.param([66130, 66147], id="peers with short queues and no weights; a second attempt beside slow peers"),
     ],
 )
 def test_hard_situations(seeds):
