@@ -24,7 +24,7 @@ Source: docs/qecs/model.md section 3.
 """
 
 import math
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import ClassVar, NamedTuple
 
 import numpy as np
@@ -103,7 +103,7 @@ class FieldReading(Findings):
     spread: float = 1.0
     names: tuple[str, ...] = COMPONENTS
     silent: Bools | None = None
-    keeps_up: Bools | None = None
+    keeps_up: Bools | None = field(default=None, kw_only=True)
 
     @property
     def score(self) -> Floats:
