@@ -127,7 +127,8 @@ def has_gained(before: Baseline, after: Account, at_server: Account, longer_s: f
         return False
     # The earlier share is a sample too, and a fault is found when its failures bunch by chance.
     nats = nats_between(earlier * requests_before, requests_before, later * after.requests, after.requests)
-    return bool(nats >= GAIN_NATS_MIN)
+    # Failures that mostly remain are compared again in every tick, and sooner or later they dip by chance.
+    return bool(nats >= (CHANGE_NATS_MIN if later > UNCHANGED * earlier else GAIN_NATS_MIN))
 
 
 def have_peers_recovered(before: Baseline, peers: Iterable[NodeId], at_peers: Account) -> bool:

@@ -43,6 +43,7 @@ REPORTED = {"blind_spot": BlindSpot.SERVERS_ONLY}
         pytest.param(replace(BEFORE, account=account(365, 5)), account(355, 1), 0, False, id="it may be chance"),
         pytest.param(replace(BEFORE, failure_rate=0.3), account(900), 0, False, id="most were another server's"),
         pytest.param(BEFORE, account(858, 42), 0, False, id="they continue"),
+        pytest.param(replace(BEFORE, account=account(264, 156)), account(294, 119), 0, False, id="a shared fault dips"),
         pytest.param(BEFORE, account(900), 140, False, id="they pause, while the server keeps its requests"),
         pytest.param(BEFORE, account(850, overdue=50), 0, False, id="requests wait instead"),
         pytest.param(BEFORE, account(900, **REPORTED), 0, False, id="only the servers say so"),
