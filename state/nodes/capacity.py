@@ -594,14 +594,16 @@ class CapacityWatch:
             if not isolation.periods:
                 return isolation.fault
             own = Work(*np.mean(isolation.periods, axis=0)[0].tolist())  # without the queue that it had at first
-            if isolation.fault.is_errors:  # a new fault was diluted by the good requests before it
-                failed = own.error_share * noticed
-                is_total = isolation.fault.is_total or failed >= USELESS_ERRORS
-                harm_s = max(isolation.fault.harm_s, _harm_of_errors_s(own, peers, failed))
+            if isolation.fault.is_errors:
+                is_total = isolation.fault.is_total or own.error_share * noticed >= USELESS_ERRORS
+                if is_total:  # a new fault was diluted by the good requests before it
+                    harm_s = max(isolation.fault.harm_s, _harm_of_errors_s(own, peers, own.error_share * noticed))
+                else:  # a burst of errors may have allowed the first step, and must not pay for all the others
+                    harm_s = _harm_of_errors_s(own, peers, noticed * self._proven_error_share(view, index, own))
                 return _Fault(harm_s, is_errors=True, is_total=is_total, is_hidden=noticed < NOTICED_MIN)
             is_total = isolation.fault.is_total and own.ended < (1.0 - HANGING) * own.started
             return isolation.fault if is_total else _Fault(own.harm_s, is_errors=False, is_total=False)
-        failed = noticed * max(self._workload.least_error_share(work), _judged_error_share(view, index))
+        failed = noticed * self._proven_error_share(view, index, work)
         can_cope = peers.harm_s < PATIENCE_S / 2.0  # else all of them may be overloaded
         if self._workload.fails(view, self.policy.gravity_critical)[index]:
             harm_s, is_total = _harm_of_errors_s(work, peers, failed), failed >= USELESS_ERRORS and can_cope
@@ -609,6 +611,10 @@ class CapacityWatch:
         is_hanging = bool(hanging(view)[index])
         harm_s = 2.0 * PATIENCE_S if is_hanging else work.harm_s
         return _Fault(harm_s, is_errors=False, is_total=is_hanging and can_cope)
+
+    def _proven_error_share(self, view: NodeView, index: int, work: Work) -> float:
+        """The share of requests that a node with this recent work fails, less what chance may have added."""
+        return max(self._workload.least_error_share(work), _judged_error_share(view, index))
 
 
 class _GroupLoad:

@@ -114,6 +114,7 @@ def test_random_situations(setup, count):
         pytest.param([62175], id="a shared fault ends just before a drain"),
         pytest.param([64266], id="all users leave HAProxy's queue unseen"),
         pytest.param([66130, 66147], id="peers with short queues and no weights; a second attempt beside slow peers"),
+        pytest.param([68208, 68244], id="a burst of errors precedes the first step; a shared fault dips by chance"),
     ],
 )
 def test_hard_situations(seeds):
