@@ -61,9 +61,9 @@ def _cluster_headline(tables: Tables) -> str:
     healthy = [int(ended_well) for _, _, ended_well, *_ in rounds]
     return (
         f"Of {runs} simulated runs, {well} ended with a healthy cluster: {min(healthy)} to {max(healthy)} in each of "
-        f"{len(rounds)} rounds with different seeds. In {named}, IACE named a fault that remained, and {wrong} ended "
-        f"wrongly. In the runs where nodes failed while it governed, it isolated {isolated} bad nodes, after a median "
-        f"of {delay} ticks, and {others} other nodes."
+        f"{len(rounds)} rounds, which differ in seeds, sizes and timing. In {named}, IACE named a fault that "
+        f"remained, and {wrong} ended wrongly. In the runs where nodes failed while it governed, it isolated "
+        f"{isolated} bad nodes, after a median of {delay} ticks, and {others} other nodes."
     )
 
 
