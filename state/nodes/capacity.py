@@ -32,6 +32,7 @@ from state.nodes.evidence import Evidence
 from state.nodes.isolation import ROUNDING, IsolationPolicy
 from state.nodes.queueing import MORE_TIMES, NO_QUEUE_MAX, Queue, Sensitivity
 from state.nodes.reduction import SHARE_MAX, fault_of, recovery, window_s
+from state.nodes.share_choice import FaultCost, GroupLoad, ShareChoice
 from state.nodes.workload import (
     BACKLOG_TICKS,
     HANGING,
@@ -78,20 +79,6 @@ class _Estimate(NamedTuple):
     until_s: float
 
 
-class _Fault(NamedTuple):
-    """What a bad node does to its users."""
-
-    harm_s: float  # of one of its requests
-    is_errors: bool  # which no queue explains
-    is_total: bool  # it does almost no useful work
-    is_hidden: bool = False  # the balancer retries most of its errors
-
-    @property
-    def may_be_a_queue(self) -> bool:
-        """Whether a healthy node with a long queue looks the same; its capacity would then be missed."""
-        return not self.is_errors and not self.is_total
-
-
 @dataclass(slots=True)
 class _Debt:
     """The seconds by which an isolation has cost the peers' users more than it saves, summed over time."""
@@ -127,7 +114,7 @@ class _Isolation:
     harm: _Debt
     wait: _Debt
     gain_s: float
-    fault: _Fault | None = None
+    fault: FaultCost | None = None
     target: float | None = None
     crowded_before_s: float = 0.0
     added_wait_s: float = 0.0
@@ -212,7 +199,7 @@ class CapacityWatch:
         if not self.applies or not self._evidence.added_errors.may_be_added(view.topology.nodes[index]):
             return False
         usual = self._workload.usual(_peers(view, index))
-        load = _GroupLoad(draft, view, index, self._workload.demand(view.group_of(index)))
+        load = self._group_load(draft, view, index)
         return usual is not None and usual.open * load.at(0.0) > IDLE_MAX * load.at(1.0)
 
     def can_take_sessions(self, draft: Draft, view: NodeView, index: int, sessions: Account) -> bool:
@@ -250,7 +237,7 @@ class CapacityWatch:
         has_queues = self._workload.rise(peers) > 1.0 or self._queued_lately(draft, group, has_queues=False)
         if usual is None or was_overloaded or has_queues:
             return None
-        load = _GroupLoad(draft, view, index, self._workload.demand(view.group_of(index)))
+        load = self._group_load(draft, view, index)
         shares = np.append(_weights_between(lowest, SHARE_MAX), 1.0)
         if usual.open * load.more(shares)[0] < MAY_QUEUE:
             return lowest
@@ -266,7 +253,7 @@ class CapacityWatch:
         is_adjustable = node in servers.adjustable and self.policy.reduced_share <= SHARE_MAX
         if node in servers.has_backup:
             return target
-        load = _GroupLoad(draft, view, index, self._workload.demand(view.group_of(index)))
+        load = self._group_load(draft, view, index)
         if usual is None or fault is None:
             if self.policy.load_max is not None:  # a gauge says more
                 return target
@@ -288,7 +275,7 @@ class CapacityWatch:
                 limits.append(SHARE_MIN if fault.is_total else SHARE_MAX)
         if is_in_doubt:
             shares = _weights_between(target, present) if is_adjustable else np.array([target, present])
-            limits += self._limits_in_doubt(draft, view, index, _Choice(load, fault, usual, shares, is_adjustable))
+            limits += self._limits_in_doubt(draft, view, index, ShareChoice(load, fault, usual, shares, is_adjustable))
         return _step(max(limits), present, target, is_adjustable=is_adjustable)
 
     def _limit(self, draft: Draft, view: NodeView, index: int) -> LoadLimit | None:
@@ -305,7 +292,7 @@ class CapacityWatch:
             lasts_s = self._memory_s / 2.0
         return limit if 0.0 <= draft.now_s - limit.since_s < min(lasts_s, MEMORY_MAX_S) else None
 
-    def _limits_in_doubt(self, draft: Draft, view: NodeView, index: int, choice: _Choice) -> Iterator[float]:
+    def _limits_in_doubt(self, draft: Draft, view: NodeView, index: int, choice: ShareChoice) -> Iterator[float]:
         """The shares that a node must keep if its peers may lack capacity."""
         load, fault, peers, shares, has_steps = choice
         limit = self._limit(draft, view, index)
@@ -332,7 +319,8 @@ class CapacityWatch:
         has_queues = self._queued_lately(draft, _group(view, index), has_queues=has_queues)
         # A step gives each peer more, so the slowest ones count, unless users wait even longer at the bad node.
         long_s = max(peers.duration_s, self._workload.long_duration_s(healthy) if fault.is_errors else 0.0)
-        if (has_queues or sensitivity.value >= 1.0) and long_s > LONG_WAIT_S:
+        has_long_waits = (has_queues or sensitivity.value >= 1.0) and long_s > LONG_WAIT_S
+        if has_long_waits or (has_queues and self._burdens_a_slow_peer(view, index, choice)):
             yield 1.0
         is_mild = (fault.is_hidden or not fault.is_errors) and fault.harm_s < FAR_SLOWER * peers.harm_s
         may_be_full = (
@@ -348,12 +336,30 @@ class CapacityWatch:
         saved = MILD_LASTS if is_mild or is_costly else 1.0
         if has_queues:
             saved *= self._requests_left(index, peers, float(shares[-1]))
-        yield choice.best_share(queue, saved, 1.0 if fault.is_total else self._beyond_weight(view, index, shares[-1]))
+        beyond_weight = 1.0 if fault.is_total else self._beyond_weight(view, index, shares[-1])
+        yield choice.best_share(queue, saved, beyond_weight, self._unmeasured_rise(view, index, choice))
         if has_steps:
             is_urgent = fault.is_total and limit is None
             yield load.share_for((URGENT_STEP if is_urgent else STEP) * load.at(float(shares[-1])))
         if has_steps and is_mild and load.at(0.0) > MORE_TIMES * load.at(1.0):
             yield SHARE_MAX
+
+    def _burdens_a_slow_peer(self, view: NodeView, index: int, choice: ShareChoice) -> bool:
+        """Whether a failing node that still does useful work would hand some of it to a peer that is far slower."""
+        is_far_slower = self._workload.long_duration_s(_peers(view, index)) >= FAR_SLOWER * choice.peers.duration_s
+        return is_far_slower and choice.fault.is_errors and not choice.fault.is_total
+
+    def _unmeasured_rise(self, view: NodeView, index: int, choice: ShareChoice) -> float:
+        """The factor by which the steps so far raise the peers' requests beyond what their measured work includes.
+
+        That work is mostly from before the latest step. Without this factor, each step would use the same reserve.
+        A step against slowness needs none, since `next_target` has watched it for a whole busy period.
+        """
+        isolation = self._isolations.get(view.topology.nodes[index])
+        if isolation is None or not choice.fault.is_errors or len(isolation.periods) == PERIODS_MAX:
+            return 1.0
+        measured_rate = max(choice.peers.started, choice.load.at(1.0))
+        return max(1.0, choice.load.at(float(choice.shares[-1])) / measured_rate) if view.reduced[index] else 1.0
 
     def _has_slowed_peers(self, view: NodeView, index: int, peers: Work) -> bool:
         """Whether the steps so far against a node with errors have made its peers clearly slower."""
@@ -454,7 +460,7 @@ class CapacityWatch:
     def _end(self, draft: Draft, view: NodeView, index: int, peers: Work) -> Overload:
         """Forget an isolation that overloads these peers, and return its figures."""
         node = view.topology.nodes[index]
-        load = _GroupLoad(draft, view, index, self._workload.demand(view.group_of(index)))
+        load = self._group_load(draft, view, index)
         before_s, rate = self._isolations.pop(node).before_s, load.at(_share(draft, view, index))
         now_s = peers.harm_s + self._workload.crowded_wait_s(_peers(view, index))
         return Overload(node, _group(view, index), before_s, now_s, rate)
@@ -560,6 +566,16 @@ class CapacityWatch:
                 self._caught_up_s[node] = draft.now_s
                 yield node
 
+    def _group_load(self, draft: Draft, view: NodeView, index: int) -> GroupLoad:
+        peers = _peers(view, index)
+        serving = view.active & view.group_of(index)
+        serving[index] = False
+        reduced_shares = sum(_share(draft, view, other) for other in np.flatnonzero(serving & ~peers).tolist())
+        node_count = int(np.count_nonzero(serving)) + 1
+        peer_count = max(1, int(np.count_nonzero(peers)))
+        demand = max(self._workload.demand(view.group_of(index)), 1e-9)
+        return GroupLoad(peer_count, node_count - reduced_shares, demand / node_count / peer_count)
+
     def _healthy_peers(self, view: NodeView, index: int) -> Bools:
         return _peers(view, index) & ~self._evidence.detector.looking_bad
 
@@ -584,7 +600,7 @@ class CapacityWatch:
             isolation.periods.append((own, peers))
         return isolation.debt > debt_max
 
-    def _fault(self, view: NodeView, index: int, peers: Work) -> _Fault | None:
+    def _fault(self, view: NodeView, index: int, peers: Work) -> FaultCost | None:
         """What the node at this index does to its users now; None if its work is unknown."""
         work, isolation = self._workload.of(index), self._isolations.get(view.topology.nodes[index])
         if work is None:
@@ -600,71 +616,23 @@ class CapacityWatch:
                     harm_s = max(isolation.fault.harm_s, _harm_of_errors_s(own, peers, own.error_share * noticed))
                 else:  # a burst of errors may have allowed the first step, and must not pay for all the others
                     harm_s = _harm_of_errors_s(own, peers, noticed * self._proven_error_share(view, index, own))
-                return _Fault(harm_s, is_errors=True, is_total=is_total, is_hidden=noticed < NOTICED_MIN)
+                return FaultCost(harm_s, is_errors=True, is_total=is_total, is_hidden=noticed < NOTICED_MIN)
             is_total = isolation.fault.is_total and own.ended < (1.0 - HANGING) * own.started
-            return isolation.fault if is_total else _Fault(own.harm_s, is_errors=False, is_total=False)
+            return isolation.fault if is_total else FaultCost(own.harm_s, is_errors=False, is_total=False)
         failed = noticed * self._proven_error_share(view, index, work)
         can_cope = peers.harm_s < PATIENCE_S / 2.0  # else all of them may be overloaded
         if self._workload.fails(view, self.policy.gravity_critical)[index]:
             harm_s, is_total = _harm_of_errors_s(work, peers, failed), failed >= USELESS_ERRORS and can_cope
-            return _Fault(harm_s, is_errors=True, is_total=is_total, is_hidden=noticed < NOTICED_MIN)
+            return FaultCost(harm_s, is_errors=True, is_total=is_total, is_hidden=noticed < NOTICED_MIN)
         is_hanging = bool(hanging(view)[index])
-        harm_s = 2.0 * PATIENCE_S if is_hanging else work.harm_s
-        return _Fault(harm_s, is_errors=False, is_total=is_hanging and can_cope)
+        # A slow node has more errors than its peers only as far as chance does not explain them.
+        failed = max(self._workload.least_error_share(work), min(work.error_share, peers.error_share))
+        harm_s = 2.0 * PATIENCE_S if is_hanging else work.duration_s + PATIENCE_S * failed
+        return FaultCost(harm_s, is_errors=False, is_total=is_hanging and can_cope)
 
     def _proven_error_share(self, view: NodeView, index: int, work: Work) -> float:
         """The share of requests that a node with this recent work fails, less what chance may have added."""
         return max(self._workload.least_error_share(work), _judged_error_share(view, index))
-
-
-class _GroupLoad:
-    """How the requests a second of a node's peers depend on the share of its requests that it keeps."""
-
-    def __init__(self, draft: Draft, view: NodeView, index: int, demand: float) -> None:
-        serving, peers = view.active & view.group_of(index), _peers(view, index)
-        serving[index] = False
-        reduced = sum(_share(draft, view, other) for other in np.flatnonzero(serving & ~peers).tolist())
-        count = np.count_nonzero(serving) + 1
-        self._of_peers = float(count - reduced)  # usual shares that they get if the node keeps none
-        self.peers = max(1, int(np.count_nonzero(peers)))
-        self._of_share = max(demand, 1e-9) / count / self.peers
-
-    def at(self, share: float) -> float:
-        """The requests a second of each peer."""
-        return float(self._of_share * (self._of_peers - share))
-
-    def share_for(self, rate: float) -> float:
-        """The share at which each peer gets so many requests a second."""
-        return float(self._of_peers - rate / self._of_share)
-
-    def more(self, shares: Floats) -> Floats:
-        """The factors on the requests of each peer at these shares, of which the last is the present one."""
-        return np.asarray((self._of_peers - shares) / (self._of_peers - shares[-1]))
-
-    def harm_s(self, shares: Floats, own_s: float, peers_s: Floats) -> Floats:
-        """The mean harm of a request at these shares, from that at the node and at its peers."""
-        return np.asarray((shares * own_s + (self._of_peers - shares) * peers_s) / self._of_peers)
-
-
-class _Choice(NamedTuple):
-    """The shares of its requests that a bad node may keep, of which the last is the present one."""
-
-    load: _GroupLoad
-    fault: _Fault
-    peers: Work
-    shares: Floats
-    has_steps: bool
-
-    def best_share(self, queue: Queue, lasts: float, beyond_weight: float) -> float:
-        """The one with which users fare best, if the peers are this queue, and this part of the fault's harm lasts.
-
-        The node gets `beyond_weight` times the requests of its share.
-        """
-        load, fault, peers = self.load, self.fault, self.peers
-        shares = beyond_weight * self.shares
-        own_s = peers.harm_s + lasts * (fault.harm_s - peers.harm_s)
-        peers_s = peers.duration_s * queue.slowdown(load.more(shares)) + PATIENCE_S * peers.error_share
-        return float(self.shares[np.argmin(load.harm_s(shares, own_s, peers_s))])
 
 
 def is_beyond_estimate(peers: Work, rise: float, failed: float) -> bool:

@@ -115,6 +115,8 @@ def test_random_situations(setup, count):
         pytest.param([64266], id="all users leave HAProxy's queue unseen"),
         pytest.param([66130, 66147], id="peers with short queues and no weights; a second attempt beside slow peers"),
         pytest.param([68208, 68244], id="a burst of errors precedes the first step; a shared fault dips by chance"),
+        pytest.param([68132], id="the peers have not yet felt the previous step"),
+        pytest.param([68194, 68290], id="a client fails beside a slow server"),
     ],
 )
 def test_hard_situations(seeds):
