@@ -64,10 +64,17 @@ def oracle_cases(first_seed: int, rounds: int) -> Iterator[tuple[Case, bool]]:
 
 def contest(case: Case, differs: bool) -> Contest:  # noqa: FBT001 - called by `map`
     """Run a case with IACE, without a controller, and with the oracle."""
+    while (result := _contest_if_governed(case, differs=differs)) is None:
+        case = replace(case, seed=case.seed + SPARE_SEEDS)
+    return result
+
+
+def _contest_if_governed(case: Case, *, differs: bool) -> Contest | None:
+    """Return None if the cluster fails the checks of a phase before its fault."""
     with (Physics.drawn(case.seed) if differs else Physics()).in_force():
         history = run_case(case).history
-        if not history.faults:  # the cluster has failed the checks of a phase, so IACE has not governed it
-            return contest(replace(case, seed=case.seed + SPARE_SEEDS), differs)
+        if not history.faults:
+            return None
         began, fault = history.faults[-1]
         cluster = Cluster(case.nodes, seed=case.seed, bodies_max=1)
         for _ in range(began):

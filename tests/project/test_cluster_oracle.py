@@ -1,0 +1,35 @@
+"""The comparison with the oracle uses the clusters that the manual describes."""
+
+from types import SimpleNamespace
+
+import pytest
+from repository import ROOT
+
+with pytest.MonkeyPatch.context() as patch:
+    patch.syspath_prepend(ROOT / "benchmarks")
+    import cluster_oracle
+    from cluster_faults import Case
+    from cluster_physics import Physics
+
+from qecs.cluster import Cluster
+
+
+def first_coherence():
+    return Cluster(10, seed=0).step().kpis["coherence"]
+
+
+def test_a_replacement_does_not_inherit_the_physics_of_a_failed_cluster(monkeypatch):
+    """Otherwise their differences from the model would add up to more than 40 %."""
+    coherences = {}
+
+    def fail_a_phase(case):
+        coherences[case.seed] = first_coherence()
+        if len(coherences) == 2:
+            raise InterruptedError
+        return SimpleNamespace(history=SimpleNamespace(faults=[]))
+
+    monkeypatch.setattr(cluster_oracle, "run_case", fail_a_phase)
+    with pytest.raises(InterruptedError):
+        cluster_oracle.contest(Case("price", "strong", "GOVERNING", 10, "run", 0), differs=True)
+    with Physics.drawn(cluster_oracle.SPARE_SEEDS).in_force():
+        assert coherences[cluster_oracle.SPARE_SEEDS] == first_coherence()
