@@ -14,8 +14,9 @@ with pytest.MonkeyPatch.context() as patch:
 from qecs.cluster import Cluster
 
 
-def first_coherence():
-    return Cluster(10, seed=0).step().kpis["coherence"]
+def reference_coherence():
+    cluster = Cluster(10, seed=0)
+    return [cluster.step() for _ in range(30)][-1].kpis["coherence"]
 
 
 def test_a_replacement_does_not_inherit_the_physics_of_a_failed_cluster(monkeypatch):
@@ -23,7 +24,7 @@ def test_a_replacement_does_not_inherit_the_physics_of_a_failed_cluster(monkeypa
     coherences = {}
 
     def fail_a_phase(case):
-        coherences[case.seed] = first_coherence()
+        coherences[case.seed] = reference_coherence()
         if len(coherences) == 2:
             raise InterruptedError
         return SimpleNamespace(history=SimpleNamespace(faults=[]))
@@ -32,4 +33,4 @@ def test_a_replacement_does_not_inherit_the_physics_of_a_failed_cluster(monkeypa
     with pytest.raises(InterruptedError):
         cluster_oracle.contest(Case("price", "strong", "GOVERNING", 10, "run", 0), differs=True)
     with Physics.drawn(cluster_oracle.SPARE_SEEDS).in_force():
-        assert coherences[cluster_oracle.SPARE_SEEDS] == first_coherence()
+        assert coherences[cluster_oracle.SPARE_SEEDS] == reference_coherence()
