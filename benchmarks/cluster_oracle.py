@@ -28,6 +28,7 @@ from qecs.parameters import Parameters
 REACTION_TICKS = 10
 COUPLINGS = (0.05, 0.11, 0.16, 0.22, 0.3, 0.4, 0.55, 0.75, 1.0)
 STARTS = ((3, 8), (3, 4), (7, 8))  # positions of λ1 and λ2 in `COUPLINGS`; the search descends from the best
+ATTEMPTS_MAX = 50  # clusters that are tried for one case
 SPARE_SEEDS = 500  # a cluster that is unhealthy before its fault is replaced by the one so many seeds later
 COST_MAX = 5.0
 END_TICKS = 60
@@ -64,9 +65,11 @@ def oracle_cases(first_seed: int, rounds: int) -> Iterator[tuple[Case, bool]]:
 
 def contest(case: Case, differs: bool) -> Contest:  # noqa: FBT001 - called by `map`
     """Run a case with IACE, without a controller, and with the oracle."""
-    while (result := _contest_if_governed(case, differs=differs)) is None:
-        case = replace(case, seed=case.seed + SPARE_SEEDS)
-    return result
+    for attempt in range(ATTEMPTS_MAX):
+        result = _contest_if_governed(replace(case, seed=case.seed + attempt * SPARE_SEEDS), differs=differs)
+        if result is not None:
+            return result
+    raise RuntimeError(f"{ATTEMPTS_MAX} clusters in a row have failed a phase before their fault, starting with {case}")
 
 
 def _contest_if_governed(case: Case, *, differs: bool) -> Contest | None:
