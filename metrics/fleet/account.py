@@ -277,13 +277,26 @@ class Accounts:
             has_users = self._fleet.counts.evidence_s < PATIENCE_S + self.windows_s[self.middle]
             if moved := self._fleet.servers.in_maintenance:  # their last requests came later than their drains
                 has_users |= np.isin(self._topology.nodes, list(moved))
-            hanging = self._by_service(self._overdue[-1:] * (self._fleet.servers.serving | has_users))[0]
+            hanging = self._by_service(self._stuck()[None] * (self._fleet.servers.serving | has_users))[0]
             late = np.maximum(late, hanging) + users.late[self.middle]
         is_late = late > np.maximum(FAILURES_MIN, LATE_SHARE_MAX * users.requests[self.middle])
         spots[is_late] = [BlindSpot.LATE_ANSWERS]
         if users.by_servers is not None:
             spots[users.by_servers] = [BlindSpot.SERVERS_ONLY]
         return spots
+
+    def _stuck(self) -> Floats:
+        """Return float64[N], the requests that have waited for too long at each server.
+
+        A window hides them while the requests of an earlier hang time out in it. So the window with the most counts,
+        and so do all requests that wait at a drained server that gives no good answers.
+        """
+        overdue: Floats = self._overdue.max(axis=0)
+        traffic = self._fleet.counts.traffic
+        if traffic is None or traffic.waiting is None:
+            return overdue
+        is_drained_and_silent = ~self._fleet.servers.serving & (traffic.ended <= traffic.errors)
+        return np.fmax(overdue, traffic.waiting * is_drained_and_silent)
 
     def _has_silent(self) -> Bools:
         """bool[S], the services in which a server with its full weight reports hardly any requests, unlike others."""

@@ -67,15 +67,23 @@ def over_limits(
 
 
 def has_failed_until_now(findings: Findings, service: int, catalogue: Mapping[str, Kpi]) -> bool:
-    """Whether failures have exceeded their limit in the latest window and before it, even if a drain has ended them."""
+    """Return whether failures have exceeded their limit in two periods in a row, even if a drain has ended them.
+
+    The periods are the latest window and the time before it, or the times before and after a drain. The second pair is
+    needed because a balancer counts the requests of an earlier hang only when they time out.
+    """
     limit = _limit(catalogue, ERROR_RATIO)
     recent = findings.account(service)
     if limit is None or recent is None:
         return False
     overall = findings.account(service, -1) or recent
-    bad = np.array([recent.bad, overall.bad - recent.bad])
-    requests = np.array([recent.requests, overall.requests - recent.requests])
-    return bool(((bad > FAILURES_MIN) & (bad > limit.healthy * requests)).all())
+
+    def are_too_many(bad: float, requests: float) -> bool:
+        return bad > max(FAILURES_MIN, limit.healthy * requests)
+
+    if are_too_many(overall.bad - recent.bad, overall.requests - recent.requests):
+        return are_too_many(recent.bad, recent.requests)
+    return are_too_many(recent.past, recent.requests) and are_too_many(recent.ongoing, recent.requests)
 
 
 def _limit(catalogue: Mapping[str, Kpi], kpi: str) -> Limit | None:

@@ -13,7 +13,7 @@ from metrics.fleet.account import Accounts
 from metrics.fleet.peers import PeerComparison
 from metrics.fleet.service_limits import has_failed_until_now
 from metrics.kpi import FLEET_CATALOGUE
-from metrics.observation import ServiceRequests
+from metrics.observation import ServiceRequests, Traffic
 
 EVEN = [50, 50, 50, 50]
 NONE = [0, 0, 0, 0]
@@ -144,6 +144,31 @@ def test_lasting_failures_count_until_a_window_shows_their_end(failed, expected)
     signal.bad[:, 0] = failed
     findings = PeerComparison().update(seen(signal, serving=FIRST_IS_OUT, evidence_s=[0, 99, 99, 99]))
     assert has_failed_until_now(findings, 0, FLEET_CATALOGUE) is expected
+
+
+@pytest.mark.parametrize(("at_peer", "expected"), [(30, True), (5, False)])
+def test_failures_that_continue_after_a_drain_have_lasted(at_peer, expected):
+    """All of them are in the latest window, which has 600 requests, as when the requests of a hang time out."""
+    signal = errors(NONE, EVEN)
+    signal.bad[:, 0] = 50
+    signal.bad[:, 1] = at_peer
+    findings = PeerComparison().update(seen(signal, serving=FIRST_IS_OUT, evidence_s=[0, 99, 99, 99]))
+    assert has_failed_until_now(findings, 0, FLEET_CATALOGUE) is expected
+
+
+@pytest.mark.parametrize(
+    ("good_rate", "out_for_s", "blind_spot"), [(0, 20, BlindSpot.LATE_ANSWERS), (5, 20, None), (0, 40, None)]
+)
+def test_users_may_still_wait_at_a_drained_server(good_rate, out_for_s, blind_spot):
+    """No window shows its 30 open requests as overdue. They count until it answers, or their users have long left."""
+    rates = np.array([good_rate, 10.0, 10.0, 10.0])
+    waiting = np.array([30.0, 1.0, 1.0, 1.0])
+    observation = seen(errors(NONE, EVEN), serving=FIRST_IS_OUT, evidence_s=[out_for_s, 99, 99, 99])
+    fleet = observation.fleet.with_counts(
+        service_requests=balancer(200, 0, late=0 * LONGER),
+        traffic=Traffic(5.0, rates, rates, np.zeros(4), waiting, waiting),
+    )
+    assert Accounts(fleet, observation.topology).of_service(0).blind_spot is blind_spot
 
 
 @pytest.mark.parametrize(("late", "expected"), [(0, False), (10, False), (150, True)])
