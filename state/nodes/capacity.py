@@ -320,6 +320,7 @@ class CapacityWatch:
         # A step gives each peer more, so the slowest ones count, unless users wait even longer at the bad node.
         long_s = max(peers.duration_s, self._workload.long_duration_s(healthy) if fault.is_errors else 0.0)
         has_long_waits = (has_queues or sensitivity.value >= 1.0) and long_s > LONG_WAIT_S
+        has_long_waits |= self._workload.crowded_wait_s(_peers(view, index)) > LONG_WAIT_S
         if has_long_waits or (has_queues and self._burdens_a_slow_peer(view, index, choice)):
             yield 1.0
         is_mild = (fault.is_hidden or not fault.is_errors) and fault.harm_s < FAR_SLOWER * peers.harm_s
@@ -520,13 +521,13 @@ class CapacityWatch:
         if view.findings.counts.traffic is None:
             needed_share = self._blind_share(draft, view, index, BLIND_STEP)
             return _counts_only_answers(view, index) and needed_share > _share(draft, view, index) + STEP_MIN
-        return bool(view.reduced[index]) and self._has_shrunk(draft, view, index) and self._may_queue(view, index)
+        has_shrunk = self._has_shrunk(draft, view, index)
+        return bool(view.reduced[index]) and has_shrunk and self._may_queue(draft, view, index)
 
-    def _may_queue(self, view: NodeView, index: int) -> bool:
+    def _may_queue(self, draft: Draft, view: NodeView, index: int) -> bool:
         """Whether the healthy peers of a node are busy, and a queue at them cannot be ruled out."""
-        peers = self._healthy_peers(view, index)
-        usual = self._workload.usual(peers)
-        return usual is not None and usual.open > IDLE_MAX and self._workload.sensitivity(peers).may_queue
+        usual = self._workload.usual(self._healthy_peers(view, index))
+        return usual is not None and usual.open > IDLE_MAX and self._sensitivity(draft, view, index).may_queue
 
     def is_in_steps(self, node: NodeId) -> bool:
         """Whether the weight of a node is being lowered in steps."""
@@ -538,19 +539,21 @@ class CapacityWatch:
         isolation, record = self._isolations[node], draft.state.nodes[node]
         if not isolation.periods or isolation.debt > 0.0 or isolation.fault is None:
             return None
+        own, peers = (Work(*means) for means in np.mean(isolation.periods, axis=0).tolist())
+        has_lasted = len(isolation.periods) == PERIODS_MAX
+        has_lasted |= len(isolation.periods) * self._evidence.tick_s >= float(busy_period_s(peers.duration_s))
+        if not has_lasted and self._may_queue(draft, view, index):
+            return None  # the peers' queues take a busy period to follow the step
         if isolation.fault.is_errors:  # they may be rare, and need the longest window
             has_recovered = recovery(view, view.among([node]), view.group_of(index), fault_of(record)).is_proven
             has_recovered &= draft.now_s - record.isolated_s >= window_s(view, fault_of(record))
             has_stopped = self._have_errors_stopped(isolation, isolation.periods[-1][0])
             return None if has_recovered or has_stopped else isolation.target
-        own, peers = (Work(*means) for means in np.mean(isolation.periods, axis=0).tolist())
         (first, _), (latest, _) = isolation.periods[0], isolation.periods[-1]
         is_catching_up = latest.open < first.open / WORSE - 1.0
         # The first answers after a hang are late, and make a node look slow that has just recovered.
         has_answered = [work.ended > work.errors for work, _ in isolation.periods][-BACKLOG_TICKS - 1 :]
         is_catching_up |= has_answered[-1] and not all(has_answered)
-        has_lasted = len(isolation.periods) == PERIODS_MAX
-        has_lasted |= len(isolation.periods) * self._evidence.tick_s >= float(busy_period_s(peers.duration_s))
         is_slower = min(own.duration_s, latest.duration_s) > WORSE**2 * peers.duration_s and own.ended < peers.ended
         return isolation.target if has_lasted and is_slower and not is_catching_up else None
 

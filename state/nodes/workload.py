@@ -197,8 +197,9 @@ class Workload:
     def crowded_wait_s(self, nodes: Bools) -> float:
         """The wait that a typical node does not show, because a few of these nodes get more requests than it does.
 
-        A hash can send all clients of a drained node to one peer. Unlike a faulty node, that peer is slow while it
-        gives at least as many good answers as the others. The result is a mean over the requests of all these nodes.
+        A peer may have a higher weight, or a hash may send it all clients of a drained node. Unlike a faulty node,
+        that peer is slow while it gives at least as many good answers as the others. The result is a mean over the
+        requests of all these nodes.
         """
         typical = self.typical(nodes)
         if typical is None or not self._history:
@@ -206,7 +207,8 @@ class Workload:
         recent = islice(reversed(self._history), math.ceil(CROWDED_S / self._tick_s))
         started, _, good = np.nansum([row[:, nodes] for row in recent], axis=0) * self._tick_s
         middle = np.argsort(started)[(len(started) - 1) // 2]
-        has_more = np.array([are_more(count, than=started[middle] / FEWER) for count in started.tolist()])
+        has_more = np.array([are_more(count, than=started[middle]) for count in started.tolist()])
+        has_more &= FEWER * started > started[middle]
         longer_s = np.fmax(_duration_s(self._latest[:, nodes]) - typical.duration_s, 0.0)
         return float((longer_s * started)[has_more & (good >= good[middle])].sum() / max(started.sum(), 1e-9))
 

@@ -62,6 +62,17 @@ def test_an_overload_is_remembered(afterwards):
     assert workload_after((90, 20, 0.02, 0), (60, 20, 2.0, 0), afterwards).usual(ALL).duration_s > 0.5
 
 
+@pytest.mark.parametrize(
+    ("rates", "failed", "expected_s"),
+    [([10, 7, 7, 7], 0.0, 1.0), ([7, 7, 7, 7], 0.0, 0.0), ([1, 0.7, 0.7, 0.7], 0.0, 0.0), ([10, 7, 7, 7], 0.5, 0.0)],
+    ids=["a higher weight", "no more requests", "more by chance", "fewer good answers"],
+)
+def test_the_queue_at_a_single_crowded_server_counts(rates, failed, expected_s):
+    """The first server takes 3.1 s longer than the others. That is an overload only if it does more work."""
+    workload = workload_after((30, rates, np.array([3.6, 0.5, 0.5, 0.5]), np.array([failed, 0, 0, 0])))
+    assert workload.crowded_wait_s(ALL) == pytest.approx(expected_s)
+
+
 def test_quick_errors_are_no_quiet_level():
     """After them, ordinary response times do not look like a queue."""
     workload = workload_after((90, 20, 0.1, 0), (120, 20, 0.02, 0.8), (60, 20, 0.1, 0))
