@@ -112,9 +112,11 @@ def baseline(part: ServicePart, index: int, signal: str, now_s: float) -> Baseli
 def has_gained(before: Baseline, after: Account, at_server: Account, longer_s: float = 0.0) -> bool:
     """Whether the server has fewer requests, and the service fewer failures; after slowness, no more failures.
 
-    The gain cannot exceed the failures that the server had, and must outweigh that requests now take `longer_s` more.
+    The gain cannot exceed the failures of the requests that have left the server. It must outweigh that requests now
+    take `longer_s` more.
     """
-    is_relieved = at_server.requests < UNCHANGED * before.request_rate * at_server.window_s
+    usual_requests = before.request_rate * at_server.window_s
+    is_relieved = at_server.requests < UNCHANGED * usual_requests
     if not after.sees_users or not after.requests or not is_relieved:
         return False
     earlier, later = unserved_share(before.account), unserved_share(after)
@@ -122,7 +124,8 @@ def has_gained(before: Baseline, after: Account, at_server: Account, longer_s: f
         return later <= earlier or not beyond_chance(later, after.requests, expected=earlier, nats_min=LIKELY_NATS_MIN)
     requests_before = _demand(before.account)
     own_share = before.failure_rate * before.account.window_s / max(requests_before, 1e-9)
-    later = max(later, earlier - own_share) + longer_s / PATIENCE_S
+    moved_share = 1.0 - at_server.requests / usual_requests
+    later = max(later, earlier - moved_share * min(own_share, earlier)) + longer_s / PATIENCE_S
     if later >= earlier:
         return False
     # The earlier share is a sample too, and a fault is found when its failures bunch by chance.

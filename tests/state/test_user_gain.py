@@ -31,6 +31,7 @@ BEFORE = user_gain.Baseline(
     peer_good_rate=10.0,
 )
 SLOW = replace(BEFORE, signal="slow", is_slowness=True, account=account(900), failure_rate=0.0)
+RARE = replace(BEFORE, account=account(895, 5), failure_rate=0.7, good_rate=9.3)
 CLIENT = replace(BEFORE, request_rate=13.0, good_rate=10.0)
 REPORTED = {"blind_spot": BlindSpot.SERVERS_ONLY}
 
@@ -45,6 +46,9 @@ REPORTED = {"blind_spot": BlindSpot.SERVERS_ONLY}
         pytest.param(BEFORE, account(858, 42), 0, False, id="they continue"),
         pytest.param(replace(BEFORE, account=account(264, 156)), account(294, 119), 0, False, id="a shared fault dips"),
         pytest.param(BEFORE, account(900), 140, False, id="they pause, while the server keeps its requests"),
+        pytest.param(RARE, account(900), 0, True, id="a few have ended with the server's requests"),
+        pytest.param(RARE, account(900), 75, False, id="a few pause, while the server keeps half of its requests"),
+        pytest.param(BEFORE, account(878, 22), 75, True, id="many have halved with its requests"),
         pytest.param(BEFORE, account(850, overdue=50), 0, False, id="requests wait instead"),
         pytest.param(BEFORE, account(900, **REPORTED), 0, False, id="only the servers say so"),
         pytest.param(replace(BEFORE, account=account(900)), account(900), 0, False, id="retries had hidden them"),
