@@ -589,7 +589,8 @@ class CapacityWatch:
         if self._have_errors_stopped(isolation, own):  # so the isolation saves nothing any more
             gain_s = 0.0
         debt_max = 1.0
-        if self._workload.is_surging(view.group_of(index)):  # no gain outweighs a queue that keeps growing
+        # After a surge or the loss of a peer, a queue may keep growing. No gain outweighs that.
+        if self._workload.is_surging(view.group_of(index)) or self._has_shrunk(draft, view, index):
             gain_s, debt_max = 0.0, debt_max / 2.0
         if view.reduced[index] and np.count_nonzero(_peers(view, index)) == 1:
             peers = peers._replace(errors=0.0)  # they may be its own fault: `reduction.py` decides on these

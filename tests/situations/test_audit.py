@@ -118,6 +118,8 @@ def test_random_situations(setup, count):
         pytest.param([68132], id="the peers have not yet felt the previous step"),
         pytest.param([68194, 68290], id="a client fails beside a slow server"),
         pytest.param([68252], id="the peers' queues follow a step slowly, and then a peer leaves"),
+        pytest.param([76202], id="a busy peer leaves after a drain"),
+        pytest.param([76081, 76183], id="rare errors pause while sessions still reach the drained server"),
         pytest.param([69066], id="only the peer with the higher weight is full"),
         pytest.param([69072, 69126], id="the timeouts of a hang hide a client's errors; the next hang"),
     ],
