@@ -122,6 +122,18 @@ class Stack:
         self._started.remove(name)
         return exit_code
 
+    def remove(self):
+        """Remove all containers, and wait until Podman has unmounted its storage."""
+        for containers in (SERVICES, ["network"]):  # they depend on the network
+            self.podman("rm", "--force", "--ignore", "--time=0", *containers)
+        until(self._unmount)
+
+    def _unmount(self):
+        """Return whether the storage is free. Podman cleans up in the background, which can leave it mounted."""
+        time.sleep(1.0)
+        self.podman("ps")  # every command ends by unmounting storage that is not in use
+        return str(self._folder) not in Path("/proc/mounts").read_text()
+
     def _is_healthy(self, name):
         time.sleep(1.0)  # each check starts several processes
         try:
@@ -142,8 +154,7 @@ def built_stack():
             stack.build()
             yield stack
         finally:
-            for containers in (SERVICES, ["network"]):  # they depend on the network
-                stack.podman("rm", "--force", "--ignore", "--time=0", *containers)
+            stack.remove()
 
 
 def _arguments(name):
