@@ -170,7 +170,7 @@ class Governor:
         return {
             subject: guard
             for subject, guard in sorted(self.state.blocked.items())
-            if subject in self.state.wells and guard in SAFETY_GUARDS
+            if subject in self.state.wells and guard in SAFETY_GUARDS and not self._nodes.would_have_isolated(subject)
         }
 
     def _react(self, draft: Draft, stimulus: inputs.Stimulus) -> None:  # noqa: C901, PLR0912 - a list of cases

@@ -216,7 +216,7 @@ class NodeGovernance:
         services |= {int(view.topology.service_of[index[node]]) for node in view.findings.counts.early_signs}
         services |= set(view.topology.service_of[self._detector.maybe_queued()].tolist())
         services |= {int(view.topology.service_of[index[node]]) for node in self.evidence.starts.down}
-        simulated = {name for name, service in self._services.items() if service.has_dry_run_isolations}
+        simulated = {name for name, service in self._services.items() if service.dry_run_isolations}
         shifting = {shift.service for shift in state.zones.values()}
         repairing = {record.service for record in state.repairs.values() if record.is_open}
         names = simulated | shifting | repairing
@@ -373,6 +373,10 @@ class NodeGovernance:
         if self._view is None or not self.has_node(node) or node in self._view.servers.has_backup:
             return True
         return self._service_of_node(self._view, node)[1].policy.mode is Mode.APPROVE
+
+    def would_have_isolated(self, node: str) -> bool:
+        """Return whether a dry run counts `node` as isolated."""
+        return any(node in service.dry_run_isolations for service in self._services.values())
 
     def is_in_steps(self, node: str) -> bool:
         """Whether the weight of `node` is being lowered in steps."""

@@ -71,9 +71,9 @@ class ServiceGovernance:
         self._capacity.policy = self.repairs.policy = policy
 
     @property
-    def has_dry_run_isolations(self) -> bool:
-        """Whether a dry run counts any node as isolated."""
-        return bool(self._simulated)
+    def dry_run_isolations(self) -> frozenset[NodeId]:
+        """The nodes that a dry run counts as isolated."""
+        return frozenset(self._simulated)
 
     def is_in_steps(self, node: NodeId) -> bool:
         """Whether the weight of a node is being lowered in steps."""

@@ -60,7 +60,7 @@ def test_a_dry_run_changes_nothing(fleet):
     commands = []
     fleet.relay.before["set "] = lambda: commands.append("set")
     code, report = run(fleet, "--dry-run")
-    assert code == ExitCode.CRITICAL_DISSONANCE, report
+    assert code == ExitCode.CRITICAL_DISSONANCE, report.get("causes", report)
     assert commands == []
     assert fleet.states() == {}
 

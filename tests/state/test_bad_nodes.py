@@ -209,6 +209,21 @@ def test_without_permission_to_act_no_isolation_is_renewed(guard):
     assert (len(stage.actions), stage.guards("renew")) == (actions, {guard})
 
 
+def test_a_node_that_a_dry_run_would_isolate_is_no_longer_blocked():
+    """A moment with too few measurements must not decide the exit code."""
+    stage = governing(12, 1)
+    stage.settings = replace(stage.settings, dry_run=True)
+    stage.restart()
+    stage.trusted[4:] = False
+    stage.make_bad("n0")
+    stage.tick(5)
+    assert stage.governor.blocked() == ("n0 (evidence_nodes)",)
+    stage.trusted[:] = True
+    stage.tick(5)
+    assert Guard.DRY_RUN in stage.guards()
+    assert stage.governor.blocked() == ()
+
+
 def test_an_open_trial_does_not_affect_a_dry_run():
     """The trial stays open, and the dry run still reports which nodes it would isolate."""
     stage = governing(12, 1)
