@@ -79,6 +79,7 @@ async def _run(records: Sequence[Record], directory: Path) -> None:
         for site in sites:
             await site.start(stack)
         await asyncio.gather(*(site.run() for site in sites))
+    await asyncio.sleep(1.0)  # the handler of a health check that was just accepted must start, or it closes nothing
 
 
 class _Site:
