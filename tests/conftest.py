@@ -20,6 +20,7 @@ from checkout_guard import CheckoutGuard, scratch_directory  # noqa: F401 - a fi
 from disturbed_runs import REPEATED_AT_DELAY, pytest_runtest_protocol  # noqa: F401 - a hook that pytest finds here
 from fake_qecs_v15 import FakeQecsV15
 from hypothesis.internal.conjecture import providers
+from hypothesis.internal.entropy import deterministic_PRNG
 from proofs import (  # noqa: F401 - hooks that pytest finds here
     pytest_addoption,
     pytest_collection_modifyitems,
@@ -42,6 +43,8 @@ from state.machine.event import Event, EventKind, Phase
 # on the tests that were collected, so that a test would see other examples alone than among others.
 hypothesis.settings.load_profile("ci")
 providers._get_local_constants = lambda: providers._local_constants  # stays empty
+with deterministic_PRNG():  # Hypothesis registers its generator; after `gc.freeze` it would take that for garbage
+    pass
 
 real_servers.use_memory()
 os.environ.setdefault("GOGC", "400")  # Prometheus, Kubernetes and others in Go then spend less time on their memory
