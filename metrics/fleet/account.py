@@ -288,8 +288,8 @@ class Accounts:
     def _stuck(self) -> Floats:
         """Return float64[N], the requests that have waited for too long at each server.
 
-        A window hides them while the requests of an earlier hang time out in it. So the window with the most counts,
-        and so do all requests that wait at a drained server that gives no good answers.
+        A window counts too few of them if requests of an earlier hang time out in it, so this uses the highest count of
+        all windows. At a drained server that gives no good answers, every waiting request counts.
         """
         overdue: Floats = self._overdue.max(axis=0)
         traffic = self._fleet.counts.traffic
