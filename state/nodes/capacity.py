@@ -320,7 +320,6 @@ class CapacityWatch:
         # A step gives each peer more, so the slowest ones count, unless users wait even longer at the bad node.
         long_s = max(peers.duration_s, self._workload.long_duration_s(healthy) if fault.is_errors else 0.0)
         has_long_waits = (has_queues or sensitivity.value >= 1.0) and long_s > LONG_WAIT_S
-        has_long_waits |= self._workload.crowded_wait_s(_peers(view, index)) > LONG_WAIT_S
         if has_long_waits or (has_queues and self._burdens_a_slow_peer(view, index, choice)):
             yield 1.0
         is_mild = (fault.is_hidden or not fault.is_errors) and fault.harm_s < FAR_SLOWER * peers.harm_s
