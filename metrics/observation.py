@@ -363,7 +363,7 @@ class Traffic:
         open: float64[N], requests that wait for the node's answer.
         waiting: float64[N], the same at the end of the window alone; None if the source has only means.
         open_max: float64[N], the most open requests that count as a node's load, because a log shows that the rest are
-            the slow requests of a single client. It is infinite for the other nodes, and None if no node has any.
+            the slow requests of a single client. It is infinite for other nodes, and None without such a client.
     """
 
     window_s: float

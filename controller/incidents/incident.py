@@ -25,7 +25,7 @@ from metrics.observation import CounterTraits, Counts, Floats, NodeId, PerNode, 
 from state.journal.records import POLICY, IneffectiveIsolation, NodeRecord
 from state.machine.event import Event
 
-VERSION = 2  # 1 lacks optional fields of the observations, which get their defaults
+VERSION = 2  # version 1 lacks optional fields of the observations, which get their defaults
 TOLERANCE_S = 1.0  # readings within a second are stored as their sum, so a replay may decide a second apart
 
 

@@ -61,7 +61,7 @@ def tally(requests: Requests, was_slow: Bools, servers: int, repeated: Indices) 
 
 
 def with_slow_clients_marked(traffic: Traffic, counts: Floats) -> Traffic:
-    """Return the traffic with `open_max`, in which a single client's slow requests take as long as the other ones.
+    """Set `open_max` to the requests that would be open if a slow client were served as quickly as other clients.
 
     Such a client keeps many requests open, which looks like a queue and would keep a bad peer in service. A real queue
     also delays the other clients, so its server is not marked. `counts` is the `tally` of the shortest window.
