@@ -79,7 +79,6 @@ async def _run(records: Sequence[Record], directory: Path) -> None:
         for site in sites:
             await site.start(stack)
         await asyncio.gather(*(site.run() for site in sites))
-    await asyncio.sleep(1.0)  # the handler of a health check that was just accepted must start, or it closes nothing
 
 
 class _Site:
@@ -96,6 +95,9 @@ class _Site:
     async def start(self, stack: AsyncExitStack) -> None:
         for service in (*self._governed, *self._unaided):
             await service.listen(stack)
+        # asyncio leaks a connection that it has just accepted if the listener closes first. So the loop must run
+        # between the end of the balancers, with their health checks, and that of the listeners.
+        stack.push_async_callback(asyncio.sleep, 1.0)
         balancer, flag = self._configure(self._directory / "a", self._governed)
         for daemon in (balancer, self._configure(self._directory / "b", self._unaided)[0]):
             await asyncio.to_thread(stack.enter_context, daemon)
