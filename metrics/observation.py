@@ -362,8 +362,6 @@ class Traffic:
         errors: float64[N], requests a second that failed.
         open: float64[N], requests that wait for the node's answer.
         waiting: float64[N], the same at the end of the window alone; None if the source has only means.
-        open_max: float64[N], the most open requests that count as a node's load, because a log shows that the rest are
-            the slow requests of a single client. It is infinite for other nodes, and None without such a client.
     """
 
     window_s: float
@@ -372,7 +370,6 @@ class Traffic:
     errors: Floats
     open: Floats
     waiting: Floats | None = None
-    open_max: Floats | None = None
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -122,15 +122,12 @@ class Workload:
             self._calm.rearrange(before, self._nodes)
         self._latest, waiting = _latest_work(view)
         latest, self._has_instants = self._latest, waiting is not None
-        if (traffic := view.findings.counts.traffic) is not None:
-            self._window_s = traffic.window_s
+        if view.findings.counts.traffic is not None:
+            self._window_s = view.findings.counts.traffic.window_s
         is_open = latest[_Row.OPEN] if waiting is None else waiting
         self._history.append(
             np.array([latest[_Row.STARTED], is_open, latest[_Row.ENDED] - latest[_Row.ERRORS]], np.float32)
         )
-        if traffic is not None and traffic.open_max is not None:
-            in_balancer = np.nan_to_num(latest[_Row.OPEN] - traffic.open)  # that queue delays every client
-            self._ignore_slow_clients(traffic.open_max + in_balancer)
         age_s, quiet_s = np.nan_to_num(self._quiet[0]) + tick_s * np.isfinite(latest[_Row.OPEN]), self._quiet[1]
         learned = self._usual + tick_s / np.clip(age_s, tick_s, max(USUAL_S, tick_s)) * (latest - self._usual)
         self._usual = np.where(np.isnan(learned), np.fmax(latest, self._usual), learned)
@@ -139,11 +136,6 @@ class Workload:
         quiet_s = np.where(np.isnan(quiet_s), usual_s, quiet_s + (usual_s - quiet_s) * min(1.0, tick_s / QUIET_S))
         self._quiet = np.array([age_s, np.fmin(good_s, quiet_s)])
         self._forget_disturbances(view.topology)
-
-    def _ignore_slow_clients(self, open_max: Floats) -> None:
-        """Apply `Traffic.open_max`, also to the past: a log shows a client's slow requests only once they end."""
-        for is_open in (self._latest[_Row.OPEN], self._usual[_Row.OPEN], *(row[1] for row in self._history)):
-            is_open[:] = np.minimum(is_open, open_max)
 
     def _forget_disturbances(self, topology: Topology) -> None:
         """Keep only the work since the end of a disturbance that a group shared; see `calm_periods.py`."""

@@ -1,6 +1,5 @@
 """Counts the logged requests of each server, and derives its work from them."""
 
-from dataclasses import replace
 from enum import IntEnum
 
 import numpy as np
@@ -8,13 +7,11 @@ import numpy as np
 from metrics.fleet.activity import WINDOWS_S
 from metrics.fleet.positions import rearranged
 from metrics.fleet.requests.table import NO_ANSWER, Answer, Bools, Indices, Requests, answers_of
-from metrics.observation import Floats, Traffic
+from metrics.observation import Floats
 
 JITTER_S = 0.5  # by which a reading may be early or late
 SUMMED_S = tuple(window_s - JITTER_S for window_s in WINDOWS_S)  # the readings that are younger are in each window
 OPEN_DELAY_S = 10  # after which nearly all requests that were open at an instant have been logged
-CLIENT_SLOW_MIN = 5  # slow requests of a single client in the shortest window; fewer may share a client by chance
-OTHERS_SLOW_MAX = 0.25  # share of the other requests that may be slow at a server without a queue
 _GOLDEN = (5.0**0.5 - 1.0) / 2.0
 
 
@@ -31,13 +28,11 @@ class Tally(IntEnum):
     MISSING = 7  # the estimated requests that a silent server has got
     FAILED_BY_CLIENT = 8  # bad answers of any kind that a single client may have caused
     SLOW_BY_CLIENT = 9
-    BUSY_BY_CLIENT_S = 10  # the sum of the durations of these slow requests
 
 
 def tally(requests: Requests, was_slow: Bools, servers: int, repeated: Indices) -> Floats:
     """float64[len(Tally), servers], the counts of these requests; `repeated` is as in `RequestModel`."""
     answer, took_ms = answers_of(requests.status), np.fmax(requests.took_ms, 0.0)
-    busy_s = took_ms / 1000.0 * (answer != Answer.UPGRADED)
     weights = {
         Tally.TRIES: None,
         Tally.ERRORS: answer == Answer.ERROR,
@@ -45,36 +40,14 @@ def tally(requests: Requests, was_slow: Bools, servers: int, repeated: Indices) 
         Tally.GIVEN_UP: answer == Answer.GIVEN_UP,
         Tally.REJECTED: (answer >= Answer.REDIRECT) & (answer <= Answer.REJECTED),
         Tally.SLOW: was_slow,
-        Tally.BUSY_S: busy_s,
+        Tally.BUSY_S: took_ms / 1000.0 * (answer != Answer.UPGRADED),
     }
     counts = np.zeros((len(Tally), servers))
     for row, weight in weights.items():
         counts[row] = np.bincount(requests.server, weight, servers)
-    by_client = {
-        Tally.FAILED_BY_CLIENT: answer[repeated] != Answer.GOOD,
-        Tally.SLOW_BY_CLIENT: was_slow[repeated],
-        Tally.BUSY_BY_CLIENT_S: busy_s[repeated] * was_slow[repeated],
-    }
-    for row, weight in by_client.items():
-        counts[row] = np.bincount(requests.server[repeated], weight, servers)
+    for row, is_bad in ((Tally.FAILED_BY_CLIENT, answer != Answer.GOOD), (Tally.SLOW_BY_CLIENT, was_slow)):
+        counts[row] = np.bincount(requests.server[repeated], is_bad[repeated], servers)
     return counts
-
-
-def with_slow_clients_marked(traffic: Traffic, counts: Floats) -> Traffic:
-    """Set `open_max` to the requests that would be open if a slow client were served as quickly as other clients.
-
-    Such a client keeps many requests open, which looks like a queue and would keep a bad peer in service. A real queue
-    also delays the other clients, so its server is not marked. `counts` is the `tally` of the shortest window.
-    """
-    client_slow, client_busy_s = counts[[Tally.SLOW_BY_CLIENT, Tally.BUSY_BY_CLIENT_S]]
-    others, others_slow = counts[[Tally.TRIES, Tally.SLOW]] - client_slow
-    others_busy_s = np.maximum(counts[Tally.BUSY_S] - client_busy_s, 0.0)
-    has_slow_client = (client_slow >= CLIENT_SLOW_MIN) & (client_busy_s > others_busy_s)
-    is_marked = has_slow_client & (others_slow < OTHERS_SLOW_MAX * others) & np.isfinite(traffic.ended)
-    if not is_marked.any():
-        return traffic
-    others_duration_s = others_busy_s / np.maximum(others, 1.0)
-    return replace(traffic, open_max=np.where(is_marked, traffic.ended * others_duration_s, np.inf))
 
 
 class OpenRequests:
