@@ -362,6 +362,7 @@ class Traffic:
         errors: float64[N], requests a second that failed.
         open: float64[N], requests that wait for the node's answer.
         waiting: float64[N], the same at the end of the window alone; None if the source has only means.
+        is_prompt: bool[N], the nodes whose log shows that at most a single client waits; None without a log.
     """
 
     window_s: float
@@ -370,6 +371,7 @@ class Traffic:
     errors: Floats
     open: Floats
     waiting: Floats | None = None
+    is_prompt: Bools | None = None
 
 
 @dataclass(frozen=True, slots=True, eq=False)

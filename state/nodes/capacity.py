@@ -107,6 +107,7 @@ class _Isolation:
         fault: that of the node; None if the beginning was not observed.
         target: the share of its requests that the node is to keep in the end, if steps lead there; else None.
         crowded_before_s: the `Workload.crowded_wait_s` of the other nodes before it.
+        full_before_s: the same for `Workload.full_wait_s`.
         added_wait_s: how much longer their requests may take now, with a margin for chance; 0 if they cannot queue.
         periods: the work of the node and of its peers in the latest ticks that show the effect of the latest step.
     """
@@ -117,6 +118,7 @@ class _Isolation:
     fault: FaultCost | None = None
     target: float | None = None
     crowded_before_s: float = 0.0
+    full_before_s: float = 0.0
     added_wait_s: float = 0.0
     periods: deque[tuple[Work, Work]] = field(default_factory=lambda: deque(maxlen=PERIODS_MAX))
 
@@ -421,9 +423,9 @@ class CapacityWatch:
             if not fault.is_total:
                 gain_s *= self._requests_left(index, usual)
             gain_s = min(gain_s, max(GAIN_MAX_S, usual.duration_s))
-            crowded_s = self._workload.crowded_wait_s(peers)
+            crowded_s, full_s = self._workload.crowded_wait_s(peers), self._workload.full_wait_s(peers)
             self._isolations[node] = _Isolation(
-                _Debt(usual.harm_s), _Debt(usual.duration_s), gain_s, fault, target, crowded_s
+                _Debt(usual.harm_s), _Debt(usual.duration_s), gain_s, fault, target, crowded_s, full_s
             )
 
     def overloads(self, draft: Draft, part: ServicePart) -> list[Overload]:
@@ -461,8 +463,9 @@ class CapacityWatch:
         """Forget an isolation that overloads these peers, and return its figures."""
         node = view.topology.nodes[index]
         load = self._group_load(draft, view, index)
+        full_s = self._workload.full_wait_s(_peers(view, index)) if self._may_fill_a_peer(draft, view, index) else 0.0
+        now_s = peers.harm_s + max(full_s, self._workload.crowded_wait_s(_peers(view, index)))
         before_s, rate = self._isolations.pop(node).before_s, load.at(_share(draft, view, index))
-        now_s = peers.harm_s + self._workload.crowded_wait_s(_peers(view, index))
         return Overload(node, _group(view, index), before_s, now_s, rate)
 
     def is_settling(self, draft: Draft, view: NodeView, index: int) -> bool:
@@ -579,7 +582,15 @@ class CapacityWatch:
         return GroupLoad(peer_count, node_count - reduced_shares, demand / node_count / peer_count)
 
     def _healthy_peers(self, view: NodeView, index: int) -> Bools:
-        return _peers(view, index) & ~self._evidence.detector.looking_bad
+        """bool[N], the peers whose work shows whether the group has room for the requests of a node.
+
+        A slow client makes its server look full, and may really occupy its workers. It is worth ignoring that server
+        only for a node that does almost no useful work.
+        """
+        healthy = _peers(view, index) & ~self._evidence.detector.looking_bad
+        usual = self._workload.usual(healthy)
+        fault = None if usual is None else self._fault(view, index, usual)
+        return healthy & ~self._workload.with_slow_clients(healthy) if fault and fault.is_total else healthy
 
     def _count(self, draft: Draft, view: NodeView, index: int, isolation: _Isolation, peers: Work) -> bool:
         """Add a tick to an isolation; returns whether it has cost more than it saves, beyond chance."""
@@ -594,6 +605,8 @@ class CapacityWatch:
         if view.reduced[index] and np.count_nonzero(_peers(view, index)) == 1:
             peers = peers._replace(errors=0.0)  # they may be its own fault: `reduction.py` decides on these
         crowded_s = max(0.0, self._workload.crowded_wait_s(_peers(view, index)) - isolation.crowded_before_s)
+        if self._may_fill_a_peer(draft, view, index):
+            crowded_s = max(crowded_s, self._workload.full_wait_s(_peers(view, index)) - isolation.full_before_s)
         for debt, cost_s in ((isolation.harm, peers.harm_s), (isolation.wait, peers.duration_s)):
             debt.add((cost_s if peers.open > IDLE_MAX else 0.0) + crowded_s - gain_s, tick_s)
         longer_s = WORSE * peers.duration_s - isolation.wait.before_s if peers.open > IDLE_MAX else 0.0
@@ -602,6 +615,14 @@ class CapacityWatch:
         if own is not None and draft.now_s - draft.state.nodes[view.topology.nodes[index]].since_s >= settling_s:
             isolation.periods.append((own, peers))
         return isolation.debt > debt_max
+
+    def _may_fill_a_peer(self, draft: Draft, view: NodeView, index: int) -> bool:
+        """Whether the peers have so little room that the steps against a node may explain a queue at one of them.
+
+        Among peers with room, a single slow one more likely has a fault of its own.
+        """
+        is_in_steps = self.is_in_steps(view.topology.nodes[index]) and bool(view.reduced[index])
+        return is_in_steps and self._may_queue(draft, view, index)
 
     def _fault(self, view: NodeView, index: int, peers: Work) -> FaultCost | None:
         """What the node at this index does to its users now; None if its work is unknown."""

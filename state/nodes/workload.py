@@ -100,6 +100,7 @@ class Workload:
         self._history: deque[NDArray[np.float32]] = deque(maxlen=HISTORY_TICKS)
         self._calm = CalmPeriods(len(Work._fields))
         self._has_instants = False  # whether those open requests are of single instants, and no means
+        self._is_prompt: Bools = np.zeros(0, np.bool_)  # see `Traffic.is_prompt`
         self._missed = 0  # ticks in a row without a measurement
         self._window_s = 1.0  # of the started ones
         self._tick_s = 1.0
@@ -122,8 +123,9 @@ class Workload:
             self._calm.rearrange(before, self._nodes)
         self._latest, waiting = _latest_work(view)
         latest, self._has_instants = self._latest, waiting is not None
-        if view.findings.counts.traffic is not None:
-            self._window_s = view.findings.counts.traffic.window_s
+        if (traffic := view.findings.counts.traffic) is not None:
+            self._window_s = traffic.window_s
+        self._is_prompt = np.zeros_like(view.active) if not traffic or traffic.is_prompt is None else traffic.is_prompt
         is_open = latest[_Row.OPEN] if waiting is None else waiting
         self._history.append(
             np.array([latest[_Row.STARTED], is_open, latest[_Row.ENDED] - latest[_Row.ERRORS]], np.float32)
@@ -208,9 +210,31 @@ class Workload:
         started, _, good = np.nansum([row[:, nodes] for row in recent], axis=0) * self._tick_s
         middle = np.argsort(started)[(len(started) - 1) // 2]
         has_more = np.array([are_more(count, than=started[middle]) for count in started.tolist()])
-        has_more &= FEWER * started > started[middle]
+        has_more &= (FEWER * started > started[middle]) & ~self.with_slow_clients(nodes)[nodes]
         longer_s = np.fmax(_duration_s(self._latest[:, nodes]) - typical.duration_s, 0.0)
         return float((longer_s * started)[has_more & (good >= good[middle])].sum() / max(started.sum(), 1e-9))
+
+    def full_wait_s(self, nodes: Bools) -> float:
+        """The wait that a typical node does not show, because a few of these nodes have less room than it has.
+
+        Such a node is smaller, or a client occupies its workers. It is clearly slower, but still gives most of the
+        answers that the others give. The result is a mean over these nodes.
+        """
+        typical = self.typical(nodes)
+        if typical is None:
+            return 0.0
+        durations_s, good = _duration_s(self._latest), self._usual[_Row.ENDED] - self._usual[_Row.ERRORS]
+        is_full = nodes & ~self._is_prompt & (durations_s > HARM_TIMES * typical.duration_s)
+        is_full &= good >= FEWER * np.nanmedian(good[nodes])
+        return float((durations_s - typical.duration_s)[is_full].sum() / np.count_nonzero(nodes))
+
+    def with_slow_clients(self, nodes: Bools) -> Bools:
+        """bool[N], those of these nodes that look far slower than a typical one, although their log shows no queue."""
+        typical = self.typical(nodes)
+        if typical is None:
+            return np.zeros_like(nodes)
+        durations_s = np.fmax(_duration_s(self._latest), _duration_s(self._usual))
+        return np.asarray(nodes & self._is_prompt & (durations_s > HARM_TIMES * typical.duration_s))
 
     def demand(self, nodes: Bools) -> float:
         """The requests a second of these nodes together, in the last minute."""

@@ -33,12 +33,12 @@ def test_a_balancer_hides_only_errors_that_it_sees(windows_s, counted, failed, e
     assert noticed_share(view_nodes(FleetAssessor().assess(tick)), 0) == pytest.approx(expected)
 
 
-def workload_after(*periods, tick_s=1):
+def workload_after(*periods, tick_s=1, is_prompt=None):
     """That of four servers; each period has its seconds, requests a second, response time and share of errors."""
     workload, tick = Workload(), seen(errors([0.0] * 4, [100.0] * 4))
     for length_s, rate, duration_s, failed in periods:
         rates = np.full(4, rate, float)
-        traffic = Traffic(5.0, rates, rates, failed * rates, duration_s * rates)
+        traffic = Traffic(5.0, rates, rates, failed * rates, duration_s * rates, is_prompt=is_prompt)
         view = view_nodes(FleetAssessor().assess(replace(tick, fleet=tick.fleet.with_counts(traffic=traffic))))
         for _ in range(length_s // tick_s):
             workload.update(view, tick_s)
@@ -71,6 +71,24 @@ def test_the_queue_at_a_single_crowded_server_counts(rates, failed, expected_s):
     """The first server takes 3.1 s longer than the others. That is an overload only if it does more work."""
     workload = workload_after((30, rates, np.array([3.6, 0.5, 0.5, 0.5]), np.array([failed, 0, 0, 0])))
     assert workload.crowded_wait_s(ALL) == pytest.approx(expected_s)
+
+
+@pytest.mark.parametrize(
+    ("first_s", "failed", "is_prompt", "expected_s"),
+    [(4.5, 0.0, None, 1.0), (0.9, 0.0, None, 0.0), (4.5, 0.5, None, 0.0), (4.5, 0.0, ALL, 0.0)],
+    ids=["a queue", "a little slower", "fewer good answers", "only one client waits"],
+)
+def test_the_queue_at_a_single_full_server_counts(first_s, failed, is_prompt, expected_s):
+    """All servers get the same requests, but the first one takes longer."""
+    period = (30, 7, np.array([first_s, 0.5, 0.5, 0.5]), np.array([failed, 0, 0, 0]))
+    assert workload_after(period, is_prompt=is_prompt).full_wait_s(ALL) == pytest.approx(expected_s)
+
+
+def test_a_server_at_which_only_one_client_waits_is_not_crowded():
+    """It gets more requests and is slow on average, but its log shows no queue."""
+    workload = workload_after((30, [10, 7, 7, 7], np.array([3.6, 0.5, 0.5, 0.5]), 0), is_prompt=ALL)
+    assert workload.with_slow_clients(ALL).tolist() == [True, False, False, False]
+    assert workload.crowded_wait_s(ALL) == 0.0
 
 
 def test_quick_errors_are_no_quiet_level():

@@ -37,7 +37,7 @@ from metrics.fleet.detector.references import PAST_S
 from metrics.fleet.detector.signals import ERRORS, REJECTED, UNANSWERED
 from metrics.fleet.excused_signals import Difference, apply_excuses, excused_differences
 from metrics.fleet.logged.judge import LogJudge
-from metrics.fleet.logged.recent import Tally
+from metrics.fleet.logged.recent import Tally, answers_promptly
 from metrics.fleet.logged.servers import LoggedServers
 from metrics.fleet.requests.table import Bools
 from metrics.observation import (
@@ -338,11 +338,14 @@ class LogEvidence(EvidenceSource):
         signs |= {node: own for node, own in by_log.items() if node not in sticky}
         missing = [MissingSource.because(name, own.text) for name, own in problems.items()]
         suspects = self._suspects.of(_by_best_source({}, judge.suspects(), is_covered, topology))
+        traffic = judge.traffic(signals.evidence_s) if is_alone else signals.traffic
+        if traffic is not None:
+            traffic = replace(traffic, is_prompt=answers_promptly(judge.windows[0]) & is_covered)
         fleet = fleet.with_counts(
             requests=judged,
             early_signs=signs,
             slower=_by_best_source(signals.slower, judge.slower_servers(), is_covered, topology),
-            traffic=judge.traffic(signals.evidence_s) if is_alone else signals.traffic,
+            traffic=traffic,
             missing=(*signals.missing, *(missing if is_missing else ())),
             missing_data=(
                 *signals.missing_data,

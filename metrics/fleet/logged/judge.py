@@ -99,6 +99,7 @@ class LogJudge:
         in_order = requests[requests.in_order()]
         self._model.add(at_s - length_s, at_s, in_order, self.slower_by_ms, weights)
         counts = tally(in_order, self._model.was_slow, len(servers.keys), self._model.repeated)
+        counts[Tally.QUICK] = np.bincount(in_order.server, self._model.was_quick, len(servers.keys))
         self._open.add(at_s, requests)
         self.hangs.add(at_s, servers, counts, requests, streams)
         self._streams_s = {

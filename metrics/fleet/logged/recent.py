@@ -12,6 +12,8 @@ from metrics.observation import Floats
 JITTER_S = 0.5  # by which a reading may be early or late
 SUMMED_S = tuple(window_s - JITTER_S for window_s in WINDOWS_S)  # the readings that are younger are in each window
 OPEN_DELAY_S = 10  # after which nearly all requests that were open at an instant have been logged
+PROMPT_MIN = 10  # quick answers in the shortest window that show that a server has no queue
+PROMPT_SHARE = 0.75  # share of its requests that such a server answers quickly
 _GOLDEN = (5.0**0.5 - 1.0) / 2.0
 
 
@@ -28,10 +30,14 @@ class Tally(IntEnum):
     MISSING = 7  # the estimated requests that a silent server has got
     FAILED_BY_CLIENT = 8  # bad answers of any kind that a single client may have caused
     SLOW_BY_CLIENT = 9
+    QUICK = 10  # good answers that were timed, and not clearly slower than the peers'
 
 
 def tally(requests: Requests, was_slow: Bools, servers: int, repeated: Indices) -> Floats:
-    """float64[len(Tally), servers], the counts of these requests; `repeated` is as in `RequestModel`."""
+    """float64[len(Tally), servers], the counts of these requests; `repeated` is as in `RequestModel`.
+
+    The caller fills in the rows `MISSING` and `QUICK`.
+    """
     answer, took_ms = answers_of(requests.status), np.fmax(requests.took_ms, 0.0)
     weights = {
         Tally.TRIES: None,
@@ -48,6 +54,15 @@ def tally(requests: Requests, was_slow: Bools, servers: int, repeated: Indices) 
     for row, is_bad in ((Tally.FAILED_BY_CLIENT, answer != Answer.GOOD), (Tally.SLOW_BY_CLIENT, was_slow)):
         counts[row] = np.bincount(requests.server[repeated], is_bad[repeated], servers)
     return counts
+
+
+def answers_promptly(counts: Floats) -> Bools:
+    """bool[servers], those that answer most requests quickly and well, by the `tally` of the shortest window.
+
+    A queue delays every client, so the slow requests of a single client are left out.
+    """
+    others = counts[Tally.TRIES] - counts[Tally.SLOW_BY_CLIENT]
+    return np.asarray(counts[Tally.QUICK] >= np.maximum(PROMPT_MIN, PROMPT_SHARE * others))
 
 
 class OpenRequests:

@@ -53,6 +53,7 @@ class RequestModel:
         latest: a sample of each server's requests.
         pauses: notices the starts and stops of servers.
         was_slow: for each request of the latest interval, whether it took clearly longer than the peers' do.
+        was_quick: whether it got a good answer that is known not to have taken so long.
         repeated: the rows of its bad requests that a single client may have caused.
     """
 
@@ -60,6 +61,7 @@ class RequestModel:
         self.detector = Detector()
         self.latest = LatestRequests()
         self.was_slow: Bools = np.zeros(0, np.bool_)
+        self.was_quick: Bools = np.zeros(0, np.bool_)
         self.repeated: Indices = np.zeros(0, np.intp)
         self.pauses = Pauses()
         self._clients = RepeatedClients()
@@ -111,6 +113,7 @@ class RequestModel:
         is_slow = took_ms > SLOW_TIMES * peers_ms
         is_late = (took_ms > LATE_TIMES * usual_ms) & (beyond_ms > usual_ms)
         self.was_slow = (took_ms > CLEARLY_SLOW_TIMES * peers_ms) & (beyond_ms > peers_ms)
+        self.was_quick = took_ms <= CLEARLY_SLOW_TIMES * peers_ms
         symptom[is_slow] = Symptom.SLOW
         symptom[is_late] = Symptom.LATE
         symptoms = (1 << symptom.astype(np.int16) + 1) >> 1 | is_slow << np.int16(Symptom.SLOW)  # a bit for each
