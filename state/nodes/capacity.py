@@ -370,11 +370,11 @@ class CapacityWatch:
             return False
         return peers.harm_s > WORSE * _alike_up_to_s(isolation.before_s)
 
-    def _have_errors_stopped(self, isolation: _Isolation, work: Work | None) -> bool:
-        """Whether this latest work of a node lacks the errors for which it was isolated."""
+    def _have_errors_stopped(self, isolation: _Isolation, work: Work | None, ticks: int = 1) -> bool:
+        """Whether this mean work of a node in the latest ticks lacks the errors for which it was isolated."""
         if work is None or isolation.fault is None or not isolation.fault.is_errors:
             return False
-        return self._workload.lacks_errors(work, (isolation.fault.harm_s - isolation.before_s) / PATIENCE_S)
+        return self._workload.lacks_errors(work, (isolation.fault.harm_s - isolation.before_s) / PATIENCE_S, ticks)
 
     def _queued_lately(self, draft: Draft, group: str, *, has_queues: bool) -> bool:
         """Whether a group shows queues, or has for a while. A quiet moment of a busy service is no spare capacity."""
@@ -550,6 +550,8 @@ class CapacityWatch:
             has_recovered = recovery(view, view.among([node]), view.group_of(index), fault_of(record)).is_proven
             has_recovered &= draft.now_s - record.isolated_s >= window_s(view, fault_of(record))
             has_stopped = self._have_errors_stopped(isolation, isolation.periods[-1][0])
+            # With a low weight, a single window has too few requests to show that.
+            has_stopped |= self._have_errors_stopped(isolation, own, len(isolation.periods))
             return None if has_recovered or has_stopped else isolation.target
         (first, _), (latest, _) = isolation.periods[0], isolation.periods[-1]
         is_catching_up = latest.open < first.open / WORSE - 1.0

@@ -174,9 +174,10 @@ class Workload:
         """The share of errors in this latest work, less what chance may have added among so few requests."""
         return least_share(work.error_share, work.errors * self._window_s, queueing.CAUTION)
 
-    def lacks_errors(self, work: Work, share: float) -> bool:
-        """Whether this latest work has no errors, although a fault with this share should have caused several."""
-        return not work.errors and share * work.ended * self._window_s > ERRORS_EXPECTED
+    def lacks_errors(self, work: Work, share: float, ticks: int = 1) -> bool:
+        """Whether this mean work of the latest ticks has no errors, although a fault with this share causes several."""
+        length_s = self._window_s + (ticks - 1) * self._tick_s
+        return not work.errors and share * work.ended * length_s > ERRORS_EXPECTED
 
     def typical(self, nodes: Bools) -> Work | None:
         """The latest work of a typical one of these nodes; None if it is unknown."""

@@ -9,7 +9,7 @@ from fleet_nodes import WINDOWS_S, errors, seen
 from metrics.fleet.assessor import FleetAssessor
 from metrics.observation import ServiceRequests, Traffic
 from state.governor_inputs import view_nodes
-from state.nodes.workload import Workload, noticed_share
+from state.nodes.workload import Work, Workload, noticed_share
 
 ALL = np.ones(4, np.bool_)
 
@@ -89,6 +89,12 @@ def test_a_server_at_which_only_one_client_waits_is_not_crowded():
     workload = workload_after((30, [10, 7, 7, 7], np.array([3.6, 0.5, 0.5, 0.5]), 0), is_prompt=ALL)
     assert workload.with_slow_clients(ALL).tolist() == [True, False, False, False]
     assert workload.crowded_wait_s(ALL) == 0.0
+
+
+@pytest.mark.parametrize(("ticks", "failed", "expected"), [(1, 0.0, False), (10, 0.0, True), (10, 0.1, False)])
+def test_rare_requests_add_up_to_show_that_errors_have_stopped(ticks, failed, expected):
+    """A server that failed every request now gets one in two seconds."""
+    assert workload_after((1, 7, 0.5, 0)).lacks_errors(Work(0.5, 0.5, failed, 0.1), 1.0, ticks) is expected
 
 
 def test_quick_errors_are_no_quiet_level():
