@@ -38,9 +38,10 @@ from state.journal.records import NodeStatus
 from state.journal.repair_records import RepairStage
 from state.machine.event import Event, EventKind
 
-RELEASES = ("6d8effc", "b90c078", "344d1468", "f4ce911f", "75d583df", "471ceaa2")
+RELEASES = ("6d8effc", "b90c078", "344d1468", "f4ce911f", "75d583df", "471ceaa2", "c1f7cb0b")
 NGINX, HAPROXY = "75d583df/nginx", "75d583df/haproxy"  # that release has a folder for each balancer
 REPAIRS, CLUSTER = "471ceaa2/haproxy", "471ceaa2/qecs"
+COOKIES, TRIALS, STEERED = "c1f7cb0b/haproxy", "c1f7cb0b/qecs", "c1f7cb0b/steered"
 DAEMONS = {
     "6d8effc": "6d8effc/govern-data",
     **{release: f"{release}/fleet-data" for release in RELEASES[1:4]},
@@ -48,6 +49,8 @@ DAEMONS = {
     HAPROXY: f"{HAPROXY}/haproxy-data",
     REPAIRS: f"{REPAIRS}/haproxy-data",
     CLUSTER: f"{CLUSTER}/qecs-data",
+    COOKIES: f"{COOKIES}/haproxy-data",
+    TRIALS: f"{TRIALS}/qecs-data",
 }
 DRAINED, LOWERED = "web/127.0.0.1:38757", "pair/127.0.0.1:39787"  # at that nginx
 
@@ -112,6 +115,9 @@ def test_the_samples_have_no_paths_of_a_workplace(stored, release):
         (f"{DAEMONS[HAPROXY]}/govern", 28, "1334cfba104c9b950b12784a6d92f49266588f5c763ac7e205546a2231b3e9ec"),
         (f"{DAEMONS[REPAIRS]}/govern", 76, "e8d4bc497b2e11b87f716e533611151d315fef28e401930ad4153e375293c7f0"),
         (f"{DAEMONS[CLUSTER]}/govern", 9, "aa0d23696830d0ccfdd5ddc2034be7360c06d03bc76ba2de818dcb7569c85c5d"),
+        (f"{DAEMONS[COOKIES]}/govern", 73, "bd420708a03b24c91b23ca311726a62f2b709feb6fac76850b8e9387e712c1ca"),
+        (f"{DAEMONS[TRIALS]}/govern", 20, "471c909366513c170c5e0ed775c2cb6878529fbe34bc3640ddd9d3e6793aa9af"),
+        (f"{STEERED}/steered-data/runs/1", 34, "0d1ffed261ee27b9ca286902a6651f1477251e3c6e5911d80ae71a87098e2216"),
     ],
 )
 def test_a_journal_is_whole(stored, journal, events, tip):
@@ -174,6 +180,8 @@ def test_a_daemon_goes_on_with_what_its_operators_had_decided(stored):
         (f"{DAEMONS[NGINX]}/govern", "error_ratio", 89, None),
         (f"{DAEMONS[REPAIRS]}/govern", "error_ratio", 105, None),
         (f"{DAEMONS[CLUSTER]}/govern", "gas", 350, None),
+        (f"{DAEMONS[COOKIES]}/govern", "error_ratio", 142, None),
+        (f"{DAEMONS[TRIALS]}/govern", "gas", 396, None),
     ],
 )
 def test_telemetry_is_whole(stored, store, kpi, count, first):
@@ -205,7 +213,7 @@ def test_waiting_points_reach_influxdb(stored):
     assert len(sent) == 304
 
 
-@pytest.mark.parametrize("release", [*RELEASES[:4], NGINX, REPAIRS])
+@pytest.mark.parametrize("release", [*RELEASES[:4], NGINX, REPAIRS, COOKIES])
 def test_a_token_is_still_an_operators(stored, release):
     """Tokens remain valid after an upgrade."""
     token = (stored / release / "ops.token").read_text(encoding="utf-8").strip()
@@ -276,7 +284,7 @@ def test_a_ledger_goes_on_from_its_last_block(stored, tmp_path):
     ("schema", "pattern", "releases"),
     [
         ("report", "report.json", RELEASES),
-        ("proposal", "proposals/*.json", RELEASES[:1]),
+        ("proposal", "proposals/*.json", ("6d8effc", "c1f7cb0b")),
         ("canary", "canary.json", RELEASES[3:4]),
         ("backtest", "backtest.json", RELEASES[3:5]),
     ],
@@ -410,3 +418,34 @@ def test_a_cluster_keeps_its_healing_and_its_audit(stored):
     with closing(Ledger.recover(stored / CLUSTER / "ledger" / "ledger")) as ledger:
         assert 0 < auditor.height <= ledger.tip.height == 472
     assert auditor.damage == {}
+
+
+def test_a_daemon_knows_the_repairs_of_hosts(stored):
+    """One repair has helped, and the program of another was running when the daemon stopped."""
+    state = state_of(stored, COOKIES)
+    assert state.repairs["web/web3"].stage is RepairStage.HELPED
+    assert state.repairs["web/web5"].stage is RepairStage.RUNNING
+    assert set(state.out_of_service()) == {"shop/shop2", "cart/cart4", "web/web5", "api/api5"}
+
+
+def test_an_incident_of_the_second_format_is_explained_and_saved(stored, capsys, tmp_path):
+    """It needs no servers.db, and the answer keeps its fields."""
+    data_dir, file = stored / DAEMONS[COOKIES], tmp_path / "incident.json"
+    (data_dir / "servers.db").unlink()
+    options = ["--data-dir", str(data_dir), "--format", "json", "--save", str(file)]
+    with mock.patch("time.time", return_value=4e9):
+        assert main(["explain", "shop/shop2", "--at", "2027-01-02T09:52:50Z", *options]) == 0
+    answer = json.loads(capsys.readouterr().out)
+    assert answer["saved"]["was_recorded"]
+    assert answer.keys() >= json.loads((stored / COOKIES / "explain.json").read_text()).keys()
+    assert read_incident(file).server == "shop/shop2"
+
+
+def test_a_steered_cluster_keeps_its_trials_proposals_and_ledger(stored):
+    """The raised limit is remembered, the journal proves both proposals, and the chain is whole."""
+    assert state_of(stored, TRIALS).tuned["action_cost_limit"].healed == pytest.approx(0.11, abs=0.005)
+    options = ["--data-dir", str(stored / STEERED / "steered-data"), "--run", "1"]
+    proposals = (stored / STEERED / "steered-report" / "proposals").glob("*.json")
+    assert [main(["proposals", "verify", str(proposal), *options]) for proposal in proposals] == [0, 0]
+    with closing(Ledger.recover(stored / TRIALS / "ledger" / "ledger")) as ledger:
+        assert ledger.tip.height == 414
