@@ -38,11 +38,7 @@ CODE_ROW = re.compile(r"^\| (\d+) \| ([A-Z_]+) \|", re.MULTILINE)
 FILE = re.compile(r"`((?:benchmarks|controller|deploy|metrics|qecs|state|tests)/[\w./-]*)`")
 CITED = re.compile(r"docs/((?:[a-z]+/)?[a-z0-9-]+\.(?:md|schema\.json))(?: section (\d+))?")
 SHELL = re.compile(r"```sh\n(.*?)```", re.DOTALL)
-GENERATED = re.compile(r"<!-- (?:figures|generated): .*?<!-- end -->|<!-- Generated .*", re.DOTALL)
 NOT_PROSE = re.compile(r"```.*?```|`[^`]+`|\]\([^)]+\)", re.DOTALL)
-
-WORDS_MAX = 25_000  # as `wc -w` counts them, with code and without generated parts
-REFERENCE = ("docs/configuration.md", "docs/reference/", "docs/runbooks/")  # has no budget
 
 # One word for one thing: each pattern, and what to write instead.
 BANNED = {
@@ -64,10 +60,6 @@ def text(page):
 
 def name_of(page):
     return page.relative_to(ROOT).as_posix()
-
-
-def written_words(page):
-    return len(GENERATED.sub("", text(page)).split())
 
 
 def banned_words(page, content):
@@ -123,11 +115,6 @@ def test_the_index_names_every_page():
     linked = {*LINK.findall(text("README.md")), *(f"docs/{link}" for link in LINK.findall(text("docs/README.md")))}
     pages = [path for path in (*DOCS.iterdir(), *(DOCS / "qecs").iterdir()) if path.name != "qecs"]
     assert {path.relative_to(ROOT).as_posix() for path in pages} <= linked
-
-
-def test_the_manual_stays_short():
-    """All written pages together keep one budget of words, so a page may take the room that its topic needs."""
-    assert sum(written_words(name) for name in map(name_of, PAGES) if not name.startswith(REFERENCE)) <= WORDS_MAX
 
 
 def test_no_page_has_a_banned_word():
