@@ -25,7 +25,7 @@ stack:  ## start docker-compose.yml: a cluster, IACE, Prometheus, Alertmanager, 
 	@$(PYTHON) deploy/compose/start.py
 
 demo-fleet: has-haproxy $(VENV)/installed  ## a web server behind HAProxy fails, and IACE restarts it
-	@$(BIN)/python benchmarks/demo_fleet.py
+	@$(BIN)/python examples/demo_fleet.py
 
 test: compiled  ## the quick tests, which need no other programs
 	@$(PYTEST) -n 2 -m 'quick or not proof'
@@ -92,7 +92,7 @@ has-haproxy:
 
 # The tests start some hundred processes, and each would compile our modules anew where Python is told to keep nothing.
 compiled: $(VENV)/installed-test
-	@$(BIN)/python -m compileall -q controller metrics qecs state tests/support
+	@$(BIN)/python -m compileall -q controller metrics qecs state testbed tests/support
 
 $(VENV)/installed: $(BIN)/python pyproject.toml constraints.txt
 	@echo 'installing iace into $(VENV) ...'

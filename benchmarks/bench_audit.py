@@ -4,7 +4,7 @@
     python benchmarks/bench_audit.py --real --seed 5000              # twelve at real balancers, in six minutes
     python benchmarks/bench_audit.py --only 17 23                    # with all that IACE did
 
-The exit code is 1 if a claim was untrue or an action did harm. `tests/support/audit/` has the situations and the rules.
+The exit code is 1 if a claim was untrue or an action did harm. `testbed/audit/` has the situations and the rules.
 """
 
 from __future__ import annotations
@@ -18,15 +18,14 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # before numpy is imported
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "support"))
 import figures
 import numpy as np
-from audit import real, simulated
-from audit.checks import violations
-from audit.record import Record
-from audit.situations import Setup, draw
 
 from state.machine.event import EventKind
+from testbed.audit import real, simulated
+from testbed.audit.checks import violations
+from testbed.audit.record import Record
+from testbed.audit.situations import Setup, draw
 
 SHOWN_FACTS = ("node", "weight_share", "reason", "helped", "before", "after", "moved_to", "guard")
 

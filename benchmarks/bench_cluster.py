@@ -1,12 +1,12 @@
 """Runs the matrix of faults of the reference cluster through the real controller, and prints how each run has ended.
 
-The matrix is in `cluster_faults.py`, and `cluster_verdicts.py` says which endings are right. Faults that begin while
+The matrix is in `testbed/cluster/faults.py`, and `verdicts.py` says which endings are right. Faults that begin while
 governing are also run without a controller, and those of nodes with three other detectors (`competitors.py`), each on
 its own copy of the cluster with the same seed. The exit code is 1 if a run has ended wrongly.
 
     python benchmarks/bench_cluster.py                    # one round: each kind of fault, weak and strong
     python benchmarks/bench_cluster.py --rounds 30 --first-seed 40000 --results FILE    # the whole matrix
-    python benchmarks/bench_cluster.py --oracle --rounds 5    # healing beside an oracle, see `cluster_oracle.py`
+    python benchmarks/bench_cluster.py --oracle --rounds 5    # healing beside an oracle, see `oracle.py`
 
 Finished cases are in FILE, and are not repeated, so that an interrupted benchmark continues. With --save, only
 those of the same commit count. Seeds from 40000 on are reserved for measuring: nothing is tuned on them.
@@ -28,14 +28,14 @@ from typing import Any, NamedTuple
 
 import figures
 import numpy as np
-from cluster_faults import KINDS, NO_FAULT, Case, Part, Time, matrix
-from cluster_oracle import contest, kinds_table, oracle_cases, oracle_table
-from cluster_runs import History, run_case
-from cluster_verdicts import Ending, Result, ending, first_isolations, measure, mistakes, unhealthy_ticks
-from competitors import FAILURE_PERCENTAGE, SUCCESS_RATE, Competitor, Envoy, PhiAccrual
 
 from metrics.observation import SIGNAL_NAMES, NodeSignals
 from qecs.cluster import Cluster
+from testbed.cluster.faults import KINDS, NO_FAULT, Case, Part, Time, matrix
+from testbed.cluster.oracle import contest, kinds_table, oracle_cases, oracle_table
+from testbed.cluster.runs import History, run_case
+from testbed.cluster.verdicts import Ending, Result, ending, first_isolations, measure, mistakes, unhealthy_ticks
+from testbed.simulated.competitors import FAILURE_PERCENTAGE, SUCCESS_RATE, Competitor, Envoy, PhiAccrual
 
 IACE, NO_CONTROLLER = "IACE", "no controller"
 RIVALS: Mapping[str, Callable[[int], Competitor]] = {

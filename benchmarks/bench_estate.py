@@ -32,10 +32,9 @@ import figures
 import numpy as np
 from numpy.typing import NDArray
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "support"))
-from fleet_governor import GOVERNS, iace_answers, iace_govern
-from fleet_nodes import watched
-from served import ServedHttp
+from testbed.real.fleet_governor import GOVERNS, iace_answers, iace_govern
+from testbed.real.fleet_nodes import watched
+from testbed.real.served import ServedHttp
 
 ROOT = Path(__file__).resolve().parents[1]
 SCRAPE_S = 5
@@ -113,7 +112,7 @@ def exporter(estate: Estate) -> ServedHttp:
 
 def configuration(prometheus_url: str, folder: Path) -> str:
     """Many services, with defaults where they are possible."""
-    balancer = [sys.executable, "-S", str(Path(__file__).resolve().with_name("fake_balancer.py")), str(folder)]
+    balancer = [sys.executable, "-S", str(ROOT / "testbed" / "real" / "fake_balancer.py"), str(folder)]
     return f"""\
 [plant]
 kind = "fleet"

@@ -15,10 +15,9 @@ from pathlib import Path
 
 import figures
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "support"))
-from audit.checks import violations
-from serving_cluster import situations
-from serving_cluster.cluster import run_in_cluster
+from testbed.audit.checks import violations
+from testbed.real.serving_cluster import situations
+from testbed.real.serving_cluster.cluster import run_in_cluster
 
 GROUPS = {"compared": situations.COMPARED, "disturbed": situations.DISTURBED, "scraped": situations.SCRAPED}
 

@@ -25,10 +25,9 @@ import tempfile
 from collections.abc import Iterable, Iterator
 from pathlib import Path
 
-sys.path.append(str(Path(__file__).parents[1] / "tests" / "support"))
-
 import figures
-from log_lines import ZERO_S, Request, log_text, stamp, traffic
+
+from testbed.simulated.log_lines import ZERO_S, Request, log_text, stamp, traffic
 
 PART_LINES = 30_000  # five minutes, which are repeated with later times
 SERVICES, SERVERS, RATE, LENGTH_S, FAULT_S = 12, 8, 3, 2400, 600  # of the log with many faults

@@ -18,14 +18,12 @@ from functools import partial
 from pathlib import Path
 
 import figures
-from bench_queues import SimulatedHAProxy, by_prometheus
-from past_prometheus import WritablePrometheus
-
-# isort: split
-from governed_queues import GovernedQueues, MakeSource, by_counters
-from queueing_servers import FAULTS, HEALTHY, Fault, Service
 
 from state.machine.event import Event, EventKind
+from testbed.real.writable_prometheus import WritablePrometheus
+from testbed.simulated.governed_queues import GovernedQueues, MakeSource, by_counters
+from testbed.simulated.queueing_servers import FAULTS, HEALTHY, Fault, Service, SimulatedHAProxy
+from testbed.simulated.scraped_service import by_prometheus
 
 FAULT_S, LENGTH_S = 400.0, 3600.0
 # The seconds between scrapes, or 0 for the balancer's counters; the number of servers; a name in `FAULTS`.

@@ -27,15 +27,12 @@ from typing import NamedTuple
 
 import figures
 import numpy as np
-import repair_replica as replica
 
 from state.journal.journal import Journal
 from state.machine.event import EventKind
-
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "support"))
-import child_process
-from fleet_governor import iace_environment
-from real_servers import free_port
+from testbed.real import child_process, repair_replica as replica
+from testbed.real.fleet_governor import iace_environment
+from testbed.real.real_servers import free_port
 
 SETUPS = ALONE, MONIT, IACE, REPAIR = ("HAProxy alone", "monit", "IACE", "IACE and repair")
 SERVERS = 4

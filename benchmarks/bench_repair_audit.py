@@ -9,14 +9,12 @@ cure, or a verdict was untrue. The table also counts the cures, since an IACE th
 
 import argparse
 import sys
-from pathlib import Path
 
 import figures
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "support"))
-from audit import repairs
-from audit.repair_situations import Cause, Program, draw
-from audit.repair_world import CURES
+from testbed.audit import repairs
+from testbed.audit.repair_situations import Cause, Program, draw
+from testbed.audit.repair_world import CURES
 
 SHOWN_FACTS = ("node", "weight_share", "step", "helped", "reason", "guard", "neighbour", "problem")
 

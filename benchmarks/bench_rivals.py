@@ -40,15 +40,13 @@ from functools import partial
 from pathlib import Path
 from typing import NamedTuple
 
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "support"))
-import child_process
 import figures
-import rivals_report as report
-from rivals_setups import SETUPS, Balancer, iace_beside, journal_of
-from rivals_traffic import FAULTS, SLOW_S, Load, Loop, OverloadError, Requests, Row, Service
 
 from state.journal.journal import Journal
 from state.machine.event import EventKind
+from testbed.real import child_process, rivals_report as report
+from testbed.real.rivals_setups import SETUPS, Balancer, iace_beside, journal_of
+from testbed.real.rivals_traffic import FAULTS, SLOW_S, Load, Loop, OverloadError, Requests, Row, Service
 
 RATE_MAX, FAULT_MAX_S = 100.0, 3600.0
 STAGGER_S = 4.3  # between the rows that share an IACE, so that it does not handle all faults in the same second

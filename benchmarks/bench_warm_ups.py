@@ -9,16 +9,13 @@ false, except in the last row.
 
 import argparse
 import random
-import sys
 from collections.abc import Callable
-from pathlib import Path
-
-sys.path.append(str(Path(__file__).resolve().parents[1] / "tests" / "support"))
 
 import figures
-from queueing_servers import Fault, idle
-from situation import Change, Risk, Situation, Source, Want
-from situation_runs import outcomes
+
+from testbed.simulated.queueing_servers import Fault, idle
+from testbed.simulated.situation import Change, Risk, Situation, Source, Want
+from testbed.simulated.situation_runs import outcomes
 
 DOWN_S, STEP_S, WATCHED_S = 30, 10, 960
 FIRST_TIMES = (2.0, 3.0, 5.0, 10.0)

@@ -25,7 +25,7 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[1]
 RESULTS = Path("benchmarks", "results")
-MEASURED_PATHS = ("controller", "metrics", "qecs", "state", "benchmarks", "tests/support", "constraints.txt")
+MEASURED_PATHS = ("controller", "metrics", "qecs", "state", "benchmarks", "testbed", "constraints.txt")
 
 Rows = Iterable[Sequence[object]]  # a table; its first row is the header
 

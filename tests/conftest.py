@@ -11,11 +11,9 @@ import os
 import re
 from contextlib import ExitStack
 
-import child_process
 import hypothesis
 import iace_process
 import pytest
-import real_servers
 from checkout_guard import CheckoutGuard, scratch_directory  # noqa: F401 - a fixture that pytest finds here
 from disturbed_runs import REPEATED_AT_DELAY, pytest_runtest_protocol  # noqa: F401 - a hook that pytest finds here
 from fake_qecs_v15 import FakeQecsV15
@@ -26,8 +24,6 @@ from proofs import (  # noqa: F401 - hooks that pytest finds here
     pytest_collection_modifyitems,
     pytest_runtest_teardown,
 )
-from served import served_qecs
-from waiting import until
 
 from controller.cluster.ledger.chain_audit import ChainAudit
 from controller.system.memory import GARBAGE_OBJECTS
@@ -37,6 +33,9 @@ from metrics.kpi import CATALOGUE
 from state.action import Refusal
 from state.exit_codes import CheckResult, CheckStatus, ExitCode, Outcome, PhaseResult
 from state.machine.event import Event, EventKind, Phase
+from testbed.real import child_process, real_servers
+from testbed.real.served import served_qecs
+from testbed.real.waiting import until
 
 # The same examples in every run, without deadlines and without a database of earlier failures. Other examples:
 # --hypothesis-profile=default. Hypothesis also tries constants of all modules that are loaded; which those are depends

@@ -178,7 +178,7 @@ def _one_line(text: str | None) -> str:
 
 def detection_limits() -> str:
     """The known limits of detection, from the table of situations that the tests run."""
-    sys.path += [str(TESTS / "support"), str(TESTS / "situations")]
+    sys.path.append(str(TESTS / "situations"))
     table = importlib.import_module("table")
     lines = []
     for sentence, sources in table.known_limits():

@@ -6,12 +6,12 @@ from contextlib import contextmanager
 from queue import SimpleQueue
 
 import pytest
-from real_servers import free_port
-from waiting import until
 
 from controller.loop.repair import probes
 from controller.loop.repair.probes import Probes, ask
 from state.action import ProbeServer, Readiness
+from testbed.real.real_servers import free_port
+from testbed.real.waiting import until
 
 GOOD, UNAVAILABLE = b"HTTP/1.1 200 OK\r\n\r\n", b"HTTP/1.1 503 Service Unavailable\r\n\r\n"
 

@@ -13,9 +13,6 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from real_servers import free_port
-from repository import DOCS, ROOT
-from waiting import until
 
 from controller.config import loader
 from controller.config.service_texts import annotation_problem
@@ -24,6 +21,9 @@ from controller.loop.repair.programs import RepairPrograms, arguments
 from metrics.errors import ConfigInvalidError
 from state.action import RunProgram
 from state.governor_inputs import ProgramEnded
+from testbed.real.real_servers import free_port
+from testbed.real.waiting import until
+from testbed.repository import DOCS, ROOT
 
 MANUAL = (DOCS / "repair.md").read_text(encoding="utf-8")
 USER = pwd.getpwuid(os.geteuid()) if os.geteuid() else pwd.getpwnam("nobody")  # in place of the user iace

@@ -21,7 +21,6 @@ from dashboards import (
     selectors,
     thresholds,
 )
-from repository import ROOT
 
 from controller.config.settings import GravitySettings, IsolationSettings
 from controller.views.alerting.alerts import by_name
@@ -33,6 +32,7 @@ from state.exit_codes import ExitCode, PhaseVerdict
 from state.journal.records import NodeStatus
 from state.machine.event import EventKind, Phase
 from state.nodes.guards import Guard
+from testbed.repository import ROOT
 
 SCHEMA = ROOT / "tests" / "data" / "grafana-dashboard.schema.json"
 PANELS = [(board, panel) for board in BOARDS for panel in panels_of(board)]

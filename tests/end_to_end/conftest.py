@@ -3,9 +3,10 @@
 from contextlib import contextmanager
 
 import pytest
-from fleet_stack import FleetStack
 from governed_fleet import GovernedFleet
-from real_servers import PostgresqlServer
+
+from testbed.real.fleet_stack import FleetStack
+from testbed.real.real_servers import PostgresqlServer
 
 SIZE = {"servers": 8, "rate": 12.0, "seconds": 1200}  # so that two processors carry several fleets
 

@@ -10,13 +10,13 @@ import iace_process
 import pytest
 from jsonschema import Draft202012Validator
 from night import at_night
-from real_servers import small_disk, without_root_privileges
-from repository import DOCS, ROOT
-from waiting import until
 
 from controller.cli import main
 from controller.cluster.plants.embedded import load_scenario
 from state.exit_codes import ExitCode
+from testbed.real.real_servers import small_disk, without_root_privileges
+from testbed.real.waiting import until
+from testbed.repository import DOCS, ROOT
 
 pytestmark = pytest.mark.process
 

@@ -14,13 +14,13 @@ from contextlib import ExitStack, closing
 import failover_campaign
 import pytest
 from failover_campaign import NODES, SIZE, BusyPlant
-from real_servers import fill, small_disk
-from waiting import PATIENCE_S, until
 
 from controller.leadership.election import Database
 from controller.leadership.shared_journal import SharedJournal
 from state.journal.journal import Journal
 from state.machine.event import EventKind
+from testbed.real.real_servers import fill, small_disk
+from testbed.real.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.process
 

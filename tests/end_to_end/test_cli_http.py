@@ -8,13 +8,13 @@ from http.server import BaseHTTPRequestHandler
 
 import iace_process
 import pytest
-from real_servers import free_port
-from served import ServedHttp
-from waiting import until
 
 from controller.leadership.plant_lease import LEASE_S
 from qecs.errors import HeldError
 from state.exit_codes import ExitCode
+from testbed.real.real_servers import free_port
+from testbed.real.served import ServedHttp
+from testbed.real.waiting import until
 
 pytestmark = pytest.mark.process
 

@@ -5,13 +5,13 @@ import time
 from contextlib import closing
 
 import pytest
-import real_servers
 
 from controller.system.data_dir import JOURNAL, TELEMETRY, run_directory
 from metrics.kpi import CATALOGUE
 from metrics.observation import PARAMETER_BOUNDS, SIGNAL_NAMES
 from metrics.store.sqlite import SqliteStore
 from state.journal.journal import Journal
+from testbed.real import real_servers
 
 pytestmark = pytest.mark.process
 

@@ -29,13 +29,13 @@ from failover_campaign import (
     repair_settings,
 )
 from operations_campaign import PROTECTED_S, run as run_campaign
-from repository import DOCS
-from waiting import until
 
 from controller.views.report.event_text import printable, sentence
 from controller.views.report.plant_calendar import PlantCalendar
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind
+from testbed.real.waiting import until
+from testbed.repository import DOCS
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 

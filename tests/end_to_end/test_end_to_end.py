@@ -16,15 +16,15 @@ from contextlib import ExitStack, closing
 from pathlib import Path, PurePosixPath
 
 import pytest
-import real_servers
 import yaml
 from prometheus_client.parser import text_string_to_metric_families
-from repository import ROOT
-from waiting import until
 
 from controller.system.data_dir import DAEMON, JOURNAL, TELEMETRY
 from metrics.store.sqlite import SqliteStore
 from state.journal.journal import Journal
+from testbed.real import real_servers
+from testbed.real.waiting import until
+from testbed.repository import ROOT
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 

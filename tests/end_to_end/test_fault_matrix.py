@@ -4,16 +4,12 @@ from dataclasses import replace
 
 import pytest
 from night import at_night
-from repository import ROOT
-
-with pytest.MonkeyPatch.context() as patch:
-    patch.syspath_prepend(ROOT / "benchmarks")
-    from cluster_faults import COMMANDS, KINDS, NO_FAULT, SIZES, STRENGTHS, Case, Time, matrix
-    from cluster_runs import run_case
-    from cluster_verdicts import Result, measure, mistakes
 
 from qecs.faults import CHANNELS, FaultKind
 from qecs.parameters import BOUNDS
+from testbed.cluster.faults import COMMANDS, KINDS, NO_FAULT, SIZES, STRENGTHS, Case, Time, matrix
+from testbed.cluster.runs import run_case
+from testbed.cluster.verdicts import Result, measure, mistakes
 
 # CI has other runs with these kinds: the shipped scenarios in test_cli_exit_codes.py, or a test below.
 REPEATED = {NO_FAULT, "byzantine", "slow", "silent", "flapping", "sensor noise", "price", "surge", "low α"}

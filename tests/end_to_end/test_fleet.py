@@ -4,10 +4,10 @@ Equal fleets run in parallel, each with its own IACE and its own fault, which no
 """
 
 import pytest
-from fleet_servers import HANGING, ONLY_ERRORS, SLOW, SOME_ERRORS
 from governed_fleet import SideBySide
 
 from state.machine.event import EventKind as E
+from testbed.real.fleet_servers import HANGING, ONLY_ERRORS, SLOW, SOME_ERRORS
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 BAD = "s3"

@@ -1,10 +1,11 @@
 """One `iace govern` governs all backends of a real HAProxy."""
 
 import pytest
-from fleet_governor import iace_govern
-from fleet_servers import HEALTHY, ONLY_ERRORS, SLOW
 from governed_fleet import READY_S, SETTINGS
-from waiting import until
+
+from testbed.real.fleet_governor import iace_govern
+from testbed.real.fleet_servers import HEALTHY, ONLY_ERRORS, SLOW
+from testbed.real.waiting import until
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 CONFIG = """\

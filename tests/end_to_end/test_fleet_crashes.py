@@ -4,10 +4,10 @@ A relay between IACE and HAProxy sees each command, and kills IACE before HAProx
 """
 
 import pytest
-from fleet_servers import ONLY_ERRORS
 from governed_fleet import SideBySide
 
 from state.machine.event import EventKind as E
+from testbed.real.fleet_servers import ONLY_ERRORS
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 BAD = "s3"

@@ -3,10 +3,10 @@
 import time
 
 import pytest
-from fleet_servers import DOWN, HEALTHY, ONLY_ERRORS, SLOW
 from governed_fleet import SideBySide
 
 from state.machine.event import EventKind as E
+from testbed.real.fleet_servers import DOWN, HEALTHY, ONLY_ERRORS, SLOW
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 BAD = "s3"

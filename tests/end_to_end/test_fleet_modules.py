@@ -5,9 +5,10 @@ import sys
 from contextlib import ExitStack
 
 import pytest
-from child_process import ChildProcess
-from fleet_governor import GOVERNS, iace_answers, iace_environment
-from haproxy_server import HAProxyServer, WebServer, gets_requests
+
+from testbed.real.child_process import ChildProcess
+from testbed.real.fleet_governor import GOVERNS, iace_answers, iace_environment
+from testbed.real.haproxy_server import HAProxyServer, WebServer, gets_requests
 
 pytestmark = pytest.mark.process
 

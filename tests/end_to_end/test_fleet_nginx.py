@@ -9,10 +9,11 @@ from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
-from fleet_servers import SLOW
-from nginx_fleet import NginxFleet
-from repository import ROOT
-from waiting import until
+
+from testbed.real.fleet_servers import SLOW
+from testbed.real.nginx_fleet import NginxFleet
+from testbed.real.waiting import until
+from testbed.repository import ROOT
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 

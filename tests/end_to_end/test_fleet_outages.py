@@ -5,11 +5,11 @@ from contextlib import ExitStack
 from types import SimpleNamespace
 
 import pytest
-from fleet_servers import ONLY_ERRORS
-from fleet_stack import KEEPS_STATE
 from governed_fleet import GovernedFleet
 
 from state.machine.event import EventKind as E
+from testbed.real.fleet_servers import ONLY_ERRORS
+from testbed.real.fleet_stack import KEEPS_STATE
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 BAD, OTHER = "s3", "s5"

@@ -1,10 +1,10 @@
 """`iace run` on a fleet ends with the documented exit codes, with a real Prometheus and HAProxy."""
 
 import pytest
-from fleet_servers import MANY_ERRORS, ONLY_ERRORS
 from governed_fleet import SideBySide
 
 from state.exit_codes import ExitCode
+from testbed.real.fleet_servers import MANY_ERRORS, ONLY_ERRORS
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 BAD = "s3"

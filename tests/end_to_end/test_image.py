@@ -5,7 +5,8 @@ import time
 
 import pytest
 from compose_stack import built_stack
-from waiting import until
+
+from testbed.real.waiting import until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(1500)]
 

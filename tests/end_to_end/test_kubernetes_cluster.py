@@ -10,10 +10,6 @@ from contextlib import ExitStack, closing, contextmanager
 from dataclasses import replace
 
 import pytest
-from control_plane import GROUP, ApiError, shared_plane
-from real_servers import Prometheus, binary
-from repository import ROOT
-from waiting import until
 
 from controller.cli import main
 from controller.fleet.balancers.kind import BalancerRefusedError, Mark
@@ -23,6 +19,10 @@ from controller.fleet.balancers.kubernetes.lease import OPTED_IN_EVERYWHERE, Kub
 from controller.fleet.balancers.kubernetes.pods import MARK, SAFE_TO_EVICT
 from controller.leadership.plant_lease import Claim, PlantHeldError
 from controller.system.doctor_findings import CheckFailedError
+from testbed.real.control_plane import GROUP, ApiError, shared_plane
+from testbed.real.real_servers import Prometheus, binary
+from testbed.real.waiting import until
+from testbed.repository import ROOT
 
 pytestmark = [pytest.mark.process, pytest.mark.proof, pytest.mark.xdist_group(GROUP)]
 

@@ -3,9 +3,10 @@
 from functools import partial
 
 import pytest
-from audit.checks import violations
-from serving_cluster import manual, situations
-from serving_cluster.cluster import PROGRAMS, run_in_cluster
+
+from testbed.audit.checks import violations
+from testbed.real.serving_cluster import manual, situations
+from testbed.real.serving_cluster.cluster import PROGRAMS, run_in_cluster
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 

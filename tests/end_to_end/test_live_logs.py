@@ -14,13 +14,14 @@ from contextlib import ExitStack, contextmanager, suppress
 from itertools import cycle
 
 import pytest
-from fleet_governor import iace_environment, iace_govern
-from haproxy_server import HAProxyServer, WebServer
-from kubernetes_server import LABEL
-from log_writer import CLIENT, COOKIE, QUERY, LogWriter
 from pod_log_server import INGRESS, PodLogServer
-from served import AnswersServer
-from waiting import until
+
+from testbed.real.fleet_governor import iace_environment, iace_govern
+from testbed.real.haproxy_server import HAProxyServer, WebServer
+from testbed.real.kubernetes_server import LABEL
+from testbed.real.log_writer import CLIENT, COOKIE, QUERY, LogWriter
+from testbed.real.served import AnswersServer
+from testbed.real.waiting import until
 
 pytestmark = pytest.mark.process
 

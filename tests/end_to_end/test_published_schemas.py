@@ -6,11 +6,11 @@ from contextlib import ExitStack
 
 import jsonschema
 import pytest
-from fleet_governor import iace_govern
-from haproxy_server import HAProxyServer, WebServer, gets_requests
-from repository import DOCS
 
 from controller.cli import main
+from testbed.real.fleet_governor import iace_govern
+from testbed.real.haproxy_server import HAProxyServer, WebServer, gets_requests
+from testbed.repository import DOCS
 
 pytestmark = pytest.mark.process
 

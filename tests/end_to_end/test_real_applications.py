@@ -10,12 +10,13 @@ from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import ExitStack, closing
 
 import pytest
-from fleet_governor import iace_govern
 from governed_fleet import READY_S
-from gunicorn_service import WORKERS, Replica, Service
-from haproxy_server import HAProxyServer
-from real_servers import need
-from waiting import until
+
+from testbed.real.fleet_governor import iace_govern
+from testbed.real.gunicorn_service import WORKERS, Replica, Service
+from testbed.real.haproxy_server import HAProxyServer
+from testbed.real.real_servers import need
+from testbed.real.waiting import until
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 

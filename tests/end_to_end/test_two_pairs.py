@@ -5,17 +5,17 @@ import re
 from contextlib import closing
 
 import pytest
-from child_process import answers
-from fleet_servers import ONLY_ERRORS
-from fleet_stack import VICTORIA_METRICS
 from governed_fleet import READY_S
-from real_servers import free_port
-from repository import DOCS
-from waiting import until
 
 from controller.leadership.election import Database
 from controller.leadership.shared_journal import SharedJournal
 from state.machine.event import EventKind
+from testbed.real.child_process import answers
+from testbed.real.fleet_servers import ONLY_ERRORS
+from testbed.real.fleet_stack import VICTORIA_METRICS
+from testbed.real.real_servers import free_port
+from testbed.real.waiting import until
+from testbed.repository import DOCS
 
 pytestmark = [pytest.mark.process, pytest.mark.xdist_group("punctual")]
 SERVICES = {"shop": {"shop-cart", "shop-web"}, "others": {"api", "blog"}}

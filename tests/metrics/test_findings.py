@@ -5,7 +5,6 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from fleet_nodes import errors, in_flight, seen, slow
 from fleet_stage import FleetStage
 from governor_stage import governing
 from virtual_fleet import ServerFault
@@ -17,6 +16,7 @@ from metrics.fleet.activity import ActivityEvidence
 from metrics.fleet.peers import PeerComparison
 from metrics.observation import Activity, Count, Counted
 from state.machine.event import EventKind
+from testbed.real.fleet_nodes import errors, in_flight, seen, slow
 
 CRITICAL = 1.5
 

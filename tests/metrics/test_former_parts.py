@@ -5,9 +5,9 @@ from importlib import import_module
 
 import numpy as np
 import pytest
-from fleet_nodes import errors, seen
 
 from metrics.former.fleet_signals import FleetSignals
+from testbed.real.fleet_nodes import errors, seen
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
 

@@ -4,11 +4,11 @@ import subprocess
 import sys
 
 import pytest
-from real_servers import binary
-from repository import ROOT
 
 from controller.views.report.event_text import printable
 from metrics.shell_text import harmless, iace_command, shell_command, with_name
+from testbed.real.real_servers import binary
+from testbed.repository import ROOT
 
 NAMES = [
     *("web-3", "outbound|8080||shop/10.0.0.3:80", "[::1]:80", "a b", "a  b", "it's", 'say "x"', "a\\b", "NODE"),

@@ -2,7 +2,7 @@
 
 import re
 
-from repository import ROOT
+from testbed.repository import ROOT
 
 PAGE = (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")
 PACKAGES = ("controller", "metrics", "qecs", "state")

@@ -1,19 +1,14 @@
 """The parts of `benchmarks/bench_rivals.py` that decide its figures, without balancers."""
 
-import importlib
 import math
 from contextlib import closing
 from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from repository import ROOT
 
 from state.machine.event import Event, EventKind
-
-with pytest.MonkeyPatch.context() as patch:
-    patch.syspath_prepend(ROOT / "benchmarks")
-    traffic, report = map(importlib.import_module, ("rivals_traffic", "rivals_report"))
+from testbed.real import rivals_report as report, rivals_traffic as traffic
 
 ROW = traffic.Row("slower", 8.0, 90.0, 0, 1)
 BAD = traffic.BAD_SERVER

@@ -6,7 +6,8 @@ import sys
 from pathlib import Path
 
 import pytest
-from repository import ROOT
+
+from testbed.repository import ROOT
 
 CONFTEST = """
 from checkout_guard import CheckoutGuard

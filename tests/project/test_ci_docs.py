@@ -22,14 +22,14 @@ from xml.etree import ElementTree as ET
 
 import jsonschema
 import pytest
-import real_servers
 import yaml
-from haproxy_server import HAProxyServer, WebServer
-from repository import ROOT
 
 from controller.canary.data import Pattern
 from controller.cli import _parser, main
 from state.exit_codes import ExitCode
+from testbed.real import real_servers
+from testbed.real.haproxy_server import HAProxyServer, WebServer
+from testbed.repository import ROOT
 
 PAGE = (ROOT / "docs" / "ci.md").read_text(encoding="utf-8")
 CI = ROOT / "deploy" / "ci"

@@ -3,15 +3,11 @@
 from types import SimpleNamespace
 
 import pytest
-from repository import ROOT
-
-with pytest.MonkeyPatch.context() as patch:
-    patch.syspath_prepend(ROOT / "benchmarks")
-    import cluster_oracle
-    from cluster_faults import Case
-    from cluster_physics import Physics
 
 from qecs.cluster import Cluster
+from testbed.cluster import oracle as cluster_oracle
+from testbed.cluster.faults import Case
+from testbed.cluster.physics import Physics
 
 
 def reference_coherence():

@@ -7,8 +7,9 @@ import sys
 
 import disturbed_runs
 import pytest
-from repository import ROOT
-from waiting import until
+
+from testbed.real.waiting import until
+from testbed.repository import ROOT
 
 CONFTEST = """
 import contextlib, disturbed_runs

@@ -13,15 +13,15 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
-from fleet_stack import KEEPS_STATE, FleetStack
-from repository import ROOT
-from waiting import until
 
 from controller.cli import _parser
 from state.exit_codes import PRECEDENCE, ExitCode
 from state.machine.event import Phase
 from state.machine.state_machine import mermaid
 from state.nodes.guards import Guard
+from testbed.real.fleet_stack import KEEPS_STATE, FleetStack
+from testbed.real.waiting import until
+from testbed.repository import ROOT
 
 DOCS = ROOT / "docs"
 PARSER = _parser()
@@ -35,7 +35,7 @@ SCENARIOS = {path.stem for path in (ROOT / "qecs" / "scenarios").glob("*.toml")}
 LINK = re.compile(r"\]\(([^)\s]+)\)")
 HEADING = re.compile(r"^#+ (.+)$", re.MULTILINE)
 CODE_ROW = re.compile(r"^\| (\d+) \| ([A-Z_]+) \|", re.MULTILINE)
-FILE = re.compile(r"`((?:benchmarks|controller|deploy|metrics|qecs|state|tests)/[\w./-]*)`")
+FILE = re.compile(r"`((?:benchmarks|controller|deploy|examples|metrics|qecs|state|testbed|tests)/[\w./-]*)`")
 CITED = re.compile(r"docs/((?:[a-z]+/)?[a-z0-9-]+\.(?:md|schema\.json))(?: section (\d+))?")
 SHELL = re.compile(r"```sh\n(.*?)```", re.DOTALL)
 NOT_PROSE = re.compile(r"```.*?```|`[^`]+`|\]\([^)]+\)", re.DOTALL)
@@ -160,8 +160,8 @@ def test_the_diagram_is_that_of_the_table():
 
 
 def test_the_picture_of_the_states_is_that_of_the_table(monkeypatch):
-    """It shows every state but IDLE; if it is outdated, run `python benchmarks/picture_states.py`."""
-    monkeypatch.syspath_prepend(ROOT / "benchmarks")
+    """It shows every state but IDLE; if it is outdated, run `python tools/picture_states.py`."""
+    monkeypatch.syspath_prepend(ROOT / "tools")
     picture = importlib.import_module("picture_states")
     assert text("docs/states.svg") == picture.draw()
     assert {*picture.CONNECTED, *picture.APART} == set(Phase) - {Phase.IDLE}
@@ -205,7 +205,7 @@ def test_the_readme_begins_with_targets_of_make():
 def test_the_demonstration_needs_no_test_tools():
     """`make demo-fleet` installs what IACE needs, and nothing for its tests."""
     code = "import sys; sys.modules['pytest'] = None; import demo_fleet"
-    environment = {**os.environ, "PYTHONPATH": str(ROOT / "benchmarks")}
+    environment = {**os.environ, "PYTHONPATH": str(ROOT / "examples")}
     subprocess.run([sys.executable, "-c", code], env=environment, check=True, timeout=120)
 
 
@@ -304,8 +304,8 @@ COURSE = re.compile("[▁▂▃▄▅▆▇█]+")
 
 
 def drawn():
-    """The picture as `benchmarks/picture.py` draws it now."""
-    spec = importlib.util.spec_from_file_location("picture", ROOT / "benchmarks" / "picture.py")
+    """The picture as `tools/picture.py` draws it now."""
+    spec = importlib.util.spec_from_file_location("picture", ROOT / "tools" / "picture.py")
     picture = importlib.util.module_from_spec(spec)
     spec.loader.exec_module(picture)
     svg, code = picture.draw()
@@ -320,7 +320,7 @@ def shown(svg):
 
 
 def test_the_picture_of_a_run_is_up_to_date():
-    """It has the texts and figures of a current run; if not, run `python benchmarks/picture.py`.
+    """It has the texts and figures of a current run; if not, run `python tools/picture.py`.
 
     Processors may round differently, so figures may differ by a hundredth.
     """

@@ -9,10 +9,10 @@ from types import ModuleType
 
 import pytest
 from pydantic import BaseModel
-from repository import RELEASED
 
 from metrics import former_names
 from metrics.former_names import former_method
+from testbed.repository import RELEASED
 
 RELEASES = sorted(path.parent.name for path in RELEASED.glob("*/names.json"))
 for package in ("controller.loop", "controller.loop.plants", "state.nodes"):

@@ -10,7 +10,8 @@ import tomllib
 
 import pytest
 from proofs import SLOW_FUNCTIONS
-from repository import ROOT
+
+from testbed.repository import ROOT
 
 SPEC = importlib.util.spec_from_file_location("gate", ROOT / ".ci" / "gate.py")
 gate = importlib.util.module_from_spec(SPEC)

@@ -10,10 +10,10 @@ import sys
 import tomllib
 
 import pytest
-from repository import ROOT
 
 from controller.config.reference import with_settings
 from controller.fleet.balancers.settings import KINDS
+from testbed.repository import ROOT
 
 with pytest.MonkeyPatch.context() as patch:
     patch.syspath_prepend(ROOT / "tools")

@@ -10,10 +10,6 @@ from contextlib import closing
 import jsonschema
 import pytest
 import yaml
-from kubernetes_server import definition_of, granted, problems
-from kubernetes_stage import SELECTOR, KubernetesStage
-from real_servers import binary
-from repository import ROOT, SERIES
 
 from controller.cli import _parser
 from controller.config import loader as configuration
@@ -21,6 +17,10 @@ from controller.fleet.balancers.kind import Mark
 from controller.fleet.balancers.kubernetes.lease import KubernetesLeaseKeeper
 from controller.leadership.plant_lease import Claim
 from metrics.errors import PlantRefusedError
+from testbed.real.kubernetes_server import definition_of, granted, problems
+from testbed.real.kubernetes_stage import SELECTOR, KubernetesStage
+from testbed.real.real_servers import binary
+from testbed.repository import ROOT, SERIES
 
 DIRECTORY = ROOT / "deploy" / "kubernetes"
 KUSTOMIZATION = yaml.safe_load((DIRECTORY / "kustomization.yaml").read_text(encoding="utf-8"))

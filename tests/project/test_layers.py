@@ -6,7 +6,8 @@ from graphlib import CycleError, TopologicalSorter
 
 import grimp
 import pytest
-from repository import ROOT
+
+from testbed.repository import ROOT
 
 PACKAGES = ("controller", "metrics", "qecs", "state")
 MODULES = sorted(path.relative_to(ROOT).as_posix() for package in PACKAGES for path in (ROOT / package).rglob("*.py"))

@@ -8,10 +8,10 @@ import sys
 
 import pytest
 import yaml
-from repository import DOCS, ROOT
 
 from controller.cli import main
 from state.exit_codes import ExitCode
+from testbed.repository import DOCS, ROOT
 
 # Never remove one: scripts of users call them.
 OFFERED = (

@@ -9,7 +9,8 @@ from itertools import pairwise
 
 import pytest
 from packaging.version import Version
-from repository import ROOT, SERIES, unpack
+
+from testbed.repository import ROOT, SERIES, unpack
 
 SCRIPT = "deploy/package_version.py"
 NOON_S = 1_798_632_000  # 2026-12-30T12:00:00Z

@@ -11,7 +11,8 @@ import zipfile
 from pathlib import Path, PurePosixPath
 
 import pytest
-from repository import ROOT, SERIES
+
+from testbed.repository import ROOT, SERIES
 
 PACKAGES = ("controller", "metrics", "qecs", "state")
 

@@ -8,12 +8,12 @@ from pkgutil import resolve_name
 import numpy as np
 import pytest
 from python_api import FILE, describe, differences, public_api
-from repository import RELEASED, ROOT
 
 from metrics.anomaly.detector import STATE_VERSION, StateMismatchError, StreamingDetector
 from metrics.haru.autoregression import HarmonicAutoregression
 from metrics.haru.plant_model import Contradiction, Environment, contradiction, limited_gains, predict
 from metrics.observation import Parameters
+from testbed.repository import RELEASED, ROOT
 
 pytestmark = pytest.mark.filterwarnings("ignore::DeprecationWarning")
 

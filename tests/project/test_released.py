@@ -14,10 +14,6 @@ from unittest import mock
 import jsonschema
 import numpy as np
 import pytest
-from haproxy_server import HAProxyServer
-from nginx_stage import NginxServer
-from repository import RELEASED, ROOT, SHARED, unpack
-from waiting import until
 
 from controller.cli import main
 from controller.cluster.ledger.ledger_audit import LedgerAuditor
@@ -37,6 +33,10 @@ from state.journal.journal import SCHEMA_VERSION, Journal, recover
 from state.journal.records import NodeStatus
 from state.journal.repair_records import RepairStage
 from state.machine.event import Event, EventKind
+from testbed.real.haproxy_server import HAProxyServer
+from testbed.real.nginx_stage import NginxServer
+from testbed.real.waiting import until
+from testbed.repository import RELEASED, ROOT, SHARED, unpack
 
 RELEASES = ("6d8effc", "b90c078", "344d1468", "f4ce911f", "75d583df", "471ceaa2", "c1f7cb0b")
 NGINX, HAPROXY = "75d583df/nginx", "75d583df/haproxy"  # that release has a folder for each balancer

@@ -17,7 +17,6 @@ from urllib.parse import urlsplit
 import jsonschema
 import pytest
 import yaml
-from repository import ROOT, SERIES
 
 from controller.config import loader as configuration
 from controller.views.api.tokens import Role, TokenFile, TokenStatus
@@ -25,6 +24,7 @@ from metrics.time_text import duration_s
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind
 from state.nodes.isolation import RENEW_BEFORE_S
+from testbed.repository import ROOT, SERIES
 
 COMPOSE = yaml.safe_load((ROOT / "docker-compose.yml").read_text(encoding="utf-8"))
 SERVICES = COMPOSE["services"]

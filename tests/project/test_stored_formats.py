@@ -6,7 +6,6 @@ from contextlib import closing
 
 import numpy as np
 import pytest
-from repository import ROOT
 
 from controller.commands import release
 from controller.config.loader import load
@@ -23,6 +22,7 @@ from metrics.store.activity_store import ActivityStore
 from metrics.store.spool import Outbox
 from metrics.store.sqlite import SqliteStore
 from state.journal.journal import Journal
+from testbed.repository import ROOT
 
 
 def documented(name):

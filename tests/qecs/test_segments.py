@@ -8,11 +8,11 @@ from pathlib import Path
 from zlib import crc32
 
 import pytest
-from repository import DATA
 
 from qecs.block import verified
 from qecs.chain import Ledger, holds_chain, read_segments
 from qecs.errors import LedgerCorruptError, LedgerWriteError
+from testbed.repository import DATA
 
 # Five ticks with a transaction after each, at most two tick bodies in a segment: an archive and two segments.
 SAMPLE = {path.name: path.read_bytes() for path in sorted((DATA / "ledger").iterdir())}

@@ -12,11 +12,10 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import NamedTuple
 
-from logging_servers import LeastTime, UnknownMethod
-from queueing_servers import FAULTS, Client, Fault, Mix, Service, idle, late
-from situation import ALWAYS, Change, Risk, Situation, Source, Visit, Want
-
 from metrics.excuses import Excuse
+from testbed.simulated.logging_servers import LeastTime, UnknownMethod
+from testbed.simulated.queueing_servers import FAULTS, Client, Fault, Mix, Service, idle, late
+from testbed.simulated.situation import ALWAYS, Change, Risk, Situation, Source, Visit, Want
 
 COUNTERS, LOG, PROMETHEUS, TABLE = Source
 

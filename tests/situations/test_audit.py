@@ -3,14 +3,14 @@
 from dataclasses import replace
 
 import pytest
-from audit import real, simulated
-from audit.checks import Rule, violations
-from audit.record import Claim, Record, Result, Results
-from audit.situations import Affinity, Change, Kind, Setup, Situation, draw
 from night import at_night
-from queueing_servers import Service
 
 from state.machine.event import Event, EventKind
+from testbed.audit import real, simulated
+from testbed.audit.checks import Rule, violations
+from testbed.audit.record import Claim, Record, Result, Results
+from testbed.audit.situations import Affinity, Change, Kind, Setup, Situation, draw
+from testbed.simulated.queueing_servers import Service
 
 END_S = 200.0
 IDLE = Service(1, 5, 4, 0.05, 7.0, "steady", faulty=0, length_s=END_S)

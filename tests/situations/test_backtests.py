@@ -8,11 +8,12 @@ import statistics
 from dataclasses import replace
 
 import pytest
-from logging_servers import LoggingServers
 from night import at_night
-from queueing_servers import FAULTS, Client, Fault, Service, idle, late
-from situation import ALWAYS, Change, Risk, Situation, Source, Visit, Want
-from situation_runs import backtests_of_logs, outcomes
+
+from testbed.simulated.logging_servers import LoggingServers
+from testbed.simulated.queueing_servers import FAULTS, Client, Fault, Service, idle, late
+from testbed.simulated.situation import ALWAYS, Change, Risk, Situation, Source, Visit, Want
+from testbed.simulated.situation_runs import backtests_of_logs, outcomes
 
 pytestmark = pytest.mark.proof
 

@@ -1,8 +1,9 @@
 """A sample of the audit of repairs; `benchmarks/bench_repair_audit.py` runs any number of situations."""
 
 import pytest
-from audit import repairs
-from audit.repair_situations import STEPS, draw
+
+from testbed.audit import repairs
+from testbed.audit.repair_situations import STEPS, draw
 
 
 @pytest.mark.parametrize(

@@ -6,8 +6,9 @@ from pathlib import Path
 from runpy import run_path
 
 import pytest
-from situation import Change, Source, Want
-from situation_runs import outcomes
+
+from testbed.simulated.situation import Change, Source, Want
+from testbed.simulated.situation_runs import outcomes
 
 TABLE = run_path(str(Path(__file__).with_name("table.py")))
 SITUATIONS = TABLE["SITUATIONS"]

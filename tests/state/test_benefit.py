@@ -5,7 +5,6 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from fleet_nodes import errors, seen
 from fleet_stage import FleetStage
 from night import at_night
 from virtual_fleet import ServerFault, SharedWork
@@ -19,6 +18,7 @@ from state.journal.records import IneffectiveIsolation, NodeRecord, NodeStatus
 from state.machine.event import EventKind as E
 from state.nodes.benefit_verdict import ExpectedEffect, Share, healthy_share, is_cause, judge
 from state.nodes.guards import Guard
+from testbed.real.fleet_nodes import errors, seen
 
 FOREVER = 1e9
 BEGINS_S = 60

@@ -5,9 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 from benchmarked_fleets import compared
-from governed_queues import GovernedQueues
 from governed_together import Run, all_governed, governs, own_result  # noqa: F401 - fixtures that pytest finds here
-from queueing_servers import Client, QueueingServers, Service, SimulatedHAProxy
 
 from controller.views.report.event_text import sentence
 from controller.views.report.timeline import timeline, undone_isolations
@@ -17,6 +15,8 @@ from state.machine.event import EventKind
 from state.nodes.guards import Guard
 from state.nodes.queueing import Queue
 from state.nodes.return_causes import ReturnCause
+from testbed.simulated.governed_queues import GovernedQueues
+from testbed.simulated.queueing_servers import Client, QueueingServers, Service, SimulatedHAProxy
 
 pytestmark = pytest.mark.proof
 

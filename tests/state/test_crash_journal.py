@@ -9,9 +9,9 @@ import time
 
 import pytest
 from night import at_night
-from repository import ROOT
 
 from state.journal.journal import Journal
+from testbed.repository import ROOT
 
 pytestmark = pytest.mark.proof
 

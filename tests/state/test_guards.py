@@ -6,10 +6,6 @@ import tomllib
 
 import pytest
 from fleet_stage import FleetStage
-from governed_queues import GovernedQueues, by_counters
-from idle_service import BROKEN, FAILING, WeightedStage
-from queueing_servers import Service
-from repository import ROOT
 from virtual_fleet import ServerFault
 
 from controller.config.settings import ServiceSettings
@@ -22,6 +18,10 @@ from state.nodes.candidate import Origin
 from state.nodes.guards import Guard, Row
 from state.nodes.isolation import Mode
 from state.nodes.repair.policy import RepairPolicy
+from testbed.repository import ROOT
+from testbed.simulated.governed_queues import GovernedQueues, by_counters
+from testbed.simulated.idle_service import BROKEN, FAILING, WeightedStage
+from testbed.simulated.queueing_servers import Service
 
 BUSY = {"fault_s": (90.0, 220.0), "length_s": 200.0}
 SPARE_WORKERS = Service(workers=32, rate=20.0, load=0.1, work="steady", fault="30 % errors", **BUSY)

@@ -1,13 +1,13 @@
 """A daemon that starts beside an idle service governs it as soon as it has requests."""
 
 import pytest
-from governed_queues import GovernedQueues
-from queueing_servers import Client, idle
 
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor import RETRY_BASE_S
 from state.governor_inputs import PhaseEnded
 from state.machine.event import EventKind, Phase
+from testbed.simulated.governed_queues import GovernedQueues
+from testbed.simulated.queueing_servers import Client, idle
 
 
 @pytest.mark.parametrize(("is_idle", "within_s"), [(True, (11, 20)), (False, (RETRY_BASE_S, RETRY_BASE_S + 1))])

@@ -9,7 +9,7 @@ import threading
 from contextlib import closing
 
 import pytest
-from governor_stage import governing, reread
+from governor_stage import governing
 
 from metrics.errors import BadDataError, InvariantBreachError, NotPermittedError, StoreFailedError
 from state import action as cmd
@@ -22,6 +22,7 @@ from state.journal.replay import apply, replay
 from state.machine.event import Event, EventKind as E, Phase
 from state.machine.state_machine import PhaseMachine
 from state.nodes.isolation import IsolationPolicy
+from testbed.simulated.loop_stage import reread
 
 WALL = "2025-01-01T00:00:00Z"
 

@@ -2,12 +2,12 @@
 
 import pytest
 from fleet_stage import FleetStage
-from governed_queues import GovernedQueues
-from queueing_servers import HEALTHY, Client, Fault, idle
 from virtual_fleet import ServerFault
 
 from state.action import Isolate
 from state.machine.event import EventKind as E
+from testbed.simulated.governed_queues import GovernedQueues
+from testbed.simulated.queueing_servers import HEALTHY, Client, Fault, idle
 
 FOREVER = 1e9
 SLOW, FAILS = (

@@ -3,8 +3,6 @@
 from dataclasses import replace
 
 import pytest
-from governed_queues import GovernedQueues, by_counters
-from reflex_balancer import BAD, FAULT_S, governed
 
 from controller.views.report.event_text import sentence
 from controller.views.report.progress import texts
@@ -13,6 +11,8 @@ from state.machine.event import EventKind as E
 from state.nodes.precautions import PRECAUTION_S
 from state.nodes.queueing import Queue
 from state.nodes.workload import Workload
+from testbed.simulated.governed_queues import GovernedQueues, by_counters
+from testbed.simulated.reflex_balancer import BAD, FAULT_S, governed
 
 LATE_S = FAULT_S - 15.0  # a start of IACE that is early enough for errors
 

@@ -3,12 +3,12 @@
 from dataclasses import replace
 
 import pytest
-import queueing_servers
-from governed_queues import GovernedQueues
-from logging_servers import LoggingServers, governed_by_log
-from queueing_servers import HEALTHY, Fault, Service
 
 from state.machine.event import EventKind as E
+from testbed.simulated import queueing_servers
+from testbed.simulated.governed_queues import GovernedQueues
+from testbed.simulated.logging_servers import LoggingServers, governed_by_log
+from testbed.simulated.queueing_servers import HEALTHY, Fault, Service
 
 IDLE = Service(seed=1, servers=6, workers=200, load=0.001, rate=8.0, work="steady", length_s=400.0)
 

@@ -6,13 +6,14 @@ from functools import partial
 
 import numpy as np
 import pytest
-from benchmarked_fleets import bench_queues
-from governed_queues import GovernedQueues
-from queueing_servers import FAULTS, HEALTHY, Service, SimulatedHAProxy
-from real_servers import need
 
 from controller.cli import main
 from state.machine.event import EventKind as E
+from testbed.real.real_servers import need
+from testbed.real.writable_prometheus import WritablePrometheus
+from testbed.simulated.governed_queues import GovernedQueues
+from testbed.simulated.queueing_servers import FAULTS, HEALTHY, Service, SimulatedHAProxy
+from testbed.simulated.scraped_service import by_prometheus
 
 START_S, FIRST_BAD_ROW, LIMIT_S = 1_772_524_800, 30, 600.0
 ERRORS, LATE = "30 % errors", "0.5 s late"
@@ -60,8 +61,8 @@ def isolated(servers, fault, tmp_path):
     """A service that a real Prometheus scrapes once a minute, at the moment when its first server is isolated."""
     need("prometheus")
     service = Service(seed=2, servers=servers, workers=200, load=0.0004, rate=3.0, work="steady", length_s=2400.0)
-    with bench_queues.WritablePrometheus(tmp_path) as prometheus:
-        source = partial(bench_queues.by_prometheus, prometheus, 0, 60.0)
+    with WritablePrometheus(tmp_path) as prometheus:
+        source = partial(by_prometheus, prometheus, 0, 60.0)
         with closing(GovernedQueues(service, source, simulate=SimulatedHAProxy)) as governed:
             governed.run(600.0).servers.servers[0].fault = FAULTS[fault]
             while not governed.of(E.ISOLATION_INTENDED):

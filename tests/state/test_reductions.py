@@ -3,7 +3,6 @@
 from dataclasses import replace
 
 import pytest
-from idle_service import BROKEN, FAILING, LEARNED_S, SLOW, WeightedStage
 
 from controller.fleet.balancers.kind import Weight, WeightTable
 from controller.fleet.balancers.plan import planned_weights
@@ -12,6 +11,7 @@ from state.machine.event import EventKind as E
 from state.nodes.guards import Guard
 from state.nodes.isolation import Mode
 from state.nodes.return_causes import ReturnCause
+from testbed.simulated.idle_service import BROKEN, FAILING, LEARNED_S, SLOW, WeightedStage
 
 pytestmark = pytest.mark.proof
 

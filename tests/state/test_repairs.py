@@ -5,8 +5,6 @@ from functools import partial
 
 import jsonschema
 import pytest
-from queueing_servers import Fault
-from repaired_fleet import QUIET, RepairedFleet
 from rich.console import Console
 from run_proposals import SCHEMA
 
@@ -14,6 +12,8 @@ from controller.commands.screens.servers import out_lines
 from controller.views.alerting.notices import Notices
 from state.action import Approve, Exempt, ExemptionKind, Isolate, Pause, Repair, Restore, Resume, StartDeployment
 from state.machine.event import EventKind as E, Phase
+from testbed.simulated.queueing_servers import Fault
+from testbed.simulated.repaired_fleet import QUIET, RepairedFleet
 
 SLOW, ERRORS = "five times as slow", "only errors"
 RESTARTED = [("restart", "web2", True)]

@@ -2,7 +2,6 @@
 
 import numpy as np
 import pytest
-from fleet_nodes import errors, seen
 from fleet_stage import FleetStage
 from virtual_fleet import ServerFault
 
@@ -22,6 +21,7 @@ from state.action import (
 from state.governor_inputs import ServicePart, view_nodes
 from state.machine.event import EventKind, Phase
 from state.nodes.isolation import Mode
+from testbed.real.fleet_nodes import errors, seen
 
 NAMES = [f"service-{number}" for number in range(20)]
 SIZE = 8  # so service-0 has s1 to s8, service-1 has s9 to s16

@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from governed_queues import GovernedQueues
-from logging_servers import LoggingServers, governed_by_log
-from queueing_servers import Client, Service
 
 from metrics.fleet.logged.recent import Tally, answers_promptly
 from state.machine.event import EventKind
+from testbed.simulated.governed_queues import GovernedQueues
+from testbed.simulated.logging_servers import LoggingServers, governed_by_log
+from testbed.simulated.queueing_servers import Client, Service
 
 # There are so many workers that the client delays nobody. From 90 s on, web1 fails every request.
 SERVICE = Service(

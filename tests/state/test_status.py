@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import pytest
 from fleet_stage import FleetStage
-from idle_service import BROKEN, FAILING, WeightedStage
 
 from metrics.findings import Verdict
 from state.action import EndExemption, Exempt, ExemptionKind, Isolate, Pause, Resume
@@ -14,6 +13,7 @@ from state.machine.event import EventKind
 from state.nodes.guards import Guard
 from state.nodes.isolation import Mode
 from state.status import ServerState, ServiceState
+from testbed.simulated.idle_service import BROKEN, FAILING, WeightedStage
 
 
 def server(stage, name="web1"):

@@ -4,12 +4,12 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from fleet_nodes import WINDOWS_S, errors, seen
 
 from metrics.fleet.assessor import FleetAssessor
 from metrics.observation import ServiceRequests, Traffic
 from state.governor_inputs import view_nodes
 from state.nodes.workload import Work, Workload, noticed_share
+from testbed.real.fleet_nodes import WINDOWS_S, errors, seen
 
 ALL = np.ones(4, np.bool_)
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 import json
 import os
 
-import real_servers
 from audited_site import AUTH, GONE, HOST, RPC, SORRY, TIMEOUT_S, WEB
-from envoy_stage import TYPES, envoy_command, socket_address
-from real_servers import binary
+
+from testbed.real import real_servers
+from testbed.real.envoy_stage import TYPES, envoy_command, socket_address
+from testbed.real.real_servers import binary
 
 PATHS = (
     *("/page", "/missing", "/error", "/reset", "/timeout", "/gone", "/protected"),

@@ -13,8 +13,8 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 
-from real_servers import free_port
-from waiting import PATIENCE_S
+from testbed.real.real_servers import free_port
+from testbed.real.waiting import PATIENCE_S
 
 REQUESTS = 6  # of each path
 LONG_S = 5.5  # of a WebSocket, a stream, a long poll and a slow upload

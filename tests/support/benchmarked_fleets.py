@@ -1,17 +1,12 @@
 """Runs single fleets of `benchmarks/bench_queues.py`, with IACE and without it."""
 
-import pytest
-from real_servers import need
-from repository import ROOT
-from writable_prometheus import WritablePrometheus
-
-with pytest.MonkeyPatch.context() as patch:
-    patch.syspath_prepend(ROOT / "benchmarks")
-    import bench_queues
+from testbed.real.real_servers import need
+from testbed.real.writable_prometheus import WritablePrometheus
+from testbed.simulated.compared_fleets import compare
 
 
 def compared(seed, directory):
-    """The `bench_queues.Comparison` of the fleet with this seed."""
+    """The `Comparison` of the fleet with this seed."""
     need("prometheus")
     with WritablePrometheus(directory) as prometheus:
-        return bench_queues.compare(seed, 0, prometheus, shows_events=True)
+        return compare(seed, 0, prometheus, shows_events=True)

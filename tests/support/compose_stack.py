@@ -14,10 +14,11 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import yaml
-from downloads import cached, debian_files, run
-from real_servers import binary
-from repository import ROOT
-from waiting import until
+
+from testbed.real.downloads import cached, debian_files, run
+from testbed.real.real_servers import binary
+from testbed.real.waiting import until
+from testbed.repository import ROOT
 
 SERVICES = yaml.safe_load((ROOT / "docker-compose.yml").read_text(encoding="utf-8"))["services"]
 SECRETS = {"INFLUXDB_TOKEN": "only-for-this-test"}

@@ -16,9 +16,10 @@ from dashboard_view import View, grafana_library
 from dashboards import BOARDS
 from grafana_sources import Sources
 from prometheus_client.parser import text_string_to_metric_families
-from real_servers import InfluxServer
-from repository import ROOT
-from writable_prometheus import WritablePrometheus, encode_series
+
+from testbed.real.real_servers import InfluxServer
+from testbed.real.writable_prometheus import WritablePrometheus, encode_series
+from testbed.repository import ROOT
 
 STALE = np.uint64(0x7FF0000000000002)  # the bits of the value with which Prometheus ends a series
 # Before the story, the cluster's controller is scraped without a label `plant`, and without rules.

@@ -12,11 +12,6 @@ from dataclasses import replace
 from datetime import UTC, datetime
 
 import pytest
-from child_process import Governing
-from loop_stage import DEADLINE_S
-from queueing_estate import Estate
-from queueing_servers import HEALTHY, Service, SimulatedHAProxy
-from waiting import until
 
 from controller.cluster.plants.embedded import load_scenario
 from controller.config.loader import load
@@ -30,6 +25,11 @@ from controller.views.report.progress import RunConsole
 from controller.views.telemetry.final_metrics import FinalMetrics
 from metrics.export.exporter import Exporter
 from state.machine.event import EventKind, Phase
+from testbed.real.child_process import Governing
+from testbed.real.waiting import until
+from testbed.simulated.loop_stage import DEADLINE_S
+from testbed.simulated.queueing_estate import Estate
+from testbed.simulated.queueing_servers import HEALTHY, Service, SimulatedHAProxy
 
 BASE = datetime(2026, 3, 2, 8, 0, tzinfo=UTC)
 START_S = int(BASE.timestamp())

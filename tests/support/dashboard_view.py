@@ -13,9 +13,10 @@ from typing import NamedTuple
 from urllib.parse import quote
 
 from dashboards import is_prometheus, panels_of, thresholds
-from downloads import cached, run
 from grafana_sources import with_labels
-from repository import ROOT
+
+from testbed.real.downloads import cached, run
+from testbed.repository import ROOT
 
 PACKAGE = ROOT / "tests" / "dashboards" / "grafana"
 

@@ -5,7 +5,8 @@ import math
 import re
 
 import promql_parser
-from repository import ROOT
+
+from testbed.repository import ROOT
 
 FILES = sorted((ROOT / "grafana" / "dashboards").glob("*.json"))
 BOARDS = [json.loads(path.read_text(encoding="utf-8")) for path in FILES]

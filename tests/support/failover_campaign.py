@@ -24,11 +24,6 @@ from contextlib import ExitStack, closing
 from http.client import HTTPException
 from pathlib import Path
 
-from real_servers import PostgresqlServer, free_port
-from relays import TcpRelay
-from served import served_qecs
-from waiting import until
-
 from controller.leadership.election import Database
 from controller.leadership.shared_journal import SharedJournal
 from state.journal.records import DurableState, NodeStatus
@@ -36,6 +31,10 @@ from state.journal.replay import apply
 from state.machine.event import EventKind
 from state.machine.state_machine import PhaseMachine
 from state.nodes.isolation import IsolationPolicy
+from testbed.real.real_servers import PostgresqlServer, free_port
+from testbed.real.relays import TcpRelay
+from testbed.real.served import served_qecs
+from testbed.real.waiting import until
 
 TICK_S, LEASE_S, DEADLINE_S = 0.2, 3.0, 1.0
 PLANT = "busy"

@@ -17,7 +17,7 @@ from enum import StrEnum, auto
 from http.server import BaseHTTPRequestHandler
 from typing import Any
 
-from served import ServedHttp
+from testbed.real.served import ServedHttp
 
 OPENING_BALANCE = 1_000_000
 FEE = 10

@@ -3,7 +3,6 @@
 from dataclasses import replace
 
 from governed_fleet import SIGNALS
-from loop_stage import START_PHASES, LoopStage
 from virtual_fleet import VirtualFleet
 
 from controller.config import loader
@@ -14,6 +13,7 @@ from metrics.fleet.assessor import FleetAssessor
 from state.governor import GovernorSettings
 from state.healing import HealingPolicy
 from state.nodes.isolation import IsolationPolicy
+from testbed.simulated.loop_stage import START_PHASES, LoopStage
 
 
 class FleetStage(LoopStage):

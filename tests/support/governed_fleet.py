@@ -16,14 +16,7 @@ from pathlib import Path
 from typing import Any, Self
 
 import pytest
-from child_process import Governing
 from disturbed_runs import IS_REPEATED
-from fleet_governor import iace_govern, iace_run
-from fleet_servers import HEALTHY, Fault
-from fleet_stack import (
-    FleetStack,
-)
-from relays import SocketRelay
 from virtual_fleet import VirtualFleet
 
 from controller.config import loader as configuration
@@ -32,6 +25,13 @@ from controller.system.clock import SystemClock
 from controller.system.data_dir import journal_path
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind
+from testbed.real.child_process import Governing
+from testbed.real.fleet_governor import iace_govern, iace_run
+from testbed.real.fleet_servers import HEALTHY, Fault
+from testbed.real.fleet_stack import (
+    FleetStack,
+)
+from testbed.real.relays import SocketRelay
 
 PATIENCE_S = 180.0  # for what takes 4 to 30 s on an idle machine
 READY_S = 180.0

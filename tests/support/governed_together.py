@@ -12,19 +12,12 @@ from dataclasses import replace
 from typing import NamedTuple
 
 import pytest
-from governed_queues import GovernedQueues
-from queueing_estate import Estate
-from queueing_servers import QueueingServers, Service
 
-from controller.config import loader
-from controller.fleet.detection.by_counters import BalancerEvidence
-from controller.fleet.services import Services
 from state.action import Refusal
 from state.machine.event import Event, EventKind
-
-# The only limit that services share does not apply to a single one; see docs/services.md.
-INDEPENDENT = {"isolation": {"minute_share_max": 1.0}}
-HAPROXY = {"kind": "haproxy", "sockets": ["/none"], "backends": "all"}
+from testbed.simulated.governed_estate import GovernedEstate, estate_by_counters
+from testbed.simulated.queueing_estate import Estate
+from testbed.simulated.queueing_servers import QueueingServers, Service
 
 
 class Run(NamedTuple):
@@ -50,22 +43,6 @@ class Governed(NamedTuple):
     def drains(self) -> list[Event]:
         """The decisions to drain a server."""
         return [event for event in self.of(EventKind.ISOLATION_INTENDED) if "weight_share" not in event.data]
-
-
-class GovernedEstate(GovernedQueues):
-    """A daemon over the services of an `Estate`."""
-
-    def __init__(self, estate: Estate, source) -> None:
-        super().__init__(Service(), source, simulate=lambda _: estate)
-
-    def _check_journal(self, _events) -> None:
-        """The state of a hundred services takes too long to compare after each decision."""
-
-
-def estate_by_counters(estate: Estate, settings=INDEPENDENT):
-    """The balancer's counters as the only evidence, and the configuration."""
-    config = loader.load(None, {"plant": {"kind": "fleet"}, "fleet": {"actuator": HAPROXY}, **settings})
-    return BalancerEvidence(estate, Services(config.fleet), now_s=lambda: estate.now_s + 0.5), config
 
 
 def governs(*runs):

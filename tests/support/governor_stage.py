@@ -4,7 +4,6 @@ After every step it checks the invariants, and that the journaled events, read b
 state byte for byte.
 """
 
-import json
 import math
 
 import numpy as np
@@ -23,9 +22,10 @@ from state.governor_inputs import Assessed, Commanded, PhaseEnded, Replied, Rest
 from state.healing import HealingPolicy
 from state.journal.records import DurableState
 from state.journal.replay import apply
-from state.machine.event import Event, EventKind, Phase
+from state.machine.event import EventKind, Phase
 from state.machine.state_machine import PhaseMachine
 from state.nodes.isolation import IsolationPolicy
+from testbed.simulated.loop_stage import reread
 
 HEALTHY_GRAVITY = 0.2
 HEALTHY_KPIS = {"coherence": 0.96, "gas": 0.97, "action_cost": 0.02, "delta_entropy": 0.0005}
@@ -38,12 +38,6 @@ def topology_of(nodes, clusters):
         tuple(f"c{i}" for i in range(clusters)),
         (np.arange(nodes) * clusters // nodes).astype(np.int32),
     )
-
-
-def reread(event):
-    """The event after a round trip through JSON."""
-    plain = json.loads(event.canonical())
-    return Event(EventKind(plain["kind"]), plain["at_s"], plain["data"])
 
 
 class FakePlant:

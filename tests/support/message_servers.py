@@ -8,8 +8,8 @@ from email import message_from_bytes, policy
 from http.server import BaseHTTPRequestHandler
 from types import SimpleNamespace
 
-from real_servers import binary
-from served import Served, ServedHttp
+from testbed.real.real_servers import binary
+from testbed.real.served import Served, ServedHttp
 
 HOSTS = (
     *("chat.googleapis.com", "api.telegram.org", "events.pagerduty.com", "ntfy.sh", "discord.com", "hooks.slack.com"),

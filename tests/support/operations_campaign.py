@@ -22,9 +22,6 @@ from random import Random
 from types import SimpleNamespace
 from unittest import mock
 
-from child_process import Governing
-from served import served_qecs
-
 from controller.leadership.plant_lease import identify
 from controller.system.clock import SystemClock
 from controller.system.http_client import NoAnswerError, Transport
@@ -33,6 +30,8 @@ from qecs.faults import Fault
 from state.action import Pause
 from state.exit_codes import ExitCode
 from state.machine.event import Phase
+from testbed.real.child_process import Governing
+from testbed.real.served import served_qecs
 
 PROTECTED_S = 60  # after each event a bad node is isolated within this time: docs/operation.md promises it
 RETURNED_S = 1200  # in which every healthy node is back

@@ -11,7 +11,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from types import SimpleNamespace
 
-import log_lines
 import numpy as np
 
 from controller.cluster.plants import wire
@@ -37,6 +36,7 @@ from controller.system.endpoint import parse_endpoint, parse_webhook
 from controller.system.http_client import Answer
 from metrics import time_text
 from metrics.errors import BadDataError, ConfigInvalidError, PlantError
+from testbed.simulated import log_lines
 
 ALL = GovernedBackends(patterns=("all",))
 PART = "\n---\n"  # between the answers to several requests

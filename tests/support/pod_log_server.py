@@ -7,7 +7,7 @@ from contextlib import suppress
 from datetime import UTC, datetime
 from urllib.parse import parse_qsl, urlsplit
 
-from kubernetes_server import EVERYTHING, KubernetesServer
+from testbed.real.kubernetes_server import EVERYTHING, KubernetesServer
 
 INGRESS = {"app": "ingress"}
 

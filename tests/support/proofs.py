@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-import control_plane
 import pytest
-from repository import DATA
+
+from testbed.real import control_plane
+from testbed.repository import DATA
 
 SLOW_FOLDERS = ("controller/simulation/", "end_to_end/")
 SLOW_FUNCTIONS = frozenset((DATA / "slow-tests.txt").read_text(encoding="utf-8").splitlines())

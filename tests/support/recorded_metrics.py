@@ -10,9 +10,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import numpy as np
-from writable_prometheus import WritablePrometheus, encode_series
 
 from controller.cli import main
+from testbed.real.writable_prometheus import WritablePrometheus, encode_series
 
 BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1.0, 2.5, 5.0, 7.5, 10.0)
 STEP_S = 15.0

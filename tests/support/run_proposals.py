@@ -3,12 +3,12 @@
 import json
 
 from jsonschema import Draft202012Validator
-from repository import DOCS
 
 from controller.config.loader import load
 from controller.proposals.builder import Situation, encode, propose
 from controller.views.report.run_record import Recorded
 from state.machine.event import Event
+from testbed.repository import DOCS
 
 SCHEMA = json.loads((DOCS / "proposal.schema.json").read_text(encoding="utf-8"))
 TIP = (31, "ab" * 32)

@@ -18,11 +18,7 @@ from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
-from child_process import Governing
 from governed_fleet import SIGNALS, NamedFleet
-from governed_queues import by_counters
-from idle_service import WeightedServers, idle_service
-from queueing_servers import QueueingServers
 from rich.console import Console
 from scenarios import RESTART, SCENARIOS, Counted, Qecs, Scraped
 
@@ -36,6 +32,10 @@ from controller.system.clock import SystemClock
 from metrics.time_text import iso_time
 from state.action import Command, described
 from state.governor import Governor
+from testbed.real.child_process import Governing
+from testbed.simulated.governed_queues import by_counters
+from testbed.simulated.idle_service import WeightedServers, idle_service
+from testbed.simulated.queueing_servers import QueueingServers
 
 DIRECTORY = Path(__file__).parents[1] / "data" / "scenarios"
 READ_EVERY_S = 5

@@ -6,8 +6,6 @@ Times are seconds after the first tick. A new scenario needs an entry here, and 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
-from idle_service import BROKEN, FAILING, SLOW
-from queueing_servers import Service
 from virtual_fleet import ServerFault, SharedWork
 
 from state.action import (
@@ -21,6 +19,8 @@ from state.action import (
     Resume,
     StartDeployment,
 )
+from testbed.simulated.idle_service import BROKEN, FAILING, SLOW
+from testbed.simulated.queueing_servers import Service
 
 END = 5000  # of a fault that lasts
 RESTART = "restart"  # a step: IACE is killed and started again

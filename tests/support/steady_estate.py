@@ -11,13 +11,12 @@ import re
 from collections import defaultdict
 from urllib.parse import parse_qs
 
-from child_process import Governing
-
 from controller.config import loader
 from controller.fleet.prometheus.promql import parse_selector
 from controller.system import processes
 from controller.system.http_client import Answer, Transport
 from state.exit_codes import ExitCode
+from testbed.real.child_process import Governing
 
 SCRAPE_S = 5
 START_S = 1_800_000_000.0  # a multiple of ten minutes

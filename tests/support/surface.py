@@ -18,7 +18,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from pathlib import Path
 from typing import Any
 
-from waiting import until
+from testbed.real.waiting import until
 
 
 def surface(iace: Path, commands: Iterable[str] | None = None) -> dict[str, Any]:

@@ -11,7 +11,6 @@ import fake_port
 import pytest
 from mcp import Client, StdioServerParameters
 from mcp.client.stdio import stdio_client
-from waiting import until
 
 from controller.agents import tools as agent_tools
 from controller.agents.server import create_server
@@ -30,6 +29,7 @@ from state.governor_inputs import Answer
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind
 from state.nodes.guards import Guard
+from testbed.real.waiting import until
 
 READ = {"state", "kpis", "history", "nodes", "clusters", "explain", "proposals", "proposal", "verify_proposal"}
 READ |= {"journal", "backtest_change", "services", "service_report", "anomalies"}

@@ -9,19 +9,19 @@ import wsgiref.simple_server
 from pathlib import Path
 
 import pytest
-import real_servers
 import yaml
 from dashboards import selectors
 from night import at_night
 from prometheus_client import make_wsgi_app
-from repository import ROOT
-from waiting import until
 
 from controller.views.alerting.__main__ import with_table
 from controller.views.alerting.alerts import Reader, Severity, by_name, kpi_alert
 from metrics.export.exporter import EXPORTED, KPI_METRICS, Exporter
 from metrics.export.snapshot import Durations, ExportSnapshot, ProblemSample
 from metrics.kpi import EVERY_KPI
+from testbed.real import real_servers
+from testbed.real.waiting import until
+from testbed.repository import ROOT
 
 PROMETHEUS = ROOT / "prometheus"
 RUNBOOKS = ROOT / "docs" / "runbooks"

@@ -5,12 +5,12 @@ import subprocess
 from collections import defaultdict
 
 import pytest
-from child_process import Governing
-from repository import ROOT
 
 from controller.system.clock import SystemClock
 from metrics.export.exporter import Exporter
 from state.exit_codes import ExitCode
+from testbed.real.child_process import Governing
+from testbed.repository import ROOT
 
 SCRAPE_S, DURATION_S = 2, 600
 UPTIME_S = 86_400.0  # the machine's clock is far from the virtual one of the cluster

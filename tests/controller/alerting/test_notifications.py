@@ -10,7 +10,6 @@ from types import SimpleNamespace
 
 import pytest
 from governed_fleet import SIGNALS, GoverningFleet
-from served import ServedHttp
 from virtual_fleet import ServerFault, with_weights
 
 from controller import cli
@@ -22,6 +21,7 @@ from controller.views.api.server import create_app
 from controller.views.api.tokens import FILE, TokenFile
 from metrics.shell_text import iace_command
 from state.action import Isolate, Restore, StartDeployment
+from testbed.real.served import ServedHttp
 
 PATH = "/services/T0001/SECRET"
 HOSTILE = "<!channel> @here *bold* <@7> [a](http://b)"

@@ -9,7 +9,6 @@ from urllib.parse import quote
 import fake_port
 import jsonschema_rs
 import pytest
-from repository import ROOT
 from scenario_records import ScenarioRun
 from scenarios import SCENARIOS, Qecs
 
@@ -17,6 +16,7 @@ from controller.config.settings import ApiSettings
 from controller.views.api.server import create_app
 from controller.views.api.tokens import FILE, Role, TokenFile
 from state.action import Propose
+from testbed.repository import ROOT
 
 READ_EVERY_S = 20
 ROUTES = (

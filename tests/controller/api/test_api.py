@@ -17,8 +17,6 @@ from unittest.mock import Mock
 import fake_port
 import jsonschema_rs
 import pytest
-from relays import SocketClient
-from repository import ROOT
 
 from controller.config.settings import ApiSettings
 from controller.views.api.auth import PROXY_HEADERS
@@ -36,6 +34,8 @@ from metrics.time_text import unix_time
 from state.governor_inputs import Answer
 from state.journal.records import NodeStatus, ProposalStatus
 from state.nodes.guards import Guard
+from testbed.real.relays import SocketClient
+from testbed.repository import ROOT
 
 OPEN_ROUTES = ("/", "/docs", "/livez", "/openapi.json", "/readyz", "/runbooks/{alert}")
 QUERIES = {

@@ -16,7 +16,6 @@ from types import SimpleNamespace
 
 import fake_port
 import pytest
-from waiting import PATIENCE_S, until
 
 from controller.config.settings import ApiSettings
 from controller.loop.lifecycle import late_api
@@ -28,6 +27,7 @@ from controller.views.api.stream import FullError, StreamHub
 from controller.views.api.tokens import FILE, Role, TokenFile, TokenStatus
 from metrics.errors import BadDataError, ConfigInvalidError, NotPermittedError
 from metrics.store.frame_stream import Telemetry
+from testbed.real.waiting import PATIENCE_S, until
 
 NODES = b"GET /api/nodes HTTP/1.1\r\nHost: localhost\r\n\r\n"
 

@@ -9,11 +9,8 @@ from functools import cache
 from pathlib import Path
 
 import jsonschema
-import log_lines
 import numpy as np
 import pytest
-from log_lines import ZERO_S, Request, log_text
-from repository import ROOT
 
 from controller.backtest.logs import backlog, ordering, timeline
 from controller.backtest.logs.daemon import ServiceDaemon
@@ -22,6 +19,9 @@ from controller.cli import main
 from controller.config import loader
 from controller.fleet.logs.files import LogFiles
 from controller.replay.settings import ServiceLimits
+from testbed.repository import ROOT
+from testbed.simulated import log_lines
+from testbed.simulated.log_lines import ZERO_S, Request, log_text
 
 ONSET_S, END_S = ZERO_S + 100, ZERO_S + 200
 BAD = "10.0.0.3:8080"

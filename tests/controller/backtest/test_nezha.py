@@ -6,9 +6,9 @@ from pathlib import Path
 
 import numpy as np
 import pytest
-from repository import SHARED
 
 from controller.cli import main
+from testbed.repository import SHARED
 
 NEZHA = SHARED / "bench" / "data" / "nezha" / "2022-08-22.npz"
 QUIET_ROWS = 30  # after the last fault

@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from fleet_nodes import errors, seen, serving
 from virtual_fleet import ServerFault, VirtualFleet
 
 from controller.backtest.backtest import describe_fleet, text
@@ -14,6 +13,7 @@ from controller.system.clock import VirtualClock
 from metrics.errors import BadDataError
 from metrics.fleet.peers import PeerComparison
 from metrics.observation import Observation, RequestCounts, ServiceNaming, Topology
+from testbed.real.fleet_nodes import errors, seen, serving
 
 PLANT = {"kind": "fleet", "url": "http://127.0.0.1:9090"}
 SIGNALS = {"errors": {"bad": "e", "of": "r"}}

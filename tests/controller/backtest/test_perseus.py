@@ -5,9 +5,9 @@ import gzip
 import json
 
 import pytest
-from repository import SHARED
 
 from controller.cli import main
+from testbed.repository import SHARED
 
 DAY = SHARED / "bench" / "data" / "perseus" / "2022-07-22.csv.gz"
 

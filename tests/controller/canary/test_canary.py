@@ -15,15 +15,15 @@ from xml.etree import ElementTree as ET
 import jsonschema
 import numpy as np
 import pytest
-import real_servers
-from repository import ROOT
-from waiting import until
 
 from controller.canary.data import BalancerSource, Pattern, PrometheusSource, Selection
 from controller.canary.verdict import judge
 from controller.cli import main
 from controller.fleet.prometheus.prometheus_client import Prometheus
 from metrics.observation import Count
+from testbed.real import real_servers
+from testbed.real.waiting import until
+from testbed.repository import ROOT
 
 START_S, STEP_S, ROWS = 1_766_566_800, 15, 120
 GOOD, WORSE, UNCLEAR = 0, 1, 61

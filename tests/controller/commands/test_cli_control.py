@@ -8,7 +8,6 @@ from types import SimpleNamespace
 
 import fake_port
 import pytest
-from served import AnswersServer
 
 from controller.cli import main
 from controller.commands.client import client_of
@@ -26,6 +25,7 @@ from state.governor_inputs import Answer
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind
 from state.nodes.guards import Guard
+from testbed.real.served import AnswersServer
 
 pytestmark = pytest.mark.usefixtures("daemon")
 

@@ -9,8 +9,6 @@ import subprocess
 import sys
 
 import pytest
-import real_servers
-from waiting import PATIENCE_S
 
 from controller.cli import _parser, main
 from controller.commands.improvements import PROPOSAL_STATUSES
@@ -19,6 +17,8 @@ from controller.commands.parser import commands_of
 from controller.commands.status_names import NODE_STATUSES
 from controller.system.suggestions import nearest
 from controller.views.api.models import NodesQuery, ProposalsQuery
+from testbed.real import real_servers
+from testbed.real.waiting import PATIENCE_S
 
 START = {"bash": ["bash", "--norc", "--noprofile", "-i"], "zsh": ["zsh", "-f", "-i"]}
 TYPED = {

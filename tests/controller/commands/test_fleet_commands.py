@@ -5,14 +5,14 @@ import json
 from types import SimpleNamespace
 
 import pytest
-from envoy_stage import EnvoyStage
-from fleet_nodes import Fleets
-from haproxy_server import HAProxyServer
-from waiting import until
 
 from controller.cli import main
 from controller.commands import doctor as doctor_module
 from controller.commands.preparation import CHECKS
+from testbed.real.envoy_stage import EnvoyStage
+from testbed.real.fleet_nodes import Fleets
+from testbed.real.haproxy_server import HAProxyServer
+from testbed.real.waiting import until
 
 pytestmark = [pytest.mark.process, pytest.mark.proof]
 

@@ -5,10 +5,7 @@ import tomllib
 from dataclasses import replace
 
 import pytest
-from fleet_nodes import ODD_JOB, Fleets
-from haproxy_server import HAProxyServer
 from hypothesis import given, strategies as st
-from served import AnswersServer
 
 from controller.cli import main
 from controller.fleet.balancers.haproxy import HAProxyKind
@@ -18,6 +15,9 @@ from controller.fleet.setup import discovery, fleet_choice
 from controller.fleet.setup.discovery import Counted, Status, find_status
 from controller.fleet.setup.fleet_choice import united_backend, why_not_judged
 from controller.system.toml_text import toml_string
+from testbed.real.fleet_nodes import ODD_JOB, Fleets
+from testbed.real.haproxy_server import HAProxyServer
+from testbed.real.served import AnswersServer
 
 
 @pytest.fixture(scope="module")

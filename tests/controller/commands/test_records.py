@@ -15,8 +15,6 @@ from itertools import count
 
 import pytest
 from PIL import Image, ImageColor
-from served import ServedHttp
-from waiting import sent
 
 from controller.cli import main
 from controller.system.data_dir import TELEMETRY, run_directory
@@ -29,6 +27,8 @@ from metrics.store.writer import NS_PER_S
 from metrics.time_text import iso_time, unix_time
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind
+from testbed.real.served import ServedHttp
+from testbed.real.waiting import sent
 
 
 @pytest.fixture

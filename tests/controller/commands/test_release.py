@@ -6,7 +6,6 @@ import sys
 import time
 
 import pytest
-from command_stage import KeepalivedStage
 
 from controller.cli import main
 from controller.commands.release import still_drained
@@ -18,6 +17,7 @@ from metrics.time_text import date_time
 from state.exit_codes import ExitCode
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind
+from testbed.real.command_stage import KeepalivedStage
 
 DEADLINE_S = 60.0
 

@@ -4,9 +4,9 @@ import json
 
 import jsonschema
 import pytest
-from repository import ROOT
 
 from controller.views.report import report_files
+from testbed.repository import ROOT
 
 pytestmark = [pytest.mark.process, pytest.mark.proof]
 

@@ -3,7 +3,6 @@
 import tomllib
 
 import pytest
-from repository import DOCS
 
 from controller.config import reference
 from controller.config.loader import Source, effective, fingerprint, load, values
@@ -18,6 +17,7 @@ from metrics.gravity.node_comparison import GRAVITY_CRITICAL
 from metrics.kpi import CATALOGUE
 from state.healing import HealingPolicy
 from state.nodes.isolation import IsolationPolicy, Mode
+from testbed.repository import DOCS
 
 
 @pytest.fixture(autouse=True)

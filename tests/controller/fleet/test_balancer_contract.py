@@ -1,4 +1,4 @@
-"""The behaviour that all balancers share. A new kind adds its stages to tests/support/balancer_stages.py.
+"""The behaviour that all balancers share. A new kind adds its stages to testbed/real/balancer_stages.py.
 
 A stage is a fleet whose nodes are all in service. It has:
 
@@ -42,14 +42,14 @@ from contextlib import closing, contextmanager
 from urllib.parse import urlsplit
 
 import pytest
-from balancer_stages import STAGES
-from waiting import until
 
 from controller.fleet.balancers.kind import HeldByOthersError, Mark
 from controller.fleet.balancers.weights import Reductions
 from controller.fleet.release import Outcome, release_overdue
 from controller.system.doctor_findings import CheckFailedError
 from metrics.errors import PlantRefusedError, PlantUnavailableError
+from testbed.real.balancer_stages import STAGES
+from testbed.real.waiting import until
 
 DEADLINE_S = 60.0  # generous, because the machine may be busy
 HANGING_S = 0.3

@@ -9,7 +9,6 @@ import time
 from pathlib import Path
 
 import pytest
-from command_stage import PROGRAMS, ConsulStage, ListenerRuleStage, NginxStage, TargetGroupStage
 
 from controller.fleet.balancers import command
 from controller.fleet.balancers.command import Command
@@ -17,6 +16,7 @@ from controller.fleet.balancers.kind import Mark
 from controller.system.doctor_findings import CheckFailedError
 from controller.system.processes import OUTPUT_MAX_BYTES, run_program
 from metrics.errors import PlantRefusedError, PlantUnavailableError
+from testbed.real.command_stage import PROGRAMS, ConsulStage, ListenerRuleStage, NginxStage, TargetGroupStage
 
 DEADLINE_S = 60.0
 MARK = Mark("run/isolate-1", 2, 1_800_000_000.0)

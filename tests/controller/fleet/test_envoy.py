@@ -12,9 +12,6 @@ from contextlib import ExitStack, closing, suppress
 import numpy as np
 import pytest
 import yaml
-from envoy_stage import AT_ONCE, CLUSTER, EnvoyServer, EnvoyStage, endpoints, socket_address
-from repository import ROOT
-from waiting import until
 
 from controller.cli import main
 from controller.fleet import watched_file
@@ -23,6 +20,9 @@ from controller.fleet.balancers.envoy.drain import EndpointsFile
 from controller.fleet.balancers.kind import BalancerRefusedError, Mark, Weight, WeightNote
 from controller.fleet.balancers.weights import Reductions
 from metrics.observation import Count
+from testbed.real.envoy_stage import AT_ONCE, CLUSTER, EnvoyServer, EnvoyStage, endpoints, socket_address
+from testbed.real.waiting import until
+from testbed.repository import ROOT
 
 DEADLINE_S = 60.0
 MARK = Mark("govern/isolate-1", 3, 2_000_000_000.0)

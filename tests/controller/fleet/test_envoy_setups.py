@@ -8,14 +8,14 @@ from contextlib import closing
 
 import numpy as np
 import pytest
-from envoy_stage import CLUSTER, TYPES, EnvoyServer, EnvoyStage, endpoints, file_cluster, socket_address
-from served import ServedHttp
-from waiting import until
 
 from controller.fleet.balancers.envoy import EnvoyKind, admin, counters as envoy_counters
 from controller.fleet.balancers.kind import BalancerRefusedError, Mark
 from metrics.errors import PlantUnavailableError
 from metrics.observation import Count
+from testbed.real.envoy_stage import CLUSTER, TYPES, EnvoyServer, EnvoyStage, endpoints, file_cluster, socket_address
+from testbed.real.served import ServedHttp
+from testbed.real.waiting import until
 
 pytestmark = pytest.mark.proof
 

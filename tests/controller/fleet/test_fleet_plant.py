@@ -6,9 +6,6 @@ import urllib.request
 
 import numpy as np
 import pytest
-from fleet_nodes import FleetNode, watched
-from haproxy_server import HAProxyServer
-from waiting import until
 
 from controller.fleet.balancers.haproxy.drain import HAProxy
 from controller.fleet.balancers.kind import HeldByOthersError
@@ -17,6 +14,9 @@ from controller.fleet.settings import FleetSettings
 from controller.loop.plants.fleet_plant import FleetPlant
 from metrics.errors import PlantError, PlantUnavailableError, UnsupportedError
 from metrics.observation import Capability
+from testbed.real.fleet_nodes import FleetNode, watched
+from testbed.real.haproxy_server import HAProxyServer
+from testbed.real.waiting import until
 
 pytestmark = [pytest.mark.process, pytest.mark.proof]
 

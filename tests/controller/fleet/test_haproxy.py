@@ -9,11 +9,6 @@ from contextlib import contextmanager, nullcontext, suppress
 from pathlib import Path
 
 import pytest
-from balancer_stages import write_config
-from haproxy_server import HAProxyServer, WebServer
-from real_servers import binary
-from served import Served
-from waiting import until
 
 from controller.cli import main
 from controller.fleet.balancers.backends import GovernedBackends
@@ -26,6 +21,11 @@ from controller.fleet.release import Outcome, release_overdue
 from controller.system.doctor_findings import CheckFailedError
 from metrics.errors import ConfigInvalidError, PlantError, PlantRefusedError, PlantUnavailableError
 from state.exit_codes import ExitCode
+from testbed.real.balancer_stages import write_config
+from testbed.real.haproxy_server import HAProxyServer, WebServer
+from testbed.real.real_servers import binary
+from testbed.real.served import Served
+from testbed.real.waiting import until
 
 pytestmark = pytest.mark.proof
 

@@ -4,8 +4,6 @@ import re
 import time
 
 import pytest
-from balancer_stages import write_config
-from haproxy_server import HAProxyServer, WebServer
 
 from controller.cli import main
 from controller.fleet.balancers.backends import GovernedBackends
@@ -13,6 +11,8 @@ from controller.fleet.balancers.haproxy import HAProxyKind
 from controller.fleet.balancers.haproxy.drain import HAProxy
 from controller.fleet.balancers.kind import Mark
 from metrics.errors import PlantRefusedError
+from testbed.real.balancer_stages import write_config
+from testbed.real.haproxy_server import HAProxyServer, WebServer
 
 MARK = Mark("run/isolate-1", 1)
 DEADLINE_S = 60.0  # generous, because the machine may be busy

@@ -12,8 +12,6 @@ import urllib.request
 
 import numpy as np
 import pytest
-from haproxy_server import HAProxyServer, NewestHAProxyServer, WebServer
-from waiting import until
 
 from controller.fleet.balancers.backends import ALL, GovernedBackends
 from controller.fleet.balancers.haproxy import HAProxyKind, connections, long_waits, sessions
@@ -22,6 +20,8 @@ from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 from controller.fleet.balancers.haproxy.stats import EVERY_SERVER, HAProxyCounters, parse
 from metrics.errors import PlantUnavailableError
 from metrics.observation import Count
+from testbed.real.haproxy_server import HAProxyServer, NewestHAProxyServer, WebServer
+from testbed.real.waiting import until
 
 pytestmark = pytest.mark.process
 

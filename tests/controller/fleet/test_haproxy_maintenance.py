@@ -4,11 +4,11 @@ import time
 import urllib.request
 
 import pytest
-from haproxy_server import HAProxyServer, WebServer
 
 from controller.fleet.balancers.haproxy import maintenance
 from controller.fleet.balancers.haproxy.drain import HAProxy
 from controller.fleet.balancers.kind import HeldByOthersError, Mark
+from testbed.real.haproxy_server import HAProxyServer, WebServer
 
 pytestmark = pytest.mark.proof
 

@@ -6,11 +6,6 @@ from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 
 import pytest
-import real_servers
-from haproxy_server import HAProxyServer, WebServer
-from idle_service import FAILING, LEARNED_S, SLOW, WeightedServers, WeightedStage
-from queueing_servers import Fault
-from waiting import until
 
 from controller.fleet.balancers.backends import EVERY_BACKEND
 from controller.fleet.balancers.haproxy import HAProxyKind, drain
@@ -18,6 +13,11 @@ from controller.fleet.balancers.haproxy.drain import HAProxy
 from controller.fleet.balancers.haproxy.routing import BY_RULES, consistent_backends
 from controller.fleet.balancers.kind import Mark
 from controller.fleet.balancers.weights import Reductions
+from testbed.real import real_servers
+from testbed.real.haproxy_server import HAProxyServer, WebServer
+from testbed.real.waiting import until
+from testbed.simulated.idle_service import FAILING, LEARNED_S, SLOW, WeightedServers, WeightedStage
+from testbed.simulated.queueing_servers import Fault
 
 pytestmark = pytest.mark.proof
 

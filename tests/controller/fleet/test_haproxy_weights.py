@@ -5,10 +5,6 @@ import time
 from contextlib import suppress
 
 import pytest
-from balancer_stages import write_config
-from haproxy_server import HAProxyServer
-from haproxy_stage import CutRelay
-from waiting import until
 
 from controller.cli import main
 from controller.fleet.balancers.haproxy import HAProxyKind
@@ -17,6 +13,10 @@ from controller.fleet.balancers.kind import BalancerRefusedError, HeldByOthersEr
 from controller.fleet.balancers.plan import PROBATION_S
 from controller.fleet.balancers.weights import Reductions
 from metrics.errors import PlantRefusedError, PlantUnavailableError
+from testbed.real.balancer_stages import write_config
+from testbed.real.haproxy_server import HAProxyServer
+from testbed.real.haproxy_stage import CutRelay
+from testbed.real.waiting import until
 
 pytestmark = pytest.mark.proof
 

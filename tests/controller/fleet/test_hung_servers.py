@@ -6,10 +6,7 @@ from functools import partial
 
 import numpy as np
 import pytest
-from benchmarked_fleets import bench_queues, compared
-from governed_queues import GovernedQueues
-from queueing_servers import QueueingServers, Service
-from real_servers import need
+from benchmarked_fleets import compared
 
 from controller.fleet.admission import all_admitted
 from controller.fleet.balancers.kind import Member
@@ -19,6 +16,11 @@ from metrics.fleet.peers import PeerComparison
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import RequestCounts, Topology
 from state.machine.event import EventKind
+from testbed.real.real_servers import need
+from testbed.real.writable_prometheus import WritablePrometheus
+from testbed.simulated.governed_queues import GovernedQueues
+from testbed.simulated.queueing_servers import QueueingServers, Service
+from testbed.simulated.scraped_service import ScrapingPrometheus, by_prometheus
 
 NODES, WINDOWS_S = ("web1", "web2", "web3"), (35.0, 60.0, 180.0)
 TOPOLOGY = Topology(NODES, ("all",), np.zeros(3, np.int32))
@@ -79,16 +81,11 @@ def test_a_higher_weight_counts_only_once_the_windows_have_it():
     assert [findings_of(hung, at_s, turns=turns).proven[0] for at_s, turns in ticks] == [False, False, True]
 
 
-@pytest.fixture
-def bench():
-    need("prometheus")
-    return bench_queues
-
-
-def govern(bench, directory, service, simulate=QueueingServers):
+def govern(directory, service, simulate=QueueingServers):
     """Govern a service to its end by its metrics alone."""
-    with bench.WritablePrometheus(directory) as prometheus:
-        source = partial(bench.by_prometheus, prometheus, 0, 15.0)
+    need("prometheus")
+    with WritablePrometheus(directory) as prometheus:
+        source = partial(by_prometheus, prometheus, 0, 15.0)
         with closing(GovernedQueues(service, source, simulate=simulate)) as governed:
             return governed.run()
 
@@ -96,10 +93,10 @@ def govern(bench, directory, service, simulate=QueueingServers):
 @pytest.mark.process
 @pytest.mark.proof
 @pytest.mark.parametrize("has_weights", [False, True])
-def test_a_trial_fails_while_the_server_hangs_and_passes_afterwards(bench, tmp_path, has_weights):
+def test_a_trial_fails_while_the_server_hangs_and_passes_afterwards(tmp_path, has_weights):
     """It is isolated within six scrapes, drained again after its back-off, and is readmitted once it answers."""
     service = replace(SERVICE, fault="hangs", has_weights=has_weights, fault_s=(300.0, 750.0), length_s=2100.0)
-    governed = govern(bench, tmp_path, service)
+    governed = govern(tmp_path, service)
     isolations, drains = governed.of(EventKind.ISOLATION_INTENDED), governed.drains()
     assert {event.data["node"] for event in isolations} == {"web1"}
     assert isolations[0].at_s <= 390.0
@@ -124,18 +121,18 @@ class PassedOver(QueueingServers):
 
 @pytest.mark.process
 @pytest.mark.proof
-def test_a_server_is_only_reported_if_its_requests_move_to_its_peers(bench, tmp_path):
+def test_a_server_is_only_reported_if_its_requests_move_to_its_peers(tmp_path):
     """The service answers as many requests as before."""
-    governed = govern(bench, tmp_path, SERVICE, PassedOver)
+    governed = govern(tmp_path, SERVICE, PassedOver)
     assert not governed.of(EventKind.ISOLATION_INTENDED)
     assert [item.nodes for item in governed.latest.findings.missing_data() if item.may_hang] == [{"web1"}]
 
 
 @pytest.mark.process
 @pytest.mark.proof
-def test_a_server_is_not_drained_if_its_busy_series_vanish(bench, tmp_path, monkeypatch):
+def test_a_server_is_not_drained_if_its_busy_series_vanish(tmp_path, monkeypatch):
     """Only its counter of errors is left, which stands still."""
-    samples = bench.ScrapingPrometheus._samples
+    samples = ScrapingPrometheus._samples
 
     def fewer(prometheus):
         has_vanished = prometheus._servers.now_s > 300.0
@@ -143,8 +140,8 @@ def test_a_server_is_not_drained_if_its_busy_series_vanish(bench, tmp_path, monk
             if not (has_vanished and labels["instance"] == "web1:80" and labels.get("code") != "500"):
                 yield labels, value
 
-    monkeypatch.setattr(bench.ScrapingPrometheus, "_samples", fewer)
-    assert not govern(bench, tmp_path, SERVICE).of(EventKind.ISOLATION_INTENDED)
+    monkeypatch.setattr(ScrapingPrometheus, "_samples", fewer)
+    assert not govern(tmp_path, SERVICE).of(EventKind.ISOLATION_INTENDED)
 
 
 @pytest.mark.process

@@ -5,10 +5,6 @@ from contextlib import closing
 from dataclasses import replace
 
 import pytest
-from balancer_stages import write_config
-from kubernetes_server import EVERYTHING, LABEL, NAMESPACE, service
-from kubernetes_stage import SELECTOR, KubernetesStage
-from served import AnswersServer
 
 from controller.cli import main
 from controller.fleet.balancers.kind import HeldByOthersError, Mark
@@ -18,6 +14,10 @@ from controller.fleet.balancers.settings import ActuatorSettings
 from controller.leadership.plant_lease import Claim, PlantHeldError
 from controller.system.doctor_findings import CheckFailedError, NotApplicableError
 from metrics.errors import PlantRefusedError, PlantUnavailableError
+from testbed.real.balancer_stages import write_config
+from testbed.real.kubernetes_server import EVERYTHING, LABEL, NAMESPACE, service
+from testbed.real.kubernetes_stage import SELECTOR, KubernetesStage
+from testbed.real.served import AnswersServer
 
 MARK = Mark("run/isolate-1", 1, 2_000_000_000.0)
 DEADLINE_S = 60.0  # generous, because the machine may be busy

@@ -10,17 +10,17 @@ from contextlib import closing
 from datetime import UTC, datetime
 
 import pytest
-import real_servers
 import yaml
-from kubernetes_server import EVERYTHING, LABEL, NAMESPACE, KubernetesServer
-from kubernetes_stage import SELECTOR
-from waiting import until
 
 from controller.fleet.balancers.kubernetes import credentials as pod_credentials
 from controller.fleet.balancers.kubernetes.api import connect_api
 from controller.fleet.balancers.kubernetes.credentials import read_kubeconfig
 from controller.fleet.balancers.settings import ActuatorSettings
 from metrics.errors import ConfigInvalidError, PlantUnavailableError
+from testbed.real import real_servers
+from testbed.real.kubernetes_server import EVERYTHING, LABEL, NAMESPACE, KubernetesServer
+from testbed.real.kubernetes_stage import SELECTOR
+from testbed.real.waiting import until
 
 DEADLINE_S = 60.0  # generous, because the machine may be busy
 CONTEXT = "contexts: [{name: a, context: {cluster: b}}]"

@@ -8,7 +8,6 @@ from contextlib import closing
 import pytest
 import yaml
 from pod_log_server import PodLogServer
-from waiting import until
 
 from controller.fleet.balancers.kubernetes import gateways
 from controller.fleet.balancers.kubernetes.api import KubernetesApi
@@ -16,6 +15,7 @@ from controller.fleet.balancers.kubernetes.credentials import Credentials
 from controller.fleet.balancers.kubernetes.pod_logs import PodLogs
 from controller.fleet.live_log.follower import Follower, NewLines
 from controller.fleet.live_log.lines import FIRST_LINE_S, LiveLog
+from testbed.real.waiting import until
 
 NAME = "app.kubernetes.io/name"
 OF_GATEWAY = {"gateway.networking.k8s.io/gateway-name": "web"}

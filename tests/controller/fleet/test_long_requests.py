@@ -13,15 +13,15 @@ from typing import NamedTuple
 
 import numpy as np
 import pytest
-from envoy_stage import CLUSTER, EnvoyStage
-from haproxy_server import gets_requests
-from waiting import PATIENCE_S, until
 
 from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.envoy import EnvoyKind, admin, counters as envoy_counters
 from controller.fleet.balancers.haproxy import sessions
 from controller.fleet.balancers.haproxy.long_waits import LongWaits
 from metrics.observation import Count
+from testbed.real.envoy_stage import CLUSTER, EnvoyStage
+from testbed.real.haproxy_server import gets_requests
+from testbed.real.waiting import PATIENCE_S, until
 
 pytestmark = pytest.mark.proof
 

@@ -5,7 +5,7 @@ import re
 import subprocess
 import sys
 
-from repository import ROOT
+from testbed.repository import ROOT
 
 CONFIG = """
 [plant]

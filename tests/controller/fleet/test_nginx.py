@@ -10,9 +10,6 @@ import urllib.request
 from types import SimpleNamespace
 
 import pytest
-import real_servers
-from nginx_stage import LOG_FORMAT, NewerNginxStage, NginxServer, NginxStage
-from waiting import until
 
 from controller.fleet.balancers.kind import BalancerRefusedError, HeldByOthersError, Mark, MissingLogError
 from controller.fleet.balancers.nginx import reload
@@ -26,6 +23,9 @@ from controller.system.clock import SystemClock
 from controller.system.doctor_findings import CheckFailedError
 from metrics.errors import PlantUnavailableError
 from state.action import IsolateNode, Reply, RestoreNode
+from testbed.real import real_servers
+from testbed.real.nginx_stage import LOG_FORMAT, NewerNginxStage, NginxServer, NginxStage
+from testbed.real.waiting import until
 
 pytestmark = pytest.mark.proof
 

@@ -10,15 +10,8 @@ from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
-from envoy_stage import EnvoyStage
 from governed_fleet import GoverningFleet
-from haproxy_server import WebServer
-from haproxy_stage import HAProxyStage
-from nginx_stage import NginxServer, NginxStage
-from real_servers import fill, small_disk
 from rich.console import Console
-from traefik_stage import TraefikStage
-from waiting import PATIENCE_S, until
 
 from controller.commands.screens.explanation import explanation
 from controller.commands.screens.status import status
@@ -30,6 +23,13 @@ from controller.fleet.settings import FleetSettings
 from controller.leadership.plant_lease import Claim
 from controller.loop.plants.fleet_plant import FleetPlant
 from metrics.observation import Obstacle, Prevented
+from testbed.real.envoy_stage import EnvoyStage
+from testbed.real.haproxy_server import WebServer
+from testbed.real.haproxy_stage import HAProxyStage
+from testbed.real.nginx_stage import NginxServer, NginxStage
+from testbed.real.real_servers import fill, small_disk
+from testbed.real.traefik_stage import TraefikStage
+from testbed.real.waiting import PATIENCE_S, until
 
 MARK = Mark("run/isolate-1", 1, 2_000_000_000.0)
 SHOP = "upstream shop { server 127.0.0.1:1; server 127.0.0.1:2; server 127.0.0.1:3; }\n"

@@ -8,8 +8,6 @@ from dataclasses import replace
 from itertools import product
 
 import pytest
-from kubernetes_server import EVERYTHING, LABEL, merge_metadata, service
-from kubernetes_stage import KubernetesStage
 
 from controller.fleet.balancers.kind import BalancerRefusedError, Mark
 from controller.fleet.balancers.kubernetes import KubernetesKind
@@ -19,6 +17,8 @@ from controller.fleet.release import Outcome, release_overdue
 from controller.leadership.plant_lease import Claim
 from controller.system.doctor_findings import CheckFailedError
 from metrics.errors import ConfigInvalidError, PlantRefusedError
+from testbed.real.kubernetes_server import EVERYTHING, LABEL, merge_metadata, service
+from testbed.real.kubernetes_stage import KubernetesStage
 
 MARK = Mark("run/isolate-1", 1, 2_000_000_000.0)
 LATER = Mark("run/renew-2", 1, 2_000_000_600.0)

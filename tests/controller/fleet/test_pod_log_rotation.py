@@ -4,11 +4,11 @@ from contextlib import closing
 
 import pytest
 from pod_log_server import INGRESS, PodLogServer
-from waiting import until
 
 from controller.fleet.balancers.kubernetes import pod_logs
 from controller.fleet.balancers.kubernetes.api import KubernetesApi
 from controller.fleet.balancers.kubernetes.credentials import Credentials
+from testbed.real.waiting import until
 
 POD = "ingress-1"
 

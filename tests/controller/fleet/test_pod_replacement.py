@@ -7,8 +7,6 @@ from dataclasses import replace
 from itertools import product
 
 import pytest
-from kubernetes_server import LABEL, endpoint_slices, merge_metadata, service
-from kubernetes_stage import KubernetesStage
 
 from controller.fleet.balancers.kind import Mark
 from controller.fleet.balancers.kubernetes import cordons, lease, pods as kubernetes, replacement
@@ -17,6 +15,8 @@ from controller.fleet.balancers.kubernetes.pod_logs import PodLogs
 from controller.fleet.release import Outcome, release_overdue
 from controller.leadership.plant_lease import Claim
 from metrics.observation import Cordon, Placement
+from testbed.real.kubernetes_server import LABEL, endpoint_slices, merge_metadata, service
+from testbed.real.kubernetes_stage import KubernetesStage
 
 MARK = Mark("run/isolate-1", 1, 2_000_000_000.0)
 DEADLINE_S = 60.0

@@ -10,16 +10,16 @@ from statistics import NormalDist
 
 import numpy as np
 import pytest
-from control_plane import GROUP, shared_plane
-from kubernetes_stage import RealPlane
-from real_servers import need
 from recorded_metrics import BUCKETS, RecordedFleet, Work, isolated, proposed
-from repository import ROOT
 
 from controller.cli import main
 from controller.config.loader import load
 from controller.fleet.balancers.kind import Mark
 from controller.loop.plants.factory import make_actuator, make_plant
+from testbed.real.control_plane import GROUP, shared_plane
+from testbed.real.kubernetes_stage import RealPlane
+from testbed.real.real_servers import need
+from testbed.repository import ROOT
 
 pytestmark = [pytest.mark.process, pytest.mark.proof]
 

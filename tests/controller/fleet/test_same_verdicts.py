@@ -10,8 +10,6 @@ from itertools import product
 
 import numpy as np
 import pytest
-from fleet_nodes import serving
-from real_servers import need
 from recorded_metrics import STEP_S, RecordedFleet
 from request_traffic import changed, faults_in, healthy, hit
 
@@ -23,6 +21,8 @@ from metrics.fleet.peers import PeerComparison
 from metrics.fleet.requests.table import Requests
 from metrics.observation import Activity, Count, Observation, Topology
 from state.nodes.confirmation import PROVEN_TICKS, Confirmation
+from testbed.real.fleet_nodes import serving
+from testbed.real.real_servers import need
 
 pytestmark = [pytest.mark.process, pytest.mark.proof]
 

@@ -9,10 +9,6 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
-from benchmarked_fleets import bench_queues
-from governed_queues import GovernedQueues, by_counters
-from queueing_servers import Service
-from real_servers import need
 from recorded_metrics import RecordedFleet, Work, isolated, isolations
 
 from controller.cli import main
@@ -21,6 +17,11 @@ from controller.fleet.prometheus.signal_kinds import make_signal
 from controller.fleet.signal_settings import SignalSettings
 from controller.fleet.sources.prometheus import quiet_services
 from state.machine.event import EventKind
+from testbed.real.real_servers import need
+from testbed.real.writable_prometheus import WritablePrometheus
+from testbed.simulated.governed_queues import GovernedQueues, by_counters
+from testbed.simulated.queueing_servers import Service
+from testbed.simulated.scraped_service import by_prometheus
 
 pytestmark = [pytest.mark.process, pytest.mark.proof]
 
@@ -116,8 +117,8 @@ def test_a_server_passes_its_trial_only_once_its_mean_has_recovered(tmp_path):
         servers=5, rate=8.0, load=0.012, work="steady", fault="twice as slow", fault_s=fault_s, length_s=1350.0
     )
     with (
-        bench_queues.WritablePrometheus(tmp_path) as prometheus,
-        closing(GovernedQueues(service, partial(bench_queues.by_prometheus, prometheus, 0, 15.0))) as governed,
+        WritablePrometheus(tmp_path) as prometheus,
+        closing(GovernedQueues(service, partial(by_prometheus, prometheus, 0, 15.0))) as governed,
     ):
         drains, advances = governed.run().drains(), governed.of(EventKind.PROBATION_ADVANCED)
     assert {event.data["node"] for event in drains} == {"web1"}
@@ -131,8 +132,8 @@ def test_a_small_difference_is_reported_while_it_lasts_and_not_drained(scrape_s,
     """The server takes 1.7 s beside peers with 1.2 s."""
     need("prometheus")
     service = Service(workers=16, rate=4.0, load=0.3, work="steady", fault="0.5 s late", length_s=480.0)
-    with bench_queues.WritablePrometheus(tmp_path) as prometheus:
-        source = partial(bench_queues.by_prometheus, prometheus, 0, scrape_s) if scrape_s else by_counters
+    with WritablePrometheus(tmp_path) as prometheus:
+        source = partial(by_prometheus, prometheus, 0, scrape_s) if scrape_s else by_counters
         with closing(GovernedQueues(service, source)) as governed:
             reported = [list(governed.run(at_s).latest.findings.counts.slower) for at_s in (150.0, 300.0, 345.0, 480.0)]
     assert reported == [[], ["web1"], ["web1"], []]

@@ -7,7 +7,6 @@ from unittest.mock import Mock
 
 import numpy as np
 import pytest
-from counted_servers import CountedServers
 
 from controller.fleet.admission import Admissions, all_admitted
 from controller.fleet.balancers.kind import Actuator, Member, ServerCounters
@@ -37,6 +36,7 @@ from metrics.observation import (
     Topology,
 )
 from metrics.store.activity_store import ActivityStore
+from testbed.simulated.counted_servers import CountedServers
 
 ALWAYS_SLOWER = EXCUSED[Excuse.ALWAYS_SLOWER]
 

@@ -7,15 +7,15 @@ from contextlib import closing
 
 import pytest
 import yaml
-from served import ServedHttp
-from traefik_stage import FILE, TraefikStage
-from waiting import until
 
 from controller.fleet.balancers.kind import Mark
 from controller.fleet.balancers.traefik import TraefikKind, health_check
 from controller.fleet.balancers.traefik.drain import DOWN_S, Absence, FileChangedError, ServiceFile, Traefik
 from controller.fleet.release import Outcome, release_overdue
 from metrics.errors import ConfigInvalidError
+from testbed.real.served import ServedHttp
+from testbed.real.traefik_stage import FILE, TraefikStage
+from testbed.real.waiting import until
 
 DEADLINE_S = 60.0
 MARK = Mark("run/isolate-1", 2, 1_800_000_000.0)

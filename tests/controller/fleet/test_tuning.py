@@ -3,12 +3,6 @@
 import json
 
 import pytest
-from envoy_stage import TYPES, EnvoyStage
-from haproxy_server import HAProxyServer
-from nginx_stage import NginxStage
-from real_servers import free_port
-from traefik_stage import TraefikStage
-from waiting import until
 
 from controller.cli import main
 from controller.commands.preparation import CHECKS
@@ -19,6 +13,12 @@ from controller.fleet.balancers.nginx.upstreams import Upstreams
 from controller.fleet.balancers.traefik import tuning as traefik
 from controller.fleet.balancers.tuning import Defence, Tuning
 from controller.fleet.nginx_config import parse_configuration
+from testbed.real.envoy_stage import TYPES, EnvoyStage
+from testbed.real.haproxy_server import HAProxyServer
+from testbed.real.nginx_stage import NginxStage
+from testbed.real.real_servers import free_port
+from testbed.real.traefik_stage import TraefikStage
+from testbed.real.waiting import until
 
 LOAD, RETRIES, PASSIVE = Defence
 DEADLINE_S = 60.0

@@ -1,10 +1,10 @@
 """Replays every incident in tests/data/incidents/, as `iace explain SERVER --at TIME --save FILE` has written it."""
 
 import pytest
-from repository import ROOT
 
 from controller.incidents.incident import read_incident
 from controller.incidents.replay import replay
+from testbed.repository import ROOT
 
 FILES = sorted((ROOT / "tests" / "data" / "incidents").glob("*.json*"))
 

@@ -3,13 +3,13 @@
 from itertools import count
 
 import pytest
-from real_servers import PostgresqlServer
 
 from controller.leadership import election as database_module
 from controller.leadership.election import Database, SharedLease
 from controller.leadership.journal_access import connection_name
 from controller.leadership.plant_lease import Identity
 from controller.leadership.shared_journal import SharedJournal, create_tables
+from testbed.real.real_servers import PostgresqlServer
 
 LEASE_S = 0.5
 DEADLINE_S = 60.0  # generous, because the machine may be busy; a server that was stopped refuses at once

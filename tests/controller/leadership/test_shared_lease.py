@@ -6,10 +6,6 @@ from contextlib import closing
 from types import SimpleNamespace
 
 import pytest
-from child_process import Governing
-from fleet_governor import iace_govern
-from real_servers import Pooler, PostgresqlServer, free_port
-from waiting import PATIENCE_S, until
 
 from controller.commands.doctor.own_checks import shared_journal
 from controller.config import loader as configuration
@@ -28,6 +24,10 @@ from metrics.errors import BadDataError, ConfigInvalidError, JournalAwayError, N
 from state import action as cmd
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind, Phase
+from testbed.real.child_process import Governing
+from testbed.real.fleet_governor import iace_govern
+from testbed.real.real_servers import Pooler, PostgresqlServer, free_port
+from testbed.real.waiting import PATIENCE_S, until
 
 LEASE_S = 0.5
 

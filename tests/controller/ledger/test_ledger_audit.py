@@ -6,7 +6,6 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from served import served_qecs
 
 from controller.cluster.ledger.ledger_audit import OVERLAP_TICKS, RECHECK_BLOCKS, LedgerAuditor
 from controller.cluster.ledger.wash_trades import WashTradeDetector
@@ -15,6 +14,7 @@ from controller.cluster.plants.http import HttpPlant
 from controller.system.clock import VirtualClock
 from metrics.errors import PlantUnavailableError
 from qecs.faults import Fault
+from testbed.real.served import served_qecs
 
 
 class AuditedLedger:

@@ -16,9 +16,9 @@ import pytest
 from governed_fleet import SIZE, GoverningFleet
 from steady_estate import SCRAPE_S, SteadyEstate
 from virtual_fleet import ServerFault
-from waiting import until
 
 import controller
+from testbed.real.waiting import until
 
 QUERIES_MAX, LINES_MAX = 17, 51_000  # in one scrape interval
 BYTES_A_SERVER_MAX, LINES_A_SERVER_MAX = 1250, 90  # more for each further healthy server

@@ -9,8 +9,6 @@ from dataclasses import replace
 
 import jsonschema
 import pytest
-from child_process import BYZANTINE, Governing
-from repository import DOCS
 
 from controller.cluster.plants.embedded import EmbeddedLeaseKeeper, EmbeddedPlant
 from controller.config import loader as configuration
@@ -33,6 +31,8 @@ from state.governor_inputs import Commanded, ProposalWritten
 from state.journal.journal import Journal
 from state.journal.replay import apply
 from state.machine.event import Event, EventKind, Phase
+from testbed.real.child_process import BYZANTINE, Governing
+from testbed.repository import DOCS
 
 E = EventKind
 SILENCE = errors.PlantUnavailableError("no answer")

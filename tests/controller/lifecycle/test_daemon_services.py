@@ -6,7 +6,6 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from fleet_nodes import changed
 from governed_fleet import SIGNALS, GoverningFleet
 from rich.console import Console
 from virtual_fleet import WINDOWS_S, ServerFault, VirtualFleet
@@ -21,6 +20,7 @@ from metrics.fleet.peer_findings import PeerFindings
 from metrics.observation import Capability, ServiceRequests
 from state.action import Approve, Isolate, Pause, Restore, Resume, StartDeployment
 from state.nodes.evidence import ServingChanges
+from testbed.real.fleet_nodes import changed
 
 BAD = ServerFault(60, 5000, "errors", ["shop/web-3", "api/web-2", "search/web-1"], share=0.3)
 MODES = {"api": {"mode": "approve"}, "search": {"mode": "observe"}}

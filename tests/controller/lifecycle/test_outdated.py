@@ -6,7 +6,6 @@ from itertools import islice
 from types import SimpleNamespace
 
 import pytest
-from child_process import Governing
 from governed_fleet import GoverningFleet
 
 from controller.agents.tools import BacktestSource, Tools
@@ -19,6 +18,7 @@ from controller.views.api.client import ApiClient
 from controller.views.api.server import ApiServer
 from metrics.errors import PlantUnavailableError
 from state.action import Pause, Resume
+from testbed.real.child_process import Governing
 
 
 def refuse(*_arguments, **_options):

@@ -6,7 +6,6 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
-from child_process import Governing
 from statuses import durable_state, status_of
 
 from controller.cluster.plants.embedded import EmbeddedPlant
@@ -29,6 +28,7 @@ from state.machine.event import Phase
 from state.nodes.guards import Guard
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
 from state.status import ServiceState, ServiceStatus
+from testbed.real.child_process import Governing
 
 NOON = 1_769_860_800.0  # 2026-01-31 12:00:00Z
 NONE = Durations((0.1,), (0, 0), 0.0)

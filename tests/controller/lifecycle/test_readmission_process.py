@@ -9,14 +9,14 @@ import time
 from pathlib import Path
 
 import pytest
-from child_process import end, find
-from waiting import until
 
 from controller.config import loader as configuration
 from controller.fleet.readmission_process import RELEASED, return_times
 from controller.loop.lifecycle.cleanup import ReadmissionProcess
 from state.journal.records import DurableState, NodeRecord, NodeStatus
 from state.machine.state_machine import PhaseMachine
+from testbed.real.child_process import end, find
+from testbed.real.waiting import until
 
 pytestmark = pytest.mark.process
 

@@ -4,7 +4,6 @@ import io
 import json
 
 import pytest
-from child_process import Governing
 from governed_fleet import GoverningFleet
 from rich.console import Console
 
@@ -16,6 +15,7 @@ from metrics.kpi import CATALOGUE
 from metrics.number_text import quantity
 from qecs.scenario import load_scenario
 from state.exit_codes import ExitCode
+from testbed.real.child_process import Governing
 
 
 def stop(governed):

@@ -3,13 +3,13 @@
 from dataclasses import replace
 
 import pytest
-from child_process import Governing
 
 from metrics.kpi import SETTLING_TICKS, OwnChange
 from qecs.parameters import Parameters
 from state.action import Isolate, Pause, Restore
 from state.exit_codes import ExitCode
 from state.machine.event import EventKind
+from testbed.real.child_process import Governing
 
 DRIFT = {"id": "drift", "kind": "drift", "channels": {"omega": 0.15}}
 

@@ -6,7 +6,6 @@ from unittest.mock import Mock
 
 import jsonschema
 import pytest
-from child_process import Governing
 from run_proposals import SCHEMA
 
 from controller.cluster.plants.embedded import EmbeddedPlant, PlannedFault, Scenario
@@ -18,6 +17,7 @@ from controller.system.clock import VirtualClock
 from controller.views.report.progress import RunConsole
 from metrics.errors import PlantUnavailableError
 from state.exit_codes import ExitCode
+from testbed.real.child_process import Governing
 
 DAMAGED = "IaceLedgerDamaged"
 CHECK_FAILED = "IaceClusterCheckFailed"

@@ -9,7 +9,6 @@ from unittest.mock import Mock
 
 import numpy as np
 import pytest
-from fleet_nodes import errors, seen as seen_fleet
 from governed_fleet import SIZE, GoverningFleet, NamedFleet
 from virtual_fleet import ServerFault, VirtualFleet
 
@@ -38,6 +37,7 @@ from state.governor_inputs import CorrectionsClosed, CorrectionsOpened, ProbeEnd
 from state.journal.records import PauseRecord, ServiceRecord
 from state.machine.event import Event, EventKind, Phase
 from state.operator_commands import PAUSE_MAX_S
+from testbed.real.fleet_nodes import errors, seen as seen_fleet
 
 EVERYTHING = frozenset(Capability)
 TOPOLOGY = Topology(

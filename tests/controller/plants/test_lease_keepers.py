@@ -4,9 +4,6 @@ import time
 from contextlib import closing
 
 import pytest
-from balancer_stages import STAGES
-from haproxy_server import HAProxyServer
-from kubernetes_stage import KubernetesStage
 
 from controller.cluster.plants.embedded import EmbeddedLeaseKeeper
 from controller.cluster.plants.http import HttpLeaseKeeper
@@ -19,6 +16,9 @@ from controller.fleet.balancers.settings import KINDS
 from controller.leadership.plant_lease import Claim, PlantHeldError
 from metrics.errors import PlantUnavailableError
 from qecs import routes
+from testbed.real.balancer_stages import STAGES
+from testbed.real.haproxy_server import HAProxyServer
+from testbed.real.kubernetes_stage import KubernetesStage
 
 DEADLINE_S = 30.0
 TTL_S = 3600.0  # longer than any test

@@ -8,7 +8,6 @@ from unittest import mock
 
 import jsonschema
 import pytest
-from child_process import Governing
 from run_proposals import SCHEMA
 
 from controller.cli import main
@@ -20,6 +19,7 @@ from state import action as cmd
 from state.exit_codes import ExitCode
 from state.governor_inputs import ProposalWritten
 from state.machine.event import EventKind as E
+from testbed.real.child_process import Governing
 
 DRIFT = {"id": "drift", "kind": "drift", "channels": {"omega": 0.15}}
 

@@ -6,7 +6,6 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from fleet_nodes import with_servers
 from rich.console import Console
 from statuses import durable_state, status_of
 from virtual_fleet import VirtualFleet
@@ -40,6 +39,7 @@ from state.journal.records import DurableState, Exemption, IsolationRequest, Nod
 from state.machine.event import Event, EventKind, Phase
 from state.machine.state_machine import PhaseMachine
 from state.nodes.guards import Guard
+from testbed.real.fleet_nodes import with_servers
 
 SETTINGS = {
     "plant": {"kind": "fleet", "url": "http://127.0.0.1:9"},

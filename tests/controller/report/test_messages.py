@@ -6,8 +6,6 @@ import re
 import time
 
 import pytest
-from log_lines import ZERO_S, Request, combined, log_text
-from repository import ROOT
 
 from controller.cli import main
 from controller.fleet.live_log.files import FollowedFiles
@@ -15,6 +13,8 @@ from controller.fleet.live_log.lines import LiveLog
 from controller.views.alerting.alerts import by_name, never
 from controller.views.report.event_text import because, texts
 from state.nodes.guards import Guard
+from testbed.repository import ROOT
+from testbed.simulated.log_lines import ZERO_S, Request, combined, log_text
 
 BAD = "10.0.0.0:8080"
 GUARD_NAME = re.compile("|".join(["guard", *(guard.value for guard in Guard if "_" in guard.value)]))

@@ -6,9 +6,6 @@ from html import unescape
 
 import numpy as np
 import pytest
-from audit.checks import LAG_S, OVERDUE_S, RELATIVE_TOLERANCE, TOLERANCE
-from audit.simulated import AuditedDaemon, run
-from audit.situations import Setup, draw
 from night import at_night
 
 from controller.views.past.events import PastEvent
@@ -19,6 +16,9 @@ from controller.views.report.plant_calendar import PlantCalendar
 from metrics.store.activity_store import ActivityStore
 from metrics.time_text import duration_s, iso_time
 from state.journal.journal import Entry
+from testbed.audit.checks import LAG_S, OVERDUE_S, RELATIVE_TOLERANCE, TOLERANCE
+from testbed.audit.simulated import AuditedDaemon, run
+from testbed.audit.situations import Setup, draw
 
 pytestmark = pytest.mark.proof
 SETUPS = [setup for setup in Setup if not setup.is_scraped]  # of the others, the page shows only reported errors

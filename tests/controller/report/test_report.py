@@ -16,7 +16,6 @@ import numpy as np
 import pytest
 from jsonschema import Draft202012Validator
 from markdown_it import MarkdownIt
-from repository import DOCS
 
 from controller.cli import _parser, main
 from controller.config.loader import load
@@ -37,6 +36,7 @@ from metrics.number_text import quantity
 from metrics.time_text import iso_time
 from state.exit_codes import PRECEDENCE, CheckResult, CheckStatus, ExitCode, Outcome, PhaseResult
 from state.machine.event import Event, EventKind, Phase
+from testbed.repository import DOCS
 
 TIP = (31, "ab" * 32)
 SCHEMA = json.loads((DOCS / "report.schema.json").read_text(encoding="utf-8"))

@@ -7,7 +7,6 @@ from http.server import BaseHTTPRequestHandler
 from types import SimpleNamespace
 
 import pytest
-from served import ServedHttp
 
 from controller.config.loader import load
 from controller.config.secrets import renewed_secret
@@ -19,6 +18,7 @@ from controller.views.api.client import ApiClient
 from controller.views.telemetry.sinks import target
 from metrics.errors import ConfigInvalidError, IaceError
 from metrics.store.influx import InfluxClient
+from testbed.real.served import ServedHttp
 
 
 @pytest.fixture

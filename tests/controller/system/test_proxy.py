@@ -6,11 +6,11 @@ from contextlib import closing, suppress
 from http.server import BaseHTTPRequestHandler
 
 import pytest
-from real_servers import binary
-from served import ServedHttp
 
 from controller.system.endpoint import parse_endpoint, proxy_for
 from controller.system.http_client import NoAnswerError, Transport
+from testbed.real.real_servers import binary
+from testbed.real.served import ServedHttp
 
 SHOP = "metrics.shop.example"  # nobody resolves it: the proxy here answers in its place
 

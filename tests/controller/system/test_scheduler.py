@@ -5,9 +5,9 @@ from datetime import UTC, datetime, timedelta
 
 import apscheduler.schedulers.base
 import pytest
-from waiting import PATIENCE_S, until
 
 from controller.system.scheduler import Job, JobScheduler, _Every
+from testbed.real.waiting import PATIENCE_S, until
 
 
 @pytest.fixture

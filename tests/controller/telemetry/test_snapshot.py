@@ -8,7 +8,6 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from fleet_nodes import errors, seen
 from prometheus_client.parser import text_string_to_metric_families as parse
 from statuses import durable_state, status_of
 
@@ -32,6 +31,7 @@ from state.journal.records import DurableState, NodeRecord, NodeStatus, Proposal
 from state.machine.event import Event, EventKind, Phase
 from state.machine.state_machine import PhaseMachine
 from state.nodes.guards import SAFETY_GUARDS
+from testbed.real.fleet_nodes import errors, seen
 
 E = EventKind
 

@@ -6,9 +6,9 @@ import numpy as np
 import pytest
 from hypothesis import given, settings, strategies as st
 from hypothesis.extra.numpy import arrays
-from repository import DATA
 
 from metrics.anomaly.detector import ONSET_SCORE, VIEWS, WARMUP_ROWS, StateMismatchError, StreamingDetector, View
+from testbed.repository import DATA
 
 MINUTE_S = 60.0
 

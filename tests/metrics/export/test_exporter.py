@@ -12,11 +12,8 @@ from types import SimpleNamespace
 from unittest.mock import Mock
 
 import pytest
-import real_servers
 from prometheus_client.openmetrics.parser import text_string_to_metric_families as parse_openmetrics
 from prometheus_client.parser import text_string_to_metric_families as parse_text
-from repository import ROOT
-from served import ServedHttp
 
 from controller.views.telemetry.final_metrics import FinalMetrics
 from metrics.errors import StoreFailedError
@@ -24,6 +21,9 @@ from metrics.export.exporter import Exporter, gateway_name
 from metrics.export.snapshot import Durations, ExportSnapshot, NodeSample, ProblemSample, RepeatedChecks, ServiceSample
 from metrics.kpi import CATALOGUE
 from metrics.store.writer import StoreAccounts
+from testbed.real import real_servers
+from testbed.real.served import ServedHttp
+from testbed.repository import ROOT
 
 OPENMETRICS = "application/openmetrics-text;version=1.0.0,text/plain;version=0.0.4;q=0.5,*/*;q=0.1"
 NASTY = 'a"b\\c\nd,e=f{g} \N{GREEK SMALL LETTER LAMDA}'

@@ -5,7 +5,6 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from fleet_nodes import WINDOWS_S, errors, seen
 
 from controller.views.report.event_text import bad_shares
 from metrics.figures import BlindSpot
@@ -14,6 +13,7 @@ from metrics.fleet.peers import PeerComparison
 from metrics.fleet.service_limits import has_failed_until_now
 from metrics.kpi import FLEET_CATALOGUE
 from metrics.observation import ServiceRequests, Traffic
+from testbed.real.fleet_nodes import WINDOWS_S, errors, seen
 
 EVEN = [50, 50, 50, 50]
 NONE = [0, 0, 0, 0]

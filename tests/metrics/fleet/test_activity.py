@@ -4,9 +4,6 @@ import re
 
 import numpy as np
 import pytest
-from counted_servers import CountedServers
-from fleet_nodes import errors, seen, serving
-from queueing_servers import Fault, late
 
 from metrics.excuses import EXCUSED, Excuse
 from metrics.fleet.activity import ActivityEvidence
@@ -17,6 +14,9 @@ from metrics.fleet.peers import PeerComparison
 from metrics.fleet.service_totals import fleet_shares
 from metrics.observation import Activity, Count, Observation, Topology
 from state.nodes.confirmation import Confirmation
+from testbed.real.fleet_nodes import errors, seen, serving
+from testbed.simulated.counted_servers import CountedServers
+from testbed.simulated.queueing_servers import Fault, late
 
 CONFIRM_TICKS = 3
 

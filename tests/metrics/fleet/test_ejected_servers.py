@@ -4,13 +4,13 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from counted_servers import CountedServers
-from queueing_servers import Fault
 
 from controller.fleet.admission import Admissions
 from controller.fleet.balancers.kind import Member
 from metrics.fleet.activity import ActivityEvidence
 from metrics.fleet.ejected_servers import MEMORY_S, EjectedServers
+from testbed.simulated.counted_servers import CountedServers
+from testbed.simulated.queueing_servers import Fault
 
 GROUP = np.zeros(6, np.int32)
 

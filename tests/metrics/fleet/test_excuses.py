@@ -4,7 +4,6 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from fleet_nodes import errors, seen
 
 from metrics.excuses import Excuse
 from metrics.fleet.detector.starts import Starts
@@ -12,6 +11,7 @@ from metrics.fleet.detector.warm_ups import WARM_UP_S, WarmUps
 from metrics.fleet.excused_signals import Difference, apply_excuses
 from metrics.kpi import SLOW_RATIO
 from metrics.observation import ProvenFaults
+from testbed.real.fleet_nodes import errors, seen
 
 GROUP = np.zeros(3, np.intp)
 

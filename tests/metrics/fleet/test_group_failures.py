@@ -6,11 +6,11 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from fleet_nodes import errors, seen, slow
 
 from metrics.fleet.assessor import FleetAssessor
 from metrics.fleet.group_failures import failing_releases, outages
 from metrics.fleet.peers import PeerComparison
+from testbed.real.fleet_nodes import errors, seen, slow
 
 TWO = [0] * 5 + [1] * 5
 

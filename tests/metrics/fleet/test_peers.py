@@ -7,13 +7,13 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from fleet_nodes import WINDOWS_S, errors, in_flight, seen, slow
 
 from metrics.errors import BadDataError
 from metrics.fleet.evidence import compare_counts
 from metrics.fleet.peers import PeerComparison
 from metrics.fleet.service_totals import fleet_shares
 from metrics.observation import Observation
+from testbed.real.fleet_nodes import WINDOWS_S, errors, in_flight, seen, slow
 
 
 def read(*signals, **changes):

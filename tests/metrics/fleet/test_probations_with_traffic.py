@@ -1,10 +1,10 @@
 """Probations of servers that keep their requests during a drain, as in a backtest or behind a second balancer."""
 
 import pytest
-from fleet_nodes import errors, seen
 
 from metrics.findings import ProbationResult
 from metrics.fleet.assessor import FleetAssessor
+from testbed.real.fleet_nodes import errors, seen
 
 
 @pytest.mark.parametrize(("bad", "has_failed"), [(16, False), (200, True)])

@@ -2,9 +2,9 @@
 
 import numpy as np
 import pytest
-from fleet_nodes import errors, in_flight, seen
 
 from metrics.fleet.peers import PeerComparison
+from testbed.real.fleet_nodes import errors, in_flight, seen
 
 
 def look_bad(*signals):

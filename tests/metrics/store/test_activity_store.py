@@ -6,12 +6,12 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from counted_servers import CountedServers
-from queueing_servers import late
 
 from metrics.errors import StoreFailedError
 from metrics.fleet.warm_up import STEP_S, learned_warm_up_s
 from metrics.store.activity_store import ActivityStore
+from testbed.simulated.counted_servers import CountedServers
+from testbed.simulated.queueing_servers import late
 
 WEEK_S = 604_800.0
 BYTES_A_DAY = 500_000  # of a server; the documentation says 0.1 to 0.4 MB

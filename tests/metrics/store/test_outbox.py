@@ -14,14 +14,14 @@ from contextlib import ExitStack, closing
 from unittest.mock import Mock
 
 import pytest
-from repository import RELEASED, ROOT, unpack
-from waiting import PATIENCE_S, sent, until
 
 from metrics.errors import StoreFailedError
 from metrics.store import spool
 from metrics.store.influx import InfluxAwayError
 from metrics.store.spool import Outbox, Pace, Refused, refused_lines, resend
 from metrics.store.writer import StoreAccounts
+from testbed.real.waiting import PATIENCE_S, sent, until
+from testbed.repository import RELEASED, ROOT, unpack
 
 QUICK = Pace(batch_points=50, linger_s=0.01, memory_points_max=1000, backoff_min_s=0.001, backoff_max_s=0.004)
 

@@ -14,11 +14,8 @@ from urllib.parse import urlencode
 from urllib.request import urlopen
 
 import pytest
-import real_servers
 import store_contract
 from hypothesis import HealthCheck, Phase, example, given, settings, strategies as st
-from served import ServedHttp
-from waiting import PATIENCE_S, sent, until
 
 from metrics.errors import StoreFailedError
 from metrics.store.influx import InfluxClient, InfluxHistory, InfluxStore, InfluxTarget
@@ -27,6 +24,9 @@ from metrics.store.rollups import Aggregate, Point, Sample
 from metrics.store.spool import Pace, refused_lines
 from metrics.store.virtual_run import VirtualRunStore
 from metrics.store.writer import StoreAccounts
+from testbed.real import real_servers
+from testbed.real.served import ServedHttp
+from testbed.real.waiting import PATIENCE_S, sent, until
 
 globals().update(store_contract.TESTS)
 

@@ -14,7 +14,6 @@ from contextlib import closing
 import numpy as np
 import pytest
 import store_contract
-from real_servers import without_root_privileges
 
 from controller.config.rules import rule_problems
 from controller.config.settings import Config, StoreSettings
@@ -24,6 +23,7 @@ from metrics.store.frame_stream import Frame, Telemetry
 from metrics.store.rollups import HOUR_NS, MINUTE_NS, NS_PER_S, Aggregate, Point, Retention, Sample, WriteResult
 from metrics.store.sqlite import SqliteStore
 from metrics.store.writer import StoreWriter
+from testbed.real.real_servers import without_root_privileges
 
 globals().update(store_contract.TESTS)
 

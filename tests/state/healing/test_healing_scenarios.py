@@ -5,7 +5,6 @@ from dataclasses import replace
 import pytest
 from governed_cluster import GovernedCluster
 from night import at_night
-from repository import ROOT
 
 from metrics.kpi import CATALOGUE, KpiStatus
 from qecs.cluster import Cluster
@@ -13,10 +12,7 @@ from qecs.faults import Fault
 from qecs.scenario import load_scenario
 from state.healing import HealingPolicy, Limits
 from state.machine.event import EventKind
-
-with pytest.MonkeyPatch.context() as patch:
-    patch.syspath_prepend(ROOT / "benchmarks")
-    from cluster_physics import Physics
+from testbed.cluster.physics import Physics
 
 WARM_UP_TICKS, FAULT_TICKS, JUDGED_TICKS = 80, 240, 40
 CHANGES = (EventKind.TRIAL_STARTED, EventKind.TRIAL_STEERED, EventKind.ROLLBACK_INTENDED)

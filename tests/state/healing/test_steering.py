@@ -4,7 +4,6 @@ import json
 from dataclasses import replace
 
 import pytest
-from repository import ROOT
 from steered_stage import BRIEF, CALM, SteeredStage, drift
 
 from controller.views.report.event_text import sentence
@@ -15,6 +14,7 @@ from state.governor_inputs import ConfigReloaded, InvariantBroken
 from state.healing.trials import STEPS_MAX
 from state.machine.event import Event, EventKind as E, Phase
 from state.nodes.isolation import IsolationPolicy
+from testbed.repository import ROOT
 
 USUAL = Parameters()
 

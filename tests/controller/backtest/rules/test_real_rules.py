@@ -13,11 +13,11 @@ from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
-import real_servers
-from haproxy_server import HAProxyServer, WebServer
-from waiting import until
 
 from controller.cli import main
+from testbed.real import real_servers
+from testbed.real.haproxy_server import HAProxyServer, WebServer
+from testbed.real.waiting import until
 
 pytestmark = [pytest.mark.process, pytest.mark.proof, pytest.mark.xdist_group("punctual")]
 

@@ -1,6 +1,5 @@
 """`iace backtest --against` compares IACE with the usual rules, and with those in people's own files."""
 
-import importlib
 import json
 import re
 import sys
@@ -8,10 +7,10 @@ import time
 from dataclasses import replace
 from types import SimpleNamespace
 
+import large_past
 import numpy as np
 import pytest
 from night import at_night
-from repository import ROOT
 
 from controller.backtest.rules.files import BYTES_MAX, parse_rules
 from controller.backtest.rules.models import (
@@ -30,6 +29,7 @@ from controller.commands import backtest as command
 from controller.fleet.prometheus.prometheus_client import Prometheus
 from controller.fleet.sources.prometheus import quiet_services
 from controller.replay import fleet
+from testbed.real.writable_prometheus import WritablePrometheus
 
 START_S, STEP_S, STEPS, FAULT = 1_772_524_800, 15, 120, slice(40, 80)
 OBSERVE = HealthCheck(Target.ENDPOINT, 2.0, 2.0, 3, 2, 2.0, error_limit=10)
@@ -229,9 +229,10 @@ def test_a_past_without_requests_is_refused(backtest, tmp_path):
 @pytest.mark.parametrize("interval_s", [at_night(15), 60])
 def test_a_large_past_gives_the_same_result_without_the_shortcuts(interval_s, tmp_path, monkeypatch, capsys):
     """Reading less of quiet services, and comparing the servers less often, changes no isolation and no figure."""
-    monkeypatch.syspath_prepend(ROOT / "benchmarks")
-    bench, now_s = importlib.import_module("bench_rules"), time.time() // 600 * 600
-    monkeypatch.setattr(bench, "time", SimpleNamespace(time=lambda: now_s + 1200))  # the same past at any time of day
+    now_s = time.time() // 600 * 600
+    monkeypatch.setattr(
+        large_past, "time", SimpleNamespace(time=lambda: now_s + 1200)
+    )  # the same past at any time of day
     monkeypatch.setattr(command, "time", SimpleNamespace(time=lambda: now_s))
     send, values = Prometheus.send, []
 
@@ -249,14 +250,14 @@ def test_a_large_past_gives_the_same_result_without_the_shortcuts(interval_s, tm
         return document["against"], [own for own in decisions if own["kind"] == "ISOLATION_INTENDED"]
 
     monkeypatch.setattr(Prometheus, "send", counting_send)
-    with bench.WritablePrometheus(tmp_path) as prometheus:
-        for body in bench.writes(120, 12, hours=2, interval_s=interval_s):
+    with WritablePrometheus(tmp_path) as prometheus:
+        for body in large_past.writes(120, 12, hours=2, interval_s=interval_s):
             prometheus.write(body)
         comparison, isolations = run()
         monkeypatch.setattr(quiet_services, "NODES_MIN", 1000)
         monkeypatch.setattr(fleet, "QUIET_MAX_S", 0.0)
         assert run() == (comparison, isolations)
-    assert comparison["rules"][0]["found"] == len(bench.FAULTS)
+    assert comparison["rules"][0]["found"] == len(large_past.FAULTS)
     assert values[0] < 0.7 * values[1]
 
 
@@ -264,8 +265,7 @@ def test_a_large_past_gives_the_same_result_without_the_shortcuts(interval_s, tm
 @pytest.mark.parametrize("servers", [12, 120])
 def test_a_server_that_joins_is_compared_within_its_service(servers, tmp_path, monkeypatch, capsys):
     """Servers of two services join in the middle of a part of the past; neither is compared with the other."""
-    monkeypatch.syspath_prepend(ROOT / "benchmarks")
-    bench, now_s = importlib.import_module("bench_rules"), int(time.time()) // 600 * 600
+    now_s = int(time.time()) // 600 * 600
     monkeypatch.setattr(command, "time", SimpleNamespace(time=lambda: now_s))
     series = []
     for server in range(servers):
@@ -274,8 +274,8 @@ def test_a_server_that_joins_is_compared_within_its_service(servers, tmp_path, m
         service, errors = ("flaky", 4.0) if server == 0 or server >= servers - 3 else ("shop", 0.0)
         for code, rate in (("200", 20.0), ("500", errors)):
             values = rate * (times_s - times_s[0])
-            series.append(bench.series({**labels, "service": service, "code": code}, 1000 * times_s, values))
-    with bench.WritablePrometheus(tmp_path) as prometheus:
+            series.append(large_past.series({**labels, "service": service, "code": code}, 1000 * times_s, values))
+    with WritablePrometheus(tmp_path) as prometheus:
         prometheus.write(b"".join(series))
         assert main(["backtest", "--prometheus", prometheus.url, "--last", "40m", "--format", "json"]) == 0
     document = json.loads(capsys.readouterr().out)

@@ -12,9 +12,7 @@ from contextlib import closing
 from pathlib import Path
 
 import pytest
-from nginx_stage import NginxServer
 from pod_log_server import INGRESS, PodLogServer
-from waiting import until
 
 from controller.config import loader
 from controller.fleet.balancers.kubernetes import pod_logs
@@ -26,6 +24,8 @@ from controller.fleet.live_log.lines import LiveLog
 from controller.fleet.live_log.settings import parse_source
 from controller.fleet.live_log.syslog import IN_USE, SyslogSocket
 from metrics.errors import ConfigInvalidError
+from testbed.real.nginx_stage import NginxServer
+from testbed.real.waiting import until
 
 
 def lines_of(followed):

@@ -5,8 +5,6 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
-from logging_servers import START_S, LeastTime, LoggingServers, UnknownMethod, governed_by_log, log_line
-from queueing_servers import Client, Fault, QueueingServers, Service
 
 from controller.fleet.balancers.kind import Member
 from controller.fleet.live_log.follower import TOO_MANY, NewLines
@@ -17,6 +15,15 @@ from metrics.excuses import Excuse
 from metrics.findings import Unjudged, Verdict
 from metrics.observation import ServiceNaming
 from state.machine.event import EventKind
+from testbed.simulated.logging_servers import (
+    START_S,
+    LeastTime,
+    LoggingServers,
+    UnknownMethod,
+    governed_by_log,
+    log_line,
+)
+from testbed.simulated.queueing_servers import Client, Fault, QueueingServers, Service
 
 FAULT_S = 20.0
 SHOP = Service(servers=6, rate=8.0, load=0.04, work="steady", fault_s=(FAULT_S, 1000.0), length_s=FAULT_S + 9.0)

@@ -4,8 +4,6 @@ import random
 
 import numpy as np
 import pytest
-from logging_servers import LoggingServers, governed_by_log
-from queueing_servers import Service
 
 from metrics.fleet.logged.recent import SUMMED_S, tally
 from metrics.fleet.logged.servers import LoggedServers
@@ -14,6 +12,8 @@ from metrics.fleet.recent_readings import RecentReadings
 from metrics.fleet.requests.model import RequestModel
 from metrics.fleet.requests.table import Requests
 from state.machine.event import EventKind
+from testbed.simulated.logging_servers import LoggingServers, governed_by_log
+from testbed.simulated.queueing_servers import Service
 
 SLOW, FAILED, GOOD = (200, 1000.0), (500, 3.0), (200, 20.0)
 

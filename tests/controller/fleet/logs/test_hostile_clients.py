@@ -5,13 +5,13 @@ import random
 import re
 from datetime import UTC
 
-import log_lines
 import pytest
-from log_lines import COOKIE, HEADERS, SECRET, USER, WRITERS, ZERO_S, Request, log_text, traffic
 
 from controller.fleet.logs.formats import networks_in
 from controller.fleet.logs.parser import LogOptions, LogParser
 from controller.fleet.logs.requests import NO_SERVER
+from testbed.simulated import log_lines
+from testbed.simulated.log_lines import COOKIE, HEADERS, SECRET, USER, WRITERS, ZERO_S, Request, log_text, traffic
 
 REQUESTS = list(traffic(240, per_second=7))
 ONE = Request(ZERO_S + 10, "shop", "10.0.0.1:80")

@@ -5,16 +5,16 @@ import json
 import lzma
 from itertools import pairwise
 
-import log_lines
 import pytest
-from log_lines import ZERO_S, log_text, traffic
-from repository import ROOT
 
 from controller.recordings.notation import Hints
 from controller.recordings.plant import load
 from controller.recordings.request_logs import find_logs
 from controller.system.pipes import STANDARD_INPUT
 from metrics.errors import BadDataError
+from testbed.repository import ROOT
+from testbed.simulated import log_lines
+from testbed.simulated.log_lines import ZERO_S, log_text, traffic
 
 REQUESTS = list(traffic(120, per_second=2))
 EXPECTED = [(r.server, r.status, r.ms) for r in REQUESTS]

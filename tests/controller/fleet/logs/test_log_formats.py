@@ -5,16 +5,16 @@ from datetime import UTC
 from pathlib import Path
 from zoneinfo import ZoneInfo
 
-import log_lines
 import numpy as np
 import pytest
-from log_lines import WRAPPERS, WRITERS, ZERO_S, Request, log_text, traffic
 
 from controller.fleet.logs import formats, routes, servers
 from controller.fleet.logs.parser import LogOptions, LogParser
 from controller.fleet.logs.requests import NO_SERVER, Outcome
 from controller.fleet.logs.streams import LINE_BYTES_MAX
 from metrics.errors import BadDataError
+from testbed.simulated import log_lines
+from testbed.simulated.log_lines import WRAPPERS, WRITERS, ZERO_S, Request, log_text, traffic
 
 REQUESTS = list(traffic(300, per_second=7))
 ROUTES = {"/": "/", "/ite": "/items/*", "/sea": "/search", "/api": "/api/v1/orders/*/pay", "/sta": "/static/app.js"}

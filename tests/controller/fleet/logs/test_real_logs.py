@@ -8,14 +8,14 @@ from collections import Counter
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 
 import pytest
-import real_servers
-from envoy_stage import TYPES, envoy_command
-from real_servers import binary
-from waiting import until
 
 from controller.fleet.logs.formats import DIALECTS
 from controller.fleet.logs.requests import Outcome
 from controller.recordings.request_logs import find_logs
+from testbed.real import real_servers
+from testbed.real.envoy_stage import TYPES, envoy_command
+from testbed.real.real_servers import binary
+from testbed.real.waiting import until
 
 SLOW_MS = 60
 PATHS = ["/items/17?token=s3cr3t", "/slow", "/missing", "/broken", "/%22quoted%22"] * 4

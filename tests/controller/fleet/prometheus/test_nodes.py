@@ -5,7 +5,6 @@ from dataclasses import replace
 
 import numpy as np
 import pytest
-from fleet_nodes import seen, slow
 
 from controller.fleet.admission import Admissions
 from controller.fleet.balancers.kind import Member
@@ -21,6 +20,7 @@ from controller.fleet.settings import FleetSettings
 from controller.fleet.setup.survey import Restarts
 from metrics.errors import PlantUnavailableError
 from metrics.fleet.detector.warm_ups import WARM_UP_S
+from testbed.real.fleet_nodes import seen, slow
 
 WINDOWS_S = (5.0, 15.0, 60.0)
 NAN = math.nan

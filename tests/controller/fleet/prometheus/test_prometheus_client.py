@@ -6,11 +6,11 @@ import time
 
 import numpy as np
 import pytest
-from served import AnswersServer
 
 from controller.fleet.prometheus.prometheus_client import Moment, Prometheus, Span, TokenRefusedError, scrape_interval_s
 from controller.fleet.prometheus.promql import Selector
 from metrics.errors import PlantRefusedError, PlantUnavailableError
+from testbed.real.served import AnswersServer
 
 BEARER = "s3cret"
 DEADLINE_S = 60.0  # generous, because the machine may be busy

@@ -13,7 +13,6 @@ from unittest.mock import Mock
 
 import numpy as np
 import pytest
-from served import served_qecs
 
 from controller.cluster.plants.http import STALLED_S, HttpPlant
 from controller.system import endpoint
@@ -27,6 +26,7 @@ from metrics.errors import (
 )
 from metrics.observation import Capability, Parameters
 from qecs import routes
+from testbed.real.served import served_qecs
 
 SHORT_S = 0.3
 PATIENCE_S = 60.0  # generous, because the machine may be busy; only a call that never ends exceeds it

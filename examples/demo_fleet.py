@@ -1,0 +1,338 @@
+"""Demonstrates in two minutes how IACE governs servers behind HAProxy: `make demo-fleet`.
+
+Two equal shops have clients. One server of each fails in the same way, which its health check does not detect. IACE
+governs only the first shop: it drains the server, restarts it, and lets it return. Everything runs on this machine, at
+free loopback ports, and ends with the demo. The configuration, the files of IACE and a picture of the run remain.
+
+    python examples/demo_fleet.py --picture docs/fleet-run.png    # renews the picture in the manual
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import math
+import signal
+import sys
+import tempfile
+import time
+from contextlib import closing
+from dataclasses import dataclass
+from pathlib import Path
+
+import numpy as np
+
+from controller.views.report import chart
+from controller.views.report.chart import DASHED, DPI, INK, LABEL_PT, PT, SOFT, Axis, Box, Canvas, text_width
+from controller.views.report.event_text import sentence
+from state.journal.journal import Journal
+from state.machine.event import EventKind
+from testbed.real import child_process
+from testbed.real.child_process import ChildProcess
+from testbed.real.fleet_governor import iace_govern
+from testbed.real.fleet_load import Outcomes
+from testbed.real.fleet_servers import Fault
+from testbed.real.fleet_stack import FleetStack, missing_packages
+from testbed.real.server_watch import LOOK_EVERY_S, Move, ServerWatch
+
+GOVERNED, ALONE = "shop", "shop-alone"
+SERVERS, RATE = 8, 40.0
+FAULTY, FAULT = "s3", Fault(delay_s=0.4, error_share=0.3)
+READY_S = 90.0  # time for IACE until it governs
+FAULT_FROM_S, ENDS_S = 15.0, 120.0  # after that
+PROBATION = "[isolation]\nprobation_ticks = 20  # healthy seconds until the verdict on a repair; 60 by default"
+RESTART = Path(__file__).with_name("demo_restart.py")
+REPORT_EVERY_S = 5.0
+
+POOR_S = 0.15
+BIN_S = 2.5
+
+_WIDTH = round(9.2 * DPI)
+_LEFT, _RIGHT = 0.85 * DPI, 9.0 * DPI
+_SERVERS_TOP = 1.02 * DPI
+_SERVER_HEIGHT = 0.2 * DPI
+_CURVE_HEIGHT = 1.05 * DPI
+_GOOD, _POOR, _DRAINED = "#a7dcb4", "#cf222e", "#d0d7de"
+_WITH, _WITHOUT = "#1a7f37", "#cf222e"
+
+
+class Demo:
+    """Runs the two shops through a failure, and reports the events.
+
+    Attributes:
+        out_s, back_s: first drain and last return of the failing server, seconds from the start.
+        restarted_s, helped_s: when its restart ended, and when IACE found that this had helped; likewise.
+    """
+
+    def __init__(self, stack: FleetStack, governor: ChildProcess, journal: Path) -> None:
+        self._journal = journal
+        self._next_event = 1
+        self.restarted_s: float | None = None
+        self.helped_s: float | None = None
+        self._stack = stack
+        self._governor = governor
+        self._watch = ServerWatch(stack, [GOVERNED])
+        self._start_s = time.time()
+        self._reported_s = 0.0
+        self.out_s: float | None = None
+        self.back_s: float | None = None
+
+    def run(self) -> None:
+        """Run from healthy shops through the failure to the verdict on the repair."""
+        self._report_until(FAULT_FROM_S)
+        self._stack.suffer(FAULT, server=FAULTY)
+        errors, late_ms = f"{100 * FAULT.error_share:.0f} %", f"{1000 * FAULT.delay_s:.0f} ms"
+        self._say(f"Server {FAULTY} fails in both shops: {errors} of its answers are errors, and the others come")
+        self._say(f"{late_ms} later. Its health check is still green.")
+        self._report_until(ENDS_S)
+
+    def sum_up(self) -> None:
+        """Print the effect on the clients of both shops since the start of the failure."""
+        print()
+        if self.out_s is None:
+            print(f"IACE has not drained {FAULTY}.")
+        else:
+            print(f"IACE drained {FAULTY} {self.out_s - FAULT_FROM_S:.0f} s after its failure started.")
+        if self.back_s is not None:
+            print(f"It was restarted, and back after {self.back_s - FAULT_FROM_S:.0f} s. Its twin still fails.")
+        for name, fleet in (("With", GOVERNED), ("Without", ALONE)):
+            failed, within = _client_view(self._outcomes(fleet, FAULT_FROM_S, ENDS_S))
+            print(f"{name} IACE {failed} of all requests failed since the failure, and 95 % had ended within {within}.")
+
+    def picture(self) -> bytes | None:
+        """The run as PNG; None if the failing server was not drained, restarted and readmitted."""
+        if self.out_s is None or self.back_s is None or self.restarted_s is None:
+            return None
+        return fleet_png(
+            FleetRun(
+                begin_s=self._start_s,
+                seconds=time.time() - self._start_s,
+                faulty=FAULTY,
+                fault=(FAULT_FROM_S, self.restarted_s),
+                drained=(self.out_s, self.back_s),
+                governed=self._stack.outcomes(GOVERNED),
+                alone=self._stack.outcomes(ALONE),
+            )
+        )
+
+    def _report_until(self, end_s: float) -> None:
+        """Report drained servers and the clients' view, until `end_s` or until the repair has helped."""
+        while (now_s := time.time() - self._start_s) < end_s:
+            if self.helped_s is not None:
+                return
+            self._governor.check()
+            for move in self._watch.look():
+                self._report_move(move)
+            self._report_repair(now_s)
+            if now_s >= self._reported_s + REPORT_EVERY_S:
+                views = [_client_view(self._outcomes(fleet, self._reported_s, now_s)) for fleet in (GOVERNED, ALONE)]
+                self._say("".join(f"{failed:>7}{within:>10}      " for failed, within in views).rstrip())
+                self._reported_s = now_s
+            time.sleep(LOOK_EVERY_S)
+
+    def _report_repair(self, now_s: float) -> None:
+        with closing(Journal(self._journal, read_only=True)) as journal:
+            events = [entry.event for entry in journal.entries(self._next_event)]
+        self._next_event += len(events)
+        for event in events:
+            if event.kind is EventKind.REPAIR_PROGRAM_INTENDED:
+                self._say(f"The fault has not spread, and {event.data['node']} has no open requests: IACE restarts it.")
+            elif event.kind is EventKind.REPAIR_PROGRAM_ENDED:
+                self.restarted_s = now_s
+            elif event.kind is EventKind.REPAIR_JUDGED:
+                self.helped_s = now_s if event.data["helped"] else None
+                self._say(f"IACE's verdict: {sentence(event)}.")
+
+    def _report_move(self, move: Move) -> None:
+        at_s = move.at_s - self._start_s
+        if move.out:
+            self._say(f"IACE drains {move.server}: HAProxy sends it no new requests.")
+        else:
+            self._say(f"IACE readmits {move.server} on probation, with a part of its requests.")
+        if move.server == FAULTY and move.out:
+            self.out_s, self.back_s = self.out_s or at_s, None
+        elif move.server == FAULTY:
+            self.back_s = at_s
+
+    def _outcomes(self, fleet: str, begin_s: float, end_s: float) -> Outcomes:
+        return self._stack.outcomes(fleet).between(self._start_s + begin_s, self._start_s + end_s)
+
+    def _say(self, text: str) -> None:
+        print(f"{time.time() - self._start_s:5.0f} s   {text}", flush=True)
+
+
+def _client_view(outcomes: Outcomes) -> tuple[str, str]:
+    """The clients' view: the share of failed requests, and the time in which 95 % had an answer."""
+    return f"{100 * outcomes.bad_share:.1f} %", f"{1000 * outcomes.latency_quantile_s(0.95):.0f} ms"
+
+
+def show(directory: Path, output: Path, picture: Path) -> bool:
+    """Run the demo; returns whether IACE has repaired the failing server.
+
+    Args:
+        directory: for the files of the shops.
+        output: for the configuration and the files of IACE.
+        picture: the file to draw.
+    """
+    life_s = READY_S + ENDS_S
+    print("Starting two shops, HAProxy and IACE, which observes them first ...", flush=True)
+    shops = {GOVERNED: "", ALONE: ""}
+    with FleetStack(directory, shops, servers=SERVERS, rate=RATE, seconds=life_s, watched=False) as stack:
+        restart = json.dumps([sys.executable, str(RESTART), str(stack.control_port), GOVERNED])
+        config = stack.write_config(GOVERNED, output / "iace.toml", f"[repair]\ncommand = {restart}\n{PROBATION}")
+        governor = iace_govern(config, life_s)
+        stack.start(governor, READY_S)
+        print(f"Each has {SERVERS} servers and {RATE:.0f} requests a second. IACE governs the first one, configured by")
+        print(f"    {config}\n")
+        print("          with IACE              without IACE")
+        print("   time    failed  95 % in        failed  95 % in")
+        demo = Demo(stack, governor, output / "iace" / "data" / "govern" / "journal.db")
+        demo.run()
+        demo.sum_up()
+        if png := demo.picture():
+            picture.write_bytes(png)
+            print(f"A picture of this run: {picture}")
+    print(f"IACE's journal is in {output / 'iace'}")
+    return demo.helped_s is not None
+
+
+def main() -> int:
+    """Run the demo; 1 if it fails."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument(
+        "--picture", type=Path, metavar="FILE", help="where to draw the run (default: beside its files)"
+    )
+    options = parser.parse_args()
+    if missing := missing_packages(watched=False):
+        print(f"The demo needs programs that are not installed. On Debian: apt install {missing.replace(',', '')}")
+        return 1
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # end the programs then as well
+    child_process.mark()
+    output = Path(tempfile.mkdtemp(prefix="iace-demo-"))
+    with tempfile.TemporaryDirectory(prefix="iace-") as directory:
+        try:
+            return 0 if show(Path(directory), output, options.picture or output / "fleet.png") else 1
+        except RuntimeError as error:
+            print(error, file=sys.stderr)
+            return 1
+        except KeyboardInterrupt:
+            print("\nStopped; nothing is left running.")
+            return 130
+        finally:
+            child_process.end()  # what waits to readmit servers, for an hour without their balancer
+
+
+@dataclass(frozen=True, slots=True)
+class FleetRun:
+    """The record of a fleet in which one server failed, beside an equal fleet without IACE.
+
+    Attributes:
+        begin_s: start of the picture, time of day.
+        seconds: its length.
+        faulty: the server that failed.
+        fault: when the server started and stopped failing, in seconds from the start.
+        drained: when it was drained and readmitted, likewise.
+        governed: requests of the fleet with IACE.
+        alone: requests of the fleet without.
+    """
+
+    begin_s: float
+    seconds: float
+    faulty: str
+    fault: tuple[float, float]
+    drained: tuple[float, float]
+    governed: Outcomes
+    alone: Outcomes
+
+
+def fleet_png(run: FleetRun) -> bytes:
+    """The picture as PNG: one row for each server, and below them the share of poor requests in both fleets."""
+    servers = sorted(set(run.governed.server) - {"-"}, key=lambda name: (len(name), name))
+    servers_box = Box(_LEFT, _SERVERS_TOP, _RIGHT, _SERVERS_TOP + len(servers) * _SERVER_HEIGHT)
+    curve_top = servers_box.bottom + 0.45 * DPI
+    curve_box = Box(_LEFT, curve_top, _RIGHT, curve_top + _CURVE_HEIGHT)
+    canvas = Canvas(_WIDTH, round(curve_box.bottom + 0.45 * DPI))
+    time = Axis(0.0, run.seconds, _LEFT, _RIGHT)
+
+    title = f"IACE drains and restarts server {run.faulty}, whose health check stays green"
+    canvas.text((_LEFT, 0.26 * DPI), title, 13, INK, bold=True, anchor="lm")
+    _legend(canvas, 0.53 * DPI)
+    for row, server in enumerate(servers):
+        top = servers_box.top + row * _SERVER_HEIGHT
+        row_box = servers_box._replace(top=top, bottom=top + _SERVER_HEIGHT - 2)
+        _server(canvas, row_box, time, run, server)
+    _curves(canvas, curve_box, time, run)
+    # The first two labels, and the last two, may be close to each other, so they are on either side of their lines.
+    for at_s, label, anchor in (
+        (run.fault[0], f"{run.faulty} starts to fail", "rs"),
+        (run.drained[0], f"drained after {run.drained[0] - run.fault[0]:.0f} s", "ls"),
+        (run.fault[1], "restarted", "rs"),
+        (run.drained[1], "back in service", "ls"),
+    ):
+        for box in (servers_box, curve_box):
+            canvas.down(box, time.at(at_s), INK, 0.9, DASHED)
+        canvas.text((time.at(at_s), servers_box.top - 5 * PT), label, 8, INK, bold=True, anchor=anchor)
+    return canvas.png()
+
+
+def _server(canvas: Canvas, box: Box, time: Axis, run: FleetRun, server: str) -> None:
+    """Colour each interval of a server by its share of poor requests; grey while it is drained."""
+    is_faulty = server == run.faulty
+    middle = (box.top + box.bottom) / 2
+    canvas.text((box.left - 6 * PT, middle), server, 8.5, INK if is_faulty else SOFT, bold=is_faulty, anchor="rm")
+    requests = run.governed
+    for start_s, share in zip(*_poor_shares(run, requests, requests.server == server), strict=True):
+        cell = box._replace(left=time.at(start_s), right=time.at(min(start_s + BIN_S, run.seconds)))
+        if math.isfinite(share):
+            canvas.area(cell, _GOOD)
+            canvas.area(cell, _POOR, math.sqrt(share))
+    if is_faulty:
+        span = box._replace(left=time.at(run.drained[0]), right=time.at(run.drained[1]))
+        canvas.area(span, _DRAINED)
+        canvas.text((span.left + 6 * PT, middle), "drained: gets no requests", 8, INK, anchor="lm")
+
+
+def _curves(canvas: Canvas, box: Box, time: Axis, run: FleetRun) -> None:
+    """Draw the share of poor requests of both fleets."""
+    curves = []
+    for requests in (run.alone, run.governed):
+        starts_s, shares = _poor_shares(run, requests, np.ones(len(requests), bool))
+        curves.append(
+            [(time.at(start_s + BIN_S / 2), 100 * share) for start_s, share in zip(starts_s, shares, strict=True)]
+        )
+    scale = Axis(0.0, 1.15 * max(value for curve in curves for _, value in curve), box.bottom, box.top)
+    heading = f"requests that failed or took over {1000 * POOR_S:.0f} ms, %"
+    canvas.text((box.left, box.top - 5 * PT), heading, 9, INK, bold=True)
+    chart.frame(canvas, box, scale, grid=True)
+    for curve, colour in zip(curves, (_WITHOUT, _WITH), strict=True):
+        canvas.curve(box, chart.parts(curve, scale), colour, 1.8)
+    chart.time_ticks(canvas, box, time)
+    for at_s in chart.named_times(time):
+        canvas.text((time.at(at_s), box.bottom + 6 * PT), f"{at_s:.0f} s", LABEL_PT, SOFT, anchor="mt")
+    x = box.right
+    for label, colour in (("health checks alone", _WITHOUT), ("with IACE", _WITH)):
+        canvas.text((x, box.top - 5 * PT), label, 9, colour, bold=True, anchor="rs")
+        x -= text_width(label, 9, bold=True) + 14 * PT
+
+
+def _poor_shares(run: FleetRun, requests: Outcomes, selected: np.ndarray) -> tuple[np.ndarray, np.ndarray]:
+    """The start of each interval, and its share of poor requests among the selected ones; NaN without any."""
+    starts_s = np.arange(0.0, run.seconds, BIN_S)
+    interval = ((requests.at_s - run.begin_s) // BIN_S).astype(int)
+    selected = selected & (interval >= 0) & (interval < len(starts_s))
+    poor = requests.bad | (requests.latency_s > POOR_S)
+    total = np.bincount(interval[selected], minlength=len(starts_s))
+    bad = np.bincount(interval[selected & poor], minlength=len(starts_s))
+    return starts_s, np.divide(bad, total, out=np.full(len(starts_s), np.nan), where=total > 0)
+
+
+def _legend(canvas: Canvas, y: float) -> None:
+    x = _LEFT
+    for colour, label in ((_GOOD, "fast answers"), (_POOR, "with errors or slow answers"), (_DRAINED, "drained")):
+        canvas.area(Box(x, y - 4 * PT, x + 10 * PT, y + 4 * PT), colour)
+        canvas.text((x + 14 * PT, y), label, 8.5, SOFT, anchor="lm")
+        x += text_width(label, 8.5) + 28 * PT
+
+
+if __name__ == "__main__":
+    sys.exit(main())

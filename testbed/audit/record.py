@@ -1,0 +1,99 @@
+"""Keeps what the clients of a situation got, and what IACE claimed meanwhile."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from state.machine.event import Event
+from testbed.audit.situations import Situation
+from testbed.simulated.queueing_servers import PATIENCE_S
+
+
+class Result(NamedTuple):
+    """One request, as its client has noted it."""
+
+    sent_s: float
+    ended_s: float
+    has_failed: bool
+
+
+class Results:
+    """The requests of all clients, in the order in which they ended."""
+
+    def __init__(self, results: Iterable[Result]) -> None:
+        table = np.array(sorted(results, key=lambda result: result.ended_s), float)
+        self.sent_s, self.ended_s, self.has_failed = table.T
+        self._failed_before = np.append(0.0, np.cumsum(self.has_failed))
+
+    def ended(self, from_s, until_s):
+        """The failed and all requests that ended in each of these periods."""
+        first, end = np.searchsorted(self.ended_s, [from_s, until_s], side="right")
+        return self._failed_before[end] - self._failed_before[first], end - first
+
+    def given_up(self, from_s: float, until_s: float) -> int:
+        """How many clients have lost their patience in a period."""
+        is_given_up = self.ended_s - self.sent_s > 0.99 * PATIENCE_S
+        return int(np.count_nonzero(is_given_up & (self.ended_s > from_s) & (self.ended_s <= until_s)))
+
+    def waiting(self, at_s: float, longer_than_s: float) -> int:
+        """How many requests have waited for so long at a time."""
+        return int(np.count_nonzero((self.sent_s < at_s - longer_than_s) & (self.ended_s > at_s)))
+
+    def cost_s(self, from_s: float = 0.0, until_s: float = np.inf) -> float:
+        """The mean wait of the requests that were sent in a period; a failed one counts as `PATIENCE_S` more."""
+        costs_s = self.ended_s - self.sent_s + PATIENCE_S * self.has_failed
+        return float(costs_s[(self.sent_s >= from_s) & (self.sent_s < until_s)].mean())
+
+
+class Claim(NamedTuple):
+    """What the status says about a service at one tick."""
+
+    at_s: float
+    error_ratio: float | None
+    window_s: float
+    admits_blind_spot: bool
+    is_healthy: bool
+    has_nothing_to_do: bool
+    problem: str | None
+
+
+def claim_of(at_s: float, service: Mapping[str, Any], state: Mapping[str, Any]) -> Claim:
+    """The claim in the answers of /api/services and /api/control/state, also those of a release without accounts."""
+    account = service.get("account") or {}
+    return Claim(
+        at_s,
+        service["error_ratio"],
+        account.get("window_s", 15.0),
+        admits_blind_spot=bool(account.get("blind_spot")),
+        is_healthy=service["service"] in state["healthy_services"],
+        has_nothing_to_do=all(step.startswith("Nothing") for step in service["steps"]),
+        problem=service["problem"],
+    )
+
+
+@dataclass
+class Record:
+    """All that is known of a situation after its end; times count from its start.
+
+    Attributes:
+        events: those of the journal about its servers, which have their short names.
+        resolved_s: the times of messages that a problem is resolved.
+        results, unaided: what clients got with IACE, and without it.
+        chance_s: the standard deviation of the cost between runs without IACE; 0 if it was not needed.
+        withheld_s: the longest time for which IACE has kept most requests from each server.
+        undone: the changes of people that IACE has undone.
+    """
+
+    situation: Situation
+    claims: list[Claim] = field(default_factory=list)
+    events: list[Event] = field(default_factory=list)
+    resolved_s: list[float] = field(default_factory=list)
+    results: Results = field(init=False)
+    unaided: Results = field(init=False)
+    chance_s: float = 0.0
+    withheld_s: Mapping[str, float] = field(default_factory=dict)
+    undone: Iterable[str] = ()

@@ -1,0 +1,193 @@
+"""Runs a case of the matrix through `iace run` or `iace govern`, and records what the cluster itself went through.
+
+The controller is the real one, with its phases, guards, journal and report, in virtual time. It has the defaults of a
+real cluster: no probes, no preventive trials, no corrections in phase IV. Faults go straight into the cluster, so the
+controller does not know of them.
+"""
+
+from __future__ import annotations
+
+import io
+import json
+import tempfile
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import closing, contextmanager
+from dataclasses import dataclass, field
+from itertools import pairwise
+from pathlib import Path
+from typing import Any
+from unittest import mock
+
+import numpy as np
+
+from controller.config import loader
+from controller.config.settings import Config
+from controller.leadership.journal_access import DirectoryLease
+from controller.loop.lifecycle.daemon import METRICS_EVERY_S, Daemon, GovernJob
+from controller.loop.lifecycle.plant_connection import Job
+from controller.loop.lifecycle.run import execute
+from controller.system.data_dir import DAEMON, JOURNAL
+from controller.views.report.progress import RunConsole
+from qecs.cluster import Cluster, Snapshot
+from qecs.faults import Fault, FaultPlan
+from qecs.parameters import Parameters
+from state.exit_codes import ExitCode
+from state.journal.journal import Journal
+from state.machine.event import Phase
+from testbed.cluster.faults import EARLIER_DRIFT, Case, Time
+
+WINDOW_TICKS = 300  # from a fault while governing to the end; the default of `iace run`
+PHASES_TICKS_MAX = 200  # of a daemon that does not get to governing
+STATUS_EVERY_TICKS = 10
+REAL_CLUSTER = {
+    "plant": {"allow_probes": False, "allow_fault_injection": False},
+    "healing": {"preventive": False, "auto_apply": False},
+}
+
+
+@dataclass(slots=True)
+class History:
+    """What a cluster went through, by its own figures.
+
+    Attributes:
+        faults: each fault with the tick after which it began.
+        targets: the nodes that the case's fault has hit.
+        snapshots: of every tick.
+        parameters: of every tick, in a run with IACE.
+    """
+
+    faults: list[tuple[int, Mapping[str, object]]] = field(default_factory=list)
+    targets: list[int] = field(default_factory=list)
+    snapshots: list[Snapshot] = field(default_factory=list)
+    parameters: list[Parameters] = field(default_factory=list)
+
+    def changes(self, began: int) -> int:
+        """How often the parameters have changed after the tick `began`."""
+        return sum(earlier != later for earlier, later in pairwise(self.parameters[began:]))
+
+    def inject(self, cluster: Cluster, fault: Mapping[str, object]) -> None:
+        """Start a fault with the next tick."""
+        plan_inject = FaultPlan.inject
+
+        def note_targets(plan: FaultPlan, placed: Fault, *, first_tick: int) -> Any:
+            targets = plan_inject(plan, placed, first_tick=first_tick)
+            self.targets = targets.tolist()
+            return targets
+
+        with mock.patch.object(FaultPlan, "inject", note_targets):
+            cluster.inject(Fault.from_dict(fault))
+        self.faults.append((cluster.tick, fault))
+
+    def kpi(self, name: str) -> np.ndarray:
+        """float[T], a KPI in every tick."""
+        return np.array([snapshot.kpis[name] for snapshot in self.snapshots])
+
+    def signal(self, name: str) -> np.ndarray:
+        """[T, N], a signal of every node in every tick."""
+        return np.array([snapshot.signals[name] for snapshot in self.snapshots])
+
+
+@dataclass(frozen=True, slots=True)
+class Run:
+    """A finished case.
+
+    Attributes:
+        cluster: at the end.
+        history: of that cluster.
+        report: `report.json` at the end; a daemon's has the exit code that a run would have.
+        problems: a daemon's at the end, each alert with its sentences.
+        raised: every alert that a daemon has had since governing began.
+    """
+
+    cluster: Cluster
+    history: History
+    report: Mapping[str, Any]
+    problems: Mapping[str, list[str]]
+    raised: frozenset[str]
+
+
+class _Stage(RunConsole):
+    """A silent console that follows the phases, and starts the case's faults when they are due."""
+
+    def __init__(self, case: Case, config: Config) -> None:
+        super().__init__(config.catalogue(), stream=io.StringIO())
+        self.history = History()
+        self.cluster: Cluster | None = None
+        self.first_ticks: dict[str, int] = {}  # of each phase that has begun
+        self._due = [] if case.fault is None else [(case.phase, case.onset, case.fault)]
+        if case.time == Time.AFTER_HEALING:
+            self._due.insert(0, (Time.GOVERNING, 0, EARLIER_DRIFT))
+
+    def phase_started(self, phase: Phase, ticks: int | None = None) -> None:
+        """Note the tick at which a phase first began."""
+        super().phase_started(phase, ticks)
+        self.first_ticks.setdefault(phase, len(self.history.snapshots))
+
+    @contextmanager
+    def watching(self) -> Iterator[None]:
+        """Take part in every tick of the cluster that the controller creates."""
+        step = Cluster.step
+
+        def watched_step(cluster: Cluster) -> Snapshot:
+            self.cluster = cluster
+            if self._due:
+                phase, onset, fault = self._due[0]
+                if cluster.tick >= self.first_ticks.get(phase, np.inf) + onset:
+                    self.history.inject(cluster, fault)
+                    del self._due[0]
+            self.history.parameters.append(cluster.parameters)
+            self.history.snapshots.append(step(cluster))
+            return self.history.snapshots[-1]
+
+        with mock.patch.object(Cluster, "step", watched_step):
+            yield
+
+
+def run_case(case: Case) -> Run:
+    """Run a case to its end, in a temporary directory."""
+    ticks = WINDOW_TICKS + (case.onset if case.phase == Time.GOVERNING else 0)
+    plant = {**REAL_CLUSTER["plant"], "kind": "embedded", "nodes": case.nodes, "seed": case.seed}
+    config = loader.load(None, {**REAL_CLUSTER, "plant": plant, "schedule": {"ticks": ticks}})
+    stage = _Stage(case, config)
+    problems: Mapping[str, list[str]] = {}
+    raised: set[str] = set()
+    with tempfile.TemporaryDirectory() as name, stage.watching():
+        data_dir, report_dir = Path(name) / "data", Path(name) / "report"
+        if case.command == "run":
+            execute(Job(config, None, data_dir, report_dir, dry_run=False), stage)
+        else:
+            job = GovernJob(config, None, data_dir, report_dir, dry_run=False, load_config=lambda: config)
+            for problems in _govern(job, stage):
+                raised.update(problems)
+        report = json.loads((report_dir / "report.json").read_text(encoding="utf-8"))
+    assert stage.cluster is not None
+    return Run(stage.cluster, stage.history, report, problems, frozenset(raised))
+
+
+def _govern(job: GovernJob, stage: _Stage) -> Iterator[dict[str, list[str]]]:
+    """Tick a daemon for as long as a run would last, and write its report; yields its problems now and then."""
+    with DirectoryLease(job.data_dir) as lease, closing(Journal(job.data_dir / DAEMON / JOURNAL)) as journal:
+        daemon = Daemon(job, lease, journal, stage)
+        tick = 0
+        while tick < stage.first_ticks.get(Phase.GOVERNING, PHASES_TICKS_MAX) + job.config.schedule.ticks:
+            daemon.tick()
+            if daemon.error is not None:
+                raise daemon.error
+            tick += 1
+            if tick % STATUS_EVERY_TICKS == 0:
+                daemon.check_lease()
+                daemon.flush()
+                yield _problems(daemon)
+        time.sleep(METRICS_EVERY_S)  # so that the next tick renews the problems, however fast the ticks were
+        daemon.tick()
+        yield _problems(daemon)
+        daemon.write_report(job.report_dir)
+        daemon.stop(ExitCode.TERMINATED, "the case is over")
+
+
+def _problems(daemon: Daemon) -> dict[str, list[str]]:
+    problems: dict[str, list[str]] = {}
+    for problem in daemon.state()["problems"]:
+        problems.setdefault(problem["alert"], []).append(problem["what"])
+    return problems

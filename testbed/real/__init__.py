@@ -1,0 +1,1 @@
+"""Real balancers, databases and web servers on loopback, which run in real time."""

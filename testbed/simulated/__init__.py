@@ -1,0 +1,1 @@
+"""Simulated servers and their users, and the daemon's loop in virtual time."""

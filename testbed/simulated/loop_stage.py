@@ -1,0 +1,184 @@
+"""Runs the daemon's loop in virtual time, with lists in place of its journal and its outputs."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable, Sequence
+
+from controller.loop.executor import ActionExecutor
+from controller.loop.loop import Loop
+from controller.loop.plant_time import PlantTime
+from controller.plant import Plant
+from controller.system.clock import SystemClock
+from metrics.assessment import Assessment, PlantAssessor
+from state.action import Command, Refusal
+from state.exit_codes import CheckResult, CheckStatus, PhaseResult
+from state.governor import Governor, GovernorSettings
+from state.governor_inputs import Commanded, Decision, PhaseEnded, Restarted, Started, Stimulus
+from state.journal.journal import Entry, restored
+from state.journal.records import DurableState
+from state.journal.replay import replay
+from state.machine.event import Event, EventKind, Phase
+from state.machine.state_machine import PhaseMachine
+
+DEADLINE_S = 60.0
+START_PHASES = (Phase.PHASE_I, Phase.PHASE_II, Phase.PHASE_III)
+WEDNESDAY_NOON_S = 1_767_787_200.0  # 2026-01-07 12:00:00Z
+
+
+def reread(event):
+    """The event after a round trip through JSON."""
+    plain = json.loads(event.canonical())
+    return Event(EventKind(plain["kind"]), plain["at_s"], plain["data"])
+
+
+class SimulatedClock(SystemClock):
+    """The time of a simulation."""
+
+    def __init__(self, now_s: Callable[[], float]) -> None:
+        self._now_s = now_s
+
+    def monotonic_s(self) -> float:
+        return self._now_s()
+
+
+class _Outputs:
+    """Stands in for the journal and the publisher; `on_events` gets the events of each decision before its actions."""
+
+    def __init__(self, on_events: Callable[[Sequence[Event]], None], refusals: list[Refusal]) -> None:
+        self._on_events, self.refuse = on_events, refusals.extend
+
+    def append(self, events: Sequence[Event], **_) -> list[Entry]:
+        if events:
+            self._on_events(events)
+        return []
+
+    def tick(self, *_) -> None:
+        """Telemetry is not kept."""
+
+
+class LoopStage:
+    """A controller of a connected plant. After each decision it checks that the journal would restore its state.
+
+    Args:
+        monotonic_s: the clock of the plant's observations.
+        passed: the phases that the controller has passed.
+
+    Attributes:
+        events, refusals: all so far.
+        started_unix_s: the wall-clock time of second 0; a test may set it.
+    """
+
+    def __init__(
+        self,
+        plant: Plant,
+        settings: GovernorSettings,
+        assessor: PlantAssessor,
+        monotonic_s: Callable[[], float],
+        passed: Sequence[Phase] = START_PHASES,
+    ) -> None:
+        self.settings, self.started_unix_s = settings, WEDNESDAY_NOON_S
+        self.events: list[Event] = []
+        self.refusals: list[Refusal] = []
+        self._replayed = DurableState(PhaseMachine(daemon=True))
+        clock, outputs = SimulatedClock(monotonic_s), _Outputs(self._record, self.refusals)
+        self._loop = Loop(
+            plant=plant,
+            clock=clock,
+            assessor=assessor,
+            governor=Governor(settings),
+            journal=outputs,
+            effector=ActionExecutor(plant, clock, run_id="test", epoch=1),
+            publisher=outputs,
+            policy=settings.isolation,
+            deadline_s=DEADLINE_S,
+            time=PlantTime(clock=lambda: self.started_unix_s + self.now_s),
+        )
+        self.submit(Started(1, plant.info.capabilities, {}))
+        for phase in passed:
+            self.submit(PhaseEnded(PhaseResult(phase, (CheckResult("a.check", CheckStatus.PASSED, ""),))))
+
+    @property
+    def governor(self) -> Governor:
+        return self._loop.governor
+
+    @property
+    def state(self) -> DurableState:
+        return self.governor.state
+
+    @property
+    def latest(self) -> Assessment | None:
+        """The assessment of the latest tick."""
+        return self._loop.assessment
+
+    @property
+    def now_s(self) -> float:
+        """The governor's time."""
+        return self._loop.now_s
+
+    def tick(self, count: int = 1) -> None:
+        """Govern for so many ticks."""
+        for _ in range(count):
+            self._advance()
+            list(self._loop.tick())
+
+    def observe(self, count: int) -> None:
+        """Observe for so many ticks without deciding, as a standby does."""
+        for _ in range(count):
+            self._advance()
+            self._loop.observe_only()
+
+    def until(self, kind: EventKind, ticks: int = 300) -> Event:
+        """Govern until the next event of this kind, and return it."""
+        before = len(self.of(kind))
+        for _ in range(ticks):
+            self.tick()
+            if new := self.of(kind)[before:]:
+                return new[0]
+        raise AssertionError(f"no {kind} in {ticks} ticks: {[(e.at_s, e.kind, dict(e.data)) for e in self.events]}")
+
+    def submit(self, stimulus: Stimulus) -> Decision:
+        """Let the governor decide, and carry out its actions."""
+        return self._loop.submit(stimulus)
+
+    def command(self, command: Command, by: str = "ada"):
+        """Give an operator's command, and return the answer."""
+        return self.submit(Commanded(command, by, "because")).answer
+
+    def use_programs(self, programs) -> None:
+        """Let these `SimulatedPrograms` run the programs of repairs; without any, each is withheld."""
+        self._loop.programs = programs
+
+    def restart(self) -> None:
+        """Continue with a new governor from the journal."""
+        self._loop.governor = Governor(self.settings, restored(self.state.as_plain(), daemon=True))
+        self.submit(Restarted(self.state.epoch + 1, self._loop.plant.info.capabilities, self.now_s, {}))
+
+    def of(self, kind: EventKind) -> list[Event]:
+        """The events of a kind so far."""
+        return [event for event in self.events if event.kind is kind]
+
+    def isolated(self) -> list[str]:
+        """The server of each decision to drain one or to lower its weight, in order."""
+        return [event.data["node"] for event in self.of(EventKind.ISOLATION_INTENDED)]
+
+    def drains(self) -> list[Event]:
+        """The decisions to drain a server so far."""
+        return [event for event in self.of(EventKind.ISOLATION_INTENDED) if "weight_share" not in event.data]
+
+    def close(self) -> None:
+        """Close the plant."""
+        self._loop.plant.close()
+
+    def _advance(self) -> None:
+        """Let the time of a tick pass, unless the plant does that when it is observed."""
+
+    def _record(self, events: Sequence[Event]) -> None:
+        self.events += events
+        self._check_journal(events)
+
+    def _check_journal(self, events: Sequence[Event]) -> None:
+        replay(self._replayed, map(reread, events))
+        snapshot = self.governor.snapshot()
+        assert self._replayed.snapshot() == snapshot
+        assert restored(self.state.as_plain(), daemon=True).snapshot() == snapshot
