@@ -15,6 +15,9 @@ from typing import Protocol
 from metrics.errors import UnsupportedError
 from metrics.observation import Capability, NodeId, Observation, Parameters, Placement, ServiceId
 
+_REASON_FIELDS = ("reason", "error", "errors", "message", "detail")
+_REASON_CHARACTERS = 500
+
 
 @dataclass(frozen=True, slots=True)
 class CommitAnswer:
@@ -33,12 +36,21 @@ class CommitAnswer:
     @property
     def approved(self) -> bool:
         """Whether the plant approved the transaction."""
-        return self.http_status == 200 and self.status == "APPROVED"  # noqa: PLR2004 - HTTP OK
+        return self.http_status in range(200, 300) and self.status == "APPROVED"
+
+    @property
+    def is_refused(self) -> bool:
+        """Whether the plant refused the transaction, by its HTTP status or in the answer."""
+        return self.http_status in range(400, 500) or (
+            self.http_status in range(200, 300) and self.status == "REJECTED"
+        )
 
     @property
     def reason(self) -> str:
-        """The plant's message for a refusal."""
-        return str(self.body.get("reason") or self.body.get("message") or self.status)
+        """The plant's own words for a refusal; all of its answer if no usual field has them."""
+        texts = [str(self.body[name]) for name in _REASON_FIELDS if self.body.get(name)]
+        details = {name: value for name, value in self.body.items() if name != "status"}
+        return ("; ".join(dict.fromkeys(texts)) or str(details or self.status))[:_REASON_CHARACTERS]
 
 
 @dataclass(frozen=True, slots=True)

@@ -56,6 +56,7 @@ class Assessment:
         environment: identified by HARU from the phases; None without phases or with too little evidence.
         costs: components of the action cost; None for a plant without nodes.
         forecasts: forecasts of the KPIs that depend on the couplings, by name; absent with too little evidence.
+        unpublished: the KPIs that a cluster has never reported, not even as unknown.
         admitted: bool[N], nodes configured to take part, which is what an action changes; None if equal to `active`.
         held: bool[N], nodes drained by another party; None for plants where that is impossible.
         replaced: names that refer to another machine than before, so all earlier data on them is invalid.
@@ -91,6 +92,7 @@ class Assessment:
     shedding: str | None = None
     common_sensor_error: float = math.nan
     is_out_of_lock: bool = False
+    unpublished: frozenset[str] = frozenset()
 
     def unhealthy(self) -> tuple[str, ...]:
         """Names of the KPIs that are persistently outside a limit."""

@@ -31,6 +31,7 @@ from metrics.weak_service import WeakServiceWatch
 STABLE_ORDER_MIN = 0.90  # order parameter from which a cluster counts as stable
 STABLE_TAU_TICKS = 15.0
 _SERVICE_KPIS = ("coherence", "gas", "action_cost")
+_OWN_KPIS = ("gravity_wells", "stable_clusters")
 _OUTSIDE = (KpiStatus.WARNING, KpiStatus.CRITICAL)
 
 
@@ -87,6 +88,7 @@ class _Run:
         self._watch = AnomalyWatch(catalogue)
         self._identifier = EnvironmentIdentifier()
         self._ahead = KpiAhead(catalogue)
+        self._unpublished = frozenset(catalogue)
         self._clusters: tuple[ClusterId, ...] = ()
         self._orders: Floats = np.zeros(0)  # smoothed R_c of each cluster; NaN before the first
 
@@ -114,6 +116,7 @@ class _Run:
         """The KPIs, anomalies and forecasts."""
         gap_ticks = 1 if self.last is None else observation.tick - self.last.tick
         values = self._values(observation, cast("FieldReading | None", nodes.findings), gap_ticks)
+        self._unpublished = self._unpublished.difference(observation.kpis, () if nodes.findings is None else _OWN_KPIS)
         settling = settling_kpis(observation.own_changes)
         verdicts = {
             name: self._persistence[name].update(value, is_settling=name in settling) for name, value in values.items()
@@ -137,6 +140,7 @@ class _Run:
             environment=self._identifier.environment(),
             costs=self._identifier.costs(),
             forecasts=self._ahead.update(observation),
+            unpublished=self._unpublished,
         )
         return self.last
 

@@ -24,6 +24,9 @@ class CheckStatus(StrEnum):
     FAILED = "failed"
 
 
+NO_RESULT = (CheckStatus.SKIPPED, CheckStatus.INCONCLUSIVE, CheckStatus.ERROR)
+
+
 @dataclass(frozen=True, slots=True)
 class CheckResult:
     """One check with its evidence.
@@ -112,9 +115,8 @@ class PhaseResult:
 
     def undecided(self) -> tuple[CheckResult, ...]:
         """The required checks that neither passed nor failed."""
-        open_statuses = (CheckStatus.SKIPPED, CheckStatus.INCONCLUSIVE, CheckStatus.ERROR)
         effective = [check for check in self.checks if not check.only_reported]
-        undecided = tuple(c for c in effective if c.required and c.status in open_statuses)
+        undecided = tuple(c for c in effective if c.required and c.status in NO_RESULT)
         return undecided if effective else (_NO_CHECKS,)
 
 

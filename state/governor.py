@@ -441,9 +441,11 @@ def _trials(settings: GovernorSettings) -> Trials:
 def _record_fact(draft: Draft, stimulus: inputs.Stimulus) -> None:
     """Journal a stimulus that needs no decision."""
     match stimulus:
-        case inputs.PhaseEnded(result):
+        case inputs.PhaseEnded(result, goes_on_unchecked):
             checks = {check.name: check.ending for check in result.checks}
-            draft.record(EventKind[f"PHASE_{result.verdict.name}"], phase=result.phase, checks=checks)
+            kind = EventKind.PHASE_PASSED if goes_on_unchecked else EventKind[f"PHASE_{result.verdict.name}"]
+            verdict = result.verdict.value if goes_on_unchecked else None
+            draft.record(kind, phase=result.phase, checks=checks, **known(verdict=verdict))
         case inputs.ProbeIntended(probe, undo, node):
             draft.record(EventKind.PROBE_INTENDED, probe=probe, undo=dict(undo), **known(node=node))
         case inputs.ProbeEnded(probe, figures):

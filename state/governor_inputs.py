@@ -199,9 +199,10 @@ class ServerProbed(Stimulus):
 
 @dataclass(frozen=True, slots=True)
 class PhaseEnded(Stimulus):
-    """All checks of a phase are done."""
+    """All checks of a phase are done. With `goes_on_unchecked`, the next phase begins although it is undecided."""
 
     result: PhaseResult
+    goes_on_unchecked: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -31,6 +31,7 @@ def add_commands(commands: cli.Commands) -> None:
 
     doctor = cli.add_command(commands, "doctor", _doctor)
     cli.add_argument(doctor, "--config")
+    cli.add_argument(doctor, "--url URL", "check this QECS cluster, and list what IACE can do with it")
     cli.add_argument(doctor, "--prometheus URL", "also check this Prometheus")
     cli.add_argument(doctor, "--job JOB", "the daemon's scrape job in Prometheus (default iace)", default="iace")
     cli.add_argument(doctor, "--grafana URL", "also check this Grafana")

@@ -50,7 +50,7 @@ FROM_COMMAND_LINE = "from the command line"
 _WITHOUT_INFLUENCE = frozenset(
     {"log", "store", "journal", "influxdb", "prometheus", "notify", "api"}
     | {"plant.url", "plant.recording", "plant.recording_as", "plant.token_file"}
-    | {"plant.user", "plant.password_file", "plant.headers", "fleet.log"}
+    | {"plant.user", "plant.password_file", "plant.headers", "plant.probe_fields", "fleet.log"}
 )
 _UNSET_BEFORE = frozenset({"services", "fleet.service"})  # if unset, they do not change the fingerprint
 

@@ -42,6 +42,7 @@ ONLY_FOR = {
         "plant.allow_probes",
         "plant.allow_fault_injection",
         "plant.probe_sender",
+        "plant.probe_fields",
         "gravity.unit",
         "gravity.evidence_ticks",
         "isolation.doubt_ticks",

@@ -85,6 +85,8 @@ def _plant(config: Config) -> Problems:
         yield "plant.user", "is needed with plant.password_file"
     if problem := next(filter(None, (_header(name, value) for name, value in plant.headers.items())), ""):
         yield "plant.headers", problem
+    if reserved := sorted(plant.probe_fields.keys() & {"id", "sender", "receiver", "amount"}):
+        yield "plant.probe_fields", f"remove {', '.join(reserved)}, which each probe sets; see plant.probe_sender"
     if plant.kind == "replay" and plant.recording is None:
         yield "plant.recording", 'is needed with plant.kind = "replay"; set it with --from'
     if plant.kind != "embedded":

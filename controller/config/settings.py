@@ -10,7 +10,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Literal, Self, TypeVar
 
-from pydantic import BaseModel, Field, SecretStr, create_model, model_validator
+from pydantic import BaseModel, Field, JsonValue, SecretStr, create_model, model_validator
 
 from controller.config.repair_settings import RepairSettings
 from controller.config.sizes import EVIDENCE_NODES_MIN, for_size
@@ -265,6 +265,9 @@ class PlantSettings(Section):
     at least three of its own intervals, and three times as long as an observation may take."""
     probe_sender: str | None = Field(default=None, min_length=1)
     """Account that pays for ledger probes. Not set: an account with enough tokens is chosen."""
+    probe_fields: dict[str, JsonValue] = Field(default_factory=dict)
+    """Further fields of each probe transaction, for a ledger that requires them. They may be nested:
+    `{cost_centre = "ops", memo = {kind = "test"}}`."""
     token_file: Path | None = Field(default=None, strict=False)
     """File that holds the bearer token for the server. The configuration never holds the token itself."""
     user: str | None = Field(default=None, pattern=r"^[^:\x00-\x1f]+$")

@@ -133,12 +133,19 @@ class RepeatedChecks:
         failures: what is wrong, by the name of the check.
         audited_height: the ledger's latest block that was audited; None before the first audit.
         rechecked_height: the block that the recheck of older ones has reached; None likewise.
+        unchecked: why a check of any phase has neither passed nor failed, by its name.
     """
 
     passed: tuple[str, ...] = ()
     failures: Mapping[str, str] = field(default_factory=dict)
     audited_height: int | None = None
     rechecked_height: int | None = None
+    unchecked: Mapping[str, str] = field(default_factory=dict)
+
+    @property
+    def skipped(self) -> Mapping[str, float]:
+        """1 for each check without a result."""
+        return dict.fromkeys(self.unchecked, 1.0)
 
     @property
     def failed(self) -> Mapping[str, float]:

@@ -19,12 +19,14 @@ class Frame:
         plant_time_s: the plant's time, s.
         state: the governor's state.
         points: series name to value, such as "kpi.coherence", "parameter.lambda1", "node.<id>.gravity"; may be NaN.
+        unpublished: the KPIs that the plant does not have.
     """
 
     tick: int
     plant_time_s: float
     state: str
     points: Mapping[str, float]
+    unpublished: frozenset[str] = frozenset()
 
     def __post_init__(self) -> None:
         if not math.isfinite(self.plant_time_s):

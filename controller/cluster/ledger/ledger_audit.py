@@ -265,7 +265,11 @@ def _claim(audit: ChainAudit, claim: Claim) -> CheckResult:
     evidence = {"blocks": audit.blocks, "bodies": audit.bodies, "findings": findings}
     if findings:
         return replace(_failed(name, findings), evidence=evidence)
-    text = f"{_CLAIMS[claim]} ({audit.blocks} blocks recomputed)"
+    recomputed = audit.bodies if claim in (Claim.ROOTS, Claim.BURN) else audit.blocks  # headers do not show these
+    if recomputed <= 1 < audit.blocks:
+        text = "the ledger shows the entries of no block after its first"
+        return CheckResult(name, CheckStatus.INCONCLUSIVE, text, evidence=evidence, required=False)
+    text = f"{_CLAIMS[claim]} ({recomputed} blocks recomputed)"
     return CheckResult(name, CheckStatus.PASSED, text, 0, 0, "findings", evidence)
 
 

@@ -10,6 +10,7 @@ from contextlib import suppress
 
 from controller.commands.client import client_of, show
 from controller.commands.doctor import fleet_checks, own_checks
+from controller.commands.doctor.cluster_check import check_plant
 from controller.commands.doctor.log_check import check_log
 from controller.commands.doctor.own_checks import fetch, shared_journal
 from controller.commands.doctor.readings import Doctor
@@ -30,7 +31,10 @@ _NEEDS_LOG = "needs a log that names the servers: see fleet.log"
 def examine(options: argparse.Namespace) -> int:
     """Run the checks and print their results; returns the exit code."""
     client = client_of(options)
-    config = configuration.load(options.config, balancer_overrides(options))
+    overrides = balancer_overrides(options)
+    if url := getattr(options, "url", None):
+        overrides["plant"] = {"kind": "http", "url": url, **overrides.get("plant", {})}
+    config = configuration.load(options.config, overrides)
     if config.plant.kind == "embedded" and (governed := governed_plant(client)):
         config = configuration.load(options.config, governed)
     configuration.check_plant_kind(config, str(configuration.chosen(options.config) or "configuration"))
@@ -45,6 +49,8 @@ def _irrelevant_checks(doctor: Doctor) -> set[str]:
     """The checks that the text leaves out, since they are about something that this installation does not have."""
     plant = doctor.config.plant
     names = set() if doctor.config.repair_steps else {"repair"}
+    if plant.kind == "http":
+        names |= {name for name in CHECKS if name.startswith("fleet.")}
     if plant.kind != "fleet":
         return names
     names.add("plant")  # a fleet has checks of other names
@@ -111,7 +117,7 @@ CHECKS: Mapping[str, tuple[Callable[[Doctor], str], *tuple[str, ...]]] = {
     "permissions": (own_checks.check_permissions,),
     "stores": (own_checks.check_stores,),
     "journal": (lambda doctor: shared_journal(doctor.config),),
-    "plant": (own_checks.check_plant,),
+    "plant": (check_plant,),
     "api": (own_checks.check_api,),
     "tokens": (own_checks.check_tokens,),
     "notify": (own_checks.check_notify,),

@@ -18,8 +18,6 @@ from controller.leadership.election import INSTALL, Database, SharedLease, requi
 from controller.leadership.journal_access import Access, access_to, controllers_of, open_stored
 from controller.leadership.plant_lease import Identity
 from controller.loop.lifecycle.daemon import NOTIFY_NOTE
-from controller.loop.plants.factory import make_plant
-from controller.system.clock import VirtualClock
 from controller.system.data_dir import DAEMON, JOURNAL, TELEMETRY, has_journal, journal_path, run_directory, run_numbers
 from controller.system.doctor_findings import CheckFailedError, NotApplicableError, remedy, require
 from controller.system.documents import load_json
@@ -128,19 +126,6 @@ def _leader(database: Database, config: Config) -> str:
     another = "start `iace govern` on another machine, with the same [journal]"
     require(len(recent) > 1, f"{leader}, but no controller is on standby", another)
     return f"{leader}, and {len(recent) - 1} {'is' if len(recent) == 2 else 'are'} on standby"  # noqa: PLR2004 - with the leader
-
-
-def check_plant(doctor: Doctor) -> str:
-    """Check that the governed cluster answers."""
-    config = doctor.config
-    if config.plant.kind == "fleet":
-        raise NotApplicableError("covered by the fleet checks below")
-    if config.plant.kind != "http":
-        return f"{config.plant.kind}: needs no server"
-    mend = "start the cluster, or correct plant.url and plant.token_file"
-    with closing(make_plant(config, VirtualClock())) as plant, remedy(mend, IaceError):
-        info = plant.connect(config.plant.connect_s)
-    return f"{info.name} ({info.system}) offers {', '.join(sorted(info.capabilities)) or 'nothing but its KPIs'}"
 
 
 def check_api(doctor: Doctor) -> str:

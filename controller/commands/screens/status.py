@@ -17,6 +17,7 @@ from controller.commands.screens.problems import distinct_problems
 from controller.commands.screens.servers import LISTED_MAX, bad_lines, obstacle_lines, out_lines
 from controller.commands.screens.services import cluster_text, notes, overview
 from controller.commands.tables import line, section, styled, when
+from controller.system.suggestions import joined
 from controller.views.alerting.alerts import dated, refusal
 from controller.views.report.event_text import (
     LIKELY_CAUSE,
@@ -37,6 +38,7 @@ if TYPE_CHECKING:
     from controller.views.answers.status import StateFields
 
 SERVICES_MAX = (8, 5, 3, 2, 1)  # the first number with which the status fits the terminal
+UNCHECKED_NAMED = 2
 PROMPT_ROWS = 2  # for the command and the next prompt
 WARM_UP_S = 600.0  # without measurements for longer, a server needs attention
 _UNINTERESTING = ("RUN_STARTED", "RESTARTED")
@@ -88,6 +90,7 @@ def _status(state: StateFields, services_max: int) -> RenderableType:
         parts.append(line(f"slower than peers, too slightly or briefly to drain: {named(slower)}. More: {more}"))
     problems = _problems(state)
     parts += _problem_lines(problems)
+    parts += section("not checked", _unchecked(state))
     parts += section("to do now", _to_do(state, services, problems, several=counts["total"] > 1))
     if counts["total"] <= 1:
         events = [event for event in state.get("changes") or () if event.get("kind") not in _UNINTERESTING]
@@ -104,6 +107,15 @@ def _problem_lines(problems: Sequence[ProblemFields]) -> Iterator[RenderableType
         style = tables.SEVERITY_STYLES.get(str(problem.get("severity")), "")
         yield line(f"{text} (since {when(problem, 'since')})", style)
     yield from (line(f"likely cause: {cause}") for cause in dict.fromkeys(causes))
+
+
+def _unchecked(state: StateFields) -> Iterator[str]:
+    """The checks without a result; those with the same reason share a line."""
+    names_by_reason: dict[str, list[str]] = {}
+    for item in state.get("unchecked") or ():
+        names_by_reason.setdefault(item["reason"], []).append(item["check"])
+    for reason, names in names_by_reason.items():
+        yield f"{joined(names, UNCHECKED_NAMED)}: {reason}"
 
 
 def _briefly(service: ServiceFields, explained: set[str]) -> ServiceFields:
@@ -219,7 +231,7 @@ def _cluster(state: StateFields) -> Iterator[RenderableType]:
         if not is_judged or _unseen_count(state) >= max(1, in_service):
             yield line("IACE does not know yet whether anything is wrong", "yellow")
         else:
-            unknown = ", ".join(map(str, state.get("unknown") or ()))
+            unknown = ", ".join(name for name in state.get("unknown") or () if name not in state.get("unpublished", ()))
             text = f"nothing is wrong that IACE can see{f'; not known: {unknown}' if unknown else ''}"
             yield line(text, "yellow" if unknown else "green")
 
@@ -276,5 +288,8 @@ def _governed(state: StateFields) -> str:
     measured = "not measured yet" if measured_s is None else f"last measured at {tables.past(measured_s)}"
     phase = "" if state.get("system") == "fleet" else f"; {state.get('phase')}: {state.get('meaning')}"
     size = counted(int(state.get("nodes") or 0), vocabulary(str(state.get("system", ""))).node)
+    if state.get("system") != "fleet" and measured_s is not None and not state.get("nodes"):
+        size = "a cluster that shows no nodes"
+        phase = f"; {state.get('phase')}"
     series = ".".join(str(state.get("version")).split(".")[:2])  # the whole version would fill a third of the line
     return f"IACE {series} governs {size}{services}, {measured}{phase}"

@@ -176,6 +176,7 @@ class DaemonQueries(ABC):
             "services": list(all_services) if len(all_services) <= FEW_SERVICES else notable[:SERVICES_LISTED],
             "service_counts": counts if all_services else None,
             "healthy_services": healthy if len(healthy) <= HEALTHY_LISTED else [],
+            "unchecked": [{"check": name, "reason": why} for name, why in self._metrics.checks.unchecked.items()],
             "not_judged": services.not_judged(all_services),
             "obstacles": obstacles.obstacles(status),
             "slower_nodes": servers.slower_nodes(status),

@@ -27,7 +27,7 @@ from controller.loop.executor import ActionExecutor
 from controller.loop.lifecycle import cleanup
 from controller.loop.lifecycle.plant_identity import note_plant, require_same_plant
 from controller.loop.loop import Loop, ProcessedTick, write_events
-from controller.loop.phases.checks import CHECKED_PHASES, checks_of
+from controller.loop.phases.checks import CHECKED_PHASES, can_go_on_unchecked, checks_of
 from controller.loop.phases.session import Session, Ticking
 from controller.loop.plant_time import PlantTime
 from controller.loop.plants.factory import make_lease_keeper, make_plant
@@ -565,7 +565,10 @@ class PhaseRunner:
     def _ended(self, result: PhaseResult) -> None:
         self.session.record.phases.append(result)
         self.session.console.phase_ended(result)
-        self.loop.submit(PhaseEnded(result))
+        goes_on_unchecked = self.monitor is not None and can_go_on_unchecked(result)
+        if goes_on_unchecked:
+            self.session.console.say("IACE goes on without these checks; `iace status` lists them")
+        self.loop.submit(PhaseEnded(result, goes_on_unchecked))
         phase = self.loop.governor.state.phase
         if phase is Phase.GOVERNING:
             self.session.console.phase_started(phase)

@@ -4,12 +4,13 @@ from collections.abc import Callable, Mapping
 
 from controller.config.settings import Config
 from controller.loop.phases.session import Session, Ticking, initialization
-from state.exit_codes import PhaseResult
+from state.exit_codes import CheckStatus, PhaseResult, PhaseVerdict
 from state.machine.event import Phase
 
 Checks = Mapping[Phase, Callable[[Session], Ticking[PhaseResult]]]
 
 CHECKED_PHASES = (Phase.PHASE_I, Phase.PHASE_II, Phase.PHASE_III)
+ESSENTIAL_CHECKS = ("plant.answers", "telemetry.round_trip")  # an error here puts all measurements in doubt
 
 
 def checks_of(config: Config) -> Checks:
@@ -22,3 +23,9 @@ def checks_of(config: Config) -> Checks:
     from controller.loop.phases.transaction_security import transactions  # noqa: PLC0415 - the same
 
     return {Phase.PHASE_I: initialization, Phase.PHASE_II: transactions, Phase.PHASE_III: field}
+
+
+def can_go_on_unchecked(result: PhaseResult) -> bool:
+    """Whether a phase of a QECS cluster is undecided, but only for lack of checks that governing does not need."""
+    errors = {check.name for check in result.undecided() if check.status is CheckStatus.ERROR}
+    return result.verdict is PhaseVerdict.UNDECIDED and errors.isdisjoint(ESSENTIAL_CHECKS)

@@ -10,13 +10,15 @@ from collections.abc import Mapping, Sequence
 
 import numpy as np
 
+from controller.cluster.support import DISTRIBUTION, GATING
 from controller.loop.loop import ProcessedTick
 from controller.loop.phases.session import Session, Ticking, caught_up, judged, ticks, until
+from controller.loop.phases.unchecked import unavailable
 from controller.views.report.event_text import plain_reason
 from metrics.averages import median
 from metrics.errors import PlantError
 from metrics.kpi import KpiStatus
-from metrics.observation import Capability, NodeId
+from metrics.observation import NodeId
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor_inputs import ProbeEnded, ProbeIntended, ProbeUndone
 from state.journal.records import OUT, NodeStatus
@@ -73,14 +75,9 @@ def _stability(session: Session, observed: Sequence[ProcessedTick]) -> CheckResu
 
 def _distribution(session: Session, observed: Sequence[ProcessedTick]) -> CheckResult:
     """|g| of the trusted active nodes must look like that of a healthy field."""
-    name = "field.gravity_distribution"
-    if not session.offers(Capability.NODES):
-        return CheckResult(
-            name,
-            CheckStatus.SKIPPED,
-            "the cluster reports no nodes, so IACE cannot compare or isolate them",
-            required=False,
-        )
+    name = DISTRIBUTION
+    if reason := unavailable(session).get(name):
+        return CheckResult(name, CheckStatus.SKIPPED, reason, required=False)
     samples = [
         item.assessment.findings.score[item.assessment.findings.trusted & item.assessment.active]
         for item in observed
@@ -94,6 +91,10 @@ def _distribution(session: Session, observed: Sequence[ProcessedTick]) -> CheckR
     # `numpy.quantile` would load numpy's masked arrays for the next line.
     high = np.interp(0.99 * (gravity.size - 1), np.arange(gravity.size), np.sort(gravity))
     plausible = middle <= GRAVITY_MEDIAN_MAX and share <= WELL_SHARE_MAX
+    expected = sum(int(item.assessment.active.sum()) for item in observed if item.assessment.active is not None)
+    if plausible and 2 * gravity.size < expected:
+        text = f"only {gravity.size} of the nodes' {expected} measurements can be trusted"
+        return CheckResult(name, CheckStatus.INCONCLUSIVE, text, required=False)
     text = f"|g| median {middle:.2f}, 99 % {high:.2f}, above {critical:g} in {share:.2%}"
     evidence = {"node_ticks": int(gravity.size), "max": float(gravity.max()), "share_above_critical": share}
     return judged(name, not plausible, text, middle, GRAVITY_MEDIAN_MAX, "g0", evidence)
@@ -101,21 +102,23 @@ def _distribution(session: Session, observed: Sequence[ProcessedTick]) -> CheckR
 
 def _gating(session: Session, *, unhealthy: bool = False) -> Ticking[CheckResult]:
     """Inject a dissonance, which must be detected, isolated, verified and undone."""
-    reason = "the cluster is unhealthy already: no dissonance is injected" if unhealthy else _why_not(session)
+    reason = unavailable(session).get(GATING)
+    if unhealthy:
+        reason = "the cluster is unhealthy already: no dissonance is injected"
     if reason is not None:
-        return CheckResult("field.gating", CheckStatus.SKIPPED, reason, required=False, only_reported=session.dry_run)
+        return CheckResult(GATING, CheckStatus.SKIPPED, reason, required=False, only_reported=session.dry_run)
     yield from caught_up(session)  # otherwise the next ticks would be from before the dissonance
     node = _target(session)
     if node is None:
         text = "every node is isolated, unhealthy or was isolated recently: none is left for the probe"
-        return CheckResult("field.gating", CheckStatus.INCONCLUSIVE, text)
+        return CheckResult(GATING, CheckStatus.INCONCLUSIVE, text)
     fault: dict[str, object] = {"id": PROBE, "kind": "byzantine", "nodes": [node]}
     session.loop.submit(ProbeIntended(PROBE, {"clear": PROBE, "restore": node}, node))
     try:
         session.plant.inject(fault, key=f"{session.run_id}/{PROBE}", epoch=session.loop.governor.state.epoch)
     except PlantError as error:
         session.loop.submit(ProbeEnded(PROBE, {"error": str(error)}))
-        return CheckResult("field.gating", CheckStatus.ERROR, f"the dissonance could not be injected: {error}")
+        return CheckResult(GATING, CheckStatus.ERROR, f"the dissonance could not be injected: {error}")
     isolated_after = yield from until(
         session, lambda: _status(session, node) is NodeStatus.ISOLATED or _has_left(session, node), DETECT_TICKS
     )
@@ -124,18 +127,8 @@ def _gating(session: Session, *, unhealthy: bool = False) -> Ticking[CheckResult
     session.loop.submit(ProbeEnded(PROBE, {"isolated_after_ticks": isolated_after, "recovered_after": recovered_after}))
     if _has_left(session, node):
         text = f"{node}, which had an injected dissonance, has left the plant before it could be isolated"
-        return CheckResult("field.gating", CheckStatus.INCONCLUSIVE, text)
+        return CheckResult(GATING, CheckStatus.INCONCLUSIVE, text)
     return _judge(session, node, isolated_after, undone=undone, recovered_after=recovered_after)
-
-
-def _why_not(session: Session) -> str | None:
-    missing = {Capability.NODES, Capability.ISOLATE, Capability.FAULTS} - session.info.capabilities
-    if missing:
-        return f"the plant does not offer {', '.join(sorted(missing))}"
-    if session.dry_run or not session.config.plant.allow_fault_injection:
-        leave = "a dry run does not" if session.dry_run else "allow it with --allow-fault-injection"
-        return f"injecting a dissonance disturbs the cluster: {leave}"
-    return None
 
 
 def _target(session: Session) -> NodeId | None:
@@ -174,7 +167,9 @@ def _until_healthy() -> Ticking[int | None]:
     for waited in range(1, RECOVER_TICKS + 1):
         observed = yield
         statuses = {verdict.status for verdict in observed.assessment.kpis.values()}
-        healthy_ticks = 0 if statuses & {KpiStatus.WARNING, KpiStatus.CRITICAL} else healthy_ticks + 1
+        is_measured = observed.assessment.kpis["coherence"].status is not KpiStatus.UNKNOWN
+        is_healthy = is_measured and not statuses & {KpiStatus.WARNING, KpiStatus.CRITICAL}
+        healthy_ticks = healthy_ticks + 1 if is_healthy else 0
         if healthy_ticks >= CALM_TICKS:
             return waited
     return None
@@ -223,4 +218,4 @@ def _judge(
         f"{node} with an injected dissonance: isolated and verified after {isolated_after} ticks, back and calm "
         f"{recovered_after} later"
     )
-    return judged("field.gating", problems, text, isolated_after, DETECT_TICKS, "ticks", evidence)
+    return judged(GATING, problems, text, isolated_after, DETECT_TICKS, "ticks", evidence)

@@ -15,6 +15,7 @@ from controller.cluster.ledger.ledger_audit import LEDGER_CHECKS, LedgerAuditor
 from controller.cluster.ledger.wash_trades import WashTradeDetector
 from controller.loop.loop import ProcessedTick
 from controller.loop.phases.session import Session, Ticking, modules, stream
+from controller.loop.phases.unchecked import unchecked
 from controller.plant import Plant
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import RunRecord
@@ -72,6 +73,7 @@ class ClusterMonitor:
         self._latest: dict[str, CheckResult] = {}  # by check; empty while the cluster is out of sight
         self._failed_rounds = Counter[str]()  # in a row, by check
         self._failures: dict[str, CheckResult] = {}
+        self._unchecked: dict[str, str] = {}
         self._wash_detector = WashTradeDetector()
         self._wash_trades: CheckResult | None = None
         self._ticks_since_wash = 0
@@ -85,12 +87,13 @@ class ClusterMonitor:
     def checks(self) -> RepeatedChecks:
         """The present results, for the status and the metrics."""
         failures = {result.name: result.message for result in (*self.auditor.failures(), *self._failures.values())}
-        passed = (name for name, result in self._latest.items() if result.status is CheckStatus.PASSED)
+        passed = [name for name, result in self._latest.items() if result.status is CheckStatus.PASSED]
         return RepeatedChecks(
             passed=tuple(name for name in passed if name not in failures),
             failures=failures,
             audited_height=self.auditor.height,
             rechecked_height=None if self.auditor.height is None else self.auditor.rechecked_height,
+            unchecked={name: why for name, why in self._unchecked.items() if name not in (*passed, *failures)},
         )
 
     def interrupt(self) -> None:
@@ -175,6 +178,7 @@ class ClusterMonitor:
             self._failed_rounds[result.name] = self._failed_rounds[result.name] + 1 if has_failed else 0
         self._rounds += 1
         self._update_failures()
+        self._unchecked = unchecked(session)
         self._store_when_due()
 
     def _note_wash_trades(self, tick: ProcessedTick) -> None:

@@ -30,6 +30,7 @@ if TYPE_CHECKING:  # fleets have no ledger
 Result = TypeVar("Result")
 Ticking = Generator[None, ProcessedTick, Result]
 CATCH_UP_TICKS = 1000
+NOT_PUBLISHED = "the cluster publishes no such KPI"
 
 
 @dataclass(frozen=True, slots=True)
@@ -210,7 +211,8 @@ def warm_up(session: Session, first: Sequence[ProcessedTick], limited: Sequence[
 
 def _known(observed: ProcessedTick, limited: Sequence[str]) -> bool:
     """Whether every published KPI with a limit can be judged."""
-    verdicts = [observed.assessment.kpis[name].persistent for name in limited if name in observed.assessment.kpis]
+    published = observed.assessment.kpis.keys() - observed.assessment.unpublished
+    verdicts = [observed.assessment.kpis[name].persistent for name in limited if name in published]
     values = [v for name, v in observed.assessment.kpis.items() if name in observed.observation.kpis]
     return bool(verdicts) and KpiStatus.UNKNOWN not in verdicts and not any(math.isnan(v.value) for v in values)
 
@@ -263,7 +265,9 @@ def stream(session: Session, observed: Sequence[ProcessedTick]) -> CheckResult:
         evidence |= {"cadence_s": measured_s, "expected_s": interval_s}
         if not is_kept:
             problems.append(f"a tick every {measured_s:.3f} s instead of the announced {interval_s:.3f} s")
-    text = "; ".join(problems) or f"{len(observations)} observations, fresh, monotone and without a gap"
+    # Only a plant with nodes numbers its ticks, so only there would a gap show.
+    quality = "fresh, monotone and without a gap" if session.offers(Capability.NODES) else "with advancing timestamps"
+    text = "; ".join(problems) or f"{len(observations)} observations, {quality}"
     return judged("stream.cadence", problems, text, gaps, 0, "ticks", evidence)
 
 
@@ -284,6 +288,8 @@ def round_trip(session: Session, last: ProcessedTick, kpis: Sequence[str]) -> Ch
     if different:
         text = f"{', '.join(different)} read back with other values than written"
         return CheckResult(name, CheckStatus.FAILED, text, len(different), 0, "series", evidence)
+    if all(math.isnan(verdict.value) for kpi, verdict in last.assessment.kpis.items() if kpi in kpis):
+        return CheckResult(name, CheckStatus.SKIPPED, "the last tick has no value to read back", required=False)
     text = f"{accounts.written} points written, the last tick read back as written"
     return CheckResult(name, CheckStatus.PASSED, text, accounts.written, None, "points", evidence)
 
@@ -292,6 +298,8 @@ def within_limits(session: Session, last: ProcessedTick, name: str) -> CheckResu
     """A KPI must be persistently within its limit."""
     verdict, limit = last.assessment.kpis.get(name), session.record.catalogue[name].limit
     threshold = None if limit is None else limit.healthy
+    if name in last.assessment.unpublished:
+        return CheckResult(f"kpi.{name}", CheckStatus.SKIPPED, NOT_PUBLISHED, threshold=threshold)
     if verdict is None or verdict.persistent is KpiStatus.UNKNOWN:
         text = f"{name} has too few measurements so far"
         return CheckResult(f"kpi.{name}", CheckStatus.INCONCLUSIVE, text, threshold=threshold)

@@ -61,6 +61,13 @@ class UnseenFields(TypedDict):
     forbids: Annotated[str | None, "The guard that forbids isolations since too few others are left; else null.", None]
 
 
+class UncheckedFields(TypedDict):
+    """A check that has neither passed nor failed."""
+
+    check: Annotated[str, "Its name.", "ledger.chain"]
+    reason: Annotated[str, "Why it has no result.", "the plant does not show its ledger"]
+
+
 class WaitingFields(TypedDict):
     """An approved proposal that has not been carried out yet."""
 
@@ -139,6 +146,7 @@ class SummaryFields(TypedDict, total=False):
     problems: Annotated[list[ProblemFields], "All problems, the most severe first."]
     held_back: Annotated[list[HeldBackFields], "Actions refused at present, with the reason."]
     unknown: Annotated[list[str], "KPIs without current values.", []]
+    unpublished: Annotated[list[str], "The KPIs of `unknown` that a QECS cluster does not publish at all.", []]
     worse_since: Annotated[str | None, "Start of the first problem.", AT]
     changes: Annotated[list[ChangeFields], "What was done and changed since shortly before `worse_since`."]
 
@@ -151,6 +159,7 @@ class StateFields(ControllerFields, SummaryFields, total=False):
     ]
     service_counts: Annotated[ServiceCountsFields | None, "Of a fleet: how many services there are; else null.", None]
     healthy_services: Annotated[list[str], "The names of the healthy services of a fleet, if they are at most 40."]
+    unchecked: Annotated[list[UncheckedFields], "Checks of a QECS cluster that have neither passed nor failed.", []]
     not_judged: Annotated[list[NotJudgedFields], "Faults that no signal shows.", []]
     obstacles: Annotated[list[ObstacleFields], "What keeps IACE from acting.", []]
     slower_nodes: Annotated[

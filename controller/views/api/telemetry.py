@@ -78,11 +78,11 @@ def current(
 
 
 def health(frame: Frame, catalogue: Mapping[str, Kpi], *, is_damaged: bool = False) -> Health:
-    """STABLE, WARNING or CRITICAL, by the limits and by damage to the ledger; an unknown KPI is not stable."""
+    """STABLE, WARNING or CRITICAL, by the limits and by damage to the ledger; a KPI that is lost is not stable."""
     statuses = {
         kpi.limit.status(frame.points.get(f"kpi.{name}", math.nan))
         for name, kpi in catalogue.items()
-        if kpi.limit is not None
+        if kpi.limit is not None and name not in frame.unpublished
     }
     if is_damaged or KpiStatus.CRITICAL in statuses:
         return "CRITICAL"

@@ -125,9 +125,12 @@ class RunConsole:
                 self.say(text)
         else:
             self._write_milestone(f"{result.phase} {result.verdict}: {checks_text(result)}")
+            names_by_text: dict[str, list[str]] = {}
             for check in result.checks:
                 if check.status is not CheckStatus.PASSED:
-                    self._write_milestone("  " + printable(f"{check.name} {check.ending}: {check.message}"))
+                    names_by_text.setdefault(f"{check.ending}: {check.message}", []).append(check.name)
+            for text, names in names_by_text.items():
+                self._write_milestone("  " + printable(f"{', '.join(names)} {text}"))
         self._redraw()
 
     def event(self, event: Event, wall_time: str = "", calendar: PlantCalendar | None = None) -> None:

@@ -70,6 +70,7 @@ def summary(status: DaemonStatus, problems: Sequence[Problem]) -> SummaryFields:
         "problems": described,
         "held_back": _held_back(status, status.refused(status.now_s - HELD_BACK_S)),
         "unknown": [name for name, verdict in verdicts.items() if verdict.persistent is KpiStatus.UNKNOWN],
+        "unpublished": [] if status.assessment is None else sorted(status.assessment.unpublished),
         "worse_since": None if worse_s is None else iso_time(worse_s),
         "changes": earlier + dated_events(latest, status.calendar),
     }

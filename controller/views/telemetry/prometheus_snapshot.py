@@ -182,6 +182,8 @@ def snapshot(
         ordered = sorted(services, key=lambda sample: (not sample.has_problem, sample.service))
         values["services"] = tuple(ordered[: config.prometheus.service_series_max])
         values["kept_in"] = _kept_in(node_view, status, config.prometheus.node_series_max)
+    unpublished = frozenset[str]() if assessment is None else assessment.unpublished
+    lacks_nodes = assessment is not None and node_view is None and config.plant.kind != "fleet"
     blocking = list(status.blocked.values())
     proposals = [] if state is None else [proposal.status for proposal in state.proposals.values()]
     limits = {
@@ -197,9 +199,9 @@ def snapshot(
         phase_durations_s={result.phase.value: result.ended_s - result.started_s for result in record.phases},
         kpi_limits=limits,
         parameters={} if parameters is None else parameters.as_dict(),
-        emission_tokens=meter.emission_tokens if "emission" in record.catalogue else None,
-        burned_tokens=meter.burned_tokens if "burned" in record.catalogue else None,
-        nodes_judged=_judged(node_view, state) if leader else None,
+        emission_tokens=meter.emission_tokens if "emission" in record.catalogue.keys() - unpublished else None,
+        burned_tokens=meter.burned_tokens if "burned" in record.catalogue.keys() - unpublished else None,
+        nodes_judged=_judged(node_view, state) if leader and not lacks_nodes else None,
         wells_blocked={guard.value: blocking.count(guard) for guard in sorted(SAFETY_GUARDS)},
         isolations_refused=_refused(status),
         proposals={status.value: proposals.count(status) for status in ProposalStatus},

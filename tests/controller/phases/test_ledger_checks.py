@@ -13,7 +13,7 @@ from hypothesis import given, settings, strategies as st
 
 from controller.cluster.ledger.chain_audit import COLUMNS, ChainAudit, Claim
 from controller.cluster.plants.embedded import EmbeddedPlant
-from controller.loop.phases.transaction_security import PROBES, LedgerProbe
+from controller.loop.phases.ledger_probes import PROBES, LedgerProbe
 from controller.plant import CommitAnswer
 from controller.system.clock import VirtualClock
 from metrics.errors import PlantUnavailableError
@@ -298,7 +298,7 @@ def test_headers_alone_are_judged_by_what_they_say():
 def session_on(plant, *, serving=(), sender=None):
     return SimpleNamespace(
         plant=plant,
-        config=SimpleNamespace(plant=SimpleNamespace(probe_sender=sender)),
+        config=SimpleNamespace(plant=SimpleNamespace(probe_sender=sender, probe_fields={})),
         offers=lambda capability: capability in plant.info.capabilities,
         serving=lambda: list(serving),
     )

@@ -1,0 +1,42 @@
+"""Checks that a QECS cluster answers, and lists what IACE can do with it."""
+
+from collections.abc import Collection, Iterator
+from contextlib import closing
+
+from controller.cluster.support import BASIC_FEATURES, FEATURES
+from controller.commands.doctor.readings import Doctor
+from controller.loop.plants.factory import make_plant
+from controller.system.clock import VirtualClock
+from controller.system.doctor_findings import NotApplicableError, remedy
+from metrics.errors import IaceError
+from metrics.observation import Capability
+
+
+def check_plant(doctor: Doctor) -> str:
+    """Check that the governed cluster answers; further lines say which route would add what."""
+    config = doctor.config
+    if config.plant.kind == "fleet":
+        raise NotApplicableError("covered by the fleet checks below")
+    if config.plant.kind != "http":
+        return f"{config.plant.kind}: needs no server"
+    mend = "start the cluster, or correct plant.url and plant.token_file"
+    with closing(make_plant(config, VirtualClock())) as plant, remedy(mend, IaceError):
+        info = plant.connect(config.plant.connect_s)
+        observations = plant.observe(config.plant.connect_s)
+    limited = [name for name, kpi in config.catalogue().items() if kpi.limit is not None]
+    unpublished = [name for name in limited if observations and name not in observations[-1].kpis]
+    working = [feature.name for capability, feature in FEATURES.items() if capability in info.capabilities]
+    text = f"{info.name} ({info.system}) offers enough for {', '.join([BASIC_FEATURES, *working])}"
+    return "\n".join([text, *_additions(info.capabilities, unpublished)])
+
+
+def _additions(capabilities: Collection[Capability], unpublished: Collection[str]) -> Iterator[str]:
+    """What the cluster would have to offer for each feature that is missing."""
+    missing = [capability for capability in FEATURES if capability not in capabilities]
+    for capability in missing:
+        yield f"{FEATURES[capability].routes} would add {FEATURES[capability].name}"
+    if missing:
+        yield f"GET /capabilities must announce these routes as {', '.join(missing)}"
+    if unpublished:
+        route = "/observations" if Capability.NODES in capabilities else "/system/status"
+        yield f"IACE would also judge {' and '.join(unpublished)} if GET {route} had these KPIs"
