@@ -21,7 +21,6 @@ import weakref
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
-from fcntl import LOCK_EX, LOCK_NB, flock
 from itertools import chain
 from pathlib import Path
 from shutil import disk_usage
@@ -30,6 +29,7 @@ from typing import Any
 from zlib import crc32
 
 import numpy as np
+from filelock import AcquireReturnProxy, FileLock, Timeout
 from numpy.typing import NDArray
 
 from qecs.block import (
@@ -352,7 +352,7 @@ class ChainFile:
             else:
                 if state is None and not holds_chain(directory):
                     raise UnknownTargetError(f"{directory} holds no ledger")
-                resources.callback(os.close, _lock(directory))
+                resources.enter_context(_lock(directory))
                 if state is not None and holds_chain(directory):
                     raise InvalidRequestError(f"{directory} already holds a chain: recover it or choose another")
                 database = directory / "ledger.db"
@@ -449,16 +449,13 @@ def _temporary_name() -> str:
     return ":memory:"
 
 
-def _lock(directory: Path) -> int:
-    """Make `directory` if needed and return the descriptor whose closing releases it."""
+def _lock(directory: Path) -> AcquireReturnProxy:
+    """Make `directory` if needed, and lock it until the returned context ends."""
     directory.mkdir(parents=True, exist_ok=True)
-    descriptor = os.open(directory / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
     try:
-        flock(descriptor, LOCK_EX | LOCK_NB)
-    except OSError as error:
-        os.close(descriptor)
+        return FileLock(directory / "lock", thread_local=False).acquire(blocking=False)
+    except Timeout as error:
         raise LedgerWriteError(f"the ledger in {directory} is locked by another process") from error
-    return descriptor
 
 
 def _fill(connection: sqlite3.Connection, state: dict[str, Any], blocks: Iterable[Block]) -> None:

@@ -17,6 +17,22 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
+  # Governing a QECS cluster needs nothing but Python.
+  qecs:
+    strategy:
+      fail-fast: false
+      matrix:
+        os: [ubuntu-24.04, macos-latest, windows-latest]
+    runs-on: ${{ matrix.os }}
+    timeout-minutes: 20
+    steps:
+      - uses: actions/checkout@v7
+      - uses: actions/setup-python@v6
+        with:
+          python-version: "3.13"
+      - run: python -m pip install -c constraints.txt . pytest pytest-timeout pytest-xdist
+      - run: python -m pytest --noconftest tests/end_to_end/test_any_system.py
+
   check:
     runs-on: ubuntu-24.04
     timeout-minutes: 180

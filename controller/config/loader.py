@@ -29,6 +29,7 @@ from controller.config.sizes import PAIR, for_size
 from controller.config.tables import Nested, nested, settings_by_path
 from controller.system.clock import BOOT_ID_VARIABLE
 from controller.system.documents import DocumentError, load_json, load_toml
+from controller.system.operating_system import IS_POSIX, NEEDS_LINUX
 from controller.system.settings_section import as_table
 from controller.system.suggestions import suggestion
 from controller.system.text import NotTextError
@@ -138,9 +139,13 @@ class Source:
 def check_plant_kind(config: Config, source: str) -> None:
     """Raise `ConfigInvalidError` if the settings name a real system, while the simulated cluster is only the default.
 
-    The kind is not guessed, as IACE would then change servers that it has left alone so far.
+    The kind is not guessed, as IACE would then change servers that it has left alone so far. It is also an error if
+    this operating system cannot govern that kind.
     """
     plant, fleet = config.plant, config.fleet
+    if not IS_POSIX and (plant.kind == "fleet" or config.journal.url):
+        feature = "journal.url: a shared journal" if config.journal.url else "governing servers behind a load balancer"
+        raise ConfigInvalidError(source, [f"{feature} {NEEDS_LINUX}"])
     signs = {
         "fleet.actuator names a load balancer": (fleet.actuator.balancer, "fleet"),
         "fleet.signals names the metrics of servers": (fleet.signals, "fleet"),

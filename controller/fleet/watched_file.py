@@ -6,7 +6,6 @@ systems that cannot exchange files, an edit in the last millisecond before the r
 """
 
 import ctypes
-import fcntl
 import os
 from contextlib import suppress
 from pathlib import Path
@@ -16,6 +15,10 @@ import yaml
 from controller.fleet.balancers.kind import BalancerRefusedError, ChangedMeanwhileError
 from controller.system.documents import read_file
 from controller.system.files import write_atomically
+from controller.system.operating_system import IS_POSIX
+
+if IS_POSIX:
+    import fcntl
 
 _AT_FDCWD = -100  # these two as in Linux' renameat2(2)
 _RENAME_EXCHANGE = 2

@@ -4,11 +4,11 @@ Nothing is written. Controllers are identified by the names of their connections
 database's clock.
 """
 
-import fcntl
 import hashlib
 import json
 import logging
 import os
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import TracebackType
@@ -19,7 +19,9 @@ from controller.leadership.shared_journal import SharedJournal
 from controller.system.data_dir import SHARED_JOURNAL
 from controller.system.files import json_bytes, network_file_system, write_atomically
 from controller.system.format_version import VERSION_KEY, check_version, read_document
+from controller.system.operating_system import IS_POSIX
 from metrics.errors import BadDataError, NotLeaderError, unwritable
+from metrics.store.file_lock import locked
 from state.journal.journal import Journal
 
 _log = logging.getLogger(f"iace.{__name__}")
@@ -38,12 +40,19 @@ class DirectoryLease:
 
     def __init__(self, directory: Path) -> None:
         self._path = directory / "lock"
-        self._handle: int | None = None
+        self._lock = ExitStack()
+        self._locked_file: os.stat_result | None = None
 
     def __enter__(self) -> Self:
         try:
             self._path.parent.mkdir(parents=True, exist_ok=True)
-            self._handle = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o644)
+            self._lock.enter_context(locked(self._path))
+            self._locked_file = self._path.stat()
+        except BlockingIOError:
+            raise NotLeaderError(
+                f"{self._path.parent} is held by another controller (process {self._holder()}): "
+                "stop it, or name another directory with --data-dir"
+            ) from None
         except OSError as error:
             raise unwritable(self._path, error) from error
         if kind := network_file_system(self._path.parent):
@@ -53,45 +62,29 @@ class DirectoryLease:
                 self._path.parent,
                 kind,
             )
-        try:
-            fcntl.flock(self._handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            holder = os.pread(self._handle, 32, 0).decode(errors="replace").strip() or "unknown"
-            os.close(self._handle)
-            self._handle = None
-            raise NotLeaderError(
-                f"{self._path.parent} is held by another controller (process {holder}): "
-                "stop it, or name another directory with --data-dir"
-            ) from None
-        self._claim()
+        if IS_POSIX:  # elsewhere nobody can read a locked file
+            with suppress(OSError):  # the lock is valid without the process id
+                self._path.write_text(str(os.getpid()), encoding="ascii")
         return self
 
     def __exit__(
         self, _kind: type[BaseException] | None, _error: BaseException | None, _trace: TracebackType | None
     ) -> None:
-        if self._handle is not None:
-            os.close(self._handle)
-            self._handle = None
+        self._locked_file = None
+        self._lock.close()
 
     def held(self) -> bool:
         """Whether the locked file still exists, and has not been replaced."""
-        if self._handle is None:
-            return False
         try:
-            current, locked = self._path.stat(), os.fstat(self._handle)
+            return self._locked_file is not None and os.path.samestat(self._path.stat(), self._locked_file)
         except OSError:
             return False
-        return (current.st_dev, current.st_ino) == (locked.st_dev, locked.st_ino)
 
-    def _claim(self) -> None:
-        """Write this process id, which a refused controller reports; the lock is valid even if that fails."""
-        if self._handle is None:
-            return
-        try:
-            os.ftruncate(self._handle, 0)
-            os.pwrite(self._handle, str(os.getpid()).encode(), 0)
-        except OSError:
-            return
+    def _holder(self) -> str:
+        """The process id in the lock file."""
+        with suppress(OSError, IndexError):
+            return self._path.read_text(encoding="ascii", errors="replace").split()[0]
+        return "unknown"
 
 
 _ALLOWED = """

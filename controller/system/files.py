@@ -8,6 +8,7 @@ import os
 import re
 import threading
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Generic, TypeVar
 
@@ -28,7 +29,7 @@ def write_atomically(path: Path, content: bytes, mode: int = 0o666) -> Path:
     with contextlib.suppress(FileNotFoundError):
         temporary.unlink()  # a killed process with the same number may have left a file with another mode
     try:
-        with os.fdopen(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, mode), "wb") as file:
+        with open(temporary, "xb", opener=partial(os.open, mode=mode)) as file:
             file.write(content)
             file.flush()
             os.fsync(file.fileno())

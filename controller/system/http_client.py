@@ -12,7 +12,7 @@ used connection. The caller says which requests are repeatable, and interprets t
 
 import http.client
 import os
-import select
+import selectors
 import socket
 import ssl
 import threading
@@ -317,9 +317,9 @@ def _is_idle(connection: http.client.HTTPConnection) -> bool:
     """Whether the connection is open, and the server has neither closed it nor sent unexpected data."""
     if connection.sock is None:
         return False
-    poll = select.poll()
-    poll.register(connection.sock, select.POLLIN)
-    return not poll.poll(0)
+    with selectors.DefaultSelector() as selector:
+        selector.register(connection.sock, selectors.EVENT_READ)
+        return not selector.select(0)
 
 
 class _TooLongError(http.client.HTTPException):

@@ -3,6 +3,7 @@
 import ctypes
 import gc
 import os
+import sys
 
 # New objects before Python looks for garbage. Its usual 700 take a seventh of the time with 10,000 servers. With far
 # more, the answers that a failed query leaves behind would stay in memory for long.
@@ -17,6 +18,6 @@ def set_up_memory() -> None:
     servers that is some 40 MB. Python's threads take turns, so they gain nothing from it.
     """
     gc.set_threshold(GARBAGE_OBJECTS)
-    set_option = getattr(ctypes.CDLL(None), "mallopt", None)
+    set_option = getattr(ctypes.CDLL(None), "mallopt", None) if sys.platform == "linux" else None
     if set_option is not None and "MALLOC_ARENA_MAX" not in os.environ:
         set_option(_M_ARENA_MAX, 1)

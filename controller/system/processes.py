@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from typing import IO
 
 from controller.system.clock import left_s
+from controller.system.operating_system import IS_POSIX, NEEDS_LINUX
 
 OUTPUT_MAX_BYTES = 16 * 1024 * 1024
 _CHUNK_BYTES = 65536
@@ -46,6 +47,8 @@ def run_program(
         ValueError: its output was longer than `OUTPUT_MAX_BYTES`.
         OSError: it cannot be started.
     """
+    if not IS_POSIX:
+        raise OSError(f"running another program {NEEDS_LINUX}")
     process = subprocess.Popen(  # noqa: S603 - there is no shell, and the program comes from the configuration
         command,
         stdin=source,

@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from state.exit_codes import ExitCode
 
 _STOPS = {signal.SIGINT: ExitCode.INTERRUPTED, signal.SIGTERM: ExitCode.TERMINATED}
-_HANGUP = {signal.SIGHUP: ExitCode.TERMINATED}
+_HANGUPS = [signal.SIGHUP] if hasattr(signal, "SIGHUP") else []  # Windows has none
 
 
 @contextmanager
@@ -18,7 +18,8 @@ def stopping(stop: Callable[[ExitCode], None], *, hangup: bool = False) -> Itera
 
     With `hangup` so does the end of the terminal, unless the signal is ignored, as with nohup.
     """
-    stops = _STOPS | (_HANGUP if hangup and signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN else {})
+    hangups = [number for number in _HANGUPS if hangup and signal.getsignal(number) is not signal.SIG_IGN]
+    stops = _STOPS | dict.fromkeys(hangups, ExitCode.TERMINATED)
 
     def handle(number: int, _frame: object) -> None:
         stop(stops[signal.Signals(number)])
@@ -47,9 +48,10 @@ class ReloadSignals:
 
     def __init__(self) -> None:
         self._noted = False
-        signal.signal(signal.SIGHUP, self._note)
-        # At its exit the interpreter restores handlers, but not ignored signals.
-        atexit.register(signal.signal, signal.SIGHUP, signal.SIG_IGN)
+        for number in _HANGUPS:
+            signal.signal(number, self._note)
+            # At its exit the interpreter restores handlers, but not ignored signals.
+            atexit.register(signal.signal, number, signal.SIG_IGN)
 
     def _note(self, _number: int, _frame: object) -> None:
         self._noted = True

@@ -11,7 +11,6 @@ the oldest are dropped and counted, but never those that are being sent. A batch
 which changes nothing in InfluxDB. Left out: the content of lines, and the interpretation of the server's answer.
 """
 
-import fcntl
 import json
 import logging
 import re
@@ -27,6 +26,7 @@ from pathlib import Path
 from typing import NamedTuple, TypeAlias
 
 from metrics.errors import IaceError, NotPermittedError, StoreFailedError
+from metrics.store.file_lock import locked
 from metrics.store.sqlite import DiskSpace, errors_explained, open_database
 from metrics.store.writer import StoreAccounts
 
@@ -144,8 +144,7 @@ class Outbox:
         self._changed = threading.Condition()  # guards the counts
         with ExitStack() as files, errors_explained(self._path):
             self._path.parent.mkdir(parents=True, exist_ok=True)
-            lock_file = files.enter_context((self._path.parent / "lock").open("w"))
-            fcntl.flock(lock_file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            files.enter_context(locked(self._path.parent / "lock"))
             self._database = files.enter_context(closing(_opened(self._path)))
             sums = "SELECT ifnull(sum(points), 0), ifnull(sum(length(record)), 0) FROM records WHERE reason IS NULL"
             waiting, self._size = self._database.execute(sums).fetchone()

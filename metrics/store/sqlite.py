@@ -13,6 +13,7 @@ mean, and counts in full for the step in which it begins.
 
 import math
 import os
+import shutil
 import sqlite3
 import threading
 from collections.abc import Iterable, Iterator, Sequence
@@ -44,10 +45,9 @@ class DiskSpace:
     def free_bytes(self) -> int | None:
         """Bytes that this process may still write to the file system; None if that is unknown."""
         try:
-            status = os.statvfs(self._directory)
+            return shutil.disk_usage(self._directory).free
         except OSError:
             return None
-        return status.f_bavail * status.f_frsize
 
     @property
     def problem(self) -> str | None:

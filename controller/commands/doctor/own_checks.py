@@ -24,6 +24,7 @@ from controller.system.documents import load_json
 from controller.system.endpoint import parse_endpoint
 from controller.system.files import network_file_system
 from controller.system.http_client import NoAnswerError, Transport
+from controller.system.operating_system import IS_POSIX
 from controller.views.alerting.delivery import obstacle
 from controller.views.api.client import ApiRefusedError, ApiUnreachableError
 from controller.views.api.tokens import FILE, Role, TokenFile, TokenStatus, rights_of_others
@@ -43,7 +44,8 @@ def check_permissions(doctor: Doctor) -> str:
     """Check that the data directory can be written and has room."""
     directory = doctor.options.data_dir
     existing = next(path for path in (directory, *directory.absolute().parents) if path.exists())
-    writable = f"chown it to uid {os.geteuid()}, or choose another --data-dir"
+    writable = f"chown it to uid {os.geteuid()}" if IS_POSIX else "allow this account to write there"
+    writable += ", or choose another --data-dir"
     require(os.access(existing, os.W_OK | os.X_OK), f"{existing} is not writable", writable)
     kind = network_file_system(existing)
     text = f"{existing} is on a network file system ({kind}), where SQLite can lose or damage the journal"

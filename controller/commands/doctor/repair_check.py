@@ -1,7 +1,6 @@
 """Checks the programs of repairs as far as that is possible without running them."""
 
 import os
-import pwd
 import shutil
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -12,10 +11,14 @@ from controller.config.repair_settings import RepairSettings
 from controller.config.settings import Config
 from controller.fleet.services import Services
 from controller.system.doctor_findings import NotApplicableError, listed, require_none
+from controller.system.operating_system import IS_POSIX
 from metrics.number_text import counted
 from state.nodes.repair.command_line import Target, empty_placeholders, is_safe
 from state.nodes.repair.policy import Program
 from state.nodes.repair.reach import Reach
+
+if IS_POSIX:
+    import pwd
 
 
 def check_repair(doctor: Doctor) -> str:

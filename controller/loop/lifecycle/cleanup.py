@@ -8,7 +8,6 @@ A run that crashed, or whose plant did not answer at its end, may leave actions 
 as open until all of that is undone.
 """
 
-import fcntl
 import json
 import logging
 import os
@@ -29,6 +28,7 @@ from controller.fleet import readmission_process
 from controller.plant import Plant
 from controller.system.data_dir import JOURNAL, OPEN, run_directory, run_numbers, settle_run
 from controller.system.format_version import VERSION_KEY, read_document
+from controller.system.operating_system import IS_POSIX
 from metrics.errors import PlantError, PlantRefusedError
 from metrics.observation import NodeId, Parameters
 from metrics.time_text import date_time_and_age
@@ -36,6 +36,9 @@ from state.journal.journal import Journal
 from state.journal.records import OUT, POLICY, DurableState, NodeStatus
 from state.journal.replay import replay
 from state.machine.state_machine import PhaseMachine
+
+if IS_POSIX:
+    import fcntl
 
 
 @dataclass(frozen=True, slots=True)

@@ -4,7 +4,6 @@ Each program has a process of its own beside it, `runner.py`. So it runs to its 
 to the controller, and the next controller finds its result.
 """
 
-import fcntl
 import json
 import os
 import re
@@ -19,11 +18,15 @@ from queue import SimpleQueue
 
 from controller.loop.repair import runner
 from controller.loop.repair.probes import Probes
+from controller.system.operating_system import IS_POSIX
 from metrics.observation import NodeId
 from metrics.time_text import duration
 from state.action import ProbeServer, RunProgram
 from state.governor_inputs import ProgramEnded, ServerProbed
 from state.nodes.repair.command_line import Target, command_line
+
+if IS_POSIX:
+    import fcntl
 
 OUTPUT_MAX_BYTES = 8 * 1024 * 1024  # of each program's file
 FILES_KEPT = 100  # of each kind

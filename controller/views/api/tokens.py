@@ -11,13 +11,11 @@ The account that owns the data directory could create any token, so it needs non
 """
 
 import contextlib
-import fcntl
 import hashlib
 import hmac
 import json
 import logging
 import os
-import pwd
 import re
 import secrets
 import stat
@@ -31,8 +29,10 @@ from typing import TYPE_CHECKING, Any
 
 from controller.system.files import json_bytes, write_atomically
 from controller.system.format_version import VERSION_KEY, NewerFormatError, check_version, read_document
+from controller.system.operating_system import account_name
 from metrics.errors import BadDataError, IaceError, NotPermittedError, StoreFailedError
 from metrics.shell_text import shell_command
+from metrics.store.file_lock import locked
 from metrics.time_text import iso_time
 
 if TYPE_CHECKING:
@@ -130,14 +130,10 @@ class TokenFile:
         It has the API's `url` on this machine as well, for commands that are given the data directory.
         """
         secret, path = PREFIX + secrets.token_urlsafe(_BITS // 8), self.path.with_name(OWNER_FILE).absolute()
-        try:
-            account = pwd.getpwuid(os.geteuid()).pw_name
-        except KeyError:  # as in many containers
-            account = f"user {os.geteuid()}"
         content = {VERSION_KEY: _OWNER_VERSION, "port": port, "url": url, "token": secret}
         with contextlib.suppress(OSError):  # on a full disk the owner needs a token, too
             write_atomically(path, json_bytes(content), MODE)
-            self._owners = (Token(f"{account} (local)", Role.OPERATOR, _digest(secret), self._clock()),)
+            self._owners = (Token(f"{account_name()} (local)", Role.OPERATOR, _digest(secret), self._clock()),)
             self.owner_path = path
 
     def tokens(self) -> tuple[Token, ...]:
@@ -244,8 +240,7 @@ class TokenFile:
         """The tokens for modification; saved if the block ends without error. Only one process at a time."""
         try:
             self.path.parent.mkdir(parents=True, exist_ok=True)
-            with self.path.with_name(f".{self.path.name}.lock").open("w") as lock:
-                fcntl.flock(lock, fcntl.LOCK_EX)
+            with locked(self.path.with_name(f".{self.path.name}.lock"), wait=True):
                 tokens = list(_read(self.path))
                 yield tokens
                 document = {VERSION_KEY: _SCHEMA_VERSION, "tokens": [asdict(token) for token in tokens]}
@@ -281,7 +276,10 @@ def rights_of_others(path: Path) -> int:
 
     The group is included only if it may not write to the directory, since otherwise it can replace the file anyway.
     Kubernetes gives both to a pod's own group (fsGroup), at each mount.
+    Windows has no such bits: there the file has the access rights of its directory.
     """
+    if os.name == "nt":
+        return 0
     group = 0 if path.parent.stat().st_mode & stat.S_IWGRP else stat.S_IRWXG
     return path.stat().st_mode & (group | stat.S_IRWXO)
 

@@ -4,12 +4,10 @@
 "run_id" and "wall" there, and in the last line of report.md; junit.xml and kpis.png are equal.
 """
 
-import fcntl
-import os
 import tempfile
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import asdict, fields
 from pathlib import Path
 from typing import Any, cast
@@ -23,6 +21,7 @@ from controller.views.report.run_record import RunRecord
 from controller.views.report.run_summary import grouped, kpi_summary, markdown
 from controller.views.report.timeline import TrialSummary
 from metrics.errors import NotLeaderError, unwritable
+from metrics.store.file_lock import locked
 from state.exit_codes import CheckResult, PhaseResult
 
 SCHEMA_VERSION = 1
@@ -93,18 +92,14 @@ def reserved(directory: Path) -> Iterator[None]:
         NotLeaderError: another run is using it.
         NotPermittedError, StoreFailedError: as for `write`.
     """
-    with writing(directory):
-        handle = os.open(directory, os.O_RDONLY)
-    try:
+    with ExitStack() as held:
         with suppress(OSError):  # some network file systems cannot lock a directory
             try:
-                fcntl.flock(handle, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                held.enter_context(locked(directory))
             except BlockingIOError:
                 raise NotLeaderError(f"another run uses {directory}: wait, or name another with --report") from None
         remove_old(directory)
         yield
-    finally:
-        os.close(handle)
 
 
 @contextmanager

@@ -3,7 +3,6 @@
 A pattern of `include` does not match a hidden name. Nothing in the folder is needed to find or end a drain.
 """
 
-import fcntl
 import json
 import os
 import time
@@ -15,7 +14,11 @@ from typing import Any
 from controller.system.clock import boot_id
 from controller.system.documents import load_json, read_file
 from controller.system.format_version import VERSION_KEY
+from controller.system.operating_system import IS_POSIX
 from metrics.errors import PlantUnavailableError
+
+if IS_POSIX:
+    import fcntl
 
 VERSION = 1
 _POLL_S = 0.01
