@@ -29,6 +29,7 @@ if TYPE_CHECKING:  # fleets do not load the forecasts
     from metrics.haru.autoregression import KpiForecast
     from metrics.haru.environment import CostShares
     from metrics.haru.plant_model import Environment
+    from metrics.limit_forecast import LimitForecast
 
 __all__ = ["Anomaly", "Assessment", "KpiVerdict", "PlantAssessor"]
 
@@ -56,6 +57,7 @@ class Assessment:
         environment: identified by HARU from the phases; None without phases or with too little evidence.
         costs: components of the action cost; None for a plant without nodes.
         forecasts: forecasts of the KPIs that depend on the couplings, by name; absent with too little evidence.
+        limit_forecasts: the KPIs that drift towards their limits, the earliest first.
         unpublished: the KPIs that a cluster has never reported, not even as unknown.
         admitted: bool[N], nodes configured to take part, which is what an action changes; None if equal to `active`.
         held: bool[N], nodes drained by another party; None for plants where that is impossible.
@@ -93,6 +95,7 @@ class Assessment:
     common_sensor_error: float = math.nan
     is_out_of_lock: bool = False
     unpublished: frozenset[str] = frozenset()
+    limit_forecasts: tuple[LimitForecast, ...] = ()
 
     def unhealthy(self) -> tuple[str, ...]:
         """Names of the KPIs that are persistently outside a limit."""

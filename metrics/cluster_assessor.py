@@ -24,6 +24,7 @@ from metrics.gravity.sensor_check import SensorCrossCheck
 from metrics.haru.autoregression import KpiAhead
 from metrics.haru.environment import EnvironmentIdentifier
 from metrics.kpi import CATALOGUE, Kpi, KpiStatus, KpiVerdict, Persistence, settling_kpis
+from metrics.limit_forecast import LimitForecaster
 from metrics.observation import ClusterId, Floats, NodeSignals, Observation, in_both
 from metrics.sensor_limits import DISAGREEMENT_MAX
 from metrics.weak_service import WeakServiceWatch
@@ -88,6 +89,7 @@ class _Run:
         self._watch = AnomalyWatch(catalogue)
         self._identifier = EnvironmentIdentifier()
         self._ahead = KpiAhead(catalogue)
+        self._forecaster = LimitForecaster(catalogue)
         self._unpublished = frozenset(catalogue)
         self._clusters: tuple[ClusterId, ...] = ()
         self._orders: Floats = np.zeros(0)  # smoothed R_c of each cluster; NaN before the first
@@ -140,6 +142,7 @@ class _Run:
             environment=self._identifier.environment(),
             costs=self._identifier.costs(),
             forecasts=self._ahead.update(observation),
+            limit_forecasts=self._forecaster.update(observation, verdicts),
             unpublished=self._unpublished,
         )
         return self.last

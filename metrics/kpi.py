@@ -125,6 +125,14 @@ _KPIS = (
 )
 
 CATALOGUE: Mapping[str, Kpi] = {kpi.name: kpi for kpi in _KPIS}
+KPI_LABELS: Mapping[str, str] = {
+    "coherence": "coherence",
+    "gas": "GAS",
+    "action_cost": "I_eff",
+    "delta_entropy": "ΔH",
+    "rsi": "RSI",
+    "delta_lambda": "ΔΛ",
+}
 
 
 class OwnChange(StrEnum):

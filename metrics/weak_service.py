@@ -13,8 +13,10 @@ from metrics.gravity.node_comparison import RETRY_CREDIT
 from metrics.observation import Bools, Floats, NodeId, Observation, Topology
 from metrics.sensor_limits import COUNT_MAX
 
-TAU_TICKS = 60.0  # of the averages; they start at 0, so a short episode cannot reach the limit
-SHORTFALL_MAX = 0.18  # of its work, beyond the median node's; the worst nodes of healthy clusters reach 0.14
+TAU_TICKS = 60.0  # of the averages
+SHORTFALL_MAX = 0.18  # of its work, beyond the median node's; the worst nodes of healthy clusters average 0.14
+# The shortfall beyond that limit is summed up, in ticks of a node's work. Healthy nodes reach half of this.
+EXCESS_MAX = 12.0
 NAMES_MAX = 5
 
 
@@ -32,6 +34,7 @@ class WeakServiceWatch:
         self._topology: Topology | None = None
         self._shed: Floats = np.zeros(0)
         self._shortfall: Floats = np.zeros(0)
+        self._excess: Floats = np.zeros(0)
         self._is_weak: Bools = np.zeros(0, dtype=np.bool_)
 
     def update(self, observation: Observation, is_explained: Bools) -> Anomaly | None:
@@ -44,6 +47,7 @@ class WeakServiceWatch:
             return None
         if self._topology is None or not topology.same_as(self._topology):
             self._shortfall = np.zeros(len(topology.nodes))
+            self._excess = np.zeros(len(topology.nodes))
             self._shed = np.zeros(len(topology.nodes))
             self._is_weak = np.zeros(len(topology.nodes), dtype=np.bool_)
         self._topology = topology
@@ -52,9 +56,10 @@ class WeakServiceWatch:
             undone = 1.0 - (signals.commits + RETRY_CREDIT * signals.retries) / work
         counted = signals.active & (work <= COUNT_MAX) & (undone >= 0.0) & (undone <= 1.0)
         if counted.any():
-            self._shortfall[counted] += (
-                undone[counted] - median(undone[counted]) - self._shortfall[counted]
-            ) / TAU_TICKS
+            shortfall = undone[counted] - median(undone[counted])
+            self._shortfall[counted] += (shortfall - self._shortfall[counted]) / TAU_TICKS
+            self._excess[counted] = np.clip(self._excess[counted] + shortfall - SHORTFALL_MAX, 0.0, EXCESS_MAX)
+        self._excess[is_explained | ~signals.active] = 0.0
         self._shortfall[is_explained | ~signals.active] = 0.0
         self._shed += (np.where(counted & (signals.shed <= COUNT_MAX), signals.shed, 0.0) - self._shed) / TAU_TICKS
         most = int(self._shed.argmax())
@@ -62,7 +67,7 @@ class WeakServiceWatch:
             topology.nodes[most] if signals.active[most] and 2 * self._shed[most] > self._shed.sum() else None
         )
         was_weak = self._is_weak
-        self._is_weak = self._shortfall > np.where(was_weak, SHORTFALL_MAX / 2.0, SHORTFALL_MAX)
+        self._is_weak = np.where(was_weak, self._shortfall > SHORTFALL_MAX / 2.0, self._excess >= EXCESS_MAX)
         (indices,) = self._is_weak.nonzero()
         self.weak = tuple(topology.nodes[index] for index in indices[np.argsort(-self._shortfall[indices])])
         if not (self._is_weak & ~was_weak).any():

@@ -4,7 +4,7 @@ Phase III makes a node fail on purpose. Anomalies from then until governing star
 the probe has its own events.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 
 from controller.views.report.progress import RunConsole
@@ -28,6 +28,8 @@ class Publisher:
     record: RunRecord
     meter: Meter
     _probed: bool = False
+    on_forecast: Callable[[], None] | None = None  # is called when a forecast begins
+    _drifting: frozenset[str] = frozenset()
 
     def tick(self, observation: Observation, assessment: Assessment, phase: Phase) -> None:
         """Publish one tick."""
@@ -40,6 +42,16 @@ class Publisher:
         self.record.history.append(assessment, phase, observation.parameters)
         self.record.anomalies.extend(assessment.anomalies)
         self.console.tick(self.record.history, _isolated(assessment))
+        self._announce_forecasts(assessment)
+
+    def _announce_forecasts(self, assessment: Assessment) -> None:
+        for forecast in assessment.limit_forecasts:
+            if forecast.kpi not in self._drifting:
+                self.record.forecasts[forecast.kpi] = (assessment.plant_time_s, forecast)
+                self.console.say(f"forecast: {forecast}")
+                if self.on_forecast is not None:
+                    self.on_forecast()
+        self._drifting = frozenset(forecast.kpi for forecast in assessment.limit_forecasts)
 
     def event(self, recorded: Recorded) -> None:
         """Publish an event that has just been journaled."""

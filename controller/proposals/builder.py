@@ -27,6 +27,7 @@ from controller.proposals.expected_effects import (
     replayed,
 )
 from controller.proposals.findings import TRIAL, Finding, Situation
+from controller.proposals.forecasts import forecast_findings
 from controller.proposals.ledger import ledger_findings
 from controller.proposals.recurring_repairs import recurring_findings
 from controller.system.documents import check_json, read_file
@@ -162,6 +163,7 @@ def _findings(record: RunRecord, events: Timeline, situation: Situation) -> Iter
     budgets = list(repairs.budget_findings(record, events.blocked, situation))
     yield from budgets
     yield from repairs.step_finding(record, events.trials, situation)
+    yield from forecast_findings(record, events.trials, situation)
     yield from repairs.kept_finding(record, events.trials, situation)
     if not budgets:  # wells that a guard keeps in service break every limit, which is no evidence about the limits
         yield from findings.threshold_findings(record, situation)

@@ -21,6 +21,7 @@ from controller.proposals.expected_effects import Confidence, Estimate, Settings
 from controller.views.report.event_text import sentence, times
 from controller.views.report.run_record import RunRecord
 from metrics.kpi import Kpi, KpiStatus, Limit, Side
+from metrics.limit_forecast import LimitForecast
 from metrics.number_text import counted, quantity
 from metrics.observation import Floats, Parameters
 from metrics.shell_text import iace_command
@@ -100,6 +101,7 @@ class Situation:
     # kind and subject of settings that were proposed and applied, with the plant time of the change: earlier
     # observations are no evidence about them
     since_s: Mapping[tuple[str, str], float] = field(default_factory=dict)
+    forecasts: Sequence[LimitForecast] = ()  # the KPIs that drift towards their limits
 
     def since(self, kind: str, subject: str) -> float:
         """The plant time from which observations are evidence about the setting that was proposed for this subject."""

@@ -3,6 +3,7 @@
 import math
 from collections.abc import Sequence
 from dataclasses import asdict, replace
+from typing import Any
 
 from controller.config.policies import healing_policy
 from controller.proposals.expected_effects import Confidence, Estimate, measured, not_estimated
@@ -10,6 +11,7 @@ from controller.proposals.findings import Finding, Situation, changed_values
 from controller.views.report.event_text import changes
 from controller.views.report.run_record import RunRecord
 from controller.views.report.timeline import TrialSummary
+from metrics.haru.plant_model import Environment
 from metrics.number_text import counted
 from metrics.observation import Parameters
 from state.healing import Change
@@ -18,6 +20,8 @@ from state.healing.steering import fixed_step
 from state.journal.records import GRAY_BOX
 
 _SMALL_FACTOR = 1.42  # a change by at most this factor has a low risk
+_DRIFTING = ("frequency_spread", "typical_spread", "cluster_spread", "drift", "sensing_noise", "load", "price")
+_DRIFT_FACTORS = tuple(1.25**step for step in range(12))
 
 
 def next_trial(
@@ -26,6 +30,40 @@ def next_trial(
     """The change of the present `parameters` that healing would try next; None if none is expected to help."""
     change = _next_step(trials, situation, parameters)
     return None if change is None else _try(record, change, parameters, trials, situation)
+
+
+def preventive_trial(
+    record: RunRecord, trials: Sequence[TrialSummary], situation: Situation, parameters: Parameters
+) -> Finding | None:
+    """The parameters that would be best once the drift has broken a limit; None if none would help then."""
+    policy = healing_policy(situation.config)
+    if situation.environment is None:
+        return None
+    for factor in _DRIFT_FACTORS:
+        expectations = Expectations(policy)
+        expectations.count(_drifted(situation.environment, factor), parameters, {})
+        if not expectations.holds(parameters):
+            break
+    best = expectations.best()
+    if expectations.penalty(parameters) - expectations.penalty(best) <= policy.min_effect:
+        return None
+    finding = _try(record, Change(GRAY_BOX, best, "a forecast"), parameters, trials, situation)
+    summary = (
+        f"{'. '.join(map(str, situation.forecasts))}. By then, IACE's model expects better KPIs with "
+        f"{changes(parameters.as_dict(), best.as_dict())}. The expected effect below is that for today. IACE tries "
+        "the change, measures the KPIs, and rolls it back if it does harm."
+    )
+    return replace(finding, title=f"{finding.title} before a limit breaks", summary=summary)
+
+
+def _drifted(environment: Environment, factor: float) -> Environment:
+    """The environment if all that is worse than in a healthy cluster gets so many times as far from it."""
+    values: dict[str, Any] = {}
+    for name in _DRIFTING:
+        present = getattr(environment, name)
+        excess = max(0.0, abs(present) - getattr(Environment(), name))
+        values[name] = present + math.copysign((factor - 1.0) * excess, present)
+    return replace(environment, **values)
 
 
 def _try(

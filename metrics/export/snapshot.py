@@ -8,6 +8,7 @@ import math
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 
+from metrics.limit_forecast import LimitForecast
 from metrics.shell_text import iace_command
 from metrics.store.writer import StoreAccounts
 
@@ -191,6 +192,7 @@ class ExportSnapshot:
         kpis: KPI to value, by catalogue name.
         kpi_limits: KPI and level ("healthy", "critical") to bound.
         kpi_settling: KPI that measures change to whether it shows a change by the controller itself.
+        forecasts: the KPIs that drift towards their limits; None for a fleet, and without current measurements.
         scores: KPI to the detector's score.
         parameters: parameter to current value.
         emission_tokens, burned_tokens: tokens minted and burned since the start; None for a plant without tokens.
@@ -304,6 +306,7 @@ class ExportSnapshot:
     checks: RepeatedChecks = field(default_factory=RepeatedChecks)
     kpi_settling: Mapping[str, bool] = field(default_factory=dict)
     plant: str = ""  # its name in the stores; its kind before the first connection
+    forecasts: tuple[LimitForecast, ...] | None = None
 
     # Metrics that are no field of their own, by their labels.
 
@@ -311,6 +314,16 @@ class ExportSnapshot:
     def state_flags(self) -> Mapping[str, float]:
         """1 for the present state."""
         return {state: float(state == self.state) for state in self.states}
+
+    @property
+    def kpi_breach_forecast_seconds(self) -> Mapping[str, float]:
+        """The time until each drifting KPI breaks its limit."""
+        return {forecast.kpi: forecast.in_s for forecast in self.forecasts or ()}
+
+    @property
+    def kpi_forecasts(self) -> int | None:
+        """The number of drifting KPIs."""
+        return None if self.forecasts is None else len(self.forecasts)
 
     def _shares(self, index: int) -> Mapping[tuple[str, ...], float]:
         samples = [(node, signal, shares) for node in self.node_samples for signal, shares in node.shares.items()]

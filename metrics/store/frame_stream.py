@@ -9,6 +9,8 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Protocol
 
+from metrics.limit_forecast import LimitForecast
+
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Frame:
@@ -20,6 +22,7 @@ class Frame:
         state: the governor's state.
         points: series name to value, such as "kpi.coherence", "parameter.lambda1", "node.<id>.gravity"; may be NaN.
         unpublished: the KPIs that the plant does not have.
+        forecasts: the KPIs that drift towards their limits.
     """
 
     tick: int
@@ -27,6 +30,7 @@ class Frame:
     state: str
     points: Mapping[str, float]
     unpublished: frozenset[str] = frozenset()
+    forecasts: tuple[LimitForecast, ...] = ()
 
     def __post_init__(self) -> None:
         if not math.isfinite(self.plant_time_s):

@@ -259,6 +259,19 @@ groups:
           description: 'The cluster of {{ $labels.instance }} has failed the check {{ $labels.check }} three times in a row.'
           command: 'iace explain IaceClusterCheckFailed'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceClusterCheckFailed.md'
+      - alert: IaceLimitForecast
+        expr: |-
+          iace_kpi_breach_forecast_seconds{job="iace"}
+        for: 0s
+        keep_firing_for: 1m
+        labels:
+          severity: 'warning'
+          scope: 'plant'
+        annotations:
+          summary: 'A KPI will break its limit if its trend continues.'
+          description: '{{ $labels.kpi }} at {{ $labels.instance }} will break its limit in about {{ $value | humanizeDuration }}.'
+          command: 'iace explain IaceLimitForecast'
+          runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceLimitForecast.md'
       - alert: IaceAnomaly
         expr: |-
           kpi_severity:iace_anomalies:increase5m{job="iace",severity="warning"} > 0

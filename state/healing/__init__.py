@@ -25,7 +25,6 @@ TUNABLE_KPIS: Mapping[str, tuple[str, ...]] = {
     "gas": COUPLINGS,
     "action_cost": (*COUPLINGS, "action_cost_limit", "alpha"),
 }
-KPI_LABELS: Mapping[str, str] = {"coherence": "coherence", "gas": "GAS", "action_cost": "I_eff", "delta_entropy": "ΔH"}
 SUPPLY_KPI = "delta_entropy"  # it includes the change of the supply, which α alone controls
 DELTA_ENTROPY_MAX = 0.002
 

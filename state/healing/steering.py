@@ -10,8 +10,9 @@ import math
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 
+from metrics.kpi import KPI_LABELS
 from metrics.observation import PARAMETER_BOUNDS, Parameters
-from state.healing import COUPLINGS, KPI_LABELS, TUNABLE_KPIS, Change, HealingPolicy
+from state.healing import COUPLINGS, TUNABLE_KPIS, Change, HealingPolicy
 from state.healing.expectations import Expectations
 from state.journal.records import GRAY_BOX
 

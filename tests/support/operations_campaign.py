@@ -175,13 +175,13 @@ class Campaign:
             return self.now_s
 
         wall = SimpleNamespace(time=lambda: self.wall_s, sleep=time.sleep, monotonic=time.monotonic)
-        disk = SimpleNamespace(statvfs=lambda _: SimpleNamespace(f_bavail=self.free_bytes, f_frsize=1))
+        disk = SimpleNamespace(disk_usage=lambda _: SimpleNamespace(free=self.free_bytes))
         with (
             mock.patch.object(SystemClock, "monotonic_s", monotonic_s),
             mock.patch("controller.system.clock._since_boot_s", since_boot_s),
             mock.patch("controller.system.clock.time", wall),
             mock.patch("controller.loop.lifecycle.daemon.time", wall),
-            mock.patch("metrics.store.sqlite.os", disk),
+            mock.patch("metrics.store.sqlite.shutil", disk),
             mock.patch.object(Transport, "request", answered),
         ):
             yield

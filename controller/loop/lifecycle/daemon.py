@@ -136,6 +136,7 @@ class Daemon(DaemonQueries):
             if leadership.lease.succeeds:
                 self.connection.take_over = True
                 self.connection.interrupted = "another controller led before"
+        self.connection.publisher.on_forecast = self.report_asked.set  # its proposal must not wait for minutes
         self._governor, self._clock = self.connection.governor, self.connection.clock
         self._meter, self.telemetry = self.connection.meter, self.connection.telemetry
         self._runner: PhaseRunner | None = None

@@ -27,7 +27,7 @@ from metrics.assessment import Assessment
 from metrics.kpi import KpiStatus
 from metrics.number_text import counted
 from metrics.observation import Capability, Parameters
-from state.exit_codes import CheckResult, CheckStatus, Facts, PhaseResult, PhaseVerdict, decide
+from state.exit_codes import CheckResult, CheckStatus, Facts, PhaseResult, decide
 from state.governor import Governor
 from state.governor_inputs import CorrectionsClosed, CorrectionsOpened, SettingsBrought, view_nodes
 from state.journal.records import OPEN, DurableState, ProposalStatus
@@ -58,7 +58,7 @@ def _corrections(session: Session, unhealthy: tuple[str, ...]) -> Ticking[CheckR
     if reason is not None:
         return CheckResult(name, CheckStatus.SKIPPED, reason, required=False, only_reported=session.dry_run)
     if not unhealthy:
-        return CheckResult(name, CheckStatus.PASSED, "every KPI is within its limits: nothing to correct", 0, None)
+        return CheckResult(name, CheckStatus.PASSED, "no KPI is outside its limits: nothing to correct", 0, None)
     state = session.loop.governor.state
     first_event, trials_before = len(session.record.events), state.trials
     session.loop.submit(CorrectionsOpened())
@@ -82,6 +82,8 @@ def _corrections(session: Session, unhealthy: tuple[str, ...]) -> Ticking[CheckR
     if refused:
         text = f"the plant refused a correction: {refused[0]}"
         return CheckResult(name, CheckStatus.FAILED, text, len(refused), 0, "trials", required=False)
+    if not tried:
+        return CheckResult(name, CheckStatus.SKIPPED, "0 corrections tried: none was due or allowed", required=False)
     text = f"{tried} corrections tried, {trials_kept} kept"
     return CheckResult(name, CheckStatus.PASSED, text, trials_kept, None, "trials")
 
@@ -158,6 +160,7 @@ def current_situation(
         environment=None if assessment is None else assessment.environment,
         contradiction=_contradiction(assessment, parameters),
         trust=state.trust,
+        forecasts=() if assessment is None else assessment.limit_forecasts,
         under_way="a trial" if state.trial is not None else "an isolation" if state.intents else "",
         doubted=state.safe_mode_cause in DOUBTS,
         wells=sorted(state.wells),
@@ -231,9 +234,7 @@ def frozen(record: RunRecord, governor: Governor, config: Config, loop: Loop | N
     phase counts for the verdict.
     """
     latest, state = {result.phase: result for result in record.phases}, governor.state
-    open_phases = [phase for phase in latest if latest[phase].verdict is PhaseVerdict.UNDECIDED]
-    if state.phase in BEFORE_GOVERNING:
-        open_phases.append(state.phase)
+    open_phases = [state.phase] if state.phase in BEFORE_GOVERNING else []
     now_s = record.history.plant_time_s[-1] if record.history.plant_time_s else 0.0
     proposals = CheckResult("improvement.proposal", CheckStatus.PASSED, "proposals are written with each report")
     phases = (*latest.values(), PhaseResult(Phase.PHASE_IV, (proposals,), now_s, now_s))
@@ -242,8 +243,9 @@ def frozen(record: RunRecord, governor: Governor, config: Config, loop: Loop | N
     )
     if loop is not None:
         facts = final_facts(record, governor, config, loop)
-    undecided = (*(f"{phase} is not over" for phase in dict.fromkeys(open_phases)), *facts.undecided)
+    undecided = (*(f"{phase} is not over" for phase in open_phases), *facts.undecided)
     topology = None if loop is None else loop.topology
+    drifting = () if loop is None or loop.assessment is None else [item.kpi for item in loop.assessment.limit_forecasts]
     return replace(
         record,
         nodes=0 if topology is None else len(topology.nodes),
@@ -252,6 +254,7 @@ def frozen(record: RunRecord, governor: Governor, config: Config, loop: Loop | N
         phases=list(phases),
         events=list(record.events),
         anomalies=list(record.anomalies),
+        forecasts={kpi: dated for kpi, dated in record.forecasts.items() if kpi in drifting},
         refusals=dict(record.refusals),
         outcome=decide(replace(facts, phases=phases, undecided=undecided)),
         unseen=() if loop is None else unseen_nodes(loop.assessment),

@@ -566,6 +566,7 @@ CHECKS: Mapping[str, Callable[[LiveStatus], Matches]] = {
     "IaceStoreBacklog": _backlog,
     "IaceStorePointsLost": lambda now: _points(now, "dropped", lambda points: points.dropped),
     "IaceStorePointsRefused": lambda now: _points(now, "refused", lambda points: sum(points.refused.values())),
+    "IaceLimitForecast": lambda now: [{"subject": item.kpi, "what": str(item)} for item in now.metrics.forecasts or ()],
     "IaceAnomaly": lambda now: _anomalies(now, "warning"),
     "IaceAnomalyCritical": lambda now: _anomalies(now, "critical"),
     "IaceHealingFailed": _healing_failed,

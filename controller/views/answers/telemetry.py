@@ -21,6 +21,16 @@ class TickKpis(TypedDict, total=False):
     unseen_nodes: float | None
 
 
+class ForecastFields(TypedDict):
+    """A KPI that will break its limit if its trend continues."""
+
+    kpi: Annotated[str, "Its name.", "gas"]
+    limit: Annotated[float, "Its healthy limit.", 0.95]
+    in_s: Annotated[float, "A rough estimate of the seconds until then.", 240.0]
+    in_ticks: Annotated[int, "The same estimate in ticks.", 240]
+    text: Annotated[str, "The forecast as a sentence.", "GAS will break its limit in about 4 minutes"]
+
+
 class Current(TickKpis):
     """One tick, with every KPI that the governed system has. Unknown values are null."""
 
@@ -31,6 +41,7 @@ class Current(TickKpis):
     blind_spot: NotRequired[
         Annotated[str | None, "servers_only if `error_ratio` is their own report; else null.", None]
     ]
+    forecasts: NotRequired[Annotated[list[ForecastFields], "The limits that are about to break, the earliest first."]]
     tick: Annotated[int, "Its number."]
     plant_time_s: Annotated[float, "`timestamp` in plant time."]
     parameters: Annotated[dict[str, float | None], "The parameters of a QECS cluster; empty for a fleet."]

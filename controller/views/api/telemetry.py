@@ -71,6 +71,10 @@ def current(
         "system_health": NO_DATA if outdated else health(frame, catalogue, is_damaged=is_damaged),
         "outdated": outdated,
         "blind_spot": blind_spot_of_kpi(catalogue),
+        "forecasts": [
+            {"kpi": item.kpi, "limit": item.limit, "in_s": item.in_s, "in_ticks": item.in_ticks, "text": str(item)}
+            for item in (() if outdated else frame.forecasts)
+        ],
         "tick": frame.tick,
         "plant_time_s": frame.plant_time_s,
         "parameters": {name.removeprefix("parameter."): _known(value) for name, value in parameters.items()},

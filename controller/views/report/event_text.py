@@ -14,10 +14,10 @@ from typing import TYPE_CHECKING, Any
 from controller.system.suggestions import joined
 from controller.views.report.former_answers import former_refusal
 from metrics.figures import BlindSpot
-from metrics.kpi import ERROR_RATIO, REPORTED_ERRORS, SLOW_RATIO, SLOW_TIME, Kpi
+from metrics.kpi import ERROR_RATIO, KPI_LABELS, REPORTED_ERRORS, SLOW_RATIO, SLOW_TIME, Kpi
 from metrics.number_text import counted, moment, percent, quantity
 from metrics.time_text import date_time, duration
-from state.healing import KPI_LABELS, TUNABLE_KPIS
+from state.healing import TUNABLE_KPIS
 from state.journal.records import POLICY
 from state.machine.event import Event, Phase
 from state.nodes.verification import GONE

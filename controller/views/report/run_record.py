@@ -16,6 +16,7 @@ from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.timeline import Timeline, timeline
 from metrics.assessment import Anomaly, Assessment
 from metrics.kpi import Kpi
+from metrics.limit_forecast import LimitForecast
 from metrics.observation import Parameters
 from state.exit_codes import Outcome, PhaseResult
 from state.governor import Refusal
@@ -157,6 +158,8 @@ class RunRecord:
     is_ledger_damaged: bool = False
     held_by: str = ""  # the other controller that governs the plant, which makes this run a dry run; "" for none
     calendar: PlantCalendar = field(default_factory=PlantCalendar)  # converts plant times to times of day
+    # by KPI, its latest forecast as it was first made, with that plant time
+    forecasts: dict[str, tuple[float, LimitForecast]] = field(default_factory=dict)
 
     def add_event(self, recorded: Recorded) -> None:
         """Add an event that is in the journal."""

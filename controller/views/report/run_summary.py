@@ -311,12 +311,15 @@ def advice(record: RunRecord, *, daemon: bool, escape: Callable[[str], str] = pr
 
 
 def _remaining_faults(record: RunRecord, escape: Callable[[str], str]) -> str:
-    """The nodes that need repair although the KPIs hold; "" if there are none."""
+    """What needs attention although the KPIs hold; "" if nothing does."""
     if record.still_isolated:
         nodes = escape(named([node for node, _ in record.still_isolated]))
         return f"Still isolated at the end: {nodes}. Find and repair the fault."
     if record.weak:
         return f"Serving worse than the others, but not isolated: {escape(named(record.weak))}. Find the fault."
+    if record.forecasts:
+        at_s, forecast = min(record.forecasts.values(), key=lambda dated: dated[0])
+        return f"Forecast at {record.calendar.text(at_s)}: {forecast}. Find the cause of that drift."
     return ""
 
 

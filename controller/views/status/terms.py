@@ -85,6 +85,7 @@ def _concerns(trial: Mapping[str, Any], term: Term) -> bool:
 
 
 def _forecasts(status: DaemonStatus) -> Iterator[str]:
+    yield from map(str, () if status.assessment is None else status.assessment.limit_forecasts)
     forecasts = {} if status.assessment is None else status.assessment.forecasts
     if not forecasts:
         yield "no forecast now: HARU needs more ticks with reliable measurements"

@@ -162,6 +162,7 @@ def snapshot(
         values |= {
             "kpis": {name: verdict.value for name, verdict in assessment.kpis.items()},
             "kpi_settling": {name: kpi.is_settling for name, kpi in assessment.kpis.items() if name in _MAY_SETTLE},
+            "forecasts": None if config.plant.kind == "fleet" else assessment.limit_forecasts,
             "scores": dict(assessment.scores),
             "received_s": assessment.received_s,
         }

@@ -135,7 +135,8 @@ class Sinks:
         points.update(counters)
         points.update(service_points(observation, assessment))
         at_s = observation.plant_time_s if self._calendar is None else self._calendar.sample_s(observation.plant_time_s)
-        self.telemetry.publish(Frame(observation.tick, at_s, phase.value, points, assessment.unpublished))
+        frame = Frame(observation.tick, at_s, phase.value, points, assessment.unpublished, assessment.limit_forecasts)
+        self.telemetry.publish(frame)
         if not self._in_background:
             self.writer.flush_when_due()
 

@@ -328,6 +328,22 @@ IaceHealingFailed:
       'iace_healing_trials_total{parameter="lambda1",outcome="rolled_back"}': '0x30 1x30 2x60'
     at: [4m]
 
+IaceLimitForecast:
+  - situation: gas-drifts
+    series:
+      'iace_kpi_breach_forecast_seconds{kpi="gas"}': '240x30'
+    at: [14s, 1m]
+    labels: {kpi: gas}
+    text: 'gas at one:8470 will break its limit in about 4m 0s.'
+  - situation: nothing-drifts
+    series:
+      iace_kpi_forecasts: '0x30'
+    at: [40s]
+  - situation: the-drift-has-ended
+    series:
+      'iace_kpi_breach_forecast_seconds{kpi="gas"}': '240x10 stale'
+    at: [1m50s]
+
 IaceHealingExhausted:
   - situation: given-up
     series:

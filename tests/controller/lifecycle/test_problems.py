@@ -17,6 +17,7 @@ from metrics.errors import PlantUnavailableError
 from metrics.export.snapshot import Durations, ExportSnapshot, RepeatedChecks
 from metrics.figures import SharedFault
 from metrics.kpi import CATALOGUE, KpiStatus, KpiVerdict
+from metrics.limit_forecast import LimitForecast
 from metrics.observation import MissingSource
 from metrics.store.writer import StoreAccounts
 from state import action as cmd
@@ -76,6 +77,7 @@ WRONG = {
     "IaceIsolationBlocked": {},
     "IaceJournalFailed": {"journal_failures": 1},
     "IaceLeadershipLost": {"leader": False},
+    "IaceLimitForecast": {"forecasts": (LimitForecast("gas", 0.96, 0.95, 240, 240.0),)},
     "IaceLedgerDamaged": {"checks": RepeatedChecks(failures={"ledger.fork": "another chain"})},
     "IaceNodeIsolated": {"nodes": {"isolated": 1}},
     "IaceObservationStale": {},

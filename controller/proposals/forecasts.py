@@ -1,0 +1,37 @@
+"""Proposes what to do about limits that are forecast to break, unless healing prevents that by itself."""
+
+from collections.abc import Iterator, Sequence
+
+from controller.proposals.findings import GOVERN, Finding, Situation
+from controller.views.report.run_record import RunRecord
+from controller.views.report.timeline import TrialSummary
+from state.healing import TUNABLE_KPIS
+
+
+def forecast_findings(record: RunRecord, trials: Sequence[TrialSummary], situation: Situation) -> Iterator[Finding]:
+    """A trial of parameters that would hold the limits for longer, or else a search for the cause."""
+    forecasts = situation.forecasts
+    config = situation.config
+    parameters = situation.parameters if situation.settable else None
+    if not forecasts or situation.unhealthy:  # a broken limit has its own proposal
+        return
+    if parameters is None:
+        obstacle = "IACE cannot change the parameters of this cluster"
+    elif situation.command == GOVERN and config.preventive and config.healing.enabled and not record.dry_run:
+        return
+    else:
+        from controller.proposals.next_trial import preventive_trial  # noqa: PLC0415 - fleets have no parameters
+
+        if any(forecast.kpi in TUNABLE_KPIS for forecast in forecasts) and (
+            trial := preventive_trial(record, trials, situation, parameters)
+        ):
+            yield trial
+            return
+        obstacle = "IACE knows no parameters that would prevent it"
+    yield Finding(
+        kind="kpi",
+        title=f"Find out why {', '.join(forecast.kpi for forecast in forecasts)} drifted towards the limit",
+        summary=f"{'. '.join(map(str, forecasts))}. {obstacle}. Look for what has changed slowly, such as the demand, "
+        "the nodes' clocks or the network.",
+        subjects=tuple(f"{forecast.kpi} forecast" for forecast in forecasts),
+    )
