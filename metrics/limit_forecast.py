@@ -32,6 +32,7 @@ PACE_TICKS = 100  # over which the length of a tick is measured
 # A window of n blocks must be worse by DEPARTURE_MIN / n ** WINDOW_EXPONENT times the noise. Independent blocks would
 # have the exponent 0.5, but a cluster's excursions last. benchmarks/bench_forecasts.py measures both.
 DEPARTURE_MIN = 14.0
+DEPARTURE_MIN_BY_KPI = {"gas": 10.5}  # it averages over all clusters, so it lacks the rare bursts of the other KPIs
 WINDOW_EXPONENT = 0.3
 MARGIN_LOST_MIN = 0.1  # of the usual distance to the limit; a very smooth KPI departs from its noise much earlier
 RISE_SHARE_MIN = 0.15  # of the window's rise, in each of its parts
@@ -68,9 +69,7 @@ class LimitForecaster:
     """Follows every KPI of one cluster that has a limit."""
 
     def __init__(self, catalogue: Mapping[str, Kpi]) -> None:
-        self._trends = {
-            name: _Trend(kpi.limit, kpi.window_ticks) for name, kpi in catalogue.items() if kpi.limit is not None
-        }
+        self._trends = {name: _Trend(kpi, kpi.limit) for name, kpi in catalogue.items() if kpi.limit is not None}
         self._received_s: deque[float] = deque(maxlen=PACE_TICKS)
         self._setup: object = None
 
@@ -103,11 +102,12 @@ class _Trend:
         in_ticks: the time until the limit breaks; None without a drift.
     """
 
-    def __init__(self, limit: Limit, window_ticks: int) -> None:
+    def __init__(self, kpi: Kpi, limit: Limit) -> None:
         self.limit = limit
         self.value = math.nan
         self.in_ticks: int | None = None
-        self._lag = math.ceil(window_ticks / BLOCK_TICKS)  # the blocks that one value of the KPI depends on
+        self._lag = math.ceil(kpi.window_ticks / BLOCK_TICKS)  # the blocks that one value of the KPI depends on
+        self._departure_min = DEPARTURE_MIN_BY_KPI.get(kpi.name, DEPARTURE_MIN)
         self._block: list[float] = []
         self._excesses: deque[float] = deque(maxlen=HISTORY_BLOCKS)
         self._changes: deque[float] = deque(maxlen=HISTORY_BLOCKS)  # over that lag; their spread is the noise
@@ -170,7 +170,7 @@ class _Trend:
             return False
         noise = np.array(self._changes)[: max(NOISE_LAGS_MIN * self._lag, len(self._changes) - length)].std()
         # Half of the evidence is enough to keep a forecast.
-        departure_min = DEPARTURE_MIN if self.in_ticks is None else DEPARTURE_MIN / 2
+        departure_min = self._departure_min if self.in_ticks is None else self._departure_min / 2
         return bool(excess - usual > departure_min / length**WINDOW_EXPONENT * noise)
 
 
