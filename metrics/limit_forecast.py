@@ -3,10 +3,10 @@
 The values are averaged in blocks of a few ticks. A window of the latest blocks shows a drift if
 
 1. its last third is clearly worse than the median of all earlier blocks, compared with the noise before the window,
-2. each third is worse than the one before, and its second half is still getting worse, which a step is not, and
+2. each third is worse than the one before, and the last one is still getting worse, which a step is not, and
 3. a straight line through it, or through its second half, reaches the limit within a few lengths of the window.
 
-Short windows find quick drifts, and long ones find slow drifts. The earliest time of all such windows is the forecast.
+Short windows find quick drifts, and long ones find slow drifts. The median time of all such windows is the forecast.
 A drift that speeds up arrives earlier than that.
 """
 
@@ -15,6 +15,7 @@ from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass
 from itertools import accumulate
+from statistics import median_low
 
 import numpy as np
 
@@ -36,6 +37,7 @@ DEPARTURE_MIN_BY_KPI = {"gas": 10.5}  # it averages over all clusters, so it lac
 WINDOW_EXPONENT = 0.3
 MARGIN_LOST_MIN = 0.1  # of the usual distance to the limit; a very smooth KPI departs from its noise much earlier
 RISE_SHARE_MIN = 0.15  # of the window's rise, in each of its parts
+OWN_RISE_MIN = 0.25  # of the departure; otherwise noise on top of an earlier step would look like a drift
 HORIZON_WINDOWS = 4.0
 HOLD_BLOCKS = 12  # a forecast outlasts its evidence by this time, so that noise does not end it and begin it again
 DISTURBED_BLOCKS = 6  # are left out before and after a disturbance
@@ -150,7 +152,7 @@ class _Trend:
             self._changes.append(self._excesses[-1] - self._excesses[-1 - self._lag])
 
     def _blocks_to_limit(self) -> float | None:
-        """The earliest time at which a window with a drift reaches the limit."""
+        """The median time at which the windows with a drift reach the limit."""
         if len(self._changes) < NOISE_LAGS_MIN * self._lag or self._excesses[-1] > 0.0:
             return None
         sums = [0.0, *accumulate(reversed(self._excesses))]  # of the latest 0, 1, 2, ... blocks
@@ -159,14 +161,15 @@ class _Trend:
             third = length // 3
             last, middle, first = ((sums[end] - sums[end - third]) / third for end in (third, 2 * third, length))
             is_rising = min(last - middle, middle - first) > RISE_SHARE_MIN * abs(last - first)
-            if is_rising and self._is_departure(last, length):
+            if is_rising and self._is_departure(last, last - first, length):
                 times.append(_crossing(np.array(self._excesses)[-length:]))
-        return min((time for time in times if time is not None), default=None)
+        crossings = [time for time in times if time is not None]
+        return median_low(crossings) if crossings else None
 
-    def _is_departure(self, excess: float, length: int) -> bool:
-        """Whether the mean `excess` of a window's last third is clearly worse than the usual one."""
+    def _is_departure(self, excess: float, rise: float, length: int) -> bool:
+        """Whether the mean `excess` of a window's last third is clearly unusual, also by the window's own `rise`."""
         usual = median(np.array(self._excesses)[: -length // 3])
-        if excess - usual < MARGIN_LOST_MIN * abs(usual):
+        if excess - usual < MARGIN_LOST_MIN * abs(usual) or rise < OWN_RISE_MIN * (excess - usual):
             return False
         noise = np.array(self._changes)[: max(NOISE_LAGS_MIN * self._lag, len(self._changes) - length)].std()
         # Half of the evidence is enough to keep a forecast.
@@ -178,7 +181,7 @@ def _crossing(excesses: Floats) -> float | None:
     """The blocks until the line through a window reaches the limit; None if that is far, or the rise has ended."""
     parts = (excesses, excesses[len(excesses) // 2 :])
     slope, recent_slope = map(_slope, parts)
-    if slope <= 0.0 or recent_slope / 2 < RISE_SHARE_MIN * slope:
+    if min(slope, recent_slope) <= 0.0 or _slope(excesses[-len(excesses) // 3 :]) / 3 < RISE_SHARE_MIN * slope:
         return None
     blocks = min(-float(part.mean()) / _slope(part) - (len(part) - 1) / 2 for part in parts)
     return blocks if blocks < HORIZON_WINDOWS * len(excesses) else None

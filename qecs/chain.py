@@ -19,7 +19,7 @@ import sqlite3
 import struct
 import weakref
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, contextmanager, nullcontext, suppress
 from dataclasses import dataclass, replace
 from itertools import chain
 from pathlib import Path
@@ -29,7 +29,7 @@ from typing import Any
 from zlib import crc32
 
 import numpy as np
-from filelock import AcquireReturnProxy, FileLock, Timeout
+from filelock import FileLock, Timeout
 from numpy.typing import NDArray
 
 from qecs.block import (
@@ -449,7 +449,7 @@ def _temporary_name() -> str:
     return ":memory:"
 
 
-def _lock(directory: Path) -> AcquireReturnProxy:
+def _lock(directory: Path) -> AbstractContextManager[object]:
     """Make `directory` if needed, and lock it until the returned context ends."""
     directory.mkdir(parents=True, exist_ok=True)
     try:

@@ -25,6 +25,7 @@ from metrics.limit_forecast import LimitForecast
 from metrics.number_text import counted, quantity
 from metrics.observation import Floats, Parameters
 from metrics.shell_text import iace_command
+from state.journal.records import FORECAST
 from state.journal.repair_records import RepairRecord
 from state.journal.replay import DOUBTS
 from state.machine.event import Phase
@@ -189,6 +190,8 @@ def _trial(finding: Finding, config: Config, command: str) -> Instructions:
         f"fallen beyond the noise (one-sided t-test at {quantity(healing.level)}, at least "
         f"{quantity(healing.min_effect)}); measured once more where that is open"
     )
+    if finding.direction == FORECAST:
+        verification += ". Ahead of a forecast, it is enough that the limits hold"
     rollback = f"automatically back to {old} unless the trial is kept; if the rollback fails, IACE enters SAFE_MODE"
     if command == GOVERN:
         commands: tuple[tuple[str, str], ...] = (

@@ -17,7 +17,7 @@ from metrics.observation import Parameters
 from state.healing import Change
 from state.healing.expectations import Expectations
 from state.healing.steering import fixed_step
-from state.journal.records import GRAY_BOX
+from state.journal.records import FORECAST, GRAY_BOX
 
 _SMALL_FACTOR = 1.42  # a change by at most this factor has a low risk
 _DRIFTING = ("frequency_spread", "typical_spread", "cluster_spread", "drift", "sensing_noise", "load", "price")
@@ -47,11 +47,11 @@ def preventive_trial(
     best = expectations.best()
     if expectations.penalty(parameters) - expectations.penalty(best) <= policy.min_effect:
         return None
-    finding = _try(record, Change(GRAY_BOX, best, "a forecast"), parameters, trials, situation)
+    finding = _try(record, Change(FORECAST, best, "a forecast"), parameters, trials, situation)
     summary = (
         f"{'. '.join(map(str, situation.forecasts))}. By then, IACE's model expects better KPIs with "
-        f"{changes(parameters.as_dict(), best.as_dict())}. The expected effect below is that for today. IACE tries "
-        "the change, measures the KPIs, and rolls it back if it does harm."
+        f"{changes(parameters.as_dict(), best.as_dict())}. Until then they may cost a little more. IACE tries "
+        "the change, and keeps it if the limits hold."
     )
     return replace(finding, title=f"{finding.title} before a limit breaks", summary=summary)
 

@@ -5,7 +5,7 @@ from typing import NamedTuple
 
 from state.healing import DELTA_ENTROPY_MAX, SUPPLY_KPI, HealingPolicy
 from state.healing.window import Comparison, Effect, compare, compare_supply
-from state.journal.records import ALPHA, IMPROVEMENT, RETURN, Trial
+from state.journal.records import ALPHA, FORECAST, IMPROVEMENT, RETURN, Trial
 
 
 class Verdict(NamedTuple):
@@ -36,6 +36,8 @@ def judge(
     holds = measured["violation"] == 0.0
     if trial.direction == RETURN:  # the usual values may cost more than tuned ones, as long as the limits hold
         return Verdict(holds, "the limits hold without healing" if holds else "the limits do not hold without healing")
+    if trial.direction == FORECAST and holds:  # its gain lies ahead, so it cannot be measured yet
+        return Verdict(is_kept=True, reason="the limits still hold")
     is_saving = trial.direction == IMPROVEMENT
     is_needed = without["violation"] > 0.0
     for_supply = trial.direction == ALPHA and not is_needed and without.get(SUPPLY_KPI, 0.0) > DELTA_ENTROPY_MAX

@@ -29,11 +29,12 @@ def operator(name: str) -> Actor:
 
 # Directions of a trial that do not come from the fixed-step rule.
 GRAY_BOX = "gray_box"
+FORECAST = "forecast"  # couplings for the time when a drift would have broken a limit
 ALPHA = "alpha"
 IMPROVEMENT = "improvement"
 RETURN = "return"  # to the usual values
 # Tried while all KPIs are healthy, so a failed trial is no failure to heal.
-OPTIONAL_TRIALS = frozenset({ALPHA, IMPROVEMENT, RETURN})
+OPTIONAL_TRIALS = frozenset({ALPHA, FORECAST, IMPROVEMENT, RETURN})
 MODELLED = frozenset({GRAY_BOX, IMPROVEMENT})  # proposed by the model; their results change its trust
 
 

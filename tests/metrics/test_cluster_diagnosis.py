@@ -76,3 +76,14 @@ def test_a_weak_node_is_named_once(commits, retries, weak):
         watch.update(Observation(tick, tick, 0.0, {}, topology, signals), np.zeros(3, bool)) for tick in range(300)
     ]
     assert (tuple(anomaly.node for anomaly in anomalies if anomaly), watch.weak) == (weak, weak)
+
+
+def test_a_bad_minute_makes_no_weak_node():
+    """The least aligned nodes of a healthy cluster have such minutes again and again."""
+    topology, watch = Topology(("n0", "n1", "n2"), ("c",), np.zeros(3, np.int32)), WeakServiceWatch()
+    for tick in range(900):
+        counts = {"arrivals": [20.0] * 3, "commits": [14.0 if tick % 300 < 60 else 17.5, 20.0, 20.0]}
+        values = {name: np.array(counts.get(name, [0.0] * 3)) for name in SIGNAL_NAMES} | {"active": np.ones(3, bool)}
+        assert (
+            watch.update(Observation(tick, tick, 0.0, {}, topology, NodeSignals(**values)), np.zeros(3, bool)) is None
+        )

@@ -142,7 +142,7 @@ def _action_cost(session: Session, observed: Sequence[ProcessedTick]) -> CheckRe
     """I_eff within its budget over the window, with its components; only reported, because healing handles it."""
     values = _known(observed, "action_cost")
     limit = session.record.catalogue["action_cost"].limit
-    if limit is None or len(values) < SPIKE_TICKS:
+    if limit is None or not values:
         return _unmeasured("kpi.action_cost", values)
     mean = sum(values) / len(values)
     kpis = observed[-1].observation.kpis

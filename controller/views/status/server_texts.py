@@ -42,6 +42,9 @@ class Advice:
 
 def why_idle(status: DaemonStatus) -> str | None:
     """Why IACE as a whole takes no action; None if it acts."""
+    has_only_kpis = status.assessment is not None and status.view is None and status.parameters is None
+    if has_only_kpis and status.record.system != "fleet":
+        return "the cluster shows neither nodes nor parameters"
     if status.idleness is None:
         return None
     return str(_row("bad", status.idleness).get("reason") or plain_reason(status.idleness))

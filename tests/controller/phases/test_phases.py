@@ -98,7 +98,8 @@ def seen(tick, kpis=None, *, plant_time_s=None, received_s=None, gravity=None, p
         kpis=kpis or {},
     )
     return SimpleNamespace(
-        observation=observation, assessment=SimpleNamespace(kpis=verdicts, findings=reading, active=active)
+        observation=observation,
+        assessment=SimpleNamespace(kpis=verdicts, findings=reading, active=active, unpublished=frozenset()),
     )
 
 
@@ -267,6 +268,10 @@ def modules(capabilities):
         (lambda: corrections("gas", config=Config(healing={"enabled": False})), SKIPPED, "left to operators"),
         (lambda: corrections(dry_run=True), PASSED, "nothing to correct"),
         (corrections, PASSED, "nothing to correct"),
+        # Too few values cannot fail a check, so they do not pass it either.
+        (lambda: gravity(0.2, *[math.nan] * 49), INCONCLUSIVE, "only"),
+        (lambda: transactions._entropy(session_of(), [seen(1, {"delta_entropy": 0.5})]), INCONCLUSIVE, "only 1 of"),
+        (lambda: ledger_audit._claim(ChainAudit(blocks=9, bodies=1), Claim.ROOTS), INCONCLUSIVE, "no block"),
         # Every module that the plant offers is called once.
         (lambda: modules(EVERYTHING), FAILED, "ledger offline: no answer within 2 s"),
         (lambda: modules(EVERYTHING - {Capability.LEDGER}), PASSED, "online"),
@@ -467,8 +472,20 @@ def corrected(events, *, healthy_from=math.inf):
 )
 def test_corrections_end_when_no_further_one_can_help(events, healthy_from, closed_at):
     """A KPI that is still outside its limit then gets some ticks to follow the last correction."""
-    result, closed, ended = corrected(events, healthy_from=healthy_from)
+    result, closed, ended = corrected({1: {"trials": 1}, **events}, healthy_from=healthy_from)
     assert (result.status, closed, ended > closed) == (PASSED, closed_at, healthy_from > closed_at)
+
+
+def test_corrections_do_not_pass_without_a_trial():
+    """Nothing has shown that the cluster takes one."""
+    assert corrected({})[0].status is SKIPPED
+
+
+def test_lost_kpis_are_no_recovery():
+    """After the test fault, the limits must be seen to hold."""
+    assert (
+        waited(field._until_healthy(), repeat(seen(1, {"coherence": math.nan}, persistent=KpiStatus.UNKNOWN))) is None
+    )
 
 
 def test_a_refused_correction_fails_its_check():
