@@ -65,6 +65,9 @@ class Assessment:
         shedding: the node of a cluster that rejects more work than all others together, if there is one.
         is_out_of_lock: the phases of most nodes slip, so that the phase of a single one says nothing about it.
         common_sensor_error: by how much the median node's service differs from what its phase allows; NaN if unknown.
+        bad_sensors: the nodes whose phase sensors are left out, because their own service contradicts them.
+        corrected_kpis: coherence and GAS by the good sensors alone; empty while all sensors work.
+        retry_share: of the valid attempts of all nodes in this tick; NaN if unknown.
     """
 
     tick: int
@@ -91,11 +94,20 @@ class Assessment:
     shedding: str | None = None
     common_sensor_error: float = math.nan
     is_out_of_lock: bool = False
+    bad_sensors: tuple[str, ...] = ()
+    corrected_kpis: Mapping[str, KpiVerdict] = field(default_factory=dict)
+    retry_share: float = math.nan
 
-    def unhealthy(self) -> tuple[str, ...]:
-        """Names of the KPIs that are persistently outside a limit."""
+    @property
+    def trusted_kpis(self) -> Mapping[str, KpiVerdict]:
+        """The KPIs without the readings of bad sensors; healing follows these."""
+        return {**self.kpis, **self.corrected_kpis} if self.corrected_kpis else self.kpis
+
+    def unhealthy(self, *, trusted: bool = False) -> tuple[str, ...]:
+        """Names of the KPIs that are persistently outside a limit: as published, or by the `trusted` sensors."""
+        kpis = self.trusted_kpis if trusted else self.kpis
         outside_limits = (KpiStatus.WARNING, KpiStatus.CRITICAL)
-        return tuple(name for name, verdict in self.kpis.items() if verdict.persistent in outside_limits)
+        return tuple(name for name, verdict in kpis.items() if verdict.persistent in outside_limits)
 
 
 class Life(Protocol):

@@ -18,7 +18,9 @@ from metrics.anomaly.watch import Anomaly, AnomalyWatch, IncidentDetector, Recom
 from metrics.assessment import PERSISTENCE_TICKS, UNKNOWN, Assessment, Life, PlantAssessor
 from metrics.averages import gap_weight
 from metrics.gravity import node_comparison as gravity
+from metrics.gravity.bad_sensors import BadSensors
 from metrics.gravity.common_drift import CommonDrift
+from metrics.gravity.corrected_kpis import CorrectedKpis
 from metrics.gravity.node_comparison import FieldReading
 from metrics.gravity.sensor_check import SensorCrossCheck
 from metrics.haru.autoregression import KpiAhead
@@ -81,6 +83,8 @@ class _Run:
         self._gravity_critical = gravity_critical
         self._persistence = {name: Persistence(kpi, persistence_ticks) for name, kpi in catalogue.items()}
         self._sensors = SensorCrossCheck()
+        self._bad_sensors = BadSensors()
+        self._corrected = CorrectedKpis(catalogue, persistence_ticks)
         self._drift = CommonDrift(gravity_critical)
         self._weak = WeakServiceWatch()
         self._recomputation = Recomputation()
@@ -92,9 +96,10 @@ class _Run:
 
     def assess_nodes(self, observation: Observation) -> Assessment:
         """The gravity field, and whether its sensors are reliable."""
-        reading = self._field.update(observation)
-        disagreement = self._sensors.update(observation, reading)
-        drifting = self._drift.update(observation, reading)
+        self._bad_sensors.update(observation)
+        reading = self._field.update(self._bad_sensors.with_plausible_phases(observation))
+        disagreement = self._sensors.update(observation, reading, self._bad_sensors.is_bad)
+        drifting = self._drift.update(observation, reading, self._bad_sensors.is_bad)
         return Assessment(
             tick=observation.tick,
             plant_time_s=observation.plant_time_s,
@@ -108,6 +113,8 @@ class _Run:
             plant_safe_mode=observation.safe_mode,
             drifting=drifting,
             is_out_of_lock=self._drift.is_out_of_lock,
+            bad_sensors=self._bad_sensors.names,
+            retry_share=self._sensors.retry_share,
         )
 
     def assess_rest(self, observation: Observation, nodes: Assessment) -> Assessment:
@@ -119,7 +126,7 @@ class _Run:
             name: self._persistence[name].update(value, is_settling=name in settling) for name, value in values.items()
         }
         scores = self._detector.update(observation.plant_time_s, np.array(list(values.values())))
-        self._identifier.update(observation)
+        self._identifier.update(observation, self._bad_sensors.is_bad)
         anomalies = list(self._anomalies(observation, nodes, verdicts, scores, gap_ticks))
         if nodes.findings is not None:
             # A well is isolated, and a cluster that is unhealthy is healed first.
@@ -129,6 +136,7 @@ class _Run:
         self.last = replace(
             nodes,
             kpis=MappingProxyType(verdicts),
+            corrected_kpis=self._corrected.update(observation, self._bad_sensors.is_bad, gap_ticks),
             anomalies=tuple(anomalies),
             weak=self._weak.weak,
             shedding=self._weak.shedding,

@@ -1,8 +1,8 @@
 """Names the likely cause of a QECS cluster's bad KPIs, in sentences for its operator.
 
-Bad sensors make all other evidence worthless, and bad nodes distort the identified environment, so each is named alone.
-Otherwise the plant model weighs the parts of the environment and the parameters: a part is named if the KPIs would be
-much better with only that part at its usual value.
+A fault of all sensors makes all other evidence worthless, and bad nodes distort the identified environment, so no
+further cause is looked for. Otherwise the plant model weighs the parts of the environment and the parameters: a part is
+named if the KPIs would be much better with only that part at its usual value. Single bad sensors are named as well.
 """
 
 import math
@@ -63,10 +63,27 @@ def remedy(assessment: Assessment, parameters: Parameters | None, gravity_critic
     return "; ".join(dict.fromkeys(cause.remedy for cause in _causes(assessment, parameters, gravity_critical)))
 
 
+def are_phases_unreliable(assessment: Assessment) -> bool:
+    """Whether even the sensors that are in use contradict the service enough to mislead the model."""
+    return assessment.disagreement > DISAGREEMENT_NAMED or assessment.common_sensor_error > COMMON_ERROR_NAMED
+
+
 def _causes(assessment: Assessment, parameters: Parameters | None, gravity_critical: float) -> list[_Cause]:
     if assessment.disagreement > DISAGREEMENT_NAMED:
         sentence = "the phase sensors are wrong: transactions succeed more often than the reported phases allow"
         return [_Cause(sentence, "calibrate the phase sensors")]
+    causes = _causes_by_good_sensors(assessment, parameters, gravity_critical)
+    if not assessment.bad_sensors:
+        return causes
+    sensors = "sensor" if len(assessment.bad_sensors) == 1 else "sensors"
+    sentence = f"the phase {sensors} of {_subject(assessment.bad_sensors)} wrong, so IACE uses only the others"
+    bad_sensors = _Cause(sentence, "calibrate the phase sensors")
+    return [*causes, bad_sensors] if assessment.unhealthy(trusted=True) else [bad_sensors, *causes]
+
+
+def _causes_by_good_sensors(
+    assessment: Assessment, parameters: Parameters | None, gravity_critical: float
+) -> list[_Cause]:
     if nodes := _bad_nodes(assessment, gravity_critical):
         return [_Cause(nodes, "repair or replace the bad nodes")]
     if assessment.common_sensor_error > COMMON_ERROR_NAMED:

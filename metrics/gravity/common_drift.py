@@ -46,13 +46,20 @@ class CommonDrift:
         """Whether the phases of most nodes have lately been far from the beacon."""
         return self._retries > RETRIES_MAX
 
-    def update(self, observation: Observation, reading: FieldReading | None) -> Bools | None:
-        """bool[N], the drifting nodes of an observation whose field is `reading`; None if there is no drift."""
+    def update(
+        self, observation: Observation, reading: FieldReading | None, bad_sensors: Bools | None = None
+    ) -> Bools | None:
+        """bool[N], the drifting nodes of an observation whose field is `reading`; None if there is no drift.
+
+        The phases of `bad_sensors`, bool[N], are left out.
+        """
         topology, signals = observation.topology, observation.signals
         if topology is None or signals is None or reading is None:
             return None
         self._count_retries(signals)
         counted = signals.active & reading.trusted & (reading.gravity <= self._gravity_critical)
+        if bad_sensors is not None:
+            counted &= ~bad_sensors
         count = int(np.count_nonzero(counted))
         if not count:
             return _attempts_its_work(signals) if self.is_out_of_lock else None

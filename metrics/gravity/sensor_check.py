@@ -23,27 +23,33 @@ import numpy as np
 
 from metrics.averages import gap_weight, mean, median
 from metrics.gravity.node_comparison import FieldReading
-from metrics.observation import Floats, NodeSignals, Observation, Topology, in_both
-from metrics.sensor_limits import SENSOR_TAU_TICKS
+from metrics.observation import Bools, Floats, NodeSignals, Observation, Topology, in_both
+from metrics.sensor_limits import COUNT_MAX, SENSOR_TAU_TICKS
 
 KNOWN_AFTER_TICKS = 15
 SUCCESS_MAX = 0.995  # share of attempts that succeed in perfect alignment
 
 
 class SensorCrossCheck:
-    """Computes D of one plant from successive observations."""
+    """Computes D of one plant from successive observations.
+
+    Attributes:
+        retry_share: of the attempts of all nodes in the latest tick; NaN if it is unknown.
+    """
 
     def __init__(self) -> None:
+        self.retry_share = math.nan
+        self._is_used: Bools = np.zeros(0, dtype=np.bool_)
         self._topology: Topology | None = None
         # By absolute and by relative phase; then the ticks with attempts since the node joined.
         self._excess: Floats = np.zeros((3, 0))
         self._tick: int | None = None
 
-    def update(self, observation: Observation, reading: FieldReading | None) -> float:
+    def update(self, observation: Observation, reading: FieldReading | None, bad_sensors: Bools | None = None) -> float:
         """Update D with one observation, whose field is `reading`, and return it; NaN while unknown.
 
         D is unknown until an active node has been present for 15 ticks with attempts. For a plant without nodes it is
-        unknown if C_svc or C is not published.
+        unknown if C_svc or C is not published. `bad_sensors`, bool[N], are not used, and so cast no doubt on the others.
         """
         topology, signals = observation.topology, observation.signals
         if topology is None or signals is None or reading is None:
@@ -55,7 +61,10 @@ class SensorCrossCheck:
         gap_ticks = 1 if self._tick is None else max(0, observation.tick - self._tick)
         self._tick = observation.tick
         self._learn(signals, reading.mean_field, gap_weight(gap_ticks, SENSOR_TAU_TICKS))
-        assessable = signals.active & (self._excess[2] >= KNOWN_AFTER_TICKS)
+        self._is_used = self._excess[2] >= KNOWN_AFTER_TICKS
+        if bad_sensors is not None:
+            self._is_used &= ~bad_sensors
+        assessable = signals.active & self._is_used
         if not np.count_nonzero(assessable):
             return math.nan
         absolute, relative = np.maximum(self._excess[:2].compress(assessable, axis=1), 0.0)
@@ -66,7 +75,7 @@ class SensorCrossCheck:
 
         A bias of all sensors shows only here. It hides no node, but misleads the model of the environment.
         """
-        known = self._excess[0, self._excess[2] >= KNOWN_AFTER_TICKS]
+        known = self._excess[0, self._is_used]
         return abs(median(known)) if known.size else math.nan
 
     def contradictions(self) -> Floats:
@@ -82,7 +91,10 @@ class SensorCrossCheck:
         with np.errstate(over="ignore", invalid="ignore"):  # what is not finite is left out in the next lines
             attempts = signals.commits + signals.retries
         has_attempts = signals.active & (attempts > 0.0) & (signals.commits >= 0.0) & (signals.retries >= 0.0)
-        has_attempts &= np.isfinite(attempts) & np.isfinite(signals.phase)
+        has_attempts &= attempts <= COUNT_MAX
+        total = float(attempts[has_attempts].sum())
+        self.retry_share = float(signals.retries[has_attempts].sum()) / total if total else math.nan
+        has_attempts &= np.isfinite(signals.phase)
         phase = signals.phase[has_attempts]
         served = signals.commits[has_attempts] / attempts[has_attempts]
         direction = cmath.phase(mean_field) if abs(mean_field) > 0.0 else 0.0

@@ -25,7 +25,7 @@ import numpy as np
 
 from metrics.averages import clipped, gap_weight, mean, median
 from metrics.haru import plant_model
-from metrics.observation import Floats, NodeSignals, Observation, Parameters, Topology, columns_of
+from metrics.observation import Bools, Floats, NodeSignals, Observation, Parameters, Topology, columns_of
 
 WINDOW_TICKS = 60
 EVIDENCE_TICKS = 15  # pairs of ticks before the environment is reported
@@ -128,10 +128,11 @@ class EnvironmentIdentifier:
         """Return the current estimate of the environment; None while there is too little evidence."""
         return self._environment
 
-    def update(self, observation: Observation) -> None:
+    def update(self, observation: Observation, bad_sensors: Bools | None = None) -> None:
         """Learn from one observation; it is ignored if its tick is repeated, or if it has no nodes or parameters.
 
-        The parameters of an observation must be those that the plant used for its tick.
+        The parameters of an observation must be those that the plant used for its tick. The phases of `bad_sensors`,
+        bool[N], are left out, and their earlier readings are forgotten.
         """
         topology, signals, parameters = observation.topology, observation.signals, observation.parameters
         if topology is None or signals is None or parameters is None:
@@ -150,6 +151,11 @@ class EnvironmentIdentifier:
         elif observation.tick != last_tick:
             last = self._ticks[-1] if self._ticks else None
             latest = _learned(observation, topology, signals, parameters, last)
+            if bad_sensors is not None and bad_sensors.any():
+                self._forget(bad_sensors, topology)
+                trusted = replace(signals, phase=np.where(bad_sensors, math.nan, signals.phase))
+                # The strength follows from the plant's λ_opt, which includes the bad readings.
+                latest = replace(_learned(observation, topology, trusted, parameters, last), strength=latest.strength)
             self._ticks = [*self._ticks[1 - WINDOW_TICKS :], latest]
             if last is not None:
                 latest.flows = last.flows + (latest.flows - last.flows) / min(len(self._ticks), FLOW_TICKS)
@@ -158,6 +164,15 @@ class EnvironmentIdentifier:
                 self._environment = _estimated(self._ticks)
                 if self._environment is not None:
                     self._compare(self._environment, observation.kpis, parameters)
+
+    def _forget(self, bad_sensors: Bools, topology: Topology) -> None:
+        """Take the readings of sensors that have just turned out to be bad out of the earlier ticks."""
+        if not self._ticks or np.isnan(self._ticks[-1].phase[bad_sensors]).all():
+            return
+        for tick in self._ticks[-BACK_TICKS:]:
+            of_nodes, of_clusters, of_system = tick.surplus
+            surplus = of_nodes + of_clusters[topology.cluster_of] + of_system
+            tick.surplus = _by_level(np.where(bad_sensors, math.nan, surplus), topology)
 
     def _learn_costs(self, action_cost: float) -> None:
         """Learn κ and the components of the action cost."""

@@ -55,8 +55,8 @@ def _costliest(assessment: Assessment, need: Need) -> str:
 
 def _evidence(assessment: Assessment, need: Need, parameters: Parameters | None) -> Iterator[tuple[str, float]]:
     for name in dict.fromkeys((*need.kpis, *TUNABLE_KPIS)):
-        if name in assessment.kpis:
-            yield name, assessment.kpis[name].value
+        if name in assessment.trusted_kpis:
+            yield name, assessment.trusted_kpis[name].value
         if name in need.kpis and name in assessment.forecasts:
             yield f"{name}_forecast", assessment.forecasts[name].mean
     if TUNABLE_KPIS.keys() & set(need.kpis) and assessment.environment is not None and parameters is not None:

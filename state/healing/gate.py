@@ -107,7 +107,7 @@ class TrialGate:
     def count(self, assessment: Assessment) -> None:
         """Add one tick."""
         self._now_s = now_s = assessment.plant_time_s
-        tuned = {name: assessment.kpis[name] for name in TUNABLE_KPIS if name in assessment.kpis}
+        tuned = {name: assessment.trusted_kpis[name] for name in TUNABLE_KPIS if name in assessment.trusted_kpis}
         if assessment.disagreement > DISAGREEMENT_NAMED:  # too little for SAFE_MODE, but enough to mislead the model
             self._doubted_at_s = now_s
         earlier = self._values
@@ -133,7 +133,7 @@ class TrialGate:
     def need(self, tick: Assessed) -> Need | None:
         """Why the couplings should be steered, or None."""
         assessment = tick.assessment
-        persistent = TUNABLE_KPIS.keys() & set(assessment.unhealthy())
+        persistent = TUNABLE_KPIS.keys() & set(assessment.unhealthy(trusted=True))
         broken_now = self._broken[-1] if self._broken else frozenset()
         breached = _most(self._broken)
         heading = _most(self._close) | _drifting(assessment) if self._policy.preventive else set()
@@ -214,11 +214,12 @@ def contradicted(assessment: Assessment, parameters: Parameters | None) -> plant
     In a collapse the model misses the present, but still knows the couplings that would lock the phases.
     """
     is_critical = any(
-        assessment.kpis[name].status is KpiStatus.CRITICAL for name in TUNABLE_KPIS.keys() & assessment.kpis
+        assessment.trusted_kpis[name].status is KpiStatus.CRITICAL
+        for name in TUNABLE_KPIS.keys() & assessment.trusted_kpis
     )
     if assessment.environment is None or parameters is None or is_critical:
         return None
-    values = {name: verdict.value for name, verdict in assessment.kpis.items()}
+    values = {name: verdict.value for name, verdict in assessment.trusted_kpis.items()}
     return plant_model.contradiction(assessment.environment, parameters, values)
 
 
@@ -232,7 +233,7 @@ def worst_gravity(assessment: Assessment) -> float:
 
 def _is_held_by_plant(assessment: Assessment) -> bool:
     """Whether the plant is in its own safe mode for another reason than bad KPIs, which a trial may correct."""
-    values = {name: verdict.value for name, verdict in assessment.kpis.items()}
+    values = {name: verdict.value for name, verdict in assessment.kpis.items()}  # the plant believes all its sensors
     is_explained = any(values.get(name, math.nan) < limit for name, limit in PLANT_SAFE_MIN.items())
     return bool(assessment.plant_safe_mode) and not is_explained
 
@@ -246,7 +247,7 @@ def _drifting(assessment: Assessment) -> set[str]:
         for name, forecast in assessment.forecasts.items()
         if forecast.limit is not None
         and name in TUNABLE_KPIS
-        and assessment.kpis[name].status is KpiStatus.HEALTHY
+        and assessment.trusted_kpis[name].status is KpiStatus.HEALTHY
         and all(forecast.limit.status(value) in OUTSIDE for value in (forecast.low, forecast.high))
     }
 

@@ -9,6 +9,7 @@ from dataclasses import replace
 from typing import NamedTuple
 
 from metrics.assessment import Assessment
+from metrics.cluster_diagnosis import are_phases_unreliable
 from metrics.observation import Parameters
 from state.governor_inputs import Assessed
 from state.healing import SUPPLY_KPI, Change, HealingPolicy
@@ -57,7 +58,7 @@ class Planner:
             return
         self.gate.count(assessment)
         self.supply.count(assessment)
-        kpis = {name: verdict.value for name, verdict in assessment.kpis.items()}
+        kpis = {name: verdict.value for name, verdict in assessment.trusted_kpis.items()}
         self.expectations.count(assessment.environment, tick.parameters, kpis)
         self.gate.is_model_checked |= self.expectations.is_measured
         if assessment.tick % LOOK_TICKS == 0 and self.gate.predicted_violation(replace(tick, parameters=Parameters())):
@@ -81,10 +82,10 @@ class Planner:
             return Plan(change, Need(breached=(SUPPLY_KPI,)) if is_breached else Need(heading=(SUPPLY_KPI,)))
         if state.phase is not Phase.GOVERNING or self.gate.nodes_await_return(assessment):
             return None
-        if self._would_drain_supply(state, parameters):
+        if are_phases_unreliable(assessment) or self._would_drain_supply(state, parameters):
             self.returns.interrupt()
         change = self.returns.next_change(state, self.expectations, parameters, assessment.plant_time_s)
-        if change is None and self._policy.preventive and not assessment.unhealthy():
+        if change is None and self._policy.preventive and not assessment.unhealthy(trusted=True):
             change = self._improvement(state, assessment, parameters)
             is_due = state.alpha_s is None or assessment.plant_time_s - state.alpha_s >= self._policy.alpha_every_s
             if change is None and is_due:
@@ -97,7 +98,7 @@ class Planner:
         # At the edge of a collapse the model is far too pessimistic, but blind steps would undo what it has healed.
         has_steered = self.expectations.environment is not None and state.tuned and state.last_direction == GRAY_BOX
         if not (self.expectations.has_model or has_steered):
-            unhealthy = assessment.unhealthy()
+            unhealthy = assessment.unhealthy(trusted=True)
             change = fixed_step(
                 policy, parameters, unhealthy, last_direction=state.last_direction, last_kept=state.last_kept
             )

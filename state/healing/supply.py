@@ -44,7 +44,7 @@ class SupplyBalance:
         self._is_entropy_unhealthy = False
 
     def count(self, assessment: Assessment) -> None:
-        """Add one tick."""
+        """Add one tick. Emission follows the published coherence, even if bad sensors distort that."""
         kpis = {name: verdict.value for name, verdict in assessment.kpis.items()}
         self._burn.update(kpis.get("burned", math.nan))
         self._coherence.update(kpis.get("coherence", math.nan))
@@ -54,7 +54,7 @@ class SupplyBalance:
         if self._supply > 0.0:
             self._growth.update((kpis.get("emission", math.nan) - kpis.get("burned", math.nan)) / self._supply)
             self._supplies.append(self._supply)
-        if TUNABLE_KPIS.keys() & set(assessment.unhealthy()):
+        if TUNABLE_KPIS.keys() & set(assessment.unhealthy(trusted=True)):
             self._supplies.clear()  # emission follows coherence, so α is not the cause now
         self._is_entropy_unhealthy = SUPPLY_KPI in assessment.unhealthy()
 

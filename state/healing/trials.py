@@ -10,7 +10,7 @@ Source: docs/qecs/model.md section 6.
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from metrics.cluster_diagnosis import likely_cause, remedy
+from metrics.cluster_diagnosis import DISAGREEMENT_NAMED, are_phases_unreliable, likely_cause, remedy
 from metrics.observation import Parameters
 from state.action import RELOAD, RESTART, ApplyParameters, Refusal, Reply
 from state.governor_inputs import EVIDENCE_MAX_S, Assessed, Draft, known
@@ -18,6 +18,7 @@ from state.healing import TUNABLE_KPIS, Change, HealingPolicy, Trials
 from state.healing.diagnosis import diagnose
 from state.healing.gate import Need
 from state.healing.planner import Planner
+from state.healing.service_record import ServiceRecord
 from state.healing.steering import FIXED_STEPS, labels
 from state.healing.verdict import judge
 from state.healing.window import BLIND_FACTOR, Comparison, Effect, Window, figures
@@ -36,6 +37,8 @@ REPLACED_TICKS = 2  # consecutive ticks with other values than those on trial, w
 IDLE_FACTOR = 2  # windows without a promising change, after which that is reported
 REPEATS_MAX = 10  # of a rollback that the plant has not carried out
 REPLACED = "other parameters were set at the plant during the trial; they are kept"
+SUSPECT = "the evidence is suspect"
+WORKS = "the sensors are in doubt, but commits and retries show that the new values work"
 
 
 @dataclass(slots=True)
@@ -77,15 +80,19 @@ class TrialGovernance(Trials):
         # How often a rollback is repeated, in case the change of an earlier controller arrives after it.
         self._repeats = 0
         self._doubted = False
+        self._works_despite_doubt = False  # the model may be misled, but commits and retries support the latest trial
+        self._service = ServiceRecord(policy.limits)
 
     def count(self, tick: Assessed, *, doubted: bool = False) -> None:
         """Add the tick's KPIs; `doubted` ones are unknown."""
         self._observation_count += 1
         self._doubted = doubted
         self._fading_ticks = max(0, self._fading_ticks - 1)
-        kpis = {} if doubted else {name: verdict.value for name, verdict in tick.assessment.kpis.items()}
+        kpis = {} if doubted else {name: verdict.value for name, verdict in tick.assessment.trusted_kpis.items()}
         self._recent.add(kpis)
         self._settled.add(kpis)
+        self._service.count(tick.assessment)
+        self._works_despite_doubt = (doubted or are_phases_unreliable(tick.assessment)) and self._service.has_improved
         self._planner.count(tick, doubted=doubted)
 
     def note_refusals(self, refusals: Iterable[Refusal]) -> None:
@@ -112,16 +119,19 @@ class TrialGovernance(Trials):
         waiting = {node for node, guard in self._gate.awaiting_isolation.items() if guard == Guard.TRIAL_OPEN}
         if trial.rollback_key is not None:
             self._verify_rollback(draft, trial, tick)
-        elif tick.assessment.sensors_doubted and not self._expectations.is_measured:
-            self.roll_back(draft, "the evidence is suspect")  # the same sensors may have caused the trial
         elif not trial.applied:
             self._verify_step(draft, trial, tick)
         elif tick.parameters is not None and tick.parameters.as_dict() != trial.proposed:
             self._progress.replaced_ticks += 1
             if self._progress.replaced_ticks >= REPLACED_TICKS:
                 self._keep(draft, trial, REPLACED, interrupted=True, replaced=True)
+        elif self._is_service_decisive(tick):
+            if not self._service.is_pending:
+                self._keep(draft, trial, WORKS, interrupted=True)
+        elif tick.assessment.sensors_doubted and not self._expectations.is_measured:
+            self.roll_back(draft, SUSPECT)  # the same sensors may have caused the trial
         elif self._doubted:
-            self.interrupt(draft, "the evidence is suspect")
+            self.interrupt(draft, SUSPECT)
         elif waiting - self._progress.known_wells:
             self.interrupt(draft, "a gravity well is to be isolated")
         else:
@@ -223,9 +233,14 @@ class TrialGovernance(Trials):
         """The open trial; None in a dry run, which neither judges nor rolls back trials of earlier runs."""
         return None if self._dry_run else draft.state.trial
 
+    def _is_service_decisive(self, tick: Assessed) -> bool:
+        """Whether the sensors cannot judge the open trial, while commits and retries support it or soon may."""
+        are_kpis_wrong = tick.assessment.disagreement > DISAGREEMENT_NAMED
+        return are_kpis_wrong and (self._service.is_pending or self._service.has_improved)
+
     def _hold(self, draft: Draft, tick: Assessed) -> None:
         """Count a tick in which no setting is better than the present one, and report it if a limit stays broken."""
-        broken = [name for name in tick.assessment.unhealthy() if name in TUNABLE_KPIS]
+        broken = [name for name in tick.assessment.unhealthy(trusted=True) if name in TUNABLE_KPIS]
         self._idle_ticks = self._idle_ticks + 1 if broken else 0
         if self._idle_ticks >= IDLE_FACTOR * self._policy.measure_ticks:
             self._idle_ticks = 0
@@ -260,6 +275,7 @@ class TrialGovernance(Trials):
             tokens=policy.tokens(state.trial_tokens, draft.now_s - state.trial_tokens_at_s) - 1.0,
             **known(proposal=need.proposal),
         )
+        self._service.note_trial()
         self._replies = Replies()
         self._progress = _Progress(frozenset(state.wells))
         self._idle_ticks = 0
@@ -363,7 +379,7 @@ class TrialGovernance(Trials):
             self.interrupt(draft, "the couplings need healing")
             return True
         is_due = (progress.ticks + 1) % STEER_TICKS == 0 and progress.steps < STEPS_MAX
-        if not (is_due and _is_steered(trial) and self._expectations.has_model):
+        if self._works_despite_doubt or not (is_due and _is_steered(trial) and self._expectations.has_model):
             return False
         change = self._planner.step(draft.state, tick.assessment, tick.parameters, need or Need())
         if change is not None and change.parameters.as_dict() == trial.previous:
@@ -403,6 +419,8 @@ class TrialGovernance(Trials):
         """Whether the cluster would now do worse with the values from before the trial."""
         if trial.direction == ALPHA:  # it follows from the burn, whatever the other KPIs do
             return trial.applied
+        if self._works_despite_doubt:
+            return True
         if trial.direction != GRAY_BOX or self._expectations.environment is None:
             return False
         penalty = self._expectations.penalty
