@@ -5,7 +5,7 @@ action that was never intended, a transition that is not in the table) means tha
 and raises an error. Texts composed here are part of the state: changing one needs a new `STATE_VERSION`.
 """
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, TypeVar
 
 from metrics.errors import BadDataError
@@ -363,18 +363,17 @@ def _trial_kept(state: DurableState, event: Event) -> None:
         state.failed_trials += not any(data.get(name) for name in ("improved", "interrupted", "well"))
     if trial.direction in records.MODELLED and not replaced:
         state.trust = _trust_after(state.trust, kept=True)
-    if not replaced:
-        _note_tuned(state, trial)
+    _note_tuned(state, trial, data.get("remaining", {}) if replaced else trial.proposed)
     status = ProposalStatus.ROLLED_BACK if replaced else ProposalStatus.APPLIED  # replaced values no longer apply
     if data.get("healed") or data.get("improved"):
         status = ProposalStatus.VERIFIED
     _carried_out(state, trial, event, status, _judged(trial, event))
 
 
-def _note_tuned(state: DurableState, trial: Trial) -> None:
-    """Remember the usual values of what a kept trial has changed; an approved or a cheaper value is the usual one."""
+def _note_tuned(state: DurableState, trial: Trial, values: Mapping[str, float]) -> None:
+    """Remember the usual values of the `values` that a trial leaves; an approved or a cheaper one is itself usual."""
     is_healing = trial.proposal is None and trial.direction != records.IMPROVEMENT
-    for name, value in trial.proposed.items():
+    for name, value in values.items():
         previous = trial.previous.get(name, value)
         if value == previous:
             continue
