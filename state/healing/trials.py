@@ -80,6 +80,7 @@ class TrialGovernance(Trials):
         # How often a rollback is repeated, in case the change of an earlier controller arrives after it.
         self._repeats = 0
         self._doubted = False
+        self._present: Mapping[str, float] = {}  # the parameters that the plant has last shown
         self._works_despite_doubt = False  # the model may be misled, but commits and retries support the latest trial
         self._service = ServiceRecord(policy.limits)
 
@@ -87,6 +88,7 @@ class TrialGovernance(Trials):
         """Add the tick's KPIs; `doubted` ones are unknown."""
         self._observation_count += 1
         self._doubted = doubted
+        self._present = {} if tick.parameters is None else tick.parameters.as_dict()
         self._fading_ticks = max(0, self._fading_ticks - 1)
         kpis = {} if doubted else {name: verdict.value for name, verdict in tick.assessment.trusted_kpis.items()}
         self._recent.add(kpis)
@@ -200,7 +202,9 @@ class TrialGovernance(Trials):
         trial = self._open(draft)
         if trial is None or trial.rollback_key is not None:
             return
-        if not self._is_rollback_worse(trial):
+        if self._is_changed_by_others(trial) and trial.applied:
+            self._keep(draft, trial, REPLACED, interrupted=True, replaced=True)
+        elif not self._is_rollback_worse(trial):
             self.roll_back(draft, reason)
         elif trial.applied:
             self._keep(draft, trial, reason, interrupted=True)
@@ -303,10 +307,27 @@ class TrialGovernance(Trials):
                 self._planner.returns.note_return(draft.now_s)
             if progress.ending:
                 self.interrupt(draft, progress.ending)
-        elif confirmed is False and progress.last_shown and tick.parameters not in (None, progress.last_shown):
+        elif confirmed is False and self._is_changed_by_others(trial):
             self._keep(draft, trial, REPLACED, interrupted=True, replaced=True)
         elif confirmed is False:
             self._step_failed(draft, trial, f"the change was not seen within {self._policy.verify_s:g} s")
+
+    def _is_changed_by_others(self, trial: Trial) -> bool:
+        """Whether the plant shows a value that does not come from the trial.
+
+        Until the first step is read back, only the parameters that the trial leaves alone count, because the plant
+        itself may have altered the others.
+        """
+        if (last_shown := self._progress.last_shown) is not None:
+            return bool(self._present) and self._present != last_shown.as_dict()
+        return any(trial.previous[name] == trial.proposed[name] != value for name, value in self._present.items())
+
+    def _remaining_values(self, trial: Trial) -> dict[str, float]:
+        """The parameters that still have the value of the trial's latest step, or of the step before it."""
+        last_shown = trial.proposed if self._progress.last_shown is None else self._progress.last_shown.as_dict()
+        return {
+            name: value for name, value in self._present.items() if value in (trial.proposed[name], last_shown[name])
+        }
 
     def _step_failed(self, draft: Draft, trial: Trial, reason: str) -> None:
         """End the trial at its previous step, which is better than the values before it; without one, roll it back."""
@@ -322,6 +343,9 @@ class TrialGovernance(Trials):
     def _verify_rollback(self, draft: Draft, trial: Trial, tick: Assessed) -> None:
         key = str(trial.rollback_key)
         confirmed = self._shown(draft, key, trial.previous, tick)
+        if confirmed is False and trial.applied:  # somebody may have set another parameter since
+            changed = [name for name, value in trial.proposed.items() if value != trial.previous[name]]
+            confirmed = all(self._present.get(name) == trial.previous[name] for name in changed)
         if confirmed and self._repeats:
             self._repeats -= 1
             draft.act(ApplyParameters(key, Parameters.parse(trial.previous)))
@@ -446,6 +470,7 @@ class TrialGovernance(Trials):
             well=measured is not None and measured["violation"] <= self._policy.min_effect,
             interrupted=interrupted,
             replaced=replaced,
+            **known(remaining=self._remaining_values(trial) if replaced else None),
             **self._judgement(trial, comparison),
         )
 

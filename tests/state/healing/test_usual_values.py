@@ -4,9 +4,11 @@ from dataclasses import replace
 
 import pytest
 from governor_stage import governing
+from steered_stage import SteeredStage, drift
 
 from metrics.haru.plant_model import Environment
 from metrics.observation import Parameters
+from state.action import Pause
 from state.healing import HealingPolicy
 from state.healing.usual_values import usual_values
 from state.journal.journal import restored
@@ -62,6 +64,44 @@ def test_a_value_that_a_person_has_set_stays(stage):
     stage.environment = CALM
     stage.until(E.TRIAL_KEPT)
     assert stage.plant.parameters == replace(USUAL, lambda2=0.9)
+
+
+@pytest.mark.parametrize("by_hand", [{"alpha": 1.05}, {"action_cost_limit": 0.07}, {"alpha": 0.9, "lambda1": 0.93}])
+@pytest.mark.parametrize("moment", [E.TRIAL_STARTED, E.TRIAL_APPLIED, E.TRIAL_STEERED])
+def test_a_change_during_a_trial_makes_only_its_own_values_usual(moment, by_hand):
+    """The trial's other values go back after the drift, also after a restart, and the person's values stay."""
+    stage = SteeredStage(drift(0.16))
+    if moment is E.TRIAL_STEERED:
+        stage.until(E.TRIAL_APPLIED)
+        stage.environment = drift(0.26)
+    stage.until(moment)
+    stage.plant.parameters = replace(stage.plant.parameters, **by_hand)
+    stage.environment = CALM
+    stage.until(E.TRIAL_KEPT)
+    stage.restart()
+    stage.tick(90)
+    assert stage.plant.parameters == replace(USUAL, **by_hand)
+
+
+def test_a_pause_does_not_undo_a_change_that_was_seen_only_once(stage):
+    """A trial without a model would otherwise be rolled back, and α with it."""
+    stage.environment, stage.unhealthy, stage.kpis["gas"] = None, ("gas",), 0.93
+    stage.until(E.TRIAL_APPLIED)
+    stage.plant.parameters = replace(stage.plant.parameters, alpha=1.05)
+    stage.tick()
+    stage.command(Pause(60.0))
+    stage.tick(2)
+    assert (stage.plant.parameters.alpha, stage.state.tuned.keys()) == (1.05, {"lambda1", "lambda2"})
+
+
+def test_a_change_right_after_a_rollback_is_no_failed_rollback():
+    """The parameters of the trial have their earlier values again, and that suffices."""
+    stage = SteeredStage(drift(0.16))
+    stage.until(E.TRIAL_APPLIED)
+    stage.restart()
+    stage.plant.parameters = replace(stage.plant.parameters, alpha=1.05)
+    stage.until(E.TRIAL_ROLLED_BACK)
+    assert (stage.plant.parameters.alpha, stage.of(E.ROLLBACK_FAILED)) == (1.05, [])
 
 
 def test_a_return_that_breaks_a_limit_is_rolled_back(stage):
