@@ -49,7 +49,7 @@ class SensorCrossCheck:
         """Update D with one observation, whose field is `reading`, and return it; NaN while unknown.
 
         D is unknown until an active node has been present for 15 ticks with attempts. For a plant without nodes it is
-        unknown if C_svc or C is not published. `bad_sensors`, bool[N], are not used, and so cast no doubt on the others.
+        unknown if C_svc or C is not published. `bad_sensors`, bool[N], are left out of D.
         """
         topology, signals = observation.topology, observation.signals
         if topology is None or signals is None or reading is None:

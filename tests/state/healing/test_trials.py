@@ -350,7 +350,7 @@ def test_a_well_rolls_the_trial_back_first_then_isolates():
 
 
 def test_suspect_evidence_rolls_a_trial_back():
-    """SAFE_MODE changes nothing, so the first tick of a storm or of doubted sensors ends a trial, without a failure."""
+    """A storm ends a trial at once, and doubted sensors do once the cost has not fallen. Neither is a failure."""
     stage = on_trial().storm(1)
     assert stage.phase is Phase.HEALING
     assert stage.kinds()[-2:] == [E.ROLLBACK_INTENDED, E.ACTION_APPLIED]
@@ -359,9 +359,9 @@ def test_suspect_evidence_rolls_a_trial_back():
     assert stage.plant.parameters == DEFAULT
     stage = on_trial()
     stage.disagreement = 0.1
-    assert [stage.until(E.ROLLBACK_INTENDED), stage.until(E.TRIAL_ROLLED_BACK)] == [1, 1]
+    assert [stage.until(E.ROLLBACK_INTENDED), stage.until(E.TRIAL_ROLLED_BACK)] == [9, 1]
     assert (stage.state.failed_trials, stage.state.trust) == (0, 1.0)
-    assert stage.until(E.SENSORS_DOUBTED) == 28
+    assert stage.until(E.SENSORS_DOUBTED) == 20
 
 
 def test_the_windows_end_rolls_a_trial_back():
