@@ -154,6 +154,7 @@ def _canonical(document: Mapping[str, object]) -> bytes:
 def _findings(record: RunRecord, events: Timeline, situation: Situation) -> Iterator[Finding]:
     yield from ledger_findings(record)
     yield from findings.sensor_findings(record)
+    yield from findings.bad_sensor_findings(situation)
     yield from recurring_findings(record, situation.repairs, situation.now_s)
     # A node that a repair has cured each time needs no longer back-off.
     cured = {node for node, repair in situation.repairs.items() if repair.cures_s and not repair.failed_steps}
@@ -163,7 +164,8 @@ def _findings(record: RunRecord, events: Timeline, situation: Situation) -> Iter
     yield from budgets
     yield from repairs.step_finding(record, events.trials, situation)
     yield from repairs.kept_finding(record, events.trials, situation)
-    if not budgets:  # wells that a guard keeps in service break every limit, which is no evidence about the limits
+    # Bad sensors, and wells that a guard keeps in service, break every limit, which is no evidence about the limits.
+    if not (budgets or situation.bad_sensors):
         yield from findings.threshold_findings(record, situation)
 
 

@@ -25,6 +25,7 @@ from metrics.errors import IaceError
 from metrics.number_text import counted
 
 if TYPE_CHECKING:
+    from controller.proposals.model_error import Deviation
     from controller.recordings.recording import Recording
 
 Z_90 = 1.645  # quantile of a normal distribution, for an interval that contains 90 %
@@ -85,8 +86,15 @@ def not_estimated(because: str = "this run has no data on its effect") -> Estima
     return Estimate("none", f"not estimated: {because}")
 
 
-def measured(pairs: Sequence[tuple[Mapping[str, float], Mapping[str, float]]], basis: str) -> Estimate:
-    """Mean change between pairs of windows, before and after a trial; at least one pair."""
+def measured(
+    pairs: Sequence[tuple[Mapping[str, float], Mapping[str, float]]],
+    basis: str,
+    model_errors: Sequence[Mapping[str, Deviation]] = (),
+) -> Estimate:
+    """Mean change between pairs of windows, before and after a trial; at least one pair.
+
+    `model_errors` has an entry for each first window that the model has estimated. Unlike noise, they do not cancel.
+    """
     count = len(pairs)
     effects = {}
     for name in MEASURED:
@@ -95,18 +103,20 @@ def measured(pairs: Sequence[tuple[Mapping[str, float], Mapping[str, float]]], b
         change = sum(after[name] - before[name] for before, after in pairs) / count
         errors = [window.get(f"{name}_se", math.nan) for pair in pairs for window in pair]
         spread = Z_90 * math.sqrt(sum(error**2 for error in errors)) / count
-        effects[name] = within(change, spread) if math.isfinite(spread) else Effect(change)
+        low = change - spread - sum(error[name].above for error in model_errors) / count
+        high = change + spread + sum(error[name].below for error in model_errors) / count
+        effects[name] = Effect(change, low, high) if math.isfinite(spread) else Effect(change)
     estimate = Estimate("trials", basis, effects)
-    high = effects["violation"].high
+    highest = effects["violation"].high
     if estimate.worse:
         level, change_text = "low", "rose by more than"
-    elif high is not None and high < 0.0:
+    elif highest is not None and highest < 0.0:
         level, change_text = "high", "fell by more than"
     else:
         level, change_text = "medium", "changed by no more than"
-    return replace(
-        estimate, confidence=Confidence(level, f"the violation {change_text} the noise of {counted(count, 'trial')}")
-    )
+    because = f"the violation {change_text} the noise of {counted(count, 'trial')}"
+    because += " and the model's error" if model_errors else ""
+    return replace(estimate, confidence=Confidence(level, because))
 
 
 def replayed(current: Mapping[str, Any], changed: Mapping[str, Any], basis: str) -> Estimate:

@@ -15,11 +15,14 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from controller.config.files import DEFAULT_FILE
+from controller.config.policies import healing_policy
 from controller.config.settings import Config
 from controller.proposals.documents import EvidenceFields, TrendFields
 from controller.proposals.expected_effects import Confidence, Estimate, SettingsReplay, not_estimated
-from controller.views.report.event_text import sentence, times
+from controller.proposals.model_error import Deviation, deviations
+from controller.views.report.event_text import named, sentence, times
 from controller.views.report.run_record import RunRecord
+from controller.views.report.timeline import TrialSummary
 from metrics.kpi import Kpi, KpiStatus, Limit, Side
 from metrics.number_text import counted, quantity
 from metrics.observation import Floats, Parameters
@@ -86,6 +89,7 @@ class Situation:
     unhealthy: Sequence[str] = ()  # KPIs that are persistently outside their limits
     under_way: str = ""  # an action that may still change the KPIs
     doubted: bool = False  # whether SAFE_MODE holds because of doubts about the evidence
+    bad_sensors: Sequence[str] = field(default=(), kw_only=True)  # nodes whose phase sensors are left out
     wells: Sequence[str] = ()  # bad nodes in service
     blocked: Sequence[str] = ()  # those of them that may not be isolated
     repairs: Mapping[str, RepairRecord] = field(default_factory=dict)  # by node
@@ -104,6 +108,11 @@ class Situation:
     def since(self, kind: str, subject: str) -> float:
         """The plant time from which observations are evidence about the setting that was proposed for this subject."""
         return self.since_s.get((kind, subject), -math.inf)
+
+    def model_errors(self, trials: Sequence[TrialSummary]) -> list[dict[str, Deviation]]:
+        """The possible errors of the model's estimates for the cluster without these trials."""
+        limits = healing_policy(self.config).limits
+        return [deviations(trial.without, limits) for trial in trials if trial.without]
 
     def predicted(self, record: RunRecord, old: Parameters, new: Parameters, *, in_force: bool = False) -> Estimate:
         """The gray box's prediction of a change; `in_force` says that `new` applies already."""
@@ -132,6 +141,20 @@ def sensor_findings(record: RunRecord) -> Iterator[Finding]:
             "how the plant reports phases before trusting a verdict on its nodes.",
             subjects=("sensors",),
             evidence={"moments": [{"seq": item.seq, "at_s": item.event.at_s, **item.event.data} for item in moments]},
+        )
+
+
+def bad_sensor_findings(situation: Situation) -> Iterator[Finding]:
+    """Report the single sensors that IACE does not use."""
+    if nodes := tuple(situation.bad_sensors):
+        yield Finding(
+            kind="sensors",
+            title="Calibrate the bad phase sensors",
+            summary=f"The commits and retries of {named(nodes)} contradict the reported phases. IACE uses only the "
+            "other sensors, but the cluster's own coherence, GAS and emission may include the wrong readings.",
+            subjects=nodes,
+            nodes=nodes,
+            in_service=True,
         )
 
 

@@ -46,7 +46,8 @@ def _try(
     else:
         estimate = not_estimated("no trial of this run changed the parameters in this direction")
         if windows:
-            estimate = measured(windows, f"mean of {counted(len(windows), 'trial')} of this run in the same direction")
+            basis = f"mean of {counted(len(windows), 'trial')} of this run in the same direction"
+            estimate = measured(windows, basis, situation.model_errors(alike))
         rule = f"the next step of the fixed-step rule, {change.direction.replace('_', ' ')}"
     factor = max(math.exp(abs(math.log(new / old))) if old > 0 < new else math.inf for old, new in changed.values())
     return Finding(

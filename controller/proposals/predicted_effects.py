@@ -5,13 +5,14 @@ from dataclasses import asdict
 
 import numpy as np
 
-from controller.proposals.expected_effects import LEVELS, Z_90, Confidence, Estimate, within
+from controller.proposals.expected_effects import LEVELS, Z_90, Confidence, Effect, Estimate, within
+from controller.proposals.model_error import Deviation, deviations
 from controller.views.report.run_record import RunRecord
 from metrics.haru.environment import BIAS_LIMIT
 from metrics.haru.plant_model import Environment
 from metrics.haru.tuning import outlook
 from metrics.observation import Parameters
-from state.healing import SMOOTHING_TICKS
+from state.healing import SMOOTHING_TICKS, Limits
 
 LATE_TICKS = 30  # a KPI outside its limits for as long is considered persistently outside
 MODEL_ERROR = 0.003  # error of a prediction in lock: docs/qecs/model.md section 6
@@ -46,6 +47,13 @@ def predicted(
         effects[name] = within(sign * (unbiased + bias[name] / 2.0 - recent), half)
     gain, errors = present.objective - expected.objective, sum(map(abs, bias.values()))
     effects["objective"] = within(-gain, errors)
+    # The recent error says little about a setting under which the cluster would be unhealthy.
+    is_unhealthy = 0.0 < Limits().violation(alternative_kpis) < math.inf
+    if is_unhealthy:
+        further = deviations(alternative_kpis, Limits())
+        outside = [name for name in PREDICTED if Limits().excess(name, alternative_kpis[name])]
+        effects |= {name: _widened(effects[name], further[name], in_force=in_force) for name in (*outside, "objective")}
+        errors += further["objective"].below if in_force else further["objective"].above
     significant = gain > errors + GAIN_MIN
     comparison = (
         f"the gain of {gain:.4f} in the objective is {'larger' if significant else 'no larger'} than the "
@@ -57,7 +65,8 @@ def predicted(
         f"the model's prediction for the identified environment, minus the mean of the last {LATE_TICKS} ticks"
         f"{', with reversed sign as the change already applies' if in_force else ''}; the "
         f"interval covers the prediction with and without the model's recent error, plus {MODEL_ERROR:g} and {Z_90} "
-        "standard errors of a difference on each side",
+        "standard errors of a difference on each side"
+        f"{', and the larger error of the model outside the healthy limits' if is_unhealthy else ''}",
         # If the model expects no commits at all, I_eff is infinite, and a change from it is not a number.
         {name: item for name, item in effects.items() if math.isfinite(item.change)},
         Confidence(
@@ -65,6 +74,14 @@ def predicted(
         ),
         bias,
     )
+
+
+def _widened(effect: Effect, error: Deviation, *, in_force: bool) -> Effect:
+    """The effect with the error of the predicted side, which is subtracted if the change is `in_force`."""
+    if effect.low is None or effect.high is None:
+        return effect
+    down, up = (error.above, error.below) if in_force else (error.below, error.above)
+    return Effect(effect.change, effect.low - down, effect.high + up)
 
 
 def _of_late(record: RunRecord, name: str) -> tuple[float, float] | None:

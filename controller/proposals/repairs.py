@@ -287,6 +287,7 @@ def kept_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: S
         f"measured after {trials_kept} of this run, against the model's estimate for the earlier values"
         if kept_trials[0].without
         else f"measured before and after {trials_kept} of this run, including all other changes in that time",
+        situation.model_errors(kept_trials[:1]),
     )
     if estimate.worse:
         return

@@ -64,7 +64,7 @@ def _corrections(session: Session, unhealthy: tuple[str, ...]) -> Ticking[CheckR
     session.loop.submit(CorrectionsOpened())
     for _ in range(CORRECTION_TICKS_MAX):
         observed = yield
-        healthy = not observed.assessment.unhealthy()
+        healthy = not observed.assessment.unhealthy(trusted=True)
         exhausted = session.loop.now_s < state.exhausted_until_s
         if state.phase is not Phase.HEALING and (healthy or exhausted or state.phase is Phase.SAFE_MODE):
             break
@@ -154,18 +154,26 @@ def current_situation(
     return Situation(
         config=config,
         parameters=parameters,
-        unhealthy=() if loop is None else loop.unhealthy(),
+        unhealthy=() if loop is None else _unhealthy_by_good_sensors(loop),
         environment=None if assessment is None else assessment.environment,
         contradiction=_contradiction(assessment, parameters),
         trust=state.trust,
         under_way="a trial" if state.trial is not None else "an isolation" if state.intents else "",
         doubted=state.safe_mode_cause in DOUBTS,
+        bad_sensors=() if assessment is None else assessment.bad_sensors,
         wells=sorted(state.wells),
         blocked=sorted(state.blocked),
         repairs={node: replace(repair) for node, repair in state.repairs.items()},
         rehearsal=SettingsReplay(replayed, config, nodes=record.nodes, tick_s=tick_s(record.history.plant_time_s)),
         **facts,
     )
+
+
+def _unhealthy_by_good_sensors(loop: Loop) -> tuple[str, ...]:
+    """The KPIs outside their limits, except those that known bad sensors explain."""
+    if loop.assessment is None or not loop.assessment.bad_sensors:
+        return loop.unhealthy()
+    return tuple(name for name in loop.unhealthy() if name in loop.assessment.unhealthy(trusted=True))
 
 
 def _contradiction(assessment: Assessment | None, parameters: Parameters | None) -> Contradiction | None:
