@@ -49,7 +49,14 @@ class Publisher:
             self.sinks.event(recorded)
         self.record.add_event(recorded)
         self.meter.event(recorded.event)
-        self.console.event(recorded.event, recorded.wall_time, self.record.calendar)
+        if not self._proposes_nothing(recorded):
+            self.console.event(recorded.event, recorded.wall_time, self.record.calendar)
+
+    def _proposes_nothing(self, recorded: Recorded) -> bool:
+        """Whether the event records the proposal to change nothing, which nobody needs to read."""
+        return recorded.event.kind is EventKind.PROPOSAL_WRITTEN and any(
+            (item["id"], item["kind"]) == (recorded.event.data["id"], "none") for item in self.record.proposals
+        )
 
     def refuse(self, refusals: Sequence[Refusal]) -> None:
         """Count the refusals of a decision."""
