@@ -238,9 +238,9 @@ DAMAGE = {  # the check that finds it
 FEATURES = {
     "ledger-fork": ("Audit the ledger", r"ledger\.fork"),
     "byzantine-node": ("gravity well", r"\nIsolations.*Still isolated"),
-    "heal-lambda": ("HARU λ", r"\nHealing.*kept +HARU λ1.* gas "),
-    "heal-alpha": ("CAF α", r"\nHealing.*kept +CAF α"),
-    "heal-i-eff": ("I_eff", r"\nHealing.*kept +I_eff limit"),
+    "heal-lambda": ("HARU λ", r"\nHealing.*kept +HARU λ1.* gas .*code 0.*healed by λ1 .*GAS 0"),
+    "heal-alpha": ("CAF α", r"\nHealing.*kept +CAF α.*code 0.*healed by α 0 → .*ΔH 0"),
+    "heal-i-eff": ("I_eff", r"\nHealing.*kept +I_eff limit.*code 0.*healed by I_lim .*I_eff 0"),
     "demand-surge": ("anomalies", r"\nAnomalies.*transaction_rate"),
     "slow-node": ("improvements", r"\nProposals.*Repair node-"),
 }
@@ -270,6 +270,9 @@ def test_a_scenario_ends_as_the_page_says(name, end, tmp_path, capsys):
         screen = capsys.readouterr().err
         assert re.search(FEATURES[name][1], screen, re.DOTALL)
         assert screen.count(ExitCode(code).name) == 1
+        if [proposal["kind"] for proposal in document["proposals"]] == ["none"]:
+            page = (report / "report.md").read_text(encoding="utf-8")
+            assert not re.search("See the proposals|proposal p-|Change nothing", screen + page)
 
 
 def test_every_feature_of_the_readme_is_checked():

@@ -32,6 +32,7 @@ from controller.views.report.event_text import (
     vocabulary,
 )
 from controller.views.report.fitted_text import FittedTable
+from controller.views.report.healed_kpis import healing_result
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.run_record import KpiHistory, RunRecord
 from controller.views.report.run_summary import limit_text, sparkline
@@ -304,6 +305,7 @@ def summary(record: RunRecord, paths: Sequence[Path], *, is_fleet: bool = False)
         verdict, *causes = run_summary.fleet_result(record, outcome) if is_fleet else (verdict, *outcome.causes)
         parts += [Text(""), Text(visible(verdict), "bold green" if outcome.coherent else "bold red")]
         parts += [Text(f"  {printable(cause)}") for cause in causes]
+        parts += [Text(f"  {line}", "bold") for line in healing_result(record)]
         parts.append(Text(run_summary.advice(record, daemon=False), "dim"))
         if paths:
             names = ", ".join(path.name for path in paths)

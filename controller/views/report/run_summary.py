@@ -24,6 +24,7 @@ from controller.views.report.event_text import (
     vocabulary,
     why_refused,
 )
+from controller.views.report.healed_kpis import healing_result
 from controller.views.report.isolation_history import SUPERSEDED, Step
 from controller.views.report.run_record import Refused, RunRecord
 from controller.views.report.terms import PARAMETER_SYMBOLS
@@ -307,6 +308,8 @@ def advice(record: RunRecord, *, daemon: bool, escape: Callable[[str], str] = pr
     if code is ExitCode.PHASE_II_FAILED and all(name.startswith("kpi.") for name in failed):
         return str(texts()["next_steps"][code.name]["ledger_intact"])
     remaining = _remaining_faults(record, escape) if record.outcome.coherent else ""
+    if not remaining and record.outcome.coherent and proposals(record).rows and not vocabulary(record.system).is_fleet:
+        return str(texts()["next_steps"][code.name]["proposals"])
     return remaining or next_step(code, daemon=daemon, system=record.system)
 
 
@@ -372,6 +375,7 @@ def markdown(record: RunRecord, report: RunReport, proposals_dir: str, *, journa
         ValueError: the run has not ended.
     """
     is_fleet = vocabulary(record.system).is_fleet  # its head has the failed checks and the servers without data
+    changing = [item for item in report["proposals"] if item["kind"] != "none"]
     sections = (
         _head(record, record.final_outcome()),
         () if is_fleet else _phases(record),
@@ -381,7 +385,7 @@ def markdown(record: RunRecord, report: RunReport, proposals_dir: str, *, journa
         _refusals(record),
         _healing(record),
         # A fleet's other proposals repeat the result.
-        _proposals([item for item in report["proposals"] if not is_fleet or item["expected"]], proposals_dir),
+        _proposals([item for item in changing if not is_fleet or item["expected"]], proposals_dir),
         ["## What to do next", "", advice(record, daemon=daemon, escape=inline)],
         _verify(report),
         ["---", _last_line(record, journal)],
@@ -399,7 +403,7 @@ def _head(record: RunRecord, outcome: Outcome) -> Iterator[str]:
         return
     yield from (f"# {outcome.code.name} (exit code {int(outcome.code)})", "")
     yield f"**{outcome.verdict}**: {_brief(outcome.causes[0])}"
-    yield from _few([f"- {_brief(cause)}" for cause in outcome.causes[1:]])
+    yield from _few([f"- {_brief(cause)}" for cause in (*outcome.causes[1:], *healing_result(record))])
     yield ""
     window = f", governing window of {record.ticks} ticks" if record.ticks else ""  # a daemon has none
     dry = observed or (" Dry run: no action was taken." if record.dry_run else "")

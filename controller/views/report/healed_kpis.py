@@ -1,0 +1,40 @@
+"""Says in a few lines what the trials of a run have healed, for its verdict."""
+
+from collections.abc import Iterator, Mapping
+
+from controller.views.report.event_text import changes
+from controller.views.report.run_record import RunRecord
+from controller.views.report.timeline import TrialSummary
+from metrics.kpi import Kpi, KpiStatus
+from metrics.number_text import quantity
+from state.healing import KPI_LABELS
+from state.machine.event import EventKind
+
+TRIALS_MAX = 3
+
+
+def healing_result(record: RunRecord) -> list[str]:
+    """What the latest trials that helped have changed and achieved, and where later trials have left the parameters."""
+    kept = (item.event.data for item in record.events if item.event.kind is EventKind.TRIAL_KEPT)
+    effects = {data["trial"]: effect for data in kept for effect in ("healed", "improved") if data.get(effect)}
+    trials = [trial for trial in record.timeline().trials if trial.outcome == "kept"]
+    figures = {trial.trial: "; ".join(_better_kpis(trial, record.catalogue)) for trial in trials}
+    helpful = [trial for trial in trials if trial.trial in effects and figures[trial.trial]][-TRIALS_MAX:]
+    lines = [
+        f"{effects[trial.trial]} by {changes(trial.before, trial.after)}: {figures[trial.trial]}" for trial in helpful
+    ]
+    if helpful and (later := changes(helpful[-1].after, trials[-1].after)):
+        lines.append(f"changed since then: {later}")
+    return lines
+
+
+def _better_kpis(trial: TrialSummary, catalogue: Mapping[str, Kpi]) -> Iterator[str]:
+    """The KPIs that would be outside their limits without the trial, and are better with it."""
+    without, measured = trial.without or trial.baseline, trial.measured or {}
+    for name, label in KPI_LABELS.items():
+        limit = catalogue[name].limit if name in catalogue.keys() & without.keys() & measured.keys() else None
+        if limit is None or limit.status(without[name]) is KpiStatus.HEALTHY:
+            continue
+        if (measured[name] - without[name]) * (limit.healthy - without[name]) > 0.0:
+            earlier = f"an estimated {without[name]:.3g}" if trial.without else quantity(without[name])
+            yield f"{label} {quantity(measured[name])} instead of {earlier}"
