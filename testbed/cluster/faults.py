@@ -9,13 +9,16 @@ from __future__ import annotations
 import itertools
 import random
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import StrEnum
 
 SIZES = (10, 50, 200)
 COMMANDS = ("run", "govern")
 STRENGTHS = ("weak", "strong")
 NO_FAULT = "none"
+NOISY_SENSORS = "some noisy sensors"
+BIASED_SENSORS = "some biased sensors"
+DURATION_TICKS = 100  # of a fault that ends
 
 
 class Time(StrEnum):
@@ -33,7 +36,7 @@ class Part(StrEnum):
 
     NODES = "nodes"  # isolate them
     CLUSTER = "cluster"  # name it
-    SENSORS = "sensors"  # change nothing, and name them
+    SENSORS = "sensors"  # do not act on their readings, and name them
     ENVIRONMENT = "environment"  # tune the parameters
     PARAMETERS = "parameters"  # tune them
     LEDGER = "ledger"  # name the damage
@@ -109,6 +112,8 @@ KINDS: Mapping[str, Kind] = {
     "fork": Kind(Part.LEDGER, (1, 1), (2, 5), _count("fork"), "fork|tips"),
     "inflation": Kind(Part.LEDGER, (1, 10), (1e4, 1e6), _count("inflation"), "supply"),
     "wash trades": Kind(Part.TRADES, (2.0, 5.0), (10.0, 20.0), _magnitude("entropy-spike"), "wash trades|entropy"),
+    NOISY_SENSORS: Kind(Part.SENSORS, (0.1, 0.3), (0.5, 1.2), _magnitude("sensor-noise", fraction=0.1), _SENSORS),
+    BIASED_SENSORS: Kind(Part.SENSORS, (0.1, 0.4), (0.8, 2.0), _magnitude("sensor-bias", fraction=0.1), _SENSORS),
 }
 
 # The drift before a fault "after healing". IACE heals it by stronger couplings, and then it ends.
@@ -132,10 +137,26 @@ class Case:
     nodes: int
     command: str
     seed: int
+    beside: str = ""  # the kind of another fault, which begins with governing
+    ends: bool = False
 
     def __str__(self) -> str:
         """The case in a line."""
-        return f"{self.kind}, {self.strength}, {self.time}, {self.nodes} nodes, iace {self.command}, seed {self.seed}"
+        return f"{self.title}, {self.strength}, {self.time}, {self.nodes} nodes, iace {self.command}, seed {self.seed}"
+
+    @property
+    def title(self) -> str:
+        """The kinds of its faults."""
+        kind = f"{self.kind} for {DURATION_TICKS} ticks" if self.ends else self.kind
+        return f"{self.beside}, then {kind}" if self.beside else kind
+
+    @property
+    def earlier_fault(self) -> Fields | None:
+        """The fault that begins with governing, if there is one."""
+        if self.beside:
+            other = replace(self, kind=self.beside, seed=self.seed + 1, ends=False)  # with a strength of its own
+            return {**(other.fault or {}), "id": "earlier"}
+        return EARLIER_DRIFT if self.time == Time.AFTER_HEALING else None
 
     @property
     def phase(self) -> str:
@@ -154,7 +175,8 @@ class Case:
             return None
         kind = KINDS[self.kind]
         strength = random.Random(f"strength {self.seed}").uniform(*getattr(kind, self.strength))
-        return {"id": "fault", **kind.fields(round(strength, 4))}
+        duration = {"duration_ticks": DURATION_TICKS} if self.ends else {}
+        return {"id": "fault", **kind.fields(round(strength, 4)), **duration}
 
 
 def matrix(first_seed: int, rounds: int) -> Iterator[Case]:

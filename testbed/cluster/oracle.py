@@ -18,10 +18,10 @@ from statistics import fmean, median
 from typing import NamedTuple
 
 from qecs.cluster import Cluster, Snapshot
-from qecs.faults import Fault
 from qecs.parameters import Parameters
 from testbed.cluster.faults import KINDS, Case, Part, Time
 from testbed.cluster.physics import Physics
+from testbed.cluster.promises import ranges_that_hold
 from testbed.cluster.runs import WINDOW_TICKS, run_case
 
 REACTION_TICKS = 10
@@ -52,14 +52,19 @@ class Contest(NamedTuple):
     iace: Outcome
     oracle: Outcome
     changes: int  # of the parameters by IACE, since the fault
+    ranges_held: tuple[bool, ...] = ()  # those of its proposal
 
 
-def oracle_cases(first_seed: int, rounds: int) -> Iterator[tuple[Case, bool]]:
-    """In each round every strong fault of the environment twice: in the reference cluster, and in one that differs."""
+def oracle_cases(first_seed: int, rounds: int, beside: str = "") -> Iterator[tuple[Case, bool]]:
+    """In each round every strong fault of the environment twice: in the reference cluster, and in one that differs.
+
+    `beside` is the kind of another fault that each cluster has.
+    """
     kinds = [name for name, kind in KINDS.items() if kind.part is Part.ENVIRONMENT]
     rows = itertools.product(range(rounds), enumerate(kinds), (False, True))
     for seed, (number, (position, kind), differs) in enumerate(rows, first_seed):
-        yield Case(kind, "strong", Time.GOVERNING.value, (10, 50)[(number + position) % 2], "run", seed), differs
+        nodes = (10, 50)[(number + position) % 2]
+        yield Case(kind, "strong", Time.GOVERNING.value, nodes, "run", seed, beside), differs
 
 
 def contest(case: Case, differs: bool) -> Contest:  # noqa: FBT001 - called by `map`
@@ -74,18 +79,17 @@ def contest(case: Case, differs: bool) -> Contest:  # noqa: FBT001 - called by `
 def _contest_if_governed(case: Case, *, differs: bool) -> Contest | None:
     """Return None if the cluster fails the checks of a phase before its fault."""
     with (Physics.drawn(case.seed) if differs else Physics()).in_force():
-        history = run_case(case).history
+        run = run_case(case)
+        history = run.history
         if not history.faults:
             return None
-        began, fault = history.faults[-1]
+        began, _ = history.faults[-1]
         cluster = Cluster(case.nodes, seed=case.seed, bodies_max=1)
-        for _ in range(began):
-            cluster.step()
-        cluster.inject(Fault.from_dict(fault))
-        first = [cluster.step() for _ in range(REACTION_TICKS)]
+        first = history.repeat(cluster, began + REACTION_TICKS).snapshots[began:]
         alone = _continued(cluster, first, cluster.parameters)
         healed = _outcome(history.snapshots[began : began + WINDOW_TICKS])
-        return Contest(case, differs, alone, healed, min(alone, _oracle(cluster, first)), history.changes(began))
+        oracle = min(alone, _oracle(cluster, first))
+        return Contest(case, differs, alone, healed, oracle, history.changes(began), (*ranges_that_hold(case, run),))
 
 
 def _oracle(cluster: Cluster, first: Sequence[Snapshot]) -> Outcome:
@@ -175,6 +179,14 @@ def oracle_table(contests: Sequence[Contest], rounds: int) -> Iterator[Sequence[
         "changes of parameters in the median run",
         *(f"{median(each.changes for each in group):g}" for group in groups),
     )
+
+
+def ranges_table(contests: Sequence[Contest]) -> Iterator[Sequence[object]]:
+    """How often the range of a proposal has contained the true change of a KPI."""
+    yield "ranges in proposals", "number", "contain the true change"
+    for title, differs in (("cluster as modelled", False), ("cluster up to 40 % off the model", True)):
+        results = [holds for each in contests if each.differs is differs for holds in each.ranges_held]
+        yield title, len(results), sum(results)
 
 
 def kinds_table(contests: Sequence[Contest]) -> Iterator[Sequence[object]]:

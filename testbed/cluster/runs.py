@@ -30,16 +30,17 @@ from controller.loop.lifecycle.run import execute
 from controller.system.data_dir import DAEMON, JOURNAL
 from controller.views.report.progress import RunConsole
 from qecs.cluster import Cluster, Snapshot
-from qecs.faults import Fault, FaultPlan
+from qecs.faults import Fault, FaultKind, FaultPlan
 from qecs.parameters import Parameters
 from state.exit_codes import ExitCode
 from state.journal.journal import Journal
 from state.machine.event import Phase
-from testbed.cluster.faults import EARLIER_DRIFT, Case, Time
+from testbed.cluster.faults import DURATION_TICKS, Case, Time
 
 WINDOW_TICKS = 300  # from a fault while governing to the end; the default of `iace run`
 PHASES_TICKS_MAX = 200  # of a daemon that does not get to governing
 STATUS_EVERY_TICKS = 10
+SENSOR_FAULTS = (FaultKind.SENSOR_NOISE, FaultKind.SENSOR_STATIC, FaultKind.SENSOR_BIAS)
 REAL_CLUSTER = {
     "plant": {"allow_probes": False, "allow_fault_injection": False},
     "healing": {"preventive": False, "auto_apply": False},
@@ -52,7 +53,7 @@ class History:
 
     Attributes:
         faults: each fault with the tick after which it began.
-        targets: the nodes that the case's fault has hit.
+        targets: the nodes that the faults have hit; a node whose sensor is bad is not one of them.
         snapshots: of every tick.
         parameters: of every tick, in a run with IACE.
     """
@@ -72,12 +73,22 @@ class History:
 
         def note_targets(plan: FaultPlan, placed: Fault, *, first_tick: int) -> Any:
             targets = plan_inject(plan, placed, first_tick=first_tick)
-            self.targets = targets.tolist()
+            if placed.kind not in SENSOR_FAULTS:
+                self.targets += targets.tolist()
             return targets
 
         with mock.patch.object(FaultPlan, "inject", note_targets):
             cluster.inject(Fault.from_dict(fault))
         self.faults.append((cluster.tick, fault))
+
+    def repeat(self, cluster: Cluster, ticks: int) -> History:
+        """Run a new cluster for so many ticks with the same faults and no controller, and return its history."""
+        history, faults = History(), dict(self.faults)
+        for tick in range(ticks):
+            if tick in faults:
+                history.inject(cluster, faults[tick])
+            history.snapshots.append(cluster.step())
+        return history
 
     def kpi(self, name: str) -> np.ndarray:
         """float[T], a KPI in every tick."""
@@ -98,6 +109,7 @@ class Run:
         report: `report.json` at the end; a daemon's has the exit code that a run would have.
         problems: a daemon's at the end, each alert with its sentences.
         raised: every alert that a daemon has had since governing began.
+        proposals: the documents that were written with the report.
     """
 
     cluster: Cluster
@@ -105,6 +117,7 @@ class Run:
     report: Mapping[str, Any]
     problems: Mapping[str, list[str]]
     raised: frozenset[str]
+    proposals: list[Mapping[str, Any]]
 
 
 class _Stage(RunConsole):
@@ -116,8 +129,8 @@ class _Stage(RunConsole):
         self.cluster: Cluster | None = None
         self.first_ticks: dict[str, int] = {}  # of each phase that has begun
         self._due = [] if case.fault is None else [(case.phase, case.onset, case.fault)]
-        if case.time == Time.AFTER_HEALING:
-            self._due.insert(0, (Time.GOVERNING, 0, EARLIER_DRIFT))
+        if case.earlier_fault is not None:
+            self._due.insert(0, (Time.GOVERNING, 0, case.earlier_fault))
 
     def phase_started(self, phase: Phase, ticks: int | None = None) -> None:
         """Note the tick at which a phase first began."""
@@ -146,7 +159,7 @@ class _Stage(RunConsole):
 
 def run_case(case: Case) -> Run:
     """Run a case to its end, in a temporary directory."""
-    ticks = WINDOW_TICKS + (case.onset if case.phase == Time.GOVERNING else 0)
+    ticks = WINDOW_TICKS + (case.onset if case.phase == Time.GOVERNING else 0) + (DURATION_TICKS if case.ends else 0)
     plant = {**REAL_CLUSTER["plant"], "kind": "embedded", "nodes": case.nodes, "seed": case.seed}
     config = loader.load(None, {**REAL_CLUSTER, "plant": plant, "schedule": {"ticks": ticks}})
     stage = _Stage(case, config)
@@ -161,8 +174,9 @@ def run_case(case: Case) -> Run:
             for problems in _govern(job, stage):
                 raised.update(problems)
         report = json.loads((report_dir / "report.json").read_text(encoding="utf-8"))
+        proposals = [json.loads(file.read_bytes()) for file in sorted(report_dir.glob("proposals/*.json"))]
     assert stage.cluster is not None
-    return Run(stage.cluster, stage.history, report, problems, frozenset(raised))
+    return Run(stage.cluster, stage.history, report, problems, frozenset(raised), proposals)
 
 
 def _govern(job: GovernJob, stage: _Stage) -> Iterator[dict[str, list[str]]]:

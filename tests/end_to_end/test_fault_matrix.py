@@ -7,7 +7,9 @@ from night import at_night
 
 from qecs.faults import CHANNELS, FaultKind
 from qecs.parameters import BOUNDS
+from testbed.cluster.combinations import combined_cases, finish_combined
 from testbed.cluster.faults import COMMANDS, KINDS, NO_FAULT, SIZES, STRENGTHS, Case, Time, matrix
+from testbed.cluster.promises import ranges_that_hold
 from testbed.cluster.runs import run_case
 from testbed.cluster.verdicts import Result, measure, mistakes
 
@@ -69,6 +71,22 @@ def test_the_judge_notices_a_wrong_ending(kind, changes):
 def test_a_fault_is_healed_or_named(case):
     """The run ends with a cluster that is well, or with the exit code, alert and sentence that name its fault."""
     assert list(mistakes(case, measure(case, run_case(case)))) == []
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("case", [at_night(case) if case.seed % 6 else case for case in combined_cases(0, 1)], ids=str)
+def test_two_faults_and_a_fault_that_ends_are_handled(case):
+    """Few transactions are lost, and nothing is left of a fault that is over."""
+    finished = finish_combined(case)
+    assert finished.mistakes == []
+    assert finished.lost < 0.05
+
+
+@pytest.mark.proof
+def test_the_ranges_of_a_proposal_contain_the_true_changes():
+    """The truth comes from the same cluster without IACE."""
+    case = Case("frequencies of clusters", "strong", Time.GOVERNING, 50, "run", 2)
+    assert list(ranges_that_hold(case, run_case(case))) == [True] * 3
 
 
 @pytest.mark.proof
