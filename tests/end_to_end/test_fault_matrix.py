@@ -85,7 +85,7 @@ def test_two_faults_and_a_fault_that_ends_are_handled(case):
 @pytest.mark.proof
 def test_the_ranges_of_a_proposal_contain_the_true_changes():
     """The truth comes from the same cluster without IACE."""
-    case = Case("frequencies of clusters", "strong", Time.GOVERNING, 50, "run", 2)
+    case = Case("common frequency", "strong", Time.GOVERNING, 10, "run", 4)
     assert list(ranges_that_hold(case, run_case(case))) == [True] * 3
 
 

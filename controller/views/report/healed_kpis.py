@@ -7,7 +7,8 @@ from controller.views.report.run_record import RunRecord
 from controller.views.report.timeline import TrialSummary
 from metrics.kpi import Kpi, KpiStatus
 from metrics.number_text import quantity
-from state.healing import KPI_LABELS
+from state.healing import DELTA_ENTROPY_MAX, KPI_LABELS, SUPPLY_KPI
+from state.journal.records import ALPHA
 from state.machine.event import EventKind
 
 TRIALS_MAX = 3
@@ -18,6 +19,7 @@ def healing_result(record: RunRecord) -> list[str]:
     kept = (item.event.data for item in record.events if item.event.kind is EventKind.TRIAL_KEPT)
     effects = {data["trial"]: effect for data in kept for effect in ("healed", "improved") if data.get(effect)}
     trials = [trial for trial in record.timeline().trials if trial.outcome == "kept"]
+    effects |= {trial.trial: "healed" for trial in trials if _has_healed_supply(trial)}
     figures = {trial.trial: "; ".join(_better_kpis(trial, record.catalogue)) for trial in trials}
     helpful = [trial for trial in trials if trial.trial in effects and figures[trial.trial]][-TRIALS_MAX:]
     lines = [
@@ -26,6 +28,13 @@ def healing_result(record: RunRecord) -> list[str]:
     if helpful and (later := changes(helpful[-1].after, trials[-1].after)):
         lines.append(f"changed since then: {later}")
     return lines
+
+
+def _has_healed_supply(trial: TrialSummary) -> bool:
+    """Whether a trial of α has brought ΔH alone back within its limit, even if another trial has cut it short."""
+    if trial.direction != ALPHA or not trial.measured or trial.baseline["violation"] > 0.0:
+        return False
+    return trial.baseline.get(SUPPLY_KPI, 0.0) > DELTA_ENTROPY_MAX >= trial.measured[SUPPLY_KPI]
 
 
 def _better_kpis(trial: TrialSummary, catalogue: Mapping[str, Kpi]) -> Iterator[str]:
