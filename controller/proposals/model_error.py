@@ -1,6 +1,6 @@
 """Says how far the truth may be from what the gray box estimates for a setting that is not in force.
 
-The model errs by a factor of the *loss*, which is 1 − coherence, 1 − GAS, or I_eff. The factor grows with the loss,
+The model errs by a factor of the *loss*, which is 1 − coherence, 1 − GAS, or I_eff. The factor grows with I_eff,
 because the model leaves out slipping phases and backlogs. `bench_cluster.py --oracle` counts how often the ranges hold.
 """
 
@@ -11,7 +11,7 @@ from state.healing import Limits
 
 FACTOR_MIN = 1.3
 FACTOR_MAX = 2.5
-FACTOR_PER_LOSS: Mapping[str, float] = {"coherence": 1.0, "gas": 1.0, "action_cost": 5.0}
+FACTOR_PER_COST: Mapping[str, float] = {"coherence": 1.0, "gas": 1.0, "action_cost": 5.0}
 
 
 class Deviation(NamedTuple):
@@ -21,17 +21,18 @@ class Deviation(NamedTuple):
     above: float = 0.0
 
 
-def deviation(kpi: str, estimate: float) -> Deviation:
+def deviation(kpi: str, estimates: Mapping[str, float]) -> Deviation:
     """The possible error of the estimate of one KPI."""
+    estimate = estimates[kpi]
     loss = estimate if kpi == "action_cost" else 1.0 - estimate
-    factor = min(FACTOR_MAX, FACTOR_MIN + FACTOR_PER_LOSS[kpi] * loss)
+    factor = min(FACTOR_MAX, FACTOR_MIN + FACTOR_PER_COST[kpi] * estimates["action_cost"])
     better, worse = loss - loss / factor, loss * factor - loss
     return Deviation(better, worse) if kpi == "action_cost" else Deviation(min(worse, estimate), better)
 
 
 def deviations(estimates: Mapping[str, float], limits: Limits) -> dict[str, Deviation]:
     """The possible errors of the three KPIs, and of the violation and the objective that follow from them."""
-    errors = {kpi: deviation(kpi, estimates[kpi]) for kpi in FACTOR_PER_LOSS}
+    errors = {kpi: deviation(kpi, estimates) for kpi in FACTOR_PER_COST}
     lowest = {kpi: estimates[kpi] - error.below for kpi, error in errors.items()}
     highest = {kpi: estimates[kpi] + error.above for kpi, error in errors.items()}
     best = highest | {"action_cost": lowest["action_cost"]}
