@@ -13,9 +13,9 @@ from dataclasses import replace
 
 import numpy as np
 
-from metrics.haru.plant_model import REPORT_NOISE, SUCCESS_MAX
+from metrics.gravity.sensor_check import SUCCESS_MAX
 from metrics.observation import Bools, Floats, NodeId, NodeSignals, Observation, Topology, columns_of
-from metrics.sensor_limits import COUNT_MAX, GOOD_SENSORS_SHARE, SENSOR_TAU_TICKS
+from metrics.sensor_limits import COUNT_MAX, GOOD_SENSORS_SHARE, REPORT_NOISE, SENSOR_TAU_TICKS
 
 ERROR_MAX = 5.0  # good sensors have about 0.6; a bad one is trusted again at half of this
 TICK_ERROR_MAX = 80.0  # so that one wild reading is left out at once, but is forgotten after some 15 ticks

@@ -9,13 +9,12 @@ from collections.abc import Mapping
 import numpy as np
 
 from metrics.averages import Ewma
-from metrics.haru.environment import SETTLED_TICKS
-from metrics.haru.plant_model import REPORT_NOISE
 from metrics.kpi import Kpi, KpiVerdict, Persistence
 from metrics.observation import Bools, NodeSignals, Observation, Topology
-from metrics.sensor_limits import GOOD_SENSORS_SHARE, SENSOR_TAU_TICKS
+from metrics.sensor_limits import GOOD_SENSORS_SHARE, REPORT_NOISE, SENSOR_TAU_TICKS
 
 PHASE_KPIS = ("coherence", "gas")
+SETTLED_TICKS = 3 * SENSOR_TAU_TICKS  # by then an average holds less than 5 % of what was before
 
 
 class CorrectedKpis:
