@@ -240,6 +240,7 @@ class RunProgram:
         command: as configured.
         node, service, address: of the server; its address is "" if it is unknown.
         timeout_s: its time limit.
+        pass_variables: the environment variables that it gets even if they hold a secret of IACE.
     """
 
     key: str
@@ -248,6 +249,7 @@ class RunProgram:
     service: ServiceId
     address: str
     timeout_s: float
+    pass_variables: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)

@@ -485,6 +485,7 @@ ADDED = (  # to records since version 4
     "has_worked",
     "has_restarted",
     "was_stopped",
+    "checksum",
 )
 
 
@@ -496,7 +497,7 @@ class TunedParameter:
     healed: float  # the value that healing has left it at
 
 
-STATE_VERSION = 8  # of the fields and the effect of events; snapshots of other versions cannot be compared
+STATE_VERSION = 9  # of the fields and the effect of events; snapshots of other versions cannot be compared
 
 
 @dataclass(slots=True)
@@ -542,6 +543,7 @@ class DurableState:
         repairs: the repairs of each node that has had one lately, by name.
         limits: the load that last overloaded each group of servers, by its name.
         failed_programs: the programs of repairs that have failed, and have not worked since.
+        proven_programs: the checksums of the repair programs that have ever worked.
         hosts: the bad nodes of Kubernetes, by name.
     """
 
@@ -585,6 +587,7 @@ class DurableState:
     limits: dict[str, LoadLimit] = field(default_factory=dict)
     failed_programs: dict[str, FailedProgram] = field(default_factory=dict)
     hosts: dict[str, BadHost] = field(default_factory=dict)
+    proven_programs: set[str] = field(default_factory=set)
 
     @property
     def phase(self) -> Phase:
@@ -618,6 +621,7 @@ class DurableState:
             "repairs",
             "limits",
             "failed_programs",
+            "proven_programs",
             "hosts",
         ):
             if not values[name]:  # added since version 4, and omitted so that older journals give the same bytes

@@ -71,6 +71,7 @@ class RepairRecord:
         has_worked: whether it ended without a problem; None if that is unknown.
         has_restarted: whether the server was seen to restart before its trial.
         was_stopped: True if it had stopped before the repair program ran.
+        checksum: of the repair program's configured command line.
     """
 
     service: str
@@ -99,6 +100,7 @@ class RepairRecord:
     has_worked: bool | None = None
     has_restarted: bool | None = None
     was_stopped: bool | None = None
+    checksum: str | None = None
 
     def unit(self, node: str) -> tuple[str, ...]:
         """All servers that the repair of `node` reaches, beginning with itself."""
@@ -162,6 +164,14 @@ def note_program_result(failed: dict[str, FailedProgram], event: Event) -> None:
         )
 
 
+def proven_programs(repairs: Repairs, event: Event) -> Sequence[str]:
+    """The checksums of the repair programs that are known to have worked, by an event that `repairs` includes."""
+    record = repairs[event.data["node"]]
+    if record.has_worked and record.checksum is not None and event.kind is EventKind.REPAIR_PROGRAM_ENDED:
+        return [record.checksum]
+    return list(event.data.get("proven_programs", ()))
+
+
 def _requested(repairs: Repairs, event: Event) -> None:
     record = repairs.setdefault(event.data["node"], RepairRecord("", RepairStage.REQUESTED, event.at_s))
     _move(record, RepairStage.REQUESTED, event)
@@ -202,6 +212,7 @@ def _program_intended(repairs: Repairs, event: Event) -> None:
     if is_repair:
         record.runs_s = [*record.runs_s, event.at_s][-RUNS_KEPT:]
         record.was_stopped = event.data.get("was_stopped")
+        record.checksum = event.data.get("checksum")
 
 
 def _program_ended(repairs: Repairs, event: Event) -> None:

@@ -310,6 +310,7 @@ def _repair_changed(state: DurableState, event: Event) -> None:
     repair_records.EFFECTS[event.kind](state.repairs, event)
     state.actions += event.kind is E.REPAIR_PROGRAM_INTENDED
     repair_records.note_program_result(state.failed_programs, event)
+    state.proven_programs.update(repair_records.proven_programs(state.repairs, event))
 
 
 @_on(E.TRIAL_STARTED)

@@ -524,6 +524,7 @@ class Guard(StrEnum):
     )
     SHARED_CAUSE = Row("shared_cause", repair=repair_checks.has_shared_cause, exempt=_ORDERED, because=_DECIDED)
     REPAIR_GIVEN_UP = Row("repair_given_up", repair=repair_checks.was_given_up, exempt=_ORDERED, because=_DECIDED)
+    LEFT_STOPPED = Row("left_stopped", repair=repair_checks.is_left_stopped, exempt=_ORDERED, because=_DECIDED)
     NOT_CRASHED = Row("not_crashed", repair=repair_checks.has_not_crashed, exempt=_ORDERED, because=_DECIDED)
     AWAITS_SUPERVISOR = Row(
         "awaits_supervisor", repair=repair_checks.awaits_supervisor, exempt=_ORDERED, because=_DECIDED
