@@ -4,6 +4,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import cache
 
+from controller.config.secret_variables import passed_variables
 from controller.config.service_texts import annotated
 from controller.config.settings import Config
 from metrics.assessment import PlantAssessor
@@ -66,6 +67,7 @@ def _repair_policy(config: Config, service: ServiceId) -> RepairPolicy | None:
     if not settings.command:
         return None
     limits = settings.model_dump(exclude={"command", "further_commands", "evidence_command"})
+    limits["pass_variables"] = passed_variables(settings, has_shared_journal=bool(config.journal.url))
     return RepairPolicy(settings.steps, settings.evidence_command, **limits)
 
 

@@ -16,10 +16,16 @@ class RepairSettings(Section):
     """Program that repairs a server, such as `["/etc/iace/restart"]`. It gets the server's name and its address as two
     further arguments, unless it has [placeholders](repair.md#the-program). Empty: no repairs."""
     further_commands: tuple[Program, ...] = Field(default=(), strict=False)
-    """Programs for the next steps, such as `[["/etc/iace/reboot"]]`. Each runs if the one before has restarted the
-    server, and that has not helped."""
+    """Programs for the next steps, such as `[["/etc/iace/reboot"]]`. Each runs if the one before
+    [has not helped](repair.md#what-happens)."""
     evidence_command: tuple[str, ...] = Field(default=(), strict=False)
     """Program that saves evidence before each step, such as a thread dump. Its output is kept."""
+    pass_variables: tuple[str, ...] = Field(default=(), strict=False)
+    """Environment variables with [IACE's own secrets](repair.md#the-program) that the programs get nevertheless, such
+    as `["IACE_TOKEN"]`."""
+    restart_stopped: bool = True
+    """Whether IACE also repairs a server that has stopped, once `start_timeout_s` has passed. It cannot tell a crash
+    from a stop on purpose."""
     mode: Literal["observe", "approve", "act"] = "act"
     """`observe` only reports a repair that is due, and `approve` waits for `iace approve`. The mode of the service
     applies if it is more cautious."""

@@ -10,6 +10,7 @@ import sys
 import tempfile
 import tomllib
 from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -107,15 +108,18 @@ def test_the_output_of_such_a_server_is_limited_and_private(tmp_path, monkeypatc
     assert {file.stat().st_mode & 0o777 for file in (tmp_path / "repairs").iterdir()} == {0o600}
 
 
-def test_a_program_does_not_inherit_secrets(tmp_path, monkeypatch):
-    """It keeps the other variables."""
-    for name in ("IACE_NOTIFY__URL", "PGPASSWORD", "AWS_SECRET_ACCESS_KEY", "AWS_PROFILE"):
+@pytest.mark.parametrize("passed", [(), ("IACE_TOKEN", "PGPASSWORD")])
+def test_a_program_inherits_all_but_iaces_own_secrets(tmp_path, monkeypatch, passed):
+    """The operator can pass those on too."""
+    secrets = ["IACE_TOKEN", "IACE_NOTIFY__URL", "IACE_notify__url", "IACE_PLANT__HEADERS__KEY", "PGPASSWORD"]
+    others = ["PGHOST", "PGPASSFILE", "AWS_SHARED_CREDENTIALS_FILE", "AWS_SECRET_ACCESS_KEY", "IACE_CONFIG"]
+    for name in secrets + others:
         monkeypatch.setenv(name, "marked")
-    monkeypatch.setenv("DATABASE", "postgresql://iace:marked@db/iace")
-    ended = run(
-        tmp_path, python("import os; print(*(name for name, value in os.environ.items() if 'marked' in value))")
-    )
-    assert ended.output == "AWS_PROFILE"
+    for name in ("DATABASE", "IACE_PLANT__URL"):
+        monkeypatch.setenv(name, "http://user:marked@db.example")
+    printing = python("import os; print(*(name for name, value in os.environ.items() if 'marked' in value))")
+    ended = run(tmp_path, replace(printing, pass_variables=passed))
+    assert set(ended.output.split()) == {*others, "DATABASE", *passed}
 
 
 @pytest.mark.parametrize(

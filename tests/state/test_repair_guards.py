@@ -19,6 +19,7 @@ IN_STAFF_TOO = {"addresses": {"n10": "host0:80"}}
 STICKY = {"servers": {"keeping_clients": N0}}
 WITH_SESSIONS = {"servers": {"with_sessions": N0}, "remaining": [0]}
 FAILS = {"probes": {"n0": Readiness.FAILS}}
+LEAVES_STOPPED = {"restart_stopped": False}
 DEPLOYED = ServiceRecord(deployment=PauseRecord("ops", "a release", NOW_S - 60, NOW_S + 60))
 LEFT_IN = IneffectiveIsolation("c0", ["errors"], NOW_S - 5, NOW_S + 60, 0.1, 0.1, 0.01)
 
@@ -74,6 +75,8 @@ CASES = [
     ),
     (Guard.REPAIR_GIVEN_UP, given_up(599, has_worked=False), given_up(600, has_worked=False)),
     (Guard.REPAIR_GIVEN_UP, given_up(1, neighbours=["n1"]), given_up(1)),
+    (Guard.LEFT_STOPPED, down(300) | LEAVES_STOPPED, down(300)),
+    (Guard.LEFT_STOPPED, {"probes": {"n0": Readiness.REFUSES}} | LEAVES_STOPPED, FAILS | LEAVES_STOPPED),
     (Guard.NOT_CRASHED, down(300, has_served=False), down(300)),
     (Guard.NOT_CRASHED, down(300, check="failing_check"), down(300)),
     (Guard.AWAITS_SUPERVISOR, down(299), down(300)),

@@ -1,7 +1,7 @@
 """The rules for the drains, programs, starts and verdicts of a repair, each in a single tick without a governor."""
 
 import pytest
-from repair_scene import NOW_S, drained, repair, scene
+from repair_scene import NOW_S, STEPS, drained, repair, scene
 
 from state.action import Readiness
 from state.governor_inputs import ProgramEnded
@@ -12,7 +12,7 @@ from state.machine.event import EventKind as E
 from state.nodes.guards import Guard
 from state.nodes.repair import returns
 from state.nodes.repair.probes import wanted_probes
-from state.nodes.repair.programs import program_ended
+from state.nodes.repair.programs import checksum, program_ended
 from state.nodes.repair.start import Start
 from state.nodes.repair.start_watch import Downtime
 
@@ -196,6 +196,48 @@ def test_a_further_step_needs_a_program_that_worked_and_a_restart(has_worked, ha
     now = at_stage(RepairStage.ON_TRIAL, 20, Readiness.FAILS, {"n0": drained(5)}, **facts)
     assert now.advance() == [E.REPAIR_JUDGED, *[E.REPAIR_STARTED] * goes_on]
     assert now.draft.state.repairs["n0"].is_exhausted != goes_on
+
+
+NEXT_STEP = [E.REPAIR_JUDGED, E.REPAIR_STARTED]
+
+
+@pytest.mark.parametrize(
+    ("wait_s", "probe", "fields", "events"),
+    [
+        (45, Readiness.FAILS, {}, NEXT_STEP),
+        (45, Readiness.HANGS, {}, NEXT_STEP),
+        (300, Readiness.UNREACHABLE, {"was_stopped": True}, NEXT_STEP),
+        (299, Readiness.LOADING, {}, []),
+        (45, Readiness.ANSWERS, {}, [E.REPAIR_TRIAL_BEGAN]),
+        (45, Readiness.FAILS, {"checksum": "of another program"}, [E.REPAIR_ABANDONED, E.REPAIR_BLOCKED]),
+        (45, Readiness.FAILS, {"step": 2}, [E.REPAIR_ABANDONED, E.REPAIR_BLOCKED]),
+    ],
+)
+def test_the_next_step_follows_a_failed_program_that_has_worked_before(wait_s, probe, fields, events):
+    """The server must still be bad. If the probe does not show that, its probation has to."""
+    now = at_stage(RepairStage.STARTING, wait_s, probe, **{"has_worked": False, "checksum": "proven", **fields})
+    now.draft.state.proven_programs.add("proven")
+    assert now.advance() == events
+
+
+def test_a_failed_program_gets_no_credit_for_a_recovery():
+    """The server has passed its probation without a restart."""
+    record = repair(RepairStage.ON_TRIAL, 400, [420], has_worked=False, has_restarted=False)
+    now = scene(state={"repairs": {"n0": record}, "nodes": {}})
+    now.evidence.detector.nodes.clean[0] = 400
+    assert now.advance() == [E.REPAIR_ABANDONED]
+
+
+@pytest.mark.parametrize(("problem", "proven"), [("", {checksum(STEPS[0])}), ("exit code 1", set())])
+def test_the_journal_remembers_which_programs_have_worked(problem, proven):
+    """A repair under an earlier release counts too, also at the same server."""
+    now = scene(state={"repairs": {"n0": repair(RepairStage.DRAINING)}})
+    now.advance()
+    program_ended(now.draft, ProgramEnded(now.draft.programs[0].key, problem=problem))
+    assert restored(now.draft.state.as_plain(), daemon=True).proven_programs == proven
+
+    upgraded = scene(state={"repairs": {"n0": repair(RepairStage.HELPED, 5000, problem=problem)}})
+    assert (upgraded.advance(), upgraded.draft.state.proven_programs) == ([E.REPAIR_STARTED], proven)
 
 
 @pytest.mark.parametrize("was_stopped", [None, True])

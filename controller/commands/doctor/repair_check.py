@@ -9,6 +9,7 @@ from pathlib import Path
 
 from controller.commands.doctor.readings import Doctor
 from controller.config.repair_settings import RepairSettings
+from controller.config.secret_variables import SECRET_VARIABLES, passed_variables, withheld_variables
 from controller.config.settings import Config
 from controller.fleet.services import Services
 from controller.system.doctor_findings import NotApplicableError, listed, require_none
@@ -42,6 +43,8 @@ def check_repair(doctor: Doctor) -> str:
         text += f"; each repair affects only one of {counted(len(servers), 'server')}"
     if (balancer := config.fleet.actuator.balancer) is not None and (note := balancer.repair_note()):
         text += f"; {note}"
+    if withheld := _withheld(config, tables):
+        text += f"; programs get all environment variables but {', '.join(withheld)} (repair.pass_variables)"
     return f"{text}\nTo test the program and its permissions, repair one server: iace repair SERVER --reason TEXT"
 
 
@@ -81,6 +84,16 @@ def shared_commands(config: Config, servers: Sequence[Target]) -> Iterator[str]:
         }
         for unit in sorted(sorted(unit) for unit in units if len(unit) > 1):
             yield f"one run of {program[0]} reaches {listed(unit)}"
+
+
+def _withheld(config: Config, tables: Sequence[RepairSettings]) -> list[str]:
+    """The variables that some program does not get. The daemon may have some that this command lacks."""
+    environment = {**dict.fromkeys(SECRET_VARIABLES, ""), **os.environ}
+    withheld = set[str]()
+    for settings in filter(_programs, tables):
+        passed = passed_variables(settings, has_shared_journal=bool(config.journal.url))
+        withheld.update(withheld_variables(environment, passed))
+    return sorted(withheld)
 
 
 def _programs(settings: RepairSettings) -> list[Program]:

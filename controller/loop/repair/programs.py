@@ -6,8 +6,8 @@ to the controller, and the next controller finds its result.
 
 import fcntl
 import json
+import logging
 import os
-import re
 import subprocess
 import sys
 import threading
@@ -17,6 +17,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from queue import SimpleQueue
 
+from controller.config.secret_variables import withheld_variables
 from controller.loop.repair import runner
 from controller.loop.repair.probes import Probes
 from metrics.observation import NodeId
@@ -28,9 +29,8 @@ from state.nodes.repair.command_line import Target, command_line
 OUTPUT_MAX_BYTES = 8 * 1024 * 1024  # of each program's file
 FILES_KEPT = 100  # of each kind
 INTERRUPTED = "it was interrupted, and has left no result"
-# IACE's own settings and those of its PostgreSQL, and what it may have been given for a balancer or for messages.
-_SECRET_NAME = re.compile(r"^(?:IACE_|PG)|TOKEN|SECRET|PASSW|CREDENTIAL|_KEY|WEBHOOK", re.IGNORECASE)
-_URL_WITH_PASSWORD = re.compile(r"://[^/@\s:]*:[^/@\s]*@")
+
+_log = logging.getLogger(f"iace.{__name__}")
 
 Report = ProgramEnded | ServerProbed
 
@@ -40,13 +40,12 @@ def arguments(program: RunProgram) -> list[str]:
     return list(command_line(program.command, Target(program.node, program.service, program.address)))
 
 
-def without_secrets(environment: Mapping[str, str]) -> dict[str, str]:
-    """The environment variables that a program gets."""
-    return {
-        name: value
-        for name, value in environment.items()
-        if not _SECRET_NAME.search(name) and not _URL_WITH_PASSWORD.search(value)
-    }
+def without_secrets(environment: Mapping[str, str], passed: Collection[str] = ()) -> dict[str, str]:
+    """The environment variables that a program gets: all but IACE's own secrets, unless these are `passed` on."""
+    withheld = withheld_variables(environment, passed)
+    if withheld:
+        _log.info("the repair program does not get %s; see repair.pass_variables", ", ".join(withheld))
+    return {name: value for name, value in environment.items() if name not in withheld}
 
 
 class RepairPrograms:
@@ -107,7 +106,7 @@ class RepairPrograms:
                 stdout=subprocess.PIPE,
                 stderr=subprocess.DEVNULL,
                 pass_fds=[file for file in (output, result) if file is not None],
-                env=without_secrets(os.environ),
+                env=without_secrets(os.environ, program.pass_variables),
                 start_new_session=True,
             )
         assert process.stdin is not None  # noqa: S101 - it was requested

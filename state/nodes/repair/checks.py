@@ -51,6 +51,15 @@ def serves_elsewhere(candidate: RepairCandidate) -> Objection:
     return not all(map(candidate.is_idle, in_service))
 
 
+def is_left_stopped(candidate: RepairCandidate) -> Objection:
+    """The server is down, no repair has stopped it, and `restart_stopped` is off."""
+    starts = candidate.evidence.starts
+    start = starts.of(candidate.server)
+    if candidate.repair.restart_stopped or (start is not None and start.repair_s is not None):
+        return None
+    return candidate.server in starts.down or (start is not None and start.is_stopped)
+
+
 def has_not_crashed(candidate: RepairCandidate) -> Objection:
     """The server is down, but it answers its health check, or IACE has never seen it in service."""
     downtime = candidate.evidence.starts.down.get(candidate.server)

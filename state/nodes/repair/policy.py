@@ -20,6 +20,8 @@ class RepairPolicy:
         warm_up_s: for how long a repaired server may be slow.
         service_per_hour, server_per_hour: the most repairs within any hour.
         probe_path: what IACE requests to see whether a server is ready; "" to only connect.
+        pass_variables: the environment variables that a program gets even if they hold a secret of IACE.
+        restart_stopped: whether a server that has stopped is repaired too.
     """
 
     steps: tuple[Program, ...]
@@ -32,3 +34,5 @@ class RepairPolicy:
     service_per_hour: int = 10
     server_per_hour: int = 3
     probe_path: str = "/"
+    pass_variables: tuple[str, ...] = ()
+    restart_stopped: bool = True

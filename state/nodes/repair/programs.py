@@ -4,6 +4,9 @@ A program is journaled before it runs, and nothing here repeats one. Its result 
 machine. A controller on another machine goes on after the program's time limit.
 """
 
+import json
+import zlib
+
 from metrics.observation import NodeId
 from state.action import RunProgram
 from state.governor_inputs import Draft, ProgramEnded, known
@@ -11,6 +14,7 @@ from state.journal.records import left_s
 from state.journal.repair_records import WITH_PROGRAM, Purpose, RepairStage
 from state.machine.event import EventKind
 from state.nodes.repair.candidate import RepairCandidate
+from state.nodes.repair.policy import Program
 
 RESULT_GRACE_S = 5.0  # after a program's time limit, before its result counts as lost
 LAST_LINE_MAX = 200  # characters of a failed program's output that the journal gets; only operators may read the rest
@@ -32,11 +36,12 @@ def start_program(candidate: RepairCandidate, purpose: Purpose) -> None:
         step=candidate.step,
         purpose=purpose,
         program=program[0],  # its arguments may hold a secret
+        checksum=checksum(program),
         until_s=draft.now_s + lost_after_s,
         **draft.on_clock(until=lost_after_s),
         **known(was_stopped=(start is not None and start.is_stopped) or None),
     )
-    draft.programs.append(RunProgram(key, program, *candidate.target, repair.timeout_s))
+    draft.programs.append(RunProgram(key, program, *candidate.target, repair.timeout_s, repair.pass_variables))
 
 
 def program_ended(draft: Draft, ended: ProgramEnded) -> None:
@@ -57,6 +62,21 @@ def program_ended(draft: Draft, ended: ProgramEnded) -> None:
             abandon(draft, node, ended.problem)
         elif is_repair and not ended.has_run:
             abandon(draft, node, PROGRAM_FAILED)
+
+
+def checksum(program: Program) -> str:
+    """Identifies a configured command line in the journal, and is too short to reveal a secret in it."""
+    return f"{zlib.crc32(json.dumps(program).encode()):08x}"
+
+
+def proven_by_older_records(candidate: RepairCandidate) -> list[str]:
+    """The checksums of the service's programs that have worked under a release that journaled only their steps."""
+    steps = {
+        record.step
+        for record in candidate.repairs_in_service().values()
+        if record.checksum is None and not record.problem and (record.has_worked or record.stage is RepairStage.HELPED)
+    }
+    return [checksum(program) for step, program in enumerate(candidate.repair.steps, 1) if step in steps]
 
 
 def end_if_lost(draft: Draft, node: NodeId) -> None:

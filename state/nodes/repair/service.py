@@ -29,6 +29,7 @@ from state.nodes.repair.candidate import RepairCandidate
 from state.nodes.repair.drains import UnitDrains
 from state.nodes.repair.gain import RepairGain
 from state.nodes.repair.policy import RepairPolicy
+from state.nodes.repair.programs import proven_by_older_records
 from state.nodes.repair.stages import RepairStages
 
 FOR_REPAIR = "it is drained for its repair"
@@ -168,6 +169,7 @@ class ServiceRepairs:
             "step": candidate.step,
             "steps": len(candidate.repair.steps),
             "has_fault": self._has_fault(candidate.draft, candidate.server),
+            **known(proven_programs=proven_by_older_records(candidate) or None),
         }
 
     def _notice_recovery(self, draft: Draft, part: ServicePart, node: NodeId) -> None:

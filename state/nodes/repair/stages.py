@@ -1,7 +1,8 @@
 """Takes one repair from its start to its verdict, a stage at a time.
 
 The guards are asked again before each program. Only the probation shows whether the repair has helped. A further
-step may follow only if the program has worked and the server was seen to restart; otherwise a person has to look.
+step may follow if the program has worked and the server was seen to restart, or if a program that has worked before
+fails at a server that is still bad. Otherwise a person has to look.
 
 Source: docs/repair.md.
 """
@@ -129,15 +130,19 @@ class RepairStages:
                 self._record_failure(candidate, f"the server is not up after {duration(waited_s)}")
             return
         has_restarted = self._has_restarted(candidate)
+        is_still_bad = candidate.fails_probe or starts.hangs(node)
         wait_s = CHECK_S
         if not has_restarted:
-            wait_s = STOP_WAIT_MAX_S if candidate.fails_probe or starts.hangs(node) else STOP_WAIT_S
+            wait_s = STOP_WAIT_MAX_S if is_still_bad else STOP_WAIT_S
         if waited_s < wait_s:
             return
-        if record.has_worked is False and not has_restarted:
+        has_done_nothing = record.has_worked is False and not has_restarted
+        if has_done_nothing and not _may_skip_failed_program(candidate, record):
             for name in filter(starts.is_ready, record.unit(node)):
                 starts.forget(name)
             abandon(draft, node, PROGRAM_FAILED)
+        elif has_done_nothing and is_still_bad:
+            self._record_failure(candidate, "the server still fails its probes")
         else:
             draft.record(EventKind.REPAIR_TRIAL_BEGAN, node=node, step=record.step, has_restarted=has_restarted)
 
@@ -160,8 +165,7 @@ class RepairStages:
         if fault := self._remaining_fault(candidate, record):
             self._record_failure(candidate, fault)
         elif self._has_passed(candidate, elapsed_s):
-            has_restarted = self._has_restarted(candidate)
-            _record_verdict(draft, node, helped=True, reason="it has passed its trial", has_restarted=has_restarted)
+            self._record_recovery(candidate, record)
         elif is_out and (candidate.view.is_drained(node) or _is_kept_out(draft, node, record)):
             abandon(draft, node, "an operator keeps the server out of service, so it has no trial")
         elif elapsed_s >= max(candidate.repair.warm_up_s, candidate.repair.start_timeout_s) + PROBATION_MAX_S:
@@ -189,13 +193,24 @@ class RepairStages:
         is_warm = draft.now_s - record.since_s >= candidate.repair.warm_up_s
         return "the node is still bad" if is_bad_outside and is_warm else None
 
+    def _record_recovery(self, candidate: RepairCandidate, record: RepairRecord) -> None:
+        """Record that a step has helped, unless the server has recovered by itself."""
+        draft = candidate.draft
+        node = candidate.server
+        has_restarted = self._has_restarted(candidate)
+        if record.has_worked is False and not has_restarted:
+            abandon(draft, node, PROGRAM_FAILED)
+        else:
+            _record_verdict(draft, node, helped=True, reason="it has passed its trial", has_restarted=has_restarted)
+
     def _record_failure(self, candidate: RepairCandidate, fault: str) -> None:
         """Record that a step has not helped, and whether the next one may follow."""
         node = candidate.server
         record = candidate.state.repairs[node]
         doubt = doubt_about_step(has_worked=record.has_worked, has_restarted=self._has_restarted(candidate))
         reason = f"{fault}; {doubt}" if doubt else fault
-        _record_verdict(candidate.draft, node, helped=False, reason=reason, **known(needs_person=bool(doubt) or None))
+        needs_person = bool(doubt) and not _may_skip_failed_program(candidate, record)
+        _record_verdict(candidate.draft, node, helped=False, reason=reason, **known(needs_person=needs_person or None))
         for name in filter(self._evidence.starts.is_ready, (node, *record.also)):
             self._evidence.starts.forget(name)
 
@@ -220,6 +235,12 @@ def doubt_about_step(*, has_worked: bool | None, has_restarted: bool) -> str:
     if not has_worked:
         return PROGRAM_FAILED
     return "" if has_restarted else "IACE has not seen it restart"
+
+
+def _may_skip_failed_program(candidate: RepairCandidate, record: RepairRecord) -> bool:
+    """Whether a program has failed that has worked before, as ssh does at a bad host, and a further step exists."""
+    is_proven = record.checksum in candidate.state.proven_programs
+    return record.has_worked is False and is_proven and record.has_fault and record.step < record.steps
 
 
 def _record_verdict(draft: Draft, node: NodeId, *, helped: bool, reason: str, **facts: object) -> None:

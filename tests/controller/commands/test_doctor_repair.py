@@ -62,3 +62,20 @@ def test_it_says_that_replaced_pods_are_not_repaired(tmp_path, isolate, is_unuse
     options = SimpleNamespace(data_dir=tmp_path, skip=())
     result = run_check(SimpleNamespace(config=config, members=[], options=options), "repair")
     assert ('set fleet.actuator.isolate = "label"' in result["text"]) == is_unused
+
+
+@pytest.mark.parametrize(
+    ("journal", "passed", "withheld"),
+    [
+        ({}, [], {"IACE_TOKEN"}),
+        ({"url": "host=db.example", "name": "shop"}, [], {"IACE_TOKEN", "PGPASSWORD"}),
+        ({"url": "host=db.example", "name": "shop"}, ["IACE_TOKEN"], {"PGPASSWORD"}),
+    ],
+)
+def test_it_names_the_variables_that_a_program_does_not_get(tmp_path, journal, passed, withheld):
+    """A password for PostgreSQL is IACE's own only if its journal is there."""
+    repair = {"command": [sys.executable], "pass_variables": passed}
+    settings = {"plant": {"kind": "fleet"}, "fleet": {"actuator": HAPROXY}, "repair": repair, "journal": journal}
+    options = SimpleNamespace(data_dir=tmp_path, skip=())
+    result = run_check(SimpleNamespace(config=loader.load(None, settings, {}), members=[], options=options), "repair")
+    assert {name for name in ("IACE_TOKEN", "PGPASSWORD") if name in result["text"]} == withheld
