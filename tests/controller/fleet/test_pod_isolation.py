@@ -293,6 +293,13 @@ def test_isolation_is_an_event_of_its_pod(stage, is_replaced):
     assert ("it is deleted" in event["message"]) is is_replaced
 
 
+def test_an_event_has_no_control_characters(stage):
+    """A reason may come from an operator or from a client's path."""
+    stage.actuator().isolate("web-a", Mark("key", 1, reason="a\x1b[2J\nb\u202ec\x9b"), DEADLINE_S)
+    (event,) = stage.server.events
+    assert (event["message"].isprintable(), "a [2J b c" in event["message"]) == (True, True)
+
+
 # One controller governs all Services that opt in by a label, each separately.
 
 

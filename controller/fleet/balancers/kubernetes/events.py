@@ -11,14 +11,14 @@ MESSAGE_MAX = 1024  # characters
 
 
 def warn(api: KubernetesApi, pod: Pod, reason: str, message: str, ends_s: float) -> None:
-    """Add a warning to the Events of a pod, if IACE may."""
+    """Add a warning to the Events of a pod, if IACE may. `kubectl` would pass control characters to a terminal."""
     now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
     event = {
         "metadata": {"generateName": f"{pod.name}-"},
         "involvedObject": {"kind": "Pod", "namespace": pod.namespace, "name": pod.name, "uid": pod.uid},
         "type": "Warning",
         "reason": reason,
-        "message": message[:MESSAGE_MAX],
+        "message": "".join(character if character.isprintable() else " " for character in message[:MESSAGE_MAX]),
         "source": {"component": MANAGER},
         "firstTimestamp": now,
         "lastTimestamp": now,
