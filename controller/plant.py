@@ -8,12 +8,13 @@ checks that need them are skipped with the reason. Every call has a total deadli
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
 from metrics.errors import UnsupportedError
 from metrics.observation import Capability, NodeId, Observation, Parameters, Placement, ServiceId
+from metrics.probe_hint import ProbeHint
 
 
 @dataclass(frozen=True, slots=True)
@@ -161,6 +162,11 @@ class Plant(Protocol):
     def raise_shares(self, shares: Mapping[NodeId, float], deadline_s: float) -> None:
         """Give nodes on probation these shares of their usual traffic. It follows `share_work`, if there are any."""
         del shares, deadline_s
+
+    def probe_hints(self, nodes: Collection[NodeId], deadline_s: float) -> Mapping[NodeId, ProbeHint]:
+        """How the balancer talks to these nodes, as far as that is known."""
+        del nodes, deadline_s
+        return {}
 
     def service_settings(self) -> Mapping[ServiceId, Mapping[str, str]]:
         """The service settings stored in the system itself, as texts by their names in [services.NAME]."""

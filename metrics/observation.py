@@ -535,6 +535,8 @@ class Servers:
         repaired: nodes that this controller is repairing, or has on probation after that.
         with_sessions: nodes that this controller has drained, and that their balancer can also close to their sessions.
         in_maintenance: nodes for which it has done that.
+        unavailable: nodes that have answered all of their latest logged requests with 502, 503 or 504.
+        with_own_errors: nodes whose latest logged errors had another status, which no start explains.
     """
 
     admitted: Bools
@@ -568,6 +570,8 @@ class Servers:
     replaceable: frozenset[NodeId] = frozenset()
     deleted: frozenset[NodeId] = frozenset()
     cordons: Mapping[str, Cordon] | None = None
+    unavailable: frozenset[NodeId] = frozenset()
+    with_own_errors: frozenset[NodeId] = frozenset()
 
     @classmethod
     def all_serving(cls, count: int) -> Servers:

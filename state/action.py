@@ -9,6 +9,7 @@ from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 
 from metrics.observation import NodeId, Parameters, ServiceId
+from metrics.probe_hint import NO_HINT, ProbeHint, ProbeProtocol
 
 
 class ExemptionKind(StrEnum):
@@ -260,12 +261,16 @@ class ProbeServer:
         address, peer_address: its own, and that of a healthy peer to compare it with; "" without one.
         path: what to request; "" to only connect.
         awaits_stop: whether a program is about to stop it, which must not be missed.
+        host, protocol: as configured. They take precedence over the balancer's `hint`.
     """
 
     address: str
     peer_address: str
     path: str
     awaits_stop: bool = False
+    host: str = ""
+    protocol: ProbeProtocol = ProbeProtocol.AUTO
+    hint: ProbeHint = NO_HINT
 
 
 class Readiness(StrEnum):

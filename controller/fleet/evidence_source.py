@@ -102,6 +102,11 @@ class EvidenceSource(Protocol):
         """Drop what has arrived, in a tick without any servers."""
         return
 
+    def logged_hosts(self, node: str) -> tuple[str, ...]:
+        """The host names that clients have lately requested with success from the service of a server."""
+        del node
+        return ()
+
     def publish_problems(self) -> None:
         """Show lasting problems at the source itself, such as in Kubernetes' Events. A dry run does not call this."""
         return

@@ -52,6 +52,7 @@ def _tick(service: ServiceId, observed: Observed, start_s: float) -> Tick:
     # These decide nothing, and may name addresses and paths.
     servers = _of_servers(fleet.servers, topology)
     servers = replace(servers, notes={}, unused={}, rollbacks={}, attributes={}, obstacles=())
+    servers = replace(servers, unavailable=frozenset(), with_own_errors=frozenset())  # only repairs use these
     counts = _of_servers(fleet.counts, topology)
     tick = Tick(at_s, topology, servers, round(ahead_s, 6), is_starting)
     if (activity := whole.counts.activity) is None:

@@ -22,6 +22,7 @@ from pydantic import ConfigDict
 from controller.system.doctor_findings import NotApplicableError
 from controller.system.settings_section import Section, number
 from metrics.errors import ConfigInvalidError, PlantRefusedError
+from metrics.probe_hint import NO_HINT, ProbeHint
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -332,6 +333,11 @@ class Actuator(Protocol):
     def keep_notes_in(self, directory: Path) -> None:
         """Keep a copy of the notes on weights in this directory, if the balancer may lose them."""
         del directory
+
+    def probe_hint(self, node: str, ends_s: float) -> ProbeHint:
+        """How the balancer talks to a server of the latest `nodes`; `ends_s` is a limit in monotonic time."""
+        del node, ends_s
+        return NO_HINT
 
     def service_settings(self) -> Mapping[ServiceId, Mapping[str, str]]:
         """The settings of services that are stored at the balancer, as of the latest `nodes`, as texts.

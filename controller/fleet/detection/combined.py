@@ -134,6 +134,10 @@ class CombinedEvidence(EvidenceSource):
         """Drop the new lines of a log."""
         self._counters.skip()
 
+    def logged_hosts(self, node: str) -> tuple[str, ...]:
+        """The host names in a log."""
+        return self._counters.logged_hosts(node)
+
     def publish_problems(self) -> None:
         """Show the problems of a log at its source."""
         self._counters.publish_problems()
@@ -230,7 +234,11 @@ class CombinedEvidence(EvidenceSource):
         # A server that takes longer also has more requests in flight.
         slow = [item for item in differences if item.signal == SLOW]
         differences += [item._replace(signal=gauge.name) for item in slow for gauge in metrics.gauges]
-        both = fleet_of(combined)[0].with_servers(attributes=scraped.servers.attributes)
+        both = fleet_of(combined)[0].with_servers(
+            attributes=scraped.servers.attributes,
+            unavailable=fleet.servers.unavailable,
+            with_own_errors=fleet.servers.with_own_errors,
+        )
         both = apply_excuses(both, topology_of_metrics, differences)
         # Where a histogram judges slowness, no proof would follow in time.
         signs = fleet.counts.early_signs

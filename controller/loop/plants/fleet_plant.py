@@ -8,7 +8,7 @@ Without an actuator no node can be isolated, and all nodes count as in service.
 
 import math
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
@@ -44,6 +44,7 @@ from metrics.observation import (
     Topology,
     fleet_of,
 )
+from metrics.probe_hint import ProbeHint
 
 CATCH_UP_TICKS = 60  # the longest window at a scrape a second; what lies further back decides nothing any more
 CATCH_UP_VALUES = 5000  # in each answer, as reading more would make a busy machine late again
@@ -237,6 +238,14 @@ class FleetPlant(Plant):
                 with suppress(PlantError):  # repeated at the next call
                     self._weighted().put_on_probation(node, share, deadline_s)
                     self._probation_shares[node] = share
+
+    def probe_hints(self, nodes: Collection[NodeId], deadline_s: float) -> Mapping[NodeId, ProbeHint]:
+        """How the balancer talks to these servers, by its configuration and its log."""
+        ends_s = time.monotonic() + deadline_s
+        return {
+            node: self._balancer().probe_hint(node, ends_s)._replace(logged_hosts=self._source.logged_hosts(node))
+            for node in nodes
+        }
 
     def service_settings(self) -> Mapping[ServiceId, Mapping[str, str]]:
         """The settings of services that are stored at the balancer."""

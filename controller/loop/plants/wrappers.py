@@ -20,7 +20,18 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-READING = ("connect", "epoch_seen", "observe", "past", "isolated", "parameters", "ledger", "blocks", "balance")
+READING = (
+    "connect",
+    "epoch_seen",
+    "observe",
+    "past",
+    "isolated",
+    "parameters",
+    "ledger",
+    "blocks",
+    "balance",
+    "probe_hints",
+)
 CHANGING = (
     "isolate",
     "replace",

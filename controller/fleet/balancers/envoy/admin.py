@@ -13,6 +13,7 @@ from controller.system.documents import expecting, load_json
 from controller.system.endpoint import parse_endpoint
 from controller.system.http_client import Transport
 from metrics.errors import PlantUnavailableError
+from metrics.probe_hint import NO_HINT, ProbeHint, ProbeProtocol
 
 CONFIG_S = 10.0  # for which the configuration is kept, since its dump can be large
 PANIC_PERCENT = 50.0  # Envoy's default
@@ -50,6 +51,7 @@ class Cluster:
     watched_directory: str = ""  # only a rename in this folder makes Envoy read `path` again; "" without one
     discovery: str = "EDS"  # where its servers come from: its `type`, or the name of its `cluster_type`
     stat_name: str = ""  # in Envoy's statistics
+    probe_hint: ProbeHint = NO_HINT
 
 
 @dataclass(frozen=True, slots=True)
@@ -217,7 +219,23 @@ def _cluster(config: Mapping[str, Any], panic_override: str | None) -> Cluster:
         watched_directory=source.get("path_config_source", {}).get("watched_directory", {}).get("path", ""),
         discovery=config.get("cluster_type", {}).get("name") or config.get("type", "STATIC"),
         stat_name=_flat(config.get("alt_stat_name") or config["name"]),
+        probe_hint=probe_hint(config),
     )
+
+
+def probe_hint(config: Mapping[str, Any]) -> ProbeHint:
+    """How Envoy talks to the servers of the cluster with this configuration."""
+    checks = config.get("health_checks", ())
+    hosts = tuple(
+        str(check["http_health_check"].get("host") or config["name"])
+        for check in checks
+        if "http_health_check" in check
+    )
+    text = str(config)
+    needs_http2 = "http2_protocol_options" in text and "auto_config" not in text and "use_downstream" not in text
+    if needs_http2 or "ProxyProtocolUpstreamTransport" in text or "custom_health_check" in text:
+        return ProbeHint(ProbeProtocol.TCP)
+    return ProbeHint(ProbeProtocol.HTTPS if "UpstreamTlsContext" in text else ProbeProtocol.AUTO, hosts)
 
 
 def _count(number: int) -> int:

@@ -46,6 +46,7 @@ from controller.system.documents import DocumentError, load_json, load_yaml
 from metrics.errors import PlantError, PlantUnavailableError
 from metrics.fleet.common_causes import Attribute
 from metrics.observation import BalancerNote, Obstacle, Prevented
+from metrics.probe_hint import NO_HINT, ProbeHint
 
 WEIGHT_MAX = 10_000  # up to which weights are multiplied; Envoy only limits their sum
 _POLL_S = 0.02
@@ -133,6 +134,11 @@ class Envoy(Driver):
                     is_changeable = server.file.is_current() and not write_problem(self._path(server.cluster))
                 problems[name] = "" if is_changeable else server.problem
         return grouped_obstacles(Prevented.READMISSION, problems)
+
+    def probe_hint(self, node: str, ends_s: float) -> ProbeHint:
+        """The hint of the server's cluster."""
+        del ends_s
+        return self._servers[node].cluster.probe_hint if node in self._servers else NO_HINT
 
     def find(self, order: Order) -> Target:
         """Read the server at every Envoy, and in its file."""

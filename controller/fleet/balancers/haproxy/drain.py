@@ -32,6 +32,7 @@ from controller.fleet.balancers.fan_out import ask_each
 from controller.fleet.balancers.haproxy import servers as answers
 from controller.fleet.balancers.haproxy.ejections import Ejections
 from controller.fleet.balancers.haproxy.maintenance import Maintenance
+from controller.fleet.balancers.haproxy.probe_hints import ConfiguredHints
 from controller.fleet.balancers.haproxy.routing import BY_RULES, Routing
 from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 from controller.fleet.balancers.haproxy.servers import CheckStatus, Server, ServerStatistics
@@ -43,6 +44,7 @@ from controller.fleet.balancers.plan import Goal, Step, plan
 from controller.system.doctor_findings import listed
 from metrics.errors import ConfigInvalidError, PlantError, PlantUnavailableError
 from metrics.observation import BalancerNote, Obstacle, Prevented
+from metrics.probe_hint import NO_HINT, ProbeHint
 
 _SLACK_S = 5.0  # HAProxy reports whole seconds, and answers may be late
 _SAME_S = 2.0  # two times that HAProxy reports for the same event may differ by this much
@@ -92,6 +94,7 @@ class Balancer:
         self._drain_problems: Mapping[str, str] = {}  # by the same names
         self._unweighted: Collection[str] = ()  # the backends that ignore weights
         self.routing = Routing(self.socket)
+        self._hints = ConfiguredHints(self.socket)
         self._standbys, self._idle_backends = Standbys(backends), IdleBackends(self.socket, backends)
         self.down_by_design: Mapping[str, BalancerNote] = {}
         self.missing_level = ""  # why its socket accepts no changes
@@ -192,6 +195,11 @@ class Balancer:
             )
             for servers in backends.values()
         ]
+
+    def probe_hint(self, node: str, ends_s: float) -> ProbeHint:
+        """How this HAProxy talks to a server."""
+        path = self._backends.path(node)
+        return self._hints.of(path, ends_s, in_tcp_mode=path in self._statistics and self._statistics[path].in_tcp_mode)
 
     def is_too_light(self, server: Server) -> bool:
         """Whether a lower weight for a server would need multiplied weights, which its backend does not allow."""
@@ -461,6 +469,11 @@ class HAProxy(Actuator):
                     f"{listed(remapping)}: a drain may move the clients of healthy servers, so IACE only drains "
                     "servers that fail. Set `hash-type consistent`, and let IACE read HAProxy's configuration"
                 )
+
+    def probe_hint(self, node: str, ends_s: float) -> ProbeHint:
+        """The hint of the first HAProxy that answers, and has the server."""
+        balancers = (balancer for balancer in self._balancers if node in balancer.servers and not balancer.is_away)
+        return next((balancer.probe_hint(node, ends_s) for balancer in balancers), NO_HINT)
 
     def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """All servers of the backends; for a balancer that does not answer, its last maintenance states still count.

@@ -38,6 +38,7 @@ from controller.fleet.balancers.kubernetes.replacement import Replacements
 from controller.fleet.balancers.plan import Goal, ServerState, Step
 from metrics.errors import PlantError, PlantUnavailableError
 from metrics.observation import BalancerNote, Cordon, Placement, ServiceId
+from metrics.probe_hint import NO_HINT, ProbeHint
 from metrics.shell_text import iace_command, shell_command
 
 _NAME = re.compile(r"[a-z0-9]([a-z0-9.-]*[a-z0-9])?")  # other texts could change the request
@@ -73,6 +74,7 @@ class Kubernetes(Driver):
         self._released: dict[str, Pod] = {}  # the pods that are being replaced, by node
         self._replaced: dict[str, Member] = {}  # how each of them is listed once it is deleted
         self._addresses: dict[PodKey, str | None] = {}  # as of the latest reading
+        self._probe_hints: dict[str, ProbeHint] = {}
         self._problems: dict[ServiceId, str] = {}  # why no more pods of a service can be isolated
         self._orphans: set[PodKey] = set()  # the pods whose loss of their owner was logged
         self._remedy = f'add the label {label}: "{SERVES}" to the pod template, and then to the selector of the Service'
@@ -87,6 +89,7 @@ class Kubernetes(Driver):
         self._may_be_empty = True  # after the first pods, the fleet may be scaled to zero
         self._unlabelled, self._with_leftovers, self._problems = [], [], {}
         self._released = {}
+        self._probe_hints = {}
         members: dict[PodKey, Member] = {}
         fleets = {service: snapshot.pods_of(fleet) for service, fleet in self._fleets.items()}
         self._undo_commands = self._rollouts.undo_commands([*chain(*fleets.values())], snapshot.now_s)
@@ -201,6 +204,11 @@ class Kubernetes(Driver):
             pods[pod.key] = self._former_service(pod, snapshot), pod
         return {_node_name(service, pod): pod.mark for service, pod in pods.values() if pod.mark}
 
+    def probe_hint(self, node: str, ends_s: float) -> ProbeHint:
+        """The hint in the pod's readiness probe."""
+        del ends_s
+        return self._probe_hints.get(node, NO_HINT)
+
     def service_settings(self) -> Mapping[ServiceId, Mapping[str, str]]:
         """The settings in the annotations of each Service, as of the latest reading."""
         return {service: fleet.settings for service, fleet in self._fleets.items() if service}
@@ -250,6 +258,7 @@ class Kubernetes(Driver):
             note: BalancerNote | None = self._replacements.note(pod, snapshot.now_s, is_serving=serving)
         else:
             note = kubernetes.held_note(pod, self._label) if held else self._note(name, pod, peers, snapshot)
+        self._probe_hints[name] = pod.probe_hint
         address, *other_addresses = self._addresses_of(pod, peers, snapshot)
         return Member(
             name=name,

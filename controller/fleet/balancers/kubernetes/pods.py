@@ -21,6 +21,7 @@ from controller.system.documents import load_json
 from metrics.errors import PlantRefusedError
 from metrics.fleet.common_causes import Attribute
 from metrics.observation import BalancerNote, ServiceId
+from metrics.probe_hint import NO_HINT, ProbeHint, ProbeProtocol
 from metrics.shell_text import shell_command
 
 PodKey = tuple[str, str]  # namespace and name
@@ -82,6 +83,7 @@ class Pod:
     still_runs: bool = False  # it is not ready, but its containers have been running since before that
     replacement: Replacement | None = None  # None unless IACE has released it
     ip: str = ""  # in brackets for IPv6
+    probe_hint: ProbeHint = NO_HINT
 
     @property
     def host(self) -> str:
@@ -187,6 +189,7 @@ def _pod(metadata: Document, spec: Document, status: Document, label: str) -> Po
             if {manager for manager, _ in _changes(metadata, "f:annotations", name)} == {MANAGER}
         ),
         address=_address(spec, status),
+        probe_hint=probe_hint(spec),
         attributes={
             Attribute.NODE: spec.get("nodeName") or "",
             Attribute.ZONE: labels.get("topology.kubernetes.io/zone", ""),
@@ -236,6 +239,19 @@ def _changes(metadata: Document, part: str, key: str) -> Iterator[tuple[str, flo
         fields = (entry.get("fieldsV1") or {}).get("f:metadata") or {}
         if entry.get("manager") and f"f:{key}" in (fields.get(part) or {}):
             yield entry["manager"], _time_s(entry.get("time"))
+
+
+def probe_hint(spec: Document) -> ProbeHint:
+    """How the kubelet asks the first container of a pod that has a readiness probe."""
+    probes = (container.get("readinessProbe") for container in spec.get("containers") or ())
+    probe: Document = next(filter(None, probes), {})
+    if "grpc" in probe:
+        return ProbeHint(ProbeProtocol.TCP)
+    request = probe.get("httpGet") or {}
+    hosts = tuple(
+        str(header["value"]) for header in request.get("httpHeaders") or () if header["name"].lower() == "host"
+    )
+    return ProbeHint(ProbeProtocol.HTTPS if request.get("scheme") == "HTTPS" else ProbeProtocol.AUTO, hosts)
 
 
 def _address(spec: Document, status: Document) -> str | None:

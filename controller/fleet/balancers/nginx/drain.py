@@ -28,6 +28,7 @@ from controller.fleet.balancers.nginx.connections import OldConnections
 from controller.fleet.balancers.nginx.loaded import LoadedConfiguration, State
 from controller.fleet.balancers.nginx.members import drain_problem, members_of, weights_problem
 from controller.fleet.balancers.nginx.obstacles import LogGaps, PeriodicTest
+from controller.fleet.balancers.nginx.probe_hints import probe_hint
 from controller.fleet.balancers.nginx.reload import Reloads
 from controller.fleet.balancers.nginx.upstreams import Edit, Server, ServerKey, Upstream, governed_upstreams
 from controller.fleet.balancers.plan import Goal, Step
@@ -35,6 +36,7 @@ from controller.fleet.watched_file import disk_problem
 from controller.system.doctor_findings import listed
 from metrics.errors import PlantError, PlantUnavailableError
 from metrics.observation import Obstacle, Prevented
+from metrics.probe_hint import NO_HINT, ProbeHint
 
 WEIGHT_MAX = 1000  # up to which weights are multiplied
 PROBATION_RELOADS = 4  # of a return with a lower weight, its two steps, and a drain
@@ -101,6 +103,14 @@ class Nginx(Actuator):
             *self._log_gaps.obstacles(state, servers_by_upstream),
         ]
         return [obstacle for obstacle in obstacles if obstacle.text and obstacle.nodes]
+
+    def probe_hint(self, node: str, ends_s: float) -> ProbeHint:
+        """The hint for the server's upstream, by the files on the disk."""
+        del ends_s
+        if (state := self._state) is None or state.disk is None:
+            return NO_HINT
+        upstreams = (upstream for name, (upstream, _), _ in self._servers(state) if name == node)
+        return next((probe_hint(state.disk.configuration, upstream) for upstream in upstreams), NO_HINT)
 
     def close(self) -> None:
         """Wait for a test of the configuration that is running."""

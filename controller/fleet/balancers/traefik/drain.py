@@ -45,6 +45,7 @@ from controller.system.endpoint import parse_endpoint
 from controller.system.http_client import Transport
 from metrics.errors import PlantError, PlantUnavailableError
 from metrics.observation import BalancerNote, Obstacle, Prevented
+from metrics.probe_hint import NO_HINT, ProbeHint
 
 DOWN_S = 900.0  # time limit of a server that fails its health check, as long as an isolation by default
 WEIGHT_MAX = 10_000  # up to which weights are multiplied
@@ -104,6 +105,12 @@ class Traefik(Driver):
             *grouped_obstacles(Prevented.DRAIN, {name: problem for name in servers if name not in self._ours}),
             *grouped_obstacles(Prevented.DETECTION, dict.fromkeys(self._without_status, _NO_STATUS)),
         ]
+
+    def probe_hint(self, node: str, ends_s: float) -> ProbeHint:
+        """The hint in the server's URL and the service's health check."""
+        service = self._look(ends_s)
+        server = service.file.servers.get(node)
+        return NO_HINT if server is None else health_check.probe_hint(server.url, service.health_check)
 
     def find(self, order: Order) -> Target:
         """Read the server, once Traefik has loaded what the file says about it."""

@@ -11,6 +11,7 @@ from controller.system.clock import left_s
 from controller.system.endpoint import parse_endpoint
 from controller.system.http_client import Transport
 from metrics.errors import ConfigInvalidError, PlantError
+from metrics.probe_hint import ProbeHint, ProbeProtocol
 
 REQUESTS_MAX = 10  # of one check with its redirects, as in Go's HTTP client
 _REDIRECTS = frozenset({301, 302, 303, 307, 308})
@@ -25,6 +26,14 @@ def passes(server_url: str, check: Mapping[str, Any], ends_s: float) -> bool:
     if expected := check.get("status"):
         return bool(status == expected)
     return status is not None and HTTPStatus.OK <= status < HTTPStatus.BAD_REQUEST
+
+
+def probe_hint(server_url: str, check: Mapping[str, Any]) -> ProbeHint:
+    """How Traefik talks to a server with this `healthCheck`."""
+    scheme = urlsplit(server_url).scheme
+    if scheme not in ("http", "https") or check.get("mode") == "grpc":
+        return ProbeHint(ProbeProtocol.TCP)
+    return ProbeHint(ProbeProtocol(scheme), (str(check["hostname"]),) if check.get("hostname") else ())
 
 
 def _final_status(server_url: str, check: Mapping[str, Any], ends_s: float) -> int | None:

@@ -1,0 +1,33 @@
+"""Adds to each wanted probe what the balancer knows about its server."""
+
+import math
+import time
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import replace
+
+from controller.plant import Plant
+from metrics.errors import PlantError
+from metrics.observation import NodeId
+from metrics.probe_hint import NO_HINT, ProbeHint
+from state.action import ProbeServer
+
+VALID_S = 30.0
+
+
+class ProbeHints:
+    """Asks the plant only about servers that are probed, so a healthy site pays nothing."""
+
+    def __init__(self) -> None:
+        self._hints: Mapping[NodeId, ProbeHint] = {}
+        self._read_s = -math.inf
+
+    def added_to(
+        self, probes: Mapping[NodeId, ProbeServer], plant: Plant, timeout_s: float
+    ) -> dict[NodeId, ProbeServer]:
+        """The probes with their hints. A new one waits until the plant has answered, as it may need no HTTP."""
+        if probes and (probes.keys() - self._hints.keys() or time.monotonic() - self._read_s >= VALID_S):
+            with suppress(PlantError):
+                self._hints = {**dict.fromkeys(probes, NO_HINT), **plant.probe_hints(list(probes), timeout_s)}
+                self._read_s = time.monotonic()
+        return {node: replace(probe, hint=self._hints[node]) for node, probe in probes.items() if node in self._hints}
