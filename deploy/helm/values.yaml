@@ -9,9 +9,15 @@ namespace: ""
 
 # With `replace` a bad pod is evicted, and with `label` it is kept: see docs/balancers/kubernetes.md.
 isolate: replace
+evict: null # the right that `replace` needs. Not set: true, but an upgrade keeps what the release has
 
 # Permits IACE to cordon a bad node. It asks first, unless config.isolation.cordon_mode is `act`.
 cordon: false
+
+# What applies where `ingress` and `prometheus` are not set. With "", an upgrade keeps what the release has.
+#   gateway: as described below; the default of a new release
+#   prometheus: IACE reads the Prometheus named below, and with `ingress.namespace` the log of ingress-nginx
+defaults: ""
 
 # IACE finds your gateway, and follows its access log.
 ingress:
@@ -24,8 +30,8 @@ ingress:
 prometheus: null
 interval: 15 # how often the pods are scraped, in seconds
 
-# Any settings of docs/configuration.md, merged over those that the values above imply. From Helm 3.17 on, this may also
-# be the text of a TOML file, such as the one that `iace init` proposes.
+# Any settings of docs/configuration.md, merged over those that the values above imply. This may also be the text of a
+# TOML file, such as the one that `iace init` proposes. Before Helm 3.17, that text can only add tables.
 config:
 #  plant:
 #    token_file: /etc/iace-secrets/prometheus/token

@@ -1,18 +1,35 @@
 {{- /* IACE's settings as JSON: those that the other values imply, with `config` merged over them. */}}
 {{- define "iace.settings" -}}
-{{- $config := .Values.config | default dict }}
+{{- include "iace.settingsWith" (list . (include "iace.defaults" .)) }}
+{{- end }}
+
+{{- /* The text of `config` if this Helm cannot parse it. It then follows the other settings as it is. */}}
+{{- define "iace.appendedConfig" -}}
+{{- if and (kindIs "string" .Values.config) (regexMatch `^v?3\.(1[0-6]|\d)\b` .Capabilities.HelmVersion.Version) }}
+  {{- .Values.config }}
+{{- end }}
+{{- end }}
+
+{{- /* The settings for a list of the context and a value of `defaults`. */}}
+{{- define "iace.settingsWith" -}}
+{{- $prefersPrometheus := eq (last .) "prometheus" }}
+{{- with first . }}
+{{- $appended := include "iace.appendedConfig" . }}
+{{- $config := ternary .Values.config nil (empty $appended) | default dict }}
 {{- if kindIs "string" $config }}
   {{- /* Through `tpl`, so that a Helm before 3.17, which lacks `fromToml`, can render the rest of the chart. */}}
   {{- $config = tpl "{{ .Values.config | fromToml | toJson }}" . | fromJson }}
   {{- with $config.Error }}{{ fail (printf "config is not valid TOML: %s" .) }}{{ end }}
 {{- end }}
 
-{{- $hasSelectors := false }}
+{{- $hasSelectors := regexMatch `(?m)^\s*\[\s*fleet\.signals\b` $appended }}
 {{- range dig "fleet" "signals" dict $config }}
   {{- if omit . "slower_by_s" "worse_by" }}{{ $hasSelectors = true }}{{ end }}
 {{- end }}
 {{- $url := dig "plant" "url" .Values.prometheus $config }}
-{{- if and $hasSelectors (kindIs "invalid" $url) }}{{ $url = "http://prometheus-operated.monitoring:9090" }}{{ end }}
+{{- if and (or $hasSelectors $prefersPrometheus) (kindIs "invalid" $url) }}
+  {{- $url = "http://prometheus-operated.monitoring:9090" }}
+{{- end }}
 
 {{- $plant := dict "kind" "fleet" }}
 {{- $actuator := dict "kind" "kubernetes" "isolate" .Values.isolate }}
@@ -28,10 +45,12 @@
 {{- end }}
 
 {{- with .Values.ingress }}
-  {{- $isImplied := or (not $url) (not (empty .namespace)) }}
+  {{- $isImplied := or (not (or $url $prefersPrometheus)) (not (empty .namespace)) }}
   {{- if ternary .enabled $isImplied (kindIs "bool" .enabled) }}
     {{- $source := printf "gateway:%s" (.namespace | default "*") }}
-    {{- if and .namespace .selector }}{{ $source = printf "pods:%s/%s" .namespace .selector }}{{ end }}
+    {{- $ingressNginx := "app.kubernetes.io/name=ingress-nginx,app.kubernetes.io/component=controller" }}
+    {{- $selector := .selector | default (ternary $ingressNginx "" $prefersPrometheus) }}
+    {{- if and .namespace $selector }}{{ $source = printf "pods:%s/%s" .namespace $selector }}{{ end }}
     {{- $_ := set $fleet "log" (dict "sources" (list $source)) }}
   {{- end }}
 {{- end }}
@@ -40,6 +59,7 @@
 {{- $settings := dict "plant" $plant "fleet" $fleet "api" (dict "host" "0.0.0.0") "log" (dict "format" "json") }}
 {{- $_ := set $settings "schedule" (dict "interval_s" (float64 .Values.interval)) }}
 {{- mergeOverwrite $settings (deepCopy $config) | toJson }}
+{{- end }}
 {{- end }}
 
 {{- /* The `table` at a `path` as TOML. Helm's `toToml` would write whole numbers as 3.0, which IACE refuses. */}}

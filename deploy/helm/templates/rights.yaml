@@ -29,7 +29,7 @@ rules:
     resources: [leases]
     verbs: [list, create, patch]
   - apiGroups: [""]
-    resources: [events, pods/eviction]
+    resources: [events{{ if eq (include "iace.evict" .) "true" }}, pods/eviction{{ end }}]
     verbs: [create]
   - apiGroups: [apps]
     resources: [replicasets, statefulsets, daemonsets]
