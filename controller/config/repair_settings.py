@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 from pydantic import Field, Strict
 
 from controller.system.settings_section import Section, number
+from metrics.probe_hint import HOST_PATTERN
 
 Program = Annotated[tuple[str, ...], Strict(strict=False), Field(min_length=1)]
 
@@ -38,6 +39,10 @@ class RepairSettings(Section):
     so long for the supervisor of a server that has crashed."""
     probe_path: str = Field(default="/", pattern=r"^(/[!-~]*)?$")
     """Path that IACE requests from a bad or repaired server, to see whether it is starting. Empty: it only connects."""
+    probe_host: str = Field(default="", pattern=f"^({HOST_PATTERN})?$")
+    """`Host` of that request, such as `shop.example.com`. Empty: [found at the balancer](repair.md#the-probe)."""
+    probe_protocol: Literal["auto", "http", "https", "tcp"] = "auto"
+    """What the probe speaks. `auto` follows the balancer, and `tcp` only connects."""
     warm_up_s: float = number(120.0, "s", ge=0, le=86_400)
     """For how long a repaired server may be slow. Not set: at least `fleet.warm_up_s`, if that is set."""
     service_per_hour: int = number(10, "repairs", ge=1)

@@ -80,6 +80,7 @@ CASES = [
     (Guard.NOT_CRASHED, down(300, has_served=False), down(300)),
     (Guard.NOT_CRASHED, down(300, check="failing_check"), down(300)),
     (Guard.AWAITS_SUPERVISOR, down(299), down(300)),
+    (Guard.STARTING, {"servers": {"unavailable": N0}}, {"servers": {"unavailable": N0}, **FAILS}),
     (Guard.STARTING, {"probes": {"n0": Readiness.LOADING}}, {"probes": {"n0": Readiness.FAILS}}),
     (Guard.STARTING, {"probes": {"n0": Readiness.REFUSES}}, {"probes": {"n0": Readiness.HANGS}}),
     (Guard.STARTING, {"servers": {"stopped": N0}}, {"servers": {"hanging_check": N0}}),

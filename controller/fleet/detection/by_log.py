@@ -19,6 +19,7 @@ from controller.fleet.balancers.kind import Member, ServerCounters
 from controller.fleet.detection.by_counters import BalancerEvidence, slower_by_ms
 from controller.fleet.detection.suspect_servers import SuspectReports
 from controller.fleet.evidence_source import EvidenceSource, Pace
+from controller.fleet.live_log.error_statuses import ErrorStatuses
 from controller.fleet.live_log.follower import LogProblem
 from controller.fleet.live_log.lines import REMEMBERED_S, LiveLogs, LogReading
 from controller.fleet.live_log.opening import open_logs
@@ -154,6 +155,7 @@ class LogEvidence(EvidenceSource):
         self._finder, self._judge = TryFinder(services.naming), LogJudge()
         self._suspects = SuspectReports()
         self._strays = StrayFailures()
+        self._errors = ErrorStatuses()
         self._last: _LastReading | None = None
         self._has_started = False
         self._gap_s = -math.inf  # the latest reading that lacked many lines
@@ -219,6 +221,10 @@ class LogEvidence(EvidenceSource):
         self._logs.earlier()
         self._latest_problems = {}
 
+    def logged_hosts(self, node: str) -> tuple[str, ...]:
+        """The most frequent host names in the lines of this server's service."""
+        return self._finder.requested_hosts(node)
+
     def publish_problems(self) -> None:
         """Show each lasting problem at the source of its log."""
         for log in self._logs.logs:
@@ -269,6 +275,7 @@ class LogEvidence(EvidenceSource):
         self._judge.slower_by_ms = slower_by_ms(self._services, self._services.of_members(members)[0])
         is_whole = reading.is_whole and not reading.is_gap and self._own is not None  # counters see a hang themselves
         self._judge.add(now_s, self._logged(members), tries.requests, tries.stream, is_whole=is_whole)
+        self._errors.add(members, tries.requests)
         return reading, tries
 
     def _logged(self, members: Sequence[Member]) -> LoggedServers:
@@ -353,7 +360,7 @@ class LogEvidence(EvidenceSource):
                 *self._missing_data(topology, problems if is_blind else {}),
             ),
         )
-        return apply_excuses(fleet, topology, differences)
+        return apply_excuses(self._errors.added_to(fleet), topology, differences)
 
     def _covered(self, errors: RequestCounts, topology: Topology) -> Bools:
         """bool[N], the servers of the services whose counted requests are in the log."""

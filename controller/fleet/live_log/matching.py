@@ -77,6 +77,13 @@ class ServerMatcher:
         members = self._service_members.get(service, set())
         return min(members) if len({self._services[index] for index in members}) == 1 else None
 
+    def requested_hosts(self, node: str) -> list[str]:
+        """The host name of a recent good request to each server in the service of `node`."""
+        services = {service for name, service, *_ in self._keys if name == node}
+        peers = {index for index, (_, service, *_) in enumerate(self._keys) if service in services}
+        hosts = self.names.requested_hosts
+        return [host for number, host in hosts.items() if not peers.isdisjoint(self._members.get(number, ()))]
+
     def is_named(self, service: int) -> bool:
         """Whether the log's service with this number has a name. Without one, it may include any other upstream."""
         return bool(self._service_name(service))

@@ -1,5 +1,6 @@
 """Turns the requests of a log into the tries of the balancer's servers, and counts them as a balancer would."""
 
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
@@ -14,6 +15,7 @@ from metrics.fleet.requests.model import REFUSED_MS
 from metrics.fleet.requests.table import NO_ANSWER, NO_ROUTE, Answer, Bools, Integers, Requests, answers_of
 from metrics.observation import Count, Floats, ServiceNaming
 
+HOSTS_MAX = 3
 FINE_MS = 0.001  # the resolution of a duration that is no whole number of milliseconds
 
 
@@ -96,6 +98,11 @@ class TryFinder:
     def route_name(self, route: int) -> str:
         """The name of a route; "" for `ALL_ROUTES`."""
         return "" if route == ALL_ROUTES else [*self._routes][route]
+
+    def requested_hosts(self, node: str) -> tuple[str, ...]:
+        """The most frequent host names of the good requests to a server and its peers."""
+        hosts = Counter(host for matcher in self._matchers.values() for host in matcher.requested_hosts(node))
+        return tuple(host for host, _ in hosts.most_common(HOSTS_MAX))
 
     def find(self, blocks: Sequence[Block], members: Sequence[Member], shift_s: float = 0.0) -> Tries:
         """The tries of these servers; `shift_s` is added to their times."""

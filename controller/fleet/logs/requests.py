@@ -65,6 +65,7 @@ class Names:
     servers: list[Server] = field(default_factory=list)
     routes: list[Route] = field(default_factory=list)
     hosts: set[int] = field(default_factory=set)  # the services that are only named after what clients asked for
+    requested_hosts: dict[int, str] = field(default_factory=dict)  # by server, the host name of a recent good request
 
     @property
     def unknown_route(self) -> int:

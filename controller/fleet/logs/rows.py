@@ -43,6 +43,7 @@ from controller.fleet.logs.tries import (
 )
 from controller.fleet.logs.values import BAD_STATUS, MS_IN_UNIT, NO_STATUS, Durations, Times, status_in
 from metrics.fleet.requests.table import UPGRADED
+from metrics.probe_hint import HOST_PATTERN
 
 UNIX_EPOCH_DAYS = 25_569  # in a spreadsheet
 OK = 200
@@ -72,6 +73,9 @@ class Numbering:
     def recent_durations(self) -> RecentDurations:
         """Only a format that hides retries needs it."""
         return RecentDurations()
+
+
+HOSTS_SAMPLED = 64  # lines of each block
 
 
 class Rows(NamedTuple):
@@ -185,6 +189,7 @@ class LineReader:
         self._set_refusals_of_frontends(columns, fields, tries)
         self._set_unknown_routes(columns, fields, tries)
         self._set_timing(columns, fields, tries)
+        self._note_hosts(columns, fields, tries)
 
         kinds[(columns["outcome"] == NO_REQUEST) | self._is_no_request(fields, len(line))[tries.line]] = Kind.IGNORED
         is_duplicate = np.zeros(len(kinds), np.bool_)
@@ -393,6 +398,16 @@ class LineReader:
                 )
                 timing[rows[is_outlier]] = Timing.SHARED
         columns["timing"] = timing
+
+    def _note_hosts(self, columns: Columns, fields: Fields, tries: _Tries) -> None:
+        """Keep the host names of a few good requests, which a probe of their servers may need."""
+        if "host" not in fields:
+            return
+        rows = np.flatnonzero((columns["status"] < REJECTIONS) & (columns["server"] != NO_SERVER))[-HOSTS_SAMPLED:]
+        hosts = tries.spans(fields["host"]).take(rows).strings()
+        for server, host in zip(columns["server"][rows].tolist(), hosts, strict=True):
+            if re.fullmatch(HOST_PATTERN, host):
+                self._numbering.names.requested_hosts[server] = host
 
     def _is_no_request(self, fields: Fields, count: int) -> Flags:
         """The lines that repeat a request, or are about a subrequest that nginx made for one."""

@@ -4,18 +4,17 @@ A result counts only if a healthy peer gives another one. So a firewall, another
 leads to no conclusion.
 """
 
+import logging
 import math
-import re
-import socket
 import threading
 import time
 from collections.abc import Callable, Mapping
-from http import HTTPStatus
 
+from controller.loop.repair.probe_request import Reply, Request, best_request, possible_requests, protocol_of, send
 from metrics.observation import NodeId
+from metrics.probe_hint import ProbeProtocol
 from state.action import ProbeServer, Readiness
 from state.governor_inputs import ServerProbed
-from state.nodes.repair.command_line import host_and_port
 
 INTERVAL_S = 1.0
 STOP_INTERVAL_S = 0.05  # between connections while a server is expected to stop, which it may do only briefly
@@ -23,43 +22,13 @@ OTHER_PROTOCOL_S = 10.0  # between probes of a server that does not speak HTTP, 
 TIMEOUT_S = 2.0
 PEER_VALID_S = 30.0
 UNWANTED_S = 120.0  # after which probes end if the controller no longer asks for them
-_STATUS_LINE = re.compile(rb"HTTP/\d\.\d (\d{3})")
-_NOT_YET = (HTTPStatus.BAD_GATEWAY, HTTPStatus.SERVICE_UNAVAILABLE, HTTPStatus.GATEWAY_TIMEOUT)
+
+_log = logging.getLogger(f"iace.{__name__}")
 
 
 def ask(address: str, path: str) -> Readiness:
     """Send a server one GET request. Without a path, only connect, and wait until the server closes the connection."""
-    host, port = host_and_port(address)
-    if not host or not port:
-        return Readiness.UNKNOWN
-    try:
-        connection = socket.create_connection((host, int(port)), TIMEOUT_S)
-    except (OSError, ValueError, OverflowError) as error:
-        return Readiness.REFUSES if isinstance(error, ConnectionRefusedError) else Readiness.UNREACHABLE
-    with connection, connection.makefile("rb") as answer:
-        try:
-            if path:
-                connection.sendall(f"GET {path} HTTP/1.0\r\nHost: {address}\r\nUser-Agent: iace-probe\r\n\r\n".encode())
-            else:
-                connection.shutdown(socket.SHUT_WR)
-            first_line = answer.readline(len("HTTP/1.1 200"))
-        except TimeoutError:
-            return Readiness.HANGS
-        except OSError:
-            first_line = b""
-    return _readiness(first_line) if first_line or path else Readiness.ANSWERS
-
-
-def _readiness(first_line: bytes) -> Readiness:
-    if not first_line:  # a proxy, such as Docker's, accepts connections before its server listens
-        return Readiness.LOADING
-    match = _STATUS_LINE.match(first_line)
-    if match is None:
-        return Readiness.UNKNOWN
-    status = int(match[1])
-    if status in _NOT_YET:
-        return Readiness.LOADING
-    return Readiness.FAILS if status >= HTTPStatus.INTERNAL_SERVER_ERROR else Readiness.ANSWERS
+    return send(address, Request(path), TIMEOUT_S).readiness
 
 
 class Probes:
@@ -88,7 +57,10 @@ class _Prober(threading.Thread):
         self._wanted_s = time.monotonic()
         self._has_changed = threading.Event()
         self._reported = Readiness.UNKNOWN
-        self._of_peer: Readiness | None = None
+        self._requests: list[Request] = []  # from which `_request` was chosen
+        self._request = Request()
+        self._lacks_http = False
+        self._of_peer: Reply | None = None
         self._peer_asked_s = -math.inf
 
     def change(self, probe: ProbeServer | None) -> None:
@@ -101,8 +73,11 @@ class _Prober(threading.Thread):
     def run(self) -> None:
         while (probe := self._probe) is not None and time.monotonic() - self._wanted_s < UNWANTED_S:
             self._has_changed.clear()
-            readiness = ask(probe.address, probe.path)
-            self._publish(self._compared(readiness, probe))
+            self._choose_request(probe)
+            readiness = send(probe.address, self._request, TIMEOUT_S).readiness
+            if readiness is Readiness.UNKNOWN and self._of_peer is None:
+                self._stop_http(probe)
+            self._publish(self._compared(readiness))
             if probe.awaits_stop and readiness in (Readiness.ANSWERS, Readiness.FAILS, Readiness.LOADING):
                 self._await_stop(probe)
             elif readiness is not Readiness.HANGS or not probe.awaits_stop:
@@ -117,13 +92,43 @@ class _Prober(threading.Thread):
                 self._publish(Readiness.REFUSES)
                 return
 
-    def _compared(self, readiness: Readiness, probe: ProbeServer) -> Readiness:
-        if readiness in (Readiness.ANSWERS, Readiness.UNKNOWN):
-            return readiness
-        if probe.peer_address and time.monotonic() - self._peer_asked_s >= PEER_VALID_S:
-            self._of_peer = ask(probe.peer_address, probe.path)
-            self._peer_asked_s = time.monotonic()
-        return Readiness.UNKNOWN if self._of_peer in (None, readiness) else readiness
+    def _choose_request(self, probe: ProbeServer) -> None:
+        """Find out from time to time which request a healthy peer accepts, and how it answers."""
+        requests = possible_requests(probe)
+        if requests != self._requests:
+            self._requests = requests
+            self._request = requests[0]
+            self._lacks_http = False
+            self._of_peer = None
+            self._peer_asked_s = -math.inf
+        if not probe.peer_address or time.monotonic() - self._peer_asked_s < PEER_VALID_S:
+            return
+        self._request, reply = best_request(
+            [Request()] if self._lacks_http else requests, probe.peer_address, TIMEOUT_S
+        )
+        if reply.rejects_host and reply != self._of_peer:
+            _log.warning(
+                "a healthy peer of %s answers IACE's probe with %d, so a repair may be late or not happen. Set "
+                "repair.probe_host to the application's name, or see repair.probe_path and repair.probe_protocol",
+                self._node,
+                reply.status,
+            )
+        self._of_peer = reply
+        self._peer_asked_s = time.monotonic()
+        if not reply.status and reply.readiness in (Readiness.UNKNOWN, Readiness.LOADING):
+            self._stop_http(probe)
+
+    def _stop_http(self, probe: ProbeServer) -> None:
+        """Only connect from now on, unless the server is known to speak HTTP."""
+        if protocol_of(probe) is ProbeProtocol.AUTO and self._request.path:
+            self._lacks_http = True
+            self._request = Request()
+            self._of_peer = None
+            self._peer_asked_s = -math.inf
+
+    def _compared(self, readiness: Readiness) -> Readiness:
+        is_like_peer = self._of_peer is None or self._of_peer.readiness is readiness
+        return Readiness.UNKNOWN if is_like_peer and readiness is not Readiness.ANSWERS else readiness
 
     def _publish(self, readiness: Readiness) -> None:
         if readiness is not self._reported:

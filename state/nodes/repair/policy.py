@@ -22,6 +22,7 @@ class RepairPolicy:
         probe_path: what IACE requests to see whether a server is ready; "" to only connect.
         pass_variables: the environment variables that a program gets even if they hold a secret of IACE.
         restart_stopped: whether a server that has stopped is repaired too.
+        probe_host, probe_protocol: of a probe's request; by default those that the balancer uses.
     """
 
     steps: tuple[Program, ...]
@@ -36,3 +37,5 @@ class RepairPolicy:
     probe_path: str = "/"
     pass_variables: tuple[str, ...] = ()
     restart_stopped: bool = True
+    probe_host: str = ""
+    probe_protocol: str = "auto"

@@ -3,6 +3,7 @@
 import numpy as np
 
 from metrics.observation import NodeId
+from metrics.probe_hint import ProbeProtocol
 from state.action import ProbeServer
 from state.governor_inputs import NodeView
 from state.journal.records import POLICY, DurableState
@@ -41,5 +42,12 @@ def wanted_probes(
         has_stopped = (
             is_restarting and start is not None and start.has_restarted and start.repair_s in repairs[node].runs_s[-1:]
         )
-        probes[node] = ProbeServer(addresses[node], peer, repair.probe_path, is_restarting and not has_stopped)
+        probes[node] = ProbeServer(
+            addresses[node],
+            peer,
+            repair.probe_path,
+            awaits_stop=is_restarting and not has_stopped,
+            host=repair.probe_host,
+            protocol=ProbeProtocol(repair.probe_protocol),
+        )
     return probes

@@ -1,7 +1,7 @@
 """Decides whether one server may still be starting. It is then neither restarted nor judged.
 
 A server that loads refuses connections or answers 503, and most sources count that like any other error. So errors
-within `start_timeout_s` of a start are no evidence of a fault, unless a probe gets an error of another kind.
+within `start_timeout_s` of a start are no evidence of a fault, unless a probe or a log shows an error of another kind.
 """
 
 import math
@@ -54,7 +54,7 @@ class Start:
             self.has_fault = False
 
     def note_bad_requests(self, now_s: float, *, are_failures: bool) -> None:
-        """Take in that it looks bad in service, by failed requests or only by slow ones."""
+        """Take in that it looks bad in service, by failures that a start may cause, or in another way."""
         self.has_fault = self.is_ready and (not are_failures or self.is_overdue(now_s))
 
     def explains_fault(self, now_s: float, *, fails_probe: bool) -> bool:

@@ -1,4 +1,4 @@
-"""Follows which servers have stopped or started, by their health checks, their uptime and IACE's own probes.
+"""Follows which servers have stopped or started, by their health checks, their uptime, IACE's probes and a log.
 
 Only servers behind a balancer are followed, and only those of services with repairs.
 """
@@ -111,6 +111,7 @@ class StartWatch:
         repaired = self._note_repairs(draft)
         not_ready = {node for node, results in probes.items() if results & _NOT_READY}
         started = self._young(draft, view, tick_s) | not_ready | view.servers.stopped | view.replaced
+        started |= {node for node in view.servers.unavailable if not _has_failed_step(draft, node)}
         for node in started - self._starts.keys():
             if node in view.topology.index and (repair := repair_policy(policies, view, node)):
                 self.begin(node, now_s, repair.start_timeout_s)
@@ -207,8 +208,10 @@ class StartWatch:
     def _note_requests(self, view: NodeView, critical: float, now_s: float) -> None:
         looks_bad = view.among(self._starts) & view.active & view.findings.above(critical)
         for index in np.flatnonzero(looks_bad).tolist():
-            are_failures = bool(has_errors(view, critical)[index] or hanging(view)[index])
-            self._starts[view.topology.nodes[index]].note_bad_requests(now_s, are_failures=are_failures)
+            node = view.topology.nodes[index]
+            may_be_loading = has_errors(view, critical)[index] and node not in view.servers.with_own_errors
+            are_failures = bool(may_be_loading or hanging(view)[index])
+            self._starts[node].note_bad_requests(now_s, are_failures=are_failures)
 
     def _forget_started(self, draft: Draft, view: NodeView, detector: BadNodeDetector, tick_s: float) -> None:
         ticks = lasting_ticks(STARTED_TICKS, tick_s)
@@ -224,3 +227,9 @@ class StartWatch:
             )
             if not is_on_probation and draft.now_s - max(start.at_s, start.not_ready_s) >= ticks * tick_s:
                 self.forget(node)
+
+
+def _has_failed_step(draft: Draft, node: NodeId) -> bool:
+    """Whether a repair has not helped against a server's present fault, so that its time to start is over."""
+    record = draft.state.repair_of(node)
+    return record is not None and record.failed_steps > 0
