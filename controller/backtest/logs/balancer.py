@@ -30,6 +30,8 @@ class RecordedBalancer(Actuator):
     def __init__(self, service: str, *, has_weights: bool) -> None:
         self.now_s = -math.inf
         self.servers: Mapping[str, Presence] = {}
+        self._changing: Mapping[str, Presence] = {}  # those of them that join, leave or pause
+        self._members: dict[str, Member] = {}  # kept, since most of them never change
         self._service = service
         self._has_weights = has_weights
         self._drained: set[str] = set()
@@ -37,24 +39,18 @@ class RecordedBalancer(Actuator):
         self._shares: dict[str, list[tuple[float, float]]] = {}  # from when on a server got which share of its requests
         self._dice = np.random.default_rng(0)
 
+    def follow(self, servers: Mapping[str, Presence]) -> None:
+        """Have these servers from now on."""
+        self.servers = servers
+        self._changing = {name: server for name, server in servers.items() if not server.is_steady}
+        self._members = {name: self._member(name) for name in servers}
+
     def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """Return the servers at `now_s`."""
         del ours, deadline_s
-        return [
-            Member(
-                name,
-                address=None,
-                alias=name if name.startswith(f"{self._service}/") else None,  # a match by name drops that prefix
-                admitted=name not in self._drained,
-                serving=self._serves(name),
-                held=False,
-                drained=name in self._drained,
-                service=self._service,
-                has_weight=self._has_weights,
-                turns=float(self.servers[name].has_waiting_requests(self.now_s)),
-            )
-            for name in self._listed()
-        ]
+        pausing = (name for name, server in self._changing.items() if server.downtimes or server.hangs)
+        self._members.update({name: self._member(name) for name in (*pausing, *self._shares)})
+        return [self._members[name] for name in self._listed()]
 
     def isolate(self, node: str, mark: Mark, deadline_s: float) -> None:
         """Drain a server."""
@@ -81,7 +77,7 @@ class RecordedBalancer(Actuator):
         return any(
             any(from_s < at_s <= to_s for at_s in server.changes_s())
             or any(hang.since_s <= to_s and hang.until_s >= from_s for hang in server.hangs)
-            for server in self.servers.values()
+            for server in self._changing.values()
         )
 
     def sent(self, requests: Requests) -> Requests:
@@ -93,6 +89,20 @@ class RecordedBalancer(Actuator):
             from_s, shares = np.array(changes).T
             is_sent[rows] = self._dice.random(len(rows)) < shares[from_s.searchsorted(began_s, "right") - 1]
         return requests if is_sent.all() else requests.take(is_sent)
+
+    def _member(self, name: str) -> Member:
+        return Member(
+            name,
+            address=None,
+            alias=name if name.startswith(f"{self._service}/") else None,  # a match by name drops that prefix
+            admitted=name not in self._drained,
+            serving=self._serves(name),
+            held=False,
+            drained=name in self._drained,
+            service=self._service,
+            has_weight=self._has_weights,
+            turns=float(self.servers[name].has_waiting_requests(self.now_s)),
+        )
 
     def _listed(self) -> list[str]:
         return [name for name, server in self.servers.items() if server.from_s <= self.now_s < server.until_s]

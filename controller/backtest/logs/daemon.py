@@ -47,7 +47,7 @@ class ServiceDaemon(ShadowGovernor):
         configured = config.fleet.actuator.balancer
         has_weights = configured is None or hasattr(configured, "readmit_share")
         self._balancer = RecordedBalancer(service, has_weights=has_weights)
-        self._balancer.servers = servers
+        self._balancer.follow(servers)
         self._log = RecordedLog(self._balancer, requests)
         self._clock = VirtualClock()
         self._move_to(math.floor(requests.end_s[0]))
@@ -64,7 +64,7 @@ class ServiceDaemon(ShadowGovernor):
     def extend(self, requests: Requests, servers: Mapping[str, Presence]) -> None:
         """Add further requests of the log, and what it has shown of the servers."""
         self._log.extend(requests)
-        self._balancer.servers = servers
+        self._balancer.follow(servers)
 
     def run(self, until_s: float, verdicts: Sequence[Verdict], *, is_last: bool) -> None:
         """Govern until this whole second. The `verdicts` only say where to look closely."""

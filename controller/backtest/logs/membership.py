@@ -7,7 +7,7 @@ from typing import NamedTuple
 import numpy as np
 
 from controller.backtest.logs.sums import ServerSums
-from controller.fleet.logs.requests import Requests
+from controller.fleet.logs.requests import NO_SERVER, Requests
 from metrics.fleet.detector.starts import MISSED_MIN, PAUSE_S
 from metrics.fleet.requests.faults import Fault, FaultKind
 from metrics.observation import Floats
@@ -35,6 +35,11 @@ class Presence(NamedTuple):
         """Return the times at which it begins or ceases to get requests."""
         return [self.from_s, self.until_s, *(at_s for downtime in self.downtimes for at_s in downtime)]
 
+    @property
+    def is_steady(self) -> bool:
+        """Whether it serves throughout the log."""
+        return math.isinf(self.from_s) and math.isinf(self.until_s) and not (self.downtimes or self.hangs)
+
     def is_down(self, at_s: float) -> bool:
         """Whether this time is in one of its downtimes."""
         return any(from_s <= at_s < until_s for from_s, until_s in self.downtimes)
@@ -53,7 +58,9 @@ def servers_of(service: int, requests: Requests, sums: ServerSums, faults: Itera
     last_s = sums.last_s[numbers]
     has_joined = first_s - first_s.min() >= np.maximum(PAUSE_S, MISSED_MIN * _usual_pause_s(sums)[numbers])
     from_s = np.where(has_joined, np.floor(first_s), -np.inf)
-    gaps = [_long_gaps(requests, number, len(numbers)) for number in numbers]
+    gaps_by_server = _long_gaps(requests, len(numbers))
+    gaps = [gaps_by_server.get(number, []) for number in numbers]
+    end_s = last_s.max()
     starts_s = np.append(from_s, [back_s for server_gaps in gaps for _, back_s in server_gaps])
     gone_s = in_service_until_s(sums)
     hangs = [fault for fault in faults if fault.kind is FaultKind.SILENT]
@@ -67,7 +74,7 @@ def servers_of(service: int, requests: Requests, sums: ServerSums, faults: Itera
         names.servers[number].name: Presence(
             number,
             from_s=float(from_s[place]),
-            until_s=left_s(last_s[place], gone_s[number]) if gone_s[number] < last_s.max() else math.inf,
+            until_s=left_s(last_s[place], gone_s[number]) if gone_s[number] < end_s else math.inf,
             downtimes=[(left_s(silent_s, silent_s + GONE_S), back_s) for silent_s, back_s in gaps[place]],
             hangs=[hang for hang in hangs if hang.server == number],
         )
@@ -80,14 +87,19 @@ def in_service_until_s(sums: ServerSums) -> Floats:
     return np.asarray(sums.last_s + np.fmax(GONE_S, GONE_PAUSES * _usual_pause_s(sums)))
 
 
-def _long_gaps(requests: Requests, server: int, servers: int) -> list[tuple[float, float]]:
-    """Return the times in which one of so many servers got no request, although it should have got many."""
-    rows = np.flatnonzero(requests.server == server)
+def _long_gaps(requests: Requests, servers: int) -> dict[int, list[tuple[float, float]]]:
+    """Return the times in which each of so many servers got no request, although it should have got many."""
+    rows = requests.server.argsort(kind="stable")
+    server = requests.server[rows]
+    counts = np.bincount(server - NO_SERVER)[server[1:] - NO_SERVER]
     silent_s = requests.end_s[rows[:-1]]
     back_s = np.floor(requests.end_s[rows[1:]] - np.fmax(requests.duration_ms[rows[1:]], 0.0) / 1000.0)
-    rows_per_turn = max(servers, len(requests) / max(len(rows), 1))
+    rows_per_turn = np.maximum(servers, len(requests) / counts)
     is_long = (back_s - silent_s >= GONE_S) & (np.diff(rows) >= GONE_PAUSES * rows_per_turn)
-    return list(zip(silent_s[is_long].tolist(), back_s[is_long].tolist(), strict=True))
+    gaps: dict[int, list[tuple[float, float]]] = {}
+    for place in np.flatnonzero(is_long & (server[1:] == server[:-1])).tolist():
+        gaps.setdefault(server.item(place), []).append((silent_s.item(place), back_s.item(place)))
+    return gaps
 
 
 def _usual_pause_s(sums: ServerSums) -> Floats:

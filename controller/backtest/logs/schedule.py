@@ -57,7 +57,7 @@ class Schedule:
         """Plan for these faults and servers."""
         names = {server.number: name for name, server in servers.items()}
         self._periods = [_period(names[verdict.fault.server], verdict) for verdict in verdicts]
-        self._membership_s = [at_s for server in servers.values() for at_s in server.changes_s()]
+        self._membership_s = [*{at_s for server in servers.values() for at_s in server.changes_s()}]
 
     def faulty(self, now_s: float) -> set[str]:
         """Return the servers that were found to be worse than their peers at this time."""

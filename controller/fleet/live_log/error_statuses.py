@@ -26,7 +26,10 @@ class ErrorStatuses:
         status = requests.status
         is_answered = status != NO_ANSWER
         is_error = is_answered & (status >= HTTPStatus.INTERNAL_SERVER_ERROR.value)
-        if not (self._unavailable or self._own_errors or is_error.any()):
+        for counts in filter(None, (self._unavailable, self._own_errors)):
+            for name in counts.keys() - {member.name for member in members if member.serving}:
+                del counts[name]
+        if not self._unavailable and is_answered.all() and not is_error.any():
             return
         is_unavailable = (status[:, None] == STARTING_STATUSES).any(axis=1)
         _count(self._unavailable, members, requests, is_unavailable, resets=is_answered & ~is_unavailable)
@@ -40,14 +43,11 @@ class ErrorStatuses:
 
 
 def _count(counts: Counter[str], members: Sequence[Member], requests: Requests, rows: Bools, resets: Bools) -> None:
-    """Add the `rows` of each server that follow its last reset, and forget the servers that are out of service."""
+    """Add the `rows` of each server that follow its last reset."""
     last_reset = np.full(len(members), -1)
     np.maximum.at(last_reset, requests.server[resets], np.flatnonzero(resets))
-    continued = {
-        member.name for member, row in zip(members, last_reset.tolist(), strict=True) if member.serving and row < 0
-    }
-    for name in counts.keys() - continued:
-        del counts[name]
+    for server in np.flatnonzero(last_reset >= 0).tolist() if counts else ():
+        del counts[members[server].name]
     is_later = np.arange(len(rows)) > last_reset[requests.server]
     added = np.bincount(requests.server[rows & is_later])
     counts.update({members[server].name: int(added[server]) for server in np.flatnonzero(added).tolist()})

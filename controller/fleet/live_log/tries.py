@@ -118,8 +118,8 @@ class TryFinder:
             is_unknown[rows] = False
             unknown += int(np.count_nonzero(is_unknown))
             is_known, status, took_ms = logged.evidence()
-            is_unknown &= is_known & ~logged.is_retried
-            elsewhere += _at_other_addresses(logged.service[is_unknown], status[is_unknown], matcher, len(members))
+            if (is_unknown := is_unknown & is_known & ~logged.is_retried).any():
+                elsewhere += _at_other_addresses(logged.service[is_unknown], status[is_unknown], matcher, len(members))
             servers = servers[is_known[rows]]
             rows = rows[is_known[rows]]
             routes, clients = self._route_numbers(log, logged.names)[logged.route], logged.client.view(np.int64)
@@ -178,6 +178,8 @@ def _refused(logged: LoggedRequests, matcher: ServerMatcher, servers: int) -> Fl
     """float64[servers], the requests that the balancer refused, or that clients gave up in its queue."""
     refused = np.zeros(servers)
     is_refused = (logged.server == NO_SERVER) & ~logged.is_retried
+    if not is_refused.any():
+        return refused
     is_refused &= np.isin(logged.outcome, (Outcome.REFUSED, Outcome.ABANDONED, Outcome.FAILED))
     for service, count in zip(*np.unique(logged.service[is_refused], return_counts=True), strict=True):
         if (server := matcher.a_server_of(int(service))) is not None:

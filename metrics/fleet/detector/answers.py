@@ -38,14 +38,18 @@ class BadAnswers(ServerState):
         peers_share = compared.peers_share + compared.share_doubt
         has_habit = _MAY_BE_USUAL & ~self.was_alike & ~is_new
         usual_share = by_test(against_peers=peers_share, against_own_past=peers_share + habit * has_habit)
-        healthy_share = np.minimum(hypotheses.times * usual_share[:, hypotheses.symptom] + hypotheses.more, 1.0)
-
-        nats_per_bad = np.minimum(np.log1p(hypotheses.size * (1.0 / healthy_share - 1.0)), REQUEST_NATS_MAX)
-        nats_per_good = np.log1p(-hypotheses.size)
-        bad = compared.bad[hypotheses.symptom]
-        nats = bad * nats_per_bad + (compared.requests - bad) * nats_per_good
         requests_per_cause = np.maximum(compared.requests / (INDEPENDENT_PER_S * seconds), 1.0)
-        return np.asarray(nats / requests_per_cause)
+        bad = compared.bad[hypotheses.symptom]
+        nats_of_good = (compared.requests - bad) * np.log1p(-hypotheses.size)
+        nats = by_test(against_peers=nats_of_good, against_own_past=nats_of_good)
+
+        rows, servers = (bad != 0.0).nonzero()  # few of all
+        usual_share = usual_share[:, hypotheses.symptom[rows], servers]
+        healthy_share = np.minimum(hypotheses.times.take(rows) * usual_share + hypotheses.more.take(rows), 1.0)
+        nats_per_bad = np.minimum(np.log1p(hypotheses.size.take(rows) * (1.0 / healthy_share - 1.0)), REQUEST_NATS_MAX)
+        nats[:, rows, servers] += bad[rows, servers] * nats_per_bad
+        nats /= requests_per_cause
+        return nats
 
     def learn(self, compared: Comparison, learning: Floats, kept: Floats) -> None:
         """Add the part `learning` of an interval to each server's past, of which the part `kept` stays."""

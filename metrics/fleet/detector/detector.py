@@ -128,6 +128,8 @@ class Detector(ServerState):
 
     def acquit(self, servers: Indices | Bools) -> None:
         """Drop the evidence against these servers, and keep their past."""
+        if not self._is_new[servers].size:
+            return
         self._durations.forget_outliers(servers, np.asarray(self.is_proven[:, servers].any(axis=0)))
         self.scores.forget(servers)
         self.recent_lags.forget(servers)
@@ -203,14 +205,16 @@ class Detector(ServerState):
 
     def _excuse_of_change(self, server: int, symptom: Symptom) -> Excuse | None:
         """Why a server that has become worse may have no fault. Errors have no excuse."""
+        if symptom.is_slowness and self._is_cold(server):
+            return Excuse.COLD_CACHE
+        if not self.has_own_clients[server]:
+            return None
         if symptom.is_slowness:
-            if self._is_cold(server):
-                return Excuse.COLD_CACHE
             hits_all = self.is_mostly_slow[server]
         else:
             largest = self.hypotheses.is_largest & (self.hypotheses.symptom == symptom)
             hits_all = symptom in (Symptom.ERRORS, Symptom.REFUSED) or self.is_showing()[largest, server].any()
-        return Excuse.ONE_CLIENT if self.has_own_clients[server] and not hits_all else None
+        return None if hits_all else Excuse.ONE_CLIENT
 
     def _is_cold(self, server: int) -> bool:
         """Whether the start of a server explains its slowness."""

@@ -85,7 +85,7 @@ class Hypotheses(NamedTuple):
     @property
     def is_largest(self) -> Bools:
         """bool[H], the largest fault of each symptom."""
-        return np.asarray(np.diff(self.symptom, prepend=-1) != 0)
+        return np.concatenate([[True], self.symptom[1:] != self.symptom[:-1]])
 
     def take(self, rows: Bools) -> "Hypotheses":
         """Return some of the hypotheses."""

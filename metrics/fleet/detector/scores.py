@@ -92,22 +92,25 @@ class Scores(ServerState):
         self.nats = accumulated(self.nats, steps, SCORE_MAX)
 
         kept = goes_on.astype(np.float64)
-        self.requests = self.requests * kept + evidence.requests
-        self.bad = self.bad * kept + evidence.bad
-        self.explained = self.explained * kept + evidence.explained
-        self.peers_requests = self.peers_requests * kept + evidence.peers_requests
-        self.age_s = self.age_s * kept + evidence.seconds
-        self._idle_s = self._idle_s * kept + evidence.seconds
-        self.shown_s = self.shown_s * kept + self._idle_s * rises
+        _carry_on(self.requests, kept, evidence.requests)
+        _carry_on(self.bad, kept, evidence.bad)
+        _carry_on(self.explained, kept, evidence.explained)
+        _carry_on(self.peers_requests, kept, evidence.peers_requests)
+        _carry_on(self.age_s, kept, evidence.seconds)
+        _carry_on(self._idle_s, kept, evidence.seconds)
+        _carry_on(self.shown_s, kept, self._idle_s * rises)
         self._idle_s *= evidence.nats == 0.0
-        self.needed_s = np.maximum(np.where(goes_on, self.needed_s, evidence.backlog_s), evidence.busy_period_s)
+        np.copyto(self.needed_s, evidence.backlog_s, where=~goes_on)
+        np.maximum(self.needed_s, evidence.busy_period_s, out=self.needed_s)
 
         if evidence.counts_twice.any():
             self._count_twice(evidence.counts_twice & rises, steps, evidence.seconds)
         if (is_over := self.is_proven & (self.nats <= SIGN_NATS)).any():
             self._end(is_over, evidence.nats)
-        has_lasted = self.shown_s >= np.maximum(self._hypotheses.lasts_s, self.needed_s)
-        return np.asarray(rises & has_lasted & (self.nats >= PROOF_NATS) & ~self.is_proven)
+        is_due: Bools = rises & (self.nats >= PROOF_NATS) & ~self.is_proven
+        if is_due.any():
+            is_due &= self.shown_s >= np.maximum(self._hypotheses.lasts_s, self.needed_s)
+        return is_due
 
     def _count_twice(self, attempts: Bools, steps: Floats, seconds: float) -> None:
         """Give these attempts at least two intervals like the latest one."""
@@ -120,3 +123,9 @@ class Scores(ServerState):
         self.is_proven &= ~is_over
         is_same = self._hypotheses.symptom[:, None] == self._hypotheses.symptom
         np.minimum(self.nats, SUSPECT_NATS, out=self.nats, where=(is_same @ is_over) & (evidence < 0.0))
+
+
+def _carry_on(sums: Floats, kept: Floats, added: Floats | float) -> None:
+    """Add to the sums that are `kept`, and begin the others anew. New arrays would be slow for thousands of servers."""
+    sums *= kept
+    sums += added

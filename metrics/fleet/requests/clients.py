@@ -72,10 +72,12 @@ def common_failures(requests: Requests, failed: Indices, group: Indices, latest:
     is_common = np.zeros(len(failed), np.bool_)
     for number in set(failed_group[may_be_common[failed_group]].tolist()):
         servers = np.flatnonzero(group == number)
-        place, server = latest.is_filled()[:, servers].nonzero()
-        sample = place, servers[server]
+        is_filled = latest.is_filled().take(servers, axis=1)
+        server = np.broadcast_to(np.arange(len(servers)), is_filled.shape)[is_filled]
+        clients = latest.client.take(servers, axis=1)[is_filled]
+        are_failures = has_failed.take(servers, axis=1)[is_filled]
         for bits in (-1, NETWORK_BITS):
-            for sender in _failing_senders(latest.client[sample] & bits, server, has_failed[sample]):
+            for sender in _failing_senders(clients & bits, server, are_failures):
                 is_common |= (failed_group == number) & (requests.client[failed] & bits == sender)
     return failed[is_common]
 
@@ -99,14 +101,17 @@ def _failing_senders(sender: Integers, server: Indices, has_failed: Bools) -> li
 
 def _is_proxy(sender: Integers, server: Integers, group: Indices, latest: LatestRequests, bits: int) -> Bools:
     """Whether each sender has sent much of what the peers of its server got; one try may be of the same request."""
-    sample = latest.client[:PROXY_SAMPLE] & bits
+    peers = np.flatnonzero(np.bincount(group[server], minlength=group.max() + 1)[group])
+    sample = latest.client[:PROXY_SAMPLE]
     sizes = np.minimum(latest.count, PROXY_SAMPLE)
-    counts = []
-    for owner in (group, np.arange(len(group))):
-        salt = owner.astype(np.int64) * 0x1E3779B97F4A7C15  # it overflows, and mixes the bits
-        keys = np.sort(sample ^ salt, axis=None)
-        wanted = sender ^ salt[server]
-        counts.append(keys.searchsorted(wanted, side="right") - keys.searchsorted(wanted))
-    at_peers = counts[0] - counts[1]
+    salt = group.astype(np.int64) * 0x1E3779B97F4A7C15  # it overflows, and mixes the bits
+    in_group = _occurrences(sender ^ salt[server], (sample.take(peers, axis=1) & bits) ^ salt[peers])
+    at_peers = in_group - ((sample.take(server, axis=1) & bits) == sender).sum(axis=0)
     peers_requests = (np.bincount(group, sizes)[group] - sizes)[server]
     return np.asarray((at_peers > 1) & (at_peers >= PROXY_SHARE * peers_requests))
+
+
+def _occurrences(wanted: Integers, values: Integers) -> Indices:
+    """How often each of the `wanted` numbers is among the values."""
+    ordered = np.sort(values, axis=None)
+    return ordered.searchsorted(wanted, side="right") - ordered.searchsorted(wanted)

@@ -52,9 +52,14 @@ class LatestRequests(ServerState):
     def overdue(self, at_s: float, servers: Bools, group: Indices) -> Bools:
         """Which of these servers have not answered for much longer than ever lately, bool[N]."""
         is_overdue = servers & (self.count > KNOWN_REQUESTS) & (at_s - self.last_s >= 1.0)
+        if is_overdue.any():  # the mean pause rules out most servers, and needs no sorting
+            oldest_s = self._at_s[np.maximum(self.count, KEPT) % KEPT, np.arange(len(group))]
+            is_overdue &= at_s - self.last_s > OVERDUE_TIMES * (self.last_s - oldest_s) / KEPT
         if not (silent := np.flatnonzero(is_overdue)).size:
             return is_overdue
-        times_s = np.sort(np.where(self.is_filled()[:, silent], self._at_s[:, silent], np.nan), axis=0)
+        times_s = np.sort(
+            np.where(np.arange(KEPT)[:, None] < self.count[silent], self._at_s[:, silent], np.nan), axis=0
+        )
         longest_s = np.fmax.reduce(np.concatenate([times_s[1:] - times_s[:-1], self._took_ms[:, silent] / 1000.0]))
         is_overdue[silent] = at_s - self.last_s[silent] > OVERDUE_TIMES * longest_s
         for server in np.flatnonzero(is_overdue).tolist():

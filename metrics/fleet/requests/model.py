@@ -210,6 +210,8 @@ class RequestModel:
         """
         detector = self.detector
         ended = list[Fault]()
+        if not self._open and not detector.is_proven.any():
+            return ended
         proven = {
             (server, Symptom(detector.hypotheses.symptom[row])): row
             for row, server in np.argwhere(detector.is_proven).tolist()[::-1]  # the largest of a symptom counts

@@ -61,8 +61,8 @@ class Pauses(ServerState):
         if restarts.size:
             self.starts.note_pause(requests.server[restarts].astype(np.intp), to_s - requests.at_s[restarts])
         self.starts.idle_s[answering] = to_s - at_s[last]
-        for server in answering[self.starts.idle_s[answering] > PAUSE_S * BRIEF].tolist():
-            self.starts.missed[server] = self._missed(requests, server, to_s - self.starts.idle_s[server], to_s, group)
+        if (idle := answering[self.starts.idle_s[answering] > PAUSE_S * BRIEF]).size:
+            self.starts.missed[idle] = _missed_since(requests, idle, to_s - self.starts.idle_s[idle], to_s, group)
         self._last_took_s[answering] = took_s[last]
         return stops
 
@@ -113,6 +113,20 @@ class Pauses(ServerState):
         others = requests.server[requests.at_s.searchsorted(from_s, "right") : requests.at_s.searchsorted(until_s)]
         counts = np.bincount(others[group[others] == group[server]])
         return float(counts.sum() / max(int(np.count_nonzero(counts)), 1))
+
+
+def _missed_since(requests: Requests, servers: Indices, from_s: Floats, until_s: float, group: Indices) -> Floats:
+    """Return the requests that an average peer of each of these servers had, from its own time to a common end."""
+    end = int(requests.at_s.searchsorted(until_s))
+    first = np.minimum(requests.at_s.searchsorted(from_s, "right"), end)
+    last_rows = np.full(len(group), -1)
+    np.maximum.at(last_rows, requests.server[:end], np.arange(end))
+
+    def count_later(rows: Indices) -> Indices:
+        keys = np.sort(group[requests.server[rows]] * end + rows)
+        return keys.searchsorted(group[servers] * end + end) - keys.searchsorted(group[servers] * end + first)
+
+    return np.asarray(count_later(np.arange(end)) / np.maximum(count_later(last_rows[last_rows >= 0]), 1))
 
 
 def _oldest_in_stop(gap_s: float, after_s: Floats, took_s: Floats, is_late: Bools) -> int | None:
