@@ -118,7 +118,7 @@ def log_limits() -> str:
     rows = (
         ("what", "at most", "beyond it"),
         ("a line", line, "the line counts as unread"),
-        ("servers, services", names, "lines with further ones count as unread"),
+        ("servers, services", names, "refused; in a live log, lines with further ones count as unread"),
         ("routes", paths, "further ones are one route, `(other)`"),
         ("tries of one request", retries, "further ones are left out"),
         ("columns of a table, keys of a record", columns, "the table is not recognised; further keys are not read"),

@@ -11,6 +11,7 @@ import numpy as np
 from controller.commands.progress import progress_bar
 from controller.fleet.logs.files import LogFiles
 from controller.fleet.logs.requests import Requests
+from controller.fleet.logs.servers import SERVERS_MAX, SERVICES_MAX
 from controller.recordings.notation import Hints
 from controller.recordings.request_logs import find_logs
 from controller.system.suggestions import suggestion
@@ -34,9 +35,20 @@ def can_be_read_again(logs: LogFiles, options: argparse.Namespace) -> bool:
 
 
 def requests_in(logs: LogFiles) -> Iterator[Requests]:
-    """The requests of the logs, with progress on a terminal."""
+    """The requests of the logs, with progress on a terminal; `BadDataError` as soon as they have too many servers."""
     with progress_bar(logs.size_bytes) as progress:
-        yield from logs.blocks(progress)
+        for block in logs.blocks(progress):
+            _check_names(logs)
+            yield block
+    _check_names(logs)  # the last lines may all be unread
+
+
+def _check_names(logs: LogFiles) -> None:
+    if logs.counts.has_too_many_names:
+        raise BadDataError(
+            f"{logs.source} has more than {SERVERS_MAX:,} servers or {SERVICES_MAX:,} services: check that the right "
+            "field names the server (--as node=FIELD), or give IACE a part of the log"
+        )
 
 
 def selected_requests(logs: LogFiles, options: argparse.Namespace, hints: Hints) -> Iterator[Requests]:

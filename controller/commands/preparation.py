@@ -184,8 +184,10 @@ def _backtest(options: argparse.Namespace) -> int:
     """
     gc.set_threshold(cli.GARBAGE_OBJECTS)  # before the imports, which create many objects
     from controller.commands.backtest import run
+    from controller.system.memory import refusing_what_does_not_fit
 
-    return run(options)
+    with refusing_what_does_not_fit():
+        return run(options)
 
 
 def _notify(options: argparse.Namespace) -> int:
@@ -232,5 +234,7 @@ def _canary(options: argparse.Namespace) -> int:
     others: the comparison itself failed
     """
     from controller.commands.canary import run
+    from controller.system.memory import refusing_what_does_not_fit
 
-    return run(options)
+    with refusing_what_does_not_fit():
+        return run(options)

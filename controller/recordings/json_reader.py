@@ -23,7 +23,7 @@ from controller.fleet.logs.masking import quoted
 from controller.recordings import failed_queries
 from controller.recordings.layout import is_time_name
 from controller.recordings.notation import Hints, Numbers, Times, is_moment, plain_name
-from controller.recordings.samples import Intake, Series
+from controller.recordings.samples import Intake, Series, check_series_count
 from controller.recordings.sections import SKIPPED_LINES_MAX, heading_in, without_data
 from controller.recordings.series_names import NODE_LABELS, VALUE, labels_in, like_nodes
 from controller.system.documents import DEPTH_MAX
@@ -268,7 +268,9 @@ def _is_time_or_node(key: str) -> bool:
 
 
 def _check_answer(answer: Labels, intake: Intake) -> None:
-    """Note a server's warnings; raises BadDataError if the query failed."""
+    """Note a server's warnings; raises BadDataError if the query failed, or has too many series."""
+    if isinstance(data := answer.get("data"), dict) and data.get("resultType") == "matrix":
+        check_series_count(len(data.get("result") or ()))
     if error := failed_queries.error_in(answer):
         raise _failed(error)
     for warning in failed_queries.warnings_in(answer):

@@ -21,6 +21,16 @@ SAMPLES_MAX = 200_000_000  # 4.8 GB
 NOTES_MAX = LOSSES_MAX = 1000  # further ones tell the reader nothing new
 
 
+class TooLargeError(BadDataError):
+    """The whole recording is beyond a limit, so leaving out one of its tables does not help."""
+
+
+def check_series_count(count: int) -> None:
+    """Raise `TooLargeError` if a recording may not have so many series."""
+    if count > SERIES_MAX:
+        raise TooLargeError(f"more than {SERIES_MAX:,} series: check that the right column or label names the servers")
+
+
 @dataclass(slots=True)
 class Loss:
     """Rows or cells that were lost for one reason."""
@@ -61,11 +71,9 @@ class Intake:
 
     def number_of(self, series: Series) -> int:
         """The index of a series, by which its samples are added; raises BadDataError if there are too many series."""
-        if len(self.series) >= SERIES_MAX and series not in self.series:
-            raise BadDataError(
-                f"more than {SERIES_MAX:,} series: check that the right column or label names the servers"
-            )
-        return self.series.setdefault(series, len(self.series))
+        number = self.series.setdefault(series, len(self.series))
+        check_series_count(len(self.series))
+        return number
 
     def note(self, text: str) -> None:
         """Add a note on how the file was read, only once."""
@@ -75,7 +83,7 @@ class Intake:
     def add(self, at_s: Floats, series: Integers, values: Floats, lines: Integers) -> None:
         """Add samples in any order, in arrays of one length; raises BadDataError if there are too many."""
         if len(self._samples) // SAMPLE.itemsize + len(at_s) > SAMPLES_MAX:
-            raise BadDataError(f"it has more than {SAMPLES_MAX:,} values: export a shorter time, or fewer metrics")
+            raise TooLargeError(f"it has more than {SAMPLES_MAX:,} values: export a shorter time, or fewer metrics")
         samples = np.empty(len(at_s), SAMPLE)
         samples["at_s"], samples["value"], samples["series"], samples["line"] = at_s, values, series, lines
         self._samples += samples.tobytes()

@@ -16,7 +16,7 @@ from controller.fleet.logs.masking import quoted
 from controller.recordings import notation
 from controller.recordings.layout import Layout, NoTableError, is_time_name
 from controller.recordings.notation import Hints, ReadAgainError, Times, factor_of, is_moment, time_within
-from controller.recordings.samples import Floats, Intake, Integers, Series
+from controller.recordings.samples import Floats, Intake, Integers, Series, TooLargeError
 from controller.recordings.series_names import TABLE, TOTALS, labelled_series, labels_in
 from metrics.errors import BadDataError
 
@@ -79,7 +79,7 @@ class Tables:
             try:
                 self._take(list(header), lines)
             except BadDataError as error:
-                if not self._tables:
+                if not self._tables or isinstance(error, TooLargeError):
                     raise
                 reason = "a table without times or names" if isinstance(error, NoTableError) else str(error)
                 self.intake.lose(reason, lines[0][0] if lines else 0, reason, len(lines), rows=len(lines))

@@ -1,8 +1,13 @@
-"""Sets up the garbage collector and the C library's allocator for a process that runs for long, with many threads."""
+"""Sets up the garbage collector and the C library's allocator for a long run, and reports a lack of memory."""
 
 import ctypes
 import gc
 import os
+import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from metrics.errors import BadDataError
 
 # New objects before Python looks for garbage. Its usual 700 take a seventh of the time with 10,000 servers. With far
 # more, the answers that a failed query leaves behind would stay in memory for long.
@@ -20,3 +25,15 @@ def set_up_memory() -> None:
     set_option = getattr(ctypes.CDLL(None), "mallopt", None)
     if set_option is not None and "MALLOC_ARENA_MAX" not in os.environ:
         set_option(_M_ARENA_MAX, 1)
+
+
+@contextmanager
+def refusing_what_does_not_fit() -> Iterator[None]:
+    """Raise `BadDataError` if the memory runs out: input within IACE's limits may exceed those of the machine."""
+    try:
+        yield
+    except MemoryError as error:
+        traceback.clear_frames(error.__traceback__)  # the message needs some memory too
+        raise BadDataError(
+            "the input does not fit into the memory: use a shorter time or fewer servers, or give IACE more memory"
+        ) from None

@@ -121,6 +121,7 @@ class LogParser:
         source.lines_with_servers += block.lines_with_servers
         source.unread_in_a_row = block.unread_at_end(source.unread_in_a_row)
         if block.has_too_many:
+            self.counts.has_too_many_names = True
             self.note(f"lines with more than {SERVERS_MAX:,} servers or {SERVICES_MAX:,} services are not read")
         # A layout without a request is a last resort, which would also take the lines that a better one can read.
         self._readers = [own for own in self._readers if own.format.name != "haproxy" or _has_route(own)]

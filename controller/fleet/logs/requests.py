@@ -188,6 +188,7 @@ class LineCounts:
     unread_samples: list[UnreadLine] = field(default_factory=list)  # the first few
     formats: dict[Format, int] = field(default_factory=dict)  # with the number of lines
     notes: list[str] = field(default_factory=list)  # sentences on what was assumed or left out
+    has_too_many_names: bool = False  # some lines are unread, since there is no room for their server or service
 
     @property
     def total(self) -> int:

@@ -7,6 +7,7 @@ import subprocess
 import sys
 from functools import cache
 from pathlib import Path
+from unittest.mock import Mock
 
 import jsonschema
 import numpy as np
@@ -19,6 +20,7 @@ from controller.cli import main
 from controller.config import loader
 from controller.fleet.logs.files import LogFiles
 from controller.replay.settings import ServiceLimits
+from metrics.fleet.requests.model import RequestModel
 from testbed.repository import ROOT
 from testbed.simulated import log_lines
 from testbed.simulated.log_lines import ZERO_S, Request, log_text
@@ -758,3 +760,17 @@ def test_each_configuration_has_its_own_warm_up(iace):
     joined = [r for r in with_fault(ms=400) if r.server != BAD or r.end_s >= ONSET_S]
     document = iace(joined, "--against", "brief.toml", "--format", "json")[1]
     assert [list(outcome["out_s"]) for outcome in document["configurations"]] == [[], [BAD]]
+
+
+def test_a_log_with_too_many_servers_is_refused(iace, monkeypatch):
+    """No verdict rests on a part of its servers."""
+    monkeypatch.setattr("controller.fleet.logs.servers.SERVERS_MAX", 5)
+    code, text = iace(healthy())
+    assert (code, "--as node=" in text) == (65, True)
+
+
+def test_a_lack_of_memory_is_no_internal_error(iace, monkeypatch):
+    """The log is refused, with a remedy."""
+    monkeypatch.setattr(RequestModel, "follow", Mock(side_effect=MemoryError))
+    code, text = iace(healthy())
+    assert (code, "more memory" in text) == (65, True)

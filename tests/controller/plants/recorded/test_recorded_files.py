@@ -140,6 +140,13 @@ def test_a_column_of_unique_names_is_refused_as_node(read, monkeypatch):
         read(table(*(f"{row},request-{row},1" for row in range(60))))
 
 
+def test_too_many_series_in_the_last_rows_are_refused_too(read, monkeypatch):
+    """Those rows are not left out like a summary below the table."""
+    monkeypatch.setattr("controller.recordings.samples.SERIES_MAX", 3000)
+    with pytest.raises(BadDataError, match="more than 3,000 series: check"):
+        read(table(*(f"{row % 2},request-{row},1" for row in range(3001))))
+
+
 # How names are interpreted.
 
 
