@@ -67,7 +67,12 @@ class Queue(NamedTuple):
 
 def are_more(requests: float, *, than: float) -> bool:
     """Whether a number of requests exceeds another one noticeably, and beyond chance."""
-    return bool(requests > MORE_TIMES * than + MORE_DEVIATIONS * math.sqrt(than))
+    return bool(requests > usual_requests_max(than))
+
+
+def usual_requests_max(requests: float) -> float:
+    """The most requests that do not count as more than so many."""
+    return MORE_TIMES * requests + MORE_DEVIATIONS * math.sqrt(requests)
 
 
 def at_present_load(rate: Floats, tick_s: float) -> slice:

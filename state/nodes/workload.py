@@ -26,7 +26,7 @@ from state.governor_inputs import NodeView
 from state.nodes import queueing
 from state.nodes.calm_periods import CalmPeriods, has_fewer_requests
 from state.nodes.isolation import LAG_TICKS
-from state.nodes.queueing import HISTORY_MIN, Sensitivity, are_more
+from state.nodes.queueing import HISTORY_MIN, Sensitivity, are_more, usual_requests_max
 
 PATIENCE_S = 10.0  # a failed request does as much harm as waiting for so long
 HARM_TIMES = 2.0  # ratio of two harms that makes a clear difference to users
@@ -210,7 +210,7 @@ class Workload:
         recent = islice(reversed(self._history), math.ceil(CROWDED_S / self._tick_s))
         started, _, good = np.nansum([row[:, nodes] for row in recent], axis=0) * self._tick_s
         middle = np.argsort(started)[(len(started) - 1) // 2]
-        has_more = np.array([are_more(count, than=started[middle]) for count in started.tolist()])
+        has_more = started > usual_requests_max(started[middle])
         has_more &= (FEWER * started > started[middle]) & ~self.with_slow_clients(nodes)[nodes]
         longer_s = np.fmax(_duration_s(self._latest[:, nodes]) - typical.duration_s, 0.0)
         return float((longer_s * started)[has_more & (good >= good[middle])].sum() / max(started.sum(), 1e-9))
