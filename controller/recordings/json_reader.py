@@ -64,6 +64,8 @@ def items_in(data: Json, around: Labels) -> Items:
         buckets = data["buckets"]
         for bucket in [{"key": key, **buckets[key]} for key in buckets] if isinstance(buckets, dict) else buckets:
             yield from _bucket(bucket, around)
+    elif isinstance(data, dict) and {list, dict}.isdisjoint(map(type, data.values())):  # as most records are
+        yield from _object(data, around)
     elif isinstance(data, dict):
         yield from _table(data, around) or _columns(data, around) or _object(data, around)
 

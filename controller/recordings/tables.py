@@ -232,7 +232,8 @@ class _Table:
     def _series_numbers(self, key: tuple[str, ...]) -> list[int]:
         """The number of the series of each column, for rows with these texts."""
         layout = self._layout
-        cells = dict(zip(self._keys, (_CODE.sub(r"\1", notation.plain_name(cell)) for cell in key), strict=True))
+        texts = [text.removesuffix(".0") if _CODE.match(text) else text for text in map(notation.plain_name, key)]
+        cells = dict(zip(self._keys, texts, strict=True))
         name = None if layout.metric is None else cells.pop(layout.metric)
         if layout.unit is not None:
             _, unit = factor_of(cells.pop(layout.unit))

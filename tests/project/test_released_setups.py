@@ -120,7 +120,7 @@ class AccessLog(Follower):
 
 @pytest.fixture
 def govern(monkeypatch, tmp_path):
-    """Call it with a fleet's configuration for twenty lightly loaded servers, one of which fails a share of requests."""
+    """Call it with a fleet's configuration for twenty quiet servers, one of which fails a share of requests."""
 
     def evidence_of(config, servers):
         fleet = config.fleet
@@ -195,8 +195,9 @@ def test_a_released_setup_acts_on_a_plain_fault(govern, text, failing):
         return
     stage = govern(config, failing)
     if "*" in config.services and config.services["*"].mode == "observe":
-        blocked = stage.until(EventKind.ISOLATION_BLOCKED, 15).data
-        assert (blocked["node"], blocked["guard"], stage.isolated()) == (BAD, Guard.OBSERVE, [])
+        stage.tick(15)
+        assert (BAD, Guard.OBSERVE_ONLY) in {(refusal.subject, refusal.guard) for refusal in stage.refusals}
+        assert stage.isolated() == []
         return
     stage.until(EventKind.ISOLATION_INTENDED, 15)
     assert [server.name for server in stage.servers.servers if server.drained] == [BAD]

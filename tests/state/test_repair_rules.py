@@ -268,6 +268,16 @@ def test_a_start_explains_failures_within_its_time(at_s, are_failures, is_explai
     assert start.explains_fault(402.0, fails_probe=False)
 
 
+@pytest.mark.parametrize(("statuses", "is_starting"), [("unavailable", True), ("with_own_errors", False)])
+def test_logged_statuses_stand_in_for_a_probe(monkeypatch, statuses, is_starting):
+    """A server that has just started fails its users' requests, and answers the probe."""
+    now = scene(up_s=1.0, servers={statuses: frozenset({"n1"})}, probes={"n1": Readiness.ANSWERS})
+    monkeypatch.setattr(type(now.view.findings), "above", lambda *_: now.view.among(["n1"]))
+    monkeypatch.setattr("state.nodes.repair.start_watch.has_errors", lambda *_: now.view.among(["n1"]))
+    now.evidence.starts.update(now.draft, now.view, now.candidate.policies, now.evidence.detector, 1.0)
+    assert now.evidence.starts.may_be_starting("n1", NOW_S) == is_starting
+
+
 @pytest.mark.parametrize(("mode", "probed"), [("act", {"n0": "host1:80"}), ("observe", {})])
 def test_only_servers_that_may_be_repaired_are_probed(mode, probed):
     """Each is compared with a healthy peer."""

@@ -267,8 +267,9 @@ class LogEvidence(EvidenceSource):
         self._known_s = now_s if len(tries.requests) else self._known_s
         # An earlier request may have gone to another machine with the same address, or to the server before its repair.
         keys = [(member.name, member.address) for member in members]
-        self._arrived_s = {key: self._arrived_s.get(key, now_s) for key in keys}
-        tries = tries.begun_after(np.maximum(admission.since_s, [self._arrived_s[key] for key in keys]))
+        arrived_s = [self._arrived_s.get(key, now_s) for key in keys]
+        self._arrived_s = dict(zip(keys, arrived_s, strict=True))
+        tries = tries.begun_after(np.maximum(admission.since_s, arrived_s))
         if reading.is_gap:
             self._gap_s, tries = now_s, tries.take(np.zeros(len(tries.requests), np.bool_))
             self._judge.interrupt()
@@ -280,15 +281,13 @@ class LogEvidence(EvidenceSource):
 
     def _logged(self, members: Sequence[Member]) -> LoggedServers:
         topology, _ = self._services.of_members(members)
-        flags = [(own.serving, own.drained and not own.held, own.partly, own.keeps_clients) for own in members]
-        serving, isolated, partly, keeps_clients = np.array(flags, np.bool_).reshape(-1, 4).T
         return LoggedServers(
             [(member.name, member.address) for member in members],
             topology.cluster_of,
-            serving,
-            isolated,
-            partly,
-            keeps_clients,
+            np.array([member.serving for member in members], np.bool_),
+            np.array([member.drained and not member.held for member in members], np.bool_),
+            np.array([member.partly for member in members], np.bool_),
+            np.array([member.keeps_clients for member in members], np.bool_),
             np.array([member.turns > 0.0 for member in members], np.bool_),
             np.array([member.weight for member in members], np.float64),
         )

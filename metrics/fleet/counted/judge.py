@@ -111,7 +111,7 @@ class CounterJudge:
     def drop_before(self, valid_s: Floats) -> None:
         """Drop the evidence against the servers of which some is older than these many seconds."""
         scores = self.detector.scores
-        if (is_too_old := (scores.age_s * (scores.nats > 0.0)).max(axis=(0, 1)) > valid_s).any():
+        if scores.nats.any() and (is_too_old := (scores.age_s * (scores.nats > 0.0)).max(axis=(0, 1)) > valid_s).any():
             self.detector.acquit(is_too_old)
 
     def faults(self, signal: str) -> dict[int, Symptom]:
@@ -149,6 +149,8 @@ class CounterJudge:
 
     def _showing(self, signal: str) -> dict[int, int]:
         """The servers that show a fault by this signal, each with the hypothesis that describes it best."""
+        if not self.detector.is_proven.any():
+            return {}
         is_showing = self.detector.is_showing()
         is_showing[self._is_late] &= ~is_showing[self.detector.hypotheses.symptom == Symptom.SILENT]  # it hangs
         rows = np.argwhere(is_showing & (self._signals == signal)[:, None]).tolist()
