@@ -87,6 +87,15 @@ def flags_by_node(members):
     return {member.name: {flag for flag in names if getattr(member, flag)} for member in members}
 
 
+def test_http_servers_are_probed_with_http(stage):
+    """That also holds while a server is drained, as it is for its repair."""
+    actuator = stage.actuator()
+    node = stage.nodes[0]
+    actuator.isolate(node, MARK, DEADLINE_S)
+    actuator.nodes(frozenset({node}), DEADLINE_S)
+    assert actuator.probe_hint(node, time.monotonic() + DEADLINE_S).protocol in ("auto", "http")
+
+
 def test_nodes_are_listed_in_a_stable_order(stage):
     """All nodes are listed as serving, with distinct addresses and in the same order each time."""
     members, again = (stage.actuator().nodes(NO_NODES, DEADLINE_S) for _ in range(2))
