@@ -228,7 +228,7 @@ def test_a_failed_program_gets_no_credit_for_a_recovery():
     assert now.advance() == [E.REPAIR_ABANDONED]
 
 
-@pytest.mark.parametrize(("problem", "proven"), [("", {checksum(STEPS[0])}), ("exit code 1", set())])
+@pytest.mark.parametrize(("problem", "proven"), [("", {checksum("shop", STEPS[0])}), ("exit code 1", set())])
 def test_the_journal_remembers_which_programs_have_worked(problem, proven):
     """A repair under an earlier release counts too, also at the same server."""
     now = scene(state={"repairs": {"n0": repair(RepairStage.DRAINING)}})

@@ -36,7 +36,7 @@ def start_program(candidate: RepairCandidate, purpose: Purpose) -> None:
         step=candidate.step,
         purpose=purpose,
         program=program[0],  # its arguments may hold a secret
-        checksum=checksum(program),
+        checksum=checksum(candidate.part.journal_name, program),
         until_s=draft.now_s + lost_after_s,
         **draft.on_clock(until=lost_after_s),
         **known(was_stopped=(start is not None and start.is_stopped) or None),
@@ -64,9 +64,9 @@ def program_ended(draft: Draft, ended: ProgramEnded) -> None:
             abandon(draft, node, PROGRAM_FAILED)
 
 
-def checksum(program: Program) -> str:
-    """Identifies a configured command line in the journal, and is too short to reveal a secret in it."""
-    return f"{zlib.crc32(json.dumps(program).encode()):08x}"
+def checksum(service: str, program: Program) -> str:
+    """Identifies a service's configured command line in the journal, and is too short to reveal a secret in it."""
+    return f"{zlib.crc32(json.dumps([service, program]).encode()):08x}"
 
 
 def proven_by_older_records(candidate: RepairCandidate) -> list[str]:
@@ -76,7 +76,8 @@ def proven_by_older_records(candidate: RepairCandidate) -> list[str]:
         for record in candidate.repairs_in_service().values()
         if record.checksum is None and not record.problem and (record.has_worked or record.stage is RepairStage.HELPED)
     }
-    return [checksum(program) for step, program in enumerate(candidate.repair.steps, 1) if step in steps]
+    service = candidate.part.journal_name
+    return [checksum(service, program) for step, program in enumerate(candidate.repair.steps, 1) if step in steps]
 
 
 def end_if_lost(draft: Draft, node: NodeId) -> None:
