@@ -185,8 +185,10 @@ def _backtest(options: argparse.Namespace) -> int:
     """
     gc.set_threshold(cli.GARBAGE_OBJECTS)  # before the imports, which create many objects
     from controller.commands.backtest import run
+    from controller.system.memory import refusing_what_does_not_fit
 
-    return run(options)
+    with refusing_what_does_not_fit():
+        return run(options)
 
 
 def _notify(options: argparse.Namespace) -> int:
@@ -233,5 +235,7 @@ def _canary(options: argparse.Namespace) -> int:
     others: the comparison itself failed
     """
     from controller.commands.canary import run
+    from controller.system.memory import refusing_what_does_not_fit
 
-    return run(options)
+    with refusing_what_does_not_fit():
+        return run(options)

@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 from pydantic import Field, Strict
 
 from controller.system.settings_section import Section, number
+from metrics.probe_hint import HOST_PATTERN
 
 Program = Annotated[tuple[str, ...], Strict(strict=False), Field(min_length=1)]
 
@@ -16,10 +17,16 @@ class RepairSettings(Section):
     """Program that repairs a server, such as `["/etc/iace/restart"]`. It gets the server's name and its address as two
     further arguments, unless it has [placeholders](repair.md#the-program). Empty: no repairs."""
     further_commands: tuple[Program, ...] = Field(default=(), strict=False)
-    """Programs for the next steps, such as `[["/etc/iace/reboot"]]`. Each runs if the one before has restarted the
-    server, and that has not helped."""
+    """Programs for the next steps, such as `[["/etc/iace/reboot"]]`. Each runs if the one before
+    [has not helped](repair.md#what-happens)."""
     evidence_command: tuple[str, ...] = Field(default=(), strict=False)
     """Program that saves evidence before each step, such as a thread dump. Its output is kept."""
+    pass_variables: tuple[str, ...] = Field(default=(), strict=False)
+    """Environment variables with [IACE's own secrets](repair.md#the-program) that the programs get nevertheless, such
+    as `["IACE_TOKEN"]`."""
+    restart_stopped: bool = True
+    """Whether IACE also repairs a server that has stopped, once `start_timeout_s` has passed. It cannot tell a crash
+    from a stop on purpose."""
     mode: Literal["observe", "approve", "act"] = "act"
     """`observe` only reports a repair that is due, and `approve` waits for `iace approve`. The mode of the service
     applies if it is more cautious."""
@@ -32,6 +39,10 @@ class RepairSettings(Section):
     so long for the supervisor of a server that has crashed."""
     probe_path: str = Field(default="/", pattern=r"^(/[!-~]*)?$")
     """Path that IACE requests from a bad or repaired server, to see whether it is starting. Empty: it only connects."""
+    probe_host: str = Field(default="", pattern=f"^({HOST_PATTERN})?$")
+    """`Host` of that request, such as `shop.example.com`. Empty: [found at the balancer](repair.md#the-probe)."""
+    probe_protocol: Literal["auto", "http", "https", "tcp"] = "auto"
+    """What the probe speaks. `auto` follows the balancer, and `tcp` only connects."""
     warm_up_s: float = number(120.0, "s", ge=0, le=86_400)
     """For how long a repaired server may be slow. Not set: at least `fleet.warm_up_s`, if that is set."""
     service_per_hour: int = number(10, "repairs", ge=1)

@@ -23,7 +23,7 @@ from controller.fleet.logs.masking import quoted
 from controller.recordings import failed_queries
 from controller.recordings.layout import is_time_name
 from controller.recordings.notation import Hints, Numbers, Times, is_moment, plain_name
-from controller.recordings.samples import Intake, Series
+from controller.recordings.samples import Intake, Series, check_series_count
 from controller.recordings.sections import SKIPPED_LINES_MAX, heading_in, without_data
 from controller.recordings.series_names import NODE_LABELS, VALUE, labels_in, like_nodes
 from controller.system.documents import DEPTH_MAX
@@ -64,6 +64,8 @@ def items_in(data: Json, around: Labels) -> Items:
         buckets = data["buckets"]
         for bucket in [{"key": key, **buckets[key]} for key in buckets] if isinstance(buckets, dict) else buckets:
             yield from _bucket(bucket, around)
+    elif isinstance(data, dict) and {list, dict}.isdisjoint(map(type, data.values())):  # as most records are
+        yield from _object(data, around)
     elif isinstance(data, dict):
         yield from _table(data, around) or _columns(data, around) or _object(data, around)
 
@@ -268,7 +270,9 @@ def _is_time_or_node(key: str) -> bool:
 
 
 def _check_answer(answer: Labels, intake: Intake) -> None:
-    """Note a server's warnings; raises BadDataError if the query failed."""
+    """Note a server's warnings; raises BadDataError if the query failed, or has too many series."""
+    if isinstance(data := answer.get("data"), dict) and data.get("resultType") == "matrix":
+        check_series_count(len(data.get("result") or ()))
     if error := failed_queries.error_in(answer):
         raise _failed(error)
     for warning in failed_queries.warnings_in(answer):

@@ -19,6 +19,7 @@ from controller.fleet.balancers.kind import Member, ServerCounters
 from controller.fleet.detection.by_counters import BalancerEvidence, slower_by_ms
 from controller.fleet.detection.suspect_servers import SuspectReports
 from controller.fleet.evidence_source import EvidenceSource, Pace
+from controller.fleet.live_log.error_statuses import ErrorStatuses
 from controller.fleet.live_log.follower import LogProblem
 from controller.fleet.live_log.lines import REMEMBERED_S, LiveLogs, LogReading
 from controller.fleet.live_log.opening import open_logs
@@ -154,6 +155,7 @@ class LogEvidence(EvidenceSource):
         self._finder, self._judge = TryFinder(services.naming), LogJudge()
         self._suspects = SuspectReports()
         self._strays = StrayFailures()
+        self._errors = ErrorStatuses()
         self._last: _LastReading | None = None
         self._has_started = False
         self._gap_s = -math.inf  # the latest reading that lacked many lines
@@ -219,6 +221,10 @@ class LogEvidence(EvidenceSource):
         self._logs.earlier()
         self._latest_problems = {}
 
+    def logged_hosts(self, node: str) -> tuple[str, ...]:
+        """The most frequent host names in the lines of this server's service."""
+        return self._finder.requested_hosts(node)
+
     def publish_problems(self) -> None:
         """Show each lasting problem at the source of its log."""
         for log in self._logs.logs:
@@ -261,27 +267,27 @@ class LogEvidence(EvidenceSource):
         self._known_s = now_s if len(tries.requests) else self._known_s
         # An earlier request may have gone to another machine with the same address, or to the server before its repair.
         keys = [(member.name, member.address) for member in members]
-        self._arrived_s = {key: self._arrived_s.get(key, now_s) for key in keys}
-        tries = tries.begun_after(np.maximum(admission.since_s, [self._arrived_s[key] for key in keys]))
+        arrived_s = [self._arrived_s.get(key, now_s) for key in keys]
+        self._arrived_s = dict(zip(keys, arrived_s, strict=True))
+        tries = tries.begun_after(np.maximum(admission.since_s, arrived_s))
         if reading.is_gap:
             self._gap_s, tries = now_s, tries.take(np.zeros(len(tries.requests), np.bool_))
             self._judge.interrupt()
         self._judge.slower_by_ms = slower_by_ms(self._services, self._services.of_members(members)[0])
         is_whole = reading.is_whole and not reading.is_gap and self._own is not None  # counters see a hang themselves
         self._judge.add(now_s, self._logged(members), tries.requests, tries.stream, is_whole=is_whole)
+        self._errors.add(members, tries.requests)
         return reading, tries
 
     def _logged(self, members: Sequence[Member]) -> LoggedServers:
         topology, _ = self._services.of_members(members)
-        flags = [(own.serving, own.drained and not own.held, own.partly, own.keeps_clients) for own in members]
-        serving, isolated, partly, keeps_clients = np.array(flags, np.bool_).reshape(-1, 4).T
         return LoggedServers(
             [(member.name, member.address) for member in members],
             topology.cluster_of,
-            serving,
-            isolated,
-            partly,
-            keeps_clients,
+            np.array([member.serving for member in members], np.bool_),
+            np.array([member.drained and not member.held for member in members], np.bool_),
+            np.array([member.partly for member in members], np.bool_),
+            np.array([member.keeps_clients for member in members], np.bool_),
             np.array([member.turns > 0.0 for member in members], np.bool_),
             np.array([member.weight for member in members], np.float64),
         )
@@ -353,7 +359,7 @@ class LogEvidence(EvidenceSource):
                 *self._missing_data(topology, problems if is_blind else {}),
             ),
         )
-        return apply_excuses(fleet, topology, differences)
+        return apply_excuses(self._errors.added_to(fleet), topology, differences)
 
     def _covered(self, errors: RequestCounts, topology: Topology) -> Bools:
         """bool[N], the servers of the services whose counted requests are in the log."""

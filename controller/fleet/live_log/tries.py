@@ -1,5 +1,6 @@
 """Turns the requests of a log into the tries of the balancer's servers, and counts them as a balancer would."""
 
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
 
@@ -14,6 +15,7 @@ from metrics.fleet.requests.model import REFUSED_MS
 from metrics.fleet.requests.table import NO_ANSWER, NO_ROUTE, Answer, Bools, Integers, Requests, answers_of
 from metrics.observation import Count, Floats, ServiceNaming
 
+HOSTS_MAX = 3
 FINE_MS = 0.001  # the resolution of a duration that is no whole number of milliseconds
 
 
@@ -97,6 +99,11 @@ class TryFinder:
         """The name of a route; "" for `ALL_ROUTES`."""
         return "" if route == ALL_ROUTES else [*self._routes][route]
 
+    def requested_hosts(self, node: str) -> tuple[str, ...]:
+        """The most frequent host names of the good requests to a server and its peers."""
+        hosts = Counter(host for matcher in self._matchers.values() for host in matcher.requested_hosts(node))
+        return tuple(host for host, _ in hosts.most_common(HOSTS_MAX))
+
     def find(self, blocks: Sequence[Block], members: Sequence[Member], shift_s: float = 0.0) -> Tries:
         """The tries of these servers; `shift_s` is added to their times."""
         none, refused, unknown = np.zeros(0, np.intp), np.zeros(len(members)), 0
@@ -111,8 +118,8 @@ class TryFinder:
             is_unknown[rows] = False
             unknown += int(np.count_nonzero(is_unknown))
             is_known, status, took_ms = logged.evidence()
-            is_unknown &= is_known & ~logged.is_retried
-            elsewhere += _at_other_addresses(logged.service[is_unknown], status[is_unknown], matcher, len(members))
+            if (is_unknown := is_unknown & is_known & ~logged.is_retried).any():
+                elsewhere += _at_other_addresses(logged.service[is_unknown], status[is_unknown], matcher, len(members))
             servers = servers[is_known[rows]]
             rows = rows[is_known[rows]]
             routes, clients = self._route_numbers(log, logged.names)[logged.route], logged.client.view(np.int64)
@@ -171,6 +178,8 @@ def _refused(logged: LoggedRequests, matcher: ServerMatcher, servers: int) -> Fl
     """float64[servers], the requests that the balancer refused, or that clients gave up in its queue."""
     refused = np.zeros(servers)
     is_refused = (logged.server == NO_SERVER) & ~logged.is_retried
+    if not is_refused.any():
+        return refused
     is_refused &= np.isin(logged.outcome, (Outcome.REFUSED, Outcome.ABANDONED, Outcome.FAILED))
     for service, count in zip(*np.unique(logged.service[is_refused], return_counts=True), strict=True):
         if (server := matcher.a_server_of(int(service))) is not None:
