@@ -94,7 +94,7 @@ _TYPES = {
     "boolean": "`true` or `false`",
     "integer": "whole number",
     "number": "number",
-    "object": "table of texts",
+    "object": "table",
     "password": "text",
     "path": "file name",
     "string": "text",

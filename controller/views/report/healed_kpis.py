@@ -5,9 +5,9 @@ from collections.abc import Iterator, Mapping
 from controller.views.report.event_text import changes
 from controller.views.report.run_record import RunRecord
 from controller.views.report.timeline import TrialSummary
-from metrics.kpi import Kpi, KpiStatus
+from metrics.kpi import KPI_LABELS, Kpi, KpiStatus
 from metrics.number_text import quantity
-from state.healing import DELTA_ENTROPY_MAX, KPI_LABELS, SUPPLY_KPI
+from state.healing import DELTA_ENTROPY_MAX, SUPPLY_KPI
 from state.journal.records import ALPHA
 from state.machine.event import EventKind
 

@@ -163,7 +163,7 @@ def published():
 def assessment():
     """An assessment with a bad node."""
     fields = dict.fromkeys(Assessment.__dataclass_fields__)
-    return Assessment(**(fields | {"anomalies": (FOUND,)}))
+    return Assessment(**(fields | {"anomalies": (FOUND,), "limit_forecasts": ()}))
 
 
 def begins(probe):

@@ -20,6 +20,7 @@ from metrics.errors import StoreFailedError
 from metrics.export.exporter import Exporter, gateway_name
 from metrics.export.snapshot import Durations, ExportSnapshot, NodeSample, ProblemSample, RepeatedChecks, ServiceSample
 from metrics.kpi import CATALOGUE
+from metrics.limit_forecast import LimitForecast
 from metrics.store.writer import StoreAccounts
 from testbed.real import real_servers
 from testbed.real.served import ServedHttp
@@ -46,7 +47,10 @@ def full_snapshot(**changes):
             kpi_limits={("coherence", "healthy"): 0.9, ("coherence", "critical"): 0.85},
             scores={"coherence": 1.5},
             kpi_settling={"rsi": True},
-            checks=RepeatedChecks(("ledger.chain",), {"ledger.fork": "another chain"}, 120, 49),
+            checks=RepeatedChecks(
+                ("ledger.chain",), {"ledger.fork": "another chain"}, 120, 49, {"field.gating": "off"}
+            ),
+            forecasts=(LimitForecast("gas", 0.96, 0.95, 240, 240.0),),
             parameters={"lambda1": 0.3},
             emission_tokens=12.0,
             burned_tokens=34.0,
