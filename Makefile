@@ -13,7 +13,7 @@ PYTEST := PYTHONDONTWRITEBYTECODE= OPENBLAS_NUM_THREADS=1 $(BIN)/python -m pytes
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help run stack demo-fleet has-haproxy test proof compiled lint docs wheel deb deb-test versions check night bench explore simulate crashes failovers soak clean
+.PHONY: help run stack demo-fleet has-haproxy test proof score compiled lint docs wheel deb deb-test versions check night bench explore simulate crashes failovers soak clean
 
 help:  ## list the targets
 	@sed -n '/^[a-z-]*:.*## /{s/:.*## */            /;s/^\(.\{12\}\) */  make \1/;p;}' $(firstword $(MAKEFILE_LIST))
@@ -32,6 +32,9 @@ test: compiled  ## the quick tests, which need no other programs
 
 proof: compiled  ## the slow tests: real servers, crashes, simulations; ARGS: only these paths, such as tests/state
 	@$(BIN)/python .ci/gate.py --all $(or $(ARGS),tests/)
+
+score: compiled  ## what simulated users gain and lose, in a sample; ARGS: such as --against main
+	@$(BIN)/python benchmarks/scoreboard.py --sample $(ARGS)
 
 lint: $(VENV)/installed-test  ## style, types, layers
 	@$(BIN)/ruff check
@@ -63,8 +66,8 @@ night: explore crashes simulate  ## long repetitions of what CI samples, and eve
 	@$(PYTEST) -n 2 -m night
 	@$(PYTHON) .ci/versions.py --all
 
-bench: $(VENV)/installed  ## what it costs, as ratios
-	@failed=0; for bench in benchmarks/bench_*.py; do \
+bench: compiled  ## every benchmark that feeds the manual
+	@failed=0; for bench in benchmarks/scoreboard.py benchmarks/bench_*.py; do \
 	  printf '\n== %s\n' $$bench; $(BIN)/python $$bench || failed=1; done; exit $$failed
 
 crashes: compiled  ## 208 times kill -9 of a daemon that acts, instead of the 7 of make proof

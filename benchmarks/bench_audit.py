@@ -1,16 +1,14 @@
-"""Audits what IACE says and does in random situations, by the clients' own records and by a run without IACE.
+"""Audits what IACE says and does at a real HAProxy, nginx and Envoy, by the clients' own records and a run without it.
 
-    python benchmarks/bench_audit.py --situations 300 --seed 5000    # in simulation
-    python benchmarks/bench_audit.py --real --seed 5000              # twelve at real balancers, in six minutes
-    python benchmarks/bench_audit.py --only 17 23                    # with all that IACE did
+    python benchmarks/bench_audit.py --seed 5000    # four situations at each, in six minutes
 
+`scoreboard.py` has the simulated situations.
 The exit code is 1 if a claim was untrue or an action did harm. `testbed/audit/` has the situations and the rules.
 """
 
 from __future__ import annotations
 
 import argparse
-import logging
 import os
 import sys
 import tempfile
@@ -22,10 +20,10 @@ import figures
 import numpy as np
 
 from state.machine.event import EventKind
-from testbed.audit import real, simulated
+from testbed.audit import real
 from testbed.audit.checks import violations
 from testbed.audit.record import Record
-from testbed.audit.situations import Setup, draw
+from testbed.audit.situations import Setup
 
 SHOWN_FACTS = ("node", "weight_share", "reason", "helped", "before", "after", "moved_to", "guard")
 
@@ -33,50 +31,40 @@ SHOWN_FACTS = ("node", "weight_share", "reason", "helped", "before", "after", "m
 def main() -> int:
     """Print each violation, then the figures."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--situations", type=int, default=60, help="how many are run (default 60)")
     parser.add_argument("--seed", type=int, default=0, help="that of the first situation (default 0)")
-    parser.add_argument("--only", type=int, nargs="+", metavar="SEED", help="run these, and list what IACE did")
-    parser.add_argument("--real", action="store_true", help="run four each at a real HAProxy, nginx and Envoy")
+    parser.add_argument("--real", action="store_true", help="use real balancers, as it does anyway")
     figures.add_save_option(parser)
     options = parser.parse_args()
-    logging.disable(logging.WARNING)  # IACE's log
     rows, failed = [], 0
     for records in filter(None, _run(options)):
         setup = records[0].situation.setup
-        wrong = sum(_report(record, is_wanted=bool(options.only or options.real)) for record in records)
+        wrong = sum(_report(record) for record in records)
         rows.append([setup, len(records), wrong, *_figures(records)])
         failed += wrong
         print(f"{setup}: {wrong} of {len(records)} situations have a violation", file=sys.stderr, flush=True)
     header = ["source", "situations", "untrue or harmful", "statuses checked", "without a blind spot", "isolations"]
     header += ["said to help"]
-    name = "audit_real" if options.real else "audit"
-    figures.publish(name, {"sources": [[*header, "failed without / with IACE"], *rows]}, options.save)
+    figures.publish("audit_real", {"sources": [[*header, "failed without / with IACE"], *rows]}, options.save)
     return int(failed > 0)
 
 
 def _run(options: argparse.Namespace) -> Iterator[list[Record]]:
     """The records of each setup."""
-    if options.real:
-        situations = [situation for setup in real.SETUPS for situation in real.situations(setup, options.seed, 4)]
-        with tempfile.TemporaryDirectory(prefix="iace-audit-") as folder:
-            records = real.run(situations, Path(folder))
-        yield from ([record for record in records if record.situation.setup is setup] for setup in Setup)
-        return
-    situations = [draw(seed) for seed in options.only or range(options.seed, options.seed + options.situations)]
-    for setup in Setup:
-        yield simulated.run([situation for situation in situations if situation.setup is setup])
+    situations = [situation for setup in real.SETUPS for situation in real.situations(setup, options.seed, 4)]
+    with tempfile.TemporaryDirectory(prefix="iace-audit-") as folder:
+        records = real.run(situations, Path(folder))
+    yield from ([record for record in records if record.situation.setup is setup] for setup in Setup)
 
 
-def _report(record: Record, *, is_wanted: bool) -> bool:
-    """Print a situation if it has violations or is wanted; returns whether it has any."""
+def _report(record: Record) -> bool:
+    """Print a situation; returns whether it has a violation."""
     problems = violations(record)
-    if problems or is_wanted:
-        print(record.situation, *(f"  WRONG, {problem.rule}: {problem.text}" for problem in problems), sep="\n")
-        for event in record.events:
-            if not event.kind.endswith("_VERIFIED"):
-                facts = [event.data[name] for name in SHOWN_FACTS if name in event.data]
-                texts = (f"{fact:.3g}" if isinstance(fact, float) else fact for fact in facts)
-                print(f"  {event.at_s:5.0f} s {event.kind}", *texts, flush=True)
+    print(record.situation, *(f"  WRONG, {problem.rule}: {problem.text}" for problem in problems), sep="\n")
+    for event in record.events:
+        if not event.kind.endswith("_VERIFIED"):
+            facts = [event.data[name] for name in SHOWN_FACTS if name in event.data]
+            texts = (f"{fact:.3g}" if isinstance(fact, float) else fact for fact in facts)
+            print(f"  {event.at_s:5.0f} s {event.kind}", *texts, flush=True)
     return bool(problems)
 
 

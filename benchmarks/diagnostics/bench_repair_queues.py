@@ -2,7 +2,7 @@
 
     python benchmarks/diagnostics/bench_repair_queues.py FIRST_SEED COUNT
 
-The services are those of `bench_queues.py` from 50 % load on that are judged by counters. A restart takes three
+The services are those of the scoreboard from 50 % load on that are judged by counters. A restart takes three
 seconds, and ends the server's fault. It exits with 1 if a healthy server was restarted.
 """
 
@@ -17,9 +17,9 @@ from state.action import RunProgram
 from state.governor_inputs import ProgramEnded
 from state.machine.event import EventKind
 from state.nodes.repair.policy import RepairPolicy
-from testbed.simulated.compared_fleets import draw_fleet
 from testbed.simulated.governed_queues import GovernedQueues
 from testbed.simulated.queueing_servers import HEALTHY
+from testbed.simulated.random_fleets import draw_fleet
 from testbed.simulated.repaired_fleet import PROGRAM_S, Servers
 from testbed.simulated.simulated_programs import SimulatedPrograms
 

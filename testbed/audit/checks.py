@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from enum import StrEnum
 from typing import NamedTuple
 
 import numpy as np
 
+from metrics.observation import Floats
 from state.machine.event import EventKind
 from testbed.audit.record import Claim, Record
-from testbed.audit.situations import Kind, Setup
-from testbed.simulated.queueing_servers import TIMEOUT_S
+from testbed.audit.situations import RESTART_S, Kind, Setup
+from testbed.harm import tolerated_s
 
 TOLERANCE = 0.03  # of all requests
 RELATIVE_TOLERANCE = 0.1  # of the failed ones, in addition
@@ -22,7 +23,6 @@ OVERDUE_S = 2.0  # a request that has waited for so long may already count as fa
 NOTICE_S = 30.0  # for which failures must have lasted before the status has to give advice
 COMPARED_S = 15.0  # before an action, and before its verdict
 WITHHELD_MAX_S = 120.0
-WORSE_SHARE, WORSE_MIN_S, DEVIATIONS = 0.02, 0.005, 3.0  # as in bench_queues.py
 
 
 class Rule(StrEnum):
@@ -33,6 +33,10 @@ class Rule(StrEnum):
     NOTHING_TO_DO = "nothing to do"
     HELPED = "helped"
     RESOLVED = "resolved"
+    SLOW_SHARE = "share of slow requests"
+    HEALTHY_BUT_SLOW = "healthy, while slow"
+    NOTHING_TO_DO_BUT_SLOW = "nothing to do, while slow"
+    RESOLVED_BUT_SLOW = "resolved, while slow"
     NO_HARM = "no harm"
     HEALTHY_RETURNS = "a healthy server returns"
     RESPECT = "people's changes stay"
@@ -46,31 +50,68 @@ class Violation(NamedTuple):
 
 
 def violations(record: Record) -> list[Violation]:
-    """The first violation of each rule in a situation."""
-    first: dict[Rule, Violation] = {}
-    for check in (_statuses, _verdicts, _resolutions, _actions):
-        for violation in check(record):
-            first.setdefault(violation.rule, violation)
-    return list(first.values())
+    """The first violation of each rule in a situation, except for those of `slowness.py`."""
+    return first_of_each_rule([*untrue_claims(record), *_harm(record), *broken_promises(record)])
+
+
+def untrue_claims(record: Record) -> list[Violation]:
+    """The first untrue claim of each kind in a situation."""
+    return first_of_each_rule([*_statuses(record), *_verdicts(record), *_resolutions(record)])
+
+
+def broken_promises(record: Record) -> Iterator[Violation]:
+    """The healthy servers that were withheld for long, and the changes of people that were undone."""
+    faulty = {name for change in record.situation.changes if change.kind is Kind.FAULT for name in change.servers}
+    for name, withheld_s in record.withheld_s.items():
+        if name not in faulty and withheld_s > WITHHELD_MAX_S:
+            yield Violation(Rule.HEALTHY_RETURNS, f"{name} was withheld for {withheld_s:.0f} s")
+    for change in record.undone:
+        yield Violation(Rule.RESPECT, change)
 
 
 def is_worse_off(record: Record) -> bool:
     """Whether requests cost their clients more than without IACE, beyond chance."""
     unaided_s = record.unaided.cost_s()
-    tolerated_s = max(WORSE_SHARE * unaided_s, WORSE_MIN_S) + DEVIATIONS * record.chance_s
-    return record.results.cost_s() > unaided_s + tolerated_s
+    return record.results.cost_s() > unaided_s + tolerated_s(unaided_s, record.chance_s)
+
+
+def first_of_each_rule(all_violations: Iterable[Violation]) -> list[Violation]:
+    """Leave out the repetitions."""
+    first: dict[Rule, Violation] = {}
+    for violation in all_violations:
+        first.setdefault(violation.rule, violation)
+    return list(first.values())
+
+
+def windows(record: Record, claim: Claim, back_s: float = 0.0) -> tuple[Floats, Floats]:
+    """The starts and the ends of the claim's window, and of those that end up to `back_s` earlier."""
+    lag_s = SCRAPED_LAG_S if record.situation.setup.is_scraped else LAG_S
+    ends_s = claim.at_s - np.arange(lag_s + back_s + 1.0)
+    starts_s = ends_s - claim.window_s
+    if (up_s := _up_s(record, claim)) < claim.window_s + lag_s:  # it may have seen only the latest requests
+        return np.append(starts_s, claim.at_s - up_s), np.append(ends_s, claim.at_s)
+    return starts_s, ends_s
+
+
+def has_had_time(record: Record, claim: Claim) -> bool:
+    """Whether IACE has run for long enough to give advice."""
+    return _up_s(record, claim) > NOTICE_S + claim.window_s
+
+
+def exceeds(share: float, limit: float) -> bool:
+    """Whether a share is above a limit by more than the tolerance."""
+    return share > limit + TOLERANCE + RELATIVE_TOLERANCE * share
+
+
+def _up_s(record: Record, claim: Claim) -> float:
+    down_s = record.situation.down_s
+    return claim.at_s - RESTART_S - down_s if down_s and claim.at_s > RESTART_S else np.inf
 
 
 def _shares(record: Record, claim: Claim, back_s: float = 0.0, overdue: int = 0):
-    """The clients' shares of failures in the claim's window, and in those that end up to `back_s` earlier."""
-    lag_s = SCRAPED_LAG_S if record.situation.setup.is_scraped else LAG_S
-    ends_s = claim.at_s - np.arange(lag_s + back_s + 1.0)
-    failed, requests = record.results.ended(ends_s - claim.window_s, ends_s)
+    """The clients' shares of failures in the claim's `windows`."""
+    failed, requests = record.results.ended(*windows(record, claim, back_s))
     return (failed + overdue) / np.maximum(requests + overdue, 1)
-
-
-def _exceeds(share: float, limit: float) -> bool:
-    return share > limit + TOLERANCE + RELATIVE_TOLERANCE * share
 
 
 def _statuses(record: Record) -> Iterator[Violation]:
@@ -79,7 +120,7 @@ def _statuses(record: Record) -> Iterator[Violation]:
         truth = f"at {claim.at_s:.0f} s clients lost {share:.0%}"
         if claim.error_ratio is not None and not _is_true_share(record, claim, share):
             yield Violation(Rule.SHARE, f"{truth}, and IACE said {claim.error_ratio:.0%}")
-        if not _exceeds(share, HEALTHY_MAX):
+        if not exceeds(share, HEALTHY_MAX):
             continue
         if claim.is_healthy:
             yield Violation(Rule.HEALTHY, truth)
@@ -89,23 +130,25 @@ def _statuses(record: Record) -> Iterator[Violation]:
 
 def _is_true_share(record: Record, claim: Claim, share: float) -> bool:
     """With an admitted blind spot, the claim is only that at least so many requests have failed."""
-    if not _exceeds(claim.error_ratio, share):
-        return claim.admits_blind_spot or not _exceeds(share, claim.error_ratio)
+    if not exceeds(claim.error_ratio, share):
+        return claim.admits_blind_spot or not exceeds(share, claim.error_ratio)
     # HAProxy counts a request whose user has left only when it ends.
-    back_s = TIMEOUT_S if record.situation.setup is Setup.HAPROXY else 0.0
+    service = record.situation.service
+    back_s = service.timeout_s if record.situation.setup is Setup.HAPROXY else 0.0
     overdue = record.results.waiting(claim.at_s, OVERDUE_S)
     highest = _shares(record, claim, back_s, overdue).max()
     if back_s or claim.admits_blind_spot:  # these requests can end in one window, together with new failures
         begin_s = claim.at_s - claim.window_s
         failed, requests = record.results.ended(begin_s, claim.at_s)
-        highest = max(highest, (failed + record.results.given_up(begin_s - back_s, begin_s)) / max(requests, 1))
-    return not _exceeds(claim.error_ratio, highest)
+        given_up = record.results.given_up(begin_s - back_s, begin_s, service.patience_s)
+        highest = max(highest, (failed + given_up) / max(requests, 1))
+    return not exceeds(claim.error_ratio, highest)
 
 
 def _has_long_failed(record: Record, claim: Claim) -> bool:
     """Whether failures have lasted that the source can see."""
     is_visible = not record.situation.setup.is_scraped or not claim.admits_blind_spot
-    return is_visible and _exceeds(_shares(record, claim, NOTICE_S).min(), HEALTHY_MAX)
+    return is_visible and has_had_time(record, claim) and exceeds(_shares(record, claim, NOTICE_S).min(), HEALTHY_MAX)
 
 
 def _verdicts(record: Record) -> Iterator[Violation]:
@@ -131,17 +174,11 @@ def _verdicts(record: Record) -> Iterator[Violation]:
 def _resolutions(record: Record) -> Iterator[Violation]:
     for claim in record.claims:
         is_all_clear = claim.at_s in record.resolved_s and not claim.problem
-        if is_all_clear and _exceeds(share := _shares(record, claim, NOTICE_S).min(), HEALTHY_MAX):
+        if is_all_clear and exceeds(share := _shares(record, claim, NOTICE_S).min(), HEALTHY_MAX):
             yield Violation(Rule.RESOLVED, f"at {claim.at_s:.0f} s clients lost {share:.0%}")
 
 
-def _actions(record: Record) -> Iterator[Violation]:
+def _harm(record: Record) -> Iterator[Violation]:
     if is_worse_off(record):
         costs = f"{record.results.cost_s():.3f} s, and {record.unaided.cost_s():.3f} s without IACE"
         yield Violation(Rule.NO_HARM, f"a request cost {costs}")
-    faulty = {name for change in record.situation.changes if change.kind is Kind.FAULT for name in change.servers}
-    for name, withheld_s in record.withheld_s.items():
-        if name not in faulty and withheld_s > WITHHELD_MAX_S:
-            yield Violation(Rule.HEALTHY_RETURNS, f"{name} was withheld for {withheld_s:.0f} s")
-    for change in record.undone:
-        yield Violation(Rule.RESPECT, change)

@@ -30,7 +30,7 @@ from testbed.real.fleet_governor import iace_environment
 from testbed.real.haproxy_server import HAProxyServer
 from testbed.real.nginx_stage import NginxServer
 from testbed.real.real_servers import Daemon, free_port
-from testbed.simulated.queueing_servers import PATIENCE_S, TIMEOUT_S
+from testbed.simulated.queueing_servers import FAILURE_S, TIMEOUT_S
 
 SETUPS = (Setup.HAPROXY, Setup.NGINX, Setup.ENVOY)
 LOAD_MAX = 0.5  # above it, queues depend so much on chance that a single run without IACE is no measure
@@ -126,7 +126,7 @@ class _Site:
             record.unaided = Results(unaided.results)
             record.withheld_s = governed.withheld_s
             # Which requests meet the bad server differs between the two balancers.
-            record.chance_s = PATIENCE_S * math.sqrt(2.0 * record.unaided.has_failed.sum()) / len(unaided.results)
+            record.chance_s = FAILURE_S * math.sqrt(2.0 * record.unaided.has_failed.sum()) / len(unaided.results)
 
     def _note_claims(self, started_at: float) -> None:
         time.sleep(AUDITED_FROM_S)

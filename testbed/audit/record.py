@@ -10,7 +10,7 @@ import numpy as np
 
 from state.machine.event import Event
 from testbed.audit.situations import Situation
-from testbed.simulated.queueing_servers import PATIENCE_S
+from testbed.simulated.queueing_servers import FAILURE_S
 
 
 class Result(NamedTuple):
@@ -34,9 +34,9 @@ class Results:
         first, end = np.searchsorted(self.ended_s, [from_s, until_s], side="right")
         return self._failed_before[end] - self._failed_before[first], end - first
 
-    def given_up(self, from_s: float, until_s: float) -> int:
+    def given_up(self, from_s: float, until_s: float, patience_s: float) -> int:
         """How many clients have lost their patience in a period."""
-        is_given_up = self.ended_s - self.sent_s > 0.99 * PATIENCE_S
+        is_given_up = self.ended_s - self.sent_s > 0.99 * patience_s
         return int(np.count_nonzero(is_given_up & (self.ended_s > from_s) & (self.ended_s <= until_s)))
 
     def waiting(self, at_s: float, longer_than_s: float) -> int:
@@ -44,13 +44,13 @@ class Results:
         return int(np.count_nonzero((self.sent_s < at_s - longer_than_s) & (self.ended_s > at_s)))
 
     def cost_s(self, from_s: float = 0.0, until_s: float = np.inf) -> float:
-        """The mean wait of the requests that were sent in a period; a failed one counts as `PATIENCE_S` more."""
-        costs_s = self.ended_s - self.sent_s + PATIENCE_S * self.has_failed
+        """The mean wait of the requests that were sent in a period; a failed one counts as `FAILURE_S` more."""
+        costs_s = self.ended_s - self.sent_s + FAILURE_S * self.has_failed
         return float(costs_s[(self.sent_s >= from_s) & (self.sent_s < until_s)].mean())
 
 
 class Claim(NamedTuple):
-    """What the status says about a service at one tick."""
+    """What the status says about a service at one tick; `slow_above_s` is None unless a duration defines "slow"."""
 
     at_s: float
     error_ratio: float | None
@@ -59,6 +59,8 @@ class Claim(NamedTuple):
     is_healthy: bool
     has_nothing_to_do: bool
     problem: str | None
+    slow_ratio: float | None = None
+    slow_above_s: float | None = None
 
 
 def claim_of(at_s: float, service: Mapping[str, Any], state: Mapping[str, Any]) -> Claim:
@@ -72,6 +74,7 @@ def claim_of(at_s: float, service: Mapping[str, Any], state: Mapping[str, Any]) 
         is_healthy=service["service"] in state["healthy_services"],
         has_nothing_to_do=all(step.startswith("Nothing") for step in service["steps"]),
         problem=service["problem"],
+        slow_ratio=service["slow_ratio"],
     )
 
 

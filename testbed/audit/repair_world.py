@@ -136,15 +136,15 @@ class RepairWorld(World):
 
     def log(self, server, status, *details, **named):
         super().log(server, 503 if server in self.loading else status, *details, **named)
-        if self._has_log:
-            self.lines[-1] = self.lines[-1].replace(f"{server}{self.domain}:80", self._address(server))
+
+    def balancer_state(self) -> object:
+        return super().balancer_state(), set(self.loading)
 
     def nodes(self, *details):
         unchecked = self.named if self.plan.check is Sight.NOTHING else self.in_maintenance
         return [
             replace(
                 member,
-                address=self._address(member.name),
                 passes_check=None if member.name in unchecked else member.passes_check,
                 still_runs=member.name in self.loading,
             )

@@ -6,15 +6,12 @@ Situations with the same setup are the services of one daemon, which costs littl
 from __future__ import annotations
 
 import statistics
-import tempfile
-from collections import defaultdict
+from collections import ChainMap, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, closing
-from pathlib import Path
+from contextlib import AbstractContextManager, closing, nullcontext
+from functools import partial
 from types import SimpleNamespace
 
-from controller.config import loader
-from controller.fleet.detection.by_metrics import PrometheusEvidence
 from controller.loop.lifecycle.daemon_queries import HEALTHY_LISTED, DaemonQueries
 from controller.loop.lifecycle.plant_connection import new_record
 from controller.views.alerting.notices import Notice, Notices
@@ -24,21 +21,19 @@ from controller.views.telemetry.server_states import service_samples
 from state.machine.event import Event
 from testbed.audit.checks import is_worse_off
 from testbed.audit.record import Record, claim_of
-from testbed.audit.situations import AUDITED_FROM_S, BEGIN_S, Setup, Situation
+from testbed.audit.situations import AUDITED_FROM_S, RESTART_S, Setup, Situation
 from testbed.audit.world import World
-from testbed.real.real_servers import need
-from testbed.real.writable_prometheus import WritablePrometheus
-from testbed.simulated.governed_estate import INDEPENDENT, GovernedEstate, estate_by_counters
+from testbed.harm import RERUNS
+from testbed.simulated.governed_estate import INDEPENDENT, GovernedEstate, estate_by_counters, scraped
+from testbed.simulated.governed_queues import BY_COUNTERS, MakeSource, merged
 from testbed.simulated.logging_servers import BY_LOG, by_log
-from testbed.simulated.queueing_estate import SIGNALS, Estate, ScrapedEstate
+from testbed.simulated.queueing_estate import SIGNALS, Estate, QuickEstate
 
-SCRAPE_S = 5
-CONNECT_S = 70  # at which IACE starts beside a Prometheus
-RESTART_S = BEGIN_S + 50.0
-RERUNS = 8  # without IACE, which show the part of chance
+SCRAPE_S = 5.0
+CONNECT_S = 70.0  # at which IACE starts beside a Prometheus
 
 
-class AuditedEstate(Estate):
+class AuditedEstate(QuickEstate):
     """The worlds of one setup behind one balancer."""
 
     def __init__(self, worlds: Mapping[str, World], setup: Setup) -> None:
@@ -53,14 +48,14 @@ class AuditedEstate(Estate):
 class AuditedDaemon(GovernedEstate):
     """The daemon's loop, with the queries and notices that users get."""
 
-    def __init__(self, estate: Estate, source: Callable) -> None:
+    def __init__(self, estate: Estate, source: MakeSource, *, dry_run: bool = False) -> None:
         def connect(servers):
             evidence, config = source(servers)
-            self.queries = _Queries(config)
+            self.queries = _Queries(config, dry_run=dry_run)
+            self._notices = Notices(self.queries, {})
             return evidence, config
 
-        super().__init__(estate, connect)
-        self._notices = Notices(self.queries, {})
+        super().__init__(estate, connect, dry_run=dry_run)
         self._published = 0  # events
 
     def note_claims(self, records: Mapping[str, Record]) -> None:
@@ -74,8 +69,10 @@ class AuditedDaemon(GovernedEstate):
                 records[service].events.append(Event(event.kind, event.at_s, {**event.data, "node": server}))
         self.queries.publish(self, events)
         state = self.queries.state()
+        bounds_s = ChainMap(*(signal.bounds_s for signal in self.latest.findings.counts.requests))
         for service in self.queries.services():
-            records[service["service"]].claims.append(claim_of(now_s, service, state))
+            name = service["service"]
+            records[name].claims.append(claim_of(now_s, service, state)._replace(slow_above_s=bounds_s.get(name)))
         self._notices.follow(state, now_s)
         for key, notice in list(self._notices.by_key.items()):
             if notice.is_over(now_s):
@@ -91,8 +88,8 @@ class AuditedDaemon(GovernedEstate):
 class _Queries(DaemonQueries):
     """The queries of a daemon that has no files, and whose measurements are always current."""
 
-    def __init__(self, config) -> None:
-        super().__init__(new_record(config, "audit", dry_run=False, system="fleet"), None, None)
+    def __init__(self, config, *, dry_run: bool) -> None:
+        super().__init__(new_record(config, "audit", dry_run=dry_run, system="fleet"), None, None)
         self._config = config
         self.telemetry = SimpleNamespace(last=None)
         self.notifier = SimpleNamespace(failure="")
@@ -117,73 +114,73 @@ class _Queries(DaemonQueries):
         return None
 
 
-def run(
-    situations: Sequence[Situation],
-    world: type[World] = World,
-    settings: Mapping | None = None,
-    stage: type[AuditedDaemon] = AuditedDaemon,
-) -> list[Record]:
-    """The record of each situation, in their order; `settings` are further tables of the configuration."""
-    records = [Record(situation) for situation in situations]
-    for batch in _batches(records):
-        named = {f"s{number}": record for number, record in enumerate(batch)}
-        worlds = {name: world(record.situation) for name, record in named.items()}
-        _govern(named, worlds, {**INDEPENDENT, **(settings or {})}, stage)
+def run(situations: Sequence[Situation], stage: Callable[..., AuditedDaemon] = AuditedDaemon) -> list[Record]:
+    """The record of each situation, in their order."""
+    records = {}
+    for batch in batches(situations):
+        named = {f"s{number}": Record(situation) for number, situation in enumerate(batch)}
+        worlds = govern(named, {}, stage).servers.services
         for name, record in named.items():
-            _compare(record, worlds.pop(name))
-    return records
+            _add_unaided(record, has_acted=bool(worlds[name].weight_changes or record.events))
+            records[record.situation] = record
+    return [records[situation] for situation in situations]
 
 
-def _batches(records: Sequence[Record]) -> Iterator[list[Record]]:
+def batches(situations: Sequence[Situation]) -> Iterator[list[Situation]]:
+    """The situations in groups that one daemon can govern."""
     alike = defaultdict(list)
-    for record in records:
-        situation = record.situation
-        alike[situation.setup, situation.restarts_iace, situation.service.length_s].append(record)
+    for situation in situations:
+        restart = situation.restarts_iace, situation.down_s
+        alike[situation.setup, situation.has_sums, situation.site, situation.service.length_s, restart].append(
+            situation
+        )
     for group in alike.values():
         for first in range(0, len(group), HEALTHY_LISTED):
             yield group[first : first + HEALTHY_LISTED]
 
 
-def _govern(records: Mapping[str, Record], worlds: Mapping[str, World], settings: Mapping, stage) -> None:
+def govern(records: Mapping[str, Record], settings: Mapping, stage: Callable[..., AuditedDaemon]) -> AuditedDaemon:
+    """Govern one of the `batches`, and fill in all that its records say about the run with IACE.
+
+    Args:
+        records: by the name of their service.
+        settings: further tables of the configuration.
+        stage: makes the daemon, which is returned after its end.
+    """
     situation = next(iter(records.values())).situation
-    estate = AuditedEstate(worlds, situation.setup)
-    with ExitStack() as stack:
-        daemon = stage(estate, lambda _: _evidence(estate, situation.setup, settings, stack))
-        stack.enter_context(closing(daemon))
+    estate = AuditedEstate({name: World(record.situation) for name, record in records.items()}, situation.setup)
+    estate.has_sums = situation.has_sums
+    settings = merged({} if situation.site else INDEPENDENT, settings)
+    with _source(estate, situation.setup, settings) as source, closing(stage(estate, source)) as daemon:
         while estate.now_s < situation.service.length_s:
             if situation.restarts_iace and estate.now_s == RESTART_S:
-                daemon.restart()
+                if situation.down_s:
+                    daemon.restart_after(situation.down_s)
+                else:
+                    daemon.restart()
             daemon.tick()
-            if estate.now_s >= AUDITED_FROM_S:
+            if estate.now_s >= AUDITED_FROM_S and daemon.latest is not None:
                 daemon.note_claims(records)
+    for name, world in estate.services.items():
+        records[name].results = world.results()
+        records[name].withheld_s = dict(world.withheld_s)
+        records[name].undone = sorted(world.undone)
+    return daemon
 
 
-def _evidence(estate: Estate, setup: Setup, settings: Mapping, stack: ExitStack):
-    """The source of evidence of a setup, and the configuration."""
+def _source(estate: Estate, setup: Setup, settings: Mapping) -> AbstractContextManager[MakeSource]:
     if setup in (Setup.HAPROXY, Setup.ENVOY):
-        return estate_by_counters(estate, settings)
+        return nullcontext(partial(estate_by_counters, settings=settings))
     if not setup.is_scraped:
-        return by_log(estate, settings, with_counters=setup.is_haproxy)
-    need("prometheus")
-    server = stack.enter_context(WritablePrometheus(Path(stack.enter_context(tempfile.TemporaryDirectory()))))
-    prometheus = ScrapedEstate(server, estate)
-    for at_s in range(SCRAPE_S, CONNECT_S + 1, SCRAPE_S):
-        estate.advance_to(float(at_s))
-        prometheus.now_s(0.0)
+        settings = merged(BY_COUNTERS if setup.is_haproxy else BY_LOG, settings)
+        return nullcontext(partial(by_log, settings=settings, with_counters=setup.is_haproxy))
     signals = SIGNALS if setup is Setup.PODS else {"errors": SIGNALS["errors"]}
-    fleet = {"signals": signals, "actuator": BY_LOG["fleet"]["actuator"]}
-    config = loader.load(None, {"plant": {"kind": "fleet", "url": server.url}, "fleet": fleet, **settings})
-    return PrometheusEvidence(prometheus, config.fleet), config
+    return scraped(estate, signals, settings, SCRAPE_S, CONNECT_S)
 
 
-def _compare(record: Record, governed: World) -> None:
-    """Complete a record with the clients' results, and with those of the same traffic without IACE."""
-    world = type(governed)
-    record.results = governed.results()
-    record.withheld_s = governed.withheld_s
-    record.undone = sorted(governed.undone)
-    has_acted = governed.weight_changes or record.events
-    record.unaided = world(record.situation).results() if has_acted else record.results
+def _add_unaided(record: Record, *, has_acted: bool) -> None:
+    """Complete a record with the results of the same traffic without IACE."""
+    record.unaided = World(record.situation).results() if has_acted else record.results
     if is_worse_off(record):
-        costs_s = [world(record.situation, shuffle + 1).results().cost_s() for shuffle in range(RERUNS)]
+        costs_s = [World(record.situation, shuffle + 1).results().cost_s() for shuffle in range(RERUNS)]
         record.chance_s = statistics.stdev(costs_s)

@@ -12,6 +12,7 @@ from testbed.simulated.queueing_servers import FAULTS, Fault, Service
 
 BEGIN_S = 100.0  # before which nothing happens
 AUDITED_FROM_S = 90.0
+RESTART_S = BEGIN_S + 50.0  # at which IACE may restart
 LENGTH_S = 340.0
 SESSIONS = 840  # which each number of servers divides evenly
 SERVER_FAULTS = {**FAULTS, "resets connections": Fault(refuses=True), "60 % errors": Fault(errors=0.6)}
@@ -44,6 +45,7 @@ class Affinity(StrEnum):
     NONE = "no affinity"
     COOKIE = "cookies"  # also while it is drained; after a move they stay with the new one
     FIXED_COOKIE = "cookies that clients never update"
+    VISIT = "cookies for ten minutes"  # after which a new visitor comes, without one
     HASH = "a hash"  # only while it is in service
 
 
@@ -53,6 +55,8 @@ class Kind(StrEnum):
     FAULT = "fault"  # of one server, or of the host that several share
     BACKEND = "fault of the shared backend"
     CLIENT = "failing client"
+    SLOW_CLIENT = "slow client"  # whose requests occupy workers
+    REFUSAL = "refused command"  # the balancer refuses the next drain or change of weights, once
     RESTART = "restart"
     MAINTENANCE = "a person's maintenance"
     WEIGHT = "a person's weight"
@@ -80,6 +84,9 @@ class Situation:
     Attributes:
         sticky_share: the share of requests to which the affinity applies.
         restarts_iace: whether the governor starts again from its journal during the situation.
+        down_s: how long that takes. If it takes time, the whole process is new, and so is the detector.
+        has_sums: whether histograms have the series `_sum`.
+        site: situations with the same name here share their hosts, and IACE's limit for all services together.
     """
 
     setup: Setup
@@ -88,6 +95,14 @@ class Situation:
     affinity: Affinity = Affinity.NONE
     sticky_share: float = 0.0
     restarts_iace: bool = False
+    down_s: float = 0.0
+    has_sums: bool = True
+    site: str = ""
+
+    @property
+    def fault(self) -> Change | None:
+        """The first fault of single servers."""
+        return next((change for change in self.changes if change.kind is Kind.FAULT), None)
 
     @property
     def names(self) -> list[str]:
@@ -102,7 +117,10 @@ class Situation:
             service.balance,
             f"{self.affinity} for {self.sticky_share:.0%}" if self.sticky_share else self.affinity,
             *map(str, self.changes),
-            *(["IACE restarts"] if self.restarts_iace else []),
+            *([f"IACE restarts in {self.down_s:.0f} s"] if self.restarts_iace else []),
+            *([] if self.has_sums else ["no _sum"]),
+            *([f"on the hosts of {self.site}"] if self.site else []),
+            f"patience {service.patience_s:.0f} s, {service.retry_share:.0%} retry",
         ]
         return f"seed {service.seed}: {', '.join(parts)}"
 

@@ -6,7 +6,7 @@ import random
 from collections import Counter
 from dataclasses import replace
 
-from controller.fleet.balancers.kind import HeldByOthersError, Member
+from controller.fleet.balancers.kind import BalancerRefusedError, HeldByOthersError, Member
 from metrics.observation import Count
 from testbed.audit.record import Result, Results
 from testbed.audit.situations import CLIENT_SHARE, SERVER_FAULTS, Affinity, Change, Kind, Setup, Situation, session_of
@@ -15,6 +15,10 @@ from testbed.simulated.queueing_servers import HEALTHY, Client, Fault
 
 CHECK_S = 4.0  # until a health check takes a stopped server out
 PERSONS_WEIGHT = 70
+SLOW_CLIENT_WORK_S = 3.0
+SLOW_CLIENT_LOAD = 0.6  # of the workers of one server
+VISITORS = 120  # at any time
+VISIT_S = 600.0
 WITHHELD_SHARE = 0.45  # of the highest weight
 
 
@@ -26,7 +30,7 @@ class World(LoggingServers):
         in_maintenance: the servers that IACE has closed to their sessions.
     """
 
-    def __init__(self, situation: Situation, shuffle: int = 0) -> None:
+    def __init__(self, situation: Situation, shuffle: int = 0, *, is_governed: bool = True) -> None:
         super().__init__(situation.service)
         self.situation = situation
         self.withheld_s = Counter()
@@ -35,19 +39,27 @@ class World(LoggingServers):
         self._shuffle = random.Random(shuffle) if shuffle else None
         self._results: list[Result] = []
         self._cookies = {}  # by session, once it has moved
+        self._refusals = []  # that wait for a command
         self._relabelled = set()
         self._reweighted = set()
-        self._served_s = {}
-        self._has_log = situation.setup in (Setup.NGINX, Setup.HAPROXY_WITH_LOG)
+        self._served_s = dict.fromkeys(self.named, 0.0)
+        self._shares = dict.fromkeys(self.named, 1.0)
+        self._has_log = is_governed and situation.setup in (Setup.NGINX, Setup.HAPROXY_WITH_LOG)
         for change in situation.changes:
             self._plan(change)
 
     def results(self) -> Results:
         """Let all requests end, and return the clients' records."""
         self._has_log = False
-        while self.now_s < self._service.length_s + 2.0 * self._service.patience_s:
+        while self.now_s < self._service.settled_s:
             super().advance_to(self.now_s + 1.0)
         return Results(self._results)
+
+    def give_share(self, name: str, share: float) -> None:
+        """Give a server a share of its configured weight, as the oracle does; 0 drains it."""
+        self.named[name].drained = not share
+        self._shares[name] = share or 1.0
+        self.in_maintenance.discard(name)
 
     def advance_to(self, until_s: float) -> None:
         while self.now_s < until_s:  # the balancer follows health checks and people once a second
@@ -72,6 +84,12 @@ class World(LoggingServers):
                 rate = CLIENT_SHARE * self._service.rate * self._service.servers
                 client = Client(rate, status=500, server=name if self._service.is_sticky else "")
                 self.add_client(client, change.from_s, change.until_s)
+            case Kind.SLOW_CLIENT:
+                rate = SLOW_CLIENT_LOAD * self._service.workers / SLOW_CLIENT_WORK_S
+                client = Client(rate, SLOW_CLIENT_WORK_S, server=name if self._service.is_sticky else "")
+                self.add_client(client, change.from_s, change.until_s)
+            case Kind.REFUSAL:
+                self._at(change.from_s, self._refusals.append, change)
             case Kind.RESTART:
                 self.schedule(change.from_s, Fault(refuses=True), name)
                 self.schedule(change.from_s + CHECK_S, Fault(refuses=True, is_down=True), name)
@@ -99,22 +117,36 @@ class World(LoggingServers):
     def _serving(self):
         return [own for own in self.servers if own.serves or (own.drained and own.name in self._relabelled)]
 
+    def _weight(self, server) -> float:
+        return super()._weight(server) * self._shares[server.name]
+
     def _choose(self, request):
         situation = self.situation
         session = session_of(situation, request.luck, request.client.server if request.client else "")
         if session is None:
             return super()._choose(request)
+        if situation.affinity is Affinity.VISIT and not request.client:
+            session = self._visit(request)
         server = self._cookies.get(session) or self.servers[session % len(self.servers)]
         if situation.affinity is Affinity.HASH:
             server = self._by_hash(session, server)
         elif server.held or not server.passes_check or server.name in self.in_maintenance:
             server = self._by_turn(request)
-            if situation.affinity is Affinity.COOKIE:
+            if situation.affinity is not Affinity.FIXED_COOKIE:
                 self._cookies[session] = server
         if self._shuffle and self._shuffle.random() < 0.02:
             server = self._by_turn(request)
         self._server_of[request] = server
         return server
+
+    def _visit(self, request) -> int:
+        """The session of a visitor, who keeps it for a second try. A new visitor gets the cookie of the next server."""
+        place = session_of(self.situation, request.first_luck or request.luck) % VISITORS
+        earlier_visitors = int(self.now_s / VISIT_S + place / VISITORS)
+        session = place - VISITORS * earlier_visitors
+        if earlier_visitors and session not in self._cookies:
+            self._cookies[session] = self._by_turn(request)
+        return session
 
     def _by_turn(self, request):
         """The server that a request without a session would get."""
@@ -146,6 +178,13 @@ class World(LoggingServers):
 
     # What IACE sees and does
 
+    def _address(self, name: str) -> str:
+        site = self.situation.site
+        return f"{name}.{site}:{8000 + self._service.seed % 1000}" if site else super()._address(name)
+
+    def balancer_state(self) -> object:
+        return super().balancer_state(), set(self.in_maintenance)
+
     def nodes(self, *details):
         members = super(LoggingServers, self).nodes(*details)
         if not self.situation.setup.is_haproxy or not hasattr(Member, "keeps_sessions"):  # as in earlier releases
@@ -159,7 +198,17 @@ class World(LoggingServers):
     def isolate(self, node: str, *_) -> None:
         if self.named[node].held:
             raise HeldByOthersError(f"to isolate {node}", "a person has taken it out")
+        self._refuse_if_planned(f"to isolate {node}")
         super().isolate(node)
+
+    def _write(self, weights, ends_s: float) -> None:
+        self._refuse_if_planned("to set weights")
+        super()._write(weights, ends_s)
+
+    def _refuse_if_planned(self, request: str) -> None:
+        if self._refusals:
+            self._refusals.pop()
+            raise BalancerRefusedError(request, "it is busy")
 
     def move_sessions(self, node: str, *_) -> None:
         self.in_maintenance.add(node)

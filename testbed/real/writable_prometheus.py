@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import http.client
-from collections.abc import Mapping
+import struct
+from collections.abc import Iterable, Mapping
 from contextlib import closing
 from functools import lru_cache
 from itertools import starmap
@@ -54,6 +55,18 @@ def encode_series(labels: Mapping[str, str], times_s: Floats, values: Floats) ->
     samples["value"] = values
     samples["time"] = _encoded_times(np.asarray(times_s, np.float64).tobytes())
     return _field(0x0A, b"".join(starmap(_label, sorted(labels.items()))) + samples.tobytes())
+
+
+def encode_scrape(samples: Iterable[tuple[Mapping[str, str], float]], at_s: float) -> bytes:
+    """The body of a remote write with one value of each series, all at the same time."""
+    time = _encoded_times(np.array([at_s]).tobytes()).tobytes()
+    return b"".join(_before_value(tuple(labels.items())) + struct.pack("<d", value) + time for labels, value in samples)
+
+
+@lru_cache(maxsize=16384)
+def _before_value(labels: tuple[tuple[str, str], ...]) -> bytes:
+    """A series with a single sample, up to its value."""
+    return encode_series(dict(labels), np.zeros(1), np.zeros(1))[: _SAMPLE["head"].itemsize - _SAMPLE.itemsize]
 
 
 @lru_cache(maxsize=8)

@@ -2,11 +2,20 @@
 
 from __future__ import annotations
 
+import tempfile
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from pathlib import Path
+
 from controller.config import loader
 from controller.fleet.detection.by_counters import BalancerEvidence
+from controller.fleet.detection.by_metrics import PrometheusEvidence
 from controller.fleet.services import Services
-from testbed.simulated.governed_queues import GovernedQueues
-from testbed.simulated.queueing_estate import Estate
+from testbed.real.real_servers import need
+from testbed.real.writable_prometheus import WritablePrometheus
+from testbed.simulated.governed_queues import GovernedQueues, MakeSource, merged
+from testbed.simulated.logging_servers import BY_LOG
+from testbed.simulated.queueing_estate import Estate, ScrapedEstate
 from testbed.simulated.queueing_servers import Service
 
 # The only limit that services share does not apply to a single one; see docs/services.md.
@@ -17,8 +26,8 @@ HAPROXY = {"kind": "haproxy", "sockets": ["/none"], "backends": "all"}
 class GovernedEstate(GovernedQueues):
     """A daemon over the services of an `Estate`."""
 
-    def __init__(self, estate: Estate, source) -> None:
-        super().__init__(Service(), source, simulate=lambda _: estate)
+    def __init__(self, estate: Estate, source, *, dry_run: bool = False) -> None:
+        super().__init__(Service(), source, simulate=lambda _: estate, dry_run=dry_run)
 
     def _check_journal(self, _events) -> None:
         """The state of a hundred services takes too long to compare after each decision."""
@@ -26,5 +35,24 @@ class GovernedEstate(GovernedQueues):
 
 def estate_by_counters(estate: Estate, settings=INDEPENDENT):
     """The balancer's counters as the only evidence, and the configuration."""
-    config = loader.load(None, {"plant": {"kind": "fleet"}, "fleet": {"actuator": HAPROXY}, **settings})
+    config = loader.load(None, merged({"plant": {"kind": "fleet"}, "fleet": {"actuator": HAPROXY}}, settings))
     return BalancerEvidence(estate, Services(config.fleet), now_s=lambda: estate.now_s + 0.5), config
+
+
+@contextmanager
+def scraped(
+    estate: Estate, signals: Mapping, settings: Mapping, scrape_s: float, connect_s: float
+) -> Iterator[MakeSource]:
+    """Start a Prometheus that scrapes the estate, and yield it as the only source. IACE starts at `connect_s`."""
+    need("prometheus")
+    with tempfile.TemporaryDirectory() as folder, WritablePrometheus(Path(folder)) as server:
+        prometheus = ScrapedEstate(server, estate)
+        estate.scrape_every(scrape_s, prometheus)
+        fleet = {"signals": signals, "actuator": BY_LOG["fleet"]["actuator"]}
+        config = loader.load(None, merged({"plant": {"kind": "fleet", "url": server.url}, "fleet": fleet}, settings))
+
+        def source(_):
+            estate.advance_to(max(estate.now_s, connect_s))
+            return PrometheusEvidence(prometheus, config.fleet), config
+
+        yield source

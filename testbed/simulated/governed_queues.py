@@ -22,6 +22,14 @@ BY_COUNTERS = {
 MakeSource = Callable[[QueueingServers], tuple[EvidenceSource, Config]]
 
 
+def merged(settings: Mapping, changes: Mapping) -> dict:
+    """Nested tables of settings, with some of their values changed."""
+    tables = {
+        name: merged(settings.get(name, {}), table) for name, table in changes.items() if isinstance(table, Mapping)
+    }
+    return {**settings, **changes, **tables}
+
+
 def by_counters(servers: QueueingServers) -> tuple[EvidenceSource, Config]:
     """The balancer's counters as the only evidence."""
     config = loader.load(None, BY_COUNTERS)
@@ -51,10 +59,9 @@ class GovernedQueues(LoopStage):
     ) -> None:
         self.servers, self._length_s = simulate(service), service.length_s
         self.servers.advance_to(from_s)
-        evidence, config = source(self.servers)
+        self._source = source
+        plant, config = self._connect(frozenset())
         settings = governor_settings(config, dry_run=dry_run, daemon=True)
-        plant = FleetPlant(evidence, config.fleet, self.servers, deadline_s=DEADLINE_S, monotonic_s=self._simulated_s)
-        self._tick_s = plant.connect(DEADLINE_S).interval_s
         settings = settings.with_isolation(**policy) if policy else settings
         super().__init__(plant, settings, assessor(config), self._simulated_s, passed)
 
@@ -63,6 +70,22 @@ class GovernedQueues(LoopStage):
         while self.servers.now_s < (until_s or self._length_s):
             self.tick()
         return self
+
+    def restart_after(self, down_s: float) -> None:
+        """Let the servers run without IACE for a time. It then starts with nothing but its journal."""
+        self.close()
+        self.servers.advance_to(self.servers.now_s + down_s)
+        self.started_unix_s += down_s
+        self.servers.read((), self.servers.now_s, 0.0)  # a first reading of counters has no earlier requests
+        plant, config = self._connect(frozenset(self.state.out_of_service()))
+        self.start_again(plant, assessor(config), config.schedule.persistence_ticks * self._tick_s)
+
+    def _connect(self, isolated: frozenset[str]) -> tuple[FleetPlant, Config]:
+        evidence, config = self._source(self.servers)
+        plant = FleetPlant(evidence, config.fleet, self.servers, deadline_s=DEADLINE_S, monotonic_s=self._simulated_s)
+        plant.remember(isolated)
+        self._tick_s = plant.connect(DEADLINE_S).interval_s
+        return plant, config
 
     def _simulated_s(self) -> float:
         return self.servers.now_s

@@ -35,14 +35,12 @@ def log_line(at_s, address, status, took_s, client="192.0.2.1", path="/", servic
 
 
 class LoggingServers(QueueingServers):
-    """Servers and their log. Tests replace the attributes.
+    """Servers and their log. Tests replace the attributes, and the methods `status` and `deliver`.
 
     Attributes:
         lines: that have not been read yet.
-        status: returns another status for the good answers of a server; None for the simulated one.
         changes: by server, other fields of its `Member`.
         unused: servers to which the balancer sends nothing, although it lists them as serving.
-        deliver: returns what a reader gets of the new lines.
     """
 
     upstream = "shop"
@@ -50,15 +48,20 @@ class LoggingServers(QueueingServers):
     def __init__(self, service):
         super().__init__(service)
         self.lines, self.changes, self.unused = [], {}, set()
-        self.status = lambda _server: None
-        self.deliver = lambda lines: NewLines({"log": "".join(lines).encode()})
         self._server_of, self._draw = {}, random.Random(service.seed)
+
+    def status(self, _server):
+        """Another status for the good answers of a server; None for the simulated one."""
+
+    def deliver(self, lines):
+        """What a reader gets of the new lines."""
+        return NewLines({"log": "".join(lines).encode()})
 
     def log(self, server, status, took_s, client=None, path="/"):
         """Add a line, by default of one of many clients."""
         if client is None and self._service.is_sticky:
             client = f"198.{server[3:]}.{self._draw.randrange(250)}.1"
-        client, address = client or f"198.51.100.{self._draw.randrange(250)}", f"{server}{self.domain}:80"
+        client, address = client or f"198.51.100.{self._draw.randrange(250)}", self._address(server)
         self.lines.append(log_line(START_S + self.now_s, address, status, took_s, client, path, self.upstream))
 
     def nodes(self, *details):
@@ -66,7 +69,8 @@ class LoggingServers(QueueingServers):
         return [replace(member, turns=0.0) if member.keeps_clients else member for member in members]
 
     def _choose(self, request):
-        self._weights = [(server, weight) for server, weight in self._weights if server.name not in self.unused]
+        if self.unused:
+            self._weights = [(server, weight) for server, weight in self._weights if server.name not in self.unused]
         if (server := super()._choose(request)) is not None:
             self._server_of[request] = server
         return server

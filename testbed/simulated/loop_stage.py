@@ -81,19 +81,8 @@ class LoopStage:
         self.events: list[Event] = []
         self.refusals: list[Refusal] = []
         self._replayed = DurableState(PhaseMachine(daemon=True))
-        clock, outputs = SimulatedClock(monotonic_s), _Outputs(self._record, self.refusals)
-        self._loop = Loop(
-            plant=plant,
-            clock=clock,
-            assessor=assessor,
-            governor=Governor(settings),
-            journal=outputs,
-            effector=ActionExecutor(plant, clock, run_id="test", epoch=1),
-            publisher=outputs,
-            policy=settings.isolation,
-            deadline_s=DEADLINE_S,
-            time=PlantTime(clock=lambda: self.started_unix_s + self.now_s),
-        )
+        self._clock = SimulatedClock(monotonic_s)
+        self._loop = self._new_loop(plant, assessor, Governor(settings))
         self.submit(Started(1, plant.info.capabilities, {}))
         for phase in passed:
             self.submit(PhaseEnded(PhaseResult(phase, (CheckResult("a.check", CheckStatus.PASSED, ""),))))
@@ -150,9 +139,16 @@ class LoopStage:
         self._loop.programs = programs
 
     def restart(self) -> None:
-        """Continue with a new governor from the journal."""
+        """Continue with a new governor from the journal, while the detector keeps its memory."""
         self._loop.governor = Governor(self.settings, restored(self.state.as_plain(), daemon=True))
         self.submit(Restarted(self.state.epoch + 1, self._loop.plant.info.capabilities, self.now_s, {}))
+
+    def start_again(self, plant: Plant, assessor: PlantAssessor, history_s: float) -> None:
+        """Continue as a new process does: with the journal, and with this much of the past that the plant offers."""
+        governor = Governor(self.settings, restored(self.state.as_plain(), daemon=True))
+        self._loop = self._new_loop(plant, assessor, governor, self.now_s)
+        self._loop.load_history(plant.past(history_s, DEADLINE_S))
+        self.submit(Restarted(self.state.epoch + 1, plant.info.capabilities, self._clock.monotonic_s(), {}))
 
     def of(self, kind: EventKind) -> list[Event]:
         """The events of a kind so far."""
@@ -169,6 +165,23 @@ class LoopStage:
     def close(self) -> None:
         """Close the plant."""
         self._loop.plant.close()
+
+    def _new_loop(
+        self, plant: Plant, assessor: PlantAssessor, governor: Governor, resumed_s: float | None = None
+    ) -> Loop:
+        clock, outputs = self._clock, _Outputs(self._record, self.refusals)
+        return Loop(
+            plant=plant,
+            clock=clock,
+            assessor=assessor,
+            governor=governor,
+            journal=outputs,
+            effector=ActionExecutor(plant, clock, run_id="test", epoch=governor.state.epoch + 1),
+            publisher=outputs,
+            policy=self.settings.isolation,
+            deadline_s=DEADLINE_S,
+            time=PlantTime(resumed_s, clock=lambda: self.started_unix_s + self.now_s),
+        )
 
     def _advance(self) -> None:
         """Let the time of a tick pass, unless the plant does that when it is observed."""

@@ -5,9 +5,11 @@ A tick of IACE costs little more for thirty services than for one, so tests that
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
+from typing import NamedTuple
 
 import numpy as np
 
@@ -15,7 +17,7 @@ from controller.fleet.balancers.kind import Actuator, Member, ServerCounters, We
 from controller.fleet.live_log.follower import NewLines
 from controller.fleet.prometheus.prometheus_client import Prometheus
 from metrics.observation import Activity
-from testbed.real.writable_prometheus import WritablePrometheus, encode_series
+from testbed.real.writable_prometheus import WritablePrometheus, encode_scrape
 from testbed.simulated.queueing_servers import BUCKETS_S, QueueingServers
 
 SIGNALS = {
@@ -30,18 +32,34 @@ class Estate(Actuator, ServerCounters):
 
     Attributes:
         services: those that the balancer has now; a test may remove one.
+        has_sums: whether the servers' histograms have the series `_sum`.
     """
 
     name = "a balancer"
     watched_only: Mapping[str, str] = {}
+    has_sums = True
 
     def __init__(self, services: Mapping[str, QueueingServers], *, has_cheap_weights: bool = False) -> None:
         self.services, self.has_cheap_weights, self.now_s = dict(services), has_cheap_weights, 0.0
+        self._next_scrape_s = math.inf
         for name, service in services.items():
             service.domain, service.upstream = f".{name}", name
 
     def advance_to(self, until_s: float) -> None:
         """Simulate the time until then."""
+        while self._next_scrape_s <= until_s:
+            self._simulate(self._next_scrape_s)
+            self._prometheus.now_s(0.0)
+            self._next_scrape_s += self._scrape_s
+        if self.now_s != until_s:
+            self._simulate(until_s)
+
+    def scrape_every(self, scrape_s: float, prometheus: ScrapedEstate) -> None:
+        """Let Prometheus scrape the servers at this interval, whether IACE runs or not."""
+        self._prometheus = prometheus
+        self._scrape_s = self._next_scrape_s = scrape_s
+
+    def _simulate(self, until_s: float) -> None:
         for service in self.services.values():
             service.advance_to(until_s)
         self.now_s = until_s
@@ -120,9 +138,38 @@ class Estate(Actuator, ServerCounters):
                     yield {**target, "__name__": "requests_total", "code": str(status)}, server.by_status[status]
                 yield {**target, "__name__": "process_start_time_seconds"}, origin_s + server.started_s
                 yield {**target, "__name__": "duration_seconds_count"}, upto[-1]
-                yield {**target, "__name__": "duration_seconds_sum"}, server.took_s
+                if self.has_sums:
+                    yield {**target, "__name__": "duration_seconds_sum"}, server.took_s
                 for bound, requests in zip((*map(str, BUCKETS_S), "+Inf"), upto, strict=True):
                     yield {**target, "__name__": "duration_seconds_bucket", "le": bound}, requests
+
+
+class QuickEstate(Estate):
+    """Lists the servers of a service anew only when its `balancer_state` has changed."""
+
+    def __init__(self, services: Mapping[str, QueueingServers], *, has_cheap_weights: bool = False) -> None:
+        super().__init__(services, has_cheap_weights=has_cheap_weights)
+        self._listed: dict[str, _Listing] = {}
+
+    def nodes(self, *_) -> Sequence[Member]:
+        return [member for listing in self._listings() for member in listing.members]
+
+    def weights(self, *_) -> Sequence[WeightTable]:
+        return [table for listing in self._listings() for table in listing.tables]
+
+    def _listings(self) -> Iterator[_Listing]:
+        for name, service in self.services.items():
+            state = service.balancer_state()
+            if name not in self._listed or self._listed[name].state != state:
+                alone = Estate({name: service})
+                self._listed[name] = _Listing(state, alone.nodes(), alone.weights())
+            yield self._listed[name]
+
+
+class _Listing(NamedTuple):
+    state: object
+    members: Sequence[Member]
+    tables: Sequence[WeightTable]
 
 
 def _write(table: WeightTable, weights: Mapping[str, Weight], ends_s: float) -> None:
@@ -142,7 +189,6 @@ class ScrapedEstate(Prometheus):
         del ends_s
         now_s = self.ORIGIN_S + self._estate.now_s
         if now_s > self._scraped_s:
-            self._scraped_s, at_s = now_s, np.array([now_s - 0.2])
-            samples = self._estate.samples(self.ORIGIN_S)
-            self._server.write(b"".join(encode_series(own, at_s, np.array([value], float)) for own, value in samples))
+            self._scraped_s = now_s
+            self._server.write(encode_scrape(self._estate.samples(self.ORIGIN_S), now_s - 0.2))
         return now_s

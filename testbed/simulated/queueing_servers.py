@@ -10,9 +10,10 @@ import heapq
 import math
 import random
 from bisect import bisect_left
-from collections import Counter, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import NamedTuple
 
 import numpy as np
@@ -21,14 +22,17 @@ from controller.fleet.balancers.haproxy.durations import SAMPLES, total_duration
 from controller.fleet.balancers.kind import Actuator, Member, ServerCounters, Weight, WeightTable
 from metrics.observation import Activity, Count
 
-PATIENCE_S = 10.0  # after which a user gives up
+PATIENCE_S = 10.0  # after which a user gives up, by default
 TIMEOUT_S = 30.0  # HAProxy's `timeout server` and `timeout queue`
-TRIES_AGAIN = 0.3  # share of the users who repeat a failed request once
+FAILURE_S = 10.0  # what a failed request costs its user, in addition to the wait
 WORK_MAX_S = 8.0  # so that a request that need not wait is answered in time
 QUIET_LOAD, RAMP_S = 0.3, 30.0  # part of its load with which a service may begin, and how long the rise takes
 PROBATION_SHARE = 0.1
 WRONG_S = 0.002  # the work of a wrong answer
 BUCKETS_S = (0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
+# Every request needs these rows, and Python 3.11 is slow to find the members of an enum.
+_STARTED, _ENDED, _ERRORS, _ANSWERED = map(int, (Count.STARTED, Count.ENDED, Count.ERRORS, Count.ANSWERED))
+_SERVICE_REQUESTS, _SERVICE_FAILED = map(int, (Count.SERVICE_REQUESTS, Count.SERVICE_FAILED))
 
 
 class Fault(NamedTuple):
@@ -99,6 +103,7 @@ class Service:
         counts_statuses: whether the balancer counts 3xx and 4xx for each server; Envoy may not.
         is_sticky: whether clients stay with their server, as by a cookie. There are so many that shares are even.
         patience_s: after which a user gives up; timeouts and the longest work grow with it.
+        retry_share: of the users, who repeat a failed request once.
     """
 
     seed: int = 0
@@ -120,6 +125,17 @@ class Service:
     counts_statuses: bool = True
     is_sticky: bool = False
     patience_s: float = PATIENCE_S
+    retry_share: float = 0.3
+
+    @property
+    def timeout_s(self) -> float:
+        """After which the balancer ends a request."""
+        return TIMEOUT_S * self.patience_s / PATIENCE_S
+
+    @property
+    def settled_s(self) -> float:
+        """The time at which the last user has an answer, or has given up twice."""
+        return self.length_s + 2.0 * self.patience_s
 
     @property
     def work_s(self) -> float:
@@ -160,8 +176,8 @@ class UserResult(NamedTuple):
 
     @property
     def cost_s(self) -> float:
-        """The mean waiting time, in which a failed request counts as `PATIENCE_S` more."""
-        return (self.waited_s + PATIENCE_S * self.failed) / self.requests
+        """The mean waiting time, in which a failed request counts as `FAILURE_S` more."""
+        return (self.waited_s + FAILURE_S * self.failed) / self.requests
 
 
 @dataclass(slots=True, eq=False)
@@ -176,6 +192,7 @@ class _Request:
     is_open: bool = True  # at the balancer
     client: Client | None = None
     status: int = 200  # of its answer, unless that is an error
+    first_luck: float | None = None  # of the user's first try, if this is the second
 
 
 @dataclass(slots=True, eq=False)
@@ -233,12 +250,13 @@ class QueueingServers(Actuator, ServerCounters):
         self.weight_changes = 0
         self.servers = [_Server(f"web{number + 1}") for number in range(service.servers)]
         self._service, self._shuffle = service, random.Random(shuffle) if shuffle else None
-        self._timeout_s = TIMEOUT_S * service.patience_s / PATIENCE_S
+        self._timeout_s = service.timeout_s
         self.named = {server.name: server for server in self.servers}
         self.table = {server.name: Weight(100) for server in self.servers}
         self._weights: list[tuple[_Server, float]] = []
         self._arrivals = deque(service.requests())
         self._requests, self._failed, self._waited_s = len(self._arrivals), 0, 0.0
+        self._costs_s = defaultdict(float)  # by the second in which requests were sent
         self._events, self._order = [], 0
         self._unanswered: deque[_Request] = deque()  # in the order in which their users give up
         self._sent: deque[tuple[_Request, _Server, float]] = deque()  # in the order in which they time out
@@ -260,7 +278,7 @@ class QueueingServers(Actuator, ServerCounters):
         while True:
             arrival_s = arrivals[0][0] if arrivals else math.inf
             event_s = events[0][0] if events else math.inf
-            next_s = min(arrival_s, event_s)
+            next_s = arrival_s if arrival_s < event_s else event_s  # noqa: FURB136 - `min` is much slower
             if next_s > deadline_s:
                 give_up_s, timeout_s = self._deadlines()
                 deadline_s = min(give_up_s, timeout_s, self.now_s + self._service.patience_s)
@@ -283,6 +301,11 @@ class QueueingServers(Actuator, ServerCounters):
         """Let all requests end, and return what users got."""
         self.advance_to(math.inf)
         return UserResult(self._requests, self._failed, self._waited_s)
+
+    def costs_s(self) -> np.ndarray:
+        """Let all users finish, and return the part of `UserResult.cost_s` that the requests of each second caused."""
+        self.advance_to(self._service.settled_s)
+        return np.array([self._costs_s[second] for second in range(math.ceil(self.now_s))]) / self._requests
 
     def give_share(self, name: str, share: float) -> None:
         """Set the weight of a server as an operator would; 0 drains it."""
@@ -335,13 +358,18 @@ class QueueingServers(Actuator, ServerCounters):
         if not request.has_user:
             return
         request.has_user = False
-        self._waited_s += self.now_s - request.at_s
+        waited_s = self.now_s - request.at_s
+        self._waited_s += waited_s
+        self._costs_s[int(request.at_s)] += waited_s
         if is_good:
             return
-        if not request.is_second and request.luck * 1000 % 1 < TRIES_AGAIN:
-            self._ask(_Request(self.now_s, request.work_s, request.luck * 997 % 1, is_second=True))
+        if not request.is_second and request.luck * 1000 % 1 < self._service.retry_share:
+            self._ask(
+                _Request(self.now_s, request.work_s, request.luck * 997 % 1, is_second=True, first_luck=request.luck)
+            )
         else:
             self._failed += 1
+            self._costs_s[int(request.at_s)] += FAILURE_S
 
     # The balancer
 
@@ -360,7 +388,7 @@ class QueueingServers(Actuator, ServerCounters):
                     return
                 request.sent_s = self.now_s
                 server.open += 1
-                server.counts[Count.STARTED] += 1
+                server.counts[_STARTED] += 1
                 self._sent.append((request, server, self.now_s + self._timeout_s))
                 server.queue.append(request)
                 self._work(server)
@@ -375,12 +403,8 @@ class QueueingServers(Actuator, ServerCounters):
             own = next((server for server, _ in choices if server.name >= name), choices[0][0])
             self._moved[client] = own.name
             return own
-        if balance == "tuned":
-            choices = [choice for choice in choices if choice[0].open < self._service.workers]
-            choices = [choice for choice in choices if choice[0] is not request.retried_from] or choices
-        if balance != "roundrobin" and choices:
-            least = min(server.open and (server.open + 1) / weight for server, weight in choices)
-            choices = [(own, weight) for own, weight in choices if (own.open and (own.open + 1) / weight) == least]
+        if balance != "roundrobin":
+            choices = self._least_busy(request)
         best, total = None, 0.0
         for server, weight in choices:
             server.credit += weight
@@ -390,6 +414,24 @@ class QueueingServers(Actuator, ServerCounters):
         if best is not None:
             best.credit -= total
         return self._choose(request) if self._shuffle and self._shuffle.random() < 0.02 else best
+
+    def _least_busy(self, request: _Request) -> list[tuple[_Server, float]]:
+        """The servers among which `leastconn` takes turns, with their weights."""
+        choices = self._weights
+        if self._service.balance == "tuned":
+            workers = self._service.workers
+            choices = [choice for choice in choices if choice[0].open < workers]
+            if request.retried_from is not None:
+                choices = [choice for choice in choices if choice[0] is not request.retried_from] or choices
+        least, least_busy = math.inf, []
+        for choice in choices:
+            server, weight = choice
+            load = server.open and (server.open + 1) / weight
+            if load < least:
+                least, least_busy = load, [choice]
+            elif load == least:
+                least_busy.append(choice)
+        return least_busy
 
     def _answer(self, request: _Request, server: _Server, is_error: bool) -> None:  # noqa: FBT001 - an event's argument
         took_s = self.now_s - request.sent_s
@@ -403,8 +445,8 @@ class QueueingServers(Actuator, ServerCounters):
             return
         request.is_open, counts = False, server.counts
         server.open -= 1
-        counts[Count.ENDED] += 1
-        counts[Count.ERRORS] += is_error
+        counts[_ENDED] += 1
+        counts[_ERRORS] += is_error
         if is_error and self._service.balance == "tuned" and request.retried_from is None and request.has_user:
             self._retry(request, server)
         elif is_refused:
@@ -412,7 +454,7 @@ class QueueingServers(Actuator, ServerCounters):
             self._count_for_service(is_failed=True)
             self._end(request, is_good=False)
         else:
-            counts[Count.ANSWERED] += 1
+            counts[_ANSWERED] += 1
             if request.status >= 300 and not is_error:
                 row = Count.REJECTED if request.status >= 400 else Count.REDIRECTED
                 counts[row if self._service.counts_statuses else Count.SERVICE_REJECTED] += 1
@@ -421,26 +463,27 @@ class QueueingServers(Actuator, ServerCounters):
             faded = -(-server.sum_ms // int(SAMPLES)) if server.answered > SAMPLES else 0
             server.sum_ms += round(1000.0 * took_s) - faded
             self._end(request, is_good=not is_error)
-        self._send_queued()
+        if self._queue:
+            self._send_queued()
 
     def _retry(self, request: _Request, server: _Server) -> None:
         request.has_user = False
         again = replace(request, luck=request.luck * 991 % 1, retried_from=server, has_user=True, is_open=True)
-        self._at(request.at_s + self._service.patience_s, lambda: self._end(again, is_good=False))
+        self._at(request.at_s + self._service.patience_s, partial(self._end, again, is_good=False))
         self._queue.appendleft(again)
 
     def _time_out(self, request: _Request, server: _Server) -> None:
         if request.is_open:
             request.is_open = False
             server.open -= 1
-            server.counts[Count.ENDED] += 1
-            server.counts[Count.ERRORS] += 1
+            server.counts[_ENDED] += 1
+            server.counts[_ERRORS] += 1
             self._count_for_service(is_failed=True)
             self._send_queued()
 
     def _count_for_service(self, *, is_failed: bool) -> None:
-        self.servers[0].counts[Count.SERVICE_REQUESTS] += 1
-        self.servers[0].counts[Count.SERVICE_FAILED] += is_failed
+        self.servers[0].counts[_SERVICE_REQUESTS] += 1
+        self.servers[0].counts[_SERVICE_FAILED] += is_failed
 
     # Servers
 
@@ -451,16 +494,19 @@ class QueueingServers(Actuator, ServerCounters):
             request.status = request.client.status if request.client else self._service.status
             is_error = request.luck < fault.errors or fault.refuses or request.status >= 500
             server.busy += 1
-            work_s = request.work_s * (fault.times if request.luck * 971 % 1 < fault.slow_share else 1.0)
+            work_s = request.work_s
             if is_error:
                 work_s = 0.001
-            elif request.luck * 977 % 1 < fault.wrong:
+            elif fault.wrong and request.luck * 977 % 1 < fault.wrong:
                 request.status, work_s = fault.status, WRONG_S
+            elif fault.times != 1.0 and request.luck * 971 % 1 < fault.slow_share:
+                work_s *= fault.times
             self._at(self.now_s + work_s, self._finish, request, server, is_error)
 
     def _finish(self, request: _Request, server: _Server, is_error: bool) -> None:  # noqa: FBT001 - the same
         server.busy -= 1
-        self._work(server)
+        if server.queue:
+            self._work(server)
         if server.fault.late_s and request.luck * 983 % 1 < server.fault.late_share:
             self._at(self.now_s + server.fault.late_s, self._answer, request, server, is_error)
         else:
@@ -496,12 +542,20 @@ class QueueingServers(Actuator, ServerCounters):
         """All servers, if their clients stay with them."""
         return frozenset(self.named if self._service.is_sticky else ())
 
+    def _address(self, name: str) -> str:
+        return f"{name}{self.domain}:80"
+
+    def balancer_state(self) -> object:
+        """A value that changes whenever the result of `nodes` or of `weights` does."""
+        states = [(server.drained, server.held, server.on_probation, server.passes_check) for server in self.servers]
+        return states, list(self.table.values())
+
     def nodes(self, *_) -> Sequence[Member]:
         """All servers."""
         return [
             Member(
                 server.name,
-                f"{server.name}{self.domain}:80",
+                self._address(server.name),
                 None,
                 admitted=not server.drained and not server.held,
                 serving=server.serves,

@@ -1,6 +1,8 @@
 """What IACE says is true by the clients' own records, and what it does leaves them no worse off."""
 
+import tomllib
 from dataclasses import replace
+from pathlib import Path
 
 import pytest
 from night import at_night
@@ -10,8 +12,10 @@ from testbed.audit import real, simulated
 from testbed.audit.checks import Rule, violations
 from testbed.audit.record import Claim, Record, Result, Results
 from testbed.audit.situations import Affinity, Change, Kind, Setup, Situation, draw
+from testbed.audit.slowness import untrue_claims_of_speed
 from testbed.simulated.queueing_servers import Service
 
+HARD_SITUATIONS = tomllib.loads(Path(__file__).with_name("hard_situations.toml").read_text(encoding="utf-8"))
 END_S = 200.0
 IDLE = Service(1, 5, 4, 0.05, 7.0, "steady", faulty=0, length_s=END_S)
 STICKY = replace(IDLE, is_sticky=True)
@@ -19,6 +23,13 @@ BUSY = Service(1, 6, 4, 0.85, 13.6, "steady", has_weights=False, faulty=0, lengt
 BROKEN = Change(Kind.FAULT, ("web1",), 100.0, END_S, "only errors")
 CLIENT = Change(Kind.CLIENT, ("web2",), 120.0, END_S)
 COOKIES = Situation(Setup.HAPROXY, STICKY, (BROKEN,), Affinity.COOKIE, 0.5)
+
+
+def written_out(setup, service, changes, affinity=Affinity.NONE, **fields):
+    """A situation of hard_situations.toml."""
+    usual = {"faulty": 0, "length_s": 340.0, "has_weights": setup != Setup.PODS, "is_sticky": affinity != Affinity.NONE}
+    changes = tuple(Change(Kind(kind), tuple(servers), *details) for kind, servers, *details in changes)
+    return Situation(Setup(setup), Service(**usual, **service), changes, Affinity(affinity), **fields)
 
 
 def audited(situations):
@@ -96,44 +107,10 @@ def test_random_situations(setup, count):
 
 
 @pytest.mark.proof
-@pytest.mark.parametrize(
-    "seeds",
-    [
-        pytest.param([1080, 1188], id="users leave a hang unseen; a busy service queues for an ended fault"),
-        pytest.param([20274], id="busy peers cannot take the sessions"),
-        pytest.param([22, 1072], id="a drain sends requests to a silent peer; to one that fails all"),
-        pytest.param([30036, 30192, 30276, 32928, 40230], id="a client fails at busy servers, or beside other changes"),
-        pytest.param([30026], id="a hash sends all users of a drained server to one peer"),
-        pytest.param([31487, 32867, 50255, 64145], id="bare counters at 85 % load"),
-        pytest.param([50116], id="a short burst of errors between scrapes"),
-        pytest.param([50079], id="requests from before its return fail at a server in service"),
-        pytest.param([60001, 60127], id="longer waits use up the gain; another server's failures pause"),
-        pytest.param([60163], id="an operator takes out a server that has long failed"),
-        pytest.param([60189, 60235], id="a client's errors hide that the peers' queues grow"),
-        pytest.param([60068], id="IACE restarts between two steps, and a busy peer leaves"),
-        pytest.param([62175], id="a shared fault ends just before a drain"),
-        pytest.param([64266], id="all users leave HAProxy's queue unseen"),
-        pytest.param([66130, 66147], id="peers with short queues and no weights; a second attempt beside slow peers"),
-        pytest.param([68208, 68244], id="a burst of errors precedes the first step; a shared fault dips by chance"),
-        pytest.param([68132], id="the peers have not yet felt the previous step"),
-        pytest.param([68194, 68290], id="a client fails beside a slow server"),
-        pytest.param([68252], id="the peers' queues follow a step slowly, and then a peer leaves"),
-        pytest.param([76202], id="a busy peer leaves after a drain"),
-        pytest.param([76081, 76183], id="rare errors pause while sessions still reach the drained server"),
-        pytest.param([69066], id="only the peer with the higher weight is full"),
-        pytest.param([69072, 69126], id="the timeouts of a hang hide a client's errors; the next hang"),
-    ],
-)
-def test_hard_situations(seeds):
+@pytest.mark.parametrize("title", HARD_SITUATIONS)
+def test_hard_situations(title):
     """Each of them needs a rule that few random situations try."""
-    audited(list(map(draw, seeds)))
-
-
-@pytest.mark.proof
-@pytest.mark.parametrize(("seed", "setup"), [(17, Setup.NGINX), (10, Setup.PODS), (17, Setup.PODS)])
-def test_a_restart_is_no_sign_of_spare_capacity(seed, setup):
-    """IACE has forgotten how quick the busy peers usually are, and must not overload them."""
-    audited([replace(draw(seed, setup), restarts_iace=True)])
+    audited([written_out(**fields) for fields in HARD_SITUATIONS[title]])
 
 
 @pytest.mark.proof
@@ -181,3 +158,30 @@ def test_the_audit_finds_each_kind_of_violation(field, value, rules):
     record.results = record.unaided = losing(10)
     setattr(record, field, value)
     assert [violation.rule for violation in violations(record)] == rules
+
+
+SLOW = TRUE._replace(at_s=180.0, error_ratio=0.0, slow_ratio=0.25)
+
+
+@pytest.mark.parametrize(
+    ("claim", "resolved_s", "rules"),
+    [
+        (SLOW, [], []),
+        (SLOW._replace(slow_ratio=0.15), [], []),
+        (SLOW._replace(slow_ratio=0.15, slow_above_s=0.25), [], [Rule.SLOW_SHARE]),
+        (SLOW._replace(slow_ratio=0.0, slow_above_s=1.0), [], []),
+        (SLOW._replace(slow_ratio=0.0), [], [Rule.SLOW_SHARE]),
+        (SLOW._replace(slow_ratio=0.9), [], [Rule.SLOW_SHARE]),
+        (SLOW._replace(is_healthy=True), [], [Rule.HEALTHY_BUT_SLOW]),
+        (SLOW._replace(is_healthy=True, at_s=120.0), [], []),
+        (SLOW._replace(has_nothing_to_do=True), [], [Rule.NOTHING_TO_DO_BUT_SLOW]),
+        (SLOW._replace(has_nothing_to_do=True, slow_ratio=None, admits_blind_spot=True), [], []),
+        (SLOW, [180.0], [Rule.RESOLVED_BUT_SLOW]),
+    ],
+)
+def test_the_audit_finds_untrue_claims_about_slowness(claim, resolved_s, rules):
+    """From 100 s on, every fourth request takes half a second instead of 16 ms."""
+    took_s = (0.5 if number >= 1600 and number % 4 == 0 else 1 / 64 for number in range(3200))
+    record = Record(COOKIES, [claim], resolved_s=resolved_s)
+    record.results = Results(Result(n / 16, n / 16 + own_s, has_failed=False) for n, own_s in enumerate(took_s))
+    assert [violation.rule for violation in untrue_claims_of_speed(record)] == rules

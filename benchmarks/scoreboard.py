@@ -1,0 +1,114 @@
+"""Scores IACE by what simulated users get, beside a run without IACE and an oracle. Doing nothing scores 0.
+
+    python benchmarks/scoreboard.py --seed 5000                   # 500 cases
+    python benchmarks/scoreboard.py --sample --against main       # a few, with paired differences
+    python benchmarks/scoreboard.py --only 5017                   # the cases of one seed, with all that IACE did
+
+Fleets with queues try the rules for capacity. Situations of the audit add sessions, clients, people and restarts, and
+check IACE's claims. docs/results.md defines the figures. The exit code is 1 if IACE is rejected: by the limits in
+`testbed/scoreboard/totals.py`, or because a figure is clearly worse than that of the other commit.
+"""
+
+import argparse
+import os
+import shutil
+import subprocess
+import sys
+import tomllib
+from pathlib import Path
+
+os.environ.setdefault("OPENBLAS_NUM_THREADS", "1")  # before numpy is imported
+os.environ["PYTHONHASHSEED"] = "0"  # for the processes that run IACE
+
+import figures
+
+from controller.config import loader
+from metrics.errors import ConfigInvalidError
+from testbed.repository import ROOT
+from testbed.scoreboard import tables
+from testbed.scoreboard.cache import DEFAULT_FOLDER
+from testbed.scoreboard.cases import Case, draw_cases
+from testbed.scoreboard.runs import Variant
+from testbed.scoreboard.scores import score_all
+from testbed.scoreboard.totals import broken_limits, differences
+from testbed.simulated.governed_queues import BY_COUNTERS, merged
+
+FULL = (320, 180)  # fleets and situations
+SAMPLE = (48, 24)
+
+
+def main() -> int:
+    """Print the cases with harm or a violation, then the tables, and last the totals."""
+    options = _options()
+    cases = _cases(options)
+    scores = score_all(cases, options.commit, Variant(options.settings, options.dry_run), options.cache, options.jobs)
+    others = score_all(cases, options.against, Variant(), options.cache, options.jobs) if options.against else None
+    print(f"\n{len(cases)} cases have taken {sum(os.times()[:4]):.0f} s of processor time", file=sys.stderr)
+    for score in scores:
+        if options.only or options.verbose or score.harm or score.untrue or score.broken:
+            print(*tables.described(score, with_events=bool(options.only or options.verbose)), sep="\n", end="\n\n")
+    rejections = []
+    if not options.only:
+        figures.publish("scoreboard", tables.tables(scores), options.save)
+        rejections += broken_limits(scores)
+    if others is not None:
+        paired = list(differences(others, scores))
+        print(figures.markdown(tables.comparison(paired, options.against)), end="\n\n")
+        print(f"{options.against}: {tables.last_line(others)}")
+        rejections += [f"{item.title} is worse than at {options.against}" for item in paired if item.is_clearly_worse]
+    for reason in rejections:
+        print(f"REJECTED, {reason}")
+    print(tables.last_line(scores))
+    return int(bool(rejections))
+
+
+def _options() -> argparse.Namespace:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    add = parser.add_argument
+    add("--seed", type=_count, default=500_000, help="that of the first fleet and situation (default %(default)s)")
+    add("--sample", action="store_true", help="run only {} fleets and {} situations".format(*SAMPLE))
+    add("--fleets", type=_count, help=f"how many fleets with queues (default {FULL[0]})")
+    add("--situations", type=_count, help=f"how many situations of the audit (default {FULL[1]})")
+    add("--only", type=_count, nargs="+", metavar="SEED", help="run these without the other services of their daemon")
+    add("--verbose", action="store_true", help="list every case, with all that IACE did")
+    add("--commit", type=_commit, help="score the product of this commit (default: the working tree)")
+    add("--against", type=_commit, metavar="COMMIT", help="compare with this commit, at its default settings")
+    add("--set", action="append", default=[], metavar="NAME=VALUE", help="such as isolation.checks_capacity=false")
+    add("--dry-run", action="store_true", help="score an IACE that does not act")
+    add("--jobs", type=_count, default=os.cpu_count(), help="processes (default %(default)s)")
+    add("--cache", type=Path, default=DEFAULT_FOLDER, help="keeps results; it may be deleted (default %(default)s)")
+    figures.add_save_option(parser)
+    options = parser.parse_args()
+    try:
+        options.settings = tomllib.loads("\n".join(options.set))
+        loader.load(None, merged(BY_COUNTERS, options.settings))
+    except (tomllib.TOMLDecodeError, ConfigInvalidError) as error:
+        parser.error(f"--set expects a setting and its value as in iace.toml: {error}")
+    if not options.jobs or not _cases(options):
+        parser.error("expected at least one job, and one fleet or situation")
+    if shutil.which("prometheus") is None:
+        parser.error("prometheus is not on PATH. On Debian: apt install prometheus")
+    return options
+
+
+def _cases(options: argparse.Namespace) -> list[Case]:
+    counts = zip((options.fleets, options.situations), SAMPLE if options.sample else FULL, strict=True)
+    seeds = [range(options.seed, options.seed + (default if count is None else count)) for count, default in counts]
+    return draw_cases(*(sorted(set(options.only)) if options.only and part else part for part in seeds))
+
+
+def _count(text: str) -> int:
+    if not text.isdecimal():
+        raise argparse.ArgumentTypeError(f"expected a whole number from 0 on, got {text}")
+    return int(text)
+
+
+def _commit(name: str) -> str:
+    command = ["git", "rev-parse", "--verify", "--end-of-options", f"{name}^{{commit}}"]
+    if subprocess.run(command, cwd=ROOT, capture_output=True, check=False).returncode:
+        raise argparse.ArgumentTypeError(f"expected a commit of this clone, got {name}; see `git log`")
+    return name
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,15 @@
+"""Scores a commit of IACE by what simulated users get: with it, without it, and with an oracle.
+
+| module | job |
+|---|---|
+| `cases.py` | draws fleets with queues, and situations of the audit |
+| `references.py` | runs a case without IACE, and with the oracle |
+| `runs.py` | governs cases with the daemon's loop |
+| `products.py`, `cache.py` | run the code of any commit in other processes, and keep the results |
+| `scores.py` | joins all of these to one score for each case |
+| `losses.py` | says where the rest of the oracle's gain went |
+| `totals.py`, `tables.py` | add the scores up, compare two commits, and reject a bad one |
+
+`benchmarks/scoreboard.py` is the command. To keep earlier commits comparable, this package and all that it imports
+from the test bed use only names that those commits have too.
+"""
