@@ -1,37 +1,44 @@
 """The gate chooses its checks by the commit alone and within its time, and `make check` can be continued."""
 
-import importlib.util
 import json
 import re
 import shutil
 import subprocess
 import sys
+import time
 import tomllib
+from itertools import count, takewhile
+from types import SimpleNamespace
 
 import pytest
 from proofs import SLOW_FUNCTIONS
 
 from testbed.repository import ROOT
 
-SPEC = importlib.util.spec_from_file_location("gate", ROOT / ".ci" / "gate.py")
-gate = importlib.util.module_from_spec(SPEC)
-SPEC.loader.exec_module(gate)
+with pytest.MonkeyPatch.context() as patch:
+    patch.syspath_prepend(ROOT / ".ci")
+    import gate
+    import gate_jobs
+    import gate_runner
+    from gate_jobs import Job
+    from gate_runner import Outcome, Result, Runner
+
 JOBS = gate.all_jobs()
 FOLDERS = tomllib.loads((ROOT / ".ci" / "folders.toml").read_text(encoding="utf-8"))
 
 
-@pytest.mark.parametrize("commit_number", range(gate.SHARES))
+@pytest.mark.parametrize("commit_number", range(gate_jobs.SHARES))
 def test_the_selection_keeps_its_budget_whatever_has_changed(commit_number):
     """Even after a change to every folder, it has the jobs that always run, and the others fit their time."""
     selected = gate.select(JOBS, [list(FOLDERS)], commit_number)
-    assert {job.name for job in selected} >= set(gate.ALWAYS)
-    assert gate.expected_s({job for job in selected if job.name not in gate.ALWAYS}) <= gate.BUDGET_S
+    assert {job.name for job in selected} >= set(gate_jobs.ALWAYS)
+    assert gate_jobs.expected_s({job for job in selected if job.name not in gate_jobs.ALWAYS}) <= gate_jobs.BUDGET_S
 
 
 def test_every_test_file_has_its_turn():
     """Without any change, all of them run within one rotation."""
-    selected = {job for number in range(gate.SHARES) for job in gate.select(JOBS, [], number)}
-    assert {job.name for job in set(JOBS) - selected} == {"make deb deb-test", "make versions"}
+    selected = {str(job) for number in range(gate_jobs.SHARES) for job in gate.select(JOBS, [], number)}
+    assert set(map(str, JOBS)) - selected == {"make deb deb-test", "make versions", "make score"}
 
 
 @pytest.mark.parametrize(
@@ -49,10 +56,48 @@ def test_the_newest_change_gets_its_slow_tests(path, expected):
     assert expected in {job.name for job in gate.select(JOBS, [[path], list(FOLDERS)], 0)}
 
 
+@pytest.mark.parametrize(
+    ("path", "own_tests", "audit"),
+    [
+        ("capacity.py", "test_capacity.py", "test_audit.py"),
+        ("capacity_steps.py", "test_capacity.py", "test_audit.py"),
+        ("benefit.py", "test_benefit.py", "test_audit.py"),
+        ("reduction.py", "test_reductions.py", "test_audit.py"),
+        ("repair/stages.py", "test_repairs.py", "test_repair_audit.py"),
+    ],
+)
+def test_a_rule_gets_its_own_tests_first(path, own_tests, audit):
+    """They are required in every commit of the rotation, and only the scoreboard starts before them."""
+    jobs = [job._replace(cpu_s=20.0, wall_s=20.0) for job in JOBS]
+    for number in range(gate_jobs.SHARES):
+        scoreboard, *tests = (
+            job for job in gate.select(jobs, [[f"state/nodes/{path}"]], number) if job.name not in gate_jobs.ALWAYS
+        )
+        first = {job.name for job in takewhile(lambda job: job.is_required, tests)}
+        assert scoreboard.name == "make score"
+        assert first >= {f"tests/state/{own_tests}", f"tests/situations/{audit}"}
+
+
+@pytest.mark.parametrize(("path", "is_scored"), [("metrics/fleet/peers.py", True), ("docs/results.md", False)])
+def test_only_decisions_and_detection_need_the_scoreboard(path, is_scored):
+    """It takes minutes."""
+    assert ("make score" in {job.name for job in gate.select(JOBS, [[path]], 0)}) == is_scored
+
+
+def test_a_change_to_every_test_requires_no_more_than_can_end():
+    """It keeps the budget, and still begins with the own tests of its newest commit."""
+    selected = gate.select(JOBS, [["state/nodes/capacity.py"], [job.name for job in JOBS]], 0)
+    assert {job.name for job in selected if job.is_required} == set(gate_jobs.ALWAYS)
+    optional = [job for job in selected if not job.is_required]
+    assert [job.name for job in optional[:2]] == ["make score", "tests/state/test_capacity.py"]
+    assert gate_jobs.expected_s(set(optional)) <= gate_jobs.BUDGET_S
+
+
 def test_the_map_and_the_list_of_slow_tests_name_what_exists():
     """Otherwise a moved file would silently lose its slow tests, or move them into `make test`."""
     assert [key for key in FOLDERS if not (ROOT / key).exists()] == []
-    prefixes = {prefix for values in FOLDERS.values() for prefix in values}
+    assert [path for path in (*gate_jobs.SCORED, *gate_jobs.AUDITS) if not any(ROOT.glob(f"{path}*"))] == []
+    prefixes = {prefix for values in (*FOLDERS.values(), gate_jobs.AUDITS.values()) for prefix in values}
     assert [prefix for prefix in prefixes if not any(job.name.startswith(prefix) for job in JOBS)] == []
     functions = {
         f"{path.relative_to(ROOT / 'tests').as_posix()}::{name}"
@@ -65,19 +110,24 @@ def test_the_map_and_the_list_of_slow_tests_name_what_exists():
 @pytest.fixture
 def check(monkeypatch, tmp_path):
     """Call it with the gate's arguments to get its exit code and the names of the jobs that it has run."""
-    jobs = [gate.Job(name, 1.0, 100.0) for name in ("make lint", "make test", "tests/a.py", "tests/b.py")]
+    jobs = [Job(name, 1.0, 100.0) for name in ("make lint", "make test", "tests/a.py", "tests/b.py")]
     monkeypatch.setattr(gate, "all_jobs", lambda: jobs)
     monkeypatch.setattr(gate, "recent_changes", lambda: [["tests/a.py", "tests/b.py"]])
+    monkeypatch.setattr(gate_jobs, "REQUIRED_MAX_S", 0.0)  # as for a large change
     monkeypatch.setattr(gate, "_git", lambda *_: "1")
     monkeypatch.setattr(gate, "PROGRESS_FOLDER", tmp_path)
     monkeypatch.setattr(gate, "SECONDS_FILE", tmp_path / "seconds.json")
     gate.SECONDS_FILE.write_text('{"tests/deleted.py": {"cpu_s": 1, "wall_s": 1}}')
 
-    def call(*arguments, failing="", code="unchanged"):
+    def call(*arguments, failing="", empty="", code="unchanged"):
         started = set()
-        monkeypatch.setattr(
-            gate, "run", lambda job, _: started.add(job.name) or gate.Result(job.name != failing, "", 2, 3)
-        )
+        outcomes = {failing: Outcome.FAILED, empty: Outcome.EMPTY}
+
+        def run(_, job):
+            started.add(job.name)
+            return Result(outcomes.get(job.name, Outcome.PASSED), "", 2, 3)
+
+        monkeypatch.setattr(Runner, "run", run)
         monkeypatch.setattr(gate, "_fingerprint", lambda: code)
         monkeypatch.setattr(sys, "argv", ["gate.py", *arguments])
         return gate.main(), started
@@ -107,26 +157,65 @@ def test_only_the_times_of_passed_jobs_are_saved(check):
     assert json.loads(gate.SECONDS_FILE.read_text()) == {"tests/b.py": {"cpu_s": 2, "wall_s": 3}}
 
 
-@pytest.mark.parametrize(("code", "has_passed"), [(0, True), (1, False), (2, False), (gate.NO_TESTS, True)])
-def test_a_job_passes_by_its_exit_code(monkeypatch, code, has_passed):
-    """A file without slow tests is no failure."""
-    monkeypatch.setattr(gate, "PYTEST", (sys.executable, "-S", "-c", f"print('output'); raise SystemExit({code})"))
-    assert gate.run(gate.Job("tests/a.py", 1.0, 1.0))[:2] == (has_passed, "output\n")
+def test_a_job_without_tests_is_not_counted_as_passed(check, capsys):
+    """It is no failure either, since many files have only quick tests."""
+    assert check(empty="tests/a.py")[0] == 0
+    assert capsys.readouterr().out.endswith("jobs: 3 passed, 0 failed, 1 without tests, 0 not completed\n")
 
 
-@pytest.mark.parametrize(("output", "is_left_out"), [("3 passed", True), ("FAILED tests/a.py::test_a", False)])
-def test_a_time_limit_hides_no_failure(monkeypatch, output, is_left_out):
-    """A job that was interrupted is left out, unless one of its tests had already failed."""
-    code = f"print({output!r}); raise SystemExit({gate.TIMED_OUT})"
-    monkeypatch.setattr(gate, "PYTEST", (sys.executable, "-S", "-c", code))
-    result = gate.run(gate.Job("tests/a.py", 1.0, 1.0))
-    assert result is None if is_left_out else not result.has_passed
+@pytest.mark.parametrize(
+    ("name", "code", "output", "outcome"),
+    [
+        ("tests/a.py", 0, "3 passed", Outcome.PASSED),
+        ("tests/a.py", 1, "1 failed, 2 passed", Outcome.FAILED),
+        ("tests/a.py", 2, "1 error", Outcome.FAILED),
+        ("tests/a.py", 0, "3 skipped", Outcome.EMPTY),
+        ("tests/a.py", gate_runner.NO_TESTS, "3 deselected", Outcome.EMPTY),
+        (gate_jobs.HAPROXY_DRAIN, gate_runner.NO_TESTS, "3 deselected", Outcome.FAILED),
+    ],
+)
+def test_a_job_passes_only_if_a_test_has_passed(monkeypatch, name, code, output, outcome):
+    """A job that always runs must have tests."""
+    monkeypatch.setattr(
+        gate_runner, "PYTEST", (sys.executable, "-S", "-c", f"print({output!r}); raise SystemExit({code})")
+    )
+    assert Runner().run(Job(name, 1.0, 1.0))[:2] == (outcome, f"{output}\n")
 
 
-def test_a_job_ends_at_the_time_limit(monkeypatch):
-    """So a wrong row in the table of times does not make the gate late."""
-    monkeypatch.setattr(gate, "PYTEST", (sys.executable, "-S", "-c", "import time; time.sleep(60)"))
-    assert gate.run(gate.Job("tests/a.py", 1.0, 1.0), timeout_s=0.2) is None
+@pytest.mark.parametrize(
+    ("output", "is_required", "end_time", "outcome"),
+    [
+        pytest.param("..", False, 1e6, Outcome.HUNG, id="silent for far longer than its recorded time"),
+        pytest.param("..", False, 100.0, Outcome.HUNG, id="silent until the deadline"),
+        pytest.param("..", False, 20.0, Outcome.LEFT_OUT, id="makes progress until the deadline"),
+        pytest.param("..", True, 20.0, Outcome.UNFINISHED, id="a test of the change"),
+        pytest.param("FAILED tests/a.py::test_a", False, 20.0, Outcome.FAILED, id="has failed before"),
+    ],
+)
+def test_a_job_that_does_not_end(monkeypatch, tmp_path, output, is_required, end_time, outcome):
+    """It is stopped although it ignores SIGINT. The clock runs quickly once the job has printed its output."""
+    printed = tmp_path / "printed"
+    code = f"""import signal, time
+signal.signal(signal.SIGINT, signal.SIG_IGN)
+print({output!r}, flush=True)
+open({str(printed)!r}, "w").close()
+time.sleep(600)"""
+    seconds = count()
+    clock = SimpleNamespace(
+        monotonic=lambda: next(seconds) if printed.exists() else 0, sleep=lambda _: time.sleep(0.001)
+    )
+    monkeypatch.setattr(gate_runner, "time", clock)
+    monkeypatch.setattr(gate_runner, "PYTEST", (sys.executable, "-S", "-c", code))
+    result = Runner(end_time).run(Job("tests/a.py", 1.0, 1.0, is_required=is_required))
+    assert (result.outcome, result.wall_s < 300.0) == (outcome, True)
+
+
+@pytest.mark.parametrize(("quick_tests_s", "jobs_run"), [(100.0, 2), (400.0, 1)])
+def test_the_quick_tests_show_how_slow_the_machine_is(monkeypatch, quick_tests_s, jobs_run):
+    """A job does not start if it would then be taken for one that hangs."""
+    monkeypatch.setattr(Runner, "run", lambda *_: Result(Outcome.PASSED, "", 1.0, quick_tests_s))
+    jobs = [Job("make test", 200.0, 100.0), Job("tests/a.py", 100.0, 100.0)]
+    assert len(list(Runner(time.monotonic() + 600.0).run_all(jobs))) == jobs_run
 
 
 @pytest.mark.proof
