@@ -34,7 +34,7 @@ from testbed.scoreboard.totals import broken_limits, differences
 from testbed.simulated.governed_queues import BY_COUNTERS, merged
 
 FULL = (320, 180)  # fleets and situations
-SAMPLE = (48, 24)
+SAMPLE = (49, 21)
 
 
 def main() -> int:
