@@ -46,12 +46,12 @@ def scraped(
     """Start a Prometheus that scrapes the estate, and yield it as the only source. IACE starts at `connect_s`."""
     need("prometheus")
     with tempfile.TemporaryDirectory() as folder, WritablePrometheus(Path(folder)) as server:
-        prometheus = ScrapedEstate(server, estate)
-        estate.scrape_every(scrape_s, prometheus)
         fleet = {"signals": signals, "actuator": BY_LOG["fleet"]["actuator"]}
         config = loader.load(None, merged({"plant": {"kind": "fleet", "url": server.url}, "fleet": fleet}, settings))
 
         def source(_):
+            prometheus = ScrapedEstate(server, estate)  # IACE closes its client when it stops
+            estate.scrape_every(scrape_s, prometheus)
             estate.advance_to(max(estate.now_s, connect_s))
             return PrometheusEvidence(prometheus, config.fleet), config
 

@@ -57,7 +57,8 @@ class Estate(Actuator, ServerCounters):
     def scrape_every(self, scrape_s: float, prometheus: ScrapedEstate) -> None:
         """Let Prometheus scrape the servers at this interval, whether IACE runs or not."""
         self._prometheus = prometheus
-        self._scrape_s = self._next_scrape_s = scrape_s
+        self._scrape_s = scrape_s
+        self._next_scrape_s = (self.now_s // scrape_s + 1) * scrape_s
 
     def _simulate(self, until_s: float) -> None:
         for service in self.services.values():

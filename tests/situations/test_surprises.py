@@ -6,7 +6,7 @@ import pytest
 
 from controller.fleet.balancers.kind import BalancerRefusedError
 from state.machine.event import EventKind
-from testbed.audit.simulated import batches
+from testbed.audit.simulated import batches, run
 from testbed.audit.situations import Affinity, Change, Kind, Setup, Situation
 from testbed.audit.surprises import draw_with_surprises, surprises
 from testbed.audit.world import World
@@ -101,3 +101,14 @@ def test_a_restart_takes_time_and_keeps_only_the_journal():
     assert governed.of(EventKind.RESTARTED)[0].at_s == 70.0
     assert (list(governed.state.out_of_service()), governed.servers.named["web1"].drained) == (["web1"], True)
     assert governed.latest.findings.counts.evidence_s.max() <= 3.0
+
+
+@pytest.mark.proof
+def test_prometheus_scrapes_while_iace_is_down():
+    """So the first status after the restart knows the share of failures."""
+    fault = Change(Kind.BACKEND, ("web1", "web2", "web3"), 140.0, 180.0, "30 % errors")
+    (record,) = run(
+        [Situation(Setup.PODS, replace(SERVICE, length_s=180.0), (fault,), restarts_iace=True, down_s=20.0)]
+    )
+    claim = next(claim for claim in record.claims if claim.at_s > 150.0)
+    assert (claim.at_s, claim.error_ratio) == (175.0, pytest.approx(0.3, abs=0.1))
