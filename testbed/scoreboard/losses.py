@@ -24,7 +24,7 @@ LOWER_WEIGHT = "a lower weight"
 DRAINED = "drained: sessions, queues and busy peers"
 UNVERIFIED = "a step that is not verified yet, or has failed"
 PROBATION = "probation"
-AFTERWARDS = "after the fault"
+AFTERWARDS = "isolated when the fault ends: queues, and the way back"
 
 
 def losses_s(score: Score) -> dict[str, float]:
@@ -53,19 +53,20 @@ def _stages(score: Score, fault: Change, server: str) -> Iterator[str]:
     }
     down_s = score.case.down_s if isinstance(score.case, Situation) else 0.0
     history = _History()
-    for second in range(len(score.run.costs_s)):
+    for second in range(int(fault.until_s)):
         if second in refusals:
             history.note_refusal(refusals[second])
         for event in events[second]:
             history.note_event(event)
         if second < fault.from_s:
             yield NO_FAULT
-        elif second >= fault.until_s:
-            yield AFTERWARDS
         elif RESTART_S <= second < RESTART_S + down_s and history.stage != DRAINED:
             yield DOWN
         else:
             yield history.stage
+    # A server that was left in service has a queue to work off, which belongs to the reason for leaving it.
+    is_isolated = history.stage in (UNVERIFIED, LOWER_WEIGHT, DRAINED, PROBATION)
+    yield from [AFTERWARDS if is_isolated else history.stage] * (len(score.run.costs_s) - int(fault.until_s))
 
 
 @dataclass

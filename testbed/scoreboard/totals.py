@@ -16,9 +16,9 @@ SUMMED_LOAD_MAX = 0.85  # above it, a collapse depends on chance and would decid
 RESAMPLES = 2000
 
 # These limits reject what is plainly broken, even in the sample. Smaller changes need a paired comparison.
-GAIN_MIN = 0.2
+GAIN_MIN = 0.2  # of the mean or of the sum, since a single case can spoil one of them
 WORSE_OFF_MAX = 0.1  # of the cases
-UNTRUE_MAX = 0.5  # of the situations
+UNTRUE_MAX = 0.2  # of the situations
 
 
 class Totals(NamedTuple):
@@ -111,7 +111,7 @@ def broken_limits(scores: Sequence[Score]) -> Iterator[str]:
     """The reasons to reject a commit without a comparison."""
     for part, own_scores in parts(scores).items():
         totals = totals_of(own_scores)
-        if totals.gain < GAIN_MIN or totals.summed < GAIN_MIN:
+        if totals.gain < GAIN_MIN and totals.summed < GAIN_MIN:
             yield f"{part}: less than {percent(GAIN_MIN)} of the oracle's gain"
         if totals.worse_off > math.ceil(WORSE_OFF_MAX * totals.cases):
             yield f"{part}: more than {percent(WORSE_OFF_MAX)} are worse off"
