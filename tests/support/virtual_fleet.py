@@ -218,3 +218,17 @@ def with_weights(fleet, servers):
     fleet.reduce = lambda node, *_, **__: reduced.add(node)
     fleet.restore = lambda node, **_: reduced.remove(node) if node in reduced else restore(node)
     return fleet
+
+
+def on_hosts(fleet, count, *, shares_processes=False):
+    """Deal the servers of a virtual fleet to so many hosts. With `shares_processes`, each host has a single port."""
+    observe = fleet.observe
+
+    def placed(tick):
+        attributes = {}
+        for number, node in enumerate(tick.topology.nodes):
+            host = f"10.0.0.{number % count + 1}"
+            attributes[node] = {"host": host, "address": f"{host}:{80 if shares_processes else 8000 + number}"}
+        return replace(tick, fleet=tick.fleet.with_servers(attributes=attributes))
+
+    fleet.observe = lambda *_: list(map(placed, observe()))
