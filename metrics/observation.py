@@ -445,6 +445,7 @@ class Prevented(StrEnum):
     DETECTION = "detection"  # of faults in some requests, or in all
     DRAIN = "drain"
     READMISSION = "readmission"
+    PROBATION = "probation"  # a server can return, but could not be drained again immediately
 
 
 @dataclass(frozen=True, slots=True)

@@ -163,6 +163,7 @@ class Refusal:
         at_s: plant time.
         servers: for a guard on a share of the nodes, the number of all; else 0. Only for messages.
         neighbour: for a repair, the other server that it reaches and that the guard keeps in service; else "".
+        detail: the particular reason, if it says more than the guard's text, such as a balancer's answer; else "".
     """
 
     rule: str
@@ -173,6 +174,7 @@ class Refusal:
     at_s: float = field(compare=False)
     servers: int = field(default=0, compare=False)
     neighbour: str = field(default="", compare=False)
+    detail: str = field(default="", compare=False)
 
 
 class Reply(StrEnum):

@@ -92,7 +92,6 @@ class Governor:
         self._capabilities: frozenset[Capability] = frozenset()
         self._closing = False
         self._corrections = False
-        self._had_no_data = False  # in some tick since the checks of Phase I began
         self._now_s: float = 0.0
         self._clock_s: float | None = None
 
@@ -104,6 +103,7 @@ class Governor:
         self._trials = _trials(settings)
         self._proposals = ProposalGovernance(self._trials)
         self._operators = OperatorCommands(self._nodes, self._trials, self._proposals)
+        self._last_good: Mapping[str, float] | None = None  # the parameters before the latest trial
 
     @property
     def policy(self) -> IsolationPolicy:
@@ -213,6 +213,7 @@ class Governor:
             case inputs.SettingsBrought():
                 self._proposals.settle(draft, stimulus)
             case inputs.InvariantBroken(invariant, detail):
+                self._last_good = None
                 draft.record(EventKind.INVARIANT_BREACHED, invariant=invariant, detail=detail)
                 self._trials.roll_back(draft, "an invariant was breached during the trial")
             case _:
@@ -239,7 +240,7 @@ class Governor:
         if self.state.phase is Phase.ISOLATING and not self.state.intents:
             draft.record(EventKind.ACTIONS_SETTLED)
         self._enter_safe_mode_if_suspect(draft, assessment)
-        self._leave_safe_mode(draft, assessment)
+        self._leave_safe_mode(draft)
         # An outage ends whatever an operator may overrule, and also in a closing window.
         guards = self._forbidding_guards(assessment)
         if self._forbids_operators(guards)[0] in (None, Guard.CLOSING):
@@ -259,6 +260,7 @@ class Governor:
         assessment = assessed.assessment
         self._nodes.evidence.unhealthy_kpis = len(set(assessment.unhealthy()) - CHANGE_KPIS)
         self._trials.count(assessed, doubted=self.evidence_doubted)
+        self._follow_rollback(draft, assessed)
         self._trials.advance(draft, assessed)
         self._operators.advance(draft)
         self._proposals.advance(draft, assessed)
@@ -290,26 +292,30 @@ class Governor:
             )
             doubts.restart_clear_time()
 
-    def _leave_safe_mode(self, draft: Draft, assessment: Assessment) -> None:
-        """Leave SAFE_MODE once its cause has cleared, or to retry a failed phase, if no action is in flight.
-
-        If the phase was undecided while no node had data, as in an idle service, it is retried with the first data.
-        """
+    def _leave_safe_mode(self, draft: Draft) -> None:
+        """Leave SAFE_MODE once its cause has cleared, or to retry a failed phase, if no action is in flight."""
         policy, state = self._settings.isolation, self.state
-        has_data = assessment.findings is not None and not assessment.findings.unseen().all()
-        self._had_no_data = state.phase in (Phase.PHASE_I, Phase.SAFE_MODE) and (self._had_no_data or not has_data)
         if state.phase is not Phase.SAFE_MODE or self._closing or state.intents or state.trial is not None:
             return
         held_s = draft.now_s - state.safe_mode_since_s
         wait_s = min(RETRY_MAX_S, RETRY_BASE_S * 2.0 ** min(10, state.phase_failures - 1))
-        if state.safe_mode_cause is EventKind.PHASE_UNDECIDED and self._had_no_data and has_data:
-            wait_s = 0.0
         if policy.safe_mode_auto_clear and state.safe_mode_cause in SELF_ENDING and self._nodes.doubts.has_cleared:
             draft.record(EventKind.SAFE_MODE_LEFT, reason=f"quiet for {policy.storm_cooldown_s:g} s")
             self._nodes.restart()
         elif self._settings.daemon and state.safe_mode_cause in RETRIED and held_s >= wait_s:
             draft.record(EventKind.SAFE_MODE_LEFT, reason=f"{state.machine.came_from} is retried")
-            self._had_no_data = False
+            self._nodes.restart()
+
+    def _follow_rollback(self, draft: Draft, assessed: inputs.Assessed) -> None:
+        """Leave the SAFE_MODE of a failed rollback once the plant shows the last good parameters after all."""
+        state = self.state
+        if state.trial is not None:
+            self._last_good = state.trial.previous
+        if state.phase is not Phase.SAFE_MODE or state.safe_mode_cause is not EventKind.ROLLBACK_FAILED:
+            return
+        is_restored = assessed.parameters is not None and assessed.parameters.as_dict() == self._last_good
+        if is_restored and self._settings.daemon and self.policy.safe_mode_auto_clear:
+            draft.record(EventKind.SAFE_MODE_LEFT, reason="the last good parameters are back")
             self._nodes.restart()
 
     def _isolates_in(self, phase: Phase) -> bool:

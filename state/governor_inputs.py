@@ -17,7 +17,16 @@ from metrics.findings import Findings
 from metrics.observation import NO_SERVERS, BalancerNote, Capability, NodeId, Parameters, Servers, ServiceId, Topology
 from state.action import RESTART, Action, Command, Readiness, Refusal, Reply, RunProgram
 from state.exit_codes import Outcome, PhaseResult
-from state.journal.records import Actor, DurableState, IneffectiveIsolation, Intent, NodeRecord, ServiceRecord, operator
+from state.journal.records import (
+    Actor,
+    DurableState,
+    IneffectiveIsolation,
+    Intent,
+    NodeRecord,
+    NodeStatus,
+    ServiceRecord,
+    operator,
+)
 from state.journal.replay import apply
 from state.machine.event import Event, EventKind
 
@@ -383,6 +392,11 @@ class NodeView:
         """The balancer's note on the node at this index, if it is out of service."""
         return self.servers.notes.get(self.topology.nodes[index])
 
+    def is_partly_out(self, index: int) -> bool:
+        """Whether others have taken the node at this index out, while a balancer says that it still uses it."""
+        is_held = self.held is not None and bool(self.held[index])
+        return is_held and self.balancer_note(index) is not None and bool(self.servers.serving[index])
+
     def is_drained(self, node: str) -> bool:
         """Whether `node` was drained by others."""
         index = self.topology.index.get(node)
@@ -455,6 +469,12 @@ class ServicePart:
             return state.nodes
         return {node: state.nodes[node] for node in self.recorded if node in state.nodes}
 
+    def settled_isolations(self, state: DurableState) -> dict[NodeId, NodeRecord]:
+        """The records of its nodes that the tick shows, if their isolation is verified and no action is in flight."""
+        isolated = [node for node, record in self.nodes(state).items() if record.status is NodeStatus.ISOLATED]
+        busy = state.in_flight() if isolated else ()
+        return {node: state.nodes[node] for node in isolated if node not in busy and self.has(node)}
+
     def left_in(self, state: DurableState) -> Mapping[NodeId, IneffectiveIsolation]:
         """Its bad nodes that stay in service because isolating them did not help."""
         if self.recorded is None:
@@ -464,7 +484,10 @@ class ServicePart:
     def intents(self, state: DurableState) -> list[Intent]:
         """The actions in flight on its nodes."""
         intents = list(state.intents.values())
-        return intents if self.members is None else [intent for intent in intents if self.has(intent.node)]
+        if self.members is None or not intents:
+            return intents
+        names = {self.view.topology.nodes[index] for index in np.flatnonzero(self.members).tolist()}
+        return [intent for intent in intents if intent.node in names]
 
     def has(self, node: NodeId) -> bool:
         """Whether the tick shows `node` in this service."""
@@ -519,6 +542,7 @@ class Answer:
         if self.refusal is None:
             return None
         fields = {**asdict(self.refusal), "advice": self.advice}
+        del fields["detail"]
         if not self.refusal.neighbour:
             del fields["neighbour"]
         return {name: own for name, own in fields.items() if not isinstance(own, float) or math.isfinite(own)}

@@ -95,6 +95,7 @@ class ServerStatus:
     moved_errors: tuple[NodeId, NodeId] | None = None
     repair: RepairRecord | None = None
     repair_refusal: Refusal | None = None
+    is_partly_out: bool = False  # others have taken it out, but a balancer still uses it
     for_repair_of: NodeId | None = None
 
     @property

@@ -114,7 +114,9 @@ class BadNodeDetector:
         self.assessed_nodes = assessed
         by_cluster = findings.separates_clusters
         self.in_storm = suspect_nodes(policy, view.topology, self.looking_bad, assessed, by_cluster=by_cluster)
-        if np.count_nonzero(self.in_storm) and not np.count_nonzero(assessed & ~self.in_storm):
+        is_everywhere = np.count_nonzero(self.in_storm) and not np.count_nonzero(assessed & ~self.in_storm)
+        # A service without requests has no storm, and must be governed as soon as it gets some.
+        if is_everywhere and len(np.unique(view.topology.service_of[self.in_storm])) == len(view.topology.services):
             self.storm = (int(np.count_nonzero(self.looking_bad)), self.assessed)
         self.suspect = np.ones_like(self.in_storm) if doubted else self.in_storm
         self._note_drifting(view, drifting, is_out_of_lock=is_out_of_lock)

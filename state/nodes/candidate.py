@@ -8,6 +8,7 @@ from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY, Actor, DurableState, NodeRecord
 from state.nodes.capacity import CapacityWatch
 from state.nodes.evidence import Evidence
+from state.nodes.failed_actions import FailedAction
 from state.nodes.isolation import BudgetState, IsolationPolicy, Mode, Removal
 from state.nodes.reduction import Recovery, Reduction
 
@@ -216,6 +217,10 @@ class ReturnCandidate:
         recovery: what the requests of a reduced server show; None for a drained one.
         turn: its place in the queue; None until it is ready to return.
         is_under_repair: whether it is out of service for a repair.
+        failure: the failed readmission that delays the next attempt; None without one.
+        untried_host: its bad host, if another server is tried there first; else "".
+        drain_obstacle: why its balancer could not drain it again immediately; else "".
+        spare_tokens: the isolations that its service's rate allows, beyond those of servers on probation.
     """
 
     server: NodeId
@@ -230,3 +235,7 @@ class ReturnCandidate:
     recovery: Recovery | None = None
     turn: Turn | None = None
     is_under_repair: bool = False
+    failure: FailedAction | None = None
+    untried_host: str = ""
+    drain_obstacle: str = ""
+    spare_tokens: float = 1.0

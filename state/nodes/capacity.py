@@ -509,8 +509,8 @@ class CapacityWatch:
         view = part.view
         if not self.applies or self.policy.load_max is not None:
             return
-        for node, record in sorted(draft.state.settled_isolations().items()):
-            if not part.has(node) or record.by != POLICY or record.to_backup or view.is_drained(node):
+        for node, record in sorted(part.settled_isolations(draft.state).items()):
+            if record.by != POLICY or record.to_backup or view.is_drained(node):
                 continue
             index = view.topology.index[node]
             if node in draft.state.held_for_repair() or not self._recent_losses(draft, view, index, SHRUNK_S):

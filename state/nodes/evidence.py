@@ -10,6 +10,8 @@ from metrics.observation import Bools, NodeId, ServiceId
 from state.governor_inputs import NodeView, ServicePart
 from state.nodes.added_errors import AddedErrors
 from state.nodes.bad_nodes import BadNodeDetector
+from state.nodes.failed_actions import FailedActions
+from state.nodes.host_faults import HostFaults
 from state.nodes.repair.start_watch import StartWatch
 from state.nodes.workload import MEMORY_MAX_S, Workload
 
@@ -93,6 +95,8 @@ class Evidence:
         replaced: isolated nodes whose name now belongs to another machine.
         unhealthy_kpis: how many KPIs were persistently outside their limits in the latest tick whose KPIs are known.
         tick_s: length of a tick in plant time.
+        failed_actions: the drains and readmissions that wait for their next attempt.
+        hosts: which hosts are proven bad.
     """
 
     detector: BadNodeDetector
@@ -104,6 +108,8 @@ class Evidence:
     starts: StartWatch = field(default_factory=StartWatch)
     replaced: frozenset[NodeId] = frozenset()
     added_errors: AddedErrors = field(default_factory=AddedErrors)
+    failed_actions: FailedActions = field(default_factory=FailedActions)
+    hosts: HostFaults = field(default_factory=HostFaults)
 
     def bad_clusters(self, part: ServicePart) -> list[int]:
         """The clusters of a service that are confirmed to be bad as a whole."""

@@ -21,12 +21,13 @@ from metrics.fleet.detector.signals import problems_of
 from metrics.observation import NodeId
 from metrics.time_text import MINUTE_S
 from state.action import ExemptionKind, Refusal
-from state.journal.records import POLICY, DurableState, NodeStatus
+from state.journal.records import POLICY, DurableState, IntentKind, NodeStatus
 from state.machine.event import Phase
 from state.nodes import capacity_steps, isolation, reduction
 from state.nodes.bad_nodes import PULLED_MAX
 from state.nodes.benefit import bad_signals
 from state.nodes.candidate import Candidate, Origin, ReturnCandidate
+from state.nodes.failed_actions import FailedAction
 from state.nodes.isolation import ROUNDING, BudgetState, IsolationPolicy, Mode, Removal
 from state.nodes.objection import Figures, Objection
 from state.nodes.repair import checks as repair_checks
@@ -146,6 +147,16 @@ def _is_being_deployed(candidate: Candidate) -> Objection:
     return candidate.up_s < running_s and Figures(candidate.up_s, running_s)
 
 
+def _has_failed_to_isolate(candidate: Candidate) -> Objection:
+    """The server's drain has just failed. IACE retries it after 2 s, and at least once a minute."""
+    failures = candidate.situation.evidence.failed_actions
+    return _retry_figures(failures.waiting(candidate.server, IntentKind.ISOLATE, candidate.now_s))
+
+
+def _retry_figures(failure: FailedAction | None) -> Objection:
+    return failure is not None and Figures(failure.attempts, 0.0, detail=failure.reason)
+
+
 def _did_not_help(candidate: Candidate) -> Objection:
     """An isolation [did not solve](#did-it-help) the same problem before."""
     if not candidate.state.left_in:
@@ -224,7 +235,8 @@ def _follows_peer(candidate: Candidate) -> Objection:
 
 def _is_only_observed(candidate: Candidate) -> Objection:
     """The server or its service is [only observed](servers.md#trust-in-steps)."""
-    return candidate.mode is Mode.OBSERVE
+    detail = candidate.view.findings.watched_because(candidate.index) or ""
+    return candidate.mode is Mode.OBSERVE and Figures(candidate.score, candidate.policy.gravity_critical, detail=detail)
 
 
 def _needs_approval(candidate: Candidate) -> Objection:
@@ -238,13 +250,21 @@ def _needs_approval(candidate: Candidate) -> Objection:
 
 def _exceeds_minute_rate(candidate: Candidate) -> Objection:
     """More than 5 % of the servers of all services, and more than 10, would be isolated within a minute."""
-    topology = candidate.view.topology
-    if len(topology.services) == 1:
+    view = candidate.view
+    state = candidate.state
+    earlier = state.nodes.get(candidate.server)
+    if len(view.topology.services) == 1 or (earlier is not None and earlier.status is NodeStatus.PROBATION):
         return None
-    records = candidate.state.nodes.values()
-    count = 1 + sum(record.by == POLICY and candidate.now_s - record.isolated_s < MINUTE_S for record in records)
-    limit = max(MINUTE_MIN, candidate.policy.minute_share_max * len(topology.nodes))
-    return count > limit and Figures(count, limit)
+    start_time = candidate.now_s - MINUTE_S
+    recent = {name for name, record in state.nodes.items() if record.by == POLICY and record.isolated_s > start_time}
+    limit = max(MINUTE_MIN, candidate.policy.minute_share_max * len(view.topology.nodes))
+    if len(recent) + 1 <= limit:
+        return None
+    hosts = candidate.situation.evidence.hosts
+    faults = {hosts.fault_of(server, view, state) for server in recent}
+    is_new = hosts.fault_of(candidate.server, view, state) not in faults
+    count = len(faults) + 1
+    return is_new and count > limit and Figures(count, limit)
 
 
 def _exceeds_replacements(candidate: Candidate) -> Objection:
@@ -347,6 +367,22 @@ def _is_backing_off(candidate: ReturnCandidate) -> Objection:
     return is_early and Figures(isolated_s, candidate.isolated_min_s)
 
 
+def _has_failed_to_return(candidate: ReturnCandidate) -> Objection:
+    """The server's readmission has just failed. IACE retries it after 2 s, and at least once a minute."""
+    return _retry_figures(candidate.failure)
+
+
+def _awaits_host_trial(candidate: ReturnCandidate) -> Objection:
+    """The server is on a [bad host](#a-bad-host), and IACE tries another server of that host first."""
+    return bool(candidate.untried_host) and Figures(0.0, 0.0, detail=candidate.untried_host)
+
+
+def _could_not_end_probation(candidate: ReturnCandidate) -> Objection:
+    """IACE could not drain the server again immediately, because of its balancer or the rate of isolations."""
+    is_blocked = bool(candidate.drain_obstacle) or candidate.spare_tokens < 1 - ROUNDING
+    return is_blocked and Figures(candidate.spare_tokens, 1.0, detail=candidate.drain_obstacle)
+
+
 def _exceeds_return_rate(candidate: ReturnCandidate) -> Objection:
     """Another server returns first, or has only just returned."""
     turn = candidate.turn
@@ -431,6 +467,7 @@ class Guard(StrEnum):
     VETO = Row("operator_veto", _is_vetoed)
     MAINTENANCE = Row("maintenance", _is_in_maintenance)
     DEPLOYMENT = Row("deployment", _is_being_deployed, exempt=_BY_A_PERSON, because=_DECIDED)
+    DRAIN_FAILED = Row("drain_failed", _has_failed_to_isolate, kind=Kind.SAFETY, exempt=_BY_A_PERSON, because=_DECIDED)
     NO_HELP = Row(
         "no_help",
         _did_not_help,
@@ -493,7 +530,11 @@ class Guard(StrEnum):
 
     # Whether the action may start right now.
     MINUTE_RATE = Row(
-        "minute_rate", _exceeds_minute_rate, exempt=(Origin.OPERATOR,), because="it limits the effect of errors in IACE"
+        "minute_rate",
+        _exceeds_minute_rate,
+        exempt=(Origin.OPERATOR,),
+        because="it limits the effect of errors in IACE",
+        note="A [bad host](#a-bad-host) counts once, and a failed probation always ends.",
     )
     CAPACITY = Row(
         "capacity",
@@ -508,6 +549,9 @@ class Guard(StrEnum):
         kind=Kind.SAFETY,
         note="Reported in place of `capacity` if IACE has [no response times](capacity.md#what-iace-needs).",
     )
+    RETURN_FAILED = Row("return_failed", readmission=_has_failed_to_return)
+    PROBATION_UNSAFE = Row("probation_unsafe", readmission=_could_not_end_probation)
+    HOST_TRIAL = Row("host_trial", readmission=_awaits_host_trial)
     RETURN_RATE = Row("return_rate", readmission=_exceeds_return_rate)
     WORSE = Row("worse_since_return", readmission=_is_worse_since_return)
 
@@ -609,10 +653,10 @@ def refusal_by(guard: Guard, candidate: Candidate, objection: Objection = None) 
     If the check gave no figures, the refusal carries the server's score and the critical score.
     """
     server, now_s = candidate.server, candidate.now_s
-    if guard in WATCHING_GUARDS and candidate.reduction is not None:
-        return Refusal("reduce", guard, server, candidate.reduction.weight_share, 1.0, now_s)
     if not isinstance(objection, Figures):
         objection = Figures(candidate.score, candidate.policy.gravity_critical)
+    if guard in WATCHING_GUARDS and candidate.reduction is not None:
+        return Refusal("reduce", guard, server, candidate.reduction.weight_share, 1.0, now_s, detail=objection.detail)
     return _refusal("isolate", guard, server, objection, now_s)
 
 
@@ -662,7 +706,8 @@ def _forbid_removal(removal: Removal, subject: str, at_s: float) -> Refusal | No
 
 
 def _refusal(rule: str, guard: Guard, subject: str, figures: Figures, at_s: float) -> Refusal:
-    return Refusal(rule, figures.reported_as or guard, subject, figures.observed, figures.limit, at_s, figures.servers)
+    name = figures.reported_as or guard
+    return Refusal(rule, name, subject, figures.observed, figures.limit, at_s, figures.servers, detail=figures.detail)
 
 
 @dataclass(frozen=True, slots=True)

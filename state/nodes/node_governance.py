@@ -17,7 +17,7 @@ from state.action import RESTART, ProbeServer, Refusal, Reply
 from state.governor_inputs import Draft, NodeView, ServicePart, parts, view_nodes
 from state.journal.records import POLICY, Actor, DurableState, Intent, IntentKind, NodeStatus
 from state.machine.event import EventKind
-from state.nodes import bad_hosts, precautions
+from state.nodes import bad_hosts, precautions, start_pauses
 from state.nodes.bad_nodes import PULLED_MAX, BadNodeDetector
 from state.nodes.candidate import IsolationOrder
 from state.nodes.doubts import EvidenceDoubts
@@ -47,7 +47,7 @@ class NodeGovernance:
         self._policy = policy = policies.common
         self.evidence = Evidence(BadNodeDetector(policy), starts=starts or StartWatch())
         self.doubts = EvidenceDoubts(policy)
-        self._verification = ActionVerification(policy.verify_s)
+        self._verification = ActionVerification(policy.verify_s, self.evidence.failed_actions)
         self.statuses = StatusKeeper(policies, self.evidence)
         self._replaced: dict[NodeId, bad_hosts.ReplacedServer] = {}
         self._maintained: frozenset[str] = frozenset()
@@ -190,6 +190,7 @@ class NodeGovernance:
             self.evidence.starts.update(draft, view, self._policies, self._detector, self.evidence.tick_s)
         if view is None or not allowed.armed:
             return
+        start_pauses.end_if_alike(draft, view, self.evidence)
         if not self._detector.suspect.all():
             self._detector.record(draft, view, self.evidence.tick_s)
             for part, service in self._services_to_govern(draft, view):

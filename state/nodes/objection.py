@@ -8,7 +8,7 @@ class Figures:
     """The value that a guard has checked, and its limit, for the guard's text.
 
     Attributes:
-        observed, limit, servers: as in `Refusal`.
+        observed, limit, servers, detail: as in `Refusal`.
         reported_as: another guard whose text fits this case; None for the row's own.
     """
 
@@ -16,6 +16,7 @@ class Figures:
     limit: float
     servers: int = 0
     reported_as: str | None = None
+    detail: str = ""
 
 
 Objection = Figures | bool | None  # what a check returns: figures or True to refuse, None or False to agree

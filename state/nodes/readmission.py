@@ -24,7 +24,7 @@ from typing import NamedTuple
 import numpy as np
 
 from metrics.findings import ProbationResult
-from metrics.observation import NodeId
+from metrics.observation import NodeId, Prevented
 from state.action import IsolateNode, Refusal
 from state.governor_inputs import Draft, NodeView, ServicePart, known, parts
 from state.journal.records import POLICY, Actor, DurableState, IntentKind, NodeRecord, NodeStatus
@@ -36,6 +36,7 @@ from state.nodes.candidate import ReturnCandidate, Turn
 from state.nodes.early_returns import EarlyReturn
 from state.nodes.evidence import Evidence
 from state.nodes.guards import AllowedActions, Guard
+from state.nodes.host_faults import HostTrial
 from state.nodes.intents import restore
 from state.nodes.isolation import PROBATION_TICKS, RENEW_BEFORE_S, TICK_MAX_S, IsolationPolicy, ServicePolicies
 from state.nodes.repair import returns as repair_returns
@@ -112,7 +113,8 @@ class Readmission:
         record = draft.state.nodes[node]
         if node in self._evidence.replaced:  # it was another machine that flapped
             record = replace(record, flapping=False)
-        return ReturnCandidate(node, record, self.policy, draft.now_s, allowed.forbidden_by)
+        failure = self._evidence.failed_actions.waiting(node, IntentKind.RESTORE, draft.now_s)
+        return ReturnCandidate(node, record, self.policy, draft.now_s, allowed.forbidden_by, failure=failure)
 
     def _candidates(self, draft: Draft, part: ServicePart, allowed: AllowedActions) -> Iterator[ReadmissionCandidate]:
         """The nodes that may return as soon as the rate allows it."""
@@ -225,6 +227,8 @@ class Readmission:
             clean_min_s=clean_min_s,
         )
         refusal = guards.forbid_return(candidate)
+        if refusal is None and is_blind:
+            refusal = guards.forbid_return(self._as_probation(draft, view, candidate))
         if refusal is None:
             clean_for = "" if is_blind else f"clean for {clean_s:g} s, "
             restarted = "its health check failed and passes again, " if is_new else ""
@@ -233,6 +237,24 @@ class Readmission:
         if refusal.guard != allowed.forbidden_by or allowed.static:
             self._renew_if_due(draft, node, allowed, trusted=trusted)
         return None
+
+    def _as_probation(self, draft: Draft, view: NodeView, candidate: ReturnCandidate) -> ReturnCandidate:
+        """Add what the guards must know before a server that may still be bad gets real requests."""
+        node = candidate.server
+        state = draft.state
+        host = self._evidence.hosts.bad_host_of(node, view, state)
+        probation_s = PROBATIONS_MAX * self._probation_ticks * self._evidence.tick_s
+        is_delayed = bool(host) and HostTrial(host, view, state).delays(
+            node, draft.now_s, backoff_s=candidate.isolated_min_s, probation_s=probation_s
+        )
+        if is_delayed and not repair_returns.is_repaired(draft, node):
+            return replace(candidate, untried_host=host)
+        part = ServicePart(view, int(view.topology.service_of[view.topology.index[node]]))
+        tokens = isolation.budget_state(self.policy, state, part, assessed=0, at_s=draft.now_s).tokens
+        on_probation = sum(_is_on_probation(record) and part.has(name) for name, record in state.nodes.items())
+        obstacles = (item for item in view.servers.obstacles if item.prevents is Prevented.PROBATION)
+        drain_obstacle = next((item.text for item in obstacles if node in item.nodes), "")
+        return replace(candidate, drain_obstacle=drain_obstacle, spare_tokens=tokens - on_probation)
 
     def _stay_for_repair(self, draft: Draft, node: str, allowed: AllowedActions) -> None:
         """Keep a node isolated until its repair is over, however long its isolation was to last."""

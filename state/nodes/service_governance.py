@@ -87,7 +87,7 @@ class ServiceGovernance:
                 draft, part, has_price=self._capacity.is_in_debt, added_wait_s=self._capacity.added_wait_s
             )
         # Only confirmed bad nodes are isolated. A dry run must also update its simulated isolations at every tick.
-        if draft.state.wells or self._is_simulated(stopped_by):
+        if (draft.state.wells and self._has_confirmed(part)) or self._is_simulated(stopped_by):
             situation = self._situation(draft, part, stopped_by)
             self._propose_confirmed(situation)
             self._refuse_clusters(situation)
@@ -97,7 +97,7 @@ class ServiceGovernance:
             if draft.state.zones or self._detector.confirmed_clusters().size:
                 self._propose_zones(draft, part)
                 self._propose_backups(draft, part)
-            if part.view.findings.counts.early_signs and self.policy.judges_benefit:
+            if any(map(part.has, part.view.findings.counts.early_signs)) and self.policy.judges_benefit:
                 self._precautions.propose(self._situation(draft, part))
             if self._capacity.applies and np.count_nonzero(part.of(self._detector.maybe_queued())):
                 self._precautions.test_queues(self._situation(draft, part))
@@ -194,6 +194,10 @@ class ServiceGovernance:
     def _situation(self, draft: Draft, part: ServicePart, stopped_by: str | None = None) -> Situation:
         budget = self.current_budget(draft, part)
         return Situation(self.policy, draft, part, self._evidence, self._capacity, budget, stopped_by)
+
+    def _has_confirmed(self, part: ServicePart) -> bool:
+        """Whether a server in service, or a whole group, is confirmed to be bad."""
+        return bool(part.of(self._detector.confirmed() & part.view.active).any() or self._evidence.bad_clusters(part))
 
     def _is_simulated(self, stopped_by: str | None) -> bool:
         return stopped_by in WATCHING_GUARDS or self.policy.mode is Mode.OBSERVE

@@ -49,14 +49,14 @@ class SessionWatch:
         view = part.view
         if not view.servers.with_sessions or not np.count_nonzero(part.of(view.active)):
             return
-        service = view.findings.account(part.index)
-        for node, record in sorted(draft.state.settled_isolations().items()):
-            if node not in view.servers.with_sessions or not part.has(node) or record.by != POLICY:
+        for node, record in sorted(part.settled_isolations(draft.state).items()):
+            if node not in view.servers.with_sessions or record.by != POLICY:
                 continue
             left = draft.state.left_in.get(node)
             is_returning = draft.now_s >= record.until_s or (left is not None and left.since_s >= record.isolated_s)
             was_tried = draft.now_s - self._tried_at.get(node, -math.inf) < RETRY_S
             remaining = view.findings.remaining_requests(view.topology.index[node])
+            service = view.findings.account(part.index) if remaining else None
             if not remaining or not service or is_returning or was_tried or not must_move(remaining, service):
                 continue
             if self._capacity.can_take_sessions(draft, view, view.topology.index[node], remaining):

@@ -164,6 +164,7 @@ class StatusKeeper:
             moved_errors=_moved_errors(draft.state, server),
             repair=_open_repair(draft.state, server),
             repair_refusal=self._of_repairs.get(server),
+            is_partly_out=state is ServerState.OUT_ELSEWHERE and view.is_partly_out(index),
         )
         return status if record is None else _with_record(status, record)
 
@@ -278,7 +279,13 @@ def _state(draft: Draft, view: NodeView, index: int, finding: Finding) -> Server
 
 def _only_watched(view: NodeView) -> set[int]:
     """The indices of the services in which only operators may isolate any server."""
-    service_of, is_watched = view.topology.service_of, view.findings.watched_because
+    service_of = view.topology.service_of
+
+    def is_watched(index: int) -> bool:  # an obstacle at the balancer is no mode, and is reported as what it is
+        return (
+            bool(view.findings.watched_because(index)) and view.topology.nodes[index] not in view.servers.not_drainable
+        )
+
     services, first_servers = (indices.tolist() for indices in np.unique(service_of, return_index=True))
     return {
         service

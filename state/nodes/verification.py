@@ -5,13 +5,17 @@ result stays unknown until then. After a refusal the observation shows whether t
 is not observed in time counts as failed. The time starts with the first observation after the reply, so that an
 unreachable plant does not count as ignoring actions. A deferred action has no time limit: it waits while the balancer
 reports an obstacle, and is then decided again unless its effect shows.
+
+A failed action is retried, see `failed_actions.py`. Only `iace run` with a single service enters SAFE_MODE instead,
+because its exit code reports the failure.
 """
 
 from state.action import RESTART, Reply
 from state.governor_inputs import Draft, NodeView, known
-from state.journal.records import POLICY, Intent, IntentKind
+from state.journal.records import Intent, IntentKind
 from state.machine.event import EventKind
 from state.nodes import zones
+from state.nodes.failed_actions import FailedActions
 
 REPLY_EVENTS = {
     Reply.APPLIED: EventKind.ACTION_APPLIED,
@@ -25,8 +29,6 @@ _VERIFIED = {
     IntentKind.RENEW: EventKind.RENEWAL_VERIFIED,
     IntentKind.RESTORE: EventKind.RESTORATION_VERIFIED,
 }
-_DOING = {IntentKind.ISOLATE: "isolating", IntentKind.RESTORE: "restoring"}  # as the start of a sentence
-FAILED_S = 600.0  # pause of a service after its balancer has failed to carry out an action
 # The journal stores these reasons as codes, so they never change; `[stored_reasons]` in texts.toml words them.
 GONE, BACK_IN_SERVICE = "the node no longer exists", "the plant shows it in service"
 DRAINED_BY_OTHERS = "the node was drained by others"
@@ -66,7 +68,8 @@ class Replies:
 class ActionVerification:
     """The actions on nodes that are in flight, of which each may stay unverified for `verify_s`."""
 
-    def __init__(self, verify_s: float) -> None:
+    def __init__(self, verify_s: float, failures: FailedActions) -> None:
+        self._failures = failures
         self._verify_s = verify_s
         self._replies = Replies()
         self._refused: dict[str, str] = {}  # reasons given by the plant
@@ -144,6 +147,7 @@ class ActionVerification:
         elif is_shown and not renewal_unconfirmed:
             replaced = known(replaced_node=intent.node if intent.node in view.servers.disposable else None)
             draft.record(_VERIFIED[intent.kind], key=key, node=intent.node, **record.reduction, **replaced)
+            self._failures.forget(intent)
             self._forget(key)
         elif self._is_awaited(view, intent, observed_for_s):
             return False
@@ -173,18 +177,10 @@ class ActionVerification:
             # The controller may have stopped before it was sent, or it had to wait, so the plant has not failed.
             self._abandon(draft, intent, self._deferred.get(intent.key, reason))
             return
-        record = draft.state.nodes.get(intent.node)
-        if record is not None and record.has_other_services and intent.kind is not IntentKind.RENEW:
-            # The cause may affect only this service, so the others are not paused.
-            service = record.service
+        is_retried = draft.state.machine.daemon or draft.state.nodes[intent.node].has_other_services
+        if is_retried and intent.kind is not IntentKind.RENEW:
+            self._failures.add(intent, reason, draft.now_s)
             self._abandon(draft, intent, reason)
-            draft.record(
-                EventKind.SERVICE_PAUSED,
-                service=service,
-                by=POLICY,
-                reason=f"{_DOING[intent.kind]} {intent.node} failed: {reason}",
-                until_s=draft.now_s + FAILED_S,
-            )
             return
         # After a failed renewal the old time limit holds, and the renewal is retried.
         kind = EventKind.RENEWAL_FAILED if intent.kind is IntentKind.RENEW else EventKind.ISOLATION_FAILED

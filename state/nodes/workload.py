@@ -181,7 +181,7 @@ class Workload:
 
     def typical(self, nodes: Bools) -> Work | None:
         """The latest work of a typical one of these nodes; None if it is unknown."""
-        return _typical(self._latest[:, nodes])
+        return _typical(self._latest.compress(nodes, axis=1))
 
     def usual(self, nodes: Bools) -> Work | None:
         """The same in the last minute. It follows a rise by half at once, since a rise is what matters."""
@@ -208,8 +208,11 @@ class Workload:
         if typical is None or not self._history:
             return 0.0
         recent = islice(reversed(self._history), math.ceil(CROWDED_S / self._tick_s))
-        started, _, good = np.nansum([row[:, nodes] for row in recent], axis=0) * self._tick_s
+        columns = np.flatnonzero(nodes)
+        started, _, good = np.nansum([row.take(columns, axis=1) for row in recent], axis=0) * self._tick_s
         middle = np.argsort(started)[(len(started) - 1) // 2]
+        if FEWER * started.max() <= started[middle]:  # as in most groups
+            return 0.0
         has_more = np.array([are_more(count, than=started[middle]) for count in started.tolist()])
         has_more &= (FEWER * started > started[middle]) & ~self.with_slow_clients(nodes)[nodes]
         longer_s = np.fmax(_duration_s(self._latest[:, nodes]) - typical.duration_s, 0.0)
@@ -226,12 +229,14 @@ class Workload:
             return 0.0
         durations_s, good = _duration_s(self._latest), self._usual[_Row.ENDED] - self._usual[_Row.ERRORS]
         is_full = nodes & ~self._is_prompt & (durations_s > HARM_TIMES * typical.duration_s)
+        if not is_full.any():
+            return 0.0
         is_full &= good >= FEWER * np.nanmedian(good[nodes])
         return float((durations_s - typical.duration_s)[is_full].sum() / np.count_nonzero(nodes))
 
     def with_slow_clients(self, nodes: Bools) -> Bools:
         """bool[N], those of these nodes that look far slower than a typical one, although their log shows no queue."""
-        typical = self.typical(nodes)
+        typical = self.typical(nodes) if self._is_prompt[nodes].any() else None
         if typical is None:
             return np.zeros_like(nodes)
         durations_s = np.fmax(_duration_s(self._latest), _duration_s(self._usual))
@@ -246,7 +251,8 @@ class Workload:
 
         A source that counts only answers has as many started requests as ended ones.
         """
-        started, ended = np.nansum(self._latest[[_Row.STARTED, _Row.ENDED]][:, nodes], axis=1) * self._window_s
+        latest = self._latest.compress(nodes, axis=1)
+        started, ended = np.nansum(latest[[_Row.STARTED, _Row.ENDED]], axis=1) * self._window_s
         return bool(started >= ended) and are_more(started, than=self.demand(nodes) * self._window_s)
 
     def sensitivity(self, nodes: Bools) -> Sensitivity:
@@ -366,8 +372,8 @@ class Workload:
         return queueing.by_means(rate, open_requests)
 
     def _recent(self, nodes: Bools) -> Floats:
-        usual = self._usual[:, nodes]
-        return np.asarray(np.maximum(usual, (usual + self._latest[:, nodes]) / 2.0))
+        usual = self._usual.compress(nodes, axis=1)
+        return np.asarray(np.maximum(usual, (usual + self._latest.compress(nodes, axis=1)) / 2.0))
 
 
 def least_share(share: float, errors: float, deviations: float = 1.0) -> float:
@@ -385,18 +391,19 @@ def noticed_share(view: NodeView, index: int) -> float:
     if clients is None or not signals:
         return 1.0
     longest_s, members = clients.windows_s[-1], service_of == service
-    worst = max(signals, key=lambda own: _bad_in(own, longest_s)[index])
-    if worst.is_rejection or clients.of_servers[-1, service] < SEEN_MIN * _bad_in(worst, longest_s)[index]:
+    worst = max(signals, key=lambda own: _bad_in(own, longest_s, index))
+    if worst.is_rejection or clients.of_servers[-1, service] < SEEN_MIN * _bad_in(worst, longest_s, index):
         return 1.0
     errors = max((np.nansum(own.bad[-1, members]) for own in signals if own.windows_s[-1] == longest_s), default=0.0)
     failed = clients.failed[-1, service]
     return float(failed / errors) if failed < errors else 1.0
 
 
-def _bad_in(counts: RequestCounts, length_s: float) -> Floats:
-    """float64[N], the bad requests in the last `length_s`, estimated from the window that is nearest in length."""
-    nearest = int(np.abs(np.array(counts.windows_s) - length_s).argmin())
-    return np.asarray(np.nan_to_num(counts.bad[nearest]) * length_s / counts.windows_s[nearest])
+def _bad_in(counts: RequestCounts, length_s: float, index: int) -> float:
+    """The bad requests of a node in the last `length_s`, estimated from the window that is nearest in length."""
+    window_s = min(counts.windows_s, key=lambda window_s: abs(window_s - length_s))
+    bad = float(counts.bad[counts.windows_s.index(window_s), index])
+    return 0.0 if math.isnan(bad) else bad * length_s / window_s
 
 
 def has_errors(view: NodeView, critical: float) -> Bools:

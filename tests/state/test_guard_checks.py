@@ -33,6 +33,7 @@ from state.nodes import guards
 from state.nodes.bad_nodes import BadNodeDetector
 from state.nodes.candidate import Candidate, Origin, ReturnCandidate, Situation, Turn
 from state.nodes.evidence import Evidence
+from state.nodes.failed_actions import FailedAction
 from state.nodes.guards import Conditions, Guard
 from state.nodes.isolation import IsolationPolicy, Mode, budget_state
 from state.nodes.reduction import Recovery
@@ -60,6 +61,7 @@ def isolation(
     follows_peer=False,
     has_backup=False,
     replaces_first=False,
+    failed_ago_s=math.inf,
     stopped_by=None,
     state=None,
     **settings,
@@ -104,6 +106,7 @@ def isolation(
 
     policy = IsolationPolicy(**settings)
     evidence = Evidence(BadNodeDetector(policy))
+    evidence.failed_actions.add(Intent("key", IntentKind.ISOLATE, "n0", 0.0, 0.0), "refused", NOW_S - failed_ago_s)
     for _ in range(bad_ticks):
         evidence.detector.count(part.view)
     capacity = SimpleNamespace(
@@ -156,6 +159,10 @@ def confirmation(*, bad_ticks, is_drifting=True, is_out_of_lock=False):
 def drained(count, *, first=1, ago_s=59.0):
     record = NodeRecord(NodeStatus.ISOLATED, NOW_S - ago_s, isolated_s=NOW_S - ago_s)
     return {"state": {"nodes": {f"n{first + number}": record for number in range(count)}}}
+
+
+def on_probation(others):
+    return {"state": {"nodes": {**others["state"]["nodes"], "n0": NodeRecord(NodeStatus.PROBATION, NOW_S)}}}
 
 
 def in_flight(node):
@@ -228,6 +235,13 @@ CASES = [
     (Guard.MINUTE_RATE, isolation, {"services": 2, **drained(10, first=10)}, drained(9, first=10)),
     (Guard.MINUTE_RATE, isolation, {"services": 2, **drained(10, first=10)}, drained(10, first=10, ago_s=60)),
     (Guard.MINUTE_RATE, isolation, {"services": 21, **drained(10, first=10)}, {"services": 22}),
+    (Guard.MINUTE_RATE, isolation, {"services": 2, **drained(10, first=10)}, on_probation(drained(10, first=10))),
+    (Guard.DRAIN_FAILED, isolation, {"failed_ago_s": 1.9}, {"failed_ago_s": 2.0}),
+    (Guard.DRAIN_FAILED, isolation, {"failed_ago_s": 0.0}, ORDERED),
+    (Guard.RETURN_FAILED, readmission, {"failure": FailedAction("refused", 1, NOW_S + 1)}, {"failure": None}),
+    (Guard.HOST_TRIAL, readmission, {"untried_host": "10.0.0.1"}, {"untried_host": ""}),
+    (Guard.PROBATION_UNSAFE, readmission, {"drain_obstacle": "no reload is left"}, {"drain_obstacle": ""}),
+    (Guard.PROBATION_UNSAFE, readmission, {"spare_tokens": 0.99}, {"spare_tokens": 1.0}),
     (Guard.REPLACEMENTS, isolation, {"replaces_first": True, **drained(3)}, drained(2)),
     (Guard.CAPACITY, isolation, {"has_room": False}, {"replaces_first": True}),
     (Guard.BUDGET_ABSOLUTE, isolation, {"replaces_first": True, "absolute_max": 0}, {"absolute_max": 1}),

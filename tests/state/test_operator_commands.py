@@ -211,19 +211,20 @@ def test_a_pause_waits_for_actions_in_flight():
 
 @pytest.mark.parametrize("obeys", [False, True])
 def test_actions_in_flight_are_verified_during_a_pause(obeys):
-    """A failure leads to SAFE_MODE when the pause ends; without one, the action may also be verified after it."""
+    """A failed drain is tried again when the pause ends; another one may also be verified after it."""
     stage = governing()
     stage.plant.replies, stage.plant.obeys = [Reply.UNKNOWN], obeys
     stage.make_bad("n0")
     stage.tick(3)
     stage.command(cmd.Pause(600.0))
     if not obeys:
-        stage.until(E.ISOLATION_FAILED)
+        stage.until(E.ACTION_ABANDONED)
     assert stage.phase is Phase.PAUSED
-    assert stage.command(cmd.Resume()).text == "the pause has ended" + ("" if obeys else ", but not SAFE_MODE")
-    stage.tick()
-    assert stage.phase is (Phase.GOVERNING if obeys else Phase.SAFE_MODE)
-    assert stage.state.safe_mode == (None if obeys else "isolate of n0 failed: it had no effect within 10 s")
+    assert stage.command(cmd.Resume()).text == "the pause has ended"
+    stage.plant.obeys = True
+    stage.tick(5)
+    assert (stage.phase, stage.state.safe_mode) == (Phase.GOVERNING, None)
+    assert stage.isolated() == (["n0"] if obeys else ["n0", "n0"])
 
 
 @pytest.mark.parametrize("obeys", [False, True])
@@ -243,6 +244,19 @@ def test_a_pause_rolls_the_open_trial_back_first(obeys):
     assert stage.phase is (Phase.GOVERNING if obeys else Phase.SAFE_MODE)
 
 
+def test_a_daemon_continues_once_a_failed_rollback_has_happened_after_all():
+    """SAFE_MODE lasts for as long as the cluster has other parameters than the last good ones."""
+    stage = on_trial()
+    stage.plant.obeys = False
+    stage.command(cmd.Pause(1.0))
+    last_good = stage.actions[-1].parameters
+    stage.until(E.ROLLBACK_FAILED)
+    stage.tick(100)
+    assert stage.phase is Phase.SAFE_MODE
+    stage.plant.parameters = last_good
+    assert stage.until(E.SAFE_MODE_LEFT) == 1
+
+
 def test_safe_mode_returns_after_a_pause():
     """It has the same cause and ends by the same rules; a breach during the pause replaces the cause."""
     stage = governing().storm()
@@ -250,7 +264,7 @@ def test_safe_mode_returns_after_a_pause():
     assert stage.phase is Phase.PAUSED
     stage.make_good()
     stage.tick(200)
-    stage.command(cmd.Resume())
+    assert stage.command(cmd.Resume()).text == "the pause has ended, but not SAFE_MODE"
     assert (stage.phase, stage.state.safe_mode) == (Phase.SAFE_MODE, "storm: 30 of 50 nodes look bad at once")
     assert stage.until(E.SAFE_MODE_LEFT) == 60
     stage.command(cmd.Pause(600.0))
@@ -309,7 +323,7 @@ def test_phases_that_cannot_be_paused():
 def test_safe_mode_is_cleared_by_a_command():
     """Then every node is confirmed again."""
     stage = governing()
-    stage.plant.replies = [Reply.REFUSED]
+    stage.submit(BREACH)
     stage.make_bad("n0")
     stage.tick(4)
     assert stage.phase is Phase.SAFE_MODE
@@ -318,9 +332,9 @@ def test_safe_mode_is_cleared_by_a_command():
     assert stage.of(E.SAFE_MODE_LEFT)[0].data == {"reason": "cleared by ada: cable"}
     assert stage.state.safe_mode is None
     stage.tick(2)
-    assert len(stage.actions) == 1
+    assert stage.actions == []
     stage.tick()
-    assert stage.isolated() == ["n0", "n0"]
+    assert stage.isolated() == ["n0"]
 
 
 def test_safe_mode_is_not_cleared_while_its_cause_lasts():
@@ -399,7 +413,7 @@ def test_manual_isolations_never_make_a_node_flap():
     assert (stage.of(E.NODE_FLAPPING), stage.state.nodes["n0"].offences) == ([], 1)
     stage.plant.replies = [Reply.REFUSED]
     stage.command(cmd.Isolate("n0", 20.0))
-    stage.until(E.ISOLATION_FAILED)
+    stage.until(E.ACTION_ABANDONED)
     assert stage.state.nodes["n0"].offences == 1
 
 

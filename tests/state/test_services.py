@@ -235,7 +235,7 @@ def test_servers_in_maintenance_do_not_count(out, size):
 
 
 @pytest.mark.parametrize("is_refused", [True, False])
-def test_a_failed_action_pauses_only_its_service(is_refused):
+def test_a_failed_action_pauses_no_service(is_refused):
     """The balancer refuses the drain of one server, or ignores its end. Another service is still governed."""
     stage = FleetStage(SIZE, services=NAMES[:2], faults=[errors_of(["s1"]), errors_of(["s9"], first_s=20)])
     plant, isolate, restore = stage.plant, stage.plant.isolate, stage.plant.restore
@@ -250,7 +250,7 @@ def test_a_failed_action_pauses_only_its_service(is_refused):
         plant.restore = lambda node, **mark: node == "s1" or restore(node, **mark)
         stage.until(EventKind.ISOLATION_VERIFIED)
         assert stage.command(Restore("s1")).accepted
-    paused = stage.until(EventKind.SERVICE_PAUSED, 60)
+    assert stage.until(EventKind.ACTION_ABANDONED, 60).data["node"] == "s1"
     stage.tick(25)
-    assert (paused.data["service"], stage.state.services[NAMES[0]].pause is not None) == (NAMES[0], True)
-    assert (stage.isolated(), "s9" in plant.isolated(), stage.state.phase) == (["s1", "s9"], True, Phase.GOVERNING)
+    assert (stage.of(EventKind.SERVICE_PAUSED), "s9" in plant.isolated()) == ([], True)
+    assert stage.state.phase is Phase.GOVERNING

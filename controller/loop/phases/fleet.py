@@ -4,12 +4,14 @@ If the fleet's past is known nothing has to warm up; a fleet has no ledger, so P
 runs the policy that will govern over the last hour: if a large part of a service's nodes looks bad all over it, they do
 not do the same work, and none of them is isolated by comparing them.
 
+A daemon only reports these checks. Each tick has the same doubts, and stops only what depends on them.
+
 Only Phase I waits. With long scrape intervals two ticks are enough, since the first one already has the requests of the
 last minutes, and the policy needs several further ticks to confirm a bad node.
 """
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 import numpy as np
@@ -18,22 +20,23 @@ from controller.config.settings import IsolationSettings
 from controller.config.sizes import PAIR
 from controller.loop.loop import ProcessedTick
 from controller.loop.phases.session import Session, Ticking, connection_checks, ticks, warm_up, within_limits
-from controller.replay.fleet import DIFFERENT_SHARE_MAX, JudgedPast, isolation_summary, judge_past
+from controller.replay.fleet import DIFFERENT_SHARE_MAX, PAST_MIN_S, JudgedPast, isolation_summary, judge_past
 from controller.system.doctor_findings import listed
 from metrics.assessment import Assessment
 from metrics.errors import PlantError
-from metrics.observation import Capability, NodeId, Topology
+from metrics.observation import Bools, Capability, NodeId, Topology
 from state.action import Pause, Resume
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor_inputs import Commanded
 from state.machine.event import Phase
+from state.nodes.start_pauses import CHECKER
 from state.operator_commands import PAUSE_MAX_S
 
 WATCHED_S = 10.0  # for which the fleet is watched, if that is more than `TICKS_MIN`
 TICKS_MIN = 2  # show that new measurements arrive
 TICKS_MAX = 10  # then it must have enough measurements
 PAST_DEADLINE_S = 60.0  # enough for an hour of a large fleet on a busy Prometheus
-CHECKER = "check of the past"  # who pauses services that cannot be governed
+_HARMLESS = (CheckStatus.PASSED, CheckStatus.SKIPPED)
 
 
 def initialization(session: Session) -> Ticking[PhaseResult]:
@@ -45,8 +48,8 @@ def initialization(session: Session) -> Ticking[PhaseResult]:
         observed += yield from warm_up(session, observed, limited)  # no tick, if enough of the past is known
     checks = connection_checks(session, observed, limited)
     checks += [_evidence(session, observed[-1].assessment), _size(session, observed[-1].assessment)]
-    checks += [_reported(within_limits(session, observed[-1], name), daemon=session.daemon) for name in limited]
-    return PhaseResult(Phase.PHASE_I, tuple(checks), started_s, session.loop.now_s)
+    checks += [_reported(within_limits(session, observed[-1], name)) for name in limited]
+    return _result(session, Phase.PHASE_I, checks, started_s)
 
 
 def transactions(session: Session) -> Ticking[PhaseResult]:
@@ -62,7 +65,7 @@ def field(session: Session) -> Ticking[PhaseResult]:
     yield from ()
     started_s = session.loop.now_s
     checks = (_evidence(session, session.loop.assessment), check_past(session))
-    return PhaseResult(Phase.PHASE_III, checks, started_s, session.loop.now_s)
+    return _result(session, Phase.PHASE_III, checks, started_s)
 
 
 def _watch(session: Session) -> Ticking[list[ProcessedTick]]:
@@ -75,13 +78,19 @@ def _watch(session: Session) -> Ticking[list[ProcessedTick]]:
     return observed
 
 
-def _reported(check: CheckResult, *, daemon: bool = False) -> CheckResult:
-    """Report a KPI outside its limit without failing, since an isolation may solve it: it counts at the end of a run.
+def _result(session: Session, phase: Phase, checks: Sequence[CheckResult], started_s: float) -> PhaseResult:
+    """The result of a phase, which no check keeps a daemon from passing."""
+    if session.daemon:
+        checks = [check if check.status in _HARMLESS else replace(check, only_reported=True) for check in checks]
+        if all(check.only_reported for check in checks):  # a phase needs one check that counts
+            text = "each server is governed as soon as it has measurements"
+            checks.append(CheckResult("fleet.start", CheckStatus.SKIPPED, text, required=False))
+    return PhaseResult(phase, tuple(checks), started_s, session.loop.now_s)
 
-    A daemon continues, so a KPI without enough data yet is not a failure either.
-    """
-    only_reported = check.status is CheckStatus.FAILED or (daemon and check.status is CheckStatus.INCONCLUSIVE)
-    return replace(check, only_reported=True) if only_reported else check
+
+def _reported(check: CheckResult) -> CheckResult:
+    """Report a KPI outside its limit without failing, since an isolation may solve it. It counts at a run's end."""
+    return replace(check, only_reported=True) if check.status is CheckStatus.FAILED else check
 
 
 def _evidence(session: Session, last: Assessment | None) -> CheckResult:
@@ -92,7 +101,8 @@ def _evidence(session: Session, last: Assessment | None) -> CheckResult:
         if _awaits_services(session):
             return CheckResult(name, CheckStatus.INCONCLUSIVE, "no service has opted in yet", only_reported=True)
         return CheckResult(name, CheckStatus.INCONCLUSIVE, "there is no data on any server")
-    needed = min(settings.evidence_nodes_min for settings in _isolation_settings(session, topology))
+    held = None if last is None else last.held
+    needed = min(settings.evidence_nodes_min for settings in _isolation_settings(session, topology, held))
     is_assessed = active & ~reading.unseen()
     assessed, assessed_services = int(np.count_nonzero(is_assessed)), set(topology.service_of[is_assessed].tolist())
     unseen, services = dict[NodeId, str | None](), dict[str, str | None]()
@@ -110,9 +120,7 @@ def _evidence(session: Session, last: Assessment | None) -> CheckResult:
     status = CheckStatus.PASSED if enough else CheckStatus.INCONCLUSIVE
     if not enough:
         text += f". IACE needs {needed} to compare them (isolation.evidence_nodes_min)"
-    check = CheckResult(name, status, text, assessed, needed, "nodes", {"unseen": unseen, "services": services})
-    # A fleet that is too small never gets enough nodes, and of a pair one may be down for long. Both are watched.
-    return replace(check, only_reported=session.daemon and len(topology.nodes) <= max(needed - 1, PAIR))
+    return CheckResult(name, status, text, assessed, needed, "nodes", {"unseen": unseen, "services": services})
 
 
 def _awaits_services(session: Session) -> bool:
@@ -145,9 +153,10 @@ def _size(session: Session, last: Assessment) -> CheckResult:
     )
 
 
-def _isolation_settings(session: Session, topology: Topology) -> list[IsolationSettings]:
-    """The settings of each service."""
-    nodes = np.bincount(topology.service_of, minlength=len(topology.services)).tolist()
+def _isolation_settings(session: Session, topology: Topology, held: Bools | None = None) -> list[IsolationSettings]:
+    """The settings of each service. As in each tick, its size leaves out the servers that operators have `held` out."""
+    service_of = topology.service_of if held is None else topology.service_of[~held]
+    nodes = np.bincount(service_of, minlength=len(topology.services)).tolist()
     pairs = zip(topology.services, nodes, strict=True)
     return [session.config.isolation_of(service, count) for service, count in pairs]
 
@@ -171,6 +180,8 @@ def check_past(session: Session) -> CheckResult:
     if assessed.isolated:
         text += f": {first_nodes(assessed.isolated)}"
     evidence = {"isolated": assessed.isolated, "different": assessed.different, "ticks": assessed.ticks}
+    if session.daemon and assessed.span_s < PAST_MIN_S:  # it may have been started because of an incident
+        assessed = replace(assessed, incomparable={})
     if assessed.is_comparable or session.daemon:
         text += _pause_incomparable(session, assessed)
         return CheckResult(name, CheckStatus.PASSED, text, share, DIFFERENT_SHARE_MAX, "1", evidence)
@@ -190,7 +201,7 @@ def _pause_incomparable(session: Session, assessed: JudgedPast) -> str:
         reason = (
             f"{len(nodes)} of {assessed.services[service]} servers looked bad all the time, so they do other "
             f"work or are faulty: {listed(nodes)}. Group them by the label that distinguishes them "
-            "(fleet.group), or repair them; then resume the service"
+            "(fleet.group), and resume the service. If you repair them, the pause ends by itself"
         )
         session.loop.submit(Commanded(Pause(PAUSE_MAX_S, service), CHECKER, reason))
     paused = sorted(assessed.incomparable)

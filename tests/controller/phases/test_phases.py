@@ -563,7 +563,7 @@ def test_ticks_from_before_do_not_count_on_a_real_plant():
 
 
 def test_a_fleet_beyond_its_limits_is_governed():
-    """Isolation can cure a bad server, so Phase I only reports it; a daemon waits for no KPI."""
+    """Isolation can cure a bad server, so Phase I only reports it."""
     answers = CheckResult("plant.answers", PASSED, "")
     failed, unknown = (
         PhaseResult(Phase.PHASE_I, (answers, fleet._reported(CheckResult("kpi.error_ratio", status, ""))))
@@ -571,20 +571,20 @@ def test_a_fleet_beyond_its_limits_is_governed():
     )
     assert failed.verdict is PhaseVerdict.PASSED
     assert unknown.verdict is PhaseVerdict.UNDECIDED
-    assert fleet._reported(CheckResult("kpi.error_ratio", INCONCLUSIVE, ""), daemon=True).only_reported
 
 
 @pytest.mark.proof
-def test_the_only_service_is_paused_like_one_of_several():
-    """A daemon does not enter SAFE_MODE because its servers differ."""
+@pytest.mark.parametrize(("past_s", "commands"), [(310, [Pause(PAUSE_MAX_S, "")]), (60, [])])
+def test_the_only_service_is_paused_like_one_of_several(past_s, commands):
+    """A daemon does not enter SAFE_MODE because its servers differ. A short past may only show an incident."""
     only = VirtualFleet(VirtualClock(), ["shop"], 6, faults=[ServerFault(0, 999, "errors", ["s1", "s2"], share=0.3)])
-    past, stimuli = [only.observe()[0] for _ in range(310)], []
+    past, stimuli = [only.observe()[0] for _ in range(past_s)], []
     loop = SimpleNamespace(governor=SimpleNamespace(state=SimpleNamespace(services={})), submit=stimuli.append)
     loop.topology = past[-1].topology
     config = Config.model_validate({"plant": {"kind": "fleet", "url": "http://127.0.0.1:9090"}})
     session = session_of(plant=SimpleNamespace(past=lambda *_: past), loop=loop, config=config, daemon=True)
     assert fleet.check_past(session).status is PASSED
-    assert [stimulus.command for stimulus in stimuli] == [Pause(PAUSE_MAX_S, "")]
+    assert [stimulus.command for stimulus in stimuli] == commands
 
 
 def test_a_service_whose_servers_differ_is_paused():
@@ -626,7 +626,7 @@ def test_two_servers_are_enough(requests, of_run):
     assessment = FleetAssessor().assess_nodes(seen_fleet(errors([0, 0], [9, requests]), groups=[0, 0]))
     for daemon, verdict in ((True, PhaseVerdict.PASSED), (False, of_run)):
         check = fleet._evidence(session_of(daemon=daemon), assessment)
-        assert PhaseResult(Phase.PHASE_I, (CheckResult("plant.answers", PASSED, ""), check)).verdict is verdict
+        assert fleet._result(session_of(daemon=daemon), Phase.PHASE_I, [check], 0.0).verdict is verdict
 
 
 ALL = [f"web-{number + 1}" for number in range(SIZE)]
@@ -665,9 +665,27 @@ def test_it_waits_until_servers_have_measurements(ticks_until):
     assert ticks_until(Phase.GOVERNING, 15.0, faults=[ServerFault(1, 1, "silent", ALL, share=0.0)]) == 6
 
 
-def test_it_does_not_govern_without_measurements(ticks_until):
-    """After ten ticks it holds in SAFE_MODE, and tries again later."""
-    assert ticks_until(Phase.SAFE_MODE, 15.0, faults=[ServerFault(1, 999, "silent", ALL, share=0.0)]) == 10
+@pytest.mark.parametrize(
+    "trouble",
+    [
+        {"faults": [ServerFault(1, 999, "silent", ALL, share=0.0)]},
+        {"faults": [ServerFault(1, 999, "silent", ALL[:5], share=0.0)]},
+        {"idle": ["shop"]},
+        {"size": 3, "held": [("web-3", 0)]},
+    ],
+)
+def test_a_daemon_starts_with_what_it_would_run_with(ticks_until, trouble):
+    """Servers without measurements, without requests or in maintenance delay it for ten ticks at most."""
+    assert ticks_until(Phase.GOVERNING, 15.0, **trouble) <= 10
+
+
+@pytest.mark.parametrize("status", [FAILED, INCONCLUSIVE, CheckStatus.ERROR])
+def test_a_daemon_only_reports_the_checks_of_a_fleet(status):
+    """A run does not pass, since its exit code is the result of these checks."""
+    checks = [CheckResult("fleet.quiet", status, "")]
+    for daemon in (True, False):
+        result = fleet._result(session_of(daemon=daemon), Phase.PHASE_III, checks, 0.0)
+        assert (result.verdict is PhaseVerdict.PASSED) is daemon
 
 
 @pytest.mark.parametrize(("nodes", "is_read"), [(1_000, True), (10_000, False)])
