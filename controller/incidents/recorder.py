@@ -6,6 +6,7 @@ be replayed the next day. They are written in a separate thread, after the actio
 
 import logging
 import threading
+import time
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -24,6 +25,8 @@ SPAN_S = 600.0  # of counts before a decision: as far as the detector remembers
 SERVER_TICKS_MAX = 60_000  # in memory, at most some 20 MB; of a large fleet the span is shorter
 WAITING_MAX = 8  # files that wait to be written; of further decisions there are none
 FILES_MAX, BYTES_MAX = 200, 50 * BYTES_A_MIB
+BURST_FILES = 2  # if so many wait, the writer rests after each file, because it slows down the drains that follow
+REST_FACTOR = 10.0  # the length of that rest, in multiples of the CPU time for the file
 CLOSE_S = 1.0  # for which the end of the process waits for files
 
 _log = logging.getLogger(f"iace.{__name__}")
@@ -69,6 +72,7 @@ class IncidentRecorder:
         self._waiting: deque[_Due] = deque()
         self._writer: threading.Thread | None = None
         self._lock = threading.Lock()
+        self._closing = threading.Event()
 
     def observed(self, observation: Observation, now_s: float, phase: Phase) -> None:
         """Keep a tick as the source has returned it; `now_s` is the governor's time."""
@@ -107,6 +111,7 @@ class IncidentRecorder:
 
     def close(self) -> None:
         """Write what is due, for a limited time."""
+        self._closing.set()
         self._release(None)
         if (writer := self._writer) is not None:
             writer.join(CLOSE_S)
@@ -129,10 +134,13 @@ class IncidentRecorder:
                     self._writer = None
                     return
                 due = self._waiting.popleft()
+            start_cpu_s = time.thread_time()
             try:
                 self._write(due)
             except Exception as error:  # noqa: BLE001 - governing must not end because of this
                 _log.warning("the counts before event %d are not stored: %s", due.seq, error)
+            if len(self._waiting) >= BURST_FILES:
+                self._closing.wait(REST_FACTOR * (time.thread_time() - start_cpu_s))
 
     def _write(self, due: _Due) -> None:
         # Most processes never write one.
