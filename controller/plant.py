@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Protocol
 
-from metrics.errors import UnsupportedError
+from metrics.errors import PlantError, UnsupportedError
 from metrics.observation import Capability, NodeId, Observation, Parameters, Placement, ServiceId
 
 
@@ -146,9 +146,17 @@ class Plant(Protocol):
         """Learn which hosts are bad, for systems that place their nodes; `share_work` acts on that."""
         del placement
 
-    def expect(self, isolating: frozenset[NodeId], restoring: frozenset[NodeId]) -> None:
-        """Learn that calls of `isolate` and `restore` for these nodes follow now, for systems that can join them."""
-        del isolating, restoring
+    def begin_batch(self, nodes: frozenset[NodeId]) -> bool:
+        """Learn that actions on these nodes follow now. Return True if they may only take effect with `end_batch`.
+
+        What an unfinished batch has not sent yet is dropped.
+        """
+        del nodes
+        return False
+
+    def end_batch(self) -> Mapping[NodeId, PlantError]:
+        """Send what the batch has collected. Return the error for each node of which the action has failed only now."""
+        return {}
 
     def share_work(self, on_probation: frozenset[NodeId], deadline_s: float) -> None:
         """Give every node its full share of the traffic, except readmitted nodes on probation, which get a part of it.

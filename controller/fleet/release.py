@@ -106,7 +106,7 @@ def release_overdue(
         node: min(until_s, returns.get(node, math.inf)) for node, until_s in actuator.partly_in(deadline_s).items()
     }
     due = {node for node, mark in marks.items() if mark.until_s is not None and now_s >= mark.until_s + grace_s}
-    actuator.expect((), due.difference(taken))
+    ending: list[tuple[Member, Mark]] = []
     # Without marks, the balancer may have no servers at all, which is no error here.
     for member in actuator.nodes(frozenset(marks), deadline_s) if marks else ():
         mark = marks.get(member.name)
@@ -123,7 +123,8 @@ def release_overdue(
         elif dry_run:
             yield Release(member.name, mark, Outcome.RELEASED)
         else:
-            yield _ended(actuator, member, mark, deadline_s)
+            ending.append((member, mark))
+    yield from _end_together(actuator, ending, deadline_s)
     expired = {node for node, until_s in partial_until_s.items() if now_s >= until_s + grace_s}
     if not dry_run:
         actuator.complete(frozenset({*partial_until_s, *on_probation} - expired), deadline_s, renew=False)
@@ -152,6 +153,30 @@ def _end_reductions(
             yield Release(node, mark, Outcome.REDUCED if node in waiting else Outcome.COMPLETED)
     if not dry_run:
         reductions.keep(waiting, deadline_s, renew=False)
+
+
+def _end_together(actuator: Actuator, ending: Sequence[tuple[Member, Mark]], deadline_s: float) -> Iterator[Release]:
+    """End these isolations in one batch. Those with a known result are yielded before any error is raised."""
+    releases = []
+    failure: PlantError | None = None
+    actuator.begin_batch([member.name for member, _ in ending])
+    for member, mark in ending:
+        try:
+            releases.append(_ended(actuator, member, mark, deadline_s))
+        except PlantError as unavailable:
+            failure = unavailable
+            break
+    errors = actuator.end_batch(deadline_s)
+    for release in releases:
+        error = errors.get(release.node)
+        if error is None:
+            yield release
+        elif isinstance(error, PlantRefusedError):
+            yield Release(release.node, release.mark, Outcome.REFUSED, error.reason)
+        else:
+            failure = error
+    if failure is not None:
+        raise failure
 
 
 def _ended(actuator: Actuator, member: Member, mark: Mark, deadline_s: float) -> Release:

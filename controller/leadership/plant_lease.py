@@ -205,6 +205,8 @@ class PlantLease:
         Raises:
             PlantHeldError: another controller has it now.
         """
+        if self._monotonic_s() - self._renewed_s < LEASE_S:  # without the lock, which a slow renewal may hold
+            return ""
         with self._lock:
             if not self._held or self._monotonic_s() - self._renewed_s < LEASE_S:
                 return ""

@@ -7,7 +7,7 @@ the intent's key prefixed with the run's name, because keys of different runs mu
 While another controller may be acting at the plant, nothing is sent.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 
@@ -16,6 +16,7 @@ from controller.leadership.plant_lease import PlantHeldError, PlantLease
 from controller.plant import Plant
 from controller.system.clock import Clock
 from metrics.errors import PlantError, PlantRefusedError, PlantUnavailableError, UnsupportedError
+from metrics.observation import NodeId
 from state.action import Action, ApplyParameters, IsolateNode, Reply, RestoreNode
 from state.governor_inputs import Replied
 
@@ -33,13 +34,28 @@ class ActionExecutor:
     epoch: int  # fencing epoch of the actions
     lease: PlantLease | None = None  # the lease on the plant; None if no other controller can act there
     _trial_key: str = ""  # of the parameters that the plant has on trial
+    _has_checked_leadership: bool = False  # in this decision; the check reads all servers
 
-    def announce(self, actions: Sequence[Action]) -> None:
-        """Tell the plant which nodes these actions drain and restore, if they are several."""
-        isolating = frozenset(own.node for own in actions if isinstance(own, IsolateNode) and own.weight_share is None)
-        restoring = frozenset(own.node for own in actions if isinstance(own, RestoreNode))
-        if len(isolating | restoring) > 1:
-            self.plant.expect(isolating, restoring)
+    def carry_out_together(self, actions: Sequence[Action], send: Callable[[Action], Replied]) -> list[Replied]:
+        """Execute the actions of one decision as a batch, and return their final replies; errors as for `carry_out`.
+
+        `send` is `carry_out` with the caller's own checks.
+        """
+        self._has_checked_leadership = False
+        nodes = {action.key: action.node for action in actions if isinstance(action, IsolateNode | RestoreNode)}
+        if not nodes or not self.plant.begin_batch(frozenset(nodes.values())):
+            return [send(action) for action in actions]
+        try:
+            replies = [send(action) for action in actions]
+        except BaseException:
+            self.plant.begin_batch(frozenset())  # drops what was not sent, as another controller may be acting
+            raise
+        finally:
+            errors = self._end_batch(nodes.values())
+        for number, action in enumerate(actions):
+            if replies[number].reply is Reply.APPLIED and action.key in nodes:
+                replies[number] = self._reply_after(action, errors.get(nodes[action.key]))
+        return replies
 
     def carry_out(self, action: Action, *, trial: bool = False) -> Replied:
         """Execute an action once and return the plant's reply.
@@ -55,19 +71,9 @@ class ActionExecutor:
             return self._reply(action, Reply.UNKNOWN, f"not sent: {doubt}")
         try:
             self._send(action, f"{self.run_id}/{action.key}", trial=trial)
-        except HeldByOthersError as held:
-            return self._reply(action, Reply.VOID, held.reason)  # no action and no failure
-        except DrainsBlockedError as blocked:
-            # A guard keeps a drain from being decided again at every tick. A return has none, so it stays in flight.
-            return self._reply(
-                action, Reply.DEFERRED if isinstance(action, RestoreNode) else Reply.VOID, blocked.reason
-            )
-        except (PlantRefusedError, UnsupportedError) as refused:
-            self._require_leadership()
-            return self._reply(action, Reply.REFUSED, str(refused))
-        except PlantUnavailableError as unknown:
-            return self._reply(action, Reply.UNKNOWN, str(unknown))
-        return self._reply(action, Reply.APPLIED, "")
+        except (PlantRefusedError, UnsupportedError, PlantUnavailableError) as error:
+            return self._reply_after(action, error)
+        return self._reply_after(action, None)
 
     def keep_trial(self) -> None:
         """Make parameters on trial permanent; a plant that does not answer is asked again at the next call."""
@@ -93,6 +99,29 @@ class ActionExecutor:
             case ApplyParameters():
                 self._trial_key = key if trial else ""
                 self.plant.apply(action.parameters, key=key, epoch=self.epoch, trial=trial)
+
+    def _end_batch(self, nodes: Iterable[NodeId]) -> Mapping[NodeId, PlantError]:
+        try:
+            return self.plant.end_batch()
+        except PlantError as error:
+            return dict.fromkeys(nodes, error)
+
+    def _reply_after(self, action: Action, error: PlantError | None) -> Replied:
+        match error:
+            case None:
+                return self._reply(action, Reply.APPLIED, "")
+            case DrainsBlockedError() if isinstance(action, RestoreNode):
+                # A guard keeps a drain from being decided again at every tick. A return stays in flight instead.
+                return self._reply(action, Reply.DEFERRED, error.reason)
+            case HeldByOthersError() | DrainsBlockedError():
+                return self._reply(action, Reply.VOID, error.reason)  # no action and no failure
+            case PlantRefusedError() | UnsupportedError():
+                if not self._has_checked_leadership:
+                    self._require_leadership()
+                    self._has_checked_leadership = True
+                return self._reply(action, Reply.REFUSED, str(error))
+            case _:
+                return self._reply(action, Reply.UNKNOWN, str(error))
 
     def _require_leadership(self) -> None:
         if self.lease is not None:

@@ -200,24 +200,22 @@ class Loop:
         self._unpublished.append((entries, decision.refusals))
         if entries and self.decided is not None:
             self.decided(self.governor.state, self.now_s)
-        replies = []
-        self.effector.announce(decision.actions)
-        for action in decision.actions:
-            trial = self.governor.state.trial
-            replied = (
-                self._void_after_refusal(action)
-                or self._void_if_stale(action)
-                or self.effector.carry_out(action, trial=trial is not None and action.key == trial.key)
-            )
+        replies = self.effector.carry_out_together(decision.actions, self._send)
+        for action, replied in zip(decision.actions, replies, strict=True):
             if replied.reply in (Reply.APPLIED, Reply.UNKNOWN):
                 self._note_change(action)
-            self._act_on(self.governor.step(replied, self.now_s, self.time.clock_s))
-            replies.append(replied)
+        if replies:
+            self._act_on(_joined([self.governor.step(replied, self.now_s, self.time.clock_s) for replied in replies]))
         for program in decision.programs:
             self._start(program)
         if self.governor.state.trial is None:
             self.effector.keep_trial()
         return tuple(replies)
+
+    def _send(self, action: Action) -> Replied:
+        trial = self.governor.state.trial
+        is_trial = trial is not None and action.key == trial.key
+        return self._void_if_stale(action) or self.effector.carry_out(action, trial=is_trial)
 
     def _start(self, program: RunProgram) -> None:
         """Start a program of a repair, unless another controller may be acting."""
@@ -246,21 +244,6 @@ class Loop:
             self.publisher.refuse(refusals)
             if entries and self.recorder is not None:
                 self.recorder.decided(entries)
-
-    def _void_after_refusal(self, action: Action) -> Replied | None:
-        """Abandon an action on a node if the plant has refused another one in the meantime.
-
-        The consequences of a refusal are known after the next observation, and may be SAFE_MODE, in which no node is
-        isolated or readmitted. Renewals and parameters are exempt: they keep, or restore, an earlier state.
-        """
-        intents = self.governor.state.intents
-        if action.key not in intents or intents[action.key].kind is IntentKind.RENEW:
-            return None
-        refused = [i for i in intents.values() if i.reply is Reply.REFUSED and i.kind is not IntentKind.RENEW]
-        if not refused:
-            return None
-        reason = f"not sent: the request to {refused[0].kind} {refused[0].node} was refused"
-        return Replied(action.key, Reply.VOID, reason, self.clock.monotonic_s())
 
     def _void_if_stale(self, action: Action) -> Replied | None:
         """Abandon an action on a node if its evidence has become too old.
@@ -311,6 +294,16 @@ class Loop:
             self._publish_decisions()
         self.assessment, self.parameters = assessment, observation.parameters
         return assessment
+
+
+def _joined(decisions: Sequence[Decision]) -> Decision:
+    """Several decisions as one, which takes a single write of the journal."""
+    return Decision(
+        events=tuple(event for decision in decisions for event in decision.events),
+        actions=tuple(action for decision in decisions for action in decision.actions),
+        refusals=tuple(refusal for decision in decisions for refusal in decision.refusals),
+        programs=tuple(program for decision in decisions for program in decision.programs),
+    )
 
 
 def _doubted(observation: Observation, governor: Governor) -> Observation:

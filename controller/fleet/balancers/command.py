@@ -14,14 +14,13 @@ the effect is unknown. `iace doctor` sets IACE_DOCTOR for `nodes`: the program c
 """
 
 import re
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache
 
 from pydantic import Field
 
-from controller.fleet.balancers.driver import ListedServer, ListingDriver, Order
+from controller.fleet.balancers.driver import ListedServer, ListingDriver
 from controller.fleet.balancers.kind import (
     Actuator,
     BalancerKind,
@@ -47,7 +46,6 @@ _REFUSED = 77
 _LINE = "NAME STATE [ADDRESS] [MARK], with a state of " + ", ".join(_STATES)
 _TEXT_MAX = 500
 _ADDRESS = re.compile(r".+:[0-9]+")
-_SHARED_S = 1.0  # for which changes of several nodes share a listing, as that of thousands takes long
 
 
 class CommandKind(BalancerKind):
@@ -92,9 +90,6 @@ class Command(ListingDriver):
         self._command = tuple(command)
         self._environment = environment
         self._unmarked: frozenset[str] = frozenset()  # held nodes that IACE had isolated
-        self._shared: Mapping[str, ListedServer] = {}  # the listing for the latest order
-        self._unchanged: set[str] = set()  # its nodes that have had no order since
-        self._shared_until_s = 0.0
         self._listing: tuple[str, Mapping[str, ListedServer]] = "", {}  # the latest output, and the nodes in it
         self.held_reason = (
             f"it was not isolated by IACE, according to {self._called('nodes')}, or its mark was deleted: readmit it "
@@ -133,14 +128,6 @@ class Command(ListingDriver):
             (name, str(weight.value), weight.note.text if weight.note else "-") for name, weight in weights.items()
         ]
         self._run("to set weights", deadline, "weigh", *(word for triple in triples for word in triple))
-
-    def _list_for(self, order: Order) -> Mapping[str, ListedServer]:
-        if order.node not in self._unchanged or time.monotonic() > self._shared_until_s:
-            self._shared = self._list(order.deadline)
-            self._unchanged = set(self._shared)
-            self._shared_until_s = time.monotonic() + _SHARED_S
-        self._unchanged.discard(order.node)
-        return self._shared
 
     def _parsed(self, output: str) -> Mapping[str, ListedServer]:
         lines = [line for line in output.splitlines() if line.strip()]

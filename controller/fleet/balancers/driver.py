@@ -3,6 +3,7 @@
 A new balancer derives from `ListingDriver`. Each `deadline` is a point in monotonic time.
 """
 
+import math
 import time
 from abc import abstractmethod
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -23,8 +24,9 @@ from controller.fleet.balancers.kind import (
     WeightTable,
 )
 from controller.fleet.balancers.plan import Goal, Refusal, ServerState, Step, plan
-from metrics.errors import PlantUnavailableError
+from metrics.errors import PlantError, PlantUnavailableError
 
+READING_MAX_S = 1.0  # a batch then reads again, so that it does not overwrite what an operator has changed since
 _RETRY_S = 0.02
 
 
@@ -123,6 +125,7 @@ class ListingDriver(Driver):
     _servers: Mapping[str, ListedServer] = {}  # as of the latest reading or change of weights
     _listed_members: Sequence[Member] = ()
     _members_listing: object = None  # what they were made from
+    _shared_until: float | None = None  # until when a batch uses `_servers`; None outside a batch
 
     @abstractmethod
     def read(self, deadline: float) -> Mapping[str, ListedServer]:
@@ -162,9 +165,20 @@ class ListingDriver(Driver):
         held = {name for name, server in servers.items() if server.state.is_held}
         return [WeightTable(weights, self.weight_max, self._set_weights, held=held)]
 
+    def begin_batch(self, nodes: Collection[str]) -> None:
+        """Let the next changes share one listing."""
+        del nodes
+        self._shared_until = -math.inf
+
+    def end_batch(self, deadline_s: float) -> Mapping[str, PlantError]:
+        """End that; each change has already been written."""
+        del deadline_s
+        self._shared_until = None
+        return {}
+
     def find(self, order: Order) -> Target:
         """Look the server up in the list."""
-        servers = self._list_for(order)
+        servers = self._list(order.deadline)
         if order.node not in servers:
             raise BalancerRefusedError(
                 order.request, f"there is no such node: there are {', '.join(servers) or 'none'}"
@@ -172,15 +186,20 @@ class ListingDriver(Driver):
         return Target(servers[order.node].state, self.held_reason, partial(self._write_step, order))
 
     def _list(self, deadline: float) -> Mapping[str, ListedServer]:
-        self._servers = self.read(deadline)
+        if self._shared_until is None or time.monotonic() > self._shared_until:
+            self._servers = self.read(deadline)
+            if self._shared_until is not None:
+                self._shared_until = time.monotonic() + READING_MAX_S
         return self._servers
 
-    def _list_for(self, order: Order) -> Mapping[str, ListedServer]:
-        return self._list(order.deadline)
-
     def _write_step(self, order: Order, step: Step) -> None:
-        if step is not Step.NOTHING:
-            self.write(order.node, order.mark if order.goal is Goal.DRAINED else None, order.deadline)
+        if step is Step.NOTHING:
+            return
+        is_drained = order.goal is Goal.DRAINED
+        mark = order.mark if is_drained else None
+        self.write(order.node, mark, order.deadline)
+        server = self._servers[order.node]._replace(state=ServerState(is_drained, is_drained), mark=mark)
+        self._servers = {**self._servers, order.node: server}
 
     def _set_weights(self, weights: Mapping[str, Weight], deadline: float) -> None:
         try:

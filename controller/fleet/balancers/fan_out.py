@@ -1,34 +1,83 @@
-"""Asks several balancers that share the work, within one deadline."""
+"""Asks several balancers that share the work, so that one that is down or hangs delays no other."""
 
+import threading
 import time
 from collections.abc import Callable, Collection
-from typing import TypeVar
+from contextlib import suppress
+from typing import Generic, TypeVar
 
-from metrics.errors import PlantUnavailableError
+from metrics.errors import PlantError
 
 B = TypeVar("B")
 T = TypeVar("T")
 
+PROBE_S = 5.0  # the timeout of a question in the background
+SLOW_FAILURE_S = 0.1  # a balancer that fails more quickly, as with a refused connection, is simply asked again
 
-def ask_each(
-    balancers: Collection[B], ask: Callable[[B, float], T], deadline: float, may_be_away: Callable[[B], bool]
-) -> dict[B, T]:
-    """What `ask` gives for each balancer that answers in time.
 
-    `ask` gets a balancer and its deadline, monotonic time. The time is divided, so that a balancer that hangs leaves
-    enough for the others and the caller. Raises `PlantUnavailableError` if one is away that may not be, or all are.
+class FanOut(Generic[B]):
+    """Remembers which balancers hang. They are only probed, in the background, until they answer again.
+
+    `probe` gets a balancer and a deadline in monotonic time, and raises `PlantError` without an answer. It runs in
+    another thread.
+
+    Attributes:
+        errors: why each balancer that is away has not answered.
     """
-    answers = {}
-    away = None
-    for number, balancer in enumerate(balancers):
-        now_s = time.monotonic()
-        share_s = (deadline - now_s) / (len(balancers) - number + (len(balancers) > 1))
-        try:
-            answers[balancer] = ask(balancer, now_s + share_s)
-        except PlantUnavailableError as error:
-            if not may_be_away(balancer):
-                raise
-            away = error
-    if away is not None and not answers:
-        raise away
-    return answers
+
+    def __init__(self, probe: Callable[[B, float], object]) -> None:
+        self.errors: dict[B, PlantError] = {}
+        self._probe = probe
+        self._probes: dict[B, _Probe] = {}
+
+    def ask_each(self, balancers: Collection[B], ask: Callable[[B, float], T], deadline: float) -> dict[B, T]:
+        """Return what `ask` gives for each balancer that answers; raise the last `PlantError` if none does.
+
+        `ask` gets a balancer and its deadline. The time is divided, so that a balancer that begins to hang leaves
+        enough for the others and the caller.
+        """
+        has_others = len(balancers) > 1
+        reachable = [balancer for balancer in balancers if not self._hangs(balancer)] or list(balancers)
+        answers = {}
+        for number, balancer in enumerate(reachable):
+            start_time = time.monotonic()
+            share_s = (deadline - start_time) / (len(reachable) - number + (len(reachable) > 1))
+            try:
+                answers[balancer] = ask(balancer, start_time + share_s)
+            except PlantError as error:
+                self.errors[balancer] = error
+                if has_others and balancer not in self._probes and time.monotonic() - start_time > SLOW_FAILURE_S:
+                    self._start_probe(balancer)
+            else:
+                self.errors.pop(balancer, None)
+                self._probes.pop(balancer, None)
+        if reachable and not answers:
+            raise self.errors[reachable[-1]]
+        return answers
+
+    def _hangs(self, balancer: B) -> bool:
+        probe = self._probes.get(balancer)
+        if probe is not None and not probe.is_alive():
+            if probe.has_answer:
+                del self._probes[balancer]
+            else:
+                self._start_probe(balancer)
+        return balancer in self._probes
+
+    def _start_probe(self, balancer: B) -> None:
+        self._probes[balancer] = _Probe(lambda: self._probe(balancer, time.monotonic() + PROBE_S))
+        self._probes[balancer].start()
+
+
+class _Probe(threading.Thread):
+    """One question to a balancer that hangs. It does not delay the end of the process."""
+
+    def __init__(self, ask: Callable[[], object]) -> None:
+        super().__init__(name="iace-balancer-probe", daemon=True)
+        self.has_answer = False
+        self._ask = ask
+
+    def run(self) -> None:
+        with suppress(PlantError):
+            self._ask()
+            self.has_answer = True

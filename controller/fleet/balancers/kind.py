@@ -21,7 +21,7 @@ from pydantic import ConfigDict
 
 from controller.system.doctor_findings import NotApplicableError
 from controller.system.settings_section import Section, number
-from metrics.errors import ConfigInvalidError, PlantRefusedError
+from metrics.errors import ConfigInvalidError, PlantError, PlantRefusedError
 
 if TYPE_CHECKING:
     from pathlib import Path
@@ -37,7 +37,7 @@ _UNTIL_MAX_S = 253_402_300_799.0  # the end of the year 9999, after which a mark
 _NO_TIME = "-"
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True, unsafe_hash=True)  # never changed, but a frozen one takes five times as long to make
 class Member:
     """The current state of a node at its balancers.
 
@@ -230,7 +230,7 @@ class Actuator(Protocol):
 
     has_cheap_weights: bool = False  # whether a weight changes within a second, without a reload or a remote service
     reports_open_requests: bool = False  # whether it sets `Member.open_requests`
-    joins_changes: bool = False  # whether it uses `expect`; servers that return together then get their full weight
+    joins_changes: bool = False  # whether reloads are so scarce that servers return together with their full weight
 
     def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """All nodes, read now, in the balancer's order.
@@ -282,12 +282,17 @@ class Actuator(Protocol):
             HeldByOthersError: others have drained it since; it is not restored.
         """
 
-    def expect(self, isolating: Collection[str], restoring: Collection[str]) -> None:
-        """Learn that calls of `isolate` and `restore` for these nodes follow now, for a balancer that can join them.
+    def begin_batch(self, nodes: Collection[str]) -> None:
+        """Let the changes until `end_batch` share one reading, and one write if a write costs a reload.
 
-        It may then change all with the first call. If an expected isolation does not follow, `keep` undoes it.
+        `nodes` are those that will probably change. What an unfinished batch has not written yet is dropped.
         """
-        del isolating, restoring
+        del nodes
+
+    def end_batch(self, deadline_s: float) -> Mapping[str, PlantError]:
+        """Write what the batch has collected. Return the error for each node of which a change has failed only now."""
+        del deadline_s
+        return {}
 
     def keep(self, ours: frozenset[str], deadline_s: float) -> None:
         """Repeat calls of this object that a balancer has missed or forgotten.

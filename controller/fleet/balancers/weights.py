@@ -5,8 +5,8 @@
 
 import math
 import time
-from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 
 from controller.fleet.balancers.kind import (
@@ -35,7 +35,8 @@ from metrics.fleet.service_totals import DEVIATIONS
 from metrics.number_text import percent
 from metrics.observation import BalancerNote, RequestCounts, Topology
 
-REFUSED_S = 600.0  # for which a server counts as having no weight after its balancer has refused one
+REFUSED_S = 60.0  # for which a server counts as having no weight after its balancer has refused one again
+REFUSAL_MEMORY_S = 600.0  # a later refusal counts as the first one, which is retried immediately
 EXCESS = 2.0  # times the requests by its weight, above which a server's weight is not followed
 _NOT_FOLLOWED = (
     "Look for what bypasses its weight: clients that keep their server or their connection, a rule that selects it, or "
@@ -55,6 +56,33 @@ class Reductions:
         self._serves: dict[str, bool] = {}  # of each server beside a reduced one, at the latest reading
         self._scaled_s: dict[str, float] = {}  # monotonic time at which one of these last joined or left
         self._interrupted_probations: set[str] = set()  # the servers whose probation an operator's weight has ended
+        self._refused_at: dict[str, float] = {}  # monotonic time of each server's latest refusal
+        self._reduced_in_batch: set[str] | None = None  # None outside a batch
+        self._marked_before_batch: Collection[str] | None = None  # None until a batch needs them
+
+    def begin_batch(self, nodes: Collection[str]) -> None:
+        """Begin a batch at the balancer, see `Actuator.begin_batch`."""
+        self._reduced_in_batch = set()
+        self._marked_before_batch = None
+        self._actuator.begin_batch(nodes)
+
+    def end_batch(self, timeout_s: float) -> Mapping[str, PlantError]:
+        """End the batch at the balancer, see `Actuator.end_batch`."""
+        reduced = self._reduced_in_batch or set()
+        self._reduced_in_batch = None
+        errors = self._actuator.end_batch(timeout_s)
+        for node in reduced & errors.keys():
+            self._note_failure(node, errors[node])
+        return errors
+
+    @contextmanager
+    def batch(self, nodes: Collection[str], timeout_s: float) -> Iterator[None]:
+        """Make changes together that nobody waits for. The next reading shows which of them have failed."""
+        self.begin_batch(nodes)
+        try:
+            yield
+        finally:
+            self.end_batch(timeout_s)
 
     def shown(self, timeout_s: float) -> tuple[frozenset[str], frozenset[str]]:
         """The reduced servers at the latest reading, and those in whose backend an operator has changed a weight."""
@@ -116,14 +144,15 @@ class Reductions:
         try:
             self._lower(Lower(node, share, mark), timeout_s)
         except PlantRefusedError as refused:
-            if not isinstance(refused, DrainsBlockedError | HeldByOthersError):
-                self._refused_until_s[node] = time.monotonic() + REFUSED_S
+            self._note_failure(node, refused)
             raise
+        if self._reduced_in_batch is not None:
+            self._reduced_in_batch.add(node)
 
     def end(self, node: str, timeout_s: float) -> None:
         """Give a server all of its requests again, if it has a lower weight."""
         deadline = time.monotonic() + timeout_s
-        for table in self._tables_of(node, timeout_s) if node in self.marks(timeout_s) else ():
+        for table in self._tables_of(node, timeout_s) if self._is_lowered(node, timeout_s) else ():
             _write(table, plan(table, End(node)), deadline)
 
     def keep(self, ours: Collection[str], timeout_s: float, *, renew: bool = True) -> None:
@@ -135,11 +164,28 @@ class Reductions:
         with suppress(PlantError):  # repeated at the next call
             due = self._due(self._read((), timeout_s), ours, renew=renew)
             if nodes := {node for table, changes in due if changes for node in table.weights}:
-                tables = self._read(nodes, timeout_s)  # the first reading may be a tick old
-                for table in filter(is_reweighted, tables):
-                    self._interrupted_probations.update(probations_in(shares_in(table)))
-                for table, changes in self._due(tables, ours, renew=renew):
-                    _write(table, changes, deadline)
+                with self.batch(nodes, timeout_s):
+                    tables = self._read(nodes, timeout_s)  # the first reading may be a tick old
+                    for table in filter(is_reweighted, tables):
+                        self._interrupted_probations.update(probations_in(shares_in(table)))
+                    for table, changes in self._due(tables, ours, renew=renew):
+                        with suppress(PlantRefusedError):  # which concerns only this backend
+                            _write(table, changes, deadline)
+
+    def _is_lowered(self, node: str, timeout_s: float) -> bool:
+        if self._reduced_in_batch is None:
+            return node in self.marks(timeout_s)
+        if self._marked_before_batch is None:
+            self._marked_before_batch = self.marks(timeout_s)
+        return node in self._marked_before_batch or node in self._reduced_in_batch
+
+    def _note_failure(self, node: str, error: PlantError) -> None:
+        if not isinstance(error, PlantRefusedError) or isinstance(error, DrainsBlockedError | HeldByOthersError):
+            return
+        now_s = time.monotonic()
+        if now_s - self._refused_at.get(node, -math.inf) < REFUSAL_MEMORY_S:
+            self._refused_until_s[node] = now_s + REFUSED_S
+        self._refused_at[node] = now_s
 
     def _due(
         self, tables: Sequence[WeightTable], ours: Collection[str], *, renew: bool
@@ -153,7 +199,7 @@ class Reductions:
             elif renew and (mark.until_s or 0.0) < time.time() + PROBATION_S / 2:
                 shares[node] = share, _probation_mark()
         return [
-            (table, plan(table, Keep({node: shares[node] for node in shares if node in table.weights})))
+            (table, plan(table, Keep({node: shares[node] for node in table.weights if node in shares})))
             for table in tables
         ]
 

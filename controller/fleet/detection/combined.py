@@ -51,7 +51,7 @@ class CombinedEvidence(EvidenceSource):
       Otherwise every tick until the next reading would confirm the same data.
 
     `monotonic_s` is the clock for the age of data. `by_balancer` names the signals from metrics of the balancer itself,
-    which show no more errors than its counters.
+    which show no more errors than its counters. With `is_daemon`, it also starts while the metrics are unusable.
     """
 
     def __init__(
@@ -60,9 +60,12 @@ class CombinedEvidence(EvidenceSource):
         counters: EvidenceSource,
         monotonic_s: Callable[[], float] = time.monotonic,
         by_balancer: Collection[str] = (),
+        *,
+        is_daemon: bool = False,
     ) -> None:
         self.name = metrics.name
         self._by_balancer = by_balancer
+        self._is_daemon = is_daemon
         self._metrics = metrics
         self._counters = counters
         self._monotonic_s = monotonic_s
@@ -99,7 +102,12 @@ class CombinedEvidence(EvidenceSource):
             return pace
         except PlantError:
             pass  # connecting raises the error
-        self._pace = self._metrics.connect(members, ends_s)
+        try:
+            self._pace = self._metrics.connect(members, ends_s)
+        except PlantError as error:
+            if not self._is_daemon:
+                raise
+            self._retry_later(error)
         return pace
 
     def now_s(self, ends_s: float) -> float:

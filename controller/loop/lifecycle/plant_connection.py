@@ -171,7 +171,9 @@ class PlantConnection:
     @cached_property
     def _adapter(self) -> Plant:
         config, bodies_max = self.job.config, BODIES_MAX if self._is_daemon else None
-        return make_plant(config, self.virtual, bodies_max=bodies_max, data_dir=self.job.data_dir)
+        return make_plant(
+            config, self.virtual, bodies_max=bodies_max, data_dir=self.job.data_dir, is_daemon=self._is_daemon
+        )
 
     @cached_property
     def plant(self) -> Plant:

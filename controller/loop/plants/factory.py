@@ -29,6 +29,7 @@ def make_plant(
     bodies_max: int | None = None,
     ours: Callable[[], frozenset[NodeId]] | None = None,
     data_dir: Path | None = None,
+    is_daemon: bool = False,
 ) -> Plant:
     """Create the configured plant.
 
@@ -38,6 +39,7 @@ def make_plant(
         bodies_max: limits the ledger of an embedded plant, see `EmbeddedPlant`.
         ours: returns the nodes whose isolation is in the journal, see `FleetPlant`.
         data_dir: the folder for a fleet's history; None to store none.
+        is_daemon: whether a fleet starts without a source of measurements that is unusable, if it has another.
 
     Each adapter is imported only when it is used, as its dependencies are large: an embedded plant imports a complete
     simulated system.
@@ -57,7 +59,7 @@ def make_plant(
     if plant.kind == "fleet":
         from controller.loop.plants.fleet_plant import FleetPlant  # noqa: PLC0415 - as the docstring says
 
-        evidence, actuator = make_evidence(config, data_dir), make_actuator(config.fleet.actuator)
+        evidence, actuator = make_evidence(config, data_dir, is_daemon=is_daemon), make_actuator(config.fleet.actuator)
         if actuator is not None and data_dir is not None:
             actuator.keep_notes_in(data_dir)
         clock_s = SystemClock().monotonic_s  # which continues while the machine is suspended
@@ -71,7 +73,7 @@ def make_plant(
     return EmbeddedPlant(plant.nodes, plant.clusters, plant.seed, clock=virtual, bodies_max=bodies_max)
 
 
-def make_evidence(config: Config, data_dir: Path | None) -> EvidenceSource:
+def make_evidence(config: Config, data_dir: Path | None, *, is_daemon: bool = False) -> EvidenceSource:
     """Create the source of the metrics of a fleet's servers; errors as for `make_plant`."""
     from controller.fleet.detection.by_counters import BalancerEvidence  # noqa: PLC0415 - the same
     from controller.fleet.detection.by_metrics import PrometheusEvidence  # noqa: PLC0415 - the same
@@ -96,7 +98,7 @@ def make_evidence(config: Config, data_dir: Path | None) -> EvidenceSource:
     if metrics is not None and counters is not None:
         prefixes = tuple(kind.metric_prefix for kind in KINDS.values() if kind.metric_prefix)
         by_balancer = [name for name, signal in fleet.signals.items() if (signal.of or "").startswith(prefixes)]
-        return CombinedEvidence(metrics, counters, by_balancer=by_balancer)
+        return CombinedEvidence(metrics, counters, by_balancer=by_balancer, is_daemon=is_daemon)
     source = metrics or counters
     if source is None:
         raise ConfigInvalidError("plant.url", ["is needed, as the balancer counts no requests"])

@@ -209,12 +209,18 @@ class FleetPlant(Plant):
         if self._actuator is not None:
             self._actuator.note_placement(placement)
 
-    def expect(self, isolating: frozenset[NodeId], restoring: frozenset[NodeId]) -> None:
-        """Let the balancer make these changes together, as each may cost a reload."""
-        if self._actuator is not None:
-            if self._actuator.joins_changes:
-                self._returning_by_weight -= restoring  # which would take a change for each
-            self._actuator.expect(isolating, restoring)
+    def begin_batch(self, nodes: frozenset[NodeId]) -> bool:
+        """Let the balancer make the changes of these nodes together, with one reading and at most one reload."""
+        if self._actuator is None:
+            return False
+        if self._actuator.joins_changes and len(nodes) > 1:
+            self._returning_by_weight -= nodes  # the steps of each probation would take further reloads
+        self._weighted().begin_batch(nodes)
+        return True
+
+    def end_batch(self) -> Mapping[NodeId, PlantError]:
+        """Write the collected changes, and return the errors by node."""
+        return self._weighted().end_batch(self._deadline_s)
 
     def share_work(self, on_probation: frozenset[NodeId], deadline_s: float) -> None:
         """Give readmitted nodes all of their requests again, except those on probation.
@@ -232,8 +238,11 @@ class FleetPlant(Plant):
 
     def raise_shares(self, shares: Mapping[NodeId, float], deadline_s: float) -> None:
         """Give nodes on probation these shares of their requests, if that is more."""
-        for node, share in shares.items():
-            if self._probation_shares.get(node, 1.0) < share:
+        due = {node: share for node, share in shares.items() if self._probation_shares.get(node, 1.0) < share}
+        if not due:
+            return
+        with self._weighted().batch(due, deadline_s):
+            for node, share in due.items():
                 with suppress(PlantError):  # repeated at the next call
                     self._weighted().put_on_probation(node, share, deadline_s)
                     self._probation_shares[node] = share

@@ -27,6 +27,7 @@ CHANGING = (
     "move_sessions",
     "reduce",
     "restore",
+    "end_batch",
     "apply",
     "keep_trial",
     "inject",
@@ -63,9 +64,9 @@ class WrappedPlant(Plant):
         """Learn which hosts are bad; this changes nothing."""
         self._plant.note_placement(placement)
 
-    def expect(self, isolating: frozenset[NodeId], restoring: frozenset[NodeId]) -> None:
+    def begin_batch(self, nodes: frozenset[NodeId]) -> bool:
         """Learn which calls follow now; this changes nothing."""
-        self._plant.expect(isolating, restoring)
+        return self._plant.begin_batch(nodes)
 
     def share_work(self, on_probation: frozenset[NodeId], deadline_s: float) -> None:
         """Give every node its full share of the traffic, except those on probation."""

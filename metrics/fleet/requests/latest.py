@@ -66,21 +66,25 @@ class LatestRequests(ServerState):
 
     def described(self, server: int, symptom: Symptom, since_s: float, group: Indices) -> Fault:
         """A fault that shows in the latest requests of a server, compared with those of its peers in that time."""
-        is_filled = self.is_filled()
-        is_bad = self._symptoms >> symptom & 1 == 1
-        is_own = is_filled & (np.arange(len(group)) == server)
-        is_peers = is_filled & (group == group[server]) & ~is_own
-        is_own, is_peers = (_within(rows, self._at_s >= since_s) for rows in (is_own, is_peers))
-        route = _main_route(self._route[is_own], is_bad[is_own])
-        on_route = is_peers & (self._route == route)
+        members = np.flatnonzero(group == group[server])
+        symptoms = self._symptoms[:, members]
+        routes = self._route[:, members]
+        durations_ms = self._took_ms[:, members]
+        is_filled = self.is_filled()[:, members]
+        is_bad = symptoms >> symptom & 1 == 1
+        is_own = is_filled & (members == server)
+        is_peers = is_filled & ~is_own
+        is_own, is_peers = (_within(rows, self._at_s[:, members] >= since_s) for rows in (is_own, is_peers))
+        route = _main_route(routes[is_own], is_bad[is_own])
+        on_route = is_peers & (routes == route)
         if symptom < FAILURES.stop and 2 * np.count_nonzero(on_route & is_bad) > np.count_nonzero(on_route):
             route = ALL_ROUTES  # it fails at the peers too
         if route != ALL_ROUTES:
-            is_own, is_peers = (_within(rows, self._route == route) for rows in (is_own, is_peers))
+            is_own, is_peers = (_within(rows, routes == route) for rows in (is_own, is_peers))
         share, peers_share = (float(is_bad[rows].sum() / max(rows.sum(), 1)) for rows in (is_own, is_peers))
-        is_good = self._symptoms % (1 << Symptom.LATE) == 0
-        took_ms = _median(self._took_ms[is_own & (is_bad if symptom is Symptom.LATE else is_good)])
-        peers_ms = _median(self._took_ms[is_peers & is_good])
+        is_good = symptoms % (1 << Symptom.LATE) == 0
+        took_ms = _median(durations_ms[is_own & (is_bad if symptom is Symptom.LATE else is_good)])
+        peers_ms = _median(durations_ms[is_peers & is_good])
         at_s = float(self.last_s[server])
         return Fault(server, KINDS[symptom], since_s, at_s, at_s, 0, 0, share, peers_share, took_ms, peers_ms, route)
 

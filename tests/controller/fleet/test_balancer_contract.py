@@ -38,7 +38,7 @@ import itertools
 import threading
 import time
 import urllib.request
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 from urllib.parse import urlsplit
 
 import pytest
@@ -110,6 +110,36 @@ def test_isolated_node_gets_no_requests_until_it_is_restored(stage):
             call(node, mark, DEADLINE_S)
             assert flags(stage, node, {node}) == expected
         assert [stage.serves(each) for each in (node, *peers)] == ["serving" in expected, *(True for _ in peers)]
+
+
+def test_a_batch_has_the_effect_of_its_calls(stage):
+    """One node returns and another one leaves, with its own mark."""
+    returning, leaving, *_ = stage.nodes
+    actuator = stage.actuator()
+    actuator.isolate(returning, MARK, DEADLINE_S)
+    actuator.begin_batch({returning, leaving})
+    actuator.restore(returning, RESTORE, DEADLINE_S)
+    actuator.isolate(leaving, LATER, DEADLINE_S)
+    assert actuator.end_batch(DEADLINE_S) == {}
+    assert (stage.serves(returning), stage.serves(leaving)) == (True, False)
+    assert not stage.keeps_marks or actuator.marks(DEADLINE_S) == {leaving: LATER}
+
+
+@pytest.mark.parametrize("stage", stages_with("weights"), indirect=True)
+def test_weights_in_a_batch_build_on_each_other(stage):
+    """Two lower weights end up as they do one after the other, and their end restores all weights."""
+    nodes = stage.nodes[:2]
+    reductions = Reductions(stage.actuator())
+    original = stage.weights()
+    results = []
+    for together in (nullcontext(), reductions.batch(nodes, DEADLINE_S)):
+        with together:
+            for node in nodes:
+                reductions.reduce(node, 0.1, MARK, DEADLINE_S)
+        results.append(stage.weights())
+        reductions.keep((), DEADLINE_S)
+        assert stage.weights() == original
+    assert results[0] == results[1] != original
 
 
 def test_manually_drained_node_is_not_changed(stage):

@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 
-from controller.fleet.balancers import command
 from controller.fleet.balancers.command import Command
 from controller.fleet.balancers.kind import Mark
 from controller.system.doctor_findings import CheckFailedError
@@ -94,13 +93,16 @@ def test_missing_program_is_named(tmp_path):
             Command([str(tmp_path / name)]).nodes(frozenset(), DEADLINE_S)
 
 
-def test_isolations_in_a_row_share_a_listing(tmp_path, monkeypatch):
-    """Fifty bad servers among thousands are isolated quickly; a changed node is read again before its next change."""
-    monkeypatch.setattr(command, "_SHARED_S", DEADLINE_S)
+def test_isolations_in_a_batch_share_a_listing(tmp_path, monkeypatch):
+    """Fifty bad servers among thousands are isolated quickly; after the batch, each change reads again."""
+    monkeypatch.setattr("controller.fleet.balancers.driver.READING_MAX_S", DEADLINE_S)
     log = tmp_path / "log"
     actuator = program(f"open({str(log)!r}, 'a').write(verb + ' ')\nif verb == 'nodes': print('a in\\nb in\\nc in')")
-    for node in ("a", "b", "c", "a"):
+    actuator.begin_batch(("a", "b", "c"))
+    for node in ("a", "b", "c"):
         actuator.isolate(node, MARK, DEADLINE_S)
+    actuator.end_batch(DEADLINE_S)
+    actuator.isolate("a", MARK, DEADLINE_S)
     assert log.read_text().split() == ["nodes", "isolate", "isolate", "isolate", "nodes", "isolate"]
 
 

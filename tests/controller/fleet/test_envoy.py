@@ -58,7 +58,7 @@ FILES = {
 def change(path, address, changed):
     """Change the entry of a server, and return it as the file has it then."""
     file = EndpointsFile(path)
-    file.change(CLUSTER, {address: changed(file.entries(CLUSTER)[address])})
+    file.change({(CLUSTER, address): changed(file.entries(CLUSTER)[address])})
     return EndpointsFile(path).entries(CLUSTER)[address]
 
 

@@ -58,6 +58,16 @@ def test_a_file_in_the_watched_folder_is_drained(tmp_path, watched):
         assert envoy.value(SERVERS[0], "health_flags") == "/eds_status_draining"
 
 
+def test_an_unreadable_file_at_the_start_only_delays_a_readmission(tmp_path):
+    """The servers are still listed, and the drained one remains IACE's."""
+    with linked(tmp_path) as envoy, actuator_of(envoy) as first, actuator_of(envoy) as restarted:
+        first.isolate(SERVERS[0], MARK, DEADLINE_S)
+        envoy.file.write_text("{")
+        listed = restarted.nodes(frozenset(SERVERS[:1]), DEADLINE_S)
+        assert {member.name for member in listed if not member.held} == set(SERVERS)
+        assert [obstacle.nodes for obstacle in restarted.obstacles()] == [(SERVERS[0],)]
+
+
 def test_a_file_outside_the_watched_folder_is_not_changed(tmp_path):
     """Envoy would not notice it, so the servers are only watched, with the remedy."""
     with linked(tmp_path, ".") as envoy, actuator_of(envoy) as actuator:

@@ -13,7 +13,7 @@ import pytest
 from controller.cli import main
 from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.haproxy import HAProxyKind
-from controller.fleet.balancers.haproxy.config_file import keeps_drains
+from controller.fleet.balancers.haproxy.config_file import loads_state_file
 from controller.fleet.balancers.haproxy.drain import HAProxy
 from controller.fleet.balancers.haproxy.servers import Server, explain_outage, read_servers, unused_entries
 from controller.fleet.balancers.kind import HeldByOthersError, Mark
@@ -303,14 +303,14 @@ def test_refusal_at_one_balancer_leaves_the_other_unchanged(balancer, second):
     assert admin_state(balancer, "s1") == 0
 
 
-def test_every_balancer_must_answer_at_the_start(balancer, second):
-    """The first call fails unless every balancer answers, because an address may be wrong."""
+def test_a_balancer_that_is_down_at_the_start_is_named(balancer, second):
+    """The other one is governed. A setup still fails, because the address may be wrong."""
     second.stop()
     both = HAProxy([balancer.socket, second.socket], "shop")
-    for _ in range(2):
-        with pytest.raises(PlantUnavailableError, match="no HAProxy listens there"):
-            both.isolate("s1", MARK, DEADLINE_S)
-    assert admin_state(balancer, "s1") == 0
+    both.isolate("s1", MARK, DEADLINE_S)
+    assert admin_state(balancer, "s1") == 8
+    with pytest.raises(PlantUnavailableError, match="no HAProxy listens there"):
+        both.require_all()
 
 
 def test_balancer_catches_up_after_an_outage(balancer, second, caplog):
@@ -466,8 +466,7 @@ def test_isolations_are_repeated_after_a_reload(web, tmp_path, keep_state):
         server.ask("set server shop/s2 state maint")
         shop.keep(frozenset({"s2"}), DEADLINE_S)
         assert [admin_state(server, name) for name in ("s1", "s2")] == [0, 1]
-        with nullcontext() if keep_state else pytest.raises(CheckFailedError, match="puts every drained server back"):
-            settings(server.socket).check_reload(DEADLINE_S)
+        assert ("ports from its state file" in settings(server.socket).check_reload(DEADLINE_S)) is keep_state
 
 
 @pytest.mark.parametrize("older_s", [600, -600], ids=["long drain", "old file"])
@@ -590,7 +589,7 @@ def test_problems_name_socket_and_remedy(balancer, tmp_path):
             f"{balancer.readers} has `level operator`; it needs `level admin`",
         ),
         (HAProxyKind.check_access, settings(str(tmp_path / "none")), "no HAProxy listens there; start it"),
-        (HAProxyKind.check_reload, settings(balancer.readers), "set `server-state-file PATH` in `global`"),
+        (HAProxyKind.check_reload, settings(str(tmp_path / "none")), "no HAProxy listens there"),
         (HAProxyKind.check_access, settings(balancer.socket, backend="shpo"), "there are shop"),
     ):
         with pytest.raises(CheckFailedError) as failed:
@@ -600,7 +599,7 @@ def test_problems_name_socket_and_remedy(balancer, tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("config", "is_kept"),
+    ("config", "is_loaded"),
     [
         ("defaults\n load-server-state-from-file global", True),
         ("defaults\n load-server-state-from-file local", True),
@@ -609,13 +608,9 @@ def test_problems_name_socket_and_remedy(balancer, tmp_path):
         ("defaults\n # load-server-state-from-file global", False),
     ],
 )
-def test_drains_are_kept_by_a_state_file(tmp_path, config, is_kept):
-    """HAProxy has to load the file, and it has to exist."""
-    lines = ["global", f' server-state-base "{tmp_path}"', " server-state-file state", *config.split("\n")]
-    (tmp_path / "state").touch()
-    assert keeps_drains(lines) is is_kept
-    (tmp_path / "state").unlink()
-    assert keeps_drains(lines) is (is_kept and "local" in config)
+def test_the_use_of_a_state_file_is_recognised(config, is_loaded):
+    """A backend has to load the file."""
+    assert loads_state_file(["global", " server-state-file state", *config.split("\n"), "backend shop"]) is is_loaded
 
 
 def test_release_at_several_balancers(balancer, second, tmp_path, monkeypatch, capsys):

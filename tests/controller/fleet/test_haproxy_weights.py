@@ -365,6 +365,7 @@ def test_refused_weight_leaves_nothing_behind(tmp_path):
         )
         server.reload()
         reductions = reducing(tmp_path, server)
-        with pytest.raises(BalancerRefusedError, match="static"):
-            reductions.reduce("s1", 0.1, MARK, DEADLINE_S)
-        assert (reductions.refused(), reductions.marks(DEADLINE_S), weights(server)) == (S1, {}, [100, 100, 1])
+        for refused in (set(), S1):  # the first refusal is retried
+            with pytest.raises(BalancerRefusedError, match="static"):
+                reductions.reduce("s1", 0.1, MARK, DEADLINE_S)
+            assert (reductions.refused(), reductions.marks(DEADLINE_S), weights(server)) == (refused, {}, [100, 100, 1])

@@ -58,7 +58,7 @@ def polls(**options):
     return requests_of(0.25, lambda chance: min(25.0, chance.expovariate(1 / 15)), **{"given_up": 0.15} | options)
 
 
-def at_haproxy(requests, monkeypatch):
+def at_haproxy(requests, monkeypatch, *, streams_elsewhere=0):
     """float64[second, len(Count), server], with exact sums in place of its averages."""
     clock = SimpleNamespace(now_s=0.0)
     lasting = [(number, request) for number, request in enumerate(requests) if request.end_s - request.start_s > 1.0]
@@ -89,7 +89,13 @@ def at_haproxy(requests, monkeypatch):
     waits = LongWaits(None, GovernedBackends("shop"))
     for clock.now_s in range(FIRST_S, LAST_S):
         reading = counts[clock.now_s]
-        waits.remove(reading, dict.fromkeys(SERVERS, "shop"), reading[Count.WAITING].sum(), clock.now_s, math.inf)
+        waits.remove(
+            reading,
+            dict.fromkeys(SERVERS, "shop"),
+            reading[Count.WAITING].sum() + streams_elsewhere,
+            clock.now_s,
+            math.inf,
+        )
     return counts[:LAST_S]
 
 
@@ -213,3 +219,17 @@ def test_the_histogram_of_a_real_envoy_is_read(tmp_path):
         gets_requests(stage.web[stage.nodes[0]], 6, stage.users_url)
         envoy.hosts(time.monotonic() + PATIENCE_S)
         until(lambda: envoy.buckets(time.monotonic() + PATIENCE_S).get(CLUSTER, {}).get(math.inf) == 6)
+
+
+def test_streams_of_another_backend_change_nothing(monkeypatch):
+    """Long polls are taken out of the counts as they are without thousands of streams."""
+    requests = pages() + polls()
+    alone = at_haproxy(requests, monkeypatch)
+    np.testing.assert_array_equal(at_haproxy(requests, monkeypatch, streams_elsewhere=5000), alone)
+
+
+def test_new_streams_do_not_delay_the_examination_of_a_poll():
+    """Servers take turns."""
+    waiting = {(str(number), ""): sessions.Session("chat" if number == 500 else "events", 5) for number in range(1000)}
+    chosen = sessions.next_to_examine(waiting)
+    assert (len(chosen), ("500", "") in chosen) == (sessions.EXAMINED_MAX, True)

@@ -228,9 +228,10 @@ def reloads(monkeypatch):
 def test_several_changes_take_one_reload(nginx, reloads):
     """Each server gets its own mark, and `iace release` needs one reload too."""
     actuator, other = nginx.kind().make_actuator(), Mark("run/isolate-2", 3, MARK.until_s)
-    actuator.expect({FIRST, SECOND}, ())
+    actuator.begin_batch({FIRST, SECOND})
     actuator.isolate(FIRST, MARK, DEADLINE_S)
     actuator.isolate(SECOND, other, DEADLINE_S)
+    assert actuator.end_batch(DEADLINE_S) == {}
     actuator.keep(frozenset({FIRST, SECOND}), DEADLINE_S)
     assert (actuator.marks(DEADLINE_S), len(reloads)) == ({FIRST: MARK, SECOND: other}, 1)
     results = release_overdue(nginx.kind().make_actuator(), {}, now_s=MARK.until_s, grace_s=0, deadline_s=DEADLINE_S)
@@ -256,21 +257,48 @@ def test_returns_with_a_lower_weight_leave_reloads_for_drains(nginx):
         return [own.name for own in actuator.nodes(frozenset({FIRST, SECOND}), DEADLINE_S) if own.returns_by_weight]
 
     actuator = nginx.kind().make_actuator()
-    actuator.expect({FIRST, SECOND}, ())
+    actuator.begin_batch({FIRST, SECOND})
     actuator.isolate(FIRST, MARK, DEADLINE_S)
     actuator.isolate(SECOND, MARK, DEADLINE_S)
+    actuator.end_batch(DEADLINE_S)
     assert (returning(actuator), returning(nginx.kind(reloads_max=3).make_actuator())) == ([FIRST, SECOND], [])
     Reductions(actuator).restore_on_probation(FIRST, 0.1, DEADLINE_S)
     assert returning(actuator) == []
 
 
-def test_an_expected_drain_that_does_not_follow_is_undone(nginx):
-    """The controller may abandon an action after the first one."""
+def test_drains_returns_and_weights_share_a_reload(nginx, reloads):
+    """Nothing is written before the end of the batch."""
     actuator = nginx.kind().make_actuator()
-    actuator.expect({FIRST, SECOND}, ())
+    reductions = Reductions(actuator)
     actuator.isolate(FIRST, MARK, DEADLINE_S)
-    actuator.keep(frozenset({FIRST}), DEADLINE_S)
-    assert drained(actuator, FIRST) == [FIRST]
+    before = nginx.upstreams.read_text()
+    with reductions.batch({FIRST, SECOND}, DEADLINE_S):
+        reductions.restore_on_probation(FIRST, 0.1, DEADLINE_S)
+        actuator.isolate(SECOND, MARK, DEADLINE_S)
+        assert nginx.upstreams.read_text() == before
+    assert (drained(actuator, SECOND), list(reductions.marks(DEADLINE_S)), len(reloads)) == ([SECOND], [FIRST], 2)
+
+
+def test_a_batch_never_overwrites_an_operator(nginx):
+    """The operator has changed the upstream since the batch has read it."""
+    actuator = nginx.kind().make_actuator()
+    actuator.begin_batch({FIRST})
+    actuator.isolate(FIRST, MARK, DEADLINE_S)
+    nginx.edit(r"(server [^;]*);", r"\1 down;")
+    nginx.reload()
+    edited = nginx.upstreams.read_text()
+    assert (list(actuator.end_batch(DEADLINE_S)), nginx.upstreams.read_text()) == ([FIRST], edited)
+
+
+@pytest.mark.parametrize(("reloads_max", "prevented"), [(3, ["probation"]), (4, [])])
+def test_the_last_reloads_are_kept_for_drains(nginx, monkeypatch, reloads_max, prevented):
+    """A probation needs one reload to begin and one to end, and another server may fail meanwhile."""
+    monkeypatch.setattr(reload, "WINDOW_S", 3600.0)
+    actuator = nginx.kind(reloads_max=reloads_max).make_actuator()
+    actuator.isolate(FIRST, MARK, DEADLINE_S)
+    actuator.nodes(frozenset({FIRST}), DEADLINE_S)
+    assert [obstacle.prevents for obstacle in actuator.obstacles()] == prevented
+    actuator.close()
 
 
 def test_the_limit_on_reloads_delays_drains_but_no_return(nginx, monkeypatch):

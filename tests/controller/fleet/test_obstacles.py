@@ -61,7 +61,7 @@ def daemon_with(obstacles, directory, monkeypatch, names, settings=None):
 
 
 @pytest.mark.parametrize("services", [2, 20])
-@pytest.mark.parametrize("prevents", Prevented)
+@pytest.mark.parametrize("prevents", sorted(set(Prevented) - {Prevented.PROBATION}))
 def test_the_status_and_explanations_name_an_obstacle(tmp_path, monkeypatch, prevents, services):
     """No server is bad. Only the servers and the service that it concerns mention it."""
     names = ["shop", *(f"api-{number}" for number in range(1, services))]
@@ -180,7 +180,7 @@ def test_a_full_disk_only_delays_a_readmission(tmp_path):
         keeper.hold(Claim("holder", "iace", 1, 15.0), PATIENCE_S)
         plant.isolate(FIRST, key="isolate-1", epoch=1, ttl_s=600.0)
         filler = fill(disk)
-        assert prevented(look(), "is full").keys() == set(Prevented)
+        assert prevented(look(), "is full").keys() == set(Prevented) - {Prevented.PROBATION}
         keeper.hold(Claim("holder", "iace", 1, 15.0), PATIENCE_S)
         plant.isolate(FIRST, key="renew-1", epoch=1, ttl_s=900.0)
         with pytest.raises(DrainsBlockedError, match="is full"):

@@ -397,6 +397,15 @@ def test_metrics_that_do_not_fit_are_reported_at_the_start():
         CombinedEvidence(metrics, Source(clock, 1.0), lambda: clock[0]).connect(MEMBERS, 905.0)
 
 
+def test_a_daemon_starts_with_the_counters_if_the_metrics_do_not_fit():
+    """Their exporters may be down, which would not stop a running daemon either."""
+    clock = [900.0]
+    metrics = Source(clock, 15.0)
+    metrics.connect = lambda _members, _ends_s: (_ for _ in ()).throw(PlantUnavailableError("it matches nothing"))
+    source = CombinedEvidence(metrics, Source(clock, 1.0), lambda: clock[0], is_daemon=True)
+    assert source.connect(MEMBERS, 905.0).interval_s == 1.0
+
+
 def test_metrics_may_come_later():
     """Without Prometheus at the start the counters are enough."""
     signals = {"metrics": [counts("a", ERROR_RATIO, 0.0)], "counters": [counts("b", ERROR_RATIO, 0.0)]}

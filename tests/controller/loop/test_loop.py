@@ -56,7 +56,11 @@ class Scene:
             assessor=SimpleNamespace(assess_nodes=self.assess_nodes, assess=self.assess),
             governor=self.stage.governor,
             journal=self.journal,
-            effector=SimpleNamespace(announce=lambda _actions: None, carry_out=self.carry_out, keep_trial=lambda: None),
+            effector=SimpleNamespace(
+                carry_out_together=lambda actions, send: list(map(send, actions)),
+                carry_out=self.carry_out,
+                keep_trial=lambda: None,
+            ),
             publisher=SimpleNamespace(
                 tick=lambda _observation, _assessment, phase: self.done.append(f"tick in {phase}"),
                 event=lambda recorded: self.done.append(recorded.event.kind),

@@ -5,7 +5,7 @@ import re
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, closing
 from dataclasses import dataclass
 from typing import Any
 
@@ -82,6 +82,7 @@ class Admin:
     def __init__(self, url: str) -> None:
         endpoint = parse_endpoint(url, "fleet.actuator.admin")
         self.url = endpoint.url
+        self._endpoint = endpoint
         self.clusters: Mapping[str, Cluster] = {}  # as of the latest `hosts`
         self._transport = Transport(endpoint, server="Envoy", address="the address of its admin interface")
         self._config_s = -math.inf
@@ -97,6 +98,11 @@ class Admin:
             if time.monotonic() - self._config_s > CONFIG_S:
                 self._read_config(ends_s)
             return {key: _host(values[key]) for key in sorted(values) if key[0] in self.clusters}
+
+    def probe(self, ends_s: float) -> None:
+        """Check that Envoy answers, with a separate connection, so that any thread may call it."""
+        with closing(Transport(self._endpoint, server="Envoy", address="the address of its admin interface")) as probe:
+            probe.request("GET", "/ready", deadline_s=max(0.0, ends_s - time.monotonic()), repeatable=True)
 
     def timed(self, hosts: Mapping[ServerKey, Host]) -> dict[ServerKey, str]:
         """The servers whose durations Envoy measures, each with the pair of zones that names its histogram."""

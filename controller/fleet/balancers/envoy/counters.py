@@ -32,7 +32,7 @@ from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.counting.long_requests import LongRequests, Waiting
 from controller.fleet.balancers.envoy.admin import Admin, Host, ServerKey
 from controller.fleet.balancers.envoy.distribution import Distributions
-from controller.fleet.balancers.fan_out import ask_each
+from controller.fleet.balancers.fan_out import FanOut
 from controller.fleet.balancers.kind import ServerCounters
 from controller.system.doctor_findings import listed
 from metrics.errors import PlantError, PlantUnavailableError
@@ -349,6 +349,7 @@ class EnvoyCounters(ServerCounters):
     def __init__(self, urls: Sequence[str], governed: GovernedBackends) -> None:
         self._governed = governed
         self._balancers = [_Balancer(url, self._governed) for url in urls]
+        self._fan_out = FanOut[_Balancer](lambda balancer, deadline: balancer.admin.probe(deadline))
         self._last_s: float | None = None
         self.name = ", ".join(balancer.admin.url for balancer in self._balancers)
 
@@ -374,7 +375,7 @@ class EnvoyCounters(ServerCounters):
 
     def read(self, servers: Sequence[str], at_s: float, ends_s: float) -> Activity:
         """The activity of these servers since the last call; NaN for those that no Envoy has."""
-        readings = ask_each(self._balancers, _Balancer.read, ends_s, may_be_away=lambda _: True)
+        readings = self._fan_out.ask_each(self._balancers, _Balancer.read, ends_s)
         silent = (own.admin.url for own in self._balancers if own not in readings)
         self.missing = tuple(MissingSource(url, f"{url} does not answer") for url in silent)
         totals: dict[str, Floats] = {}

@@ -16,7 +16,7 @@ import json
 import logging
 import re
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
@@ -30,7 +30,7 @@ from controller.fleet.admission import grouped_obstacles
 from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.driver import Driver, Order, Target, retry_conflicts
 from controller.fleet.balancers.envoy.admin import Admin, Cluster, Host, ServerKey
-from controller.fleet.balancers.fan_out import ask_each
+from controller.fleet.balancers.fan_out import FanOut
 from controller.fleet.balancers.kind import (
     BalancerRefusedError,
     Mark,
@@ -59,6 +59,9 @@ _BACKUP = BalancerNote("a backup, with a lower `priority` than others", "Nothing
 _HELD = BalancerNote(
     "taken out by its `health_status` in Envoy's endpoints, not by IACE", "Remove that once the server is healthy"
 )
+_UNKNOWN_MARK = BalancerNote(
+    "out of service, and its file cannot be read, so it is unknown who has drained it", "Correct the file: iace doctor"
+)
 _UNLOADED = BalancerNote(
     "has a `health_status` in its file that Envoy has not loaded, so it still gets requests",
     "Replace the file by a rename, or see Envoy's log",
@@ -77,6 +80,7 @@ class _Server:
     file: EndpointsFile | None  # None if it cannot be read; during an edit, its previous version
     entry: Entry  # empty without a file
     problem: str  # why its file cannot be changed; "" if it can
+    has_unknown_mark: bool = False  # it is out, and its file cannot be read, so only the journal tells who did that
 
     @property
     def is_out(self) -> bool:
@@ -87,12 +91,19 @@ class _Server:
     def state(self) -> ServerState:
         """The state of its drain, by its file if there is one."""
         is_out = self.entry.is_out if self.file else any(host.flags & _BY_FILE for host in self.hosts)
-        return ServerState(is_out, is_marked=self.entry.is_isolated if is_out else self.entry.mark is not None)
+        is_marked = self.entry.is_isolated if is_out else self.entry.mark is not None
+        return ServerState(is_out, is_marked=is_marked or self.has_unknown_mark)
 
     @property
     def is_loaded(self) -> bool:
         """Whether every Envoy has the status that is in the file."""
         return all(bool(host.flags & _BY_FILE) == self.entry.is_out for host in self.hosts)
+
+    def with_entry(self, entry: Entry) -> _Server:
+        """The server as it will be once Envoy has loaded this entry."""
+        flags = _BY_FILE if entry.is_out else frozenset[str]()
+        hosts = [replace(host, flags=(host.flags - _BY_FILE) | flags) for host in self.hosts]
+        return replace(self, hosts=hosts, entry=entry)
 
 
 class Envoy(Driver):
@@ -106,8 +117,13 @@ class Envoy(Driver):
         self._configured_file = file
         self._admins = [Admin(url) for url in urls]
         self._files: dict[Path, EndpointsFile] = {}
+        self._fan_out = FanOut(Admin.probe)
         self._hosts: Sequence[Mapping[ServerKey, Host]] = ()  # the latest, of each Envoy that has answered
-        self._servers: Mapping[str, _Server] = {}
+        self._servers: dict[str, _Server] = {}
+        self._names: Mapping[str, Sequence[str]] = {}  # of the servers of each cluster
+        self._is_batching = False
+        # From the first reading of a batch: the servers that it changes, as they were read. `_servers` has the changes.
+        self._originals: dict[str, _Server] | None = None
         self._with_zones: Collection[str] = ()  # the clusters in which servers share a zone
 
     def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
@@ -126,13 +142,42 @@ class Envoy(Driver):
         """Why the files of isolated servers cannot be changed."""
         problems = {}
         for name, server in self._servers.items():
-            if name in self._ours and server.problem and server.file is not None:
+            if name in self._ours and server.has_unknown_mark:
+                problems[name] = server.problem
+            elif name in self._ours and server.problem and server.file is not None:
                 # Its other problems only forbid a drain.
                 is_changeable = False
                 with suppress(OSError):
                     is_changeable = server.file.is_current() and not write_problem(self._path(server.cluster))
                 problems[name] = "" if is_changeable else server.problem
         return grouped_obstacles(Prevented.READMISSION, problems)
+
+    def begin_batch(self, nodes: Collection[str]) -> None:
+        """Collect the next changes for one write of each file."""
+        del nodes
+        self._is_batching = True
+        self._originals = None
+
+    def end_batch(self, deadline_s: float) -> Mapping[str, PlantError]:
+        """Write each file once, and wait until every Envoy has loaded them."""
+        deadline = time.monotonic() + deadline_s
+        originals = self._originals or {}
+        self._is_batching = False
+        self._originals = None
+        by_file = defaultdict[EndpointsFile | None, dict[str, Entry]](dict)
+        for name, original in originals.items():
+            by_file[original.file][name] = self._servers[name].entry
+        self._servers |= originals
+        errors: dict[str, PlantError] = {}
+        for entries in by_file.values():
+            try:
+                self._write(entries, f"to change {listed(entries)}")
+            except FileChangedError:
+                errors |= dict.fromkeys(entries, PlantUnavailableError("its file has just been changed by others"))
+            except PlantError as error:
+                errors |= dict.fromkeys(entries, error)
+        written = {name: original for name, original in originals.items() if name not in errors}
+        return errors | self._await_loading(written, deadline)
 
     def find(self, order: Order) -> Target:
         """Read the server at every Envoy, and in its file."""
@@ -145,17 +190,8 @@ class Envoy(Driver):
             raise BalancerRefusedError(order.request, problem)
         entry = server.entry.drained(order.mark) if order.goal is Goal.DRAINED else server.entry.original()
         if step is not Step.NOTHING:
-            _write(server, {server.key[1]: entry}, order.request)
-        try:
-            self._wait_until_loaded(order.node, order.request, order.deadline)
-        except PlantUnavailableError:
-            # A drain that no Envoy has loaded would look as if it were in effect, and take effect at a later reload.
-            latest = self._servers.get(order.node, server)
-            is_ignored = not any(host.flags & _BY_FILE for host in latest.hosts)
-            if step is Step.DRAIN and is_ignored and latest.state.is_isolated:
-                with suppress(FileChangedError):
-                    _write(latest, {server.key[1]: server.entry}, order.request)
-            raise
+            self._write({order.node: entry}, order.request)
+        self._require_loading(order.node, server, order.deadline)
 
     def keep(self, ours: frozenset[str], deadline_s: float) -> None:
         """End isolations that cause panic mode since other servers have failed."""
@@ -182,17 +218,15 @@ class Envoy(Driver):
             for name in [name for name, server in servers.items() if server.entry.has_stale_notes]:
                 server = self._server(name, "to remove notes", time.monotonic() + deadline_s)
                 if server.entry.has_stale_notes:
-                    _write(server, {server.key[1]: server.entry.original()}, "to remove notes")
+                    self._write({name: server.entry.original()}, "to remove notes")
 
     def weights(self, nodes: Collection[str], deadline_s: float) -> Sequence[WeightTable]:
         """The weights of each cluster, as they are in its file."""
         servers = self._read(time.monotonic() + deadline_s) if nodes else self._servers
-        chosen = {server.key[0] for name, server in servers.items() if name in nodes or server.entry.has_weight_note}
+        wanted = nodes or [name for name, server in servers.items() if server.entry.has_weight_note]
         tables = []
-        for cluster in sorted(chosen):
-            members = {
-                name: server for name, server in servers.items() if server.key[0] == cluster and server.entry.fields
-            }
+        for cluster in sorted({servers[name].key[0] for name in wanted if name in servers}):
+            members = {name: servers[name] for name in self._names[cluster] if servers[name].entry.fields}
             first = min((server.hosts[0].priority for server in members.values()), default=0)
             weights = {
                 name: replace(
@@ -217,15 +251,15 @@ class Envoy(Driver):
                 if peer is None or peer.entry.weight.value != before[name].value:
                     raise PlantUnavailableError(f"the weight of {name} has just been changed in {server.cluster.path}")
                 returns = weight.serves and not before[name].serves and peer.state.is_isolated
-                entries[peer.key[1]] = (peer.entry.original() if returns else peer.entry).with_weight(weight)
+                entries[name] = (peer.entry.original() if returns else peer.entry).with_weight(weight)
             if any(weight.note for weight in weights.values()) and (
                 problem := server.problem or self._unloaded(server)
             ):
                 raise BalancerRefusedError(request, problem)
-            _write(server, entries, request)
+            self._write(entries, request)
 
         retry_conflicts(attempt, request, deadline)
-        self._wait_until_loaded(first, request, deadline)
+        self._require_loading(first, self._servers[first], deadline)
 
     def close(self) -> None:
         """Close the connections."""
@@ -239,7 +273,8 @@ class Envoy(Driver):
         is_held = server.state.is_held_by_others(is_ours=name in self._ours)
         has_weight = not server.problem and server.cluster.follows_weights
         is_unloaded = is_held and not any(own.flags & _BY_FILE for own in server.hosts)
-        notes = {_BACKUP: is_backup, _UNLOADED: is_unloaded, _HELD: is_held and not entry.is_isolated}
+        notes = {_BACKUP: is_backup, _UNLOADED: is_unloaded, _HELD: server.state.is_held}
+        notes[_UNKNOWN_MARK] = is_held and server.has_unknown_mark
         notes[_EJECTED] = "failed_outlier_check" in host.flags and not is_out
         return Member(
             name=name,
@@ -279,7 +314,7 @@ class Envoy(Driver):
     def _unloaded(self, server: _Server) -> str:
         """Report an edit that Envoy has not loaded, since it would take effect with the isolation; else ""."""
         entries = server.file.entries(server.cluster.assignment) if server.file else {}
-        own = [other for other in self._servers.values() if other.key[0] == server.key[0]]
+        own = [self._servers[name] for name in self._names[server.key[0]]]
         loaded = {other.key[1] for other in own if "pending_dynamic_removal" not in other.hosts[0].flags}
         if loaded != entries.keys() or not all(other.is_loaded for other in own):
             return f"Envoy has not loaded the present {server.cluster.path}: replace it by a rename, or see Envoy's log"
@@ -292,18 +327,71 @@ class Envoy(Driver):
 
         Drained servers count as unavailable. Recent releases of Envoy leave them out, and so panic later.
         """
+        members = {name: self._servers[name] for name in self._names[server.key[0]]}
+        keys = [member.key for member in members.values()]
+        in_batch = (member for name, member in members.items() if name in (self._originals or ()))
+        leaving = {*leaving, *(member.key for member in in_batch if member.is_out)}
         for hosts in self._hosts:
             priority = server.hosts[0].priority
-            peers = {key: own for key, own in hosts.items() if key[0] == server.key[0] and own.priority == priority}
+            peers = {key: hosts[key] for key in keys if key in hosts and hosts[key].priority == priority}
             peers |= {key: replace(own, flags=own.flags - _BY_FILE) for key, own in peers.items() if key in returning}
             available = [own.is_available and key not in leaving for key, own in peers.items()]
             if 100.0 * sum(available) < server.cluster.panic_percent * len(available):
                 return True
         return False
 
-    def _wait_until_loaded(self, node: str, request: str, deadline: float) -> None:
-        while not (server := self._server(node, request, deadline)).is_loaded:
-            _pause(node, server, deadline)
+    def _write(self, entries: Mapping[str, Entry], request: str) -> None:
+        """Write the entries of servers in one file, or add them to the batch; `FileChangedError` after an edit."""
+        servers = {name: self._servers[name] for name in entries}
+        first = next(iter(servers.values()))
+        if first.file is None:
+            raise BalancerRefusedError(request, first.problem)
+        if self._originals is not None:
+            for name, server in servers.items():
+                self._originals.setdefault(name, server)
+                self._servers[name] = server.with_entry(entries[name])
+            return
+        places = {(server.cluster.assignment, server.key[1]): entries[name] for name, server in servers.items()}
+        try:
+            first.file.change(places)
+        except FileChangedError:
+            if first.problem:  # such as an unfinished edit
+                raise BalancerRefusedError(request, first.problem) from None
+            raise
+        except (OSError, ValueError) as error:
+            raise BalancerRefusedError(request, str(error)) from error
+
+    def _require_loading(self, node: str, original: _Server, deadline: float) -> None:
+        if self._originals is not None:
+            self._originals.setdefault(node, original)
+        elif errors := self._await_loading({node: original}, deadline):
+            raise errors[node]
+
+    def _await_loading(self, originals: Mapping[str, _Server], deadline: float) -> dict[str, PlantError]:
+        """Wait until Envoy has loaded the changes of these servers. Return an error for each that it has not."""
+        waiting = list(originals)
+        try:
+            while waiting:
+                servers = self._read(deadline)
+                waiting = [name for name in waiting if name in servers and not servers[name].is_loaded]
+                if waiting:
+                    _pause(waiting[0], servers[waiting[0]], deadline)
+        except PlantError as error:
+            self._undo_ignored({name: originals[name] for name in waiting})
+            return dict.fromkeys(waiting, error)
+        return {}
+
+    def _undo_ignored(self, originals: Mapping[str, _Server]) -> None:
+        """Undo the drains that no Envoy has loaded. They would look as if in effect, and take effect at a reload."""
+        by_file = defaultdict[EndpointsFile | None, dict[str, Entry]](dict)
+        for name, original in originals.items():
+            latest = self._servers.get(name, original)
+            is_ignored = not any(host.flags & _BY_FILE for host in latest.hosts)
+            if is_ignored and latest.state.is_isolated and not original.state.is_out:
+                by_file[latest.file][name] = original.entry
+        for entries in by_file.values():
+            with suppress(FileChangedError, BalancerRefusedError):
+                self._write(entries, "to undo a drain")
 
     def _server(self, node: str, request: str, ends_s: float) -> _Server:
         server = self._read(ends_s).get(node)
@@ -313,20 +401,26 @@ class Envoy(Driver):
 
     def _read(self, ends_s: float) -> Mapping[str, _Server]:
         """The current state of the servers. An Envoy that does not answer will read the files when it starts."""
-        answers = ask_each(self._admins, Admin.hosts, ends_s, may_be_away=lambda _: True)
+        if self._originals is not None:
+            return self._servers
+        answers = self._fan_out.ask_each(self._admins, Admin.hosts, ends_s)
         self._hosts = list(answers.values())
         clusters = {name: cluster for admin in answers for name, cluster in admin.clusters.items()}
         uses = Counter((cluster.path, cluster.assignment) for cluster in clusters.values())
         keys = sorted({key for hosts in self._hosts for key in hosts if key[0] in self._governed})
         files = {name: self._file(clusters[name], uses) for name in {name for name, _ in keys}}
         servers = {}
+        names = defaultdict[str, list[str]](list)
         for key in keys:
             cluster, (file, problem), name = clusters[key[0]], files[key[0]], self._governed.node(*key)
             entry = file.entries(cluster.assignment).get(key[1]) if file else None
             hosts = [hosts[key] for hosts in self._hosts if key in hosts]
             servers[name] = server = _Server(key, hosts, cluster, file, entry or Entry({}), problem)
+            names[key[0]].append(name)
             if file is None and server.is_out and cluster.path and self._path(cluster).exists():
-                raise PlantUnavailableError(f"it is unknown who has drained {name}: {problem}")
+                servers[name] = replace(server, has_unknown_mark=True)
+        self._names = names
+        self._originals = {} if self._is_batching else None
         zones = Counter((own.key[0], own.hosts[0].zone) for own in servers.values())
         self._servers, self._with_zones = servers, {key[0] for key, count in zones.items() if key[1] and count > 1}
         return servers
@@ -389,19 +483,6 @@ def _is_watched(cluster: Cluster) -> bool:
     """Whether Envoy notices that the file of a cluster is replaced."""
     watched = cluster.watched_directory
     return not watched or Path(watched).resolve() == Path(cluster.path).parent.resolve()
-
-
-def _write(server: _Server, entries: Mapping[str, Entry], request: str) -> None:
-    """Write entries, by their addresses, into the file of a server; `FileChangedError` if others have changed it."""
-    try:
-        if server.file is not None:
-            server.file.change(server.cluster.assignment, entries)
-    except FileChangedError:
-        if server.problem:  # such as an unfinished edit
-            raise BalancerRefusedError(request, server.problem) from None
-        raise
-    except (OSError, ValueError) as error:
-        raise BalancerRefusedError(request, str(error)) from error
 
 
 _OUT = {"2": "UNHEALTHY", "3": "DRAINING", "4": "TIMEOUT"}  # the statuses that take a server out, by their numbers
@@ -561,14 +642,13 @@ class EndpointsFile(WatchedFile):
         """The servers with this `cluster_name`, by their "host:port"."""
         return self._entries.get(assignment, {})
 
-    def change(self, assignment: str, entries: Mapping[str, Entry]) -> None:
-        """Replace entries by their addresses; raises `FileChangedError`, or `OSError` or `ValueError` if it cannot."""
-        present = self.entries(assignment)
-        entries = {address: entry for address, entry in entries.items() if entry != present.get(address)}
+    def change(self, entries: Mapping[ServerKey, Entry]) -> None:
+        """Replace entries by `cluster_name` and address; raises `FileChangedError`, `OSError` or `ValueError`."""
+        entries = {key: entry for key, entry in entries.items() if entry != self.entries(key[0]).get(key[1])}
         if not entries:
             return
         expected = copy.deepcopy(self._document)
-        for address, entry in entries.items():
+        for (assignment, address), entry in entries.items():
             positions = self._keys.get((assignment, address), [])
             if len(positions) != 1:
                 raise ValueError(f"{self._path}: expected {address} once, found it {len(positions)} times")
@@ -581,17 +661,16 @@ class EndpointsFile(WatchedFile):
         with suppress(yaml.YAMLError, ValueError):
             root = yaml.compose(text if self._is_yaml else text.replace("\t", " "), _LOADER)
             edits: list[tuple[int, int, str]] = []
-            for address, entry in entries.items():
+            for (assignment, address), entry in entries.items():
                 if node := below(root, *self._keys[assignment, address][0]):
-                    edits += _edits(text, node, present[address].fields, entry.fields)
+                    edits += _edits(text, node, self._entries[assignment][address].fields, entry.fields)
             for begin, end, replacement in sorted(edits, reverse=True):
                 text = text[:begin] + replacement + text[end:]
             if self._parse(text) == expected:
                 self._replace(text)
                 return
-        raise ValueError(
-            f"{self._path}: {listed(entries)} cannot be changed alone: write the servers without references"
-        )
+        addresses = listed(address for _, address in entries)
+        raise ValueError(f"{self._path}: {addresses} cannot be changed alone: write the servers without references")
 
     def _parse(self, text: str) -> Any:  # noqa: ANN401 - any document
         """The document, in which references are replaced by copies of their values."""

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from pydantic import Field
 
 from controller.fleet.balancers.backends import ALL, EVERY_BACKEND, GovernedBackends, Texts, group_by_backend
-from controller.fleet.balancers.haproxy.config_file import reload_problem
+from controller.fleet.balancers.haproxy.config_file import state_file_warning
 from controller.fleet.balancers.kind import (
     Actuator,
     Backend,
@@ -130,13 +130,13 @@ class HAProxyKind(BalancerKind):
     def check_reload(self, deadline_s: float) -> str:
         from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 
-        to_do = "see docs/balancers/haproxy.md. You can start without it: IACE drains them again within one interval"
-        with remedy(to_do, PlantError):
+        lines = ["if a reload forgets a drain, IACE repeats it at its next measurement"]
+        with remedy("check that HAProxy runs, and that this user may open its `stats socket`", PlantError):
             for address in self.sockets:
                 info = StatsSocket(address).info(time.monotonic() + deadline_s)
-                problem = reload_problem(info.get("Pid", "unknown"))
-                require(not problem, f"{address}: {problem}", to_do)
-        return "drained servers stay drained over a reload"
+                if warning := state_file_warning(info.get("Pid", "unknown")):
+                    lines.append(f"{address}: {warning}")
+        return "\n".join(lines)
 
     def read_tuning(self, deadline_s: float) -> Tuning:
         from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
@@ -162,7 +162,9 @@ class HAProxyKind(BalancerKind):
         """Errors: `ConfigInvalidError` for a wrong address, `PlantError` if a balancer refuses or does not answer."""
         from controller.fleet.balancers.haproxy.drain import HAProxy
 
-        members = HAProxy(targets, EVERY_BACKEND).nodes(frozenset(), deadline_s)
+        balancers = HAProxy(targets, EVERY_BACKEND)
+        members = balancers.nodes(frozenset(), deadline_s)
+        balancers.require_all()
         return group_by_backend(members, lambda name: cls(sockets=tuple(targets), backend=name))
 
 

@@ -1,8 +1,7 @@
-"""Reads the configuration of a running HAProxy, such as whether it keeps servers drained over a reload.
+"""Reads the configuration of a running HAProxy, such as whether it loads a state file.
 
 HAProxy does not report its settings, so the files are read that the process's command line names. That works
-on the balancer's own machine, for a user who may read the file. It can only check that a state file is configured,
-not that each reload writes it first, nor that every backend loads it.
+on the balancer's own machine, for a user who may read the file.
 """
 
 from __future__ import annotations
@@ -12,30 +11,24 @@ from itertools import pairwise
 from pathlib import Path
 
 _PROXIES = frozenset({"defaults", "backend", "listen", "frontend"})  # sections of a configuration
-_REMEDY = (
-    "set `server-state-file PATH` in `global` and `load-server-state-from-file global` in `defaults`, and save the "
-    "answer to `show servers state` in that file before each reload"
+_STATE_FILE_TRAP = (
+    "HAProxy takes the servers' ports from its state file, and silently ignores new ones in its configuration. Before "
+    "a reload that changes a port, empty that file. IACE does not need `load-server-state-from-file`"
 )
 
 
-def reload_problem(pid: str) -> str:
-    """Why a reload of process `pid` would end drains, or why that is unknown, with the remedy; else ""."""
+def state_file_warning(pid: str) -> str:
+    """Warn of the state file of process `pid`; "" if it loads none, or if its configuration cannot be read."""
     try:
-        lines = read_config(pid)
-    except (OSError, ValueError) as error:
-        return f"IACE cannot check whether drained servers stay drained after a reload ({error}); to be sure, {_REMEDY}"
-    return "" if keeps_drains(lines) else f"a reload of HAProxy puts every drained server back into service; {_REMEDY}"
+        return _STATE_FILE_TRAP if loads_state_file(read_config(pid)) else ""
+    except (OSError, ValueError):
+        return ""
 
 
-def keeps_drains(config: Iterable[str]) -> bool:
-    """Whether HAProxy loads an existing state file at its start, by all lines of its configuration."""
-    settings = dict[str, str]()
-    for line in config:
-        keyword, value, *_ = [*line.partition("#")[0].replace('"', "").split(), "", ""]
-        settings[keyword] = value
-    folder, file = settings.get("server-state-base", ""), settings.get("server-state-file")
-    loads = settings.get("load-server-state-from-file")
-    return loads == "local" or (loads == "global" and file is not None and Path(folder, file).exists())
+def loads_state_file(config: Iterable[str]) -> bool:
+    """Whether any backend loads a state file at HAProxy's start, by all lines of the configuration."""
+    latest = ({line[0]: line[1:] for line in lines} for lines in backend_settings(config).values())
+    return any(settings.get("load-server-state-from-file", ("none",)) != ("none",) for settings in latest)
 
 
 def backend_settings(config: Iterable[str]) -> dict[str, list[tuple[str, ...]]]:

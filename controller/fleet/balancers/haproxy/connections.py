@@ -73,7 +73,7 @@ class ConnectionCounts:
         try:
             listed = sessions.open_sessions(self._socket, self._backends, among, ends_s)
             servers = {key: session.server for key, session in listed.items() if ANSWER_S <= session.age_s < AGE_MAX_S}
-            new = [key for key in servers if key not in self._examined][: sessions.EXAMINED_MAX]
+            new = sessions.next_to_examine({key: listed[key] for key in servers if key not in self._examined})
             transferred = sessions.transferred(self._socket, new, ends_s)
         except sessions.MissingFieldError as error:
             self.missing_field = str(error)

@@ -13,11 +13,11 @@ import hashlib
 import logging
 import re
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 
 from controller.fleet.balancers.backends import GovernedBackends
-from controller.fleet.balancers.fan_out import ask_each
+from controller.fleet.balancers.fan_out import FanOut
 from controller.fleet.balancers.haproxy.runtime_api import StatsSocket, in_batches
 from controller.fleet.balancers.haproxy.variables import read_variables
 from controller.leadership.plant_lease import Claim, Holder, LeaseKeeper, PlantHeldError
@@ -50,30 +50,38 @@ class HAProxyLeaseKeeper(LeaseKeeper):
         self._backends = GovernedBackends(backends) if isinstance(backends, str) else backends
         self._held: int | None = None
         self._warned = False
+        self._fan_out = FanOut(StatsSocket.info)
+        self._acquired: set[StatsSocket] = set()  # the balancers that have had the lease of the present epoch
 
     def hold(self, claim: Claim, deadline_s: float, *, take_over: bool = False) -> None:
         """Acquire, renew or release the leases; refused if another controller has one of them at any balancer.
 
-        They are acquired at all balancers, and renewed at those that answer, which is enough to keep others out.
+        A balancer that does not answer gets them when it is back. If another controller has acquired that one
+        meanwhile, the higher epoch wins.
         """
         ends_s = time.monotonic() + deadline_s
         renewing = self._held == claim.epoch
+        if not renewing:
+            self._acquired.clear()
 
-        answers = ask_each(self._sockets, self._read, ends_s, lambda _: renewing)
-        for leases, _ in () if take_over else answers.values():
-            self._require_ours(leases, claim, taking=not renewing)
+        answers = self._fan_out.ask_each(self._sockets, self._read, ends_s)
+        for socket, (leases, _) in () if take_over else answers.items():
+            is_new = socket not in self._acquired
+            rivals = _from_epoch(leases, claim.epoch) if is_new and renewing else leases
+            self._require_ours(rivals, claim, taking=is_new)
 
         def write(socket: StatsSocket, until_s: float) -> bool:
             return self._write(socket, claim, *answers[socket], until_s)
 
-        written = ask_each(answers, write, ends_s, lambda _: renewing)
+        written = self._fan_out.ask_each(answers, write, ends_s)
         if not all(written.values()):
-            self._warn(ends_s)
+            self._warn(written, ends_s)
             return
         if not renewing:
             time.sleep(SETTLE_S)
-            for socket in self._sockets:
+            for socket in written:
                 self._require_ours(self._read(socket, ends_s)[0], claim, taking=False)
+        self._acquired.update(written)
         self._held = claim.epoch
 
     def close(self) -> None:
@@ -114,12 +122,17 @@ class HAProxyLeaseKeeper(LeaseKeeper):
                 return False
         return True
 
-    def _warn(self, ends_s: float) -> None:
+    def _warn(self, sockets: Iterable[StatsSocket], ends_s: float) -> None:
         if not self._warned:
             self._warned = True
-            missing = next(filter(None, (socket.missing_level(ends_s) for socket in self._sockets)), "")
+            missing = next(filter(None, (socket.missing_level(ends_s) for socket in sockets)), "")
             problem = f"{missing}, so IACE can drain no server" if missing else "HAProxy lets no variable be set"
             _log.warning("%s; a second controller of these servers would not be noticed either", problem)
+
+
+def _from_epoch(leases: _Leases, epoch: int) -> _Leases:
+    """The leases without those of earlier epochs."""
+    return {backend: lease if lease and lease.epoch >= epoch else None for backend, lease in leases.items()}
 
 
 def _variable(backend: str) -> str:

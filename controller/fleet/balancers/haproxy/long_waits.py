@@ -34,6 +34,7 @@ class LongWaits:
 
     def __init__(self, socket: StatsSocket, backends: GovernedBackends) -> None:
         self.missing_field = ""  # what HAProxy's latest description of sessions lacked
+        self.unlisted_backends: frozenset[str] = frozenset()  # they had long requests, until there were too many
         self._socket = socket
         self._backends = backends
         self._long_requests = LongRequests()
@@ -50,6 +51,7 @@ class LongWaits:
         """
         backends = self._long_requests.services(at_s)
         before = self._waits
+        self.unlisted_backends = self.unlisted_backends | backends if open_count > sessions.OPEN_MAX else frozenset()
         if not 0 < open_count <= sessions.OPEN_MAX:
             self._waits = {}
         elif backends or at_s - self._looked_at >= LOOK_EVERY_S:
@@ -81,7 +83,7 @@ class LongWaits:
             old = {key: session for key, session in listed.items() if session.age_s >= ANSWER_S}
             # The next request of a connection may have the same key, but is younger.
             examined = {key for key, session in old.items() if self._examined.get(key, math.inf) <= session.age_s}
-            new = [key for key in old if key not in examined][: sessions.EXAMINED_MAX]
+            new = sessions.next_to_examine({key: session for key, session in old.items() if key not in examined})
             transferred = sessions.transferred(self._socket, new, ends_s)
         except sessions.MissingFieldError as error:
             self.missing_field = str(error)

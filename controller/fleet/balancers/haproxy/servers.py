@@ -3,15 +3,17 @@
 Columns are found by their names in the header, so that versions with more columns are understood as well.
 """
 
-import csv
 import math
+import sys
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import IntEnum
+from operator import itemgetter
 
 from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
+from controller.fleet.balancers.haproxy.stat_table import StatTable
 from controller.fleet.balancers.haproxy.stats import expecting_statistics
 from controller.fleet.balancers.plan import ServerState
 from metrics import shell_text
@@ -25,6 +27,7 @@ _NO_ADDRESS = 0x20  # its name is not resolved; not an operator's action
 _NAME_SET_BY_COMMAND = 0x40
 INHERITED = _MAINTENANCE_INHERITED | _DRAIN_INHERITED
 _NOT_MANUAL = _DISABLED_IN_FILE | _NO_ADDRESS | _NAME_SET_BY_COMMAND
+_KEEPS_OUT = ~_NOT_MANUAL | _NO_ADDRESS
 
 _STARTING, RUNNING = 1, 2  # values of `srv_op_state`; a starting server gets a growing share of the requests
 _HEALTHY = (_STARTING, RUNNING)
@@ -59,7 +62,7 @@ class CheckStatus(IntEnum):
     COMMAND_FAILED = 18  # PROCERR
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)  # never changed, but a frozen one takes much longer to make
 class Server:
     """The state of a server."""
 
@@ -103,7 +106,7 @@ class Server:
     @property
     def serving(self) -> bool:
         """Gets new requests, as far as its health checks and its address allow."""
-        return self.admitted and self.operation in _HEALTHY and not self.admin & _NO_ADDRESS
+        return self.weight > 0 and self.operation in _HEALTHY and not self.admin & _KEEPS_OUT
 
     @property
     def drained(self) -> bool:
@@ -140,30 +143,33 @@ def read_servers(backends: GovernedBackends, answer: str, read_s: float) -> dict
     `read_s` is the monotonic time of the question. Raises `ValueError` or `KeyError` for other text.
     """
     _version, header, *lines = answer.strip("\n").split("\n")
-    columns = header.removeprefix("#").split()
-    rows = [dict(zip(columns, line.split(), strict=True)) for line in lines]
-    hosts = Counter((row["be_name"], row["srv_fqdn"], row["srv_port"]) for row in rows)
+    at = {column: number for number, column in enumerate(header.removeprefix("#").split())}
+    rows = [line.split() for line in lines]
+    if any(len(row) != len(at) for row in rows):
+        raise ValueError("a line does not match the header")
+    place_of = itemgetter(at["be_name"], at["srv_fqdn"], at["srv_port"])
+    hosts = Counter(map(place_of, rows))
     servers = {}
     for row in rows:
-        backend, host, port = row["be_name"], row["srv_fqdn"], row["srv_port"]
+        backend, host, port = place_of(row)
         if backend in backends:
-            name = backends.node(backend, row["srv_name"])
+            name = sys.intern(backends.node(backend, row[at["srv_name"]]))
             servers[name] = Server(
                 name,
-                address=_joined(row["srv_addr"], port),
+                address=_joined(row[at["srv_addr"]], port),
                 # Servers of one template share the name of their host.
-                alias=_joined(host, port) if hosts[backend, host, port] == 1 else None,
-                admin=int(row["srv_admin_state"]),
-                operation=int(row["srv_op_state"]),
-                weight=int(row["srv_uweight"]),
-                configured=int(row["srv_iweight"]),
-                unchanged_s=int(row["srv_time_since_last_change"]),
-                agent=bool(int(row["srv_agent_state"]) & _CHECK_ENABLED),
+                alias=_joined(host, port) if host != _NOTHING and hosts[backend, host, port] == 1 else None,
+                admin=int(row[at["srv_admin_state"]]),
+                operation=int(row[at["srv_op_state"]]),
+                weight=int(row[at["srv_uweight"]]),
+                configured=int(row[at["srv_iweight"]]),
+                unchanged_s=int(row[at["srv_time_since_last_change"]]),
+                agent=bool(int(row[at["srv_agent_state"]]) & _CHECK_ENABLED),
                 backend=backend,
                 read_s=read_s,
-                passes_check=_PASSES.get(row["srv_check_result"]),
-                check_status=int(row.get("srv_check_status", 0)),
-                has_dns_record=row.get("srvrecord", _NOTHING) != _NOTHING,
+                passes_check=_PASSES.get(row[at["srv_check_result"]]),
+                check_status=int(row[at["srv_check_status"]]) if "srv_check_status" in at else 0,
+                has_dns_record="srvrecord" in at and row[at["srvrecord"]] != _NOTHING,
             )
     return servers
 
@@ -184,6 +190,7 @@ def unused_entries(servers: Mapping[str, Server]) -> set[str]:
     return {
         name
         for name, server in servers.items()
+        if server.admin or not server.weight
         if server.is_off_by_configuration
         or (server.admin & _NO_ADDRESS and server.alias is None and server.backend in with_address)
     }
@@ -224,9 +231,13 @@ def shell_command(command: str, address: str) -> str:
 
 
 _CAN_SERVE = ("UP", "no check", "DRAIN")  # beginnings of a status
+_SERVER_COLUMNS = (
+    *("pxname", "svname", "bck", "lastsess", "check_status", "check_code", "tracked", "weight", "status", "addr"),
+    *("mode", "stot", "lbtot", "downtime", "scur"),
+)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)  # not frozen, like `Server`
 class ServerStatistics:
     """The statistics of one server."""
 
@@ -268,7 +279,7 @@ def read_statistics(socket: StatsSocket, ends_s: float) -> dict[str, ServerStati
 
 def _server_statistics(answer: str) -> dict[str, ServerStatistics]:
     statistics = {}
-    for row in csv.DictReader(answer.splitlines()):
+    for row in StatTable(answer).records(_SERVER_COLUMNS):
         is_backup, idle_s = row.get("bck") == "1", float(row.get("lastsess") or -1)
         statistics[f"{row['pxname']}/{row['svname']}"] = ServerStatistics(
             check=f"{row.get('check_status') or ''} {row.get('check_code') or ''}".strip().removeprefix("* "),
@@ -293,7 +304,7 @@ def read_backends(socket: StatsSocket, ends_s: float) -> dict[str, BackendStatis
     with expecting_statistics():
         return {
             row["pxname"]: BackendStatistics(row.get("algo") or "", bool(row.get("cookie")), int(row.get("econ") or 0))
-            for row in csv.DictReader(table.splitlines())
+            for row in StatTable(table).records(("pxname", "algo", "cookie", "econ"))
         }
 
 
@@ -336,6 +347,25 @@ def drain_problems(statistics: Mapping[str, ServerStatistics]) -> Mapping[str, s
                     f"{servers} there"
                 )
     return problems
+
+
+def after_drain(statistics: Mapping[str, ServerStatistics], path: str) -> dict[str, ServerStatistics]:
+    """The statistics after the drain of a server, which also drains those that follow it by `track`."""
+    result = dict(statistics)
+    leaving = {path} & statistics.keys()
+    while leaving:  # HAProxy allows no circles
+        result |= {name: replace(statistics[name], is_drained=True) for name in leaving}
+        leaving = {name for name, server in statistics.items() if server.follows in leaving}
+    return result
+
+
+def serving_outside(backends: GovernedBackends, statistics: Mapping[str, ServerStatistics]) -> dict[str, list[str]]:
+    """The servers that get requests in other backends than these, by their addresses."""
+    by_address: dict[str, list[str]] = {}
+    for path, server in statistics.items():
+        if server.address and server.can_serve and not server.is_drained and path.partition("/")[0] not in backends:
+            by_address.setdefault(server.address, []).append(path)
+    return by_address
 
 
 def _taken_out(server: Server, check: str) -> BalancerNote:

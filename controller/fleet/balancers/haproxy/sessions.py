@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping
+from itertools import chain, islice, zip_longest
 from typing import TYPE_CHECKING, NamedTuple
 
 from controller.fleet.balancers.backends import GovernedBackends
@@ -13,7 +15,7 @@ from metrics.errors import PlantUnavailableError
 if TYPE_CHECKING:
     from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 
-OPEN_MAX = 1000  # open sessions that are listed, which takes HAProxy 12 ms
+OPEN_MAX = 10_000  # open sessions that are listed; HAProxy needs 12 ms for a thousand
 EXAMINED_MAX = 100  # of them at each reading
 
 _OPEN = re.compile(r"^(0x\w+): .*?src=(\S+) .*?be=(\S+) srv=(\S+) .*?age=(\w+) ", re.MULTILINE)
@@ -65,6 +67,15 @@ def open_sessions(
             age_s = sum(int(number) * _UNITS_S[unit] for number, unit in _AGE.findall(age))
             sessions[session, client] = Session(name, age_s)
     return sessions
+
+
+def next_to_examine(waiting: Mapping[SessionKey, Session]) -> list[SessionKey]:
+    """Choose up to `EXAMINED_MAX` sessions. Servers take turns, so that the streams of one delay no other."""
+    by_server = defaultdict[str, list[SessionKey]](list)
+    for key, session in waiting.items():
+        by_server[session.server].append(key)
+    turns = chain.from_iterable(zip_longest(*map(reversed, by_server.values())))  # HAProxy lists the newest last
+    return list(islice(filter(None, turns), EXAMINED_MAX))
 
 
 def transferred(socket: StatsSocket, keys: Iterable[SessionKey], ends_s: float) -> dict[SessionKey, Transferred]:

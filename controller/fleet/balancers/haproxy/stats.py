@@ -13,26 +13,29 @@ After a reload all counters begin at 0, or at the values in the `stats-file` of 
 new process has no predecessor to compare with, and one second is missing.
 """
 
-import csv
 import re
+import sys
 import time
-from collections import defaultdict
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass, field, replace
+from itertools import compress
 
 import numpy as np
 from numpy.typing import NDArray
 
 from controller.fleet.balancers.backends import GovernedBackends
+from controller.fleet.balancers.fan_out import FanOut
 from controller.fleet.balancers.haproxy.connections import ConnectionCounts
 from controller.fleet.balancers.haproxy.durations import SAMPLES, total_duration_ms
 from controller.fleet.balancers.haproxy.long_waits import LongWaits
 from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
+from controller.fleet.balancers.haproxy.sessions import OPEN_MAX
+from controller.fleet.balancers.haproxy.stat_table import StatTable
 from controller.fleet.balancers.kind import ServerCounters
 from controller.system.doctor_findings import listed
 from controller.system.documents import expecting
-from metrics.errors import PlantError, PlantUnavailableError
+from metrics.errors import PlantUnavailableError
 from metrics.number_text import counted
 from metrics.observation import ANSWER_S, Activity, BalancerNote, Count, Floats, MissingSource, ServiceId, columns_of
 
@@ -42,6 +45,7 @@ _RISING = (*_ANSWERS, "econ", "eresp", "wredis", "wretr", "stot", "cli_abrt", "b
 _COLUMNS = (*_RISING, "scur", "rtime")
 _BACKEND_COLUMNS = (*_ANSWERS, "cli_abrt", "dreq", "qcur")
 _IN_TCP_MODE = {"hrsp_other": "lbtot", "rtime": "ttime"}  # whole connections take the place of answers
+_SERVER_COUNTS = (*_COLUMNS, *_IN_TCP_MODE.values(), "qcur")
 _RELIED_ON = frozenset({*_COLUMNS, *_BACKEND_COLUMNS, *_IN_TCP_MODE.values(), "mode", "algo", "cookie", "qmax"})
 # Ask for all backends even if only one is governed. Given a name, HAProxy may answer for a frontend of that name.
 EVERY_SERVER = "show info;show stat -1 6 -1"  # backends and servers
@@ -65,11 +69,17 @@ _NOT_JUDGED_TCP = BalancerNote(
     "what happens within a connection, as HAProxy sees no requests there (mode tcp)",
     _ADD_SIGNAL.format("a counter of errors"),
 )
+_TOO_MANY_SESSIONS = BalancerNote(
+    f"which requests are long polls, as HAProxy has more than {OPEN_MAX:,} open sessions. Servers may look too busy",
+    "Let IACE read the load of the servers (fleet.load.gauge), or move the streams to another HAProxy",
+)
 # Methods of `balance`. In TCP mode, a server of few clients may look bad because of one of them.
 _BY_CONTENT = frozenset({"uri", "url_param", "hdr", "hash"})
 _BY_CLIENT = frozenset({"source", "rdp-cookie"})
 # If more requests than this have bypassed a backend's balancing, its clients are taken to be sticky.
 _UNBALANCED_MAX = 10.0
+
+_Cells = Mapping[str, Sequence[str]]  # of some rows, by column
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -103,6 +113,7 @@ class HAProxyCounters(ServerCounters):
 
     def __init__(self, sockets: Sequence[str], backends: GovernedBackends) -> None:
         self._balancers = [_Balancer(StatsSocket(address), backends) for address in sockets]
+        self._fan_out = FanOut[_Balancer](lambda balancer, deadline: balancer.socket.info(deadline))
         self._last_s: float | None = None
         self.name = ", ".join(balancer.socket.address for balancer in self._balancers)
 
@@ -145,16 +156,10 @@ class HAProxyCounters(ServerCounters):
         Raises:
             PlantError: no balancer answers with statistics.
         """
-        counts, failed = [], dict[str, PlantError]()
-        for number, balancer in enumerate(self._balancers):
-            share_s = (ends_s - time.monotonic()) / (len(self._balancers) - number)
-            try:
-                counts.append(balancer.read(servers, time.monotonic() + share_s))
-            except PlantError as error:
-                failed[balancer.socket.address] = error
-        if failed and not counts:
-            raise failed.popitem()[1]
-        self.missing = tuple(MissingSource(address, str(error)) for address, error in failed.items())
+        answers = self._fan_out.ask_each(self._balancers, lambda balancer, until: balancer.read(servers, until), ends_s)
+        counts = list(answers.values())
+        errors = self._fan_out.errors
+        self.missing = tuple(MissingSource(balancer.socket.address, str(error)) for balancer, error in errors.items())
         length_s = 0.0 if self._last_s is None else at_s - self._last_s
         self._last_s = at_s
         # A server that one balancer does not have, or has not counted before, is counted by the others.
@@ -183,6 +188,9 @@ class _Balancer:
         if problem := self._long_waits.missing_field or self._connections.missing_field:
             note = _missing_field("slow servers beside long polls, and hanging TCP servers", problem)
             return dict.fromkeys(self.reading.servers, note)
+        if unlisted := self._long_waits.unlisted_backends:
+            servers = [server for server, backend in self.reading.backend_of.items() if backend in unlisted]
+            return {**self.reading.not_judged, **dict.fromkeys(servers, _TOO_MANY_SESSIONS)}
         return self.reading.not_judged
 
     def read(self, servers: Sequence[str], ends_s: float) -> Floats:
@@ -243,86 +251,94 @@ def parse(text: str, at_s: float, backends: GovernedBackends) -> Reading:
         return _parse(text, at_s, backends)
 
 
-def _number(cell: str) -> float:
-    """Parse a cell, where an empty one means 0. Raise `ValueError` for a value that HAProxy cannot have written."""
-    if not abs(number := float(cell or 0.0)) <= 2**64:
-        raise ValueError(f"{cell[:40]} is not a valid count")
-    return number
+def _numbers(cells: _Cells, columns: Sequence[str]) -> dict[str, Floats]:
+    """Parse columns, where an empty cell means 0. Raise `ValueError` for a value that HAProxy cannot have written."""
+    values = np.array([[0.0 if cell in _NONE else float(cell) for cell in cells[column]] for column in columns])
+    if not (np.abs(values) <= 2.0**64).all():
+        raise ValueError("a count is not valid")
+    return dict(zip(columns, values, strict=True))
 
 
-def _parse(text: str, at_s: float, backends: GovernedBackends) -> Reading:
-    info, _, table = text.partition("# pxname,")
-    if not table:
+def _parse(text: str, at_s: float, governed: GovernedBackends) -> Reading:
+    info, _, rest = text.partition("# pxname,")
+    if not rest:
         raise PlantUnavailableError(f"HAProxy did not answer with its statistics, but with {text[:80]!r}")
     facts = dict(line.split(": ", 1) for line in info.splitlines() if ": " in line)
-    header, *rows = csv.reader(line for line in f"pxname,{table}".splitlines() if line)
-    positions = {column: number for number, column in enumerate(header)}
-
-    if "type" not in positions:
-        raise PlantUnavailableError("HAProxy's `show stat` lacks the column `type`, which marks servers: upgrade IACE")
-
-    def cell(row: Sequence[str], column: str) -> str:
-        return row[positions[column]] if column in positions else ""
-
-    rows = [row for row in rows if row[0] in backends]
-    servers = [(backends.node(row[0], row[1]), row) for row in rows if cell(row, "type") == _SERVER]
-    in_tcp_mode = frozenset(server for server, row in servers if cell(row, "mode") == "tcp")
-    values = np.array([[_number(cell(row, column)) for _, row in servers] for column in _COLUMNS])
-    for number in [number for number, (server, _) in enumerate(servers) if server in in_tcp_mode]:
-        for column, replacement in _IN_TCP_MODE.items():
-            values[_COLUMNS.index(column), number] = _number(cell(servers[number][1], replacement))
-    process = f"{facts.get('Pid')} {facts.get('Start_time_sec')}"
-    by_content = {row[0] for row in rows if cell(row, "type") == _BACKEND and cell(row, "algo") in _BY_CONTENT}
-    watched_only = {server: _CONTENT for server, row in servers if row[0] in by_content}
-    by_client = {row[0] for row in rows if cell(row, "type") == _BACKEND and cell(row, "algo") in _BY_CLIENT}
-    watched_only |= {
-        server: _NOT_NAMED for server, row in servers if server in in_tcp_mode and not backends.names(row[0])
-    }
-    watched_only |= {server: _CLIENT for server, row in servers if server in in_tcp_mode and row[0] in by_client}
-    with_http2 = {row[0] for row in rows if cell(row, _HTTP2_CONNECTIONS) not in _NONE}
-    not_judged = {server: _NOT_JUDGED_HTTP2 for server, row in servers if row[0] in with_http2}
+    table = StatTable(f"pxname,{rest}")
+    servers, backends = _governed_rows(table, governed)
+    names = tuple(map(sys.intern, map(governed.node, servers["pxname"], servers["svname"])))
+    backend_of = dict(zip(names, servers["pxname"], strict=True))
+    counts = _numbers(servers, _SERVER_COUNTS)
+    is_tcp = [mode == "tcp" for mode in servers["mode"]]
+    in_tcp_mode = frozenset(compress(names, is_tcp))
+    values = np.array([counts[column] for column in _COLUMNS])
+    for column, replacement in _IN_TCP_MODE.items() if in_tcp_mode else ():
+        values[_COLUMNS.index(column), is_tcp] = counts[replacement][is_tcp]
+    watched_only = _watched_only(backend_of, in_tcp_mode, backends, governed)
+    with_http2 = set(compress(backends["pxname"], (cell not in _NONE for cell in backends[_HTTP2_CONNECTIONS])))
+    not_judged = {server: _NOT_JUDGED_HTTP2 for server, backend in backend_of.items() if backend in with_http2}
     not_judged |= dict.fromkeys(in_tcp_mode, _NOT_JUDGED_TCP)
-    names = tuple(server for server, _ in servers)
-    if missing := sorted(_RELIED_ON - positions.keys()):
+    if missing := sorted(_RELIED_ON - table.positions.keys()):
         problem = f"`show stat` lacks {listed(missing)}"
         watched_only = dict.fromkeys(names, f"HAProxy's {problem}")
         not_judged = dict.fromkeys(names, _missing_field("errors and slowness", problem))
+    process = f"{facts.get('Pid')} {facts.get('Start_time_sec')}"
     version = facts.get("Version", "")
     counts_by_group = [int(number) for number in re.findall(r"\d+", version)[:2]] >= [3, 3]
     groups = int(facts.get("NbThreadGroups", 0)) or int(facts.get("Nbthread", 1)) // 2
     groups_max = max(1, groups) if counts_by_group else 1
     reading = Reading(at_s, process, names, values, in_tcp_mode, watched_only, not_judged, version, groups_max)
-    return _with_backends(reading, {server: row[0] for server, row in servers}, rows, cell)
+    return _with_backends(replace(reading, backend_of=backend_of), counts, backends)
 
 
-def _with_backends(
-    reading: Reading,
-    backend_of: Mapping[str, str],
-    rows: Sequence[Sequence[str]],
-    cell: Callable[[Sequence[str], str], str],
-) -> Reading:
-    """Add what the rows of `show stat` say about whole backends; `cell` returns a column of a row."""
+def _governed_rows(table: StatTable, governed: GovernedBackends) -> tuple[_Cells, _Cells]:
+    """The cells of the governed servers, and those of their backends."""
+    if "type" not in table.positions:
+        raise PlantUnavailableError("HAProxy's `show stat` lacks the column `type`, which marks servers: upgrade IACE")
+    lines = [line for line in table.lines if line.partition(",")[0] in governed]
+    cells = table.columns(("pxname", "svname", "type", "mode", *_SERVER_COUNTS), lines)
+    is_server = [kind == _SERVER for kind in cells["type"]]
+    servers = {name: tuple(compress(column, is_server)) for name, column in cells.items()}
+    backend_lines = [line for line, kind in zip(lines, cells["type"], strict=True) if kind == _BACKEND]
+    backend_columns = ("pxname", "mode", "algo", "cookie", "qmax", _HTTP2_CONNECTIONS, *_BACKEND_COLUMNS)
+    return servers, table.columns(backend_columns, backend_lines)
 
-    def number(row: Sequence[str], column: str) -> float:
-        return _number(cell(row, column))
 
-    of_servers = defaultdict[str, list[Sequence[str]]](list)
-    for row in rows:
-        if cell(row, "type") == _SERVER:
-            of_servers[row[0]].append(row)
-    totals, sticky = {}, set()
-    for row in (row for row in rows if cell(row, "type") == _BACKEND and cell(row, "mode") != "tcp"):
-        servers = of_servers[row[0]]
-        totals[row[0]] = own = {column: number(row, column) for column in _BACKEND_COLUMNS}
-        own["qcur"] += sum(number(server, "qcur") for server in servers)
-        own["servers"] = sum(number(server, "hrsp_4xx") + number(server, "hrsp_other") for server in servers)
-        # Stick tables only show in requests that `balance` has not assigned. Those from the queue look the same.
-        unbalanced = sum(number(own, "stot") - number(own, "lbtot") - number(own, "wretr") for own in servers)
-        has_stick_table = unbalanced > _UNBALANCED_MAX and cell(row, "qmax") == "0"
-        if cell(row, "cookie") or cell(row, "algo") in _BY_CLIENT or has_stick_table:
-            sticky.add(row[0])
-    with_own_clients = frozenset(server for server, backend in backend_of.items() if backend in sticky)
-    return replace(reading, backend_of=backend_of, totals=totals, with_own_clients=with_own_clients)
+def _watched_only(
+    backend_of: Mapping[str, str], in_tcp_mode: frozenset[str], backends: _Cells, governed: GovernedBackends
+) -> dict[str, str]:
+    """The servers that cannot be compared well enough to isolate one, each with the reason."""
+    methods = dict(zip(backends["pxname"], backends["algo"], strict=True))
+    reasons = {server: _CONTENT for server, backend in backend_of.items() if methods.get(backend) in _BY_CONTENT}
+    reasons |= {server: _NOT_NAMED for server in in_tcp_mode if not governed.names(backend_of[server])}
+    return reasons | {server: _CLIENT for server in in_tcp_mode if methods.get(backend_of[server]) in _BY_CLIENT}
+
+
+def _with_backends(reading: Reading, counts: Mapping[str, Floats], backends: _Cells) -> Reading:
+    """Add what `show stat` says about whole backends; `counts` are the columns of their servers."""
+    names = backends["pxname"]
+    numbers = {name: number for number, name in enumerate(names)}
+    number_of = np.array([numbers.get(reading.backend_of[server], len(names)) for server in reading.servers], np.intp)
+
+    def sums(values: Floats) -> Floats:
+        return np.bincount(number_of, values, len(names))[: len(names)].astype(np.float64)
+
+    columns = _numbers(backends, _BACKEND_COLUMNS)
+    columns["qcur"] += sums(counts["qcur"])
+    columns["servers"] = sums(counts["hrsp_4xx"] + counts["hrsp_other"])
+    # Stick tables only show in requests that `balance` has not assigned. Those from the queue look the same.
+    unbalanced = sums(counts["stot"] - counts["lbtot"] - counts["wretr"])
+    totals = {}
+    sticky = set()
+    for number, values in enumerate(np.array([*columns.values()]).T.tolist()):
+        if backends["mode"][number] == "tcp":
+            continue
+        totals[names[number]] = dict(zip(columns, values, strict=True))
+        has_stick_table = unbalanced[number] > _UNBALANCED_MAX and backends["qmax"][number] == "0"
+        if backends["cookie"][number] or backends["algo"][number] in _BY_CLIENT or has_stick_table:
+            sticky.add(names[number])
+    with_own_clients = frozenset(server for server, backend in reading.backend_of.items() if backend in sticky)
+    return replace(reading, totals=totals, with_own_clients=with_own_clients)
 
 
 _OF_SERVICE = (Count.SERVICE_REQUESTS, Count.SERVICE_FAILED, Count.SERVICE_QUEUED)

@@ -47,6 +47,8 @@ class SavedNotes(dict[str, str]):
     """Texts about the servers of one HAProxy, in a file of IACE's data directory once `keep_in` has named one."""
 
     _file: Path | None = None
+    _is_postponed = False
+    _is_changed = False  # since the file was written
 
     def keep_in(self, file: Path) -> None:
         """Keep the texts in this file, and read those that it has; `NewerFormatError` if a newer release wrote it."""
@@ -61,10 +63,22 @@ class SavedNotes(dict[str, str]):
         """Set or delete several texts, with one write of the file."""
         if any(self.get(key, "") != text for key, text in texts.items()):
             self.update(texts)
-            if self._file is not None:
-                notes = {key: text for key, text in self.items() if text}
-                with suppress(OSError):  # the variables are enough until a reload
-                    write_atomically(self._file, json_bytes({VERSION_KEY: NOTES_VERSION, **notes}))
+            self._is_changed = True
+        if not self._is_postponed:
+            self.flush()
+
+    def postpone(self) -> None:
+        """Write the file only at the next `flush`."""
+        self._is_postponed = True
+
+    def flush(self) -> None:
+        """Write the file if a text has changed, and do so after each change from now on."""
+        if self._file is not None and self._is_changed:
+            notes = {key: text for key, text in self.items() if text}
+            with suppress(OSError):  # the variables are enough until a reload
+                write_atomically(self._file, json_bytes({VERSION_KEY: NOTES_VERSION, **notes}))
+        self._is_postponed = False
+        self._is_changed = False
 
 
 def read_variables(socket: StatsSocket, names: Mapping[str, str], ends_s: float) -> Mapping[str, str]:

@@ -10,7 +10,7 @@ next write.
 
 import re
 import time
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
 
 from controller.fleet.balancers.backends import GovernedBackends
@@ -34,9 +34,14 @@ class ServerWeights:
         self._former_probations = ServerVariables(socket, "iace_weight", backends)
         self._with_former_probation: set[str] = set()
 
-    def may_have_note(self, server: Server) -> bool:
-        """Whether a server may have a note."""
-        return server.weight != server.configured or bool(self._saved.get(self._path(server.name)))
+    def maybe_noted(self, servers: Iterable[Server]) -> list[str]:
+        """The names of the servers that may have a note."""
+        saved = self._saved
+        return [
+            server.name
+            for server in servers
+            if server.weight != server.configured or (saved and saved.get(self._path(server.name)))
+        ]
 
     def read(self, servers: Collection[Server], deadline: float) -> dict[str, Weight]:
         """The weights of these servers."""

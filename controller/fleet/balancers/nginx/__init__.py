@@ -43,7 +43,7 @@ class NginxKind(BalancerKind):
         default=10,
         ge=1,
         le=10_000,
-        description="The reloads within a minute after which drains and lower weights wait. Readmissions never wait.",
+        description="The reloads within a minute after which drains, lower weights and probations wait.",
     )
     old_generations_max: int = Field(
         default=10,

@@ -44,6 +44,10 @@ class Addresses:
         literal = _literal(server.address)
         return (literal,) if literal else self._answers.get(server.address, ())
 
+    def resolved(self) -> dict[str, tuple[str, ...]]:
+        """The present addresses of all host names."""
+        return self._answers.copy()
+
     def _resolve(self, names: Collection[str]) -> None:
         for name in names:
             host, port = host_and_port(name)

@@ -7,6 +7,7 @@ import stat
 import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 
 from controller.fleet.balancers.nginx.upstreams import Upstreams
@@ -82,6 +83,7 @@ class Disk:
             return str(self._versions[file])
 
 
+@lru_cache(maxsize=8)  # one reload asks several times for each changed file
 def digest(text: str) -> str:
     """What a file means to nginx, as a checksum; `DocumentError` if its syntax is wrong."""
     return hashlib.sha256(ascii([*_words(parse_file(text), text)]).encode()).hexdigest()

@@ -6,9 +6,10 @@ The marks are comments there, so they outlast restarts of nginx and of IACE, and
 import logging
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from pathlib import Path
 
 from controller.fleet.balancers.backends import GovernedBackends
@@ -24,6 +25,7 @@ from controller.fleet.balancers.kind import (
     WeightTable,
 )
 from controller.fleet.balancers.nginx.addresses import Addresses
+from controller.fleet.balancers.nginx.batch import Batch
 from controller.fleet.balancers.nginx.connections import OldConnections
 from controller.fleet.balancers.nginx.loaded import LoadedConfiguration, State
 from controller.fleet.balancers.nginx.members import drain_problem, members_of, weights_problem
@@ -59,13 +61,12 @@ class Nginx(Actuator):
         self._log_gaps = LogGaps()
         self._periodic_test = PeriodicTest()
         self._members: Sequence[Member] = ()  # the latest result of `nodes`
+        self._listing: tuple[object, Sequence[Member]] = (None, ())  # what `_listed` has last used, and made
         self._ours: frozenset[str] = frozenset()
         self._state: State | None = None  # at the latest reading
-        self._isolating: frozenset[str] = frozenset()  # see `expect`
-        self._restoring: frozenset[str] = frozenset()
-        # Servers that return as soon as nginx can be reloaded: their restoration has failed, or they were drained
-        # together with another one, and their own isolation has not followed.
-        self._due: set[str] = set()
+        self._is_batching = False
+        self._batch: Batch | None = None  # from the first reading of a batch until its end
+        self._due: set[str] = set()  # their restoration has failed, so they return as soon as nginx can be reloaded
         self._retry_at_s = 0.0  # monotonic time
 
     def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
@@ -74,12 +75,11 @@ class Nginx(Actuator):
         state = self.read(deadline_s)
         blocked = state.master.access_problem() or state.problem or self._reloads.limit(state)
         # One server at a time returns with a lower weight, or their reloads would delay the next drain.
-        has_notes = any(server.note for _, _, server in self._servers(state))
+        has_notes = any(server.note for upstream in self.upstreams(state) for server in upstream.servers)
         spares_reloads = not has_notes and self._reloads.remaining(state) >= PROBATION_RELOADS
         members = [
             member if spares_reloads or not member.returns_by_weight else replace(member, returns_by_weight=False)
-            for upstream in self.upstreams(state)
-            for member in members_of(upstream, self._governed, self._addresses, ours | self._due, blocked)
+            for member in self._listed(state, ours | self._due, blocked)
         ]
         self._members = [self._as_drained(member, state) if member.drained else member for member in members]
         return self._members
@@ -97,6 +97,7 @@ class Nginx(Actuator):
             servers_by_upstream[upstream].append(name)
         obstacles = [
             Obstacle(Prevented.READMISSION, reload_problem, isolated),
+            Obstacle(Prevented.PROBATION, self._reloads.probation_limit(state), isolated),
             Obstacle(Prevented.DRAIN, test_problem, serving),
             *self._log_gaps.obstacles(state, servers_by_upstream),
         ]
@@ -106,36 +107,59 @@ class Nginx(Actuator):
         """Wait for a test of the configuration that is running."""
         self._periodic_test.close()
 
-    def expect(self, isolating: Collection[str], restoring: Collection[str]) -> None:
-        """Let the first of these calls change all of the servers with one reload."""
-        self._isolating, self._restoring = frozenset(isolating), frozenset(restoring)
+    def begin_batch(self, nodes: Collection[str]) -> None:
+        """Collect the next changes for one reload."""
+        del nodes
+        self._is_batching = True
+        self._batch = None
+
+    def end_batch(self, deadline_s: float) -> Mapping[str, PlantError]:
+        """Write the collected changes, except in upstreams that others have changed meanwhile, and reload once."""
+        batch = self._batch
+        self._is_batching = False
+        self._batch = None
+        if batch is None or not batch.edits:
+            return {}
+        deadline = time.monotonic() + deadline_s
+        request = f"to change {listed(self._governed.node(*key) for key in batch.edits)}"
+        failure: PlantError = PlantUnavailableError("its upstream has just been changed by someone else")
+        try:
+            with self._reloads.exclusive(request, deadline) as state:
+                written = batch.valid_edits(state)
+                write = self._edit if batch.needs_reload else self._edit_comments
+                write(request, state, written, deadline)
+        except PlantError as error:
+            failure = error
+            written = {}
+        failed = {self._governed.node(*key): edit for key, edit in batch.edits.items() if key not in written}
+        self._due.update(name for name, edit in failed.items() if edit.sets_state and edit.mark is None)
+        return dict.fromkeys(failed, failure)
 
     def isolate(self, node: str, mark: Mark, deadline_s: float) -> None:
         """Write `down` into the server's line. Its open requests continue in the old workers."""
         order = Order(node, Goal.DRAINED, mark, time.monotonic() + deadline_s)
         self._plan(order, self.read(deadline_s))  # a refusal need not wait for the lock
-        with self._reloads.exclusive(order.request, order.deadline) as state:
+        with self._for_edits(order.request, order.deadline) as state:
             step, key, server = self._plan(order, state)
             if step is Step.DRAIN and (problem := drain_problem(server, self._addresses)):
                 raise BalancerRefusedError(order.request, problem)
             self._ours |= {node}
+            edits = {key: Edit(sets_state=True, mark=mark)}
             if step is Step.DRAIN:
                 self._due.discard(node)
-                self._drain(order.request, state, node, mark, order.deadline)
+                self._edit(order.request, state, edits, order.deadline, is_limited=True)
             else:
-                self._due -= self._isolating & {node}
-                self._edit_comments(order.request, state, {key: Edit(sets_state=True, mark=mark)}, order.deadline)
-            self._isolating -= {node}
+                self._edit_comments(order.request, state, edits, order.deadline)
 
     def restore(self, node: str, mark: Mark, deadline_s: float) -> None:
         """Remove our `down`. If nginx cannot be reloaded now, `keep` does it as soon as it can."""
         order = Order(node, Goal.IN_SERVICE, mark, time.monotonic() + deadline_s)
         if self._plan(order, self.read(deadline_s))[0] is Step.RESTORE:
             self._due.add(node)
-        with self._reloads.exclusive(order.request, order.deadline) as state:
+        with self._for_edits(order.request, order.deadline) as state:
             step, key, _ = self._plan(order, state)
             if step is Step.RESTORE:
-                self._edit(order.request, state, self._returns(state, {node, *self._restoring}), order.deadline)
+                self._edit(order.request, state, {key: _RETURN}, order.deadline)
             elif step is Step.REMOVE_MARK:
                 self._edit_comments(order.request, state, {key: _RETURN}, order.deadline)
         self._due.discard(node)
@@ -144,7 +168,6 @@ class Nginx(Actuator):
     def keep(self, ours: frozenset[str], deadline_s: float) -> None:
         """Return the servers whose restoration is still due."""
         del ours
-        self.expect((), ())
         if self._due:
             self._repeat("to restore servers", lambda state: self._returns(state, self._due), deadline_s)
 
@@ -175,7 +198,7 @@ class Nginx(Actuator):
         """The weights of each upstream, without its backups."""
         state = self.read(deadline_s) if nodes or self._state is None else self._state
         tables = []
-        for upstream in self.upstreams(state):
+        for upstream in self._upstreams_of(nodes, state) if nodes else self.upstreams(state):
             if nodes or any(server.note for server in upstream.servers):
                 servers = {self._governed.node(upstream.name, server.address): server for server in upstream.servers}
                 weights = {name: _weight(server) for name, server in servers.items() if not server.is_backup}
@@ -184,10 +207,14 @@ class Nginx(Actuator):
         return tables
 
     def read(self, deadline_s: float) -> State:
-        """The state of nginx now; `PlantUnavailableError` if it does not run."""
+        """The state of nginx now, or after the present batch; `PlantUnavailableError` if it does not run."""
+        if self._batch is not None:
+            return self._batch.state
         self._state = state = self._loaded.read()
         servers = [server for upstream in self.upstreams(state) for server in upstream.servers]
         self._addresses.refresh(servers, state.workers.keys, deadline_s)
+        if self._is_batching:
+            self._batch = Batch(state)
         return state
 
     def upstreams(self, state: State) -> list[Upstream]:
@@ -199,6 +226,14 @@ class Nginx(Actuator):
         problems = dict.fromkeys(drain_problem(server, self._addresses) for server in upstream.servers)
         return [*filter(None, problems)], weights_problem(upstream, self._addresses)
 
+    def _listed(self, state: State, ours: frozenset[str], blocked: str) -> Sequence[Member]:
+        """The members of all upstreams. They are the same in most ticks, and are then not made again."""
+        sources = dict(state.upstreams), ours, blocked, self._addresses.resolved()
+        if sources != self._listing[0]:
+            lists = (members_of(item, self._governed, self._addresses, ours, blocked) for item in self.upstreams(state))
+            self._listing = sources, [member for members in lists for member in members]
+        return self._listing[1]
+
     def _as_drained(self, member: Member, state: State) -> Member:
         """A drained server with the connections that old workers have to it, and with what delays its return."""
         connections = self._old_connections.by_address(state.workers.old)
@@ -208,23 +243,18 @@ class Nginx(Actuator):
             drain_problem=state.problem if member.name in self._due else "",
         )
 
-    def _drain(self, request: str, state: State, node: str, mark: Mark, ends_s: float) -> None:
-        """Drain a server, and make the expected changes of others with the same reload."""
-        edits, wanted = self._returns(state, self._restoring), {node, *self._isolating}
-        for name, key, server in self._servers(state):
-            if name in wanted and not server.is_down and not drain_problem(server, self._addresses):
-                edits[key] = Edit(sets_state=True, mark=mark)
-                self._due |= {name} - {node}
-        self._edit(request, state, edits, ends_s, is_limited=True)
+    def _for_edits(self, request: str, ends_s: float) -> AbstractContextManager[State]:
+        """The state on which edits are planned. A batch excludes other processes only at its end."""
+        return self._reloads.exclusive(request, ends_s) if self._batch is None else nullcontext(self._batch.state)
 
     def _set_weights(self, upstream: Upstream, weights: Mapping[str, Weight], ends_s: float) -> None:
         request = f"to set weights in {upstream.name}"
         if time.monotonic() < self._retry_at_s:
             raise PlantUnavailableError(f"a change of nginx has just failed; IACE tries again within {RETRY_S:g} s")
-        with self._reloads.exclusive(request, ends_s) as state:
+        with self._for_edits(request, ends_s) as state:
             if state.upstreams.get(upstream.name) != upstream:
                 raise PlantUnavailableError(f"the upstream {upstream.name} has just been changed by someone else")
-            servers = {name: (key, server) for name, key, server in self._servers(state) if name in weights}
+            servers = {name: (key, server) for name, key, server in self._servers_of(upstream) if name in weights}
             lowers = any(_share(weights[name]) < _share(_weight(server)) for name, (_, server) in servers.items())
             if lowers and (problem := weights_problem(upstream, self._addresses)):
                 raise BalancerRefusedError(request, problem)
@@ -243,7 +273,7 @@ class Nginx(Actuator):
         ends_s = time.monotonic() + deadline_s
         with suppress(PlantError):
             state = self.read(deadline_s)
-            self._due &= {name for name, _, server in self._servers(state) if server.state.is_isolated}
+            self._due = {self._governed.node(*key) for key in self._returns(state, self._due)}
             if state.record is None or time.monotonic() < self._retry_at_s or state.master.access_problem():
                 return
             if (
@@ -263,6 +293,9 @@ class Nginx(Actuator):
             raise DrainsBlockedError(request, reason)
         if state.disk is None or state.problem:
             raise DrainsBlockedError(request, state.problem)
+        if self._batch is not None:
+            self._batch.add(edits, needs_reload=True)
+            return
         try:
             self._reloads.apply(request, state, state.disk.upstreams.edited(edits), ends_s)
         except DrainsBlockedError:
@@ -277,7 +310,9 @@ class Nginx(Actuator):
 
     def _edit_comments(self, request: str, state: State, edits: Mapping[ServerKey, Edit], ends_s: float) -> None:
         """Change marks or notes, except on a full disk or during an edit by others: an old time limit does no harm."""
-        if (
+        if self._batch is not None:
+            self._batch.add(edits, needs_reload=False)
+        elif (
             state.disk is not None
             and state.record is not None
             and not any(map(disk_problem, state.disk.upstream_files))
@@ -288,22 +323,31 @@ class Nginx(Actuator):
             self._state = self._loaded.read()
 
     def _returns(self, state: State, nodes: Collection[str]) -> dict[ServerKey, Edit]:
-        return {
-            key: _RETURN for name, key, server in self._servers(state) if name in nodes and server.state.is_isolated
-        }
+        servers = chain.from_iterable(map(self._servers_of, self._upstreams_of(nodes, state)))
+        return {key: _RETURN for name, key, server in servers if name in nodes and server.state.is_isolated}
 
     def _servers(self, state: State) -> Iterator[tuple[str, ServerKey, Server]]:
         """Each governed server with its name as a node."""
         for upstream in self.upstreams(state):
-            for server in upstream.servers:
-                yield self._governed.node(upstream.name, server.address), (upstream.name, server.address), server
+            yield from self._servers_of(upstream)
+
+    def _upstreams_of(self, nodes: Collection[str], state: State) -> list[Upstream]:
+        """The governed upstreams that may have these nodes. Both parts of a node's name may contain a slash."""
+        paths = map(self._governed.path, nodes)
+        names = {path[:end] for path in paths for end, character in enumerate(path) if character == "/"}
+        candidates = {name: state.upstreams[name] for name in sorted(names & state.upstreams.keys())}
+        return governed_upstreams(candidates, self._governed)
+
+    def _servers_of(self, upstream: Upstream) -> Iterator[tuple[str, ServerKey, Server]]:
+        for server in upstream.servers:
+            yield self._governed.node(upstream.name, server.address), (upstream.name, server.address), server
 
     def _plan(self, order: Order, state: State) -> tuple[Step, ServerKey, Server]:
         """The planned step for an order, and its server."""
+        for name, key, server in chain.from_iterable(map(self._servers_of, self._upstreams_of([order.node], state))):
+            if name == order.node:
+                return order.step(server.state, _HELD, is_ours=name in self._ours | self._due), key, server
         servers = {name: (key, server) for name, key, server in self._servers(state)}
-        if order.node in servers:
-            key, server = servers[order.node]
-            return order.step(server.state, _HELD, is_ours=order.node in self._ours | self._due), key, server
         for (upstream, _), server in servers.values():
             if order.node in (self._governed.node(upstream, address) for address in self._addresses.of(server)):
                 problem = drain_problem(server, self._addresses) or f"nginx knows it as {server.address}"

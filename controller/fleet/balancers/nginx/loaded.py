@@ -8,7 +8,7 @@ error log reports the crash.
 
 from collections.abc import Mapping
 from contextlib import suppress
-from dataclasses import asdict, dataclass, replace
+from dataclasses import asdict, dataclass, fields, replace
 from pathlib import Path
 from typing import Any, Self
 
@@ -45,6 +45,15 @@ class Record:
     upstreams: Mapping[str, Upstream]
     reloads_s: tuple[float, ...] = ()  # IACE's recent reloads of this master, as `uptime_s`
     change: Change | None = None
+
+    def to_json(self) -> dict[str, Any]:
+        """The record as a document. `asdict` would take a tenth of a second for a large site's servers."""
+        names = [field.name for field in fields(Server)]
+        document = asdict(replace(self, upstreams={}))
+        for name, upstream in self.upstreams.items():
+            servers = [{key: getattr(server, key) for key in names} for server in upstream.servers]
+            document["upstreams"][name] = {"name": name, "servers": servers, "method": upstream.method}
+        return document
 
     @classmethod
     def from_json(cls, document: Mapping[str, Any]) -> Self | None:
@@ -140,7 +149,7 @@ class LoadedConfiguration:
     def save(self, record: Record) -> None:
         """Share a record with other processes, while holding the lock `RECORD`; `OSError` if that fails."""
         if not self.is_saved(record):
-            self.folder.write(RECORD, asdict(record))
+            self.folder.write(RECORD, record.to_json())
         self._record = self._saved = record
         self._saved_document = {}
 

@@ -21,6 +21,11 @@ WINDOW_S = 60.0  # in which reloads are counted
 RELOAD_S = 5.0  # after which a master that is idle and has started no workers has failed to reload
 _OVERLAP_S = 0.5  # for which old workers may still accept connections; nginx waits 0.1 s before it stops them
 _POLL_S = 0.01
+_RETURN_RELOADS = 3  # for a return, for its end, and for the drain of another server
+_OLD_WORKERS = (
+    "too many old workers of nginx still wait for their clients (fleet.actuator.old_generations_max), and each reload "
+    "would add more: set `worker_shutdown_timeout` in nginx, or raise the limit"
+)
 
 
 class Reloads:
@@ -48,11 +53,15 @@ class Reloads:
                 "(fleet.actuator.reloads_max): the next drain follows within a minute"
             )
         if len(state.workers.old) >= self._old_generations_max * len(state.workers.current):
-            return (
-                "too many old workers of nginx still wait for their clients (fleet.actuator.old_generations_max), and "
-                "each reload would add more: set `worker_shutdown_timeout` in nginx, or raise the limit"
-            )
+            return _OLD_WORKERS
         return ""
+
+    def probation_limit(self, state: State) -> str:
+        """Why the reload for a return might leave none for a drain; else ""."""
+        if self.remaining(state) < min(_RETURN_RELOADS, self._reloads_max):
+            return "IACE keeps this minute's last reloads of nginx for drains (fleet.actuator.reloads_max)"
+        old, current = len(state.workers.old), len(state.workers.current)
+        return _OLD_WORKERS if old and old + current >= self._old_generations_max * current else ""
 
     @contextmanager
     def exclusive(self, request: str, ends_s: float) -> Iterator[State]:

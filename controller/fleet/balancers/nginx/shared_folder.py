@@ -27,11 +27,15 @@ class SharedFolder:
     def __init__(self, config: Path) -> None:
         self._main = config.resolve()
         self.path = self._main.parent / ".iace-nginx"
+        self._latest: tuple[bytes, object] = (b"", None)  # the content that was last read, and its document
 
     def read(self, name: str) -> dict[str, Any]:
-        """A document; empty if there is none that can be used."""
+        """A document, which the caller must not change; empty if there is none that can be used."""
         with suppress(OSError, ValueError):
-            document = load_json(read_file(self.path / self._file(name)))
+            content = read_file(self.path / self._file(name))
+            latest = self._latest
+            document = latest[1] if content == latest[0] else load_json(content)
+            self._latest = content, document
             if isinstance(document, dict) and (document.get(VERSION_KEY), document.get("boot")) == (VERSION, boot_id()):
                 return document
         return {}

@@ -18,7 +18,7 @@ import time
 from collections.abc import Collection, Iterator, Mapping, Sequence, Set as AbstractSet
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from types import MappingProxyType
@@ -74,6 +74,15 @@ class _Service:
         return self.strategy == "wrr"
 
 
+@dataclass(slots=True)
+class _Batch:
+    """The changes that share one write of the file, and the reading on which they were planned."""
+
+    service: _Service | None = None
+    absences: dict[str, Absence | None] = field(default_factory=dict)
+    weights: dict[str, Weight] = field(default_factory=dict)
+
+
 class Traefik(Driver):
     """The servers of one service in a YAML file; `ConfigInvalidError` if the API's address cannot be one."""
 
@@ -88,6 +97,7 @@ class Traefik(Driver):
         self._without_status: list[str] = []  # servers with a health check, whose result Traefik does not report
         # Whether `complete` is called regularly, so that servers can wait outside the list for their health check.
         self._is_daemon = False
+        self._batch: _Batch | None = None
 
     def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """The servers in the order of the file."""
@@ -104,6 +114,30 @@ class Traefik(Driver):
             *grouped_obstacles(Prevented.DRAIN, {name: problem for name in servers if name not in self._ours}),
             *grouped_obstacles(Prevented.DETECTION, dict.fromkeys(self._without_status, _NO_STATUS)),
         ]
+
+    def begin_batch(self, nodes: Collection[str]) -> None:
+        """Collect the next changes for one write, since Traefik loads a file only every two seconds."""
+        del nodes
+        self._batch = _Batch()
+
+    def end_batch(self, deadline_s: float) -> Mapping[str, PlantError]:
+        """Write the collected changes, and wait until Traefik has loaded them."""
+        batch = self._batch or _Batch()
+        self._batch = None
+        names = [*(batch.absences.keys() | batch.weights.keys())]
+        if batch.service is None or not names:
+            return {}
+        deadline = time.monotonic() + deadline_s
+        request = f"to change {', '.join(sorted(names))}"
+        try:
+            self._change(request, batch.service, batch.absences, deadline, batch.weights)
+            for name in names:
+                self._wait_until_loaded(name, request, deadline)
+        except FileChangedError:
+            return dict.fromkeys(names, PlantUnavailableError(f"{self._path} has just been changed by someone else"))
+        except PlantError as error:
+            return dict.fromkeys(names, error)
+        return {}
 
     def find(self, order: Order) -> Target:
         """Read the server, once Traefik has loaded what the file says about it."""
@@ -160,6 +194,10 @@ class Traefik(Driver):
         if file is None or not (nodes or any(_NOTED_WEIGHT.search(server.lines) for server in file.servers.values())):
             return ()
         weights = {name: server.weight for name, server in file.servers.items()}
+        if self._batch is not None:
+            weights |= self._batch.weights
+            for name, absence in self._batch.absences.items():
+                weights[name] = replace(weights[name], serves=absence is None)
         held = {name for name, server in file.servers.items() if server.state.is_held}
         return [WeightTable(weights, WEIGHT_MAX, partial(self._set_weights, file), held=held)]
 
@@ -185,7 +223,13 @@ class Traefik(Driver):
         self._transport.close()
 
     def _look(self, ends_s: float) -> _Service:
-        """The current state of the service."""
+        """The current state of the service, or the one that a batch has read."""
+        if self._batch is None:
+            return self._read_service(ends_s)
+        self._batch.service = self._batch.service or self._read_service(ends_s)
+        return self._batch.service
+
+    def _read_service(self, ends_s: float) -> _Service:
         deadline_s = max(0.0, ends_s - time.monotonic())
         answer = self._transport.request("GET", self._route, deadline_s=deadline_s, repeatable=True)
         try:
@@ -211,8 +255,8 @@ class Traefik(Driver):
 
     def _wait_until_loaded(self, node: str, request: str, ends_s: float) -> _Service:
         """Wait until Traefik has loaded what the file says about a server."""
+        service = self._look(ends_s)
         while True:
-            service = self._look(ends_s)
             if node not in service.file.servers:
                 names = ", ".join(service.file.servers)
                 raise BalancerRefusedError(request, f"{self._path} has no such server: there are {names}")
@@ -224,6 +268,7 @@ class Traefik(Driver):
                     "time with plant.deadline_s"
                 )
             time.sleep(_POLL_S)
+            service = self._read_service(ends_s)
 
     def _change(
         self,
@@ -239,6 +284,10 @@ class Traefik(Driver):
         """
         if self._edit_problem:
             raise BalancerRefusedError(request, self._edit_problem)
+        if self._batch is not None:
+            self._batch.absences |= absences
+            self._batch.weights |= weights
+            return
         servers = service.file.servers
         staying = {name for name, server in servers.items() if server.listed_weight} - absences.keys()
         is_other_list = any(
