@@ -28,7 +28,7 @@ from controller.config.policies import assessor, retention
 from controller.config.settings import Config
 from controller.leadership.journal_access import DirectoryLease
 from controller.leadership.plant_lease import RENEW_S, PlantHeldError
-from controller.loop.lifecycle.daemon_queries import DaemonQueries
+from controller.loop.lifecycle.daemon_queries import DaemonQueries, Measured
 from controller.loop.lifecycle.plant_connection import LOST, Job, PhaseRunner, PlantConnection
 from controller.loop.lifecycle.resumption import CLOCK_NOTE, TRIM_TICKS, resumed_record, resumed_s, steady_clock
 from controller.loop.loop import Loop
@@ -419,10 +419,12 @@ class Daemon(DaemonQueries):
         if runner.loop.governor.state.probes and runner.checks is None:
             runner.undo_probes()
         previous_s = self._time.now_s
+        start_time = self._clock.monotonic_s()
         for tick in runner.loop.tick():
             self._ticked_s, self._attempts = self._clock.monotonic_s(), 0
             runner.advance(tick)
             self._ticked_s = self._clock.monotonic_s()  # this time does not count as silence of the plant
+            self._measured = Measured(start_time, runner.loop.plant.info.interval_s)
         self._sync_calendar(is_measured=self._time.now_s > previous_s)
         if self._is_silent(runner):
             raise errors.PlantUnavailableError(f"there were no new measurements for {self._patience_s(runner):g} s")
