@@ -99,6 +99,7 @@ groups:
       - alert: IaceJournalFailed
         expr: |-
           increase(iace_journal_failures_total{job="iace"}[10m]) > 0
+          unless (iace_leader{job="iace"} == 1 and iace_journal_shared{job="iace"} == 1)
         for: 0s
         keep_firing_for: 2m
         labels:

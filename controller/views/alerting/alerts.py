@@ -342,6 +342,15 @@ def _stale(now: LiveStatus) -> Matches:
     return when(age_s > 10 * interval_s)
 
 
+def _journal_failed(now: LiveStatus) -> Matches:
+    """A controller does not lead while its shared journal is away, so the problem has ended once it leads again."""
+    failures = now.increase("journal", now.metrics.journal_failures, _STORE_WINDOW_S)
+    if not now.metrics.journal_shared:
+        return when(failures)
+    to_do = "Check the PostgreSQL database of journal.url: iace doctor. IACE continues by itself once it answers"
+    return () if now.metrics.leader else when(failures, to_do=to_do)
+
+
 def _disk(now: LiveStatus, from_: float, below: float) -> Matches:
     """A match if the free space is between two multiples of the minimum."""
     free, minimum = now.metrics.disk_free_bytes, now.metrics.disk_free_min_bytes
@@ -416,6 +425,7 @@ def _earliest_s(now: LiveStatus, subjects: Iterable[ServerStatus | IsolationRequ
 
 def _out(now: LiveStatus) -> Matches:
     count = sum(now.metrics.nodes.get(status.value, 0) for status in OUT)
+    count -= sum(server.is_partly_out for server in now.decided.servers.values())
     drained = now.decided.in_state(ServerState.ISOLATING, ServerState.ISOLATED)
     since_s = _earliest_s(now, drained.values())
     return when(count, servers=servers_are(count, drained), since_s=since_s, server=min(drained, default=""))
@@ -560,7 +570,7 @@ CHECKS: Mapping[str, Callable[[LiveStatus], Matches]] = {
     "IaceSourceMissing": lambda now: [
         {"subject": source.name, "source": source.text} for source in now.missing_sources
     ],
-    "IaceJournalFailed": lambda now: when(now.increase("journal", now.metrics.journal_failures, _STORE_WINDOW_S)),
+    "IaceJournalFailed": _journal_failed,
     "IaceDiskFull": lambda now: _disk(now, 0, 1),
     "IaceDiskFilling": lambda now: _disk(now, 1, 4),
     "IaceStoreBacklog": _backlog,

@@ -165,6 +165,12 @@ IaceJournalFailed:
     at: [1m10s]
     labels: {}
     text: 'The journal of one:8470 could not store 2 decisions within the last 10 minutes.'
+  - situation: database-is-back
+    series:
+      iace_journal_failures_total: '0x30 2x200'
+      iace_journal_shared: '1x230'
+      iace_leader: '1x30 0x5 1x200'
+    at: [5m]
   - situation: long-ago
     series:
       iace_journal_failures_total: '0x2 2x800'

@@ -362,3 +362,12 @@ def test_renewals_do_not_hide_the_reason_of_an_isolation(governed):
     kinds = [event["kind"] for event in governed.daemon.explain("node-0003")["events"]]
     assert "ISOLATION_INTENDED" in kinds
     assert kinds.count("RENEWAL_INTENDED") <= 1
+
+
+def test_the_problem_of_a_shared_journal_ends_when_its_database_is_back():
+    """Until then its advice is about the database, and not about the disk."""
+    detector = ProblemDetector()
+    away = replace(WELL, stores=stored(), journal_failures=1, journal_shared=True, leader=False)
+    advice = {problem.alert: problem.to_do for problem in detector.detect(status_after(0), away, NOON)}
+    assert "PostgreSQL" in advice["IaceJournalFailed"]
+    assert detector.detect(status_after(1), replace(away, leader=True), NOON + 1) == ()
