@@ -15,7 +15,7 @@ from rich.padding import Padding
 from rich.table import Table
 from rich.text import Text
 
-from controller.commands.status_names import SERVER_STATUSES
+from controller.commands.status_names import PARTLY_OUT, SERVER_STATUSES
 from controller.views.report.event_text import (
     by_hand,
     lines as proposal_lines,
@@ -69,7 +69,7 @@ def nodes(items: Sequence[NodeFields], total: int, system: str = "") -> Renderab
     gravity = [terms.gravity] if terms.gravity else []
     table = new_table("node" if gravity else "server", terms.group, *gravity, "status", "why", right=gravity)
     for node in items:
-        status = str(node.get("status", "?"))
+        status = PARTLY_OUT if node.get("partly_out") else str(node.get("status", "?"))
         why = str(node.get("why", "")) if gravity else server_reason(node)
         if exemption := node.get("exemption"):
             why += f" (exempt: {exemption.get('reason')})"

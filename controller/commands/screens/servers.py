@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from rich.console import RenderableType
 
 from controller.commands import tables
-from controller.commands.status_names import OUT_ELSEWHERE, SERVER_STATUSES
+from controller.commands.status_names import OUT_ELSEWHERE, PARTLY_OUT, SERVER_STATUSES
 from controller.commands.tables import actor, line, number, styled, when
 from controller.views.report.event_text import (
     reduced_node,
@@ -60,7 +60,8 @@ def server_lines(node: NodeFields, data: ExplanationFields) -> Iterator[Renderab
     group = str(node.get("cluster"))
     title = name if group == "all" or name.startswith(f"{group}/") else f"{name} of {group}"
     is_bad_again = status == "probation" and node.get("outlook") is not None
-    title += f": {SERVER_STATUSES.get('suspect' if is_bad_again else status, status)}"
+    label = PARTLY_OUT if node.get("partly_out") else SERVER_STATUSES.get("suspect" if is_bad_again else status, status)
+    title += f": {label}"
     if node.get("weight_share"):
         title = f"{name} {reduced_node(node)} since {when(node, 'since')}"
         reasons = [f"when IACE lowered its weight: {node.get('reason')}"]
@@ -120,7 +121,8 @@ def _out(node: OutFields, *, is_fleet: bool) -> Iterator[RenderableType]:
     name = node.get("node")
     isolated_by = _isolated_by(node)
     if not isolated_by:
-        yield line(f"{name} is out of service: {(note and note.get('text')) or node.get('why')}")
+        label = PARTLY_OUT if node.get("partly_out") else SERVER_STATUSES[OUT_ELSEWHERE]
+        yield line(f"{name} is {label}: {(note and note.get('text')) or node.get('why')}")
         if note and (repair := node.get("repair")):  # `why` has it already
             yield line(repair["text"], indent=4)
         return

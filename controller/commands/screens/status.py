@@ -33,7 +33,7 @@ from state.machine.event import BEFORE_GOVERNING
 if TYPE_CHECKING:
     from controller.views.answers.events import ChangeFields
     from controller.views.answers.problems import ProblemFields
-    from controller.views.answers.services import ServiceCountsFields, ServiceFields
+    from controller.views.answers.services import CauseFields, ServiceCountsFields, ServiceFields
     from controller.views.answers.status import StateFields
 
 SERVICES_MAX = (8, 5, 3, 2, 1)  # the first number with which the status fits the terminal
@@ -68,7 +68,7 @@ def _status(state: StateFields, services_max: int) -> RenderableType:
     parts: list[RenderableType] = [styled(text, "yellow") for text in _inactive(state)]
     parts += obstacle_lines([obstacle["text"] for obstacle in state.get("obstacles") or ()])
     causes = (state.get("causes") or ())[:services_max]
-    parts += [styled(f"{cause['text']}: {named(cause['servers'])}", "bold red") for cause in causes]
+    parts += [text for cause in causes for text in _cause_lines(cause)]
     explained = {server for cause in causes for server in cause["servers"]}
     if counts["total"] > 1:
         rows = [_briefly(service, explained) for service in services]
@@ -93,6 +93,13 @@ def _status(state: StateFields, services_max: int) -> RenderableType:
         events = [event for event in state.get("changes") or () if event.get("kind") not in _UNINTERESTING]
         parts += section("latest events", map(_short_event, events[-LISTED_MAX:]))
     return Group(*parts, styled(_governed(state), "dim"))
+
+
+def _cause_lines(cause: CauseFields) -> Iterator[RenderableType]:
+    """What bad servers share, and why IACE leaves some of them in service."""
+    yield styled(f"{cause['text']}: {named(cause['servers'])}", "bold red")
+    if held_back := cause.get("held_back"):
+        yield line(held_back, "yellow")
 
 
 def _problem_lines(problems: Sequence[ProblemFields]) -> Iterator[RenderableType]:
@@ -163,7 +170,8 @@ def outdated(state: StateFields) -> str:
     cause = state.get("outdated") or state.get("unreachable") or f"{source} does not answer"
     measured_s = _measured_at(state)
     since = "" if measured_s is None else f"; what follows is from {tables.past(measured_s)}"
-    return f"IACE judges no server and changes nothing: {cause}{since}"
+    effect = "This status is late" if state.get("is_late") else "IACE judges no server and changes nothing"
+    return f"{effect}: {cause}{since}"
 
 
 def _measured_at(state: StateFields) -> float | None:

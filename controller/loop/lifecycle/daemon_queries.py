@@ -16,10 +16,12 @@ from contextlib import closing
 from dataclasses import replace
 from itertools import compress, islice
 from pathlib import Path
+from typing import NamedTuple
 
 from controller.config.service_texts import annotation_problem
 from controller.config.settings import Config, unused
 from controller.proposals.findings import MANUAL, RELOAD, TRIAL
+from controller.system.clock import SystemClock
 from controller.system.data_dir import PROPOSALS, TELEMETRY
 from controller.views.alerting.alerts import by_name
 from controller.views.alerting.notifications import Notifier
@@ -58,6 +60,7 @@ from metrics.shell_text import iace_command
 from metrics.store.frame_stream import Telemetry
 from metrics.store.rollups import Store
 from metrics.store.sqlite import DiskSpace, SqliteStore
+from metrics.time_text import duration
 from state.action import Command, DecideProposal
 from state.journal.journal import Journal
 from state.journal.records import NodeStatus, ProposalRecord, ProposalStatus
@@ -70,6 +73,15 @@ SERVERS_LISTED = 20  # with a service; GET /api/nodes has them all
 FEW_SERVICES = 8  # the state has all of them, also those that are healthy
 SERVICES_LISTED = 100  # in the state; GET /api/services has them all
 HEALTHY_LISTED = 40  # a number of healthy services up to which the state names them
+LATE_INTERVALS = 2.0  # after so many intervals between measurements, and `LATE_S` more, the status says that it is late
+LATE_S = 2.0
+
+
+class Measured(NamedTuple):
+    """The latest tick that has brought new measurements."""
+
+    start_time: float  # monotonic
+    interval_s: float  # after which the plant has the next ones
 
 
 class DaemonQueries(ABC):
@@ -90,6 +102,7 @@ class DaemonQueries(ABC):
     telemetry: Telemetry  # the stream of frames, one per tick
     _config: Config
     notifier: Notifier
+    _measured: Measured | None = None
     _current_problems: Sequence[problems.Problem] = ()
     _causes: Sequence[CauseFields] = ()  # of the latest query, such as the notifier's; finding them would delay a tick
     _described: tuple[DaemonStatus, Sequence[ServiceFields]] | None = None  # the services at the latest query
@@ -134,6 +147,20 @@ class DaemonQueries(ABC):
 
     def outdated(self) -> str | None:
         """Why there are no current measurements; None if the latest tick is current."""
+        return self._interruption() or self._lateness()
+
+    def _lateness(self) -> str | None:
+        """Say how old the measurements are, if the next ones are overdue."""
+        interval_s = self._metrics.tick_interval_s
+        if interval_s is None or self._measured is None:  # without a schedule, no tick is due
+            return None
+        age_s = SystemClock().monotonic_s() - self._measured.start_time
+        if age_s <= LATE_INTERVALS * max(interval_s, self._measured.interval_s) + LATE_S:
+            return None
+        return f"the latest measurements are {duration(age_s)} old, because IACE is busy or their source answers late"
+
+    def _interruption(self) -> str | None:
+        """Why measuring has not begun, or has stopped; None while it continues."""
         status = self._status
         source = vocabulary(self.system).source
         if status.held_by:
@@ -190,6 +217,7 @@ class DaemonQueries(ABC):
     def _apply_age(self, fields: StateFields, status: DaemonStatus) -> None:
         """Correct the fields of the state that depend on the age of the latest tick."""
         frame = self.telemetry.last
+        fields["is_late"] = fields["outdated"] is not None and self._interruption() is None
         if frame is not None:
             fields["time"] = status.calendar.sample_unix_s(frame.plant_time_s)
         if fields["outdated"] is not None and (view := status.view) is not None:
@@ -382,7 +410,7 @@ class DaemonQueries(ABC):
         """What prevents it from governing, or soon will; empty when ready."""
         disk_problem = self._space.problem
         missing = daemon_status.not_ready(self._status)
-        if not missing and self.telemetry.last is not None and (reason := self.outdated()):
+        if not missing and self.telemetry.last is not None and (reason := self._interruption()):
             missing.append(reason)
         return missing + ([] if disk_problem is None else [disk_problem])
 

@@ -41,6 +41,7 @@ REPAIR_FAILED = "IaceRepairFailed"
 PROGRAM_FAILED = "IaceRepairProgramFailed"
 UNCONFIRMED_END = "That is what IACE has measured. It cannot see whether all users get their answers"
 _NO_DATA = "there is no data about it"
+_HELD_BACK = " held back"  # ends the key of a cause with bad servers that stay in service
 _OF_SERVERS = (BAD, BLOCKED, APPROVAL, ISOLATED, OUT_LONG, REDUCED, COMMON_CAUSE, REPAIR_FAILED)
 _OF_SERVICES = (
     *("IaceOutage", "IaceReleaseFailing", "IaceErrorRatioCritical", "IaceErrorRatioUnhealthy"),
@@ -169,7 +170,7 @@ class Notices:
             for key, notice in self.by_key.items():
                 if notice.alert == COMMON_CAUSE and notice.is_known and len(alerts.keys() & notice.servers) > 1:
                     present[key] = notice
-            present |= _of_causes(state, now_s)
+            present |= _of_causes(state, {key for key, notice in self.by_key.items() if notice.is_known}, now_s)
             present |= self._of_servers(alerts, present, now_s)
         for key, current in present.items():
             self.by_key[key] = _continued(self.by_key.get(key, current), current)
@@ -220,7 +221,8 @@ class Notices:
             name, earlier = node["node"], self.by_key.get(node["node"])
             is_long = earlier is not None and now_s - earlier.since_s >= OUT_LONG_S
             if node["status"] in OUT:  # a flapping server returns only if an operator readmits it
-                alerts[name] = OUT_LONG if node["flapping"] or is_long else ISOLATED, TOGETHER_S
+                needs_operator = node["flapping"] or is_long or node.get("guard") == Guard.RETURN_FAILED
+                alerts[name] = OUT_LONG if needs_operator else ISOLATED, TOGETHER_S
             else:
                 alerts[name] = (ISOLATED, DOWN_S) if node["down"] else (OUT_LONG, OUT_LONG_S)
         alerts |= {item["node"]: (APPROVAL, TOGETHER_S) for item in state["approvals"] if "repair_step" in item}
@@ -352,8 +354,11 @@ def _is_for_service(request: ApprovalFields) -> bool:
     return bool(request.get("servers") or request.get("to_backup") or request.get("to_cordon"))
 
 
-def _of_causes(state: StateFields, now_s: float) -> dict[str, Notice]:
-    """What bad servers share, unless the notices of their services say it."""
+def _of_causes(state: StateFields, known: Collection[str], now_s: float) -> dict[str, Notice]:
+    """What bad servers share, unless the notices of their services say it.
+
+    `known` has the keys of the notices that were sent. If IACE begins to hold back later, that gets a second notice.
+    """
     notices = {}
     reported = {service["service"] for service in state["services"] if service["alert"] and service["cause"]}
     for cause in state["causes"]:
@@ -362,7 +367,10 @@ def _of_causes(state: StateFields, now_s: float) -> dict[str, Notice]:
             service = next(iter(cause["services"])) if len(cause["services"]) == 1 else ""
             notice = Notice(COMMON_CAUSE, cause["value"], service, now_s, now_s, text, cause["to_do"])
             notice.servers, notice.wait_s = cause["servers"], TOGETHER_S if cause["isolated"] else LASTING_S
-            notices[f"{cause['attribute']} {cause['value']}"] = notice
+            key = f"{cause['attribute']} {cause['value']}"
+            if cause.get("held_back") and key in known:
+                notice.wait_s = LASTING_S
+            notices[key + _HELD_BACK if cause.get("held_back") or key + _HELD_BACK in known else key] = notice
     return notices
 
 
@@ -387,6 +395,8 @@ def _begun(
         action = "lower the weight of" if all(item and item["rule"] == "reduce" for item in refusals) else "isolate"
         yield f"IACE would {action} {named(names)}, but this is a dry run"
         refusals = []
+    elif first_node is not None and first_node.get("partly_out"):
+        yield f"{servers_are(len(names), names)} out at one load balancer or more"
     elif alert == REDUCED:
         yield reduced_text({name: shares[name] for name in names})
     else:

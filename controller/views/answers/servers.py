@@ -63,6 +63,7 @@ class OutFields(TypedDict, total=False):
     flapping: Annotated[bool, "Whether it was isolated so often that only an operator can readmit it.", False]
     balancer_note: Annotated[NoteFields | None, "What its balancer says about it.", None]
     disposable: Annotated[bool, "Whether another server replaces it, so that it does not return.", False]
+    partly_out: Annotated[bool, "True if others have taken it out, but a balancer still uses it; else absent.", False]
     repair: Annotated[RepairFields, "Its repair; absent unless one is due, under way, or has not helped."]
 
 

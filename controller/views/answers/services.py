@@ -93,6 +93,9 @@ class CauseFields(TypedDict):
     isolated: Annotated[int, "How many of them are isolated, or have a reduced weight.", 5]
     services: Annotated[dict[str, int], "How many of them each service has.", {SERVICE: 1}]
     healthy: Annotated[int, "Healthy servers that have it.", 0]
+    held_back: NotRequired[
+        Annotated[str, "Why some of them are still in service, and what to do; empty if none is.", ""]
+    ]
     chance: Annotated[float, "Upper bound of the probability that unrelated servers share anything so clearly.", 0.001]
 
 
@@ -116,7 +119,7 @@ class NotJudgedFields(NoteFields):
 class ObstacleFields(TypedDict):
     """Something that keeps IACE from seeing, draining or readmitting servers."""
 
-    prevents: Annotated[str, "detection, drain or readmission.", "drain"]
+    prevents: Annotated[str, "detection, drain, readmission or probation.", "drain"]
     text: Annotated[str, "The obstacle in a sentence."]
     services: Annotated[list[str], "The services that it concerns.", [SERVICE]]
     servers: Annotated[int, "How many servers it concerns.", 8]

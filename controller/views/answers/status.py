@@ -160,3 +160,4 @@ class StateFields(ControllerFields, SummaryFields, total=False):
     approvals: Annotated[list[ApprovalFields], "Isolations that wait for approval."]
     settings_problems: Annotated[list[str], "Settings of services that have no effect, with the reason.", []]
     outdated: Annotated[str | None, OUTDATED, None]
+    is_late: NotRequired[Annotated[bool, "Whether it is outdated only because the next tick is late.", False]]

@@ -68,6 +68,8 @@ def because(guard: str, observed: float, limit: float, servers: int = 0) -> str:
 
 def why_refused(item: "Refusal | Blocked") -> str:
     """Explain a refusal, or why a limit has kept a server in service."""
+    if detail := getattr(item, "detail", ""):
+        return str(texts()["detailed_reasons"][item.guard].format(detail=detail))
     return because(item.guard, item.observed, item.limit, item.servers)
 
 

@@ -8,11 +8,13 @@ from controller.views.answers.services import ObstacleFields
 from controller.views.report.event_text import named
 from controller.views.status.daemon_status import DaemonStatus
 from metrics.observation import NodeId, Obstacle, Prevented, ServiceId, Topology
+from state.nodes.guards import Guard
 from state.nodes.isolation import Mode
 
 OBSTACLES_LISTED = 20
 _BEGINNINGS = {
     Prevented.READMISSION: "IACE cannot readmit {}",
+    Prevented.PROBATION: "IACE starts no probation of {}, because it could not end one immediately",
     Prevented.DRAIN: "IACE cannot drain {}",
     Prevented.DETECTION: "IACE may miss faults of {}",
 }
@@ -40,7 +42,7 @@ def obstacles_in(status: DaemonStatus, service: ServiceId) -> list[str]:
 
 
 def _relevant(status: DaemonStatus) -> Iterator[tuple[Obstacle, list[NodeId]]]:
-    """Each obstacle with its servers, except those that IACE would not drain anyway."""
+    """Each obstacle with its servers, except those that IACE would not drain or try again anyway."""
     view = status.view
     if view is None:
         return
@@ -49,6 +51,10 @@ def _relevant(status: DaemonStatus) -> Iterator[tuple[Obstacle, list[NodeId]]]:
         servers = [server for server in obstacle.nodes if server in view.topology.index]
         if obstacle.prevents is Prevented.DRAIN:
             servers = [server for server in servers if status.service_of(server) not in only_watched]
+        elif obstacle.prevents is Prevented.PROBATION:
+            refusals = filter(None, (server.refusal for server in status.decided.servers.values()))
+            waiting = {refusal.subject for refusal in refusals if refusal.guard == Guard.PROBATION_UNSAFE}
+            servers = [server for server in servers if server in waiting]
         if servers:
             yield obstacle, servers
 
@@ -66,7 +72,7 @@ def _only_watched(status: DaemonStatus, topology: Topology) -> set[ServiceId]:
 def _fields(status: DaemonStatus, obstacle: Obstacle, servers: Sequence[NodeId]) -> ObstacleFields:
     services = sorted({status.service_of(server) for server in servers})
     subject = named(list(servers))
-    if obstacle.prevents is not Prevented.READMISSION and _are_all_in_service(status, servers, services):
+    if obstacle.prevents in (Prevented.DRAIN, Prevented.DETECTION) and _are_all_in_service(status, servers, services):
         subject = f"the servers of {named(services)}" if all(services) else "the servers"
     return {
         "prevents": obstacle.prevents.value,

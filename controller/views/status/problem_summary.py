@@ -148,6 +148,8 @@ def _out_node(status: DaemonStatus, node: NodeFields) -> OutFields:
         "since": time_of_day(status.calendar, node["since_s"]),
         "until": time_of_day(status.calendar, node["until_s"]),
     }
+    if "partly_out" in node:
+        fields["partly_out"] = node["partly_out"]
     if "repair" in node:
         fields["repair"] = node["repair"]
     return fields

@@ -30,6 +30,9 @@ from state.status import HELD_OUT, ServerState
 
 Row = Mapping[str, Any]
 
+# These keep a server out for longer than its back-off.
+_DELAYING_RETURN = frozenset({Guard.RETURN_FAILED, Guard.PROBATION_UNSAFE, Guard.HOST_TRIAL})
+
 
 @dataclass(frozen=True, slots=True)
 class Advice:
@@ -196,6 +199,8 @@ class ServerTexts:
                 yield "partial_load"
         if self.isolation:
             yield "isolation_reason"
+        if self.guard in _DELAYING_RETURN:
+            yield "return_delayed"
         if self.remaining is not None:
             yield "still_reached"
         if self.name in self.view.servers.in_maintenance:
@@ -224,6 +229,8 @@ class ServerTexts:
                     "disposable": self.name in self.view.servers.disposable,
                     "under_repair": server.repair is not None and server.repair.stage in UNDER_WAY,
                     "still_failing": self.remaining is not None and self.remaining.bad > FAILURES_MIN,
+                    "return_failed": self.guard == Guard.RETURN_FAILED,
+                    "delayed": self.guard in _DELAYING_RETURN,
                     "flapping": server.is_flapping,
                     "by_operator": server.by != POLICY,
                 }
@@ -272,10 +279,10 @@ class ServerTexts:
                 yield "approve_mode"
         elif guard == Guard.OBSERVE_ONLY:
             if self.view.findings.watched_because(self.index):
-                yield "watched"
+                yield "not_drainable" if self.name in self.view.servers.not_drainable else "watched"
             elif server.has_backup and decided.services[server.service].mode is not Mode.OBSERVE:
                 yield "backup_observed"
-        elif guard in SAFETY_GUARDS:
+        elif guard in SAFETY_GUARDS and guard != Guard.DRAIN_FAILED:
             peers = self.status.peers(self.name)
             if not all(peers.values()):
                 yield "others_are_out"

@@ -136,6 +136,8 @@ def node_fields(texts: ServerTexts) -> NodeFields:
         fields["why"] = f"{fields['why']}; {FORKED}"
     if (repair := repair_fields(server)) is not None:
         fields["repair"] = repair
+    if server.is_partly_out:
+        fields["partly_out"] = True
     if texts.remaining is not None:
         fields["remaining_requests"] = account_fields(texts.remaining)
     return fields

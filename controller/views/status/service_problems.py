@@ -88,7 +88,7 @@ def service_problems(
         service, over = status.decided.services[name], limits.get(name, {})
         problem = _most_servers_bad(status, view, service, sample, over.get(ERROR_RATIO))
         if problem is None and over:
-            problem = _over_limit(over, sample, has_suspect=name in with_suspects)
+            problem = _over_limit(view, over, sample, has_suspect=name in with_suspects)
         if not is_starting:
             problem = _storm(status, view, service, sample, is_described=problem is not None) or problem
         if problem is not None:
@@ -188,7 +188,9 @@ def _bad_group(
     return _shared(OUTAGE, f"most servers{of_group} are {state}, so IACE isolates {which} ({reason}){besides}")
 
 
-def _over_limit(by_kpi: Mapping[str, OverLimit], sample: ServiceSample, *, has_suspect: bool) -> ServiceProblem | None:
+def _over_limit(
+    view: NodeView, by_kpi: Mapping[str, OverLimit], sample: ServiceSample, *, has_suspect: bool
+) -> ServiceProblem | None:
     """Too many failed or slow requests; None if a single server that looks bad explains them."""
     text, worst = "; ".join(map(_limit_text, by_kpi.values())), max(by_kpi.values(), key=lambda own: own.is_critical)
     alert = kpi_alert(worst.kpi, "Critical" if worst.is_critical else "Unhealthy")
@@ -201,6 +203,9 @@ def _over_limit(by_kpi: Mapping[str, OverLimit], sample: ServiceSample, *, has_s
     if worst.is_at_balancer:
         return ServiceProblem(alert, text, _CHECK_BALANCER)
     if (server := worst.main_source) is not None:
+        note = view.servers.notes.get(server)
+        if note is not None and view.is_partly_out(view.topology.index[server]):
+            return ServiceProblem(alert, f"{text}: {note.text}", note.to_do)
         return ServiceProblem(alert, text, _look_at(server))
     has_single_cause = any(own.is_at_balancer or own.main_source is not None for own in by_kpi.values())
     return _shared(alert, text if has_single_cause else f"{text}, and no single server is the cause")

@@ -29,7 +29,6 @@ from metrics.findings import Verdict
 from metrics.fleet.service_limits import has_failed_until_now
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import BalancerNote
-from metrics.shell_text import iace_command
 from state.governor_inputs import NodeView
 from state.journal.records import POLICY, NodeStatus
 from state.nodes.isolation import Mode
@@ -70,9 +69,6 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
             fields["unjudged"] = "too few requests" if sample.servers > 1 else "a single server, which has no peers"
         elif not fields["problem"] and sample.unmeasured == sample.servers:
             fields = {**fields, **advice_fields(["Run `iace doctor`: it says how to get measurements of its servers"])}
-        if fields["pause"] and fields["pause"]["by"] == POLICY:  # the balancer did not do what IACE requested
-            resume = iace_command("resume", sample.service)
-            fields = {**fields, **advice_fields([f"Find the cause with `iace doctor`, then: {resume}"])}
         fields["is_healthy"] = _is_healthy(status, fields, account)
         summaries.append(fields)
     return sorted(summaries, key=_urgency)

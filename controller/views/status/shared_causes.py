@@ -9,9 +9,11 @@ from functools import lru_cache
 
 import numpy as np
 
+from controller.views.alerting.alerts import servers_are
 from controller.views.answers.services import CauseFields, ServiceFields
 from controller.views.report.event_text import printable
 from controller.views.status.daemon_status import DaemonStatus
+from controller.views.status.server_texts import ServerTexts
 from controller.views.status.servers import described
 from controller.views.status.services import advice_fields
 from metrics.fleet.common_causes import SERVERS_MIN, Attribute, Attributes, CommonCause, common_causes
@@ -150,12 +152,15 @@ def _described(
     example = described(status, view, view.topology.index[(isolated or servers)[0]])
     counts = Counter("lowered the weight of" if held_out[name].weight_share else "isolated" for name in isolated)
     done = " and ".join(f"{action} {'all' if count == len(servers) else count}" for action, count in counts.items())
+    does = f"has {done} of them" if isolated else example["does"]
+    held_back = _held_back([server for server in servers if server not in held_out], status, view)
     return {
         "attribute": attribute,
         "value": cause.value,
         "text": f"{share} bad servers {verb.format(value)}, {alike or 'none'} of the {len(peer_values)} healthy ones",
         "reason": f"{example['node']}: {example['reason']}",
-        "does": f"has {done} of them" if isolated else example["does"],
+        "does": f"{does}. {held_back}" if held_back else does,
+        "held_back": held_back,
         "to_do": to_do,
         "servers": servers,
         "isolated": len(isolated),
@@ -163,3 +168,17 @@ def _described(
         "healthy": alike,
         "chance": cause.chance,
     }
+
+
+def _held_back(in_service: Sequence[NodeId], status: DaemonStatus, view: NodeView) -> str:
+    """Say which guard keeps most of these bad servers in service, and what to do; "" if none does."""
+    by_guard = defaultdict[str, list[NodeId]](list)
+    for name in in_service:
+        server = status.decided.servers.get(name)
+        if server is not None and server.refusal is not None and name in status.decided.confirmed:
+            by_guard[server.refusal.guard].append(name)
+    if not by_guard:
+        return ""
+    names = max(by_guard.values(), key=len)
+    first = ServerTexts(status, view, view.topology.index[names[0]])
+    return f"{servers_are(len(names), names)} still in service: {first.reason()}. {first.advice().to_do.rstrip('.')}"
