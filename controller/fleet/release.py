@@ -107,6 +107,7 @@ def release_overdue(
     }
     due = {node for node, mark in marks.items() if mark.until_s is not None and now_s >= mark.until_s + grace_s}
     ending: list[tuple[Member, Mark]] = []
+    staying: list[Release] = []
     # Without marks, the balancer may have no servers at all, which is no error here.
     for member in actuator.nodes(frozenset(marks), deadline_s) if marks else ():
         mark = marks.get(member.name)
@@ -117,14 +118,15 @@ def release_overdue(
             if overdue and not dry_run:  # without its mark, an operator's next drain is not taken for IACE's
                 _released(actuator, member.name, mark, deadline_s)
         elif member.held or member.name in taken:
-            yield Release(member.name, mark, Outcome.HELD)
+            staying.append(Release(member.name, mark, Outcome.HELD))
         elif not overdue:
-            yield Release(member.name, mark, Outcome.WAITING)
+            staying.append(Release(member.name, mark, Outcome.WAITING))
         elif dry_run:
             yield Release(member.name, mark, Outcome.RELEASED)
         else:
             ending.append((member, mark))
     yield from _end_together(actuator, ending, deadline_s)
+    yield from staying
     expired = {node for node, until_s in partial_until_s.items() if now_s >= until_s + grace_s}
     if not dry_run:
         actuator.complete(frozenset({*partial_until_s, *on_probation} - expired), deadline_s, renew=False)
