@@ -176,7 +176,7 @@ def test_one_shared_balancer_excludes_other_controllers(tmp_path):
 
 @pytest.mark.proof
 def test_a_lease_is_renewed_while_one_of_several_balancers_is_away(tmp_path, monkeypatch):
-    """The holder continues with the balancers that answer, and the lease is only available if all of them do."""
+    """The holder continues with the balancers that answer, and these refuse another controller."""
     backends = {"shop": {"s1": "127.0.0.1:8001"}}
     with HAProxyServer(tmp_path / "a", backends) as first, HAProxyServer(tmp_path / "b", backends) as other:
         sockets = [other.socket, first.socket]
@@ -186,7 +186,7 @@ def test_a_lease_is_renewed_while_one_of_several_balancers_is_away(tmp_path, mon
             holder.hold(DAEMON, DEADLINE_S)
         other.stop()
         holder.hold(DAEMON, DEADLINE_S)
-        with pytest.raises(PlantUnavailableError):
+        with pytest.raises(PlantHeldError):
             HAProxyLeaseKeeper(sockets, "shop").hold(RUN, DEADLINE_S)
         other.start()
         holder.hold(DAEMON, DEADLINE_S)
