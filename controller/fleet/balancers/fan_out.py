@@ -3,7 +3,6 @@
 import threading
 import time
 from collections.abc import Callable, Collection
-from contextlib import suppress
 from typing import Generic, TypeVar
 
 from metrics.errors import PlantError
@@ -58,7 +57,7 @@ class FanOut(Generic[B]):
     def _hangs(self, balancer: B) -> bool:
         probe = self._probes.get(balancer)
         if probe is not None and not probe.is_alive():
-            if probe.has_answer:
+            if probe.is_responsive:
                 del self._probes[balancer]
             else:
                 self._start_probe(balancer)
@@ -74,10 +73,14 @@ class _Probe(threading.Thread):
 
     def __init__(self, ask: Callable[[], object]) -> None:
         super().__init__(name="iace-balancer-probe", daemon=True)
-        self.has_answer = False
+        self.is_responsive = False  # it has answered, or has failed quickly
         self._ask = ask
 
     def run(self) -> None:
-        with suppress(PlantError):
+        start_time = time.monotonic()
+        try:
             self._ask()
-            self.has_answer = True
+        except PlantError:
+            self.is_responsive = time.monotonic() - start_time <= SLOW_FAILURE_S
+        else:
+            self.is_responsive = True
