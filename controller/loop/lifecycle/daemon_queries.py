@@ -210,6 +210,7 @@ class DaemonQueries(ABC):
             "approvals": services.approvals(status),
             "settings_problems": self._settings_problems(all_services),
             "outdated": self.outdated(),
+            "is_late": False,
         }
         self._apply_age(fields, status)
         return fields
