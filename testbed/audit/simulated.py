@@ -18,6 +18,7 @@ from controller.views.alerting.notices import Notice, Notices
 from controller.views.report.run_record import Recorded
 from controller.views.status.daemon_status import DaemonStatus
 from controller.views.telemetry.server_states import service_samples
+from metrics.export.snapshot import RepeatedChecks
 from state.machine.event import Event
 from testbed.audit.checks import is_worse_off
 from testbed.audit.record import Record, claim_of
@@ -105,7 +106,8 @@ class _Queries(DaemonQueries):
             now_s=daemon.now_s,
             policies=daemon.governor.policies,
         )
-        self._metrics = SimpleNamespace(services=service_samples(self._status.view, self._status.decided))
+        services = service_samples(self._status.view, self._status.decided)
+        self._metrics = SimpleNamespace(services=services, checks=RepeatedChecks())
 
     def live(self) -> bool:
         return True
