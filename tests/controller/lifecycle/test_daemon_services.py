@@ -235,7 +235,7 @@ def test_services_that_fail_come_before_isolated_servers(governing):
     assert [service["service"] for service in fleet.daemon.services()] == ["z", "m", "a", "b"]
 
 
-def test_a_failed_isolation_pauses_only_its_service(governing):
+def test_a_failed_isolation_concerns_only_its_server(governing):
     """The status names the cause and the way out, and other services isolate their bad servers."""
     fleet = governing("shop", "api", faults=[ServerFault(100, 5000, "errors", ["shop/web-1", "api/web-2"], share=0.3)])
     isolate = fleet.fleet.isolate
@@ -248,9 +248,9 @@ def test_a_failed_isolation_pauses_only_its_service(governing):
     fleet.fleet.isolate = refuse
     fleet.ticks(60)
     status = " ".join(text(status_screen(fleet.daemon.state())).split())
-    assert "by IACE: isolating api/web-2 failed" in status
+    assert "its drain has failed" in status
     assert "permission denied" in status
-    assert "iace doctor`, then: iace resume api" in status
+    assert "find out why its drain fails: iace doctor" in status
     assert fleet.node("shop/web-1")["status"] == "isolated"
 
 
