@@ -129,10 +129,12 @@ def _fields(status: DaemonStatus, service: ServiceStatus, sample: ServiceSample)
     inactive = None if service.mode is Mode.OBSERVE else why_idle(status)  # why its mode has no effect at present
     if not status.connected and not status.held_by:
         inactive = status.unreachable or f"{vocabulary(status.record.system).source} does not answer"
+    servers = status.decided.servers.values() if sample.out else ()
+    partly_out = sum(server.is_partly_out and server.service == sample.service for server in servers)
     return {
         "service": sample.service,
         "nodes": sample.servers,
-        "out": sample.out,
+        "out": sample.out - partly_out,
         "bad": sample.bad,
         "reduced": sample.reduced,
         "unseen": sample.unmeasured,

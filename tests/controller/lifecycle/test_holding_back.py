@@ -91,6 +91,7 @@ def test_a_server_that_one_balancer_still_uses_is_not_out_of_service(start):
     fleet.ticks(2)
     assert "web-1 is only partly out: it still gets requests from south" in screen(fleet)
     assert "out of service" not in screen(fleet)
+    assert {service["out"] for service in fleet.daemon.services()} == {0}
 
 
 def test_a_late_status_says_so(start, monkeypatch):
