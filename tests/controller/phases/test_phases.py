@@ -442,7 +442,7 @@ def corrected(events, *, healthy_from=math.inf):
     loop, submitted, ticks = Loop(phase=Phase.PHASE_IV), [], [0]
     state, record = loop.governor.state, SimpleNamespace(events=[])
     state.trials, state.exhausted_until_s = 0, 0.0
-    loop.unhealthy = lambda: ("gas",) * (ticks[0] < healthy_from)
+    loop.unhealthy = lambda **_: ("gas",) * (ticks[0] < healthy_from)
     loop.submit = lambda stimulus: submitted.append((type(stimulus), ticks[0]))
 
     def observed():
