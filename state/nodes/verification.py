@@ -180,15 +180,17 @@ class ActionVerification:
         is_retried = draft.state.machine.daemon or draft.state.nodes[intent.node].has_other_services
         if is_retried and intent.kind is not IntentKind.RENEW:
             self._failures.add(intent, reason, draft.now_s)
-            self._abandon(draft, intent, reason)
+            self._abandon(draft, intent, reason, failed=True)
             return
         # After a failed renewal the old time limit holds, and the renewal is retried.
         kind = EventKind.RENEWAL_FAILED if intent.kind is IntentKind.RENEW else EventKind.ISOLATION_FAILED
         draft.record(kind, key=intent.key, node=intent.node, reason=reason)
         self._forget(intent.key)
 
-    def _abandon(self, draft: Draft, intent: Intent, reason: str) -> None:
-        draft.record(EventKind.ACTION_ABANDONED, key=intent.key, node=intent.node, reason=reason)
+    def _abandon(self, draft: Draft, intent: Intent, reason: str, *, failed: bool | None = None) -> None:
+        draft.record(
+            EventKind.ACTION_ABANDONED, key=intent.key, node=intent.node, reason=reason, **known(failed=failed)
+        )
         self._forget(intent.key)
 
     def _forget(self, key: str) -> None:

@@ -28,6 +28,7 @@ def returns(fleet):
     assert fleet.states() == {}
     assert set(fleet.isolated()) == {BAD}
     assert fleet.events(E.ISOLATION_FAILED, E.NODE_TAKEN_OVER, E.STORM_DETECTED) == []
+    assert fleet.failed_actions() == []
 
 
 @together.test
@@ -85,3 +86,4 @@ def test_a_crash_during_a_restoration_repeats_it(fleet):
     fleet.until_event(E.NODE_READMITTED)
     assert fleet.states() == {}
     assert fleet.events(E.ISOLATION_FAILED, E.NODE_TAKEN_OVER) == []
+    assert fleet.failed_actions() == []

@@ -54,3 +54,4 @@ def test_servers_in_maintenance_stay_there(fleet):
     assert fleet.states() == {"s1": "maint", BAD: "maint"}
     assert set(fleet.isolated()) == {BAD}
     assert fleet.events(E.ISOLATION_FAILED) == []
+    assert fleet.failed_actions() == []

@@ -54,6 +54,7 @@ def test_a_drain_that_survives_a_reload_continues(reloaded):
     fleet.until_event(E.NODE_READMITTED)
     assert fleet.states() == {}
     assert fleet.events(E.ISOLATION_EXPIRED, E.NODE_TAKEN_OVER, E.ISOLATION_FAILED) == []
+    assert fleet.failed_actions() == []
 
 
 def test_a_drain_that_a_reload_ends_is_repeated(reloaded):
@@ -62,6 +63,7 @@ def test_a_drain_that_a_reload_ends_is_repeated(reloaded):
     fleet.until_event(E.NODE_READMITTED)
     assert fleet.isolated() == [BAD]
     assert fleet.events(E.NODE_TAKEN_OVER, E.ISOLATION_FAILED) == []
+    assert fleet.failed_actions() == []
 
 
 def test_without_prometheus_no_server_is_changed(fleets):

@@ -152,6 +152,10 @@ class GovernedFleet:
         finally:
             journal.close()
 
+    def failed_actions(self) -> list[Event]:
+        """The drains and readmissions that have failed, and that the daemon retries."""
+        return [event for event in self.events(EventKind.ACTION_ABANDONED) if event.data.get("failed")]
+
     def isolated(self) -> list[str]:
         """All servers that IACE ever decided to isolate, in order."""
         return [str(event.data["node"]) for event in self.events(EventKind.ISOLATION_INTENDED)]

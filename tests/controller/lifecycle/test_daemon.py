@@ -293,8 +293,8 @@ def test_a_command_without_a_reply_is_not_confirmed(governed, monkeypatch):
     assert governed.kinds()[-1] is E.ACTION_UNKNOWN
 
 
-def test_after_a_refusal_the_rest_of_a_decision_is_not_sent(governed, monkeypatch):
-    """Further isolations of the same decision are abandoned until the next observation."""
+def test_after_a_refusal_the_rest_of_a_decision_is_sent(governed, monkeypatch):
+    """A refusal concerns only its own node, so the plant is asked about the other one too."""
     governed.governing()
     loop = governed.daemon._loop
     first, second = (
@@ -305,11 +305,11 @@ def test_after_a_refusal_the_rest_of_a_decision_is_not_sent(governed, monkeypatc
     with monkeypatch.context() as patched:
         patched.setattr(EmbeddedPlant, "isolate", raising(REFUSED))
         loop.carry_out(both)
-    assert governed.kinds()[-2:] == [E.ACTION_REFUSED, E.ACTION_ABANDONED]
-    reason = list(governed.journal.entries())[-1].event.data["reason"]
-    assert reason == "not sent: the request to isolate node-0001 was refused"
+    assert governed.kinds()[-2:] == [E.ACTION_REFUSED, E.ACTION_REFUSED]
     governed.ticks(1)
-    assert governed.phase is Phase.SAFE_MODE
+    abandoned = [entry.event.data for entry in governed.journal.entries() if entry.event.kind is E.ACTION_ABANDONED]
+    assert [(data["node"], data["failed"]) for data in abandoned] == [("node-0001", True), ("node-0007", True)]
+    assert governed.phase is Phase.GOVERNING
     assert governed.plant.isolated() == frozenset()
     governed.live_equals_journal()
 
