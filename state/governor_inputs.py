@@ -398,7 +398,7 @@ class NodeView:
         is_held = self.held is not None and bool(self.held[index])
         return is_held and self.balancer_note(index) is not None and bool(self.servers.serving[index])
 
-    def is_drained(self, node: str) -> bool:
+    def is_held_by_others(self, node: str) -> bool:
         """Whether `node` was drained by others."""
         index = self.topology.index.get(node)
         return index is not None and self.held is not None and bool(self.held[index])
@@ -476,11 +476,11 @@ class ServicePart:
         busy = state.in_flight() if isolated else ()
         return {node: state.nodes[node] for node in isolated if node not in busy and self.has(node)}
 
-    def left_in(self, state: DurableState) -> Mapping[NodeId, IneffectiveIsolation]:
+    def spared(self, state: DurableState) -> Mapping[NodeId, IneffectiveIsolation]:
         """Its bad nodes that stay in service because isolating them did not help."""
         if self.recorded is None:
-            return state.left_in
-        return {node: state.left_in[node] for node in self.recorded if node in state.left_in}
+            return state.spared
+        return {node: state.spared[node] for node in self.recorded if node in state.spared}
 
     def intents(self, state: DurableState) -> list[Intent]:
         """The actions in flight on its nodes."""

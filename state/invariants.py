@@ -171,7 +171,7 @@ def pause_is_kept(state: DurableState) -> str | None:
 
 def ineffective_isolations_end(state: DurableState) -> str | None:
     """35: the policy does not isolate a node again for a problem that its isolation did not solve."""
-    for node, left in state.left_in.items():
+    for node, left in state.spared.items():
         record = state.nodes.get(node)
         isolated_again = record is not None and record.by == POLICY and record.isolated_s > left.since_s
         if isolated_again and record is not None and record.signals and set(record.signals) <= set(left.signals):

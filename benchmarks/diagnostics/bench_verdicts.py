@@ -34,7 +34,7 @@ import numpy as np
 
 from benchmarks import figures
 from controller.commands import preparation
-from controller.commands.proposal import configuration, find_proposal
+from controller.commands.init import configuration, find_proposal
 from controller.config import loader
 from controller.config.settings import Config
 from controller.loop.plants.fleet_plant import FleetPlant

@@ -219,10 +219,10 @@ def _is_config(text: str, path: Path) -> bool:
 
 def _proposed(options: argparse.Namespace) -> Config:
     """The configuration that `iace init` proposes for the same options."""
-    from controller.commands import proposal
+    from controller.commands import init
 
     with redirect_stdout(io.StringIO()) as text, redirect_stderr(io.StringIO()):
-        proposal.propose(options)
+        init.propose(options)
     return _config_of(text.getvalue())
 
 

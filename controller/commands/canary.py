@@ -27,9 +27,9 @@ from controller.canary.documents import Canary, CanaryMeasure
 from controller.canary.latest import judge_file
 from controller.canary.verdict import LOOKS, Kind, Result, Verdict, Versions, is_final, judge
 from controller.commands import parser as cli
+from controller.commands.init import named_prometheus
 from controller.commands.logs import can_be_read_again, open_logs, selected_requests
 from controller.commands.plant_options import balancer_overrides
-from controller.commands.proposal import named_prometheus
 from controller.config import loader as configuration
 from controller.fleet.logs.files import LogFiles
 from controller.recordings.notation import Hints, parsed

@@ -145,7 +145,7 @@ def _init(options: argparse.Namespace) -> int:
     exit codes: 0 proposed; 65 no server can be judged; 69 Prometheus or the balancer does not answer;
     77 not permitted; 78 an address or a file cannot be used
     """
-    from controller.commands.proposal import propose
+    from controller.commands.init import propose
 
     return propose(options)
 

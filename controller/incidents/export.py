@@ -128,6 +128,6 @@ def completed(
                 for name, record in state.nodes.items()
                 if name in names and name not in state.in_flight()
             }
-            left_in = {name: record for name, record in state.left_in.items() if name in names}
-            incident = replace(incident, records=records, left_in=left_in)
+            spared = {name: record for name, record in state.spared.items() if name in names}
+            incident = replace(incident, records=records, left_in=spared)
     return incident

@@ -97,7 +97,7 @@ class Incident:
         expected: what a replay should decide.
         dry_run: whether IACE only reported.
         settings: those that decide about this service, as tables of the configuration; see `settings.py`.
-        records, left_in: what IACE remembered of the servers at the first tick, as in `DurableState`.
+        records, left_in: `DurableState.nodes` and `DurableState.spared` at the first tick.
         ticks: oldest first.
     """
 

@@ -45,7 +45,7 @@ def replayed_events(incident: Incident) -> list[Event]:
         if number == 0:
             governor_replay.step(Started(1, frozenset({Capability.NODES, Capability.ISOLATE}), {}), now_s, tick.at_s)
             governor.state.nodes.update(copy.deepcopy(dict(incident.records)))
-            governor.state.left_in.update(copy.deepcopy(dict(incident.left_in)))
+            governor.state.spared.update(copy.deepcopy(dict(incident.left_in)))
         if not tick.is_starting:
             governor_replay.pass_checks(now_s, tick.at_s)
         observation = Observation(number, now_s, now_s, {}, tick.topology, fleet=fleet)

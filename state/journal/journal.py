@@ -49,6 +49,7 @@ def restored(plain: Mapping[str, Any], *, daemon: bool) -> DurableState:
         phase, came_from = Phase(values.pop("phase")), Phase(values.pop("came_from"))
         values["commands"] = {raw["key"]: {k: v for k, v in raw.items() if k != "key"} for raw in values["commands"]}
         values["proposals"] = {raw["id"]: raw for raw in values["proposals"]}
+        values["spared"] = values.pop("left_in", {})
         types = _types_of(DurableState)
         typed = {name: _typed(types[name], values[name]) for name in REQUIRED | values.keys()}
         return DurableState(PhaseMachine(daemon=daemon, phase=phase, came_from=came_from), **typed)

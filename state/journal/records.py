@@ -535,7 +535,7 @@ class DurableState:
         exemptions: nodes that are exempt from isolation, by name.
         commands: the latest commands by idempotency key, with their answers and the guards that refused them.
         proposals: the improvement proposals by id, the oldest first.
-        left_in: bad nodes that stay in service because isolating them did not help, by name.
+        spared: bad nodes that stay in service because isolating them did not help, by name.
         services: the state of each service, if there are several.
         requests: isolations that wait for an operator's approval, by node or zone.
         zones: the zones that requests are moved away from, by the names of their groups.
@@ -578,7 +578,7 @@ class DurableState:
     exemptions: dict[str, Exemption] = field(default_factory=dict)
     commands: dict[str, Mapping[str, Any]] = field(default_factory=dict)
     proposals: dict[str, ProposalRecord] = field(default_factory=dict)
-    left_in: dict[str, IneffectiveIsolation] = field(default_factory=dict)
+    spared: dict[str, IneffectiveIsolation] = field(default_factory=dict)
     services: dict[str, ServiceRecord] = field(default_factory=dict)
     requests: dict[str, IsolationRequest] = field(default_factory=dict)
     zones: dict[str, ZoneShift] = field(default_factory=dict)
@@ -612,6 +612,7 @@ class DurableState:
     def as_plain(self) -> dict[str, Any]:
         """The state as JSON values; `restored` is the way back."""
         values = {item.name: plain(getattr(self, item.name)) for item in fields(self)[1:]}
+        values["left_in"] = values.pop("spared")  # its name in stored data
         for name in (
             "left_in",
             "services",

@@ -28,7 +28,7 @@ _EFFECTS: dict[E, Effect] = {
     E.ISOLATION_BLOCKED: lambda state, event: state.blocked.update({event.data["subject"]: str(event.data["guard"])}),
     E.PRECAUTION_ENDED: lambda state, event: state.precautions.pop(event.data["node"]),
     E.ISOLATION_EXPIRED: lambda state, event: _on_probation(state, event.data["node"], event),
-    E.LEFT_IN_ENDED: lambda state, event: state.left_in.pop(event.data["node"]),
+    E.LEFT_IN_ENDED: lambda state, event: state.spared.pop(event.data["node"]),
     E.NODE_FORGOTTEN: lambda state, event: state.nodes.pop(event.data["node"]),
     E.ISOLATION_REQUEST_ENDED: lambda state, event: state.requests.pop(event.data["node"]),
     E.ZONE_SHIFT_ENDED: lambda state, event: state.zones.pop(event.data["zone"]),
@@ -111,7 +111,7 @@ def _action_intended(state: DurableState, event: Event) -> None:
     state.intents[data["key"]] = records.Intent(data["key"], kind, node, event.at_s, until_s)
     state.actions += 1
     if "share" in data:
-        state.left_in[node].after = data["share"]
+        state.spared[node].after = data["share"]
     if data.get("is_withdrawn"):  # the isolation was a mistake, and does not count
         state.nodes[node].offences = max(0, state.nodes[node].offences - 1)
     if "harm_after_s" in data:
@@ -248,7 +248,7 @@ def _isolation_judged(state: DurableState, event: Event) -> None:
     for name in spared:
         source = node if name == data.get("moved_to") else None
         left = _record(records.IneffectiveIsolation, event, signals=signals, since_s=event.at_s, moved_from=source)
-        state.left_in[name] = left
+        state.spared[name] = left
 
 
 def _forget_figures(record: NodeRecord) -> None:
@@ -277,8 +277,8 @@ def _on_probation(state: DurableState, node: str, event: Event) -> None:
     state.nodes[node].flapping = False
     _forget_figures(state.nodes[node])
     _move(state, node, NodeStatus.PROBATION, event)
-    if node in state.left_in:
-        state.left_in[node].back_s = event.at_s
+    if node in state.spared:
+        state.spared[node].back_s = event.at_s
 
 
 @_on(E.PROBATION_ADVANCED)

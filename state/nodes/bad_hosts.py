@@ -109,7 +109,7 @@ class BadHosts:
             for name in self.view.servers.deleted.intersection(servers):
                 self.replaced[name] = ReplacedServer(host, self._service_of(name), now_s)
         for name, server in list(self.replaced.items()):
-            if now_s - server.at_s > REMEMBERED_S or name in self.draft.state.left_in:
+            if now_s - server.at_s > REMEMBERED_S or name in self.draft.state.spared:
                 del self.replaced[name]
 
     def _propose_cordon(self, host: str, record: BadHost) -> None:
@@ -151,7 +151,7 @@ class BadHosts:
         state = self.draft.state
         isolated = {node for node in state.out_of_service() if state.nodes[node].by == POLICY}
         by_host = defaultdict[str, list[NodeId]](list)
-        for server in sorted((state.wells | isolated) - state.left_in.keys()):
+        for server in sorted((state.wells | isolated) - state.spared.keys()):
             if server in self.view.topology.index and self._mode_of(self._service_of(server)) is not Mode.OBSERVE:
                 by_host[self._host_of(server)].append(server)
         return dict(by_host)

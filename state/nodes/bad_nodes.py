@@ -52,7 +52,7 @@ class BadNodeDetector:
         nodes, clusters: for how many ticks each has looked bad, calm or clean.
         looking_bad: bool[N], active nodes that look bad in this tick.
         in_storm: bool[N], nodes that are part of a storm in this tick.
-        suspect: bool[N], nodes whose evidence does not count in this tick, because of a storm or doubted sensors.
+        doubted: bool[N], nodes whose evidence does not count in this tick, because of a storm or doubted sensors.
         storm: the number of bad nodes and the number of assessed nodes if a storm covers them all, otherwise None.
         assessed_nodes: bool[N], active nodes with trusted evidence in this tick, except those under maintenance.
         drifting: bool[N], nodes that look bad only because they are out of phase while all nodes drift apart.
@@ -64,7 +64,7 @@ class BadNodeDetector:
         self.nodes = Confirmation(0)
         self.clusters = Confirmation(0)
         self.looking_bad = np.zeros(0, dtype=np.bool_)
-        self.in_storm = self.suspect = np.zeros(0, dtype=np.bool_)
+        self.in_storm = self.doubted = np.zeros(0, dtype=np.bool_)
         self.storm: tuple[int, int] | None = None
         self.assessed_nodes = np.zeros(0, dtype=np.bool_)
         self.drifting = np.zeros(0, dtype=np.bool_)
@@ -118,7 +118,7 @@ class BadNodeDetector:
         # A service without requests has no storm, and must be governed as soon as it gets some.
         if is_everywhere and len(np.unique(view.topology.service_of[self.in_storm])) == len(view.topology.services):
             self.storm = (int(np.count_nonzero(self.looking_bad)), self.assessed)
-        self.suspect = np.ones_like(self.in_storm) if doubted else self.in_storm
+        self.doubted = np.ones_like(self.in_storm) if doubted else self.in_storm
         self._note_drifting(view, drifting, is_out_of_lock=is_out_of_lock)
         self._count_nodes(view, trusted, extra_ticks)
         self._note_beginnings(now_s)
@@ -142,11 +142,11 @@ class BadNodeDetector:
 
     def _count_nodes(self, view: NodeView, trusted: Bools, extra_ticks: int) -> None:
         findings, policy = view.findings, self._policy
-        suspect = self.suspect if np.count_nonzero(self.suspect) else None
+        suspect = self.doubted if np.count_nonzero(self.doubted) else None
         clean_below: PerNode = findings.limit(policy.readmit_gravity)
         if findings.sees_isolated:  # an isolated node is still measured, and returns when its score is as usual
             # The averages of a node that has looked bad need some time to fall back.
-            is_healthy = self.assessed_nodes & ~self.suspect & ~self.looking_bad & (self.nodes.calm >= GONE_TICKS)
+            is_healthy = self.assessed_nodes & ~self.doubted & ~self.looking_bad & (self.nodes.calm >= GONE_TICKS)
             self._usual.learn(findings.score, is_healthy)
             clean_below = self._usual.clean_below()
         self.nodes.update(

@@ -99,7 +99,7 @@ class BenefitWatch:
         if self._baselines:
             out = {node for node in draft.state.out_of_service() if draft.state.nodes[node].by == POLICY}
             self._baselines = {node: before for node, before in self._baselines.items() if node in out}
-        if not waiting and not self._baselines and not part.left_in(draft.state):
+        if not waiting and not self._baselines and not part.spared(draft.state):
             return
         totals = part.view.findings.totals(part.index)
         window_s = max((total.window_s for total in totals.values()), default=0.0)
@@ -124,7 +124,7 @@ class BenefitWatch:
         if not self.policy.judges_benefit:
             return {}
         view, node = part.view, part.view.topology.nodes[index]
-        left = draft.state.left_in.get(node)
+        left = draft.state.spared.get(node)
         excluded = () if left is None else left.signals
         signals = sorted(self._signals(view, index), key=lambda signal: signal in excluded)  # judged by what is new
         worst = next((figure for figure in view.findings.figures(index) if signals[:1] == [figure.signal]), None)
@@ -155,10 +155,10 @@ class BenefitWatch:
 
     def was_ineffective(self, draft: Draft, node: str, record: NodeRecord) -> str | None:
         """Why an isolated node may return before its back-off is over; None if it may not."""
-        left = draft.state.left_in.get(node)
+        left = draft.state.spared.get(node)
         if left is None or record.by != POLICY or left.since_s < record.isolated_s:
             return None
-        group = {name: item for name, item in draft.state.left_in.items() if item.cluster == left.cluster}
+        group = {name: item for name, item in draft.state.spared.items() if item.cluster == left.cluster}
         recently_returned = any(
             item.back_s is not None and draft.now_s - item.back_s < self._wait_s for item in group.values()
         )
@@ -190,7 +190,7 @@ class BenefitWatch:
 
     def share(self, draft: Draft, part: ServicePart, node: str) -> dict[str, float]:
         """The service's share of bad requests before a node returns whose isolation did not help; may be empty."""
-        left = draft.state.left_in.get(node)
+        left = draft.state.spared.get(node)
         total = None if left is None else part.view.findings.totals(part.index).get(left.signals[0])
         return {} if total is None else {"share": total.share}
 
@@ -385,14 +385,14 @@ class BenefitWatch:
         self, draft: Draft, part: ServicePart, totals: Mapping[str, FleetFigure], *, quiet: bool
     ) -> Iterator[tuple[str, str]]:
         """The nodes that may be isolated again, each with the reason."""
-        left_in, now_s, view = part.left_in(draft.state), draft.now_s, part.view
+        spared, now_s, view = part.spared(draft.state), draft.now_s, part.view
         # After a later arrival, the growth of the share may be due to that node.
-        return_times_s = (left.back_s for left in left_in.values() if left.back_s is not None)
+        return_times_s = (left.back_s for left in spared.values() if left.back_s is not None)
         latest_return_s = max([*return_times_s, self._changes.latest_arrival_s(self._service)])
-        sources = {left.moved_from for left in left_in.values()}
+        sources = {left.moved_from for left in spared.values()}
         causes = [
             node
-            for node, left in sorted(left_in.items())
+            for node, left in sorted(spared.items())
             if quiet
             and left.back_s == latest_return_s
             and node not in sources
@@ -400,8 +400,8 @@ class BenefitWatch:
             and self._is_cause(view, node, left, totals.get(left.signals[0]), now_s)
         ]
         own_faults = dict(self._moved_errors.own_faults(draft, part, LOOKS * self._wait_s))
-        groups = {(left_in[node].cluster, left_in[node].signals[0]): node for node in causes}
-        for node, left in sorted(left_in.items()):
+        groups = {(spared[node].cluster, spared[node].signals[0]): node for node in causes}
+        for node, left in sorted(spared.items()):
             total = totals.get(left.signals[0])
             if total is None or total.share > left.well_below:
                 self._recovered_since_s[node] = now_s

@@ -88,7 +88,7 @@ class MovedErrors:
         """The node whose errors have moved to the one at this index within `window_s` of its drain; else None."""
         node = view.topology.nodes[index]
         record = draft.state.nodes.get(node)
-        was_bad_before = node in draft.state.left_in or (record is not None and record.status is NodeStatus.PROBATION)
+        was_bad_before = node in draft.state.spared or (record is not None and record.status is NodeStatus.PROBATION)
         if was_bad_before:
             return None
         for source in self._before | self._resumed_s:
@@ -109,24 +109,24 @@ class MovedErrors:
 
         A node that has looked healthy until `proof_s` after its return has no fault any more.
         """
-        left_in, index, findings = part.left_in(draft.state), part.view.topology.index, part.view.findings
+        spared, index, findings = part.spared(draft.state), part.view.topology.index, part.view.findings
         looking_bad = self._evidence.detector.looking_bad
-        for node, left in left_in.items():
+        for node, left in spared.items():
             errors_before = _errors_before_fault(part.view, node, left.signals[0], draft.now_s - left.since_s)
             if errors_before is not None:
                 self._before_fault[node] = errors_before
                 yield node, f"{node} now fails requests that used to succeed"
             source = left.moved_from
-            if source is None or source not in left_in or source not in index or node not in index:
+            if source is None or source not in spared or source not in index or node not in index:
                 continue
-            back_s, signal = left_in[source].back_s, left.signals[0]
+            back_s, signal = spared[source].back_s, left.signals[0]
             if back_s is None or signal not in findings.names or not looking_bad[index[node]]:
                 continue
             if looking_bad[index[source]]:
                 if self._both_fail(part.view, signal, source, node, draft.now_s - back_s):
                     yield from ((name, f"{source} and {node} fail at the same time") for name in (source, node))
             elif draft.now_s - back_s > proof_s and left.back_s is None:
-                alike = (own for own in left_in.values() if (own.cluster, own.signals[0]) == (left.cluster, signal))
+                alike = (own for own in spared.values() if (own.cluster, own.signals[0]) == (left.cluster, signal))
                 moves = sum(own.back_s is not None for own in alike)  # each has ended with a node's return
                 if moves < MOVES_MAX:
                     yield node, f"{source} is healthy again, and {node} still fails"

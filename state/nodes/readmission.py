@@ -127,7 +127,7 @@ class Readmission:
             self._missed_since_s.pop(node, None)
             if node in in_flight:
                 continue
-            if detector.suspect[index]:
+            if detector.doubted[index]:
                 if record.status is NodeStatus.ISOLATED:
                     guard = allowed.suspected_by or Guard.STORM
                     self._postpone(draft, Refusal("restore", guard, node, 0.0, 0.0, draft.now_s), allowed)
@@ -161,7 +161,7 @@ class Readmission:
             draft.record(EventKind.NODE_READMITTED, node=node)
         elif repair_returns.needs_no_proof(draft, node, view, self._probation_ticks * self._evidence.tick_s):
             draft.record(EventKind.NODE_READMITTED, node=node, reason=repair_returns.ONLY_FOR_REPAIR)
-        elif node in draft.state.left_in:  # it stays in service although it is bad
+        elif node in draft.state.spared:  # it stays in service although it is bad
             draft.record(EventKind.NODE_READMITTED, node=node, reason=NOT_EFFECTIVE)
         elif probation is not None and view.servers.gets_part(index) and allowed.forbidden_by is None:
             share = EARNED_SHARES.get(probation.result, 0.0)
@@ -437,7 +437,7 @@ def returns_in_outage(draft: Draft, part: ServicePart) -> list[EarlyReturn]:
     isolated = sorted(
         (_gravity(view, index[node]), record.offences, record.isolated_s, node)
         for node, record in state.settled_isolations().items()
-        if part.has(node) and (record.by == POLICY or record.flapping) and not view.is_drained(node)
+        if part.has(node) and (record.by == POLICY or record.flapping) and not view.is_held_by_others(node)
     )
     others_follow = returning or any(record.status is NodeStatus.PROBATION for record in records.values())
     return [EarlyReturn(node, ReturnCause.OUTAGE) for *_, node in (isolated if others_follow else isolated[:1])]

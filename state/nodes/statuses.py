@@ -341,7 +341,7 @@ def _open_repair(state: DurableState, server: NodeId) -> RepairRecord | None:
 
 
 def _moved_errors(state: DurableState, server: NodeId) -> tuple[NodeId, NodeId] | None:
-    for target, ineffective in state.left_in.items():
+    for target, ineffective in state.spared.items():
         if ineffective.moved_from is not None and server in (target, ineffective.moved_from):
             return ineffective.moved_from, target
     return None

@@ -115,7 +115,9 @@ class ActionVerification:
             elif admitted:
                 reason = BACK_IN_SERVICE
                 draft.record(EventKind.ISOLATION_EXPIRED, node=node, reason=reason, **record.reduction)
-            elif view.is_drained(node) or (admitted is False and record.is_reduced and not view.is_reduced(node)):
+            elif view.is_held_by_others(node) or (
+                admitted is False and record.is_reduced and not view.is_reduced(node)
+            ):
                 draft.record(EventKind.NODE_TAKEN_OVER, node=node, reason=DRAINED_BY_OTHERS)
             elif admitted is None and draft.now_s >= record.until_s:
                 draft.record(EventKind.ISOLATION_EXPIRED, node=node, reason=GONE, **record.reduction)
@@ -133,7 +135,7 @@ class ActionVerification:
         is_shown = admitted is is_restoration and (is_restoration or view.is_reduced(intent.node) == record.is_reduced)
         self._defer_if_blocked(view, intent)
         is_refused = intent.reply is Reply.REFUSED and key not in self._deferred
-        if view.is_drained(intent.node):
+        if view.is_held_by_others(intent.node):
             self._abandon(draft, intent, DRAINED_BY_OTHERS)  # a change by others is not a failure of the plant
         elif record.is_reduced and not is_restoration and intent.node in view.servers.reweighted:
             self._abandon(draft, intent, REWEIGHTED)

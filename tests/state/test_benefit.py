@@ -84,7 +84,7 @@ def test_a_bad_node_behind_a_slow_database_is_found_by_its_return():
         "reason": "there are more bad requests since s5 returned",
     }
     assert (stage.isolated()[3:], judged(stage)[-1]) == (["s5"], ("s5", True))
-    assert sorted(stage.state.left_in) == ["s1", "s2"]
+    assert sorted(stage.state.spared) == ["s1", "s2"]
 
 
 @pytest.mark.parametrize("apart_s", [0, at_night(2), 4, at_night(20)])
@@ -113,10 +113,10 @@ def test_nodes_can_be_isolated_again_after_the_shared_cause():
     """Ten minutes after the database has recovered, its servers are judged like any other."""
     stage = FleetStage(10, shared=[SharedWork(BEGINS_S, 150, "slow", ["s1", "s2"], rate=20.0)])
     stage.tick(150 + 590)
-    assert sorted(stage.state.left_in) == ["s1", "s2"]
+    assert sorted(stage.state.spared) == ["s1", "s2"]
     stage.tick(40)
     assert [event.data["reason"] for event in stage.of(E.LEFT_IN_ENDED)] == ["the cause has gone"] * 2
-    assert stage.state.left_in == {}
+    assert stage.state.spared == {}
 
 
 def test_isolation_is_retried_after_the_longest_back_off():
@@ -190,7 +190,7 @@ def test_an_operators_isolation_is_never_judged():
     stage.tick(120)
     assert "s1" in stage.plant.isolated()
     assert "s1" not in dict(judged(stage))
-    assert "s2" in stage.state.left_in
+    assert "s2" in stage.state.spared
     assert stage.command(Isolate("s2", 3600.0)).accepted
     stage.tick(120)
     assert stage.plant.isolated() == {"s1", "s2"}
@@ -200,7 +200,7 @@ def test_a_dry_run_judges_nothing():
     """No node was isolated, so there is no effect to judge."""
     stage = FleetStage(10, dry_run=True, shared=[DATABASE])
     stage.tick(200)
-    assert (stage.isolated(), judged(stage), stage.state.left_in) == ([], [], {})
+    assert (stage.isolated(), judged(stage), stage.state.spared) == ([], [], {})
 
 
 def test_a_pause_keeps_nodes_isolated():
@@ -223,7 +223,7 @@ def test_a_crash_does_not_change_the_result(kind):
     stage.restart()
     stage.tick(200)
     assert (stage.isolated(), stage.plant.isolated(), stage.state.nodes) == (["s1", "s2"], frozenset(), {})
-    assert sorted(stage.state.left_in) == ["s1", "s2"]
+    assert sorted(stage.state.spared) == ["s1", "s2"]
 
 
 def test_no_isolation_is_judged_while_the_fleet_changes():
@@ -248,7 +248,7 @@ def test_the_invariant_detects_a_repeated_ineffective_isolation():
     """Isolating a node again for the same problem is a bug of the policy."""
     stage = FleetStage(10)
     stage.tick()
-    stage.state.left_in["s1"] = IneffectiveIsolation("shop", ["slow"], 0.0, 1e9, 0.1, 0.1, 0.05)
+    stage.state.spared["s1"] = IneffectiveIsolation("shop", ["slow"], 0.0, 1e9, 0.1, 0.1, 0.05)
     stage.state.nodes["s1"] = NodeRecord(NodeStatus.ISOLATED, 10.0, isolated_s=10.0, signals=["slow"])
     with pytest.raises(InvariantBreachError, match="ineffective_isolations_end"):
         invariants.check(stage.state, stage.governor.policies, stage.latest.topology, isolated=())

@@ -175,7 +175,7 @@ def exempt(kind, *, begins_in_s=0.0, ends_in_s=1.0):
 
 def ineffective(node="n0", *, signal="errors", group="c0"):
     earlier = IneffectiveIsolation(group, [signal], NOW_S - 9, NOW_S + 9, 0.1, 0.1, 0.01, back_s=NOW_S - 1)
-    return {"state": {"left_in": {node: earlier}}}
+    return {"state": {"spared": {node: earlier}}}
 
 
 def tokens(count):

@@ -532,4 +532,4 @@ def test_isolation_that_is_judged_twice_keeps_its_signal():
     state.nodes["s1"] = NodeRecord(NodeStatus.ISOLATED, 0.0, signals=["slow"])
     replay(state, [Event(E.ISOLATION_JUDGED, 20.0, {**judged, "helped": True})])
     replay(state, [Event(E.ISOLATION_JUDGED, 30.0, {**judged, **later})])
-    assert {node: left.signals for node, left in state.left_in.items()} == {"s1": ["slow"], "s2": ["slow"]}
+    assert {node: left.signals for node, left in state.spared.items()} == {"s1": ["slow"], "s2": ["slow"]}

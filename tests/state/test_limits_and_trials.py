@@ -124,7 +124,7 @@ def test_errors_that_move_with_a_client(returns, rate):
     stage.servers.add_client(Client(rate, status=500, server="web3", returns=returns), 30.0, 220.0)
     (judged,) = stage.run(70.0).of(E.ISOLATION_JUDGED)
     assert (judged.data["helped"], stage.isolated()) == (False, [judged.data["node"]])
-    assert stage.state.left_in[judged.data["moved_to"]].moved_from == judged.data["node"]
+    assert stage.state.spared[judged.data["moved_to"]].moved_from == judged.data["node"]
     assert stage.run(180.0).isolated()[1:] == ([] if returns else [judged.data["moved_to"]])
     assert all(server.serves for server in stage.servers.servers)
 

@@ -31,11 +31,11 @@ def test_both_fail_only_if_the_second_keeps_its_bad_requests(back_for_s, at_seco
     """The first was drained before its fault had filled a window, so it alone now has 1.5 times as many."""
     moved = MovedErrors(Fields(tick_s=1.0, detector=Fields(looking_bad=np.ones(2, np.bool_))))
     moved.begin(view_of(11.0, 0.0), "s1", "slow")
-    state = Fields(nodes={"s1": Fields(status=NodeStatus.ISOLATED, signals=["slow"], isolated_s=0.0)}, left_in={})
+    state = Fields(nodes={"s1": Fields(status=NodeStatus.ISOLATED, signals=["slow"], isolated_s=0.0)}, spared={})
     assert moved.find_source(Fields(state=state, now_s=6.0), view_of(0.0, 8.0), 1, "slow", 15.0) == "s1"
 
     judged = {"signals": ("slow",), "since_s": 6.0}
-    left_in = {"s1": Fields(moved_from=None, back_s=7.0, **judged), "s2": Fields(moved_from="s1", **judged)}
-    part = Fields(view=view_of(16.5, at_second), left_in=lambda _state: left_in)
+    spared = {"s1": Fields(moved_from=None, back_s=7.0, **judged), "s2": Fields(moved_from="s1", **judged)}
+    part = Fields(view=view_of(16.5, at_second), spared=lambda _state: spared)
     faults = moved.own_faults(Fields(state=state, now_s=7.0 + back_for_s), part, 54.0)
     assert [node for node, _ in faults] == at_fault

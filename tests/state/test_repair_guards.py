@@ -21,7 +21,7 @@ WITH_SESSIONS = {"servers": {"with_sessions": N0}, "remaining": [0]}
 FAILS = {"probes": {"n0": Readiness.FAILS}}
 LEAVES_STOPPED = {"restart_stopped": False}
 DEPLOYED = ServiceRecord(deployment=PauseRecord("ops", "a release", NOW_S - 60, NOW_S + 60))
-LEFT_IN = IneffectiveIsolation("c0", ["errors"], NOW_S - 5, NOW_S + 60, 0.1, 0.1, 0.01)
+SPARED = IneffectiveIsolation("c0", ["errors"], NOW_S - 5, NOW_S + 60, 0.1, 0.1, 0.01)
 
 
 def state(**fields):
@@ -67,7 +67,7 @@ CASES = [
     (Guard.REPAIR_DEPLOYMENT, state(services={"staff": DEPLOYED}) | IN_STAFF_TOO, IN_STAFF_TOO),
     (Guard.REPAIR_DEPLOYMENT, {"up_s": 59.0}, {"up_s": 60.0}),
     (Guard.SHARED_CAUSE, state(wells={"n1", "n2", "n3", "n4"}), state(wells={"n1", "n2", "n3"})),
-    (Guard.SHARED_CAUSE, state(left_in={"n0": LEFT_IN}), state(left_in={"n1": LEFT_IN})),
+    (Guard.SHARED_CAUSE, state(spared={"n0": SPARED}), state(spared={"n1": SPARED})),
     (
         Guard.SHARED_CAUSE,
         state(wells={"n1"}, repairs={"n1": repair(RepairStage.NOT_HELPED, 599, failed_steps=1)}),

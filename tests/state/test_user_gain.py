@@ -211,7 +211,7 @@ def test_the_servers_own_reports_prove_no_help():
     stage = drained_stage(lambda _: {"service_requests": None})
     assert stage.until(EventKind.ISOLATION_JUDGED).data["helped"] is None
     stage.tick(5)
-    assert (stage.plant.isolated(), stage.state.left_in) == ({"s1"}, {})
+    assert (stage.plant.isolated(), stage.state.spared) == ({"s1"}, {})
 
 
 @pytest.mark.parametrize(("good", "expected"), [(52, True), (53, False)])

@@ -78,7 +78,7 @@ BUGS = {
     "doubts are not reported": [("state.governor.Governor.evidence_doubted", property(lambda _: False))],
     "failed actions stay in flight": [("state.nodes.verification.ActionVerification._fail", lambda *_: None)],
     "a rollback is not sent": [("state.governor_inputs.Draft.act", send_no_rollback)],
-    "drained nodes are ignored": [("state.governor_inputs.NodeView.is_drained", lambda *_: False)],
+    "drained nodes are ignored": [("state.governor_inputs.NodeView.is_held_by_others", lambda *_: False)],
     "a failed health check is a failure": [("state.governor_inputs.NodeView.is_admitted", require_health_check)],
     "nodes that are down count in the budget": [
         ("state.nodes.service_governance.ServiceGovernance.current_budget", ignore_drained_nodes)

@@ -31,7 +31,7 @@ from controller.fleet.balancers.kind import (
     WeightNote,
     readmit_share_setting,
 )
-from controller.fleet.balancers.plan import ServerState
+from controller.fleet.balancers.plan import DrainState
 from controller.system.doctor_findings import remedy, require
 from metrics.errors import ConfigInvalidError, PlantError, PlantUnavailableError
 from metrics.shell_text import shell_command
@@ -182,7 +182,7 @@ def _parse(line: str) -> tuple[str, ListedServer]:
     is_out = state in {"isolated", "held"}
     return name, ListedServer(
         address=next(iter(addresses), name if _ADDRESS.fullmatch(name) else None),
-        state=ServerState(is_out, is_marked=state == "isolated" if is_out else bool(marks)),
+        state=DrainState(is_out, is_marked=state == "isolated" if is_out else bool(marks)),
         mark=next(iter(marks), None),
         is_healthy=state != "down",
         weight=weight,

@@ -23,7 +23,7 @@ from controller.fleet.balancers.kind import (
     Weight,
     WeightTable,
 )
-from controller.fleet.balancers.plan import Goal, Refusal, ServerState, Step, plan
+from controller.fleet.balancers.plan import DrainState, Goal, Refusal, Step, plan
 from metrics.errors import PlantError, PlantUnavailableError
 
 READING_MAX_S = 1.0  # a batch then reads again, so that it does not overwrite what an operator has changed since
@@ -43,7 +43,7 @@ class Order(NamedTuple):
         """The order as a refusal names it."""
         return f"to {'isolate' if self.goal is Goal.DRAINED else 'restore'} {self.node!r}"
 
-    def step(self, state: ServerState, held_reason: str, *, is_ours: bool = False) -> Step:
+    def step(self, state: DrainState, held_reason: str, *, is_ours: bool = False) -> Step:
         """The planned step for a server in this state; `HeldByOthersError` with `held_reason` if there is none."""
         step = plan(state, self.goal, is_ours=is_ours)
         if isinstance(step, Refusal):
@@ -54,7 +54,7 @@ class Order(NamedTuple):
 class Target(NamedTuple):
     """The server of an order, as it has just been read."""
 
-    state: ServerState
+    state: DrainState
     held_reason: str  # for the operator, if others hold it
     write: Callable[[Step], None]  # returns once the step is in effect; may raise `ChangedMeanwhileError`
 
@@ -106,7 +106,7 @@ class ListedServer(NamedTuple):
     """A server in the list of a `ListingDriver`."""
 
     address: str | None  # "host:port"
-    state: ServerState
+    state: DrainState
     mark: Mark | None = None
     is_healthy: bool = True  # False if its health check fails
     weight: Weight | None = None  # with its note; None if IACE cannot set it
@@ -198,7 +198,7 @@ class ListingDriver(Driver):
         is_drained = order.goal is Goal.DRAINED
         mark = order.mark if is_drained else None
         self.write(order.node, mark, order.deadline)
-        server = self._servers[order.node]._replace(state=ServerState(is_drained, is_drained), mark=mark)
+        server = self._servers[order.node]._replace(state=DrainState(is_drained, is_drained), mark=mark)
         self._servers = {**self._servers, order.node: server}
 
     def _set_weights(self, weights: Mapping[str, Weight], deadline: float) -> None:

@@ -26,7 +26,7 @@ PROBATION_S = 900.0  # the time limit of that mark, which a running controller r
 Shares = Mapping[str, tuple[float, Mark]]
 
 
-class ServerState(NamedTuple):
+class DrainState(NamedTuple):
     """What a driver has read about the drain of a server."""
 
     is_out: bool  # a setting at the balancer keeps new requests away; a failed health check does not count
@@ -94,13 +94,13 @@ class Refusal(Enum):
 
 
 @overload
-def plan(actual: ServerState, wanted: Goal, *, is_ours: bool = False) -> Step | Refusal: ...
+def plan(actual: DrainState, wanted: Goal, *, is_ours: bool = False) -> Step | Refusal: ...
 @overload
 def plan(actual: WeightTable, wanted: Lower) -> dict[str, Weight] | Refusal: ...
 @overload
 def plan(actual: WeightTable, wanted: End | Keep) -> dict[str, Weight]: ...
 def plan(
-    actual: ServerState | WeightTable, wanted: Goal | Lower | End | Keep, *, is_ours: bool = False
+    actual: DrainState | WeightTable, wanted: Goal | Lower | End | Keep, *, is_ours: bool = False
 ) -> Step | dict[str, Weight] | Refusal:
     """Return what a driver has to write to get from the actual state to the wanted one, or a `Refusal`.
 
@@ -109,7 +109,7 @@ def plan(
     `iace release` must work without a journal.
     """
     match actual, wanted:
-        case ServerState() as state, Goal() as goal:
+        case DrainState() as state, Goal() as goal:
             return _step(state, goal, is_ours=is_ours)
         case WeightTable() as table, Lower() as lower:
             return _lowered(table, lower)
@@ -159,7 +159,7 @@ def planned_weights(table: WeightTable, shares: Mapping[str, float]) -> dict[str
     return {node: lowered.get(node, factor * weight) for node, weight in usual.items()}
 
 
-def _step(state: ServerState, goal: Goal, *, is_ours: bool) -> Step | Refusal:
+def _step(state: DrainState, goal: Goal, *, is_ours: bool) -> Step | Refusal:
     if state.is_held_by_others(is_ours=is_ours or goal is Goal.IN_SERVICE):
         return Refusal.HELD
     if goal is Goal.DRAINED:

@@ -12,7 +12,7 @@ from typing import NamedTuple
 import numpy as np
 
 from metrics.fleet.detector.references import PAST_S
-from metrics.fleet.detector.server_state import ServerState
+from metrics.fleet.detector.server_state import PerServerArrays
 from metrics.fleet.statistics import TINY, group_quantile
 from metrics.observation import Bools, Count, Floats, Indices, PerNode
 
@@ -38,7 +38,7 @@ class Means(NamedTuple):
     counts_twice: Bools  # whether the reading before was as slow, and that was not believed then
 
 
-class Durations(ServerState):
+class Durations(PerServerArrays):
     """The durations of N servers; every attribute has an entry for each.
 
     Args:

@@ -7,7 +7,7 @@ import numpy as np
 
 from metrics.fleet.detector.hypotheses import LATE_TIMES
 from metrics.fleet.detector.references import PAST_S
-from metrics.fleet.detector.server_state import ServerState, sums_of_peers
+from metrics.fleet.detector.server_state import PerServerArrays, sums_of_peers
 from metrics.fleet.recent_readings import RecentReadings
 from metrics.fleet.windows import USUAL_WINDOWS_S
 from metrics.observation import ANSWER_S, Bools, Count, Floats, Indices
@@ -19,7 +19,7 @@ STALL_MIN = 2.0  # late requests, with more of which a silent server stalls
 STALLS_UNSEEN = 0.25  # that the peers are taken to have had in any case
 
 
-class OpenRequests(ServerState):
+class OpenRequests(PerServerArrays):
     """The open requests of N servers; every attribute has an entry for each.
 
     Attributes:

@@ -6,7 +6,7 @@ from metrics.fleet.detector.hypotheses import Hypotheses
 from metrics.fleet.detector.interval import BY_SYMPTOM, Interval, Sum, Symptom
 from metrics.fleet.detector.references import PRESENT_REQUESTS, Comparison
 from metrics.fleet.detector.scores import REQUEST_NATS_MAX, TESTS, by_test
-from metrics.fleet.detector.server_state import ServerState, sums_of_peers
+from metrics.fleet.detector.server_state import PerServerArrays, sums_of_peers
 from metrics.fleet.statistics import TINY, sum_of_others
 from metrics.observation import Bools, Floats, Indices
 
@@ -18,7 +18,7 @@ _IS_REJECTION = np.array([symptom.is_rejection for symptom in Symptom])
 _MAY_BE_USUAL = np.array([[symptom.is_rejection or symptom.is_slowness] for symptom in Symptom])
 
 
-class BadAnswers(ServerState):
+class BadAnswers(PerServerArrays):
     """Tests the share of requests with a symptom.
 
     Attributes:
@@ -57,7 +57,7 @@ class BadAnswers(ServerState):
         self._requests = self._requests * kept + compared.requests * learning
 
 
-class MissingAnswers(ServerState):
+class MissingAnswers(PerServerArrays):
     """Tests whether a server lacks answers without a symptom. A server that hangs lacks all."""
 
     def __init__(self) -> None:

@@ -36,7 +36,7 @@ from metrics.fleet.detector.scores import (
     Evidence,
     Scores,
 )
-from metrics.fleet.detector.server_state import ServerState
+from metrics.fleet.detector.server_state import PerServerArrays
 from metrics.fleet.detector.stops import Stops
 from metrics.fleet.detector.warm_ups import WarmUps
 from metrics.fleet.model import nats_between
@@ -53,7 +53,7 @@ LATE_MAX_S = 20.0  # the longest busy period for late requests, if long requests
 STOP_MAX_S = 8.0  # for which long requests may keep all workers of a server busy
 
 
-class Detector(ServerState):
+class Detector(PerServerArrays):
     """The evidence against N servers, which have the caller's numbers from 0 on.
 
     Args:

@@ -11,7 +11,7 @@ from metrics.fleet.detector.interval import Interval
 from metrics.fleet.detector.recent_lags import RecentLags
 from metrics.fleet.detector.references import PRESENT_REQUESTS, WEIGHT_MIN, Comparison
 from metrics.fleet.detector.scores import REQUEST_NATS_MAX, by_test
-from metrics.fleet.detector.server_state import FadingMean, ServerState, sums_of_peers
+from metrics.fleet.detector.server_state import FadingMean, PerServerArrays, sums_of_peers
 from metrics.fleet.statistics import TINY, middle_of_others, sum_of_others
 from metrics.observation import Bools, Floats, Indices
 
@@ -26,7 +26,7 @@ VARIANCE_MAX = 100.0  # prevents an overflow
 DEVIATIONS = 2.0  # by which a duration, or the mean of a server's past, may differ by chance
 
 
-class Durations(ServerState):
+class Durations(PerServerArrays):
     """Tests the hypotheses that a server takes some multiple of its peers' time.
 
     Attributes:

@@ -4,7 +4,7 @@ import numpy as np
 
 from metrics.fleet.detector.hypotheses import LATE_TIMES, SLOW_TIMES
 from metrics.fleet.detector.interval import Interval
-from metrics.fleet.detector.server_state import ServerState, sums_of_peers
+from metrics.fleet.detector.server_state import PerServerArrays, sums_of_peers
 from metrics.fleet.statistics import TINY
 from metrics.observation import Bools, Floats
 
@@ -13,7 +13,7 @@ BY_CHANCE = 2.0  # standard deviations of a lag, or stuck requests; a report nee
 STUCK_PER_LAG = 0.15  # the most stuck requests of a cold cache, for each unit of the logarithm of its durations
 
 
-class RecentLags(ServerState):
+class RecentLags(PerServerArrays):
     """Fading sums for each of N servers."""
 
     def __init__(self) -> None:

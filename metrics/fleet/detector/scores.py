@@ -10,7 +10,7 @@ from typing import NamedTuple
 import numpy as np
 
 from metrics.fleet.detector.hypotheses import Hypotheses
-from metrics.fleet.detector.server_state import ServerState
+from metrics.fleet.detector.server_state import PerServerArrays
 from metrics.fleet.model import accumulated
 from metrics.observation import Bools, Floats
 
@@ -57,7 +57,7 @@ class Evidence(NamedTuple):
     counts_twice: Bools
 
 
-class Scores(ServerState):
+class Scores(PerServerArrays):
     """The current attempts; every array is [TESTS, H, N].
 
     Attributes:

@@ -10,7 +10,7 @@ from metrics.fleet.statistics import TINY
 from metrics.observation import Bools, Floats, Indices
 
 
-class ServerState:
+class PerServerArrays:
     """A base for objects whose arrays all have the servers on their last axis, and are 0 for an unknown server."""
 
     def copy(self) -> Self:
@@ -25,7 +25,7 @@ class ServerState:
             if isinstance(values, np.ndarray):
                 added = np.zeros((*values.shape[:-1], servers - values.shape[-1]), values.dtype)
                 setattr(self, name, np.concatenate([values, added], axis=-1))
-            elif isinstance(values, ServerState):
+            elif isinstance(values, PerServerArrays):
                 values.resize(servers)
 
     def rearrange(self, positions: Indices) -> None:
@@ -33,7 +33,7 @@ class ServerState:
         for name, values in vars(self).items():
             if isinstance(values, np.ndarray):
                 setattr(self, name, rearranged(values, positions))
-            elif isinstance(values, ServerState):
+            elif isinstance(values, PerServerArrays):
                 values.rearrange(positions)
 
     def forget(self, servers: Indices | Bools) -> None:
@@ -43,7 +43,7 @@ class ServerState:
                 values[..., servers] = 0
 
 
-class FadingMean(ServerState):
+class FadingMean(PerServerArrays):
     """A weighted mean for each server, in which older values count less."""
 
     def __init__(self) -> None:

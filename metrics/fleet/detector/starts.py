@@ -6,7 +6,7 @@ Prometheus know of further starts. `warm_ups.py` decides how much slowness a sta
 
 import numpy as np
 
-from metrics.fleet.detector.server_state import ServerState
+from metrics.fleet.detector.server_state import PerServerArrays
 from metrics.fleet.statistics import group_sizes, sum_of_others
 from metrics.observation import Bools, Floats, Indices, PerNode
 
@@ -15,7 +15,7 @@ MISSED_MIN = 12.0  # requests that the server must have missed in it, by its own
 REFUSED_MIN = 3  # requests in a row that show a restart
 
 
-class Starts(ServerState):
+class Starts(PerServerArrays):
     """The latest start of each of N servers.
 
     Attributes:

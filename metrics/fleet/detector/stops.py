@@ -9,7 +9,7 @@ import numpy as np
 from metrics.fleet.detector.interval import Interval
 from metrics.fleet.detector.references import PAST_S, WEIGHT_MIN
 from metrics.fleet.detector.scores import REQUEST_NATS_MAX
-from metrics.fleet.detector.server_state import ServerState
+from metrics.fleet.detector.server_state import PerServerArrays
 from metrics.fleet.statistics import TINY, middle_of_others
 from metrics.observation import Floats
 
@@ -21,7 +21,7 @@ PEERS_TIMES = 2.0  # a healthy server stops at most so many times as often as it
 OVER_S = 75.0  # without a stop, after which each second takes a whole nat from the evidence
 
 
-class Stops(ServerState):
+class Stops(PerServerArrays):
     """The stops of N servers."""
 
     def __init__(self) -> None:

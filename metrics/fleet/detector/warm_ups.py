@@ -13,7 +13,7 @@ import math
 import numpy as np
 
 from metrics.fleet.detector.hypotheses import SLOW_TIMES
-from metrics.fleet.detector.server_state import FadingMean, ServerState
+from metrics.fleet.detector.server_state import FadingMean, PerServerArrays
 from metrics.fleet.statistics import TINY, group_quantile
 from metrics.observation import Bools, Floats, Indices, PerNode
 
@@ -36,7 +36,7 @@ def is_younger(up_s: Floats, group: Indices, is_active: Bools) -> Bools:
     return up_s < np.maximum(YOUNGER * oldest_s, oldest_s - LATER_S)
 
 
-class WarmUps(ServerState):
+class WarmUps(PerServerArrays):
     """Follows the slowness of N servers since their starts.
 
     Attributes:
@@ -110,7 +110,7 @@ class WarmUps(ServerState):
             self._behind_past.begin_again(server)
 
 
-class _LagsByAge(ServerState):
+class _LagsByAge(PerServerArrays):
     """One kind of lag of each server: at present, and at each step of its age."""
 
     def __init__(self) -> None:

@@ -17,7 +17,7 @@ from dataclasses import replace
 
 import numpy as np
 
-from metrics.fleet.detector.server_state import ServerState
+from metrics.fleet.detector.server_state import PerServerArrays
 from metrics.fleet.detector.signals import PROBATION_SHARE
 from metrics.fleet.logged.recent import Tally
 from metrics.fleet.logged.servers import LoggedServers
@@ -39,7 +39,7 @@ RETURN_S, RETURN_REQUESTS = 5.0, 12.0  # without an answer after its return, in 
 WAITING_S = 10.0  # for which the clients of a server that hangs are taken to wait
 
 
-class Hangs(ServerState):
+class Hangs(PerServerArrays):
     """The servers that hang.
 
     Attributes:

@@ -6,7 +6,7 @@ import numpy as np
 
 from metrics.fleet.detector.common_failures import FAILED_MIN, FAILED_SHARE, fails_everywhere
 from metrics.fleet.detector.interval import Symptom
-from metrics.fleet.detector.server_state import ServerState
+from metrics.fleet.detector.server_state import PerServerArrays
 from metrics.fleet.requests.latest import LatestRequests
 from metrics.fleet.requests.table import (
     NETWORK_BITS,
@@ -24,7 +24,7 @@ PROXY_SHARE = 0.25  # of the peers' requests, from which a client stands for man
 PROXY_SAMPLE = 16  # requests of each peer that show this
 
 
-class RepeatedClients(ServerState):
+class RepeatedClients(PerServerArrays):
     """The clients of the last two requests with each symptom, at each server."""
 
     def __init__(self) -> None:

@@ -6,7 +6,7 @@ import numpy as np
 
 from metrics.fleet.detector.common_failures import FAILURES
 from metrics.fleet.detector.interval import Symptom
-from metrics.fleet.detector.server_state import ServerState
+from metrics.fleet.detector.server_state import PerServerArrays
 from metrics.fleet.requests.faults import ALL_ROUTES, KINDS, Fault
 from metrics.fleet.requests.table import Bools, ByServer, Indices, Integers, Requests
 from metrics.observation import Floats
@@ -18,7 +18,7 @@ OVERDUE_TIMES = 4.0  # its longest pause and its longest request, after which th
 ROUTE_BAD_SHARE, ROUTE_SHARE_MAX = 0.8, 0.6  # a route is named if it has most bad requests, but not most of all
 
 
-class LatestRequests(ServerState):
+class LatestRequests(PerServerArrays):
     """Up to `KEPT` requests of each of N servers; the arrays are [KEPT, N], in no order.
 
     Attributes:

@@ -2,7 +2,7 @@
 
 import numpy as np
 
-from metrics.fleet.detector.server_state import ServerState
+from metrics.fleet.detector.server_state import PerServerArrays
 from metrics.fleet.detector.starts import PAUSE_S, Starts
 from metrics.fleet.detector.stops import STOP_MIN_S, WAITING_MIN
 from metrics.fleet.requests.table import NETWORK_BITS, Bools, ByServer, Indices, Integers, Requests, shifted
@@ -12,7 +12,7 @@ BRIEF = 0.25  # of a stop: the most that the answer before it took, and the leas
 RELEASE = 0.5  # of a stop, within which its waiting requests are answered afterwards
 
 
-class Pauses(ServerState):
+class Pauses(PerServerArrays):
     """Follows the answers of N servers from one interval to the next.
 
     Attributes:

@@ -163,7 +163,7 @@ class RepairCandidate:
     def has_shared_cause(self) -> bool:
         """Whether its fault is likely to lie in something that it shares with other servers."""
         record = self.state.nodes.get(self.server)
-        if self.server in self.state.left_in or (record is not None and record.zone is not None):
+        if self.server in self.state.spared or (record is not None and record.zone is not None):
             return True
         is_bad = self._bad_servers()
         return self._is_group_at_fault(is_bad) or self._has_failed_for_peer(is_bad) or self._shares_attribute(is_bad)
@@ -181,7 +181,7 @@ class RepairCandidate:
         bad_count = np.count_nonzero(is_bad & group)
         if bad_count >= max(SERVERS_MIN, SHARED_SHARE * np.count_nonzero(group)):
             return True
-        if self.evidence.detector.suspect[self.index]:
+        if self.evidence.detector.doubted[self.index]:
             return True
         if any(release.service == self.part.name for release in findings.releases()):
             return True

@@ -37,7 +37,7 @@ def is_left_to_operator(candidate: RepairCandidate) -> Objection:
         exemption = state.exemptions.get(name)
         is_exempt = exemption is not None and exemption.holds(candidate.draft.now_s, candidate.draft.clock_s)
         is_kept_out = name in state.out_of_service() and (state.nodes[name].by != POLICY or state.nodes[name].flapping)
-        if is_exempt or is_kept_out or candidate.view.is_drained(name):
+        if is_exempt or is_kept_out or candidate.view.is_held_by_others(name):
             return True
     return False
 

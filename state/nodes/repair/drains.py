@@ -51,7 +51,7 @@ class UnitDrains:
     def start(self, repair: RepairCandidate, order: IsolationOrder) -> Refusal | None:
         """Start the drains that a repair needs; returns the refusal if a guard forbids one of them."""
         drained = repair.state.out_of_service() - repair.state.reduced()
-        others = [node for node in repair.others if node not in drained and not repair.view.is_drained(node)]
+        others = [node for node in repair.others if node not in drained and not repair.view.is_held_by_others(node)]
         situations: dict[ServiceId, Situation] = {}  # their budgets include the drains that are planned
         planned = []
         for node in [repair.server, *others] if repair.has_own_drain else others:

@@ -28,7 +28,7 @@ def wanted_probes(
     isolated = sorted(node for node in state.out_of_service() if state.nodes[node].by == POLICY)
     not_ready = sorted(node for node in state.nodes if not evidence.starts.is_ready(node))
     looks_bad = evidence.detector.looking_bad
-    suspects = [view.topology.nodes[index] for index in np.flatnonzero(looks_bad & ~evidence.detector.suspect).tolist()]
+    suspects = [view.topology.nodes[index] for index in np.flatnonzero(looks_bad & ~evidence.detector.doubted).tolist()]
     addresses = view.servers.addresses
     probes: dict[NodeId, ProbeServer] = {}
     for node in dict.fromkeys([*repairs, *isolated, *not_ready, *suspects, *view.findings.counts.early_signs]):

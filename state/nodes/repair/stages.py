@@ -166,7 +166,7 @@ class RepairStages:
             self._record_failure(candidate, fault)
         elif self._has_passed(candidate, elapsed_s):
             self._record_recovery(candidate, record)
-        elif is_out and (candidate.view.is_drained(node) or _is_kept_out(draft, node, record)):
+        elif is_out and (candidate.view.is_held_by_others(node) or _is_kept_out(draft, node, record)):
             abandon(draft, node, "an operator keeps the server out of service, so it has no trial")
         elif elapsed_s >= max(candidate.repair.warm_up_s, candidate.repair.start_timeout_s) + PROBATION_MAX_S:
             abandon(draft, node, "its trial has had no result")
@@ -177,7 +177,7 @@ class RepairStages:
         node = candidate.server
         findings = candidate.view.findings
         if self._evidence.starts.may_be_starting(node, draft.now_s) or (
-            node in draft.state.left_in and not candidate.fails_probe
+            node in draft.state.spared and not candidate.fails_probe
         ):
             return None
         if node in self._evidence.starts.down:

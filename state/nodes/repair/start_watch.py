@@ -149,7 +149,7 @@ class StartWatch:
         down = {}
         for node in (*view.servers.failing_check, *self.down):  # a check has no result while it is in progress
             index = view.topology.index.get(node)
-            if index is None or view.active[index] or not view.is_admitted(node) or view.is_drained(node):
+            if index is None or view.active[index] or not view.is_admitted(node) or view.is_held_by_others(node):
                 continue
             if node in self.down:
                 down[node] = self.down[node]

@@ -5,13 +5,13 @@ from pydantic import Field, create_model
 
 from controller.fleet.balancers import settings
 from controller.fleet.balancers.kind import Mark, Weight, WeightNote, WeightTable
-from controller.fleet.balancers.plan import PROBATION, End, Goal, Keep, Lower, Refusal, ServerState, Step, plan
+from controller.fleet.balancers.plan import PROBATION, DrainState, End, Goal, Keep, Lower, Refusal, Step, plan
 from controller.system.settings_section import Section
 
-IN_SERVICE = ServerState(is_out=False, is_marked=False)
-READMITTED = ServerState(is_out=False, is_marked=True)
-ISOLATED = ServerState(is_out=True, is_marked=True)
-HELD = ServerState(is_out=True, is_marked=False)
+IN_SERVICE = DrainState(is_out=False, is_marked=False)
+READMITTED = DrainState(is_out=False, is_marked=True)
+ISOLATED = DrainState(is_out=True, is_marked=True)
+HELD = DrainState(is_out=True, is_marked=False)
 TRIAL = Mark(PROBATION, 0, 900.0)
 REDUCTION = Mark("isolate-1", 1, 900.0)
 RETURN = Lower("a", 0.1, TRIAL, returns=True)

@@ -1,7 +1,7 @@
 """A driver reuses the members of an unchanged listing, and never those of another one."""
 
 from controller.fleet.balancers.driver import ListedServer, ListingDriver
-from controller.fleet.balancers.plan import ServerState
+from controller.fleet.balancers.plan import DrainState
 
 
 class Listing(ListingDriver):
@@ -24,7 +24,7 @@ def test_members_follow_every_change_of_a_listing():
         driver.nodes(ours, 1.0).clear()
         assert driver.nodes(ours, 1.0) == Listing(servers).nodes(ours, 1.0)
 
-    for state in (ServerState(is_out=False, is_marked=False), ServerState(is_out=True, is_marked=True)):
+    for state in (DrainState(is_out=False, is_marked=False), DrainState(is_out=True, is_marked=True)):
         servers.update(a=ListedServer(None, state), b=ListedServer(None, state))
         check()
         servers["a"] = servers.pop("a")

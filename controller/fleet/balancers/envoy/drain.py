@@ -39,7 +39,7 @@ from controller.fleet.balancers.kind import (
     WeightNote,
     WeightTable,
 )
-from controller.fleet.balancers.plan import Goal, ServerState, Step
+from controller.fleet.balancers.plan import DrainState, Goal, Step
 from controller.fleet.watched_file import FileChangedError, WatchedFile, below, check_writable, end_of, write_problem
 from controller.system.doctor_findings import listed
 from controller.system.documents import DocumentError, load_json, load_yaml
@@ -89,11 +89,11 @@ class _Server:
         return all(host.flags & _BY_FILE for host in self.hosts)
 
     @property
-    def state(self) -> ServerState:
+    def state(self) -> DrainState:
         """The state of its drain, by its file if there is one."""
         is_out = self.entry.is_out if self.file else any(host.flags & _BY_FILE for host in self.hosts)
         is_marked = self.entry.is_isolated if is_out else self.entry.mark is not None
-        return ServerState(is_out, is_marked=is_marked or self.has_unknown_mark)
+        return DrainState(is_out, is_marked=is_marked or self.has_unknown_mark)
 
     @property
     def is_loaded(self) -> bool:

@@ -15,7 +15,7 @@ from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 from controller.fleet.balancers.haproxy.stat_table import StatTable
 from controller.fleet.balancers.haproxy.stats import expecting_statistics
-from controller.fleet.balancers.plan import ServerState
+from controller.fleet.balancers.plan import DrainState
 from metrics import shell_text
 from metrics.observation import BalancerNote
 
@@ -119,15 +119,15 @@ class Server:
         return bool(self.admin & _DISABLED_IN_FILE)
 
     @property
-    def state(self) -> ServerState:
+    def state(self) -> DrainState:
         """The state of its drain. A drain lacks the mark after a reload, but only an operator's has an empty one."""
-        return ServerState(not self.admitted, is_marked=self.drained and self.mark != "")
+        return DrainState(not self.admitted, is_marked=self.drained and self.mark != "")
 
     @property
-    def commanded_state(self) -> ServerState:
+    def commanded_state(self) -> DrainState:
         """The part of its state that `state ready` changes: neither a weight of 0, nor what it inherits by `track`."""
         commanded = self.manual & ~INHERITED
-        return ServerState(bool(commanded), is_marked=commanded == self.own_bit and self.mark != "")
+        return DrainState(bool(commanded), is_marked=commanded == self.own_bit and self.mark != "")
 
     @property
     def is_off_by_configuration(self) -> bool:

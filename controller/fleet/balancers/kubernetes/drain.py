@@ -35,7 +35,7 @@ from controller.fleet.balancers.kubernetes.pods import (
     Snapshot,
 )
 from controller.fleet.balancers.kubernetes.replacement import Replacements
-from controller.fleet.balancers.plan import Goal, ServerState, Step
+from controller.fleet.balancers.plan import DrainState, Goal, Step
 from metrics.errors import PlantError, PlantUnavailableError
 from metrics.observation import BalancerNote, Cordon, Placement, ServiceId
 from metrics.probe_hint import NO_HINT, ProbeHint
@@ -119,7 +119,7 @@ class Kubernetes(Driver):
         if order.goal is Goal.IN_SERVICE:  # if it is deleted instead, the caller must see that it is gone
             self._replaced.pop(order.node, None)
         if pod is None and order.node in self._replaced:
-            return Target(ServerState(is_out=True, is_marked=True), "", lambda _: None)
+            return Target(DrainState(is_out=True, is_marked=True), "", lambda _: None)
         services: Sequence[Service] = ()
         if order.goal is Goal.DRAINED and not (pod and pod.isolated):
             services = self._services_to_leave(order, pod)
@@ -129,7 +129,7 @@ class Kubernetes(Driver):
         if pod.serving_label is None:  # it serves behind a Service that ignores the label
             services = services or Snapshot(self._api, self._label, order.deadline).services_of(pod)
             is_out = not self._ignoring_label(services)
-        state = ServerState(is_out, is_marked=pod.isolated if is_out else kubernetes.MARK in pod.annotations)
+        state = DrainState(is_out, is_marked=pod.isolated if is_out else kubernetes.MARK in pod.annotations)
         note = kubernetes.held_note(pod, self._label)
         write = partial(self._write, order, pod, services, replaces_first=replaces_first)
         return Target(state, f"{note.text}. {note.to_do}", write)
@@ -245,7 +245,7 @@ class Kubernetes(Driver):
         if pod.serving_label is None:  # while a rollout adds the label, older pods serve without it
             is_used = any(peer.serving_label == SERVES and not peer.removed for peer in peers)
             admitted = not is_used or not any(self._label in own.selector for own in snapshot.services_of(pod))
-        held = ServerState(not admitted, pod.isolated).is_held_by_others(is_ours=name in self._ours)
+        held = DrainState(not admitted, pod.isolated).is_held_by_others(is_ours=name in self._ours)
         endpoints = snapshot.endpoints(pod.namespace) or {}
         if admitted:
             serving = not snapshot.unrouted(pod) and (pod.ready or pod.name in endpoints)

@@ -16,7 +16,7 @@ from dataclasses import dataclass, replace
 
 from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.kind import Mark, Weight, WeightNote
-from controller.fleet.balancers.plan import ServerState
+from controller.fleet.balancers.plan import DrainState
 from controller.fleet.nginx_config import Configuration, Directive
 from controller.system.doctor_findings import listed
 
@@ -45,9 +45,9 @@ class Server:
     problem: str = ""  # why its line must not be changed
 
     @property
-    def state(self) -> ServerState:
+    def state(self) -> DrainState:
         """The state of its drain."""
-        return ServerState(self.is_down, bool(self.mark))
+        return DrainState(self.is_down, bool(self.mark))
 
 
 @dataclass(frozen=True, slots=True)

@@ -37,7 +37,7 @@ from controller.fleet.balancers.kind import (
     WeightNote,
     WeightTable,
 )
-from controller.fleet.balancers.plan import Goal, ServerState, Step
+from controller.fleet.balancers.plan import DrainState, Goal, Step
 from controller.fleet.balancers.traefik import health_check
 from controller.fleet.watched_file import FileChangedError, WatchedFile, below, end_of, write_problem
 from controller.system.documents import DocumentError, LimitError, check_yaml, load_json, load_yaml, read_file
@@ -408,11 +408,11 @@ class Server:
     absence: Absence | None = None
 
     @property
-    def state(self) -> ServerState:
+    def state(self) -> DrainState:
         """The state of its drain; a server that only waits for its health check is in service."""
         if self.absence is None or self.absence.is_down:
-            return ServerState(is_out=self.absence is None and self.listed_weight == 0, is_marked=False)
-        return ServerState(is_out=True, is_marked=self.absence.mark is not None)
+            return DrainState(is_out=self.absence is None and self.listed_weight == 0, is_marked=False)
+        return DrainState(is_out=True, is_marked=self.absence.mark is not None)
 
     @property
     def weight(self) -> Weight:
