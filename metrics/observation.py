@@ -538,6 +538,7 @@ class Servers:
         in_maintenance: nodes for which it has done that.
         unavailable: nodes that have answered all of their latest logged requests with 502, 503 or 504.
         with_own_errors: nodes whose latest logged errors had another status, which no start explains.
+        request_limits: the most requests that the balancers send a node at once, for the nodes with a known limit.
     """
 
     admitted: Bools
@@ -573,6 +574,7 @@ class Servers:
     cordons: Mapping[str, Cordon] | None = None
     unavailable: frozenset[NodeId] = frozenset()
     with_own_errors: frozenset[NodeId] = frozenset()
+    request_limits: Mapping[NodeId, int] = field(default_factory=dict)
 
     @classmethod
     def all_serving(cls, count: int) -> Servers:

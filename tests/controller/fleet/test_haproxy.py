@@ -384,6 +384,14 @@ def test_manual_change_at_one_balancer_counts_at_both(balancer, second):
         assert admin_state(balancer, name) == expected
 
 
+def test_request_limits_add_up_over_balancers(balancer, second):
+    """A server's limit is the sum of its `maxconn`, and unknown if one balancer sets none."""
+    balancer.ask("set maxconn server shop/s1 8; set maxconn server shop/s2 8")
+    second.ask("set maxconn server shop/s1 4")
+    both = HAProxy([balancer.socket, second.socket], "shop")
+    assert [member(both, name).request_limit for name in ("s1", "s2")] == [12, 0]
+
+
 def test_server_name_with_two_addresses_is_not_isolated(balancer, web, tmp_path):
     """A server with different addresses at two balancers has no address and cannot be isolated."""
     with HAProxyServer(tmp_path / "b", {"shop": {"s1": web[1].address}}) as other:

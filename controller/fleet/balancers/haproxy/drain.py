@@ -342,6 +342,7 @@ def _merged(members: Sequence[Member]) -> Member:
         return definite.pop() if len(definite) == 1 else None
 
     checks = {member.passes_check for member in members}
+    limits = [member.request_limit for member in members]
     return replace(
         members[0],
         address=agreed({member.address for member in members}),
@@ -363,5 +364,6 @@ def _merged(members: Sequence[Member]) -> Member:
         keeps_sessions=any(member.keeps_sessions for member in members),
         is_in_maintenance=all(member.is_in_maintenance for member in members),
         open_requests=sum(member.open_requests for member in members),
+        request_limit=sum(limits) if all(limits) else 0,
         drain_problem=next((member.drain_problem for member in members if member.drain_problem), ""),
     )

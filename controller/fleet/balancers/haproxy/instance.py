@@ -94,6 +94,7 @@ class Balancer:
         self._serving: Mapping[str, bool] = {}  # whether each server got requests at that reading
         self._drain_problems: Mapping[str, str] = {}  # by the same names
         self._backups: Collection[str] = ()  # by the same names
+        self._request_limits: Mapping[str, int] = {}  # by node
         self._served_elsewhere: Mapping[str, Sequence[str]] = {}  # by address, the servers in other backends
         self._unweighted: Collection[str] = ()  # the backends that ignore weights
         self.routing = Routing(self.socket)
@@ -174,6 +175,7 @@ class Balancer:
                 drain_problem=drain_problems.get(self._backends.path(name), "") if drain_problems else "",
                 has_backup=serves and server.backend in with_backup,
                 has_weight=has_weight and not server.agent,  # an agent may set the weight
+                request_limit=self._request_limits.get(name, 0),
             )
             if not serves or server.passes_check is False or name in backups or name in self.down_by_design:
                 returns_by_weight = has_weight and name not in backups and self._keeps_marks is not False
@@ -483,6 +485,8 @@ class Balancer:
             backends = answers.read_backends(self.socket, ends_s)
             self._has_tracking = any(server.follows for server in self._statistics.values())
             self._backups = {path for path, server in self._statistics.items() if server.is_backup}
+            by_node = {name: self._statistics.get(self._backends.path(name)) for name in self.servers}
+            self._request_limits = {name: server.request_limit for name, server in by_node.items() if server}
             self._served_elsewhere = answers.serving_outside(self._backends, self._statistics)
             self._unweighted = {name for name, backend in backends.items() if backend.ignores_weights}
             self.routing.update(self._statistics, backends, ends_s)

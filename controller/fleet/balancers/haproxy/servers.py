@@ -233,7 +233,7 @@ def shell_command(command: str, address: str) -> str:
 _CAN_SERVE = ("UP", "no check", "DRAIN")  # beginnings of a status
 _SERVER_COLUMNS = (
     *("pxname", "svname", "bck", "lastsess", "check_status", "check_code", "tracked", "weight", "status", "addr"),
-    *("mode", "stot", "lbtot", "downtime", "scur"),
+    *("mode", "stot", "lbtot", "downtime", "scur", "slim"),
 )
 
 
@@ -254,6 +254,7 @@ class ServerStatistics:
     idle_s: float = math.inf  # since its latest request
     down_s: float = 0.0  # for how long it was down in all
     open_requests: int = 0
+    request_limit: int = 0  # its `maxconn`; 0 without one
 
 
 @dataclass(frozen=True, slots=True)
@@ -294,6 +295,7 @@ def _server_statistics(answer: str) -> dict[str, ServerStatistics]:
             idle_s=math.inf if idle_s < 0 else idle_s,
             down_s=float(row.get("downtime") or 0),
             open_requests=int(row.get("scur") or 0),
+            request_limit=int(row.get("slim") or 0),
         )
     return statistics
 
