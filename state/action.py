@@ -5,7 +5,7 @@ Every action carries the idempotency key of its durable intent, so that sending 
 
 import math
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field
+from dataclasses import asdict, dataclass, field, replace
 from enum import StrEnum
 
 from metrics.observation import NodeId, Parameters, ServiceId
@@ -225,10 +225,24 @@ class RestoreNode:
 
 @dataclass(frozen=True, slots=True)
 class ApplyParameters:
-    """Set the plant's control parameters."""
+    """Set the plant's control parameters.
+
+    `replaces` has the settings that may be overwritten. Any other value was set by somebody else, and stays. Without
+    it, all values are overwritten.
+    """
 
     key: str
     parameters: Parameters
+    replaces: tuple[Mapping[str, float], ...] = field(default=(), compare=False)
+
+    def applied_to(self, present: Parameters) -> Parameters:
+        """The parameters to write to a plant that has the `present` ones."""
+        set_by_others = {
+            name: value
+            for name, value in present.as_dict().items()
+            if self.replaces and all(value != setting[name] for setting in self.replaces)
+        }
+        return replace(self.parameters, **set_by_others)
 
 
 Action = IsolateNode | RestoreNode | ApplyParameters

@@ -98,7 +98,8 @@ class ActionExecutor:
                 self.plant.restore(action.node, key=key, epoch=self.epoch)
             case ApplyParameters():
                 self._trial_key = key if trial else ""
-                self.plant.apply(action.parameters, key=key, epoch=self.epoch, trial=trial)
+                parameters = action.applied_to(self.plant.parameters()) if action.replaces else action.parameters
+                self.plant.apply(parameters, key=key, epoch=self.epoch, trial=trial)
 
     def _end_batch(self, nodes: Iterable[NodeId]) -> Mapping[NodeId, PlantError]:
         try:

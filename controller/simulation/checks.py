@@ -276,8 +276,14 @@ class ParameterChecks:
                 self._good = None
 
     def sent(self, key: str, parameters: Parameters | None) -> None:
-        """Parameters, if any, are sent only as intended under this key."""
-        if parameters is not None and parameters.as_dict() != self._intended.get(key):
+        """Parameters, if any, are sent only as intended under this key; values from a plant's restart may stay."""
+        if parameters is None:
+            return
+        self._notice_restart()
+        allowed = [self._intended[key]] if key in self._intended else []
+        if allowed and self._good is None:
+            allowed.append(self._core.parameters.as_dict())
+        if not all(any(value == values[name] for values in allowed) for name, value in parameters.as_dict().items()):
             raise ViolatedError("intents_precede_requests", f"{key} has {parameters}, not {self._intended.get(key)}")
 
     def at_rest(self) -> None:
@@ -293,7 +299,8 @@ class ParameterChecks:
         self._steps = 0
         if self._good is not None and self._from != self._good:
             raise ViolatedError("last_good_is_known", f"{data['key']}: from {self._from}, good is {self._good}")
-        self._good = self._from
+        if self._from == self._core.parameters.as_dict():  # or the plant has restarted since it was observed
+            self._good = self._from
         self._step(data, by_model=data.get("direction") in {*MODELLED, RETURN})
         tokens, at_s = self._tokens
         tokens = self._policy.tokens(tokens, event.at_s - at_s) - 1.0

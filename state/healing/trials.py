@@ -3,6 +3,7 @@
 The values from before the trial are journaled first, and so is every further step. A trial ends once its latest step
 has settled and has been measured. It is compared with what the cluster would do now without it; only without a model
 is that the time before the trial. After a crash nothing is known about an open trial, so it is rolled back.
+Steps and rollbacks name the values that they replace, so that those which somebody else has set meanwhile stay.
 
 Source: docs/qecs/model.md section 6.
 """
@@ -52,6 +53,7 @@ class _Progress:
     last_shown: Parameters | None = None  # the latest step that was read back
     ending: str = ""  # why the trial ends as soon as its latest step is read back
     unanswered_step_back: str = ""  # the key of a return to the previous step, until the plant has confirmed it
+    altered: tuple[Mapping[str, float], ...] = ()  # what the plant has made of the first step, as by rounding
 
 
 class TrialGovernance(Trials):
@@ -195,7 +197,7 @@ class TrialGovernance(Trials):
             fault=fault.value,
             **self._judgement(trial, comparison),
         )
-        draft.act(ApplyParameters(key, Parameters.parse(trial.previous)))
+        draft.act(self._rollback(trial))
 
     def interrupt(self, draft: Draft, reason: str) -> None:
         """End the open trial early: keep its values if the earlier ones would be worse, and otherwise roll it back."""
@@ -230,12 +232,17 @@ class TrialGovernance(Trials):
         if trial.rollback_key is None:
             self.roll_back(draft, f"{cause} during the trial")
         else:
-            draft.act(ApplyParameters(trial.rollback_key, Parameters.parse(trial.previous)))
+            draft.act(self._rollback(trial))
         self._replies.add(str(trial.rollback_key), now_received_s)
 
     def _open(self, draft: Draft) -> Trial | None:
         """The open trial; None in a dry run, which neither judges nor rolls back trials of earlier runs."""
         return None if self._dry_run else draft.state.trial
+
+    def _rollback(self, trial: Trial) -> ApplyParameters:
+        """The action that takes the trial's own values back."""
+        replaces = (*trial.own_settings(), *self._progress.altered)
+        return ApplyParameters(str(trial.rollback_key), Parameters.parse(trial.previous), replaces)
 
     def _is_service_decisive(self, tick: Assessed) -> bool:
         """Whether the sensors cannot judge the open trial, while commits and retries support it or soon may."""
@@ -283,7 +290,7 @@ class TrialGovernance(Trials):
         self._replies = Replies()
         self._progress = _Progress(frozenset(state.wells))
         self._idle_ticks = 0
-        draft.act(ApplyParameters(key, change.parameters))
+        draft.act(ApplyParameters(key, change.parameters, (parameters.as_dict(),)))
 
     def _take_step(self, draft: Draft, trial: Trial, parameters: Parameters, reason: str) -> None:
         """Journal and apply further values within the open trial."""
@@ -291,7 +298,7 @@ class TrialGovernance(Trials):
         values = {"from": dict(trial.proposed), "to": parameters.as_dict()}
         draft.record(EventKind.TRIAL_STEERED, trial=trial.number, key=key, reason=reason, **values)
         self._progress.steps += 1
-        draft.act(ApplyParameters(key, parameters))
+        draft.act(ApplyParameters(key, parameters, trial.own_settings()))
 
     def _verify_step(self, draft: Draft, trial: Trial, tick: Assessed) -> None:
         progress = self._progress
@@ -310,17 +317,23 @@ class TrialGovernance(Trials):
         elif confirmed is False and self._is_changed_by_others(trial):
             self._keep(draft, trial, REPLACED, interrupted=True, replaced=True)
         elif confirmed is False:
+            if progress.steps == 1 and self._present:
+                progress.altered = (self._present,)
             self._step_failed(draft, trial, f"the change was not seen within {self._policy.verify_s:g} s")
 
     def _is_changed_by_others(self, trial: Trial) -> bool:
         """Whether the plant shows a value that does not come from the trial.
 
-        Until the first step is read back, only the parameters that the trial leaves alone count, because the plant
-        itself may have altered the others.
+        Until the first step is read back, a value counts only if it is further from that step than the value before
+        the trial, because the plant itself may have rounded or limited the step.
         """
         if (last_shown := self._progress.last_shown) is not None:
             return bool(self._present) and self._present != last_shown.as_dict()
-        return any(trial.previous[name] == trial.proposed[name] != value for name, value in self._present.items())
+        return any(
+            abs(value - trial.proposed[name]) > abs(trial.previous[name] - trial.proposed[name])
+            and all(value != setting[name] for setting in trial.own_settings())
+            for name, value in self._present.items()
+        )
 
     def _remaining_values(self, trial: Trial) -> dict[str, float]:
         """The parameters that still have the value of the trial's latest step, or of the step before it."""
@@ -341,14 +354,12 @@ class TrialGovernance(Trials):
             progress.ending = reason
 
     def _verify_rollback(self, draft: Draft, trial: Trial, tick: Assessed) -> None:
-        key = str(trial.rollback_key)
-        confirmed = self._shown(draft, key, trial.previous, tick)
-        if confirmed is False and trial.applied:  # somebody may have set another parameter since
-            changed = [name for name, value in trial.proposed.items() if value != trial.previous[name]]
-            confirmed = all(self._present.get(name) == trial.previous[name] for name in changed)
+        rollback = self._rollback(trial)
+        expected = rollback.applied_to(tick.parameters or rollback.parameters)
+        confirmed = self._shown(draft, rollback.key, expected.as_dict(), tick)
         if confirmed and self._repeats:
             self._repeats -= 1
-            draft.act(ApplyParameters(key, Parameters.parse(trial.previous)))
+            draft.act(rollback)
         elif confirmed:
             draft.record(EventKind.TRIAL_ROLLED_BACK, trial=trial.number)
             self._recent.clear()

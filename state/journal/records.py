@@ -351,6 +351,7 @@ class Trial:
         rollback_s: plant time of that.
         fault: why it is rolled back; see `RollbackFault`.
         proposal: the approved proposal that it carries out, or None.
+        superseded: the step before `proposed`, until `proposed` is read back.
     """
 
     number: int
@@ -366,6 +367,11 @@ class Trial:
     rollback_s: float = 0.0
     fault: RollbackFault | None = None
     proposal: str | None = None
+    superseded: Mapping[str, float] | None = None
+
+    def own_settings(self) -> tuple[Mapping[str, float], ...]:
+        """The settings that the plant may have because of this trial."""
+        return (self.proposed,) if self.superseded is None else (self.proposed, self.superseded)
 
 
 RECORDS_KEPT = 256  # above this number the oldest closed ones are dropped; the journal keeps them

@@ -332,6 +332,7 @@ def _trial_started(state: DurableState, event: Event) -> None:
 def _trial_steered(state: DurableState, event: Event) -> None:
     trial = _open_trial(state)
     trial.key = event.data["key"]
+    trial.superseded = trial.proposed
     trial.proposed = dict(event.data["to"])
     trial.applied = False
     state.actions += 1
@@ -341,6 +342,7 @@ def _trial_steered(state: DurableState, event: Event) -> None:
 def _trial_applied(state: DurableState, event: Event) -> None:
     trial = _open_trial(state)
     trial.applied, trial.applied_s = True, event.at_s
+    trial.superseded = None
 
 
 @_on(E.ROLLBACK_INTENDED)

@@ -65,7 +65,7 @@ class FakePlant:
                 case RestoreNode():
                     self.out.pop(action.node, None)
                 case ApplyParameters():
-                    self.parameters = action.parameters
+                    self.parameters = action.applied_to(self.parameters)
         return reply
 
     def advance_to(self, now_s):

@@ -32,8 +32,9 @@ from controller.system.operating_system import IS_POSIX
 from metrics.errors import PlantError, PlantRefusedError
 from metrics.observation import NodeId, Parameters
 from metrics.time_text import date_time_and_age
+from state.action import ApplyParameters
 from state.journal.journal import Journal
-from state.journal.records import OUT, POLICY, DurableState, NodeStatus
+from state.journal.records import OUT, POLICY, DurableState, NodeStatus, Trial
 from state.journal.replay import replay
 from state.machine.state_machine import PhaseMachine
 
@@ -80,8 +81,7 @@ class Cleanup:
         """Undo open probes and an open trial."""
         self.undo_probes(state)
         if state.trial is not None:
-            last_good = Parameters.parse(state.trial.previous)
-            self._attempt("parameters back to the last good value", self.plant.apply, last_good, "parameters")
+            self._attempt("parameters back to the last good value", self._roll_back, state.trial, "parameters")
         return self
 
     def undo_probes(self, state: DurableState) -> Self:
@@ -96,6 +96,17 @@ class Cleanup:
             if "accounts" in undo:
                 self.messages.append(f"tokens may be left on the accounts of probe {probe}")
         return self
+
+    def _roll_back(self, trial: Trial, *, key: str, epoch: int) -> None:
+        """Take the trial's own values back, and name those that somebody else has set since."""
+        rollback = ApplyParameters(key, Parameters.parse(trial.previous), trial.own_settings())
+        parameters = rollback.applied_to(self.plant.parameters())
+        self.plant.apply(parameters, key=key, epoch=epoch)
+        self.messages += [
+            f"{name} stays at {value:g}, which IACE did not set"
+            for name, value in parameters.as_dict().items()
+            if value != trial.previous[name]
+        ]
 
     def _attempt(self, text: str, action: Callable[..., None], value: object, key: str) -> None:
         """Undo one change; a refusal counts as done, because the change no longer exists."""

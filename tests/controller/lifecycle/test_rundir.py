@@ -125,14 +125,33 @@ def cleared(tmp_path, plant, *events):
 def test_changes_are_undone(tmp_path):
     """A fault is ended and its node restored, each with its own key; a trial ends with the last good parameters."""
     plant = Mock()
+    plant.parameters.return_value = Parameters.parse(CHANGE["to"])
     after = cleared(tmp_path, plant, *PASSED, DISSONANCE, TRIAL)
     assert plant.mock_calls == [
         call.clear("d", key="new/after-1/clear-d", epoch=7),
         call.restore("n3", key="new/after-1/restore-d", epoch=7),
+        call.parameters(),
         call.apply(Parameters.parse(LAMBDAS), key="new/after-1/parameters", epoch=7),
     ]
     assert after.messages == ["fault d ended", "n3 restored", "parameters back to the last good value"]
     assert after.complete
+
+
+@pytest.mark.parametrize("name", ["alpha", "lambda2"])
+def test_a_value_that_was_set_after_the_crash_stays(tmp_path, name):
+    """The rest of the trial is undone."""
+    plant = Mock()
+    plant.parameters.return_value = Parameters.parse(CHANGE["to"] | {name: 0.9})
+    after = cleared(tmp_path, plant, *PASSED, TRIAL)
+    assert plant.apply.call_args.args == (Parameters.parse(LAMBDAS | {name: 0.9}),)
+    assert f"{name} stays at 0.9, which IACE did not set" in after.messages
+
+
+def test_parameters_that_cannot_be_read_are_not_overwritten(tmp_path):
+    """The next run tries again."""
+    plant = Mock(parameters=Mock(side_effect=PlantUnavailableError("no answer")))
+    assert not cleared(tmp_path, plant, *PASSED, TRIAL).complete
+    assert not plant.apply.called
 
 
 def test_steps_without_an_answer_are_repeated(tmp_path):

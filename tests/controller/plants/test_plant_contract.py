@@ -231,6 +231,15 @@ def test_parameters_out_of_bounds_are_refused_whole(plant, name):
     assert plant.parameters() == Parameters()
 
 
+def test_an_action_keeps_the_values_that_it_does_not_replace(plant):
+    """Somebody has set λ2 and α since the decision, so only λ1 goes back."""
+    on_trial = Parameters(lambda1=0.5, lambda2=0.6)
+    plant.apply(replace(on_trial, lambda2=0.9, alpha=1.05), key="by-hand", epoch=1)
+    executor = ActionExecutor(plant, SystemClock(), run_id="run", epoch=1)
+    executor.carry_out(ApplyParameters("rollback-2", Parameters(), (on_trial.as_dict(),)))
+    assert plant.parameters() == Parameters(lambda2=0.9, alpha=1.05)
+
+
 @pytest.mark.parametrize("is_kept", [False, True])
 @pytest.mark.parametrize("succeeded", [False, True])
 def test_a_trial_ends_with_its_controller(bench, plant, is_kept, succeeded):

@@ -224,6 +224,17 @@ def test_a_lost_answer_whose_change_shows_is_a_trial(late_s, ticks):
     assert stage.until(E.TRIAL_APPLIED) == ticks
 
 
+@pytest.mark.parametrize(("lambda2", "end", "final"), [(0.5, E.TRIAL_ROLLED_BACK, 0.35), (0.9, E.TRIAL_KEPT, 0.9)])
+def test_a_first_step_that_shows_another_value(lambda2, end, final):
+    """A value that the plant has rounded is rolled back. One far from the step is somebody else's, and stays."""
+    stage = ailing()
+    stage.until(E.TRIAL_STARTED)
+    stage.plant.parameters = Parameters(lambda1=BOTH_UP.lambda1, lambda2=lambda2)
+    stage.unhealthy = ()
+    stage.until(end)
+    assert stage.plant.parameters.lambda2 == final
+
+
 def test_a_refused_change_ends_in_the_last_good_value():
     """A plant that refuses a change was never changed: even if it refuses the rollback too, nothing has failed."""
     stage = ailing()

@@ -104,6 +104,26 @@ def test_a_change_right_after_a_rollback_is_no_failed_rollback():
     assert (stage.plant.parameters.alpha, stage.of(E.ROLLBACK_FAILED)) == (1.05, [])
 
 
+@pytest.mark.parametrize("by_hand", [{"alpha": 1.05}, {"lambda1": 0.93}, {"lambda1": 0.5, "lambda2": 0.5}])
+@pytest.mark.parametrize("moment", [E.TRIAL_STARTED, E.TRIAL_APPLIED, E.TRIAL_STEERED, E.ROLLBACK_INTENDED])
+def test_a_change_while_iace_is_down_survives_the_rollback(moment, by_hand):
+    """The trial's own values go back, also if the last request before the crash never arrived."""
+    stage = SteeredStage(drift(0.16))
+    stage.until(E.TRIAL_STARTED if moment is E.TRIAL_STARTED else E.TRIAL_APPLIED)
+    stage.plant.obeys = False
+    if moment is E.TRIAL_STEERED:
+        stage.environment = drift(0.26)
+        stage.until(moment)
+    elif moment is E.ROLLBACK_INTENDED:
+        stage.restart()
+    stage.plant.obeys = True
+    stage.plant.parameters = replace(stage.plant.parameters, **by_hand)
+    stage.environment = CALM
+    stage.restart()
+    assert stage.until(E.TRIAL_ROLLED_BACK) == 2
+    assert stage.plant.parameters == replace(USUAL, **by_hand)
+
+
 def test_a_return_that_breaks_a_limit_is_rolled_back(stage):
     """It is no failure to heal, and the values that were measured to be worse are not tried again."""
     heal(stage)
