@@ -431,12 +431,14 @@ class Placement:
         cordons_s: the hosts that should be cordoned, each with the remaining time.
         paused: the servers that must not be deleted now.
         cordoned: the hosts whose cordon was read back. If it is gone, others have ended it.
+        needed: the servers that must not leave before their replacements are ready, even if these cannot start.
     """
 
     bad_hosts: frozenset[str] = frozenset()
     cordons_s: Mapping[str, float] = field(default_factory=dict)
     paused: frozenset[NodeId] = frozenset()
     cordoned: frozenset[str] = frozenset()
+    needed: frozenset[NodeId] = frozenset()
 
 
 class Prevented(StrEnum):
