@@ -1,12 +1,12 @@
 """Keeps the latest requests of a log in bounded memory, so that the daemon can be started before a fault in it."""
 
 from collections import deque
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from dataclasses import replace
 
 import numpy as np
 
-from controller.fleet.logs.requests import COLUMNS, Requests
+from controller.fleet.logs.requests import Requests, joined
 
 ROWS_MAX = 1_000_000  # about 50 MB
 SAMPLED_SHARE = 1 / 16  # of earlier requests, which still show what is usual in a very busy log
@@ -47,13 +47,6 @@ class Backlog:
 def of_service(blocks: Iterable[Requests], service: int) -> Requests:
     """Return the requests of one service in at least one block, in the order of time."""
     return joined([block.take(np.flatnonzero(block.service == service)) for block in blocks])
-
-
-def joined(blocks: Sequence[Requests]) -> Requests:
-    """Return the requests of at least one block, in the order of time."""
-    order = np.concatenate([block.end_s for block in blocks]).argsort(kind="stable")
-    columns = {name: np.concatenate([getattr(block, name) for block in blocks])[order] for name in COLUMNS}
-    return replace(blocks[0], **columns)  # type: ignore[arg-type]  # only the arrays
 
 
 def _trim(blocks: deque[Requests], rows_max: int) -> list[Requests]:

@@ -10,11 +10,10 @@ from dataclasses import replace
 
 import numpy as np
 
-from controller.backtest.logs.backlog import joined
 from controller.backtest.logs.membership import Presence
 from controller.fleet.balancers.kind import Actuator, Mark, Member, Weight, WeightTable
 from controller.fleet.live_log.lines import Block, LiveLogs, LogReading
-from controller.fleet.logs.requests import Requests
+from controller.fleet.logs.requests import Requests, joined
 
 FULL_WEIGHT = 100
 

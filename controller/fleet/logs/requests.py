@@ -4,7 +4,7 @@ Nothing here holds personal data, except `Requests.client`, which must not be st
 `Requests.proof`, which come out masked.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import IntEnum
 from typing import NamedTuple, Self
@@ -194,3 +194,10 @@ class LineCounts:
     def total(self) -> int:
         """All lines that are not blank."""
         return self.read + self.duplicates + self.ignored + self.unread
+
+
+def joined(blocks: Sequence[Requests]) -> Requests:
+    """Return the requests of at least one block, in the order of time."""
+    order = np.concatenate([block.end_s for block in blocks]).argsort(kind="stable")
+    columns = {name: np.concatenate([getattr(block, name) for block in blocks])[order] for name in COLUMNS}
+    return replace(blocks[0], **columns)  # type: ignore[arg-type]  # only the arrays
