@@ -21,7 +21,7 @@ from enum import EnumType
 from functools import cache
 from pathlib import Path
 from types import UnionType
-from typing import Any, get_args, get_origin, get_type_hints
+from typing import Any, Union, get_args, get_origin, get_type_hints
 from urllib.parse import quote
 
 from metrics import errors
@@ -59,7 +59,7 @@ def restored(plain: Mapping[str, Any], *, daemon: bool) -> DurableState:
 
 def _typed(kind: Any, raw: Any) -> Any:  # noqa: ANN401 - the annotation of a field, and its JSON value
     """Convert JSON values to the enums, sets and records of this type."""
-    if get_origin(kind) is UnionType:  # a type or None
+    if get_origin(kind) in (Union, UnionType):  # a type or None
         return None if raw is None else _typed(get_args(kind)[0], raw)
     if get_origin(kind) is dict:
         return {name: _typed(get_args(kind)[1], value) for name, value in raw.items()}

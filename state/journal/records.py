@@ -9,22 +9,25 @@ import json
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields
 from enum import StrEnum
-from typing import Any, NewType, Self
+from typing import Any, NewType, Self, TypeVar
 
 from state.action import ExemptionKind, Reply
 from state.journal.repair_records import OUT_OF_SERVICE, UNDER_WAY, FailedProgram, RepairRecord
-from state.machine.event import EventKind, Phase
+from state.machine.event import Event, EventKind, Phase
+from state.machine.server_machine import ISOLATED, Stage, Trigger, next_stage
 from state.machine.state_machine import PhaseMachine
 
 Actor = NewType("Actor", str)  # who acted, as journaled; use `operator` for persons, whose names may equal these
 POLICY = Actor("policy")  # on evidence
 EXPIRY = Actor("expiry")  # a time limit has passed
 TRIAL = Actor("trial")  # a trial has changed its proposal's status
+OTHERS = Actor("others")  # a person or a program at the governed system
+Record = TypeVar("Record")
 
 
 def operator(name: str) -> Actor:
     """The operator of that name, made distinct from the actors above."""
-    return Actor(f"operator {name}" if name in (POLICY, EXPIRY, TRIAL) else name)
+    return Actor(f"operator {name}" if name in (POLICY, EXPIRY, TRIAL, OTHERS) else name)
 
 
 # Directions of a trial that do not come from the fixed-step rule.
@@ -44,7 +47,10 @@ def left_s(until_s: float, until_clock_s: float | None, now_s: float, clock_s: f
 
 
 class NodeStatus(StrEnum):
-    """The controller's status of a node; SUSPECT and UNSEEN are volatile and never stored."""
+    """A node's stage in the API's coarser terms, or ISOLATING while a step is under way.
+
+    SUSPECT and UNSEEN are volatile and never stored.
+    """
 
     HEALTHY = "healthy"
     SUSPECT = "suspect"
@@ -58,6 +64,28 @@ OUT = (
     NodeStatus.ISOLATING,
     NodeStatus.ISOLATED,
 )  # ISOLATING: the node may be isolated before an observation confirms it
+
+
+def status_in(stage: Stage) -> NodeStatus:
+    """The status of a node that has entered this stage."""
+    if stage in ISOLATED:
+        return NodeStatus.ISOLATED
+    return NodeStatus.PROBATION if stage is Stage.PROBATION else NodeStatus.HEALTHY
+
+
+@dataclass(frozen=True, slots=True)
+class StageRecord:
+    """The stage of a node that is not simply serving.
+
+    Attributes:
+        stage: see `server_machine.py`.
+        cause: the `Origin` of the step or the `ReturnCause` of the return that has led there, or else the `Trigger`.
+        owner: who has brought it there.
+    """
+
+    stage: Stage
+    cause: str
+    owner: Actor
 
 
 class IntentKind(StrEnum):
@@ -142,6 +170,17 @@ class NodeRecord:
         """What marks an event as being about a reduction; empty for a drain."""
         return {} if self.weight_share is None else {"weight_share": self.weight_share}
 
+    @property
+    def trigger(self) -> Trigger:
+        """The trigger that its latest step is once it is verified."""
+        if self.weight_share is not None:
+            return Trigger.WEIGHT_SET
+        return Trigger.DRAIN_VERIFIED if self.replaces_first is None else Trigger.REPLACEMENT_BEGUN
+
+    def forget_figures(self) -> None:
+        """Note that the result of its latest isolation can no longer be judged."""
+        self.signals = self.share_before = self.share_without = None
+
     def left_s(self, now_s: float, clock_s: float | None) -> float:
         """How long its isolation still lasts; 0 or less once it is over."""
         return left_s(self.until_s, self.until_clock_s, now_s, clock_s)
@@ -186,7 +225,12 @@ class Precaution:
 
 @dataclass(slots=True)
 class Intent:
-    """An action on a node whose effect has not been read back yet."""
+    """An action on a node whose effect has not been read back yet.
+
+    Attributes:
+        cause, owner: those of the stage that it leads to, see `StageRecord`; None for a renewal.
+        previous_record, previous_precaution: what a step has replaced; they hold again if it fails.
+    """
 
     key: str
     kind: IntentKind
@@ -194,6 +238,10 @@ class Intent:
     at_s: float
     until_s: float
     reply: Reply | None = None
+    cause: str | None = None
+    owner: Actor | None = None
+    previous_record: NodeRecord | None = None
+    previous_precaution: Precaution | None = None
 
 
 @dataclass(slots=True)
@@ -493,6 +541,10 @@ ADDED = (  # to records since version 4
     "has_restarted",
     "was_stopped",
     "checksum",
+    "cause",
+    "owner",
+    "previous_record",
+    "previous_precaution",
 )
 
 
@@ -552,6 +604,7 @@ class DurableState:
         failed_programs: the programs of repairs that have failed, and have not worked since.
         proven_programs: the checksums of the repair programs that have ever worked.
         hosts: the bad nodes of Kubernetes, by name.
+        stages: the stage of each node that is not simply serving, by name; read it with `stage_of`.
     """
 
     machine: PhaseMachine
@@ -595,6 +648,7 @@ class DurableState:
     failed_programs: dict[str, FailedProgram] = field(default_factory=dict)
     hosts: dict[str, BadHost] = field(default_factory=dict)
     proven_programs: set[str] = field(default_factory=set)
+    stages: dict[str, StageRecord] = field(default_factory=dict)
 
     @property
     def phase(self) -> Phase:
@@ -631,6 +685,7 @@ class DurableState:
             "failed_programs",
             "proven_programs",
             "hosts",
+            "stages",
         ):
             if not values[name]:  # added since version 4, and omitted so that older journals give the same bytes
                 del values[name]
@@ -642,6 +697,25 @@ class DurableState:
             "commands": commands,
             "proposals": list(values["proposals"].values()),
         }
+
+    def stage_of(self, node: str) -> Stage:
+        """The stage of a node. A step that is under way has not changed it yet."""
+        record = self.stage_record(node)
+        return Stage.SERVING if record is None else record.stage
+
+    def stage_record(self, node: str) -> StageRecord | None:
+        """The stage of a node with its cause and owner; None if it is simply serving."""
+        return self.stages.get(node) or self._implied_stage(node)
+
+    def _implied_stage(self, node: str) -> StageRecord | None:
+        """The stage of a node from an incident or from an earlier release's snapshot, which store none."""
+        record = self.nodes.get(node)
+        if record is not None and record.status is NodeStatus.PROBATION:
+            return StageRecord(Stage.PROBATION, Trigger.RETURN_VERIFIED.value, POLICY)
+        if record is not None and record.status is NodeStatus.ISOLATED:
+            stage = next_stage(Stage.SERVING, record.trigger) or Stage.SERVING
+            return StageRecord(stage, record.trigger.value, record.by)
+        return StageRecord(Stage.PRECAUTION, Trigger.FIRST_SIGN.value, POLICY) if node in self.precautions else None
 
     def tokens_of(self, service: str) -> tuple[float | None, float]:
         """The isolation tokens of a service after its latest isolation, and the plant time of that isolation."""
@@ -687,6 +761,12 @@ class DurableState:
         return {name for name, record in self.nodes.items() if record.is_reduced}
 
 
+def from_event(kind: type[Record], event: Event, /, **values: Any) -> Record:  # noqa: ANN401 - of any field
+    """A record with the event's data, as far as it has such fields, and these values."""
+    names = kind.__dataclass_fields__  # type: ignore[attr-defined]  # all records are dataclasses
+    return kind(**{name: value for name, value in event.data.items() if name in names} | values)
+
+
 def plain(value: Any) -> Any:  # noqa: ANN401 - records, and what they hold
     """A record, or a container of records, as JSON values; `asdict` copies deeply and takes ten times as long.
 
@@ -700,7 +780,7 @@ def plain(value: Any) -> Any:  # noqa: ANN401 - records, and what they hold
         return value
     values = {name: getattr(value, name) for name in value.__slots__}
     return {
-        name: asdict(item) if isinstance(item, PauseRecord) else item
+        name: asdict(item) if isinstance(item, PauseRecord) else plain(item)
         for name, item in values.items()
         if item is not None or name not in ADDED
     }

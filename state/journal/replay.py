@@ -6,30 +6,33 @@ and raises an error. Texts composed here are part of the state: changing one nee
 """
 
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, TypeVar
 
 from metrics.errors import BadDataError
 from state.action import ExemptionKind, Reply
-from state.journal import records, repair_records
-from state.journal.records import POLICY, DurableState, IntentKind, NodeRecord, NodeStatus, ProposalStatus, Trial
+from state.journal import records, repair_records, server_events
+from state.journal.records import (
+    POLICY,
+    DurableState,
+    NodeStatus,
+    ProposalStatus,
+    Trial,
+    from_event,
+)
 from state.machine.event import Event, EventKind as E, Phase
 from state.machine.state_machine import TRIGGERS, Facts
 
 Effect = Callable[[DurableState, Event], object]
-Record = TypeVar("Record")
 
 # The causes of SAFE_MODE that only doubt the evidence.
 DOUBTS: frozenset[E | None] = frozenset({E.STORM_DETECTED, E.SENSORS_DOUBTED})
 SELF_ENDING: frozenset[E | None] = frozenset({None, *DOUBTS})
 RETRIED: frozenset[E | None] = frozenset({E.PHASE_FAILED, E.PHASE_UNDECIDED})
 _EFFECTS: dict[E, Effect] = {
+    **server_events.EFFECTS,
     E.CONFIG_RELOADED: lambda state, _: state.blocked.clear(),
     E.GRAVITY_WELL_CONFIRMED: lambda state, event: state.wells.add(event.data["subject"]),
     E.ISOLATION_BLOCKED: lambda state, event: state.blocked.update({event.data["subject"]: str(event.data["guard"])}),
-    E.PRECAUTION_ENDED: lambda state, event: state.precautions.pop(event.data["node"]),
-    E.ISOLATION_EXPIRED: lambda state, event: _on_probation(state, event.data["node"], event),
     E.LEFT_IN_ENDED: lambda state, event: state.spared.pop(event.data["node"]),
-    E.NODE_FORGOTTEN: lambda state, event: state.nodes.pop(event.data["node"]),
     E.ISOLATION_REQUEST_ENDED: lambda state, event: state.requests.pop(event.data["node"]),
     E.ZONE_SHIFT_ENDED: lambda state, event: state.zones.pop(event.data["zone"]),
     E.EXEMPTION_ENDED: lambda state, event: state.exemptions.pop(event.data["node"]),
@@ -80,12 +83,6 @@ def _on(*kinds: E) -> Callable[[Effect], Effect]:
     return register
 
 
-def _record(kind: type[Record], event: Event, /, **values: Any) -> Record:  # noqa: ANN401 - of any field
-    """A record with the event's data, as far as it has such fields, and these values."""
-    names = kind.__dataclass_fields__  # type: ignore[attr-defined]  # all records are dataclasses
-    return kind(**{name: value for name, value in event.data.items() if name in names} | values)
-
-
 @_on(E.RUN_STARTED, E.RESTARTED)
 def _run_started(state: DurableState, event: Event) -> None:
     state.epoch = int(event.data["epoch"])
@@ -98,57 +95,6 @@ def _well_gone(state: DurableState, event: Event) -> None:
     state.blocked.pop(event.data["subject"], None)
 
 
-@_on(E.PRECAUTION_TAKEN)
-def _precaution_taken(state: DurableState, event: Event) -> None:
-    state.precautions[event.data["node"]] = _record(records.Precaution, event)
-    state.actions += 1
-
-
-@_on(E.ISOLATION_INTENDED, E.RENEWAL_INTENDED, E.RESTORATION_INTENDED)
-def _action_intended(state: DurableState, event: Event) -> None:
-    data, node, kind = event.data, event.data["node"], _INTENTS[event.kind]
-    until_s = float(data.get("until_s") or 0.0)  # absent for a restoration
-    state.intents[data["key"]] = records.Intent(data["key"], kind, node, event.at_s, until_s)
-    state.actions += 1
-    if "share" in data:
-        state.spared[node].after = data["share"]
-    if data.get("is_withdrawn"):  # the isolation was a mistake, and does not count
-        state.nodes[node].offences = max(0, state.nodes[node].offences - 1)
-    if "harm_after_s" in data:
-        state.nodes[node].is_needed = True
-    _note_limit(state, event)
-    if kind is not IntentKind.ISOLATE:
-        return
-    is_offence = data["by"] == POLICY and not data.get("is_next_step") and not data.get("is_excused")
-    offences = (state.nodes[node].offences if node in state.nodes else 0) + is_offence
-    times = {"since_s": event.at_s, "isolated_s": event.at_s}
-    state.nodes[node] = _record(NodeRecord, event, status=NodeStatus.ISOLATING, offences=offences, **times)
-    state.requests.pop(node, None)
-    state.precautions.pop(node, None)
-    bucket = _service(state, event) if "service" in data else state
-    bucket.tokens, bucket.tokens_at_s = data["tokens"], event.at_s
-
-
-@_on(E.NODE_READMITTED)
-def _readmitted(state: DurableState, event: Event) -> None:
-    _move(state, event.data["node"], NodeStatus.HEALTHY, event)
-    _note_limit(state, event)
-
-
-def _note_limit(state: DurableState, event: Event) -> None:
-    """Keep the load of an overload that has ended an isolation or a probation."""
-    if "rate_limit" in event.data:
-        data = event.data
-        state.limits[data["cluster"]] = records.LoadLimit(data["rate_limit"], data["harm_before_s"], event.at_s)
-
-
-_INTENTS = {
-    E.ISOLATION_INTENDED: IntentKind.ISOLATE,
-    E.RENEWAL_INTENDED: IntentKind.RENEW,
-    E.RESTORATION_INTENDED: IntentKind.RESTORE,
-}
-
-
 def _service(state: DurableState, event: Event) -> records.ServiceRecord:
     """The record of the event's service."""
     return state.services.setdefault(event.data["service"], records.ServiceRecord())
@@ -156,24 +102,24 @@ def _service(state: DurableState, event: Event) -> records.ServiceRecord:
 
 @_on(E.ISOLATION_REQUESTED)
 def _requested(state: DurableState, event: Event) -> None:
-    state.requests[event.data["node"]] = _record(records.IsolationRequest, event, since_s=event.at_s)
+    state.requests[event.data["node"]] = from_event(records.IsolationRequest, event, since_s=event.at_s)
 
 
 @_on(E.ZONE_SHIFT_STARTED)
 def _zone_shift_started(state: DurableState, event: Event) -> None:
-    state.zones[event.data["zone"]] = _record(records.ZoneShift, event, since_s=event.at_s)
+    state.zones[event.data["zone"]] = from_event(records.ZoneShift, event, since_s=event.at_s)
     state.requests.pop(event.data["zone"], None)
     state.blocked.pop(event.data["zone"], None)
 
 
 @_on(E.HOST_FOUND_BAD)
 def _host_found_bad(state: DurableState, event: Event) -> None:
-    state.hosts[event.data["host"]] = _record(records.BadHost, event)
+    state.hosts[event.data["host"]] = from_event(records.BadHost, event)
 
 
 @_on(E.CORDON_REQUESTED)
 def _cordon_requested(state: DurableState, event: Event) -> None:
-    request = _record(records.IsolationRequest, event, since_s=event.at_s, cluster="", to_cordon=True)
+    request = from_event(records.IsolationRequest, event, since_s=event.at_s, cluster="", to_cordon=True)
     state.requests[event.data["host"]] = request
 
 
@@ -205,33 +151,11 @@ def _replied(state: DurableState, event: Event) -> None:
         raise KeyError(key)
 
 
-@_on(
-    E.ISOLATION_VERIFIED,
-    E.RENEWAL_VERIFIED,
-    E.RESTORATION_VERIFIED,
-    E.ISOLATION_FAILED,
-    E.RENEWAL_FAILED,
-    E.ACTION_ABANDONED,
-)
-def _action_ended(state: DurableState, event: Event) -> None:
-    """An action on a node was verified, has failed, or was given up."""
-    intent = state.intents.pop(event.data["key"])
-    if event.kind is E.ISOLATION_VERIFIED:
-        _move(state, intent.node, NodeStatus.ISOLATED, event)
-        state.wells.discard(intent.node)
-        state.blocked.pop(intent.node, None)
-    elif event.kind is E.RENEWAL_VERIFIED:
-        state.nodes[intent.node].until_s = intent.until_s
-    elif event.kind is E.RESTORATION_VERIFIED:
-        _on_probation(state, intent.node, event)
-    elif intent.kind is IntentKind.ISOLATE:  # it never was isolated; earlier offences stay
-        record = state.nodes.pop(intent.node)
-        earlier = record.offences - (record.by == POLICY)
-        if earlier > 0:
-            healthy = NodeRecord(NodeStatus.HEALTHY, event.at_s, offences=earlier, service=record.service)
-            state.nodes[intent.node] = healthy
-    if event.kind is E.ISOLATION_FAILED:
-        _hold(state, event, f"{intent.kind} of {intent.node} failed: {event.data['reason']}")
+@_on(E.ISOLATION_FAILED)
+def _isolation_failed(state: DurableState, event: Event) -> None:
+    intent = state.intents[event.data["key"]]
+    server_events.action_failed(state, event)
+    _hold(state, event, f"{intent.kind} of {intent.node} failed: {event.data['reason']}")
 
 
 @_on(E.ISOLATION_JUDGED)
@@ -240,45 +164,15 @@ def _isolation_judged(state: DurableState, event: Event) -> None:
     data, node = event.data, event.data["node"]
     record = state.nodes[node]
     signals = list(record.signals or [data["signal"]])  # it may have been judged before, and its figures forgotten
-    _forget_figures(record)
+    record.forget_figures()
     spared = data.get("others", ())  # a client's errors may have moved to them, even if it has helped
     if data["helped"] is False:  # None says that no source shows whether users have gained
         record.offences, record.flapping = max(0, record.offences - 1), False
         spared = (node, *spared)
     for name in spared:
         source = node if name == data.get("moved_to") else None
-        left = _record(records.IneffectiveIsolation, event, signals=signals, since_s=event.at_s, moved_from=source)
+        left = from_event(records.IneffectiveIsolation, event, signals=signals, since_s=event.at_s, moved_from=source)
         state.spared[name] = left
-
-
-def _forget_figures(record: NodeRecord) -> None:
-    """The result of the node's latest isolation can no longer be judged."""
-    record.signals = record.share_before = record.share_without = None
-
-
-def _move(state: DurableState, node: str, status: NodeStatus, event: Event) -> None:
-    """Set the status of a node; the record of a healthy one without offences is deleted."""
-    record = state.nodes[node]
-    record.status, record.since_s = status, event.at_s
-    if record.offences <= 0 and status is NodeStatus.HEALTHY:
-        del state.nodes[node]
-
-
-@_on(E.NODE_TAKEN_OVER)
-def _taken_over(state: DurableState, event: Event) -> None:
-    """An operator has drained the node; its earlier offences are kept."""
-    record = state.nodes[event.data["node"]]
-    record.flapping = False
-    _forget_figures(record)
-    _move(state, event.data["node"], NodeStatus.HEALTHY, event)
-
-
-def _on_probation(state: DurableState, node: str, event: Event) -> None:
-    state.nodes[node].flapping = False
-    _forget_figures(state.nodes[node])
-    _move(state, node, NodeStatus.PROBATION, event)
-    if node in state.spared:
-        state.spared[node].back_s = event.at_s
 
 
 @_on(E.PROBATION_ADVANCED)
@@ -317,7 +211,7 @@ def _repair_changed(state: DurableState, event: Event) -> None:
 def _trial_started(state: DurableState, event: Event) -> None:
     data = event.data
     values = {"number": data["trial"], "previous": dict(data["from"]), "proposed": dict(data["to"])}
-    state.trial = _record(Trial, event, started_s=event.at_s, **values)
+    state.trial = from_event(Trial, event, started_s=event.at_s, **values)
     if state.trial.proposal is not None:
         state.proposals[state.trial.proposal].trial = state.trial.number
     _carried_out(state, state.trial, event, ProposalStatus.APPLIED, "its values are on trial")
@@ -492,7 +386,7 @@ def _resumed(state: DurableState, event: Event) -> None:
 @_on(E.PAUSE_REQUESTED)
 def _pause_requested(state: DurableState, event: Event) -> None:
     already_paused = state.phase is Phase.PAUSED  # it is prolonged, or shortened
-    state.pause = _record(records.PauseRecord, event, since_s=event.at_s, acknowledged=already_paused)
+    state.pause = from_event(records.PauseRecord, event, since_s=event.at_s, acknowledged=already_paused)
 
 
 @_on(E.PAUSED)
@@ -507,7 +401,7 @@ def _service_changed(state: DurableState, event: Event) -> None:
     """A pause or a deployment of a service has begun, or ended."""
     service, pause = _service(state, event), None
     if "until_s" in event.data:
-        pause = _record(records.PauseRecord, event, since_s=event.at_s, acknowledged=True)
+        pause = from_event(records.PauseRecord, event, since_s=event.at_s, acknowledged=True)
     if event.kind in (E.SERVICE_PAUSED, E.SERVICE_RESUMED):
         service.pause = pause
         return
@@ -532,14 +426,14 @@ def _commanded(state: DurableState, event: Event) -> None:
 @_on(E.NODE_EXEMPTED)
 def _exempted(state: DurableState, event: Event) -> None:
     kind = ExemptionKind(event.data["kind"])
-    state.exemptions[event.data["node"]] = _record(records.Exemption, event, kind=kind)
+    state.exemptions[event.data["node"]] = from_event(records.Exemption, event, kind=kind)
 
 
 @_on(E.PROPOSAL_WRITTEN)
 def _proposal_written(state: DurableState, event: Event) -> None:
     """Add a proposal; if there are too many, drop the oldest closed ones, except one on trial."""
     values = {"status": ProposalStatus.PROPOSED, "written_s": event.at_s, "since_s": event.at_s}
-    record = _record(records.ProposalRecord, event, previous=event.data.get("from"), **values)
+    record = from_event(records.ProposalRecord, event, previous=event.data.get("from"), **values)
     state.proposals[record.id] = record
     on_trial = None if state.trial is None else state.trial.proposal
     closed = [name for name, item in state.proposals.items() if name != on_trial and item.over]
@@ -556,11 +450,8 @@ def _proposal_decided(state: DurableState, event: Event) -> None:
 @_on(E.PROBE_ENDED)
 def _probe_ended(state: DurableState, event: Event) -> None:
     node = state.probes.pop(event.data["probe"]).get("node")
-    # The probe itself disturbed the node, so that is no offence, though the node may still be out.
-    if node in state.out_of_service():
-        state.nodes[node].offences = 0
-    elif node is not None:
-        state.nodes.pop(node, None)
+    if node is not None:
+        server_events.forget_probed(state, node, event)
     state.last_disturbance_s = event.at_s
 
 

@@ -6,6 +6,7 @@ from enum import StrEnum
 from metrics.observation import NodeId
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY, Actor, DurableState, NodeRecord
+from state.machine.server_machine import Trigger, allows
 from state.nodes.capacity import CapacityWatch
 from state.nodes.evidence import Evidence
 from state.nodes.failed_actions import FailedAction
@@ -160,6 +161,12 @@ class Candidate:
     def is_replaceable(self) -> bool:
         """Whether another server replaces it if it is isolated."""
         return self.server in self.view.servers.replaceable
+
+    @property
+    def fits_stage(self) -> bool:
+        """Whether the table of stages has this step for the server."""
+        trigger = Trigger.REPLACEMENT_BEGUN if self.is_replaceable else Trigger.DRAIN_VERIFIED
+        return allows(self.state.stage_of(self.server), trigger if self.reduction is None else Trigger.WEIGHT_SET)
 
     @property
     def mode(self) -> Mode:

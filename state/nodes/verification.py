@@ -6,14 +6,15 @@ is not observed in time counts as failed. The time starts with the first observa
 unreachable plant does not count as ignoring actions. A deferred action has no time limit: it waits while the balancer
 reports an obstacle, and is then decided again unless its effect shows.
 
-A failed action is retried, see `failed_actions.py`. Only `iace run` with a single service enters SAFE_MODE instead,
-because its exit code reports the failure.
+A failed action leaves the server in its stage, and is retried: see `failed_actions.py`. Only `iace run` with a single
+service enters SAFE_MODE instead, because its exit code reports the failure.
 """
 
 from state.action import RESTART, Reply
 from state.governor_inputs import Draft, NodeView, known
-from state.journal.records import Intent, IntentKind
+from state.journal.records import Intent, IntentKind, NodeRecord
 from state.machine.event import EventKind
+from state.machine.server_machine import Stage
 from state.nodes import zones
 from state.nodes.failed_actions import FailedActions
 
@@ -79,7 +80,8 @@ class ActionVerification:
     def replied(self, draft: Draft, key: str, reply: Reply, reason: str, received_s: float) -> None:
         """Handle the plant's reply; an action that was never sent ends here."""
         self._replies.add(key, received_s)
-        draft.record(REPLY_EVENTS[reply], key=key, **known(reason=reason or None))
+        kept = _kept_stage(draft, draft.state.intents[key]) if reply is Reply.VOID else {}
+        draft.record(REPLY_EVENTS[reply], key=key, **known(reason=reason or None), **kept)
         if reply is Reply.REFUSED:
             self._refused[key] = reason
         elif reply is Reply.DEFERRED:
@@ -99,54 +101,31 @@ class ActionVerification:
         """Complete actions whose effect is visible or overdue; returns the intents that have ended."""
         return [intent for intent in list(draft.state.intents.values()) if self._has_ended(draft, view, intent)]
 
-    def record_outside_changes(self, draft: Draft, view: NodeView) -> list[str]:
-        """Record isolated nodes that others have restored or drained; returns those that are in service again.
-
-        A node that others have drained stays under their control. The isolation of a node that is missing from the
-        plant ends with its time limit.
-        """
-        isolated = draft.state.settled_isolations()
-        returned = [node for node in isolated if view.is_admitted(node)]
-        for node, record in isolated.items():
-            admitted = view.is_admitted(node)
-            if node in view.servers.reweighted:
-                draft.record(EventKind.NODE_TAKEN_OVER, node=node, reason=REWEIGHTED, **record.reduction)
-                zones.leave_alone(draft, node, REWEIGHTED)
-            elif admitted:
-                reason = BACK_IN_SERVICE
-                draft.record(EventKind.ISOLATION_EXPIRED, node=node, reason=reason, **record.reduction)
-            elif view.is_held_by_others(node) or (
-                admitted is False and record.is_reduced and not view.is_reduced(node)
-            ):
-                draft.record(EventKind.NODE_TAKEN_OVER, node=node, reason=DRAINED_BY_OTHERS)
-            elif admitted is None and draft.now_s >= record.until_s:
-                draft.record(EventKind.ISOLATION_EXPIRED, node=node, reason=GONE, **record.reduction)
-        return returned
-
     def _has_ended(self, draft: Draft, view: NodeView, intent: Intent) -> bool:
         """Complete an action if its effect is visible or overdue; returns whether it has ended."""
         key, admitted, isolates = intent.key, view.is_admitted(intent.node), intent.kind is IntentKind.ISOLATE
         observed_for_s = self._replies.observed_for_s(key, draft.now_s, view.received_s)
         if observed_for_s is None:
             return False
-        # The plant does not show time limits, so a renewal is verified by its reply alone.
-        renewal_unconfirmed = intent.kind is IntentKind.RENEW and intent.reply is not Reply.APPLIED
         record, is_restoration = draft.state.nodes[intent.node], intent.kind is IntentKind.RESTORE
-        is_shown = admitted is is_restoration and (is_restoration or view.is_reduced(intent.node) == record.is_reduced)
+        is_further_step = isolates and draft.state.stage_of(intent.node) is Stage.REDUCED
+        is_shown = _is_shown(view, intent, record, is_further_step=is_further_step)
         self._defer_if_blocked(view, intent)
-        is_refused = intent.reply is Reply.REFUSED and key not in self._deferred
+        # A balancer may have drained a reduced server, and only have refused to take its lower weight back.
+        is_refused = intent.reply is Reply.REFUSED and key not in self._deferred and not (is_further_step and is_shown)
         if view.is_held_by_others(intent.node):
             self._abandon(draft, intent, DRAINED_BY_OTHERS)  # a change by others is not a failure of the plant
         elif record.is_reduced and not is_restoration and intent.node in view.servers.reweighted:
             self._abandon(draft, intent, REWEIGHTED)
             zones.leave_alone(draft, intent.node, REWEIGHTED)
-        elif intent.reply is Reply.REFUSED and isolates and record.is_reduced:  # some balancers show only now that
-            self._abandon(draft, intent, self._refused.get(key, "it was refused"))  # they have no weights
+        elif intent.reply is Reply.REFUSED and isolates and record.is_reduced and not is_further_step:
+            # Some balancers show only now that they have no weights.
+            self._abandon(draft, intent, self._refused.get(key, "it was refused"))
         elif is_refused and admitted is not None:
             self._fail(draft, intent, self._refused.get(key, "it was refused"))
         elif is_refused:
             self._abandon(draft, intent, GONE)  # a node that has left can be neither isolated nor restored
-        elif is_shown and not renewal_unconfirmed:
+        elif is_shown:
             replaced = known(replaced_node=intent.node if intent.node in view.servers.disposable else None)
             draft.record(_VERIFIED[intent.kind], key=key, node=intent.node, **record.reduction, **replaced)
             self._failures.forget(intent)
@@ -186,13 +165,12 @@ class ActionVerification:
             return
         # After a failed renewal the old time limit holds, and the renewal is retried.
         kind = EventKind.RENEWAL_FAILED if intent.kind is IntentKind.RENEW else EventKind.ISOLATION_FAILED
-        draft.record(kind, key=intent.key, node=intent.node, reason=reason)
+        draft.record(kind, key=intent.key, node=intent.node, reason=reason, **_kept_stage(draft, intent))
         self._forget(intent.key)
 
     def _abandon(self, draft: Draft, intent: Intent, reason: str, *, failed: bool | None = None) -> None:
-        draft.record(
-            EventKind.ACTION_ABANDONED, key=intent.key, node=intent.node, reason=reason, **known(failed=failed)
-        )
+        facts = {**known(failed=failed), **_kept_stage(draft, intent)}
+        draft.record(EventKind.ACTION_ABANDONED, key=intent.key, node=intent.node, reason=reason, **facts)
         self._forget(intent.key)
 
     def _forget(self, key: str) -> None:
@@ -200,3 +178,22 @@ class ActionVerification:
         self._refused.pop(key, None)
         self._deferred.pop(key, None)
         self._replies.forget(key)
+
+
+def _is_shown(view: NodeView, intent: Intent, record: NodeRecord, *, is_further_step: bool) -> bool:
+    """Whether the plant shows the effect of an action.
+
+    It shows neither a time limit nor how low a weight is, so a change of these needs the plant's reply too.
+    """
+    admitted = view.is_admitted(intent.node)
+    if intent.kind is IntentKind.RESTORE:
+        return admitted is True
+    needs_reply = intent.kind is IntentKind.RENEW or (is_further_step and record.is_reduced)
+    is_isolated = admitted is False and view.is_reduced(intent.node) == record.is_reduced
+    return is_isolated and (intent.reply is Reply.APPLIED or not needs_reply)
+
+
+def _kept_stage(draft: Draft, intent: Intent) -> dict[str, str]:
+    """The field of the event that says in which stage a failed step leaves its server; empty if that is serving."""
+    stage = draft.state.stage_of(intent.node)
+    return {"stage": stage.value} if intent.kind is IntentKind.ISOLATE and stage is not Stage.SERVING else {}

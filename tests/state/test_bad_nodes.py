@@ -68,7 +68,7 @@ def test_a_failed_isolation_is_no_offence():
     stage.plant.replies = [Reply.REFUSED]
     stage.make_bad("n0")
     stage.until(E.ACTION_ABANDONED)
-    assert (stage.state.nodes["n0"].offences, stage.state.nodes["n0"].status) == (2, NodeStatus.HEALTHY)
+    assert (stage.state.nodes["n0"].offences, stage.state.nodes["n0"].status) == (2, NodeStatus.PROBATION)
     assert stage.of(E.NODE_FLAPPING) == []
 
 

@@ -48,6 +48,7 @@ def test_isolates_in_the_third_bad_tick():
     assert (stage.phase, stage.state.nodes["n2"].status) == (Phase.GOVERNING, NodeStatus.ISOLATED)
     assert stage.actions == [IsolateNode("isolate-1", "n2", 900.0)]
     assert stage.of(E.ISOLATION_INTENDED)[0].data == {
+        "cause": "detector",
         "key": "isolate-1",
         "node": "n2",
         "cluster": "c0",

@@ -13,6 +13,7 @@ from controller.views.report.documents import StepFields
 from controller.views.report.event_text import benefit, harm
 from state.journal.records import EXPIRY, POLICY, NodeStatus
 from state.machine.event import Event, EventKind
+from state.machine.server_machine import ISOLATED
 from state.nodes.verification import GONE
 
 SUPERSEDED = "a later isolation has replaced it"  # the `return_reason` of a lower weight that was not enough
@@ -179,6 +180,7 @@ class IsolationHistory:
         self._is_empty = True
         self._latest: dict[str, Isolation] = {}  # by node
         self._in_flight: dict[str, Isolation] = {}  # by the key of a step that is not verified yet
+        self._earlier: dict[str, Isolation] = {}  # by the same key, what continues if that step fails
         self._renewals: dict[str, float] = {}  # by node, the time limit that a renewal asks for
         self._returns: dict[str, Ending] = {}  # by node, the ending that a restoration will have
         self._probes: dict[str, str] = {}  # by node, the open probe that makes it fail
@@ -223,6 +225,7 @@ class IsolationHistory:
         step = _step_of(event.data, event.at_s, self._probes.get(event.data.get("node", "")))
         isolation = self._latest.get(step.node)
         if isolation is not None:
+            self._earlier[step.key] = isolation
             previous = isolation.steps[-1]
             if previous.out and previous.weight_share is not None:
                 previous.restored_at_s = event.at_s
@@ -252,14 +255,28 @@ class IsolationHistory:
             step.applied_at_s = event.at_s
             return isolation
         del self._in_flight[key]
+        earlier = self._earlier.pop(key, None)
         if event.kind is EventKind.ISOLATION_VERIFIED:
             step.verified_at_s = event.at_s
-        elif event.kind is EventKind.ISOLATION_FAILED:
+            return isolation
+        if event.kind is EventKind.ISOLATION_FAILED:
             step.failure = event.data["reason"]
-            self._end(isolation, Ending.FAILED, event.at_s)
         else:
             step.is_abandoned = True
-            self._end(isolation, Ending.ABANDONED, event.at_s)
+        self._end(isolation, Ending.ABANDONED if step.is_abandoned else Ending.FAILED, event.at_s)
+        if earlier is not None and event.data.get("stage") in ISOLATED:
+            step.failure = event.data.get("reason", "")
+            return self._resume(earlier, step)
+        return isolation
+
+    def _resume(self, isolation: Isolation, failed: Step) -> Isolation:
+        """Continue an isolation with the step that `failed` was to replace; only `self.steps` keeps the failed one."""
+        isolation.steps = [step for step in isolation.steps if step is not failed]
+        isolation.steps[-1].restored_at_s = None
+        isolation.steps[-1].return_reason = None
+        isolation.ending = None
+        isolation.ended_at_s = None
+        self._latest[isolation.node] = isolation
         return isolation
 
     def _continue(self, isolation: Isolation, event: Event) -> None:

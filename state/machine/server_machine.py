@@ -1,0 +1,134 @@
+"""The life cycle of a server or a QECS node: which trigger leads from which stage to which, run by `transitions`.
+
+A stage is what the governed system has confirmed. A step that is under way waits in its `Intent`, so one that fails
+changes nothing. Only a precaution is not read back, because it ends by itself. That a server looks bad is evidence and
+no stage, and a repair has stages of its own.
+
+The guards decide whether a step starts, and `return_causes.py` whether a server returns. `server_events.py` turns their
+events into triggers. It refuses an event that has no row here, before the action is carried out.
+"""
+
+from collections import defaultdict
+from enum import StrEnum
+from functools import cache
+from types import SimpleNamespace
+from typing import Any, NamedTuple
+
+from metrics.errors import BadDataError
+
+
+class Stage(StrEnum):
+    """What IACE has done to a server. The values are stored, and never change."""
+
+    SERVING = "serving"  # nothing
+    PRECAUTION = "precaution"  # it has a lower weight for some seconds, before a fault is proven
+    REDUCED = "reduced"  # it has a lower weight
+    DRAINED = "drained"  # it gets no new users
+    MAINTENANCE = "maintenance"  # it is closed to its sessions too
+    REPLACING = "replacing"  # its platform starts another server, and deletes this one
+    PROBATION = "probation"  # it is back, and has yet to prove its health
+    HELD = "held"  # a person has taken over its isolation
+    GONE = "gone"  # IACE has forgotten it; a new server with the same name begins as SERVING
+
+
+class Trigger(StrEnum):
+    """What has happened to a server. The values are stored, and never change."""
+
+    FIRST_SIGN = "first_sign"
+    NO_FAULT_PROVEN = "no_fault_proven"
+    WEIGHT_SET = "weight_set"  # lower or higher than before, but below the usual one
+    DRAIN_VERIFIED = "drain_verified"
+    REPLACEMENT_BEGUN = "replacement_begun"
+    SESSIONS_MOVED = "sessions_moved"
+    SESSIONS_ADMITTED = "sessions_admitted"  # a reload or a person has made a drain of the maintenance
+    STEP_FAILED = "step_failed"  # an isolation, a renewal or a return was refused, had no effect, or was given up
+    RETURN_VERIFIED = "return_verified"
+    ENDED_ELSEWHERE = "ended_elsewhere"  # by a person, or by the time limit that the governed system enforces
+    PROBATION_ENDED = "probation_ended"
+    TAKEN_OVER = "taken_over"
+    HANDED_BACK = "handed_back"
+    LEFT_ALONE = "left_alone"  # a person has set its weight, or an earlier release has dropped its isolation
+    VANISHED = "vanished"
+
+
+class Row(NamedTuple):
+    """In each stage of `sources`, `trigger` leads to `destination`; None leaves the stage unchanged."""
+
+    sources: tuple[Stage, ...]
+    trigger: Trigger
+    destination: Stage | None
+
+
+WITH_REQUESTS = (Stage.SERVING, Stage.PRECAUTION, Stage.REDUCED, Stage.PROBATION)
+ISOLATED = (Stage.REDUCED, Stage.DRAINED, Stage.MAINTENANCE, Stage.REPLACING)
+EXISTING = tuple(stage for stage in Stage if stage is not Stage.GONE)
+
+TABLE = (
+    # The way out.
+    Row((Stage.SERVING,), Trigger.FIRST_SIGN, Stage.PRECAUTION),
+    Row((Stage.PRECAUTION, Stage.PROBATION), Trigger.FIRST_SIGN, None),
+    Row((Stage.PRECAUTION,), Trigger.NO_FAULT_PROVEN, Stage.SERVING),
+    Row((*WITH_REQUESTS, Stage.DRAINED), Trigger.WEIGHT_SET, Stage.REDUCED),
+    Row(WITH_REQUESTS, Trigger.DRAIN_VERIFIED, Stage.DRAINED),
+    Row(WITH_REQUESTS, Trigger.REPLACEMENT_BEGUN, Stage.REPLACING),
+    Row((Stage.DRAINED,), Trigger.SESSIONS_MOVED, Stage.MAINTENANCE),
+    Row(EXISTING, Trigger.STEP_FAILED, None),
+    # The way back.
+    Row(ISOLATED, Trigger.RETURN_VERIFIED, Stage.PROBATION),
+    Row((Stage.PROBATION,), Trigger.PROBATION_ENDED, Stage.SERVING),
+    # What others do.
+    Row((Stage.MAINTENANCE,), Trigger.SESSIONS_ADMITTED, Stage.DRAINED),
+    Row(ISOLATED, Trigger.ENDED_ELSEWHERE, Stage.PROBATION),
+    Row(ISOLATED, Trigger.TAKEN_OVER, Stage.HELD),
+    Row((Stage.HELD,), Trigger.HANDED_BACK, Stage.SERVING),
+    Row(EXISTING, Trigger.LEFT_ALONE, Stage.SERVING),
+    Row(EXISTING, Trigger.VANISHED, Stage.GONE),
+)
+
+_ROWS = {(source, row.trigger): row for row in TABLE for source in row.sources}
+
+
+def allows(stage: Stage, trigger: Trigger) -> bool:
+    """Whether the table has a row for this trigger in this stage."""
+    return (stage, trigger) in _ROWS
+
+
+def next_stage(stage: Stage, trigger: Trigger) -> Stage | None:
+    """The stage that a server enters, which may be the same one again; None if its stage is left unchanged.
+
+    Raises:
+        BadDataError: the table has no such row.
+    """
+    if not allows(stage, trigger):
+        expected = ", ".join(other for other in Trigger if allows(stage, other))
+        raise BadDataError(f"expected one of {expected} for a server in the stage {stage}, got {trigger}")
+    server = SimpleNamespace(state=stage.value)
+    _engine().events[trigger.value].trigger(server)
+    return None if _ROWS[stage, trigger].destination is None else Stage(server.state)
+
+
+def mermaid() -> str:
+    """The diagram as Mermaid text, without the rows that apply to every stage or change nothing."""
+    labels: dict[tuple[Stage, Stage], list[str]] = defaultdict(list)
+    for (source, trigger), row in _ROWS.items():
+        if row.destination is not None and row.sources != EXISTING:
+            labels[source, row.destination].append(trigger.replace("_", " "))
+    arrows = [f"    {source} --> {destination}: {', '.join(texts)}" for (source, destination), texts in labels.items()]
+    return "\n".join(["stateDiagram-v2", f"    [*] --> {Stage.SERVING}", *arrows]) + "\n"
+
+
+@cache
+def _engine() -> Any:  # noqa: ANN401 - the library's `Machine`
+    """The one engine for all servers. It holds no server, so healthy ones cost nothing."""
+    from transitions import Machine  # noqa: PLC0415 - every command imports this module, and few move a server
+
+    return Machine(
+        model=None,
+        states=[stage.value for stage in Stage],
+        initial=Stage.SERVING.value,
+        transitions=[
+            [trigger.value, source.value, None if row.destination is None else row.destination.value]
+            for (source, trigger), row in _ROWS.items()
+        ],
+        auto_transitions=False,
+    )
