@@ -17,11 +17,8 @@ import sqlite3
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from enum import EnumType
-from functools import cache
 from pathlib import Path
-from types import UnionType
-from typing import Any, Union, get_args, get_origin, get_type_hints
+from typing import Any
 from urllib.parse import quote
 
 from metrics import errors
@@ -29,10 +26,10 @@ from metrics.errors import BadDataError
 from metrics.write_ahead_log import close_and_keep_log
 from state.journal.records import STATE_VERSION, DurableState
 from state.journal.replay import apply
+from state.journal.typed_values import from_json, types_of
 from state.machine.event import Event, EventKind, Phase
 from state.machine.state_machine import PhaseMachine
 
-_types_of = cache(get_type_hints)
 REQUIRED = frozenset({"nodes", "intents", "wells", "trial", "safe_mode_cause", "pause", "exemptions"})
 
 
@@ -50,23 +47,11 @@ def restored(plain: Mapping[str, Any], *, daemon: bool) -> DurableState:
         values["commands"] = {raw["key"]: {k: v for k, v in raw.items() if k != "key"} for raw in values["commands"]}
         values["proposals"] = {raw["id"]: raw for raw in values["proposals"]}
         values["spared"] = values.pop("left_in", {})
-        types = _types_of(DurableState)
-        typed = {name: _typed(types[name], values[name]) for name in REQUIRED | values.keys()}
+        types = types_of(DurableState)
+        typed = {name: from_json(types[name], values[name]) for name in REQUIRED | values.keys()}
         return DurableState(PhaseMachine(daemon=daemon, phase=phase, came_from=came_from), **typed)
     except (KeyError, TypeError, ValueError, AttributeError) as error:
         raise BadDataError(f"a snapshot in the journal cannot be read: {error!r}") from error
-
-
-def _typed(kind: Any, raw: Any) -> Any:  # noqa: ANN401 - the annotation of a field, and its JSON value
-    """Convert JSON values to the enums, sets and records of this type."""
-    if get_origin(kind) in (Union, UnionType):  # a type or None
-        return None if raw is None else _typed(get_args(kind)[0], raw)
-    if get_origin(kind) is dict:
-        return {name: _typed(get_args(kind)[1], value) for name, value in raw.items()}
-    if hasattr(kind, "__dataclass_fields__"):
-        types = _types_of(kind)
-        return kind(**{name: _typed(types[name], value) for name, value in raw.items()})
-    return kind(raw) if get_origin(kind) is set or isinstance(kind, EnumType) else raw
 
 
 RESERVE_BYTES = 1024 * 1024  # more than 1,000 events

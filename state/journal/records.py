@@ -12,6 +12,7 @@ from enum import StrEnum
 from typing import Any, NewType, Self, TypeVar
 
 from state.action import ExemptionKind, Reply
+from state.journal.baseline_records import Baseline
 from state.journal.repair_records import OUT_OF_SERVICE, UNDER_WAY, FailedProgram, RepairRecord
 from state.machine.event import Event, EventKind, Phase
 from state.machine.server_machine import ISOLATED, Stage, Trigger, next_stage
@@ -127,6 +128,7 @@ class NodeRecord:
         for_repair_of: the other server whose repair it was drained for; None if it was isolated for itself.
         was_starting: True if a start may have caused this isolation; else None.
         replaces_first: whether it serves until its replacement is ready; None if it gets no replacement.
+        baseline: the figures from before the first step, until its probation ends; None unless the policy judges them.
     """
 
     status: NodeStatus
@@ -154,6 +156,7 @@ class NodeRecord:
     for_repair_of: str | None = None
     was_starting: bool | None = None
     replaces_first: bool | None = None
+    baseline: Baseline | None = None
 
     @property
     def has_other_services(self) -> bool:
@@ -200,6 +203,8 @@ class IneffectiveIsolation:
         back_s: when the node returned; None before that, and for a node that was never isolated.
         moved_from: the node from which the errors moved to this one when it was drained; None if they were shared.
         good_after: the good answers a second to which the isolation had lowered the service; None without such harm.
+        moved_rate: the bad requests a second that moved; None if none did.
+        is_unproven: True if the isolation has ended only because a client may have caused the failures.
     """
 
     cluster: str
@@ -212,6 +217,8 @@ class IneffectiveIsolation:
     back_s: float | None = None
     moved_from: str | None = None
     good_after: float | None = None
+    moved_rate: float | None = None
+    is_unproven: bool | None = None
 
 
 @dataclass(slots=True)
@@ -524,6 +531,9 @@ ADDED = (  # to records since version 4
     "service",
     "harm",
     "moved_from",
+    "moved_rate",
+    "is_unproven",
+    "baseline",
     "weight_share",
     "fault_signal",
     "fault_share",

@@ -6,6 +6,7 @@ and raises an error. Texts composed here are part of the state: changing one nee
 """
 
 from collections.abc import Callable, Iterable, Mapping
+from dataclasses import replace
 
 from metrics.errors import BadDataError
 from state.action import ExemptionKind, Reply
@@ -169,6 +170,8 @@ def _isolation_judged(state: DurableState, event: Event) -> None:
     if data["helped"] is False:  # None says that no source shows whether users have gained
         record.offences, record.flapping = max(0, record.offences - 1), False
         spared = (node, *spared)
+    if spared and record.baseline is not None:  # the verdict is final
+        record.baseline = replace(record.baseline, symptom=None)
     for name in spared:
         source = node if name == data.get("moved_to") else None
         left = from_event(records.IneffectiveIsolation, event, signals=signals, since_s=event.at_s, moved_from=source)

@@ -12,7 +12,9 @@ from dataclasses import replace
 
 from metrics.errors import BadDataError
 from state.journal import records
+from state.journal.baseline_records import Baseline
 from state.journal.records import OTHERS, POLICY, Actor, DurableState, Intent, IntentKind, NodeRecord, NodeStatus
+from state.journal.typed_values import from_json
 from state.machine.event import Event, EventKind as E
 from state.machine.server_machine import ISOLATED, Stage, Trigger, next_stage
 
@@ -82,6 +84,8 @@ def _enter(state: DurableState, node: str, source: Stage, stage: Stage, at_s: fl
         record.since_s = at_s
     if stage is Stage.PROBATION and node in state.spared:
         state.spared[node].back_s = at_s
+    if status is NodeStatus.HEALTHY:
+        record.baseline = None
     if status is NodeStatus.HEALTHY and record.offences <= 0:
         del state.nodes[node]
 
@@ -123,6 +127,10 @@ def _step_intended(state: DurableState, event: Event) -> None:
     offences = (0 if previous is None else previous.offences) + is_offence
     times = {"since_s": event.at_s, "isolated_s": event.at_s}
     record = records.from_event(NodeRecord, event, status=NodeStatus.ISOLATING, offences=offences, **times)
+    if "baseline" in data:
+        record.baseline = from_json(Baseline, data["baseline"])
+    elif previous is not None and data.get("is_next_step"):
+        record.baseline = previous.baseline
     _destination(state, node, record.trigger)  # refuses a step without a row before it is carried out
     intent = _add_intent(state, event, IntentKind.ISOLATE)
     if (present := state.stage_record(node)) is not None:
@@ -154,6 +162,12 @@ def _withdraw_step(state: DurableState, intent: Intent, event: Event) -> None:
             state.precautions[intent.node] = intent.previous_precaution
     elif (offences := step.offences - (step.by == POLICY)) > 0:
         state.nodes[intent.node] = NodeRecord(NodeStatus.HEALTHY, event.at_s, offences=offences, service=step.service)
+
+
+def _maintenance_intended(state: DurableState, event: Event) -> None:
+    record = state.nodes.get(event.data["node"])
+    if record is not None and record.baseline is not None:
+        record.baseline = replace(record.baseline, sessions_moved_s=event.at_s)
 
 
 def _renewal_verified(state: DurableState, event: Event) -> None:
@@ -202,6 +216,7 @@ EFFECTS: Mapping[E, Callable[[DurableState, Event], object]] = {
     E.PRECAUTION_ENDED: _precaution_ended,
     E.ISOLATION_INTENDED: _step_intended,
     E.ISOLATION_VERIFIED: _step_verified,
+    E.MAINTENANCE_INTENDED: _maintenance_intended,
     E.MAINTENANCE_VERIFIED: _observed(Trigger.SESSIONS_MOVED, POLICY),
     E.MAINTENANCE_ENDED: _observed(Trigger.SESSIONS_ADMITTED, OTHERS),
     E.RENEWAL_INTENDED: lambda state, event: _add_intent(state, event, IntentKind.RENEW),

@@ -15,7 +15,7 @@ Only fleets count the requests of all nodes together; for other plants this modu
 
 import math
 from collections.abc import Iterator, Mapping
-from dataclasses import replace
+from dataclasses import asdict, replace
 from itertools import compress
 
 import numpy as np
@@ -28,6 +28,7 @@ from state.journal.records import POLICY, IneffectiveIsolation, IntentKind, Node
 from state.machine.event import EventKind
 from state.nodes import user_gain
 from state.nodes.benefit_verdict import ENOUGH, ExpectedEffect, Share, Verdict, by_node, healthy_share, is_cause, judge
+from state.nodes.effect.baseline import measure_baseline
 from state.nodes.evidence import Evidence
 from state.nodes.isolation import LAG_TICKS, TICK_MAX_S, IsolationPolicy
 from state.nodes.moved_errors import MovedErrors
@@ -128,14 +129,15 @@ class BenefitWatch:
         excluded = () if left is None else left.signals
         signals = sorted(self._signals(view, index), key=lambda signal: signal in excluded)  # judged by what is new
         worst = next((figure for figure in view.findings.figures(index) if signals[:1] == [figure.signal]), None)
+        fields: dict[str, object] = {"baseline": asdict(measure_baseline(part, index, self._evidence, draft.now_s))}
         if worst is None or not np.isfinite([worst.everyone, worst.without]).all():
-            return {}
+            return fields
         self._healthy_before[node] = healthy_share(part, worst.signal, self.policy.readmit_gravity)
         self._moved_errors.begin(view, node, worst.signal)
         self._session_moves.pop(node, None)
         if before := user_gain.baseline(part, index, worst.signal, draft.now_s):
             self._baselines[node] = before
-        return {"signals": signals, "share_before": worst.everyone, "share_without": worst.without}
+        return fields | {"signals": signals, "share_before": worst.everyone, "share_without": worst.without}
 
     def note_session_move(self, draft: Draft, part: ServicePart, node: NodeId, sessions: Account) -> None:
         """Note how the service is before the sessions of a drained node, which have these requests, are moved."""

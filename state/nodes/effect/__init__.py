@@ -1,0 +1,1 @@
+"""Judges what an isolation has done for users, by comparing the present with one journaled baseline."""
