@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import sys
 
 from controller.commands import parser as cli
 from controller.commands.plant_options import add_plant_options, configured
@@ -19,9 +20,13 @@ def add_commands(commands: cli.Commands) -> None:
 
 def _check_config(options: argparse.Namespace) -> int:
     """Validate the configuration and list every problem."""
+    from controller.config.response_times import WITHOUT_RESPONSE_TIMES, lacks_response_times
     from controller.views.alerting.delivery import check_url
 
-    check_url(configured(options).load().notify)
+    config = configured(options).load()
+    check_url(config.notify)
+    if lacks_response_times(config):
+        sys.stderr.write(f"warning: {WITHOUT_RESPONSE_TIMES}\n")
     return cli.output("the configuration is valid\n")
 
 

@@ -12,15 +12,18 @@ import numpy as np
 
 from controller.commands.doctor.readings import SKEW_MAX_S, SYNCHRONISE, Doctor
 from controller.commands.progress import progress_bar
+from controller.config.response_times import WITHOUT_RESPONSE_TIMES, needs_response_times
 from controller.config.settings import IsolationSettings, unused
 from controller.config.sizes import PAIR
 from controller.fleet.detection.missing_data import signals_with_data
 from controller.fleet.prometheus.nodes import NO_NODE, NodeIndex, node_text
+from controller.fleet.prometheus.signal_kinds import Slow
 from controller.fleet.setup.survey import falling_counters
 from controller.replay.fleet import isolation_summary, judge_past
 from controller.system.doctor_findings import NotApplicableError, remedy, require, require_none
 from controller.views.report.event_text import named
 from metrics.errors import BadDataError, IaceError, PlantError
+from metrics.fleet.logged.judge import SLOW_REQUESTS
 from metrics.number_text import counted, percent
 
 _QUIET_TICKS = 120  # the latest ones are all judged, and as many of the older ones, since each takes milliseconds
@@ -232,6 +235,8 @@ def check_traffic(doctor: Doctor) -> str:
 def check_load(doctor: Doctor) -> str:
     """Say whether the load of the servers is measured."""
     settings = doctor.config.fleet.load
+    if needs_response_times(doctor.config) and not _has_response_times(doctor):
+        return f"IACE works without the servers' load and response times, within limits\n{WITHOUT_RESPONSE_TIMES}"
     if settings.gauge is None:
         raise NotApplicableError("the load of the servers is not measured (fleet.load.gauge)")
     topology, fleet = doctor.scraped
@@ -245,6 +250,19 @@ def check_load(doctor: Doctor) -> str:
     mend = "add servers, or correct the gauge, which must be a share of the capacity; until then IACE isolates none"
     require(busy <= settings.limit, f"{text}, above fleet.load.limit ({settings.limit:g})", mend)
     return f"{text}, and may be {percent(settings.limit)}"
+
+
+def _has_response_times(doctor: Doctor) -> bool:
+    """Whether the balancer measures them, or Prometheus has the sum of a histogram."""
+    fleet = doctor.config.fleet
+    if fleet.has_counters or fleet.log.sources or doctor.config.plant.url is None:
+        return True
+    histograms = (signal for signal in doctor.survey.signals if isinstance(signal, Slow))
+    if any(doctor.label_sets(signal.sum, signal.node) for signal in histograms):
+        return True
+    with suppress(IaceError):  # `fleet.log` reports why the balancer has no usable log
+        return fleet.has_log and doctor.latest[1].counts.named(SLOW_REQUESTS) is not None
+    return False
 
 
 def check_quiet(doctor: Doctor) -> str:
