@@ -540,6 +540,8 @@ class Servers:
         in_maintenance: nodes for which it has done that.
         unavailable: nodes that have answered all of their latest logged requests with 502, 503 or 504.
         with_own_errors: nodes whose latest logged errors had another status, which no start explains.
+        hitting_many_clients: nodes with a fault that a log has proven by the requests of many clients.
+        session_commands: the shell command that moves a node's sessions, for nodes that this controller has isolated.
         request_limits: the most requests that the balancers send a node at once, for the nodes with a known limit.
     """
 
@@ -577,6 +579,8 @@ class Servers:
     unavailable: frozenset[NodeId] = frozenset()
     with_own_errors: frozenset[NodeId] = frozenset()
     request_limits: Mapping[NodeId, int] = field(default_factory=dict)
+    hitting_many_clients: frozenset[NodeId] = frozenset()
+    session_commands: Mapping[NodeId, str] = field(default_factory=dict)
 
     @classmethod
     def all_serving(cls, count: int) -> Servers:
@@ -620,8 +624,9 @@ class Counts:
         missing_data: what sources that answer lack.
         service_requests: what clients got, by the balancers' own counters; None without these.
         traffic: the work of each node; None if no source measures durations.
-        activity, traits: the reading that the signals end with, for saved incidents; None unless all signals follow
-            from such readings.
+        activity: the reading that the signals end with, for saved incidents; None unless all signals follow from such
+            readings.
+        traits: what the balancer's counters can show; None without these.
         early_signs: nodes with a clear sign of a fault that is not proven yet, each with the name of the signal.
         slower: the response times of the nodes that are slower than their peers beyond chance. It decides nothing.
     """

@@ -53,6 +53,8 @@ def _tick(service: ServiceId, observed: Observed, start_s: float) -> Tick:
     servers = _of_servers(fleet.servers, topology)
     servers = replace(servers, notes={}, unused={}, rollbacks={}, attributes={}, obstacles=())
     servers = replace(servers, unavailable=frozenset(), with_own_errors=frozenset())  # only repairs use these
+    # These only size an isolation or move its sessions, and the format has no place for them.
+    servers = replace(servers, request_limits={}, hitting_many_clients=frozenset(), session_commands={})
     counts = _of_servers(fleet.counts, topology)
     tick = Tick(at_s, topology, servers, round(ahead_s, 6), is_starting)
     if (activity := whole.counts.activity) is None:
@@ -62,6 +64,7 @@ def _tick(service: ServiceId, observed: Observed, start_s: float) -> Tick:
             missing=(MissingSource("a source", "a source did not answer"),) if counts.missing else (),
             missing_data=tuple(replace(own, text="no data", to_do="") for own in counts.missing_data),
             not_judged={},
+            traits=counts.traits and _of_servers(counts.traits, topology),
             early_signs={},
             slower={},
             service_requests=_of_service(whole.counts.service_requests, all_servers, service),

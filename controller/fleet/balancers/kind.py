@@ -91,6 +91,7 @@ class Member:
     is_in_maintenance: bool = False  # we have done that
     is_replaceable: bool = False  # an isolation would make it disposable, and `Actuator.replace` is possible
     is_deleted: bool = False  # it was disposable, and is listed for as long as the caller counts it as isolated
+    session_command: str = ""  # by which a person moves its sessions; only for a server that we have isolated
     request_limit: int = 0  # the most requests that its balancers send it at once, as by `maxconn`; 0 if unknown
 
 

@@ -359,6 +359,8 @@ class LogEvidence(EvidenceSource):
                 *self._missing_data(topology, problems if is_blind else {}),
             ),
         )
+        if servers := judge.hitting_many_clients():
+            fleet = fleet.with_servers(hitting_many_clients=frozenset(topology.nodes[server] for server in servers))
         return apply_excuses(self._errors.added_to(fleet), topology, differences)
 
     def _covered(self, errors: RequestCounts, topology: Topology) -> Bools:

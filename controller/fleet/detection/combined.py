@@ -226,6 +226,7 @@ class CombinedEvidence(EvidenceSource):
             load=metrics.load,
             service_requests=_by_services(fleet.counts.service_requests, topology, topology_of_metrics),
             traffic=fleet.counts.traffic,
+            traits=fleet.counts.traits,
             warm_up_s=metrics.warm_up_s,
             missing=tuple(missing),
             missing_data=(*fleet.counts.missing_data, *(item for item in metrics.missing_data if not item.may_hang)),
@@ -246,6 +247,7 @@ class CombinedEvidence(EvidenceSource):
             attributes=scraped.servers.attributes,
             unavailable=fleet.servers.unavailable,
             with_own_errors=fleet.servers.with_own_errors,
+            hitting_many_clients=fleet.servers.hitting_many_clients,
         )
         both = apply_excuses(both, topology_of_metrics, differences)
         # Where a histogram judges slowness, no proof would follow in time.

@@ -399,6 +399,7 @@ class FleetPlant(Plant):
             "addresses": {member.name: member.address for member in in_use if member.address},
             "open_requests": self._open_requests if self._actuator.reports_open_requests else None,
             "request_limits": {member.name: member.request_limit for member in in_use if member.request_limit},
+            "session_commands": {member.name: member.session_command for member in in_use if member.session_command},
             "with_sessions": frozenset(member.name for member in not_admitted if member.keeps_sessions),
             "in_maintenance": frozenset(member.name for member in not_admitted if member.is_in_maintenance),
             "failing_check": frozenset(member.name for member in failing),

@@ -225,6 +225,11 @@ class LogJudge:
         """Return the faults that show now, each with its excuse."""
         return [*self.hangs.faults.values(), *self._model.faults()]
 
+    def hitting_many_clients(self) -> set[int]:
+        """Return the servers with a proven fault that the log shows at many clients."""
+        latest = self._model.latest
+        return {fault.server for fault in self._faults if fault.excuse is None and latest.hits_many_clients(fault)}
+
     def _follow(self, servers: LoggedServers) -> None:
         """Follow servers that came, went, or were taken out of service."""
         was_serving = self._servers.serving

@@ -93,6 +93,17 @@ class LatestRequests(PerServerArrays):
         at_s = float(self.last_s[server])
         return Fault(server, KINDS[symptom], since_s, at_s, at_s, 0, 0, share, peers_share, took_ms, peers_ms, route)
 
+    def hits_many_clients(self, fault: Fault) -> bool:
+        """Whether the requests with this fault came from several clients, of which none has sent most of them.
+
+        That is never so if the log has no clients, or only the address of a proxy.
+        """
+        bits = sum(1 << symptom for symptom, kind in KINDS.items() if kind is fault.kind)
+        filled = slice(self.count[fault.server])
+        is_hit = self._symptoms[filled, fault.server] & bits > 0
+        _, hits = np.unique(self.client[filled, fault.server][is_hit], return_counts=True)
+        return bool(len(hits) >= CLIENTS_MIN and 2 * hits.max() <= hits.sum())
+
     def has_failed(self) -> Bools:
         """bool[KEPT, N], the requests that have failed or were given up."""
         return (self._symptoms & ((1 << FAILURES.stop) - 1)) > 0

@@ -1,10 +1,12 @@
 """IACE's maintenance at a real HAProxy moves sessions, ends like a drain, and is never mistaken for an operator's."""
 
+import shlex
 import time
 import urllib.request
 
 import pytest
 
+from controller.cli import main
 from controller.fleet.balancers.haproxy import maintenance
 from controller.fleet.balancers.haproxy.drain import HAProxy
 from controller.fleet.balancers.kind import HeldByOthersError, Mark
@@ -52,6 +54,14 @@ def is_moved(haproxy):
     request = urllib.request.Request(haproxy.fronts["shop"], headers={"Cookie": "server=s1"})
     with urllib.request.urlopen(request, timeout=TIMEOUT_S) as answer:
         return "server=s2" in answer.headers.get("Set-Cookie", "")
+
+
+def test_the_command_for_a_person_moves_the_sessions(haproxy):
+    """The server then counts as the person's."""
+    actuator = driver(haproxy)
+    actuator.isolate("s1", MARK, TIMEOUT_S)
+    assert main(shlex.split(first(actuator).session_command)[1:]) == 0
+    assert (is_moved(haproxy), first(actuator).held) == (True, True)
 
 
 def test_maintenance_has_the_mark_of_the_drain_and_ends_like_it(haproxy):

@@ -335,3 +335,12 @@ def test_repeated_stops_are_a_fault_unless_one_client_causes_them(by_one_client,
         requests = changed(requests, np.isin(np.arange(len(requests)), oldest), client=999)
     faults = faults_in(changed(requests, waits, plus_ms=1000.0 * (3.0 - requests.at_s % 20.0)), is_live=is_live)
     assert {(fault.server, round(fault.stop_s)) for fault in faults if fault.kind.is_slowness} == expected
+
+
+@pytest.mark.parametrize(("client", "expected"), [(None, True), (0, False), (7, False)], ids=["many", "none", "proxy"])
+def test_only_a_log_with_clients_shows_that_many_are_hit(client, expected):
+    """The fault is proven either way, but a single client may be behind a proxy's errors."""
+    requests = healthy(length_s=ONSET_S + 10)
+    requests = changed(requests, hit(requests, share=0.4), status=500)
+    model, _ = each_second(requests if client is None else changed(requests, requests.server >= 0, client=client))
+    assert [model.latest.hits_many_clients(fault) for fault in model.faults()] == [expected]

@@ -364,6 +364,7 @@ def _merged(members: Sequence[Member]) -> Member:
         keeps_sessions=any(member.keeps_sessions for member in members),
         is_in_maintenance=all(member.is_in_maintenance for member in members),
         open_requests=sum(member.open_requests for member in members),
+        session_command="; ".join(member.session_command for member in members if member.session_command),
         request_limit=sum(limits) if all(limits) else 0,
         drain_problem=next((member.drain_problem for member in members if member.drain_problem), ""),
     )

@@ -94,6 +94,7 @@ class Balancer:
         self._serving: Mapping[str, bool] = {}  # whether each server got requests at that reading
         self._drain_problems: Mapping[str, str] = {}  # by the same names
         self._backups: Collection[str] = ()  # by the same names
+        self._isolated_before: set[str] = set()  # by a drain or a lower weight
         self._request_limits: Mapping[str, int] = {}  # by node
         self._served_elsewhere: Mapping[str, Sequence[str]] = {}  # by address, the servers in other backends
         self._unweighted: Collection[str] = ()  # the backends that ignore weights
@@ -181,7 +182,16 @@ class Balancer:
                 returns_by_weight = has_weight and name not in backups and self._keeps_marks is not False
                 member = self._with_outage(member, server, in_journal=name in ours, by_weight=returns_by_weight)
             members[name] = replace(member, note=_BACKUP) if name in backups else member
+        self._isolated_before = {name for name in self._isolated_before | ours if name in members}
+        for name in self._isolated_before:
+            members[name] = replace(members[name], session_command=self._session_command(name))
         return members
+
+    def _session_command(self, node: str) -> str:
+        """The command that moves a server's sessions. It sets both states, so that IACE leaves the server alone."""
+        path = self._backends.path(node)
+        command = f"set server {path} state drain; set server {path} state maint"
+        return answers.shell_command(command, self.socket.address)
 
     def _waiting_backups(self) -> tuple[set[str], set[str]]:
         """The backups that get no requests, and the backends in which a healthy one waits for a single server."""
