@@ -97,14 +97,20 @@ def test_what_the_balancer_lacks_is_told(fleets, configured, doctor):
     assert results["groups"] == ("ok", "1 group of 5 servers: one server of each may be isolated")
 
 
-@pytest.mark.parametrize("has_histogram", [True, False])
-def test_missing_response_times_are_advice(fleets, configured, capsys, monkeypatch, has_histogram):
-    """Without the balancer's counters, only a histogram shows an overload. The exit code stays 0."""
-    changes = {} if has_histogram else {"table": ("[fleet.signals.slow]", "#"), "key": ("histogram =", "#")}
-    configured("--haproxy", fleets.balancer.socket, **changes)
+def test_missing_response_times_are_advice(fleets, configured, capsys, monkeypatch):
+    """Without the balancer's counters, only a histogram with a sum shows an overload. The exit code stays 0."""
+
+    def has_advice():
+        assert main(["doctor", *(word for name in CHECKS if name != "fleet.load" for word in ("--skip", name))]) == 0
+        return "docs/capacity.md#what-iace-needs" in capsys.readouterr().out
+
+    configured("--haproxy", fleets.balancer.socket)
+    assert not has_advice()
     monkeypatch.setenv("IACE_FLEET__ACTUATOR__COUNTERS", "false")
-    assert main(["doctor", *(word for name in CHECKS if name != "fleet.load" for word in ("--skip", name))]) == 0
-    assert ("docs/capacity.md#what-iace-needs" in capsys.readouterr().out) is not has_histogram
+    assert has_advice()
+    for node in fleets.shop:
+        monkeypatch.setattr(node, "took_s", 0.01)
+    until(lambda: not has_advice())
 
 
 def test_a_selector_that_matches_nothing_stops_what_builds_on_it(configured, doctor):
