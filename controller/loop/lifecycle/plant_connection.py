@@ -567,9 +567,9 @@ class PhaseRunner:
     def _ended(self, result: PhaseResult) -> None:
         self.session.record.phases.append(result)
         self.session.console.phase_ended(result)
-        goes_on_unchecked = self.monitor is not None and can_go_on_unchecked(result)
+        goes_on_unchecked = can_go_on_unchecked(result, self.session.config)
         if goes_on_unchecked:
-            self.session.console.say("IACE goes on without these checks; `iace status` lists them")
+            self.session.console.say("IACE goes on without these checks; `iace status` shows what is still missing")
         self.loop.submit(PhaseEnded(result, goes_on_unchecked))
         phase = self.loop.governor.state.phase
         if phase is Phase.GOVERNING:

@@ -25,7 +25,11 @@ def checks_of(config: Config) -> Checks:
     return {Phase.PHASE_I: initialization, Phase.PHASE_II: transactions, Phase.PHASE_III: field}
 
 
-def can_go_on_unchecked(result: PhaseResult) -> bool:
-    """Whether a phase of a QECS cluster is undecided, but only for lack of checks that governing does not need."""
+def can_go_on_unchecked(result: PhaseResult, config: Config) -> bool:
+    """Whether a daemon's phase is undecided, but only for lack of checks that governing does not need.
+
+    A fleet needs none: each of its ticks has the same doubts, and stops only what depends on them.
+    """
+    essential = () if config.plant.kind == "fleet" else ESSENTIAL_CHECKS
     errors = {check.name for check in result.undecided() if check.status is CheckStatus.ERROR}
-    return result.verdict is PhaseVerdict.UNDECIDED and errors.isdisjoint(ESSENTIAL_CHECKS)
+    return result.verdict is PhaseVerdict.UNDECIDED and errors.isdisjoint(essential)

@@ -4,14 +4,14 @@ If the fleet's past is known nothing has to warm up; a fleet has no ledger, so P
 runs the policy that will govern over the last hour: if a large part of a service's nodes looks bad all over it, they do
 not do the same work, and none of them is isolated by comparing them.
 
-A daemon only reports these checks. Each tick has the same doubts, and stops only what depends on them.
+No result of these checks stops a daemon: see `can_go_on_unchecked`.
 
 Only Phase I waits. With long scrape intervals two ticks are enough, since the first one already has the requests of the
 last minutes, and the policy needs several further ticks to confirm a bad node.
 """
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import replace
 
 import numpy as np
@@ -36,7 +36,6 @@ WATCHED_S = 10.0  # for which the fleet is watched, if that is more than `TICKS_
 TICKS_MIN = 2  # show that new measurements arrive
 TICKS_MAX = 10  # then it must have enough measurements
 PAST_DEADLINE_S = 60.0  # enough for an hour of a large fleet on a busy Prometheus
-_HARMLESS = (CheckStatus.PASSED, CheckStatus.SKIPPED)
 
 
 def initialization(session: Session) -> Ticking[PhaseResult]:
@@ -47,9 +46,11 @@ def initialization(session: Session) -> Ticking[PhaseResult]:
     if not session.daemon:  # isolations need no lasting KPI
         observed += yield from warm_up(session, observed, limited)  # no tick, if enough of the past is known
     checks = connection_checks(session, observed, limited)
+    if session.daemon:  # a late tick or a lost request is no lasting failure
+        checks = [_reported(check) for check in checks]
     checks += [_evidence(session, observed[-1].assessment), _size(session, observed[-1].assessment)]
     checks += [_reported(within_limits(session, observed[-1], name)) for name in limited]
-    return _result(session, Phase.PHASE_I, checks, started_s)
+    return PhaseResult(Phase.PHASE_I, tuple(checks), started_s, session.loop.now_s)
 
 
 def transactions(session: Session) -> Ticking[PhaseResult]:
@@ -65,7 +66,7 @@ def field(session: Session) -> Ticking[PhaseResult]:
     yield from ()
     started_s = session.loop.now_s
     checks = (_evidence(session, session.loop.assessment), check_past(session))
-    return _result(session, Phase.PHASE_III, checks, started_s)
+    return PhaseResult(Phase.PHASE_III, checks, started_s, session.loop.now_s)
 
 
 def _watch(session: Session) -> Ticking[list[ProcessedTick]]:
@@ -78,18 +79,8 @@ def _watch(session: Session) -> Ticking[list[ProcessedTick]]:
     return observed
 
 
-def _result(session: Session, phase: Phase, checks: Sequence[CheckResult], started_s: float) -> PhaseResult:
-    """The result of a phase, which no check keeps a daemon from passing."""
-    if session.daemon:
-        checks = [check if check.status in _HARMLESS else replace(check, only_reported=True) for check in checks]
-        if all(check.only_reported for check in checks):  # a phase needs one check that counts
-            text = "each server is governed as soon as it has measurements"
-            checks.append(CheckResult("fleet.start", CheckStatus.SKIPPED, text, required=False))
-    return PhaseResult(phase, tuple(checks), started_s, session.loop.now_s)
-
-
 def _reported(check: CheckResult) -> CheckResult:
-    """Report a KPI outside its limit without failing, since an isolation may solve it. It counts at a run's end."""
+    """Report a failure that may end, such as a KPI that an isolation may bring back. That counts at a run's end."""
     return replace(check, only_reported=True) if check.status is CheckStatus.FAILED else check
 
 
