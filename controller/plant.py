@@ -9,6 +9,7 @@ checks that need them are skipped with the reason. Every call has a total deadli
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
 from typing import Protocol
 
@@ -170,6 +171,10 @@ class Plant(Protocol):
     def end_batch(self) -> Mapping[NodeId, PlantError]:
         """Send what the batch has collected. Return the error for each node of which the action has failed only now."""
         return {}
+
+    def joining_changes(self) -> AbstractContextManager[None]:
+        """Enclose a tick. If changes are costly, new shares wait for the tick's batch of actions, or for its end."""
+        return nullcontext()
 
     def share_work(self, on_probation: frozenset[NodeId], deadline_s: float) -> None:
         """Give every node its full share of the traffic, except readmitted nodes on probation, which get a part of it.

@@ -124,8 +124,9 @@ class Loop:
             awaited = [repair.key for repair in self.governor.state.repairs.values() if repair.key]
             for report in self.programs.reports(awaited):
                 self.submit(report)
-        for observation, lag_s in self._new_ticks():
-            yield self._process_tick(observation, lag_s)
+        with self.plant.joining_changes():
+            for observation, lag_s in self._new_ticks():
+                yield self._process_tick(observation, lag_s)
         if self.programs is not None:
             self.programs.probe(self._hints.added_to(self.governor.repair_probes(), self.plant, self.deadline_s))
         state = self.governor.state

@@ -78,6 +78,9 @@ class Reductions:
     @contextmanager
     def batch(self, nodes: Collection[str], timeout_s: float) -> Iterator[None]:
         """Make changes together that nobody waits for. The next reading shows which of them have failed."""
+        if self._reduced_in_batch is not None:  # they join the batch that is open
+            yield
+            return
         self.begin_batch(nodes)
         try:
             yield
@@ -163,14 +166,21 @@ class Reductions:
         deadline = time.monotonic() + timeout_s
         with suppress(PlantError):  # repeated at the next call
             due = self._due(self._read((), timeout_s), ours, renew=renew)
-            if nodes := {node for table, changes in due if changes for node in table.weights}:
-                with self.batch(nodes, timeout_s):
-                    tables = self._read(nodes, timeout_s)  # the first reading may be a tick old
-                    for table in filter(is_reweighted, tables):
-                        self._interrupted_probations.update(probations_in(shares_in(table)))
-                    for table, changes in self._due(tables, ours, renew=renew):
-                        with suppress(PlantRefusedError):  # which concerns only this backend
-                            _write(table, changes, deadline)
+            if backends := dict.fromkeys(frozenset(table.weights) for table, changes in due if changes):
+                with self.batch({node for nodes in backends for node in nodes}, timeout_s):
+                    for nodes in backends:
+                        tables = self._read(nodes, deadline - time.monotonic())  # the first reading may be a tick old
+                        self._keep_backend(tables, ours, deadline, renew=renew)
+
+    def _keep_backend(
+        self, tables: Sequence[WeightTable], ours: Collection[str], deadline: float, *, renew: bool
+    ) -> None:
+        """Write what is due in one backend, which has a table at each balancer."""
+        for table in filter(is_reweighted, tables):
+            self._interrupted_probations.update(probations_in(shares_in(table)))
+        for table, changes in self._due(tables, ours, renew=renew):
+            with suppress(PlantRefusedError):  # which concerns only this table
+                _write(table, changes, deadline)
 
     def _is_lowered(self, node: str, timeout_s: float) -> bool:
         if self._reduced_in_batch is None:

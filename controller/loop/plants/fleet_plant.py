@@ -9,8 +9,9 @@ Without an actuator no node can be isolated, and all nodes count as in service.
 import math
 import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -95,6 +96,7 @@ class FleetPlant(Plant):
         self._open_requests: Mapping[NodeId, int] = {}  # of the nodes that IACE has drained
         self._warm_ups_s: Mapping[NodeId, float] = {}  # of repaired nodes
         self._moving_clients: frozenset[NodeId] = frozenset()  # whose drain moves the clients of others
+        self._postponed: list[Callable[[], None]] | None = None  # changes of shares; None if they need not wait
         self._deadline_s = deadline_s
         self._isolated: frozenset[NodeId] = frozenset()
         self._precautions: dict[NodeId, float] = {}  # monotonic time at which each ends
@@ -217,11 +219,25 @@ class FleetPlant(Plant):
         if self._actuator.joins_changes and len(nodes) > 1:
             self._returning_by_weight -= nodes  # the steps of each probation would take further reloads
         self._weighted().begin_batch(nodes)
+        self._make_postponed_changes()
         return True
 
     def end_batch(self) -> Mapping[NodeId, PlantError]:
         """Write the collected changes, and return the errors by node."""
         return self._weighted().end_batch(self._deadline_s)
+
+    @contextmanager
+    def joining_changes(self) -> Iterator[None]:
+        """Let the changes of shares in a tick take the same reload as its actions, at a balancer that reloads."""
+        if self._actuator is not None and self._actuator.joins_changes:
+            self._postponed = []
+        try:
+            yield
+        finally:
+            if self._postponed:
+                with suppress(PlantError), self._weighted().batch((), self._deadline_s):  # repeated in the next tick
+                    self._make_postponed_changes()
+            self._postponed = None
 
     def share_work(self, on_probation: frozenset[NodeId], deadline_s: float) -> None:
         """Give readmitted nodes all of their requests again, except those on probation.
@@ -235,10 +251,24 @@ class FleetPlant(Plant):
             self._actuator.complete(on_probation, deadline_s)
             now_s = self._monotonic_s()
             self._precautions = {node: until_s for node, until_s in self._precautions.items() if now_s < until_s}
-            self._reductions.keep(self._ours().union(on_probation, self._precautions), deadline_s)
+            lowered = self._ours().union(on_probation, self._precautions)
+            self._change_shares(partial(self._reductions.keep, lowered, deadline_s))
 
     def raise_shares(self, shares: Mapping[NodeId, float], deadline_s: float) -> None:
         """Give nodes on probation these shares of their requests, if that is more."""
+        self._change_shares(partial(self._raise_shares, shares, deadline_s))
+
+    def _change_shares(self, change: Callable[[], None]) -> None:
+        if self._postponed is None:
+            change()
+        else:
+            self._postponed.append(change)
+
+    def _make_postponed_changes(self) -> None:
+        while self._postponed:
+            self._postponed.pop(0)()
+
+    def _raise_shares(self, shares: Mapping[NodeId, float], deadline_s: float) -> None:
         due = {node: share for node, share in shares.items() if self._probation_shares.get(node, 1.0) < share}
         if not due:
             return

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import threading
 from collections.abc import Callable, Mapping
+from contextlib import AbstractContextManager
 from functools import partial
 from inspect import signature
 from queue import SimpleQueue
@@ -78,6 +79,10 @@ class WrappedPlant(Plant):
     def begin_batch(self, nodes: frozenset[NodeId]) -> bool:
         """Learn which calls follow now; this changes nothing."""
         return self._plant.begin_batch(nodes)
+
+    def joining_changes(self) -> AbstractContextManager[None]:
+        """Enclose a tick; this only delays changes."""
+        return self._plant.joining_changes()
 
     def share_work(self, on_probation: frozenset[NodeId], deadline_s: float) -> None:
         """Give every node its full share of the traffic, except those on probation."""

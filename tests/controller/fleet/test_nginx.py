@@ -8,6 +8,7 @@ import subprocess
 import time
 import urllib.request
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -19,6 +20,7 @@ from controller.fleet.logs.formats import NGINX_LOG_FORMAT, NGINX_STREAM_LOG_FOR
 from controller.fleet.release import readmit_due, release_overdue
 from controller.leadership.plant_lease import Claim
 from controller.loop.executor import ActionExecutor
+from controller.loop.plants.fleet_plant import FleetPlant
 from controller.system.clock import SystemClock
 from controller.system.doctor_findings import CheckFailedError
 from metrics.errors import PlantUnavailableError
@@ -277,6 +279,28 @@ def test_drains_returns_and_weights_share_a_reload(nginx, reloads):
         actuator.isolate(SECOND, MARK, DEADLINE_S)
         assert nginx.upstreams.read_text() == before
     assert (drained(actuator, SECOND), list(reductions.marks(DEADLINE_S)), len(reloads)) == ([SECOND], [FIRST], 2)
+
+
+@pytest.mark.parametrize("bad", [[], [SECOND]], ids=["no action", "a drain"])
+@pytest.mark.parametrize("shares", [{}, {FIRST: 0.5}], ids=["a probation ends", "it advances"])
+def test_a_tick_takes_one_reload(nginx, reloads, bad, shares):
+    """The weights of a probation wait for the tick's actions, or for its end."""
+    actuator = nginx.kind(reloads_max=20).make_actuator()
+    reductions = Reductions(actuator)
+    reductions.put_on_probation(FIRST, 0.1, DEADLINE_S)
+    plant = FleetPlant(Mock(), Mock(), actuator, deadline_s=DEADLINE_S)
+    assert plant.isolated() == NONE
+    reloads.clear()
+    with plant.joining_changes():
+        plant.share_work(frozenset(shares), DEADLINE_S)
+        plant.raise_shares(shares, DEADLINE_S)
+        for node in bad:
+            plant.begin_batch(frozenset(bad))
+            plant.isolate(node, key="run/isolate-1", epoch=1, ttl_s=60.0)
+            assert plant.end_batch() == {}
+    assert (drained(actuator), len(reloads)) == (bad, 1)
+    reductions.shown(DEADLINE_S)
+    assert reductions.on_probation() == shares
 
 
 def test_a_batch_never_overwrites_an_operator(nginx):

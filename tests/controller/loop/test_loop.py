@@ -1,6 +1,7 @@
 """In each tick the nodes come first: neither the rest of the assessment nor output delays an isolation."""
 
 import math
+from contextlib import nullcontext
 from dataclasses import replace
 from types import SimpleNamespace
 from unittest.mock import Mock
@@ -49,6 +50,7 @@ class Scene:
                 remember=lambda _nodes: None,
                 note_repairs=lambda _nodes: None,
                 note_placement=lambda _placement: None,
+                joining_changes=nullcontext,
                 share_work=lambda *_: None,
                 info=SimpleNamespace(interval_s=1.0),
             ),
