@@ -6,7 +6,7 @@ from controller.fleet.balancers.backends import EVERY_BACKEND
 from controller.fleet.balancers.haproxy import instance
 from controller.fleet.balancers.haproxy.drain import HAProxy
 from controller.fleet.balancers.haproxy.lease import HAProxyLeaseKeeper
-from controller.fleet.balancers.kind import BalancerRefusedError, Mark
+from controller.fleet.balancers.kind import BalancerRefusedError, HeldByOthersError, Mark
 from controller.fleet.balancers.weights import Reductions
 from controller.leadership.plant_lease import Claim, PlantHeldError
 from testbed.real.haproxy_server import HAProxyServer
@@ -39,8 +39,26 @@ def test_a_batch_reads_the_site_once(tmp_path, monkeypatch):
                 actuator.isolate(node, MARK, DEADLINE_S)
                 reductions.end(node, DEADLINE_S)
         assert (drained(haproxy), haproxy.ask("get weight app0/s0")) == (bad, "100 (initial 100)")
-    for reading in ("show servers state", "show stat -1 4"):
-        assert sum(command.startswith(reading) for command in relay.commands) == 1
+    assert sum(command.strip() == "show servers state" for command in relay.commands) == 1
+    assert sum(command.startswith("show stat -1 4") for command in relay.commands) == 1
+
+
+@pytest.mark.parametrize("by_hand", ["state maint", "state drain", "weight 0"])
+def test_a_batch_notices_an_operator(tmp_path, monkeypatch, by_hand):
+    """A server that was taken out after the batch's reading is the operator's, and a new weight is the usual one."""
+    monkeypatch.setattr(instance, "READING_MAX_S", DEADLINE_S)
+    with HAProxyServer(tmp_path / "a", BACKENDS) as haproxy:
+        actuator = HAProxy([haproxy.socket], EVERY_BACKEND)
+        reductions = Reductions(actuator)
+        with reductions.batch({"app0/s0", "app1/s0", "app2/s0"}, DEADLINE_S):
+            actuator.isolate("app0/s0", MARK, DEADLINE_S)
+            haproxy.ask(f"set server app1/s0 {by_hand}")
+            with pytest.raises(HeldByOthersError):
+                actuator.isolate("app1/s0", MARK, DEADLINE_S)
+            haproxy.ask("set server app2/s0 weight 40")
+            reductions.reduce("app2/s0", 0.1, MARK, DEADLINE_S)
+        reductions.end("app2/s0", DEADLINE_S)
+        assert haproxy.ask("get weight app2/s0") == "40 (initial 100)"
 
 
 def test_a_batch_counts_its_own_drains_for_tracking_servers(tmp_path):

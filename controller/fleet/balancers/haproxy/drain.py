@@ -2,7 +2,7 @@
 
 It only changes servers that are fully in service, or that are drained and recorded as ours in the caller's journal.
 An operator's maintenance, weight of 0 or drain is never changed. HAProxy has no compare-and-set, so a manual change in
-the moment between reading and our command is overwritten. That takes milliseconds, and at most a second in a batch.
+the moment between reading and our command is overwritten. That takes milliseconds, also in a batch.
 
 Several balancers that share the work are treated as one: all are read before any is changed, and a server must have the
 same name at all of them. If one does not answer, the others are used, and it is updated when it is back. After a reload

@@ -7,6 +7,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Mapping, Sequence, Set as AbstractSet
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from operator import attrgetter
 from typing import Any
 
 from controller.fleet.balancers.backends import GovernedBackends
@@ -37,6 +38,7 @@ from metrics.probe_hint import ProbeHint
 _SLACK_S = 5.0  # HAProxy reports whole seconds, and answers may be late
 _SAME_S = 2.0  # two times that HAProxy reports for the same event may differ by this much
 _TIMEOUTS = (CheckStatus.NO_CONNECTION, CheckStatus.NO_ANSWER)
+_SETTABLE = attrgetter("name", "address", "admin", "weight")  # what an operator can change
 DRAINS_SAVED = 10  # this many drains of each server are remembered, to recognise them in an old state file
 AGENT_S = 600.0  # a server with an agent-check that is back this soon after a drain is not drained again
 STATISTICS_S = 60.0  # how often to read the statistics, which show backups and servers that track others
@@ -107,7 +109,7 @@ class Balancer:
         self._flapping: Mapping[str, Server] = {}
 
     def begin_batch(self, nodes: Collection[str]) -> None:
-        """Read these servers only once until `end_batch`, and save the copy of their notes only then."""
+        """Until `end_batch`, read the site once and then only check single backends. The notes are saved at the end."""
         self._batch = _Batch(set(nodes))
         self.saved.postpone()
 
@@ -126,7 +128,7 @@ class Balancer:
         """
         if self._batch is not None and nodes is not None:
             is_fresh = time.monotonic() - self._batch.read_at < READING_MAX_S
-            if is_fresh and nodes <= self._batch.nodes and not self.is_away:
+            if is_fresh and nodes <= self._batch.nodes and not self.is_away and self._are_unchanged(nodes, ends_s):
                 return
             self._batch.nodes |= nodes
             nodes = self._batch.nodes
@@ -406,6 +408,19 @@ class Balancer:
             for name in returned - self._marks.read(returned, ends_s).keys():  # so HAProxy was reloaded since
                 self.weights.recover_former_probation(self.servers[name], self._former_share, ends_s)
             self._former_share = None
+
+    def _are_unchanged(self, nodes: Collection[str], ends_s: float) -> bool:
+        """Whether nobody else has changed the backends of these servers since the reading that a batch shares."""
+        for backend in {self.servers[node].backend for node in nodes if node in self.servers}:
+            answer = self.socket.ask(f"show servers state {backend}", ends_s)
+            try:
+                present = answers.read_servers(self._backends, answer, time.monotonic())
+            except (ValueError, KeyError):
+                return False  # the next reading says why
+            expected = (self.servers[name] for name in self._names[backend])
+            if set(map(_SETTABLE, present.values())) != set(map(_SETTABLE, expected)):
+                return False
+        return True
 
     def _read_servers(self, request: str, ends_s: float, nodes: AbstractSet[str] | None) -> None:
         """Read all governed servers, or only the backend of these if they have a common one."""
