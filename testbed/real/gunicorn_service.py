@@ -2,6 +2,7 @@
 
 import csv
 import http.client
+import json
 import random
 import sqlite3
 import sys
@@ -9,12 +10,22 @@ import threading
 import time
 from contextlib import closing, suppress
 from pathlib import Path
+from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from testbed.real.real_servers import Daemon
 
 WORKERS = 4
 PATIENCE_S = 15.0  # after which a user gives up
+
+
+class Answer(NamedTuple):
+    """A user's own record of a request."""
+
+    path: str
+    status: int  # 0 without an answer
+    took_s: float
+    sent_at: float  # monotonic time
 
 
 class Replica(Daemon):
@@ -25,6 +36,12 @@ class Replica(Daemon):
         self.address, self.database = f"127.0.0.1:{self.port}", directory / "shop.db"
         with closing(sqlite3.connect(self.database)) as database, database:
             database.execute("create table items as select 'lamp' as name")
+
+    def set_fault(self, **fault):
+        """Give its reports and orders a fault, see `shop_application`."""
+        draft = self.directory / "fault.new"
+        draft.write_text(json.dumps(fault))
+        draft.replace(self.directory / "fault.json")
 
     def command(self):
         return [
@@ -38,8 +55,8 @@ class Service:
     """A backend of an `HAProxyServer` with its replicas; inside `with`, users arrive at random times.
 
     Attributes:
-        path: draws the path of a request.
-        answers: the path, the status (0 without one) and the duration in s of each request that has ended.
+        path: draws the path of a request. Those to /order are POSTs.
+        answers: an `Answer` for each request that has ended.
         drained: the servers that have been drained at any time.
     """
 
@@ -56,11 +73,15 @@ class Service:
         return self
 
     def __exit__(self, *_):
-        self._ended.set()
+        self.stop_arrivals()
         for thread in self._threads:
             thread.join()
         for user in self._users:
             user.join()
+
+    def stop_arrivals(self):
+        """Let no further user arrive, without waiting for the open requests."""
+        self._ended.set()
 
     def is_drained(self, server):
         """Whether a server is drained now; it takes a fifth of a second, so that waiting for it is cheap."""
@@ -93,8 +114,8 @@ class Service:
         status, began_s = 0, time.monotonic()
         connection = http.client.HTTPConnection(urlsplit(self._haproxy.fronts[self._name]).netloc, timeout=PATIENCE_S)
         with closing(connection), suppress(OSError, http.client.HTTPException):
-            connection.request("GET", path)
+            connection.request("POST" if path.startswith("/order") else "GET", path)
             with connection.getresponse() as answer:
                 answer.read()
                 status = answer.status
-        self.answers.append((path, status, time.monotonic() - began_s))
+        self.answers.append(Answer(path, status, time.monotonic() - began_s, began_s))

@@ -86,16 +86,18 @@ def _haproxy(directory: Path, services: Sequence[Service], settings: str = "bala
     return Balancer(haproxy, [f"--haproxy={haproxy.socket}"])
 
 
+BEST_HAPROXY = (
+    "balance leastconn",
+    f"retries {TRIES_MAX - 1}",
+    "retry-on all-retryable-errors",
+    "option redispatch 1",
+    "http-request disable-l7-retry if METH_POST",
+    "default-server observe layer7 error-limit 10 on-error mark-down",
+)
+
+
 def _best_haproxy(directory: Path, services: Sequence[Service]) -> Balancer:
-    settings = (
-        "balance leastconn",
-        f"retries {TRIES_MAX - 1}",
-        "retry-on all-retryable-errors",
-        "option redispatch 1",
-        "http-request disable-l7-retry if METH_POST",
-        "default-server observe layer7 error-limit 10 on-error mark-down",
-    )
-    return _haproxy(directory, services, "\n  ".join(settings))
+    return _haproxy(directory, services, "\n  ".join(BEST_HAPROXY))
 
 
 _NGINX = """\

@@ -37,7 +37,7 @@ def overload(shop):
     shop.path = lambda draw: draw.choice(["/item", f"/report?seconds={min(draw.expovariate(1 / mean_s), 8):.2f}"])
     time.sleep(55.0)
     shop.path = lambda _: "/item"
-    return max(took_s for path, _, took_s in shop.answers[quiet:] if path == "/item")
+    return max(answer.took_s for answer in shop.answers[quiet:] if answer.path == "/item")
 
 
 def hang(shop):
@@ -133,4 +133,4 @@ def test_no_server_is_drained_in_a_rolling_restart(outcome):
     """Each replica refuses connections for some seconds, and HAProxy takes it out and back in."""
     shop, _ = outcome(rolling_restart)
     assert shop.drained == set()
-    assert {status for _, status, _ in shop.answers[-20:]} == {200}
+    assert {answer.status for answer in shop.answers[-20:]} == {200}
