@@ -23,6 +23,7 @@ from controller.loop.phases import (
     session as initialization,
     transaction_security as transactions,
 )
+from controller.loop.phases.checks import can_go_on_unchecked
 from controller.loop.phases.session import Session, caught_up, settle, until
 from controller.plant import CommitAnswer, LedgerState, LedgerTip, PlantInfo
 from controller.simulation.world import reading_of
@@ -641,9 +642,13 @@ def test_services_that_cannot_be_judged_are_named_with_the_reason():
 def test_two_servers_are_enough(requests, of_run):
     """A daemon governs them even if one has no measurements; a run then ends without a verdict."""
     assessment = FleetAssessor().assess_nodes(seen_fleet(errors([0, 0], [9, requests]), groups=[0, 0]))
-    for daemon, verdict in ((True, PhaseVerdict.PASSED), (False, of_run)):
-        check = fleet._evidence(session_of(daemon=daemon), assessment)
-        assert fleet._result(session_of(daemon=daemon), Phase.PHASE_I, [check], 0.0).verdict is verdict
+    result = PhaseResult(Phase.PHASE_I, (fleet._evidence(session_of(), assessment),))
+    assert result.verdict is of_run
+    assert can_go_on_unchecked(result, config_of("fleet")) is (of_run is PhaseVerdict.UNDECIDED)
+
+
+def config_of(kind):
+    return SimpleNamespace(plant=SimpleNamespace(kind=kind))
 
 
 ALL = [f"web-{number + 1}" for number in range(SIZE)]
@@ -697,12 +702,26 @@ def test_a_daemon_starts_with_what_it_would_run_with(ticks_until, trouble):
 
 
 @pytest.mark.parametrize("status", [FAILED, INCONCLUSIVE, CheckStatus.ERROR])
-def test_a_daemon_only_reports_the_checks_of_a_fleet(status):
-    """A run does not pass, since its exit code is the result of these checks."""
-    checks = [CheckResult("fleet.quiet", status, "")]
-    for daemon in (True, False):
-        result = fleet._result(session_of(daemon=daemon), Phase.PHASE_III, checks, 0.0)
-        assert (result.verdict is PhaseVerdict.PASSED) is daemon
+def test_a_daemon_only_reports_the_checks_of_a_fleet(ticks_until, monkeypatch, status):
+    """It governs without a delay, whatever a check of its connection finds."""
+    monkeypatch.setattr(fleet, "connection_checks", lambda *_: [CheckResult("telemetry.round_trip", status, "")])
+    assert ticks_until(Phase.GOVERNING, 15.0) == 2
+
+
+@pytest.mark.parametrize(
+    ("kind", "check", "status", "goes_on"),
+    [
+        ("fleet", "fleet.evidence", CheckStatus.INCONCLUSIVE, True),
+        ("fleet", "plant.answers", CheckStatus.ERROR, True),
+        ("http", "ledger.audit", CheckStatus.SKIPPED, True),
+        ("http", "plant.answers", CheckStatus.ERROR, False),
+        ("http", "ledger.audit", CheckStatus.FAILED, False),
+    ],
+)
+def test_only_a_failure_or_an_essential_check_stops_a_daemon(kind, check, status, goes_on):
+    """A fleet has no essential check."""
+    result = PhaseResult(Phase.PHASE_I, (CheckResult(check, status, ""),))
+    assert can_go_on_unchecked(result, config_of(kind)) is goes_on
 
 
 @pytest.mark.parametrize(("nodes", "is_read"), [(1_000, True), (10_000, False)])
