@@ -25,8 +25,9 @@ SPAN_S = 600.0  # of counts before a decision: as far as the detector remembers
 SERVER_TICKS_MAX = 60_000  # in memory, at most some 20 MB; of a large fleet the span is shorter
 WAITING_MAX = 8  # files that wait to be written; of further decisions there are none
 FILES_MAX, BYTES_MAX = 200, 50 * BYTES_A_MIB
-BURST_FILES = 2  # if so many wait, the writer rests after each file, because it slows down the drains that follow
-REST_FACTOR = 10.0  # the length of that rest, in multiples of the CPU time for the file
+BURST_FILES = 4  # if so many wait, the writer rests before each file, because it slows down the drains that follow
+FIRST_REST_S = 5.0
+REST_FACTOR = 10.0  # the length of each further rest, in multiples of the CPU time for the previous file
 CLOSE_S = 1.0  # for which the end of the process waits for files
 
 _log = logging.getLogger(f"iace.{__name__}")
@@ -128,7 +129,10 @@ class IncidentRecorder:
                 self._writer.start()
 
     def _write_all(self) -> None:
+        rest_s = FIRST_REST_S
         while True:
+            if len(self._waiting) >= BURST_FILES:
+                self._closing.wait(rest_s)
             with self._lock:
                 if not self._waiting:
                     self._writer = None
@@ -139,8 +143,7 @@ class IncidentRecorder:
                 self._write(due)
             except Exception as error:  # noqa: BLE001 - governing must not end because of this
                 _log.warning("the counts before event %d are not stored: %s", due.seq, error)
-            if len(self._waiting) >= BURST_FILES:
-                self._closing.wait(REST_FACTOR * (time.thread_time() - start_cpu_s))
+            rest_s = REST_FACTOR * (time.thread_time() - start_cpu_s)
 
     def _write(self, due: _Due) -> None:
         # Most processes never write one.

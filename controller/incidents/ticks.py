@@ -24,7 +24,8 @@ from metrics.observation import (
 Record = TypeVar("Record")
 Observed = tuple[Observation, float, bool]  # with `ahead_s` and `is_starting` of `Tick`
 
-_BY_SERVER = {"watched_only", "not_comparable"}  # tables by the names of servers
+# The tables by the names of servers.
+_BY_SERVER = {"watched_only", "not_comparable", "addresses", "open_requests", "request_limits"}
 
 
 def ticks_of(service: ServiceId, observed: Sequence[Observed], next_tick: Observed | None = None) -> list[Tick]:
@@ -94,7 +95,7 @@ def _of_servers(record: Record, topology: Topology) -> Record:
         value = getattr(record, field.name)
         if isinstance(value, frozenset):
             changes[field.name] = value.intersection(topology.nodes)
-        elif field.name in _BY_SERVER:
+        elif field.name in _BY_SERVER and isinstance(value, Mapping):
             changes[field.name] = _only(value, topology)
     return replace(record, **changes)  # type: ignore[type-var]  # a dataclass
 
