@@ -88,13 +88,18 @@ class Configuration:
 
 
 def read_configuration(
-    path: Path, *, read: Callable[[Path], bytes] = read_file, skip_missing: bool = False
+    path: Path,
+    *,
+    read: Callable[[Path], bytes] = read_file,
+    parse: Callable[[str, str], tuple[Directive, ...]] | None = None,
+    skip_missing: bool = False,
 ) -> Configuration:
     """Read a main file and all that it includes.
 
     Args:
         path: the main file; relative paths of included files start in its folder.
         read: returns the content of a file.
+        parse: takes the place of `parse_file`, for a caller that has a cache.
         skip_missing: keep the `include` of a file that cannot be read, as in a copy from another machine.
 
     Raises:
@@ -113,7 +118,7 @@ def read_configuration(
             size += len(files[name])
             if size > FILE_BYTES_MAX:
                 raise LimitError(f"its files have more than {FILE_BYTES_MAX:,} bytes, which is the limit")
-            parsed[name] = parse_file(files[name], name)
+            parsed[name] = (parse or parse_file)(files[name], name)
         return parsed[name]
 
     def resolve(pattern: str) -> list[Sequence[Directive]] | None:

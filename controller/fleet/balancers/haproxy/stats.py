@@ -253,7 +253,10 @@ def parse(text: str, at_s: float, backends: GovernedBackends) -> Reading:
 
 def _numbers(cells: _Cells, columns: Sequence[str]) -> dict[str, Floats]:
     """Parse columns, where an empty cell means 0. Raise `ValueError` for a value that HAProxy cannot have written."""
-    values = np.array([[0.0 if cell in _NONE else float(cell) for cell in cells[column]] for column in columns])
+    values = np.zeros((len(columns), len(cells[columns[0]])))
+    for row, column in zip(values, columns, strict=True):
+        if cells[column].count("0") < len(row):  # most kinds of failure have not occurred at any server
+            row[:] = [float(cell) if cell else 0.0 for cell in cells[column]]
     if not (np.abs(values) <= 2.0**64).all():
         raise ValueError("a count is not valid")
     return dict(zip(columns, values, strict=True))

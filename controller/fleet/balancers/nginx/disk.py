@@ -24,9 +24,13 @@ _PATTERN = re.compile(r"[*?\[]")
 _SAME_STAMP_S = 0.05  # within which two changes of a file may get the same time stamp
 _LINKS_MAX = 40
 
+_parsed = lru_cache(maxsize=4)(parse_file)  # a changed file is needed for its digest, and again for its upstreams
+
 
 class Disk:
     """The files of a configuration at one time; `OSError` or `DocumentError` if they cannot be read.
+
+    A `previous` reading saves work if no text has changed, as when a file is read again because it was too new.
 
     Attributes:
         configuration: its directives.
@@ -35,13 +39,16 @@ class Disk:
         digests: of each file, including certificates, by its path. Comments and spaces do not count.
     """
 
-    def __init__(self, main: Path) -> None:
+    def __init__(self, main: Path, previous: "Disk | None" = None) -> None:
         self._read_at = time.time()
         self._versions: dict[str, tuple[int, ...]] = {}
-        self.configuration = read_configuration(main, read=self._read)
-        self.upstreams = Upstreams(self.configuration)
+        self.configuration = read_configuration(main, read=self._read, parse=_parsed)
+        if previous is not None and previous.configuration.files == self.configuration.files:
+            self.upstreams: Upstreams = previous.upstreams
+        else:
+            self.upstreams = Upstreams(self.configuration)
         self.upstream_files = _largest_by_folder(self.configuration)
-        digests = {file: digest(text) for file, text in self.configuration.files.items()}
+        digests = {file: digest(text, file) for file, text in self.configuration.files.items()}
         for directive, _ in self.configuration.walk():
             if directive.arguments and _NAMES_A_FILE.fullmatch(directive.name):
                 file = str(main.parent / directive.arguments[-1])
@@ -84,9 +91,9 @@ class Disk:
 
 
 @lru_cache(maxsize=8)  # one reload asks several times for each changed file
-def digest(text: str) -> str:
+def digest(text: str, file: str = "") -> str:
     """What a file means to nginx, as a checksum; `DocumentError` if its syntax is wrong."""
-    return hashlib.sha256(ascii([*_words(parse_file(text), text)]).encode()).hexdigest()
+    return hashlib.sha256(ascii([*_words(_parsed(text, file), text)]).encode()).hexdigest()
 
 
 def _largest_by_folder(configuration: Configuration) -> list[Path]:

@@ -166,8 +166,9 @@ class LoadedConfiguration:
         """The files, or why they cannot be read."""
         try:
             if self._disk is None or not self._disk.is_current():
+                previous = self._disk
                 self._disk = None
-                self._disk = Disk(master.config)
+                self._disk = Disk(master.config, previous)
         except PermissionError as error:
             return None, f"this user may not read {error.filename}: run IACE as the user of nginx's master process"
         except (OSError, ValueError) as error:

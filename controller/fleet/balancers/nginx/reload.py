@@ -101,7 +101,7 @@ class Reloads:
         if record is None or disk is None:
             raise DrainsBlockedError(request, state.problem)
         change = Change({file: disk.configuration.files[file] for file in texts}, texts)
-        if all(digest(text) == record.digests.get(file) == disk.digests[file] for file, text in texts.items()):
+        if all(digest(text, file) == record.digests.get(file) == disk.digests[file] for file, text in texts.items()):
             replace_files(change.before, change.after)
             return
         if state.problem:
@@ -172,7 +172,7 @@ class Reloads:
         return reason
 
     def _record_reload(self, state: State, record: Record, change: Change, workers: Workers) -> None:
-        digests = {**record.digests, **{file: digest(text) for file, text in change.after.items()}}
+        digests = {**record.digests, **{file: digest(text, file) for file, text in change.after.items()}}
         upstreams = state.disk.upstreams.by_name if state.disk and state.disk.digests == digests else record.upstreams
         keys, bytes_read = tuple(sorted(workers.keys)), state.master.bytes_read()
         with suppress(OSError):  # the files are older than the workers, which proves the same
