@@ -28,6 +28,7 @@ from state.nodes.isolation import IsolationPolicy, ServicePolicies
 from state.nodes.node_governance import NodeGovernance
 from state.nodes.repair.programs import program_ended
 from state.nodes.repair.start_watch import StartWatch
+from state.nodes.return_causes import ReturnCause
 from state.nodes.statuses import with_service_name
 from state.operator_commands import OperatorCommands, ProposalGovernance
 from state.status import Status
@@ -400,7 +401,8 @@ class Governor:
         if guard is Guard.STATE or node in state.in_flight():
             draft.refuse(Refusal("restore", guard, node, 1.0, 0.0, draft.now_s))
         else:
-            restore(draft, node, f"probe {probe.probe} is over")
+            cause = ReturnCause.PROBE_OVER
+            restore(draft, node, cause.row.text.format(probe=probe.probe), cause=cause)
 
     def _window_ended(self, draft: Draft) -> None:
         if self.state.is_repairing:

@@ -33,6 +33,7 @@ from state.nodes.candidate import IsolationOrder
 from state.nodes.guards import SAFETY_GUARDS, AllowedActions, Guard
 from state.nodes.intents import restore
 from state.nodes.node_governance import NodeGovernance
+from state.nodes.return_causes import ReturnCause
 
 VERIFIED_AFTER_S = 600.0  # without SAFE_MODE or a pause, after which changed settings count as verified
 WATCHING = frozenset({Phase.GOVERNING, Phase.ISOLATING, Phase.HEALING})
@@ -430,7 +431,7 @@ class OperatorCommands:
         _check(guard is not Guard.TRIAL_OPEN, "a trial is under way: pause, or wait for its end", guard)
         _check_allowed(draft, "restore", node, allowed)
         overruled = self._overruled(allowed, node)
-        restore(draft, node, commanded.reason, commanded.actor)
+        restore(draft, node, commanded.reason, commanded.actor, cause=ReturnCause.OPERATOR)
         exemption = self._exempt_restored(draft, node, commanded)
         unless = ", unless its replacement is ready" if self._nodes.is_disposable(node) else ""
         return _accepted(f"{node} will return to service, on probation{unless}{exemption}", overruled)

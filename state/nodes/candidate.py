@@ -228,6 +228,9 @@ class ReturnCandidate:
         untried_host: its bad host, if another server is tried there first; else "".
         drain_obstacle: why its balancer could not drain it again immediately; else "".
         spare_tokens: the isolations that its service's rate allows, beyond those of servers on probation.
+        is_down: whether IACE's own probe shows that it does not serve.
+        awaits_probe: whether its first probe may be under way.
+        may_be_deployed: whether an announced deployment may be working on it.
     """
 
     server: NodeId
@@ -246,3 +249,6 @@ class ReturnCandidate:
     untried_host: str = ""
     drain_obstacle: str = ""
     spare_tokens: float = 1.0
+    is_down: bool = False
+    awaits_probe: bool = False
+    may_be_deployed: bool = False

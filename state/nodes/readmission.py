@@ -4,33 +4,29 @@ A node returns once it is clean and its back-off is over. At the end of a storm,
 become ready together, so one returns at a time, the healthiest first, at the rate of isolations, and none while there
 are more problems than when the last node returned.
 
-On probation a node gets only a part of its usual load, where the balancer supports weights, and more as its requests
-prove good: see `probations.py`. Until it has all of them it counts as isolated for the budgets, and gets its
-full load where they would not allow one more isolated node. It also gets its full load if it stays undecided for
-long. The probation continues either way.
+A return needs a cause from `return_causes.py`, and must then pass the guards. `probation.py` takes over from there.
 
-A long tick holds many requests, so with such ticks the requests decide, not the number of ticks: a probation ends once
-the node is clean with its full load, and a reduced node returns as soon as the middle window shows its recovery beyond
-doubt.
+A long tick holds many requests, so with such ticks a reduced node returns as soon as the middle window shows its
+recovery beyond doubt.
 
 Source: docs/isolation.md.
 """
 
 import math
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
 from typing import NamedTuple
 
 import numpy as np
 
-from metrics.findings import ProbationResult
-from metrics.observation import NodeId, Prevented
+from metrics.observation import Prevented
 from state.action import IsolateNode, Refusal
-from state.governor_inputs import Draft, NodeView, ServicePart, known, parts
-from state.journal.records import POLICY, Actor, DurableState, IntentKind, NodeRecord, NodeStatus
-from state.machine.event import EventKind, Phase
-from state.nodes import guards, isolation, reduction, replacements
-from state.nodes.benefit import NOT_EFFECTIVE, BenefitWatch
+from state.governor_inputs import Draft, NodeView, ServicePart, known
+from state.journal.records import POLICY, Actor, IntentKind, NodeRecord, NodeStatus
+from state.machine.event import EventKind
+from state.machine.server_machine import ISOLATED, Stage
+from state.nodes import guards, isolation, reduction, replacements, return_obstacles
+from state.nodes.benefit import BenefitWatch
 from state.nodes.benefit_verdict import beyond_chance
 from state.nodes.candidate import ReturnCandidate, Turn
 from state.nodes.early_returns import EarlyReturn
@@ -38,12 +34,10 @@ from state.nodes.evidence import Evidence
 from state.nodes.guards import AllowedActions, Guard
 from state.nodes.host_faults import HostTrial
 from state.nodes.intents import restore
-from state.nodes.isolation import PROBATION_TICKS, RENEW_BEFORE_S, TICK_MAX_S, IsolationPolicy, ServicePolicies
+from state.nodes.isolation import RENEW_BEFORE_S, TICK_MAX_S, IsolationPolicy
+from state.nodes.probation import PROBATIONS_MAX, Probation, is_unproven
 from state.nodes.repair import returns as repair_returns
-from state.nodes.return_causes import ReturnCause
-
-PROBATIONS_MAX = 2.0  # longest time on partial load, as a multiple of the shortest probation
-EARNED_SHARES = {ProbationResult.RARELY_BAD: 0.5, ProbationResult.MOSTLY_GOOD: 0.5, ProbationResult.PASSED: 1.0}
+from state.nodes.return_causes import ReturnCause, first_cause
 
 
 class ReadmissionCandidate(NamedTuple):
@@ -55,6 +49,7 @@ class ReadmissionCandidate(NamedTuple):
     node: str
     reason: str
     by: Actor
+    cause: ReturnCause
 
 
 class Readmission:
@@ -104,7 +99,8 @@ class Readmission:
             turn = Turn(position, is_due, problem_count, self._problem_count if is_on_probation else None)
             refusal = guards.forbid_return(replace(self._return_of(draft, node, allowed), turn=turn))
             if refusal is None:
-                restore(draft, node, waiting.reason, actor=waiting.by, **self._benefit.share(draft, part, node))
+                facts = self._benefit.share(draft, part, node)
+                restore(draft, node, waiting.reason, waiting.by, cause=waiting.cause, **facts)
             else:
                 self._postpone(draft, refusal, allowed)
 
@@ -127,8 +123,9 @@ class Readmission:
             self._missed_since_s.pop(node, None)
             if node in in_flight:
                 continue
+            stage = draft.state.stage_of(node)
             if detector.doubted[index]:
-                if record.status is NodeStatus.ISOLATED:
+                if stage in ISOLATED:
                     guard = allowed.suspected_by or Guard.STORM
                     self._postpone(draft, Refusal("restore", guard, node, 0.0, 0.0, draft.now_s), allowed)
                 continue
@@ -139,57 +136,116 @@ class Readmission:
                 calm = min(calm, int(waited_s / self._evidence.tick_s))
                 clean = calm if part.view.findings.totals(int(part.view.topology.service_of[index])) else 0
             self._forgive(draft, node, record, calm)
-            if record.status is NodeStatus.PROBATION:
-                self._advance_probation(draft, part.view, node, clean, allowed)
-            elif record.status is NodeStatus.ISOLATED:
-                reason = self._return_reason(draft, node, part.view, allowed)
-                if reason is not None:
-                    actor = record.by if record.by != POLICY and not record.flapping else POLICY
-                    gravity = _gravity(part.view, index)
-                    yield ReadmissionCandidate(gravity, record.offences, record.isolated_s, node, reason, actor)
+            if stage is Stage.PROBATION:
+                probation = Probation(self.policy, draft, part.view, node, self._evidence.tick_s)
+                probation.advance(clean, may_act=allowed.forbidden_by is None)
+            elif stage in ISOLATED and (ready := self._if_ready(draft, part, node, allowed)):
+                yield ready
 
-    def _advance_probation(self, draft: Draft, view: NodeView, node: str, clean: int, allowed: AllowedActions) -> None:
-        """End the probation of a node that has been `clean` for enough ticks, or give it what it has earned."""
-        record, index = draft.state.nodes[node], view.topology.index[node]
-        probation = view.findings.probation(index) if self.policy.probation_ticks == PROBATION_TICKS else None
-        may_be_bad = probation is not None and probation.result in (
-            ProbationResult.DOUBTFUL,
-            ProbationResult.RARELY_BAD,
-        )
-        has_served = clean >= self._probation_ticks or (clean > 0 and self._may_end_early(draft, view, node))
-        if has_served and not may_be_bad:
-            draft.record(EventKind.NODE_READMITTED, node=node)
-        elif repair_returns.needs_no_proof(draft, node, view, self._probation_ticks * self._evidence.tick_s):
-            draft.record(EventKind.NODE_READMITTED, node=node, reason=repair_returns.ONLY_FOR_REPAIR)
-        elif node in draft.state.spared:  # it stays in service although it is bad
-            draft.record(EventKind.NODE_READMITTED, node=node, reason=NOT_EFFECTIVE)
-        elif probation is not None and view.servers.gets_part(index) and allowed.forbidden_by is None:
-            share = EARNED_SHARES.get(probation.result, 0.0)
-            if share > (record.earned_share or 0.0):
-                requests = round(probation.requests)
-                draft.record(EventKind.PROBATION_ADVANCED, node=node, earned_share=share, requests=requests)
-
-    def _may_end_early(self, draft: Draft, view: NodeView, node: str) -> bool:
-        """Whether ticks are long, and a node has been back for some of them, counts as recovered and has its load."""
-        record, index, tick_s = draft.state.nodes[node], view.topology.index[node], self._evidence.tick_s
-        if tick_s <= TICK_MAX_S or self.policy.probation_ticks != PROBATION_TICKS or node in draft.state.wells:
-            return False
-        is_judged_by_requests = record.weight_share is not None or view.findings.probation(index) is not None
-        is_settled = draft.now_s - record.since_s >= isolation.TICKS_MIN * tick_s - isolation.ROUNDING
-        return is_judged_by_requests and is_settled and not view.servers.gets_part(index)
-
-    def _return_reason(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> str | None:
-        """Why an isolated node may return; None if it stays isolated, which is recorded and renewed if necessary."""
+    def _if_ready(
+        self, draft: Draft, part: ServicePart, node: str, allowed: AllowedActions
+    ) -> ReadmissionCandidate | None:
+        """The return of an isolated node; None if it stays isolated, which is recorded and renewed if necessary."""
+        view = part.view
         if node in view.servers.disposable:
             self._await_replacement(draft, node, view, allowed)
             return None
         if repair_returns.must_stay_out(draft, node, self._evidence):
             self._stay_for_repair(draft, node, allowed)
             return None
-        reason = repair_returns.early_return_reason(draft, node, view, self._evidence)
-        if reason is not None and guards.forbid_return(self._return_of(draft, node, allowed)) is None:
-            return reason
-        return self._usual_return_reason(draft, node, view, allowed)
+        record = draft.state.nodes[node]
+        cause = first_cause(self._causes(draft, view, node))
+        if cause is None:
+            self._keep_for_operator(draft, node, allowed)
+            return None
+        candidate = self._with_conditions(draft, part, self._return_of(draft, node, allowed), cause)
+        refusal = guards.forbid_return(candidate)
+        if refusal is None and cause in (ReturnCause.RESTARTED, ReturnCause.BACKOFF_OVER):
+            refusal = guards.forbid_return(self._as_probation(draft, view, candidate))
+        if refusal is not None:
+            self._stay(draft, view, candidate, refusal, allowed)
+            return None
+        isolated_s = draft.now_s - record.isolated_s
+        reason = cause.row.text.format(zone=record.zone, clean_s=candidate.clean_s, isolated_s=isolated_s)
+        actor = record.by if _is_ordered(record) else POLICY
+        gravity = _gravity(view, view.topology.index[node])
+        return ReadmissionCandidate(gravity, record.offences, record.isolated_s, node, reason, actor, cause)
+
+    def _causes(self, draft: Draft, view: NodeView, node: str) -> Iterator[ReturnCause]:
+        """The causes for which an isolated node returns if the guards agree."""
+        record = draft.state.nodes[node]
+        index = view.topology.index[node]
+        yield from repair_returns.causes(draft, node, view, self._evidence)
+        if _is_ordered(record):
+            if self._is_order_over(draft, view, record):
+                yield ReturnCause.TIME_LIMIT
+            return
+        if self._benefit.was_ineffective(draft, node, record):
+            yield ReturnCause.NO_HELP
+        if draft.state.stage_of(node) is Stage.REDUCED:
+            is_overdue = draft.now_s >= record.until_s
+            if is_overdue and not self._recovery(view, index, reduction.fault_of(record))[0].has_evidence:
+                yield ReturnCause.TIME_LIMIT
+            if record.zone is not None and record.zone not in draft.state.zones:
+                yield ReturnCause.ZONE_RETURNS
+            yield ReturnCause.RECOVERED
+        elif view.findings.sees_isolated:
+            yield ReturnCause.CLEAN
+        else:
+            # A new process may be healthy. If it is not, its second isolation lasts for the whole back-off.
+            is_new = record.offences <= 1 and view.has_restarted(index)
+            yield ReturnCause.RESTARTED if is_new else ReturnCause.BACKOFF_OVER
+
+    def _with_conditions(
+        self, draft: Draft, part: ServicePart, candidate: ReturnCandidate, cause: ReturnCause
+    ) -> ReturnCandidate:
+        """Add what the guards ask of a return for this cause."""
+        view = part.view
+        node = candidate.server
+        record = candidate.record
+        index = view.topology.index[node]
+        if cause is ReturnCause.RECOVERED:
+            recovery, window_s = self._recovery(view, index, reduction.fault_of(record))
+            return replace(candidate, recovery=recovery, isolated_min_s=max(record.backoff_s, window_s))
+        if _is_ordered(record) or record.is_reduced:
+            return candidate
+        is_probed = self.policy.repair is not None and node in view.servers.addresses
+        candidate = replace(
+            candidate,
+            is_down=return_obstacles.is_down(draft, self._evidence, node),
+            awaits_probe=is_probed and self._evidence.starts.awaits_probes(draft.now_s),
+            may_be_deployed=return_obstacles.may_be_deployed(draft, part, node),
+        )
+        if cause not in (ReturnCause.CLEAN, ReturnCause.BACKOFF_OVER):
+            return candidate
+        isolated_s = draft.now_s - record.isolated_s
+        clean_s = self._clean_ticks(index, isolated_s) * self._evidence.tick_s
+        clean_min_s = self._probation_ticks * self._evidence.tick_s
+        is_repaired = repair_returns.is_repaired(draft, node)
+        return replace(
+            candidate,
+            isolated_min_s=0.0 if is_repaired else self._benefit.min_isolation_s(record, isolated_s),
+            is_clean=cause is not ReturnCause.CLEAN or bool(view.findings.trusted[index] and clean_s >= clean_min_s),
+            clean_s=clean_s,
+            clean_min_s=clean_min_s,
+        )
+
+    def _stay(
+        self, draft: Draft, view: NodeView, candidate: ReturnCandidate, refusal: Refusal, allowed: AllowedActions
+    ) -> None:
+        """Record the refusal of a return, and renew the isolation unless evidence that should exist is missing."""
+        node = candidate.server
+        index = view.topology.index[node]
+        if _is_ordered(candidate.record):
+            draft.note(refusal)
+            return
+        draft.refuse(refusal)
+        if candidate.record.is_reduced:
+            recovery = candidate.recovery or self._recovery(view, index, reduction.fault_of(candidate.record))[0]
+            self._renew_if_due(draft, node, allowed, trusted=recovery.has_evidence)
+        elif refusal.guard != allowed.forbidden_by or allowed.static:
+            trusted = not view.findings.sees_isolated or bool(view.findings.trusted[index])
+            self._renew_if_due(draft, node, allowed, trusted=trusted)
 
     def _await_replacement(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> None:
         """Keep a node isolated until it is deleted, and its isolation could be judged."""
@@ -199,44 +255,6 @@ class Readmission:
             replacements.finish(draft, node)
         else:
             self._renew_if_due(draft, node, allowed, trusted=True)
-
-    def _usual_return_reason(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> str | None:
-        """Why an isolated node may return whose isolation no repair prolongs or ends; None if it may not."""
-        record = draft.state.nodes[node]
-        index = view.topology.index[node]
-        if record.by != POLICY and not record.flapping:
-            return self._manual_return_reason(draft, node, view, allowed)
-        reason_in_vain = self._benefit.was_ineffective(draft, node, record)
-        if reason_in_vain is not None and allowed.forbidden_by is None:
-            return reason_in_vain
-        if record.is_reduced:
-            return self._reduced_return_reason(draft, node, view, allowed)
-        clean_min_s, isolated_s = self._probation_ticks * self._evidence.tick_s, draft.now_s - record.isolated_s
-        clean_s = self._clean_ticks(index, isolated_s) * self._evidence.tick_s
-        is_blind = not view.findings.sees_isolated
-        trusted = is_blind or bool(view.findings.trusted[index])
-        # A new process may be healthy. If it is not, its second isolation lasts for the whole back-off.
-        is_new = record.offences <= 1 and view.has_restarted(index)
-        candidate = replace(
-            self._return_of(draft, node, allowed),
-            isolated_min_s=0.0
-            if is_new or repair_returns.is_repaired(draft, node)
-            else self._benefit.min_isolation_s(record, isolated_s),
-            is_clean=is_blind or (trusted and clean_s >= clean_min_s),
-            clean_s=clean_s,
-            clean_min_s=clean_min_s,
-        )
-        refusal = guards.forbid_return(candidate)
-        if refusal is None and is_blind:
-            refusal = guards.forbid_return(self._as_probation(draft, view, candidate))
-        if refusal is None:
-            clean_for = "" if is_blind else f"clean for {clean_s:g} s, "
-            restarted = "its health check failed and passes again, " if is_new else ""
-            return f"{clean_for}{restarted}was out for {isolated_s:g} s"
-        draft.refuse(refusal)
-        if refusal.guard != allowed.forbidden_by or allowed.static:
-            self._renew_if_due(draft, node, allowed, trusted=trusted)
-        return None
 
     def _as_probation(self, draft: Draft, view: NodeView, candidate: ReturnCandidate) -> ReturnCandidate:
         """Add what the guards must know before a server that may still be bad gets real requests."""
@@ -251,7 +269,7 @@ class Readmission:
             return replace(candidate, untried_host=host)
         part = ServicePart(view, int(view.topology.service_of[view.topology.index[node]]))
         tokens = isolation.budget_state(self.policy, state, part, assessed=0, at_s=draft.now_s).tokens
-        on_probation = sum(_is_on_probation(record) and part.has(name) for name, record in state.nodes.items())
+        on_probation = sum(is_unproven(record) and part.has(name) for name, record in state.nodes.items())
         obstacles = (item for item in view.servers.obstacles if item.prevents is Prevented.PROBATION)
         drain_obstacle = next((item.text for item in obstacles if node in item.nodes), "")
         return replace(candidate, drain_obstacle=drain_obstacle, spare_tokens=tokens - on_probation)
@@ -262,24 +280,6 @@ class Readmission:
         if refusal is not None:
             draft.note(refusal)
         self._renew_if_due(draft, node, allowed, trusted=True)
-
-    def _reduced_return_reason(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> str | None:
-        """The same for a reduced node. Without evidence it is not renewed, and returns at its time limit."""
-        record, candidate = draft.state.nodes[node], self._return_of(draft, node, allowed)
-        recovery, window_s = self._recovery(view, view.topology.index[node], reduction.fault_of(record))
-        if not recovery.has_evidence and draft.now_s >= record.until_s:
-            reason = "its time limit has passed"
-        elif record.zone is not None and record.zone not in draft.state.zones:
-            reason = f"requests return to {record.zone}"
-        else:
-            reason, isolated_min_s = "it has recovered", max(record.backoff_s, window_s)
-            candidate = replace(candidate, recovery=recovery, isolated_min_s=isolated_min_s)
-        refusal = guards.forbid_return(candidate)
-        if refusal is None:
-            return reason
-        draft.refuse(refusal)
-        self._renew_if_due(draft, node, allowed, trusted=recovery.has_evidence)
-        return None
 
     def _recovery(self, view: NodeView, index: int, fault: reduction.Fault) -> tuple[reduction.Recovery, float]:
         """How far a reduced node has recovered, and the length of the window that shows it."""
@@ -301,28 +301,26 @@ class Readmission:
         counters = self._evidence.detector.nodes
         return int((counters.clean if waited_s < self.policy.backoff_max_s else counters.calm)[index])
 
-    def _manual_return_reason(self, draft: Draft, node: str, view: NodeView, allowed: AllowedActions) -> str | None:
-        """Why a node that an operator has isolated may return: its time limit has passed; None before that.
+    def _is_order_over(self, draft: Draft, view: NodeView, record: NodeRecord) -> bool:
+        """Whether the time limit of an operator's isolation has passed, and the plant will not end it in time.
 
-        Load balancers do not enforce the time limit, and a plant whose clock is fast or slow ends it too early or late.
+        Load balancers do not enforce the time limit, and a plant whose clock is slow ends it too late.
         """
-        record = draft.state.nodes[node]
-        left_s, plant_left_s = record.left_s(draft.now_s, draft.clock_s), record.until_s - draft.now_s
+        left_s = record.left_s(draft.now_s, draft.clock_s)
         grace_s = 0.0 if view.has_balancer else self.policy.verify_s  # for a cluster that enforces the limit
-        if left_s <= -grace_s or (left_s <= 0 and plant_left_s > self.policy.verify_s):
-            refusal = guards.forbid_return(self._return_of(draft, node, allowed))
-            if refusal is None:
-                return "its time limit has passed"
-            draft.note(refusal)
-        elif left_s > plant_left_s + self.policy.verify_s:
+        return left_s <= -grace_s or (left_s <= 0 and record.until_s - draft.now_s > self.policy.verify_s)
+
+    def _keep_for_operator(self, draft: Draft, node: str, allowed: AllowedActions) -> None:
+        """Renew an operator's isolation if a plant with a fast clock would end it too early."""
+        record = draft.state.nodes[node]
+        if record.left_s(draft.now_s, draft.clock_s) > record.until_s - draft.now_s + self.policy.verify_s:
             self._renew_if_due(draft, node, allowed, trusted=True)
-        return None
 
     def _postpone(self, draft: Draft, refusal: Refusal, allowed: AllowedActions) -> None:
         """Keep a node isolated, and renew its time limit, so that the plant does not restore all waiting nodes."""
         draft.refuse(refusal)
         node = refusal.subject
-        if draft.state.nodes[node].by == POLICY or draft.state.nodes[node].flapping:
+        if not _is_ordered(draft.state.nodes[node]):
             self._renew_if_due(draft, node, allowed, trusted=True)
 
     def _renew_if_due(self, draft: Draft, node: str, allowed: AllowedActions, *, trusted: bool) -> None:
@@ -366,52 +364,9 @@ class Readmission:
         self._forgiven_s[node] = forgiven_s
 
 
-def nodes_with_partial_load(
-    state: DurableState, policies: ServicePolicies, view: NodeView | None, now_s: float, tick_s: float
-) -> frozenset[NodeId]:
-    """The nodes that get only a part of their load, including those that are being restored.
-
-    Args:
-        state: has the isolated nodes and those on probation.
-        policies: have the budgets and the length of a probation.
-        view: the nodes at the latest tick; None before the first one.
-        now_s: plant time.
-        tick_s: length of a tick in plant time.
-    """
-    coming = {intent.node for intent in state.intents.values() if intent.kind is IntentKind.RESTORE}
-    coming -= {node for node, record in state.nodes.items() if record.is_needed}
-    back = {node: record.since_s for node, record in state.nodes.items() if _is_on_probation(record)}
-    if not back or view is None or state.phase in (Phase.PAUSED, Phase.SAFE_MODE):  # in which nothing is changed
-        return frozenset(coming | back.keys())
-    for part in parts(view, back):
-        policy = policies.of(part)
-        budget = isolation.budget_state(policy, state, part, assessed=len(view.topology.nodes), at_s=now_s)
-        budget.tokens = math.inf
-        longest_s = PROBATIONS_MAX * isolation.lasting_ticks(policy.probation_ticks, tick_s) * tick_s
-        for node in sorted(part.recorded or back, key=lambda node: (-back[node], node)):
-            index = view.topology.index.get(node)
-            if now_s - back[node] > longest_s:
-                continue
-            if (
-                index is None or not view.active[index]
-            ):  # it fails its health check, and is on probation when it is back
-                coming.add(node)
-            elif guards.forbid_isolation(policy, budget, index) is None:
-                budget.add_isolated(index)
-                coming.add(node)
-    return frozenset(coming)
-
-
-def earned_shares(state: DurableState, with_partial_load: Iterable[NodeId]) -> dict[NodeId, float]:
-    """The share of its usual load of each of these nodes that gets more than it did at first."""
-    records = {node: state.nodes[node] for node in with_partial_load if node in state.nodes}
-    return {node: own.earned_share for node, own in records.items() if own.earned_share and _is_on_probation(own)}
-
-
-def _is_on_probation(record: NodeRecord) -> bool:
-    """Whether a node is on probation after a drain, can be spared, and has not shown its health; a reduced node has."""
-    is_unproven = record.weight_share is None and record.earned_share != 1.0
-    return record.status is NodeStatus.PROBATION and is_unproven and not record.is_needed
+def _is_ordered(record: NodeRecord) -> bool:
+    """Whether an isolation is an operator's, and so ends by a command or at its time limit."""
+    return record.by != POLICY and not record.flapping
 
 
 def _latest_return_s(draft: Draft, part: ServicePart) -> float | None:
@@ -437,7 +392,7 @@ def returns_in_outage(draft: Draft, part: ServicePart) -> list[EarlyReturn]:
     isolated = sorted(
         (_gravity(view, index[node]), record.offences, record.isolated_s, node)
         for node, record in state.settled_isolations().items()
-        if part.has(node) and (record.by == POLICY or record.flapping) and not view.is_held_by_others(node)
+        if part.has(node) and not _is_ordered(record) and not view.is_held_by_others(node)
     )
     others_follow = returning or any(record.status is NodeStatus.PROBATION for record in records.values())
     return [EarlyReturn(node, ReturnCause.OUTAGE) for *_, node in (isolated if others_follow else isolated[:1])]

@@ -1,5 +1,10 @@
-"""The table of causes for which an isolated server returns early; `early_returns.py` applies it."""
+"""The ordered table of all causes for which a server returns. If several apply, the first one counts.
 
+`early_returns.py` applies the causes that cannot wait, and `readmission.py` those that wait for the guards of a return.
+`probation.py` applies the last one.
+"""
+
+from collections.abc import Iterable
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Self
@@ -15,6 +20,8 @@ class Row:
         is_urgent: whether it also applies while IACE doubts its evidence.
         is_withdrawn: whether the isolation does not count against the server.
         ends_zone_shift: whether the other servers of its zone return too.
+        waits: whether the return waits for the guards; the three fields above then do not apply.
+        meaning: when it applies, for the manual; empty if `text` says that.
     """
 
     code: str
@@ -22,10 +29,16 @@ class Row:
     is_urgent: bool = True
     is_withdrawn: bool = False
     ends_zone_shift: bool = True
+    waits: bool = False
+    meaning: str = ""
+
+
+def _waiting(code: str, text: str, meaning: str = "") -> Row:
+    return Row(code, text, is_urgent=False, ends_zone_shift=False, waits=True, meaning=meaning)
 
 
 class ReturnCause(StrEnum):
-    """Why a server returns early, the most urgent first; each member equals its code as a string."""
+    """Why a server returns, the most urgent first; each member equals its code as a string."""
 
     row: Row
 
@@ -35,6 +48,11 @@ class ReturnCause(StrEnum):
         cause._value_, cause.row = row.code, row
         return cause
 
+    # It is ordered.
+    OPERATOR = Row("operator", "an operator has readmitted it")
+    PROBE_OVER = Row("probe_over", "probe {probe} is over", meaning="the test that has disturbed a QECS node is over")
+
+    # The service needs the server, or its isolation is of no use.
     OUTAGE = Row("outage", "no other node is in service", ends_zone_shift=False)
     OVERLOAD = Row("overload", "the other servers are too busy", is_withdrawn=True)
     PEER_LOST = Row(
@@ -53,6 +71,46 @@ class ReturnCause(StrEnum):
         "does while servers are idle",
     )
     WORSE_PEER = Row(
-        "worse_peer", "{worse} is worse, and only one of them may be out", is_urgent=False, ends_zone_shift=False
+        "worse_peer",
+        "{worse} is worse, and only one of them may be out",
+        is_urgent=False,
+        ends_zone_shift=False,
+        meaning="a far worse peer needs its place",
     )
     BACKUP_BAD = Row("backup_bad", "its backup is bad too", is_urgent=False, ends_zone_shift=False)
+
+    # The reason for its isolation has ended, so it needs neither a back-off nor a proof of its health.
+    NEW_SERVER = _waiting("new_server", "a new server has the same name")
+    ONLY_FOR_REPAIR = _waiting("only_for_repair", "it was only drained for a repair")
+    REPAIRED = _waiting("repaired", "its repair has ended")
+    MAY_HAVE_STARTED = _waiting("may_have_started", "it may have finished starting")
+    NO_HELP = _waiting("no_help", "isolating it did not help")
+    TIME_LIMIT = _waiting(
+        "time_limit",
+        "its time limit has passed",
+        "an operator's time limit has passed, or that of a reduced server with too few requests to be judged",
+    )
+    ZONE_RETURNS = _waiting("zone_returns", "requests return to {zone}", "requests return to its zone")
+
+    # It has shown its health, or gets a probation to show it.
+    RECOVERED = _waiting("recovered", "it has recovered", "the requests of a reduced server are good again")
+    CLEAN = _waiting(
+        "clean", "clean for {clean_s:g} s, was out for {isolated_s:g} s", "an isolated QECS node is healthy again"
+    )
+    RESTARTED = _waiting(
+        "restarted",
+        "its health check failed and passes again, was out for {isolated_s:g} s",
+        "it was restarted during its first drain",
+    )
+    BACKOFF_OVER = _waiting("backoff_over", "was out for {isolated_s:g} s", "the back-off of a drained server is over")
+    PASSED = Row("passed", "it has passed its probation")
+
+    @property
+    def rank(self) -> int:
+        """Its place in the table, from 0."""
+        return list(ReturnCause).index(self)
+
+
+def first_cause(causes: Iterable[ReturnCause]) -> ReturnCause | None:
+    """The cause that counts; None if there is none."""
+    return min(causes, key=lambda cause: cause.rank, default=None)

@@ -99,7 +99,8 @@ class _History:
             case EventKind.ISOLATION_JUDGED:
                 self.did_not_help = event.data["helped"] is False
             case EventKind.RESTORATION_INTENDED:
-                cause = event.data.get("cause") or ("no_help" if self.did_not_help else None)
+                is_early = "outage" in event.data or event.data.get("cause") in ("worse_peer", "backup_bad")
+                cause = event.data.get("cause") if is_early else "no_help" if self.did_not_help else None
                 self.stage = f"undo `{cause}`" if cause else PROBATION
                 self.is_undone = bool(cause)
             case EventKind.NODE_READMITTED if self.stage == PROBATION:

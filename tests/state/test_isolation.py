@@ -14,7 +14,7 @@ from state.governor_inputs import view_nodes
 from state.machine.event import EventKind as E, Phase
 from state.nodes.guards import Guard, forbid_cluster, forbid_isolation
 from state.nodes.isolation import BudgetState, IsolationPolicy, remaining_load
-from state.nodes.readmission import nodes_with_partial_load
+from state.nodes.probation import nodes_with_partial_load
 
 UNKNOWN = math.nan
 SLOW = ServerFault(60, 1e9, "slow", ["s3"], share=0.98)

@@ -15,6 +15,7 @@ from state.nodes.repair.probes import wanted_probes
 from state.nodes.repair.programs import checksum, program_ended
 from state.nodes.repair.start import Start
 from state.nodes.repair.start_watch import Downtime
+from state.nodes.return_causes import ReturnCause, first_cause
 
 PAUSED = ServiceRecord(pause=PauseRecord("ada", "", 0.0, NOW_S + 60))
 
@@ -90,7 +91,7 @@ def test_a_neighbour_returns_once_it_is_up_itself(probe, after_s, stays_out):
     record = repair(RepairStage.ON_TRIAL, after_s, [after_s], neighbours=["n1"])
     now = scene(state={"repairs": {"n0": record}, "nodes": {"n1": drained(for_repair_of="n0")}}, probes={"n1": probe})
     assert returns.must_stay_out(now.draft, "n1", now.evidence) == stays_out
-    assert returns.early_return_reason(now.draft, "n1", now.view, now.evidence) == returns.ONLY_FOR_REPAIR
+    assert first_cause(returns.causes(now.draft, "n1", now.view, now.evidence)) is ReturnCause.ONLY_FOR_REPAIR
 
 
 def test_a_program_is_journaled_with_its_decision_and_never_repeated():
@@ -248,11 +249,11 @@ def test_a_server_that_stays_down_gets_the_next_step_or_a_person(was_stopped):
     assert now.draft.state.repairs["n0"].is_exhausted == bool(was_stopped)
 
 
-@pytest.mark.parametrize(("drained_s", "reason"), [(19, None), (20, returns.MAY_HAVE_STARTED)])
+@pytest.mark.parametrize(("drained_s", "reason"), [(19, None), (20, ReturnCause.MAY_HAVE_STARTED)])
 def test_errors_of_an_unknown_kind_after_a_start_lead_to_another_try(drained_s, reason):
     """They may be 503s, so there is no verdict."""
     now = at_stage(RepairStage.ON_TRIAL, 30, nodes={"n0": drained(drained_s)}, has_restarted=True)
-    assert (now.advance(), returns.early_return_reason(now.draft, "n0", now.view, now.evidence)) == ([], reason)
+    assert (now.advance(), first_cause(returns.causes(now.draft, "n0", now.view, now.evidence))) == ([], reason)
 
 
 @pytest.mark.parametrize(

@@ -146,7 +146,7 @@ class _UnlimitedGovernor(Governor):
 
             def advance(draft: Draft, part: ServicePart, allowed: AllowedActions) -> None:
                 for ready in list(readmission._candidates(draft, part, allowed)):
-                    restore(draft, ready.node, ready.reason, actor=ready.by)
+                    restore(draft, ready.node, ready.reason, actor=ready.by, cause=ready.cause)
 
             readmission.advance = advance  # type: ignore[method-assign]
             return part, service

@@ -31,7 +31,9 @@ from state.status import HELD_OUT, ServerState
 Row = Mapping[str, Any]
 
 # These keep a server out for longer than its back-off.
-_DELAYING_RETURN = frozenset({Guard.RETURN_FAILED, Guard.PROBATION_UNSAFE, Guard.HOST_TRIAL})
+_DELAYING_RETURN = frozenset(
+    {Guard.RETURN_FAILED, Guard.PROBATION_UNSAFE, Guard.HOST_TRIAL, Guard.RETURN_DEPLOYMENT, Guard.STILL_DOWN}
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -233,6 +235,8 @@ class ServerTexts:
                     "under_repair": server.repair is not None and server.repair.stage in UNDER_WAY,
                     "still_failing": self.remaining is not None and self.remaining.bad > FAILURES_MIN,
                     "return_failed": self.guard == Guard.RETURN_FAILED,
+                    "in_deployment": self.guard == Guard.RETURN_DEPLOYMENT,
+                    "still_down": self.guard == Guard.STILL_DOWN,
                     "delayed": self.guard in _DELAYING_RETURN,
                     "flapping": server.is_flapping,
                     "by_operator": server.by != POLICY,

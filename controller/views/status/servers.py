@@ -18,13 +18,13 @@ from controller.views.status.obstacles import obstacles_of
 from controller.views.status.records import exemption_fields, time_of_day
 from controller.views.status.repairs import repair_fields
 from controller.views.status.server_texts import ServerTexts
-from controller.views.telemetry.counters import REASONS, heaviest
+from controller.views.telemetry.counters import REASONS, fault_label
 from controller.views.telemetry.server_states import OUT_ELSEWHERE, shown_status
 from metrics.figures import Account, NodeFigure
 from metrics.observation import BalancerNote, NodeId
 from metrics.shell_text import iace_command
 from state.governor_inputs import NodeView
-from state.journal.records import NodeStatus
+from state.journal.records import POLICY, NodeStatus
 from state.machine.event import EventKind
 from state.status import ServerState
 
@@ -83,6 +83,13 @@ def described(status: DaemonStatus, view: NodeView, index: int) -> NodeFields:
     return {**node_fields(texts), "does": advice.does, "to_do": advice.to_do, "obstacles": obstacles}
 
 
+def _reason_signal(texts: ServerTexts) -> str:
+    """The signal that a server's reason is about. An operator's reason is about none."""
+    if not texts.isolation:
+        return texts.server.finding.signal
+    return fault_label(texts.isolation) if texts.isolation.get("by", POLICY) == POLICY else ""
+
+
 def node_fields(texts: ServerTexts) -> NodeFields:
     """One node as in `/api/nodes`."""
     status = texts.status
@@ -106,7 +113,7 @@ def node_fields(texts: ServerTexts) -> NodeFields:
         },
         "signals": [_signal(figure) for figure in findings.figures(index)],
         "reason": str(texts.isolation["reason"]) if texts.isolation else texts.evidence,
-        "reason_signal": heaviest(texts.isolation.get("components")) if texts.isolation else server.finding.signal,
+        "reason_signal": _reason_signal(texts),
         "unjudged": findings.unjudged(index),
         "trusted": bool(findings.trusted[index]),
         "active": texts.is_active,

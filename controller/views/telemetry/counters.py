@@ -31,6 +31,7 @@ BOUNDS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0
 TICK = "tick"  # the job that observes the plant
 TRANSACTIONS_MAX = 1e15  # per tick: a higher value is invalid and would dominate the sum
 OPERATOR = "operator"  # the reason for an isolation by an operator
+REPAIR = "repair"  # the reason for a drain that only a repair has needed
 REASONS: Mapping[str, str] = {"h": "coherence", "q": "direction", "k": "service"}  # docs/qecs/model.md section 3
 TRIAL_OUTCOMES: Mapping[EventKind, str] = {
     EventKind.TRIAL_KEPT: "kept",
@@ -196,7 +197,13 @@ def _reason_label(isolation: Isolation | None) -> str:
     if isolation is None:
         return "unknown"
     step = isolation.steps[-1]
-    return heaviest(step.components) if step.by == POLICY else OPERATOR
+    return (fault_label(step.intent) or REPAIR) if step.by == POLICY else OPERATOR
+
+
+def fault_label(intent: Mapping[str, object]) -> str:
+    """The fault for which a server was isolated, by the data of that event; "" if it was only for a repair."""
+    is_for_repair = "for_repair_of" in intent or intent.get("cause") == REPAIR
+    return "" if is_for_repair else heaviest(intent.get("components"))
 
 
 def heaviest(components: object) -> str:

@@ -19,7 +19,7 @@ from numpy.typing import NDArray
 
 from controller.config.settings import Config
 from controller.views.report.run_record import RunRecord
-from controller.views.telemetry.counters import Meter, heaviest
+from controller.views.telemetry.counters import REPAIR, Meter, fault_label
 from controller.views.telemetry.server_states import STATUSES, service_samples, status_codes
 from metrics.assessment import Assessment
 from metrics.export.snapshot import ExportSnapshot, NodeSample
@@ -69,7 +69,7 @@ def _node_samples(
         if not node_view.active[index]:  # without names of operators, as many clients may scrape the metrics
             cause = OTHERS if node not in records else POLICY if records[node].by == POLICY else PERSON
             if cause == POLICY and node in isolations:
-                reason = heaviest(isolations[node].get("components"))
+                reason = fault_label(isolations[node]) or REPAIR
         repair = records[node].repair if node in records else None
         return NodeSample(
             node,

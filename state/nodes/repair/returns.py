@@ -1,16 +1,14 @@
 """Decides when a repair or a start keeps a drained server out of service, and when it ends the drain early."""
 
+from collections.abc import Iterator
+
 from metrics.observation import NodeId
 from state.governor_inputs import Draft, NodeView
 from state.journal.records import POLICY
 from state.journal.repair_records import OUT_OF_SERVICE, RepairStage
 from state.nodes.evidence import Evidence
 from state.nodes.repair.start import STOP_WAIT_S
-
-REPAIRED = "its repair has ended"
-ONLY_FOR_REPAIR = "it was only drained for a repair"
-REPLACED = "a new server has the same name"
-MAY_HAVE_STARTED = "it may have finished starting"
+from state.nodes.return_causes import ReturnCause
 
 
 def must_stay_out(draft: Draft, node: NodeId, evidence: Evidence) -> bool:
@@ -30,23 +28,24 @@ def must_stay_out(draft: Draft, node: NodeId, evidence: Evidence) -> bool:
     return not (is_up_again and node in (repair.neighbours or ()))
 
 
-def early_return_reason(draft: Draft, node: NodeId, view: NodeView, evidence: Evidence) -> str | None:
-    """Why a server that need not stay out returns before its back-off is over; None if it does not."""
+def causes(draft: Draft, node: NodeId, view: NodeView, evidence: Evidence) -> Iterator[ReturnCause]:
+    """The causes for which a server that need not stay out returns before its back-off is over."""
     record = draft.state.nodes[node]
     if node in evidence.replaced and record.by == POLICY:
-        return REPLACED
+        yield ReturnCause.NEW_SERVER
     if record.for_repair_of is not None:
-        return ONLY_FOR_REPAIR
+        yield ReturnCause.ONLY_FOR_REPAIR
     if view.findings.sees_isolated and record.by == POLICY:  # a QECS node must be clean first
-        return None
+        return
     repair = draft.state.repair_of(node)
     if repair is not None and is_repaired(draft, node):
-        return REPAIRED if repair.stage is RepairStage.ON_TRIAL else ONLY_FOR_REPAIR
+        yield ReturnCause.REPAIRED if repair.stage is RepairStage.ON_TRIAL else ReturnCause.ONLY_FOR_REPAIR
     start = evidence.starts.of(node)
     if start is None or record.by != POLICY or record.is_reduced:
-        return None
+        return
     is_excused = evidence.starts.excuses_isolation(node, draft.now_s, record.isolated_s)
-    return MAY_HAVE_STARTED if is_excused and start.is_retry_due(draft.now_s, record.isolated_s) else None
+    if is_excused and start.is_retry_due(draft.now_s, record.isolated_s):
+        yield ReturnCause.MAY_HAVE_STARTED
 
 
 def needs_no_proof(draft: Draft, node: NodeId, view: NodeView, probation_s: float) -> bool:

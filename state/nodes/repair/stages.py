@@ -103,7 +103,7 @@ class RepairStages:
     def _awaits_requests(self, candidate: RepairCandidate, drained_s: float) -> bool:
         """Whether requests may still be open at the drained servers, or the first probes are still under way."""
         view = candidate.view
-        if view.has_balancer and candidate.draft.now_s - self._evidence.starts.since_s < CHECK_S:
+        if view.has_balancer and self._evidence.starts.awaits_probes(candidate.draft.now_s):
             return True
         if drained_s < max(DRAINED_MIN_S, LAG_TICKS * self._evidence.tick_s):
             return True

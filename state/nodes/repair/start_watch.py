@@ -22,6 +22,7 @@ from state.nodes.workload import hanging, has_errors
 
 STARTED_TICKS = 15  # for which a server must serve well with its full weight, to count as started
 PROBE_VALID_S = 15.0  # for which a probe that has failed counts; a server may fail only some requests
+FIRST_PROBES_S = 3.0
 _NOT_READY = frozenset({Readiness.REFUSES, Readiness.LOADING})
 
 
@@ -82,6 +83,16 @@ class StartWatch:
     def hangs(self, node: NodeId) -> bool:
         """Whether a server has not answered its latest probe."""
         return self._latest_probes.get(node) in (Readiness.HANGS, Readiness.UNREACHABLE)
+
+    def is_down_by_probe(self, node: NodeId) -> bool:
+        """Whether its latest probe shows that a server does not serve. Only requests can judge a hang after a start."""
+        latest = self._latest_probes.get(node)
+        is_hanging = latest is Readiness.HANGS and self.of(node) is None
+        return is_hanging or latest in _NOT_READY or latest is Readiness.UNREACHABLE
+
+    def awaits_probes(self, now_s: float) -> bool:
+        """Whether the controller has started so lately that its first probes may be under way."""
+        return now_s - self.since_s < FIRST_PROBES_S
 
     def probed(self, node: NodeId, readiness: Readiness) -> None:
         """Take in the result of a probe; it counts from the next tick on."""
