@@ -149,4 +149,4 @@ class RecordedLog(LiveLogs):
         first, end = self._requests.end_s.searchsorted([self._read_s, now_s])
         self._read_s = now_s
         requests = self._balancer.sent(self._requests.take(np.arange(first, end)))
-        return LogReading([Block("", 0, requests)] if len(requests) else [], {}, is_whole=True, is_gap=False)
+        return LogReading([Block("", 0, requests)] if len(requests) else [], {})

@@ -10,6 +10,7 @@ import math
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from itertools import compress
 from typing import NamedTuple, TypeVar
 
 import numpy as np
@@ -19,6 +20,7 @@ from controller.fleet.balancers.kind import Member, ServerCounters
 from controller.fleet.detection.by_counters import BalancerEvidence, slower_by_ms
 from controller.fleet.detection.suspect_servers import SuspectReports
 from controller.fleet.evidence_source import EvidenceSource, Pace
+from controller.fleet.live_log.coverage import LogCoverage
 from controller.fleet.live_log.error_statuses import ErrorStatuses
 from controller.fleet.live_log.follower import LogProblem
 from controller.fleet.live_log.lines import REMEMBERED_S, LiveLogs, LogReading
@@ -146,7 +148,7 @@ class LogEvidence(EvidenceSource):
         self._logs = logs
         self._services = services
         self._clock_s, self._wall_s = now_s or SteadyClock().now_s, wall_s
-        self._log_names = [f"{NAME_PREFIX}{log.name}" for log in logs.logs]
+        self._log_names = [f"{NAME_PREFIX}{log.name}" for log in logs.sources]
         self._own = _LogCounters(", ".join(self._log_names)) if counters is None else None
         if counters is None:
             assert self._own is not None  # noqa: S101 - by the line above
@@ -154,6 +156,7 @@ class LogEvidence(EvidenceSource):
         self._counted, self.name = counters, counters.name
         self._finder, self._judge = TryFinder(services.naming), LogJudge()
         self._suspects = SuspectReports()
+        self._coverage = LogCoverage()
         self._strays = StrayFailures()
         self._errors = ErrorStatuses()
         self._last: _LastReading | None = None
@@ -254,7 +257,7 @@ class LogEvidence(EvidenceSource):
         if self._last is None or self._last.at_s != now_s or counters.counts is None:
             reading, tries = self._read(admission)
             earlier = 0.0 if counters.counts is None else counters.counts
-            counters.counts = None if reading.is_gap else tries.counts() + earlier
+            counters.counts = None if self._coverage.is_gap else tries.counts() + earlier
             self._last = _LastReading(now_s, admission, reading, tries)
         return self._last.reading, self._last.tries
 
@@ -263,6 +266,7 @@ class LogEvidence(EvidenceSource):
         members, now_s, wall_s = admission.members, self._clock_s(), self._wall_s()
         reading = self._logs.read(wall_s)
         tries = self._finder.find(reading.blocks, members, round(now_s - wall_s))
+        self._coverage.add(now_s, reading, tries, members)
         self._unknown = 0 if len(tries.requests) else self._unknown + tries.unknown
         self._known_s = now_s if len(tries.requests) else self._known_s
         # An earlier request may have gone to another machine with the same address, or to the server before its repair.
@@ -270,11 +274,11 @@ class LogEvidence(EvidenceSource):
         arrived_s = [self._arrived_s.get(key, now_s) for key in keys]
         self._arrived_s = dict(zip(keys, arrived_s, strict=True))
         tries = tries.begun_after(np.maximum(admission.since_s, arrived_s))
-        if reading.is_gap:
-            self._gap_s, tries = now_s, tries.take(np.zeros(len(tries.requests), np.bool_))
+        if self._coverage.is_gap:
+            self._gap_s = now_s
             self._judge.interrupt()
         self._judge.slower_by_ms = slower_by_ms(self._services, self._services.of_members(members)[0])
-        is_whole = reading.is_whole and not reading.is_gap and self._own is not None  # counters see a hang themselves
+        is_whole = self._coverage.is_whole and self._own is not None  # counters see a hang themselves
         self._judge.add(now_s, self._logged(members), tries.requests, tries.stream, is_whole=is_whole)
         self._errors.add(members, tries.requests)
         return reading, tries
@@ -356,7 +360,7 @@ class LogEvidence(EvidenceSource):
             missing_data=(
                 *signals.missing_data,
                 *suspects,
-                *self._missing_data(topology, problems if is_blind else {}),
+                *self._missing_data(topology, problems if is_alone else {}, is_blind=is_blind),
             ),
         )
         if servers := judge.hitting_many_clients():
@@ -375,10 +379,13 @@ class LogEvidence(EvidenceSource):
 
     def _problems(self, reading: LogReading, is_covered: Bools) -> Mapping[str, LogProblem]:
         """Why lines are missing, by log."""
-        problems = dict(reading.problems)
+        named = {log.name for log in self._logs.sources}  # a gateway that IACE has found may serve only others
+        problems = {
+            log: problem for log, problem in reading.problems.items() if log in named or self._coverage.may_matter(log)
+        }
         first = next((log.name for log in self._logs.logs), self.name)
         if self._unknown >= UNKNOWN_MIN and self._clock_s() - self._known_s >= 4 * REMEMBERED_S:
-            to_do = ". ".join(filter(None, [_OTHER_SERVERS.to_do, self._logs.logs[0].remedies.no_server]))
+            to_do = ". ".join(filter(None, [_OTHER_SERVERS.to_do, self._logs.sources[0].remedies.no_server]))
             problems.setdefault(first, _OTHER_SERVERS._replace(to_do=to_do))
         elif not problems and not is_covered.any() and self._judge.windows[1, Tally.TRIES].any():
             problems[first] = _INCOMPLETE
@@ -394,10 +401,15 @@ class LogEvidence(EvidenceSource):
             if self._readings[name, problem.to_do] == WARNED_READINGS:
                 _log.warning("access log %s: %s. %s", name, problem.text, problem.to_do)
 
-    def _missing_data(self, topology: Topology, blinding: Mapping[str, LogProblem]) -> Iterator[MissingData]:
-        """The problems that leave all servers without evidence, and the servers that may hang."""
-        for name, problem in blinding.items():
-            yield MissingData(frozenset(topology.nodes), f"no data in {name}: {problem.text}", problem.to_do)
+    def _missing_data(
+        self, topology: Topology, problems: Mapping[str, LogProblem], *, is_blind: bool
+    ) -> Iterator[MissingData]:
+        """The problems that leave services without evidence, or all if it `is_blind`, and the servers that may hang."""
+        for name, problem in problems.items():
+            tries = np.bincount(topology.service_of, self._judge.windows[0, Tally.TRIES])[topology.service_of]
+            without_lines = self._coverage.servers_in(name).intersection(compress(topology.nodes, tries == 0))
+            if nodes := frozenset(topology.nodes) if is_blind else without_lines:
+                yield MissingData(nodes, f"no data in {name}: {problem.text}", problem.to_do)
         for silence in self._judge.hangs.unexplained:
             yield MissingData(frozenset({topology.nodes[silence.server]}), silence.text(), _MAY_HANG, may_hang=True)
 

@@ -2,7 +2,7 @@
 
 import threading
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
@@ -51,6 +51,10 @@ class Follower(Protocol):
     def report(self, problem: LogProblem) -> None:
         """Show a lasting problem where the operators of this source look for it, without waiting."""
         del problem
+
+    def parts(self) -> Sequence["Follower"]:
+        """The independent logs to read instead of this one, if it has found several. They are closed with it."""
+        return ()
 
     def read(self) -> NewLines:
         """The lines since the last call, without waiting. The first call begins to follow."""

@@ -1,11 +1,11 @@
 """Reads the new requests of all live logs, and says what is missing from them.
 
 Lines may be lost, late, or in no known format. A few of them are only reported. If they are many, the others are no
-evidence either, since they may be the ones that went well, or the ones that did not.
+evidence either, since they may be the ones that went well, or the ones that did not. Each log stands for itself.
 """
 
 import math
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
@@ -13,6 +13,7 @@ from typing import NamedTuple
 import numpy as np
 
 from controller.fleet.live_log.follower import TOO_MANY, Follower, LogProblem, LogRemedies, NewLines
+from controller.fleet.live_log.pacing import Pacer
 from controller.fleet.logs.formats import networks_in
 from controller.fleet.logs.parser import LogOptions, LogParser
 from controller.fleet.logs.requests import LineCounts, Requests
@@ -20,7 +21,8 @@ from controller.fleet.logs.servers import SERVERS_MAX
 from metrics.number_text import percent
 from metrics.time_text import duration
 
-LATE_S = 10.0  # after the end of its request, from which a line does not count
+FLUSH_S = 10.0  # for which Envoy holds lines back by default
+LATE_S = FLUSH_S + 5.0  # after the end of its request, from which a line does not count
 ZONE_S, ZONE_MAX_S, SUMMER_S = 900.0, 26 * 3600.0, 3600.0  # time zones differ by multiples of the first
 AHEAD_S = 2.0  # by which a line may be from the future before its writer's clock is taken to be ahead
 REMEMBERED_S = 15.0  # for which a problem is reported, and over which lines are counted
@@ -53,16 +55,16 @@ class LogReading:
     """What the logs have gained.
 
     Attributes:
-        blocks: the requests that came in time, by IACE's clock.
+        blocks: the requests that came in time, by IACE's clock, of the logs without a gap.
         problems: by the name of each log that lacks lines, or has lately.
-        is_whole: whether no line is known to be missing now.
-        is_gap: whether so many are missing that the others are no evidence.
+        incomplete: the logs in which a line is known to be missing now.
+        gaps: the logs in which so many are missing that the others are no evidence.
     """
 
     blocks: Sequence[Block]
     problems: Mapping[str, LogProblem]
-    is_whole: bool
-    is_gap: bool
+    incomplete: frozenset[str] = frozenset()
+    gaps: frozenset[str] = frozenset()
 
 
 class _Lines(NamedTuple):
@@ -94,10 +96,14 @@ class LiveLog:
         self.problem: LogProblem | None = None
         self.is_whole = True
         self.obstacle = ""
+        self._held_s = 0.0  # the age at which the first of the latest lines has arrived
         self._follower = follower
+        self._settings = log_format, destination, proxies
+        self._parts: dict[Follower, LiveLog] = {}
         self._options = LogOptions(format=log_format, destination=destination, proxies=networks_in(proxies))
         self._parser = LogParser(self._options)
         self._offsets_s: dict[str, float | None] = {}  # that the times of each stream lack, once that is known
+        self._pacers = defaultdict[str, Pacer](Pacer)
         self._latest: deque[_Lines] = deque()
         self._lost: tuple[float, LogProblem] | None = None  # the latest problem of the follower that cost lines
         self._late_s = 0.0  # the delay of the latest late line
@@ -115,6 +121,11 @@ class LiveLog:
         """The settings of its writer, as far as that is known."""
         return self._follower.remedies
 
+    def parts(self) -> list["LiveLog"]:
+        """The independent logs of this source: those of its gateways, or only itself."""
+        self._parts = {part: self._parts.get(part) or LiveLog(part, *self._settings) for part in self._follower.parts()}
+        return list(self._parts.values()) or [self]
+
     def report(self, problem: LogProblem) -> None:
         """Show a lasting problem at the source, if that is possible."""
         self._follower.report(problem)
@@ -129,6 +140,7 @@ class LiveLog:
         """The new requests that have come in time, by stream. `now_s` is the time of day by this machine's clock."""
         if 2 * len(self._parser.names.servers) > SERVERS_MAX or len(self._offsets_s) >= STREAMS_MAX:
             self._parser, self._offsets_s = LogParser(self._options), {}  # it keeps the names of all pods and files
+            self._pacers.clear()
         new, counts = _limited(self._follower.read()), self._parser.counts
         read_before, unread_before, late = counts.read, counts.unread, 0
         streams = {}
@@ -136,6 +148,8 @@ class LiveLog:
             if len(requests := self._parser.feed(data, source=stream)):
                 streams[stream] = self._in_time(stream, requests, now_s)
                 late += int(np.count_nonzero(~requests.is_retried) - np.count_nonzero(~streams[stream].is_retried))
+        if oldest_s := [float(requests.end_s.min()) for requests in streams.values() if len(requests)]:
+            self._held_s = now_s - min(oldest_s)
         counts = self._parser.counts
         unread = counts.unread - unread_before
         arrived = counts.read - read_before + unread
@@ -146,12 +160,18 @@ class LiveLog:
         self.is_whole = new.problem is None and late + unread <= REPORTED_SHARE * arrived
         self.obstacle = new.obstacle
         self.problem = new.problem or self._problem(now_s)
-        return streams
+        due = {stream: self._pacers[stream].due(streams.get(stream), now_s) for stream in {**self._pacers, **streams}}
+        return {stream: requests for stream, requests in due.items() if requests is not None}
 
     def lines_missing(self, from_s: float) -> tuple[float, float]:
         """The lines that are known to be missing since then, and all lines."""
         latest = [lines for lines in self._latest if lines.at_s > from_s]
         return sum(own.lost + own.late + own.unread for own in latest), sum(own.total for own in latest)
+
+    def has_gap(self, now_s: float) -> bool:
+        """Whether so many of its latest lines are missing that the others are no evidence."""
+        missing, total = self.lines_missing(now_s - LATEST_S)
+        return missing >= max(LINES_MIN, BLINDING_SHARE * total)
 
     def close(self) -> None:
         """Stop following."""
@@ -205,7 +225,7 @@ class LiveLog:
             to_do = self.obstacle or self._if_off(_QUIET)
             return LogProblem("no line has arrived since IACE started", to_do) if is_due else None
         quiet_s = now_s - self._line_s
-        is_quiet = quiet_s >= QUIET_S and self._rate * min(quiet_s, 4 * REMEMBERED_S) >= QUIET_LINES
+        is_quiet = quiet_s >= QUIET_S + self._held_s and self._rate * min(quiet_s, 4 * REMEMBERED_S) >= QUIET_LINES
         return LogProblem("lines have stopped arriving", self._if_off(_QUIET)) if is_quiet else None
 
     def _if_off(self, to_do: str) -> str:
@@ -226,11 +246,16 @@ def _limited(new: NewLines) -> NewLines:
 
 
 class LiveLogs:
-    """All logs of a balancer."""
+    """All logs of a balancer; `sources` are those that the settings or the balancer name."""
 
     def __init__(self, logs: Sequence[LiveLog]) -> None:
-        self.logs = logs
+        self.sources = logs
         self._streams: dict[tuple[str, str], int] = {}
+
+    @property
+    def logs(self) -> list[LiveLog]:
+        """The logs that are read now."""
+        return [log for source in self.sources for log in source.parts()]
 
     def earlier(self) -> list[Block]:
         """Begin to follow; returns the existing requests that the followers were asked for."""
@@ -238,18 +263,19 @@ class LiveLogs:
 
     def read(self, now_s: float) -> LogReading:
         """The new requests. `now_s` is the time of day by this machine's clock."""
-        blocks = [block for log in self.logs for block in self._blocks(log, log.read(now_s))]
-        missing, total = np.sum([log.lines_missing(now_s - LATEST_S) for log in self.logs], axis=0).tolist()
+        logs = self.logs
+        blocks = [block for log in logs for block in self._blocks(log, log.read(now_s))]
+        gaps = frozenset(log.name for log in logs if log.has_gap(now_s))
         return LogReading(
-            blocks,
-            {log.name: log.problem for log in self.logs if log.problem is not None},
-            is_whole=all(log.is_whole for log in self.logs),
-            is_gap=missing >= max(LINES_MIN, BLINDING_SHARE * total),
+            [block for block in blocks if block.log not in gaps],
+            {log.name: log.problem for log in logs if log.problem is not None},
+            incomplete=gaps.union(log.name for log in logs if not log.is_whole),
+            gaps=gaps,
         )
 
     def close(self) -> None:
         """Stop following."""
-        for log in self.logs:
+        for log in self.sources:
             log.close()
 
     def _blocks(self, log: LiveLog, streams: Mapping[str, Requests]) -> list[Block]:

@@ -14,7 +14,7 @@ from controller.fleet.balancers.kubernetes.api import KubernetesApi
 from controller.fleet.balancers.kubernetes.credentials import Credentials
 from controller.fleet.balancers.kubernetes.pod_logs import PodLogs
 from controller.fleet.live_log.follower import Follower, NewLines
-from controller.fleet.live_log.lines import FIRST_LINE_S, LiveLog
+from controller.fleet.live_log.lines import FIRST_LINE_S, LATE_S, LiveLog, LiveLogs
 from testbed.real.waiting import until
 
 NAME = "app.kubernetes.io/name"
@@ -28,6 +28,7 @@ NOW_S = 1_800_000_000.0
         ({NAME: "traefik"}, "traefik", "--accesslog=true"),
         ({NAME: "envoy", "app.kubernetes.io/managed-by": "envoy-gateway", **OF_GATEWAY}, "envoy", "EnvoyProxy"),
         ({"istio": "ingressgateway"}, "istio-proxy", "meshConfig.accessLogFile"),
+        ({"istio": "aks-istio-ingressgateway-external"}, "istio-proxy", "meshConfig.accessLogFile"),
         ({"gateway.istio.io/managed": "istio.io-gateway-controller", **OF_GATEWAY}, "istio-proxy", "Telemetry"),
         ({"kgateway": "kube-gateway", **OF_GATEWAY}, "kgateway-proxy", "ListenerPolicy"),
         ({"k8s-app": "cilium-envoy"}, "cilium-envoy", "CiliumGatewayClassConfig"),
@@ -39,7 +40,12 @@ def test_gateway_is_found_and_its_silence_explained(labels, container, setting, 
     """Only its proxy's log is read, and the Events of its pod and of IACE's have the setting."""
     monkeypatch.setattr("controller.fleet.balancers.kubernetes.pod_logs.LIST_EVERY_S", 0.05)
     with PodLogServer("web") as server:
-        for name, own in (("proxy", labels), ("waypoint", OF_GATEWAY), ("governor", {NAME: "iace"})):
+        for name, own in (
+            ("proxy", labels),
+            ("waypoint", OF_GATEWAY),
+            ("istiod", {"istio": "pilot"}),
+            ("governor", {NAME: "iace"}),
+        ):
             server.add_pod(name, own)
         server.pods["proxy"]["spec"]["containers"].append({"name": container})
         api = KubernetesApi(Credentials(server.url, "the test"), "")
@@ -86,7 +92,7 @@ class Repeating(Follower):
     [
         (envoy_line(), 0, None),
         (nginx_line(), 0, None),
-        (envoy_line(), 12, "late"),
+        (envoy_line(), LATE_S + 2, "late"),
         ('10.1.0.1 - - [15/Jan/2027:08:00:00 +0000] "GET / HTTP/1.1" 200 2 "-" "curl"', 0, "no_server"),
     ],
     ids=["advised for Envoy", "advised for nginx", "late", "nginx's default"],
@@ -99,3 +105,32 @@ def test_each_problem_has_the_products_setting(line, late_s, remedy):
         assert (log.problem, len(requests["proxy"])) == (None, 30)
     else:
         assert getattr(log.remedies, remedy) in log.problem.to_do
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "[10.250.0.9] [15/Jan/2027:08:00:00 +0000] TCP 200 4100 900 0.050",
+        '10.250.0.9 [15/Jan/2027:08:00:00 +0000] UDP 200 4100 900 0.050 "db.test"',
+    ],
+)
+def test_connections_are_no_lost_requests(line):
+    """One gateway may pass both."""
+    log = LiveLog(Repeating(f"{line}\n{nginx_line()}"))
+    assert (len(log.read(NOW_S)["proxy"]), log.problem) == (30, None)
+
+
+def test_each_gateway_has_its_own_log():
+    """Unknown lines of one make no gap in the other, and get the remedy of their own product."""
+    with PodLogServer() as server:
+        server.add_pod("edge", {NAME: "traefik"})
+        server.add_pod("other", {"kgateway": "kube-gateway"})
+        server.write("edge", [nginx_line()] * 30)
+        server.write("other", ["something else"] * 30)
+        api = KubernetesApi(Credentials(server.url, "the test"), "")
+        readings = []
+        with closing(LiveLogs([LiveLog(PodLogs("gateway:*", api, "", earlier_lines=30))])) as logs:
+            until(lambda: readings.append(logs.read(NOW_S)) or sum(log.counts.total for log in logs.logs) == 60)
+    assert sum(len(block.requests) for reading in readings for block in reading.blocks) == 30
+    assert readings[-1].gaps == readings[-1].problems.keys() == {"gateway:shop/other"}
+    assert "Traefik" not in readings[-1].problems["gateway:shop/other"].to_do

@@ -33,7 +33,10 @@ _KGATEWAY_LOG = (
     f"[{{fileSink: {{path: /dev/stdout, jsonFormat: {ENVOY_FORMAT}}}}}]"
 )
 _FABRIC_LOG = f"set spec.logging.accessLog in its NginxProxy to {{format: '{NGINX_FORMAT}'}}"
-_CILIUM_LOG = "set spec.telemetry.accessLogs in the CiliumGatewayClassConfig of the GatewayClass to [{format: Text}]"
+_CILIUM_LOG = (
+    "set spec.telemetry.accessLogs in the CiliumGatewayClassConfig of the GatewayClass to [{format: Text}]. Its "
+    "Ingress and releases before 2026 have no such log: there, set `prometheus` in IACE's chart"
+)
 
 # Cilium runs these pods on every node, even if it is not the gateway.
 CILIUM = Gateway(
@@ -48,7 +51,8 @@ GATEWAYS = (
         ("app.kubernetes.io/name in (traefik,rke2-traefik)",),
         "traefik",
         LogRemedies(
-            off="start it with --accesslog=true (logs.access.enabled in its chart), without a file path or filters",
+            off="start it with --accesslog=true, without a file path or filters. In its chart that is "
+            "accessLog.enabled, or before version 41 logs.access.enabled",
             late="start it with --accesslog.bufferingsize=0",
             no_server="start it with --accesslog.fields.defaultmode=keep, and drop neither ServiceURL nor ServiceAddr",
         ),
@@ -65,13 +69,14 @@ GATEWAYS = (
     ),
     Gateway(
         "Istio",
-        ("istio in (ingressgateway,ingress,gateway)", "gateway.istio.io/managed=istio.io-gateway-controller"),
+        ("istio", "gateway.istio.io/managed=istio.io-gateway-controller"),  # the first has the name of the gateway
         "istio-proxy",
         LogRemedies(
             off="set meshConfig.accessLogFile to /dev/stdout, or accessLogging with the provider envoy in a Telemetry",
             late="use a current release, which starts Envoy with --file-flush-interval-msec 1000",
             no_server="remove meshConfig.accessLogFormat, or add %UPSTREAM_HOST% and %DURATION% to it",
         ),
+        needs_container=True,
     ),
     Gateway(
         "kgateway",

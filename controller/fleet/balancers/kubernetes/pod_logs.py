@@ -3,6 +3,8 @@
 One thread lists the pods, and one for each pod reads its log. The kubelet puts its time before every line. After a
 broken connection the log is requested from the second of the last line, and the lines up to that one are skipped.
 The kubelet reads only its current file. If that lacks the last line, a rotation during the break may have hidden more.
+
+The pods of one gateway share a log. Several gateways are the `parts` of this source, and each is judged by itself.
 """
 
 import math
@@ -19,7 +21,7 @@ from typing import NamedTuple
 from controller.fleet.balancers.kubernetes import events, gateways
 from controller.fleet.balancers.kubernetes.api import Document, KubernetesApi
 from controller.fleet.balancers.kubernetes.credentials import own_namespace
-from controller.fleet.balancers.kubernetes.pods import Snapshot
+from controller.fleet.balancers.kubernetes.pods import TEMPLATE_HASH, Snapshot
 from controller.fleet.live_log.follower import Follower, LineQueue, LogProblem, NewLines, whole_lines
 from controller.system.http_client import Stream
 from metrics.errors import PlantError, PlantRefusedError
@@ -49,6 +51,7 @@ class _Container(NamedTuple):
     name: str
     namespace: str = ""
     gateway: gateways.Gateway | None = None
+    log: str = ""  # the name of the log that it belongs to
 
 
 class PodLogs(Follower):
@@ -67,30 +70,39 @@ class PodLogs(Follower):
     ) -> None:
         self.name = name
         self._api, self._selector, self._container, self._earlier_lines = api, selector, container, earlier_lines
-        self._queue = LineQueue()
+        self._logs: dict[str, _GatewayLog] = {}  # by name; replaced as a whole, like the readers
         self._readers: dict[_Container, _LogReader] = {}  # replaced as a whole, since two threads use it
         self._problem: LogProblem | None = None
         self._stop = threading.Event()
         self._thread: threading.Thread | None = None
         self._selectors_in_use: Sequence[str] = ()  # those of `gateways.SELECTORS` that have matched
         self._search_at_s = -math.inf  # monotonic time
-        self._to_report: deque[LogProblem] = deque(maxlen=1)
-        self._reported_at_s: dict[str, float] = {}  # by remedy
+        self._to_report: deque[tuple[str, LogProblem]] = deque(maxlen=PODS_MAX)  # with the name of the log
+        self._reported_at_s: dict[tuple[str, str], float] = {}  # by log and remedy
 
-    def report(self, problem: LogProblem) -> None:
-        """Write an Event for IACE's own pod, and for a pod of each gateway."""
-        if time.monotonic() - self._reported_at_s.get(problem.to_do, -math.inf) >= REPORT_EVERY_S:
-            self._reported_at_s[problem.to_do] = time.monotonic()
-            self._to_report.append(problem)
+    def report(self, problem: LogProblem, log: str = "") -> None:
+        """Write an Event for IACE's own pod, and for a pod of each gateway or of the one with this `log`."""
+        if time.monotonic() - self._reported_at_s.get((log, problem.to_do), -math.inf) >= REPORT_EVERY_S:
+            self._reported_at_s[log, problem.to_do] = time.monotonic()
+            self._to_report.append((log, problem))
+
+    def parts(self) -> Sequence[Follower]:
+        """The log of each gateway, if there are several."""
+        logs = list(self._logs.values())
+        return logs if len(logs) > 1 else ()
 
     def read(self) -> NewLines:
-        """The lines of all pods since the last call, without the kubelet's times."""
+        """The lines of the only gateway since the last call, without the kubelet's times."""
         if self._thread is None:
             self._thread = threading.Thread(target=self._follow_pods, name="iace-log-pods", daemon=True)
             self._thread.start()
-        lines = self._queue.take()
-        problems = [lines.problem, self._problem, *(reader.take_problem() for reader in self._readers.values())]
-        return replace(lines, problem=next(filter(None, problems), None))
+        logs = list(self._logs.values())
+        return logs[0].read() if len(logs) == 1 else NewLines(problem=self._problem)
+
+    def take_problem(self, log: str) -> LogProblem | None:
+        """Why the pods of a log cannot be listed or read."""
+        problems = [reader.take_problem() for container, reader in self._readers.items() if container.log == log]
+        return self._problem or next(filter(None, problems), None)
 
     def close(self) -> None:
         """End all connections."""
@@ -101,8 +113,8 @@ class PodLogs(Follower):
     def _follow_pods(self) -> None:
         while not self._stop.is_set():
             self._problem = self._update_readers()
-            if self._to_report:
-                self._write_events(self._to_report.pop())
+            while self._to_report:
+                self._write_events(*self._to_report.pop())
             self._stop.wait(LIST_EVERY_S)
         for reader in self._readers.values():
             reader.stop()
@@ -115,9 +127,13 @@ class PodLogs(Follower):
         except PlantError as error:
             return LogProblem(str(error), _ALLOW if isinstance(error, PlantRefusedError) else "Check the API server")
         self.remedies = gateways.remedies_for(container.gateway for container in listed if container.gateway)
+        self._logs = {
+            container.log: self._logs.get(container.log) or _GatewayLog(self, container) for container in listed
+        }
         before = self._readers
         self._readers = {
-            container: before.get(container) or _LogReader(self._api, container, self._queue, self._earlier_lines)
+            container: before.get(container)
+            or _LogReader(self._api, container, self._logs[container.log].queue, self._earlier_lines)
             for container in listed[:PODS_MAX]
         }
         for container in before.keys() - self._readers.keys():
@@ -150,12 +166,14 @@ class PodLogs(Follower):
                 default = (metadata.get("annotations") or {}).get(_DEFAULT_CONTAINER) or names[0]
                 name = self._container or (gateway.container if gateway and gateway.container in names else default)
                 namespace = metadata.get("namespace") or self._api.namespace
-                yield _Container(metadata["name"], metadata.get("uid", ""), name, namespace, gateway)
+                log = self.name if self._selector else f"gateway:{namespace}/{_workload(metadata)}"
+                yield _Container(metadata["name"], metadata.get("uid", ""), name, namespace, gateway, log)
 
-    def _write_events(self, problem: LogProblem) -> None:
+    def _write_events(self, log: str, problem: LogProblem) -> None:
         ends_s = time.monotonic() + DEADLINE_S
-        examples = {container.gateway: (container.namespace, container.pod) for container in self._readers}
-        message = f"IACE cannot judge pods by {self.name}: {problem.text}. {problem.to_do}"
+        containers = [container for container in self._readers if log in ("", container.log)]
+        examples = {container.log: (container.namespace, container.pod) for container in containers}
+        message = f"IACE cannot judge pods by {log or self.name}: {problem.text}. {problem.to_do}"
         for namespace, name in [*self._own_pods(ends_s), *examples.values()]:
             with suppress(PlantError):
                 for pod in Snapshot(self._api, "", ends_s).read_pods(namespace, fieldSelector=f"metadata.name={name}"):
@@ -168,6 +186,32 @@ class PodLogs(Follower):
             if len(pods) == 1:
                 return [pods[0].key]
         return [(own_namespace(), socket.gethostname())]
+
+
+class _GatewayLog(Follower):
+    """The lines of one gateway's pods, which `source` reads into `queue`."""
+
+    def __init__(self, source: PodLogs, example: _Container) -> None:
+        self.name = example.log
+        self.remedies = gateways.remedies_for(filter(None, [example.gateway]))
+        self.queue = LineQueue()
+        self._source = source
+
+    def report(self, problem: LogProblem) -> None:
+        self._source.report(problem, self.name)
+
+    def read(self) -> NewLines:
+        lines = self.queue.take()
+        return replace(lines, problem=lines.problem or self._source.take_problem(self.name))
+
+    def close(self) -> None:
+        """Its source ends the connections."""
+
+
+def _workload(metadata: Document) -> str:
+    """The name of a pod's Deployment or DaemonSet, or else its own."""
+    owner: Document = next(iter(metadata.get("ownerReferences") or ()), metadata)
+    return str(owner["name"]).removesuffix(f"-{(metadata.get('labels') or {}).get(TEMPLATE_HASH)}")
 
 
 class _LogReader:

@@ -7,8 +7,8 @@ import numpy as np
 import pytest
 
 from controller.fleet.balancers.kind import Member
-from controller.fleet.live_log.follower import TOO_MANY, NewLines
-from controller.fleet.live_log.lines import Block, LiveLog
+from controller.fleet.live_log.follower import TOO_MANY, Follower, NewLines
+from controller.fleet.live_log.lines import FLUSH_S, Block, LiveLog, LiveLogs
 from controller.fleet.live_log.tries import TryFinder
 from controller.fleet.logs.parser import LogOptions, LogParser
 from metrics.excuses import Excuse
@@ -308,6 +308,47 @@ def test_missing_lines_are_missing_evidence(deliver, text):
     governed.servers.deliver = whole
     assert not isolations(governed.run())
     assert (finding(governed).verdict, missing(governed)) == (Verdict.HEALTHY, "")
+
+
+class OtherGateway(Follower):
+    """A log without any usable line."""
+
+    name = "other"
+
+    def read(self):
+        return NewLines({"log": b"something else\n" * 100})
+
+
+@pytest.mark.parametrize("fault", ["only errors", "hangs"])
+def test_a_broken_log_does_not_delay_the_verdict_of_another(fault, monkeypatch):
+    """The bad server is out as soon as without it, and the broken log is named."""
+    alone = isolations(govern(shop(fault)).run())
+    monkeypatch.setattr(
+        "testbed.simulated.logging_servers.LiveLogs", lambda logs: LiveLogs([*logs, LiveLog(OtherGateway())])
+    )
+    governed = govern(shop(fault)).run()
+    assert isolations(governed) == alone != []
+    assert "no known format" in missing(governed)
+
+
+def test_envoys_default_flush_only_delays_the_verdict():
+    """From the second batch on, the healthy servers always have data."""
+    governed = govern(shop("only errors", length_s=FAULT_S + 40.0))
+    held = []
+
+    def deliver(lines):
+        held.extend(lines)
+        if governed.servers.now_s % (FLUSH_S + 1.0) >= 1.0:
+            return NewLines()
+        batch = "".join(held).encode()
+        held.clear()
+        return NewLines({"log": batch})
+
+    governed.servers.deliver = deliver
+    for second in range(15, 40):
+        assert (finding(governed.run(FAULT_S + second), "web2").verdict, missing(governed)) == (Verdict.HEALTHY, "")
+    ((server, after_s),) = isolations(governed)
+    assert (server, after_s <= FLUSH_S + 5.0) == ("web1", True)
 
 
 @pytest.mark.parametrize("ahead_s", [3600.0, -19_800.0, 40.0])
