@@ -38,7 +38,9 @@ jobs:
     timeout-minutes: 180
     container:
       image: debian:12 # the tests start Debian's servers
-      options: --privileged --init --shm-size 6g # they also mount file systems and make network namespaces
+      # They also mount file systems, make network namespaces, and run programs in /dev/shm. Podman needs a /var/tmp
+      # that is no overlay.
+      options: --privileged --init --tmpfs /dev/shm:rw,exec,size=6g --volume /var/tmp
     steps:
       - name: Install the basic tools
         run: |
@@ -48,7 +50,7 @@ jobs:
       - uses: actions/checkout@v7
         with:
           fetch-depth: 0 # the history decides which slow tests run
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none

@@ -8,6 +8,7 @@ import os
 import re
 import secrets
 import shutil
+import stat
 import subprocess
 import sys
 from pathlib import Path
@@ -23,6 +24,9 @@ InfluxDB     http://127.0.0.1:8086       user iace, INFLUXDB_PASSWORD in .env
 
 Its state:   {compose} exec controller iace status
 Stop it:     {compose} down"""
+SNAP = """Docker's snap refuses the option no-new-privileges, so no container would start. Install Docker from apt
+instead (apt install docker.io docker-compose-v2), or delete the line with that option from docker-compose.yml
+"""
 _NO_VALUE = re.compile(r"""(?:""|'')?(?:\s+#.*)?\s*""")
 
 
@@ -39,6 +43,15 @@ def main() -> int:
     compose = find_compose()
     if compose is None:
         sys.stderr.write("the stack needs Docker with Compose (Debian: apt install docker.io docker-compose)\n")
+        return 1
+    services = (ROOT / "docker-compose.yml").read_text(encoding="utf-8")
+    if is_snap(compose[0]) and "no-new-privileges" in services:
+        sys.stderr.write(SNAP)
+        return 1
+    try:
+        share_mounted_files(services)
+    except OSError as error:
+        sys.stderr.write(f"the containers' users may not read {error.filename}: run chmod a+rX on it as its owner\n")
         return 1
     code = subprocess.run([*compose, "up", "--detach", "--build"], cwd=ROOT, check=False).returncode
     if code == 0:
@@ -68,6 +81,21 @@ def write_secrets(file: Path, example: Path) -> list[str]:
             stream.write(text)
         draft.replace(target)
     return written
+
+
+def share_mounted_files(services: str) -> None:
+    """Let the containers' users read the project's files that they mount, which a umask such as 027 forbids."""
+    for source in re.findall(r"- \./((?:deploy|docs|grafana|prometheus)/[^:\s]+):", services):
+        for path in [ROOT / source, *(ROOT / source).rglob("*")]:
+            needed = 0o055 if path.is_dir() else 0o044
+            if path.exists() and (mode := stat.S_IMODE(path.lstat().st_mode)) & needed != needed:
+                path.chmod(mode | needed)
+                sys.stdout.write(f"made {path.relative_to(ROOT)} readable for the containers\n")
+
+
+def is_snap(program: str) -> bool:
+    """Whether a program is installed as a snap: it is then a link to `snap`."""
+    return Path(shutil.which(program) or program).resolve().name == "snap"
 
 
 def find_compose() -> tuple[str, ...] | None:

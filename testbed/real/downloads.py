@@ -13,6 +13,7 @@ import tempfile
 from pathlib import Path
 
 from testbed.real.real_servers import need
+from testbed.repository import ROOT
 
 CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "iace-ci"
 KEYRING = "/usr/share/keyrings/debian-archive-keyring.gpg"
@@ -56,6 +57,14 @@ def debian_files(name, suites, packages, dependencies=".*"):
                 run("dpkg-deb", "--extract", archive, folder)
 
     return cached(name, repr((suites, packages, dependencies)), unpack)
+
+
+def stack_prometheus(program="prometheus"):
+    """Return the path of `prometheus` or `promtool` in the major version that docker-compose.yml has."""
+    path = debian_files("prometheus", ("unstable",), ("prometheus", "promtool"), "libc6") / "usr" / "bin" / program
+    major = re.search(r"prom/prometheus:v(\d+)", (ROOT / "docker-compose.yml").read_text(encoding="utf-8"))[1]
+    assert f"version {major}." in run(path, "--version"), f"expected Prometheus {major}: choose another suite of Debian"
+    return str(path)
 
 
 def _apt_command(state, suites, preferred):

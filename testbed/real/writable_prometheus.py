@@ -22,14 +22,15 @@ _SAMPLE = np.dtype([("head", "S3"), ("value", "<f8"), ("time", np.uint8, 1 + _TI
 class WritablePrometheus(Daemon):
     """A Prometheus that accepts samples of any time."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, directory: Path, program: str = "prometheus") -> None:
         super().__init__("prometheus", directory, "/-/ready")
+        self._executable = program
         (directory / "prometheus.yml").write_text("global: {}\n", encoding="utf-8")
 
     def command(self) -> list[str]:
         """What starts it."""
         return [
-            "prometheus",
+            self._executable,
             "--config.file=prometheus.yml",
             "--storage.tsdb.path=data",
             "--storage.tsdb.retention.time=9999d",

@@ -24,6 +24,7 @@ from metrics.time_text import duration_s
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind
 from state.nodes.isolation import RENEW_BEFORE_S
+from testbed.real.downloads import stack_prometheus
 from testbed.repository import ROOT, SERIES
 
 COMPOSE = yaml.safe_load((ROOT / "docker-compose.yml").read_text(encoding="utf-8"))
@@ -124,7 +125,7 @@ def test_the_example_of_secrets_names_them_all_and_gives_none_away():
 def make(tmp_path):
     """Call it to run a target in a copy of the stack's files, with no programs but those in `tmp_path`/bin."""
     (tmp_path / "bin").mkdir()
-    for name in ("Makefile", ".env.example", "deploy/compose/start.py"):
+    for name in ("Makefile", ".env.example", "docker-compose.yml", "deploy/compose/start.py"):
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, tmp_path / name)
 
@@ -160,6 +161,29 @@ def test_make_stack_writes_the_missing_secrets_and_starts_compose(make, tmp_path
     assert mode(file) == 0o600
     assert make("stack").returncode == 0
     assert file.read_text() == text
+
+
+def test_make_stack_survives_a_strict_umask(make, tmp_path):
+    """All users may then read what the containers mount, but not the secrets."""
+    (tmp_path / "bin" / "docker").symlink_to(shutil.which("true"))
+    sources = {source for name in SERVICES for source, _, _ in mounts(name) if source.startswith("./")}
+    for source in sources:
+        (tmp_path / source).parent.mkdir(parents=True, exist_ok=True)
+        (shutil.copytree if (ROOT / source).is_dir() else shutil.copy)(ROOT / source, tmp_path / source)
+    paths = [path for source in sources for path in (tmp_path / source, *(tmp_path / source).rglob("*"))]
+    for path in paths:
+        path.chmod(0o750 if path.is_dir() else 0o640)
+    assert make("stack").returncode == 0
+    assert {(path.is_dir(), mode(path)) for path in paths} == {(True, 0o755), (False, 0o644)}
+    assert mode(tmp_path / ".env") == 0o600
+
+
+def test_make_stack_refuses_dockers_snap(make, tmp_path):
+    """It names the option that the snap cannot apply."""
+    (tmp_path / "bin" / "docker").symlink_to(shutil.copy(shutil.which("true"), tmp_path / "snap"))
+    result = make("stack")
+    assert result.returncode != 0
+    assert "no-new-privileges" in result.stderr
 
 
 def test_make_stack_names_what_it_needs(make):
@@ -335,9 +359,9 @@ def test_grafana_opens_with_the_overview():
     assert json.loads((ROOT / folder / home.name).read_text(encoding="utf-8"))["uid"] == "iace-overview"
 
 
-def test_prometheus_accepts_what_is_mounted(need_programs, tmp_path):
+@pytest.mark.proof
+def test_prometheus_accepts_what_is_mounted(tmp_path):
     """Promtool accepts the files at their paths in the container."""
-    need_programs("promtool")
     for source, target, _ in mounts("prometheus"):
         copy_path = tmp_path / target.relative_to("/")
         if source.startswith("./"):
@@ -347,7 +371,9 @@ def test_prometheus_accepts_what_is_mounted(need_programs, tmp_path):
     (tmp_path / "etc/prometheus/tokens/iace.token").write_text("token")
     config = tmp_path / "etc/prometheus/prometheus.yml"
     assert f"--config.file=/{config.relative_to(tmp_path)}" in SERVICES["prometheus"]["command"]
-    result = subprocess.run(["promtool", "check", "config", config], capture_output=True, text=True, check=False)
+    result = subprocess.run(
+        [stack_prometheus("promtool"), "check", "config", config], capture_output=True, text=True, check=False
+    )
     assert result.returncode == 0, result.stderr
     assert "2 rule files found" in result.stdout
 

@@ -15,7 +15,7 @@ from pathlib import Path
 
 import yaml
 
-from testbed.real.downloads import cached, debian_files, run
+from testbed.real.downloads import cached, debian_files, run, stack_prometheus
 from testbed.real.real_servers import binary
 from testbed.real.waiting import until
 from testbed.repository import ROOT
@@ -173,7 +173,9 @@ def _arguments(name):
     if "entrypoint" in service:
         arguments.append(f"--entrypoint={json.dumps(service['entrypoint'])}")
     if programs := DEBIAN_PROGRAMS.get(name):
-        mounts = (f"--volume={path}:{path}:ro" for path in (*map(binary, programs), "/usr/share/prometheus"))
+        path_of = stack_prometheus if name == "prometheus" else binary
+        mounts = [f"--volume={path_of(program)}:/usr/bin/{program}:ro" for program in programs]
+        mounts.append("--volume=/usr/share/prometheus:/usr/share/prometheus:ro")
         return [*arguments, *mounts, BASE, programs[0], *service["command"]]
     return [*arguments, service["image"], *service["command"]]
 

@@ -17,6 +17,7 @@ from dashboards import BOARDS
 from grafana_sources import Sources
 from prometheus_client.parser import text_string_to_metric_families
 
+from testbed.real.downloads import stack_prometheus
 from testbed.real.real_servers import InfluxServer
 from testbed.real.writable_prometheus import WritablePrometheus, encode_series
 from testbed.repository import ROOT
@@ -49,7 +50,10 @@ class Stage:
 @contextmanager
 def staged(directory):
     """Both servers running, and filled."""
-    with InfluxServer(directory / "influx") as influx, WritablePrometheus(directory / "prometheus") as prometheus:
+    with (
+        InfluxServer(directory / "influx") as influx,
+        WritablePrometheus(directory / "prometheus", stack_prometheus()) as prometheus,
+    ):
         influx.create(DATABASE)
         cluster, fleet = ClusterStory(directory / "cluster", influx), FleetStory(directory / "fleet", influx)
         times_s = range(START_S + SCRAPE_S, max(cluster.moments["dead"], fleet.moments["dead"]) + SCRAPE_S, SCRAPE_S)

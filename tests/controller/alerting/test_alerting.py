@@ -20,6 +20,7 @@ from metrics.export.exporter import EXPORTED, KPI_METRICS, Exporter
 from metrics.export.snapshot import Durations, ExportSnapshot, ProblemSample
 from metrics.kpi import EVERY_KPI
 from testbed.real import real_servers
+from testbed.real.downloads import stack_prometheus
 from testbed.real.waiting import until
 from testbed.repository import ROOT
 
@@ -444,7 +445,7 @@ def as_test(alert, case):
 def run_promtool(folder, rule_files, tests, interval="2s"):
     document = {"rule_files": rule_files, "evaluation_interval": interval, "tests": tests}
     (folder / "cases.yml").write_text(yaml.safe_dump(document), encoding="utf-8")
-    run("promtool", "test", "rules", str(folder / "cases.yml"))
+    run(stack_prometheus("promtool"), "test", "rules", str(folder / "cases.yml"))
 
 
 def repeats_another(alert):
