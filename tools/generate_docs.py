@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from pathlib import Path
 
+import chart_settings
 import document_schemas
 import manual_figures
 import manual_reference
@@ -26,6 +27,7 @@ ROOT = Path(__file__).resolve().parents[1]
 BLOCK = re.compile(r"^<!-- (figures|generated): (\S+) -->\n.*?^<!-- end -->$", re.MULTILINE | re.DOTALL)
 PAGE_GENERATORS: Mapping[str, Callable[[str], str]] = {
     "docs/configuration.md": lambda _: reference.reference(),
+    chart_settings.FILE: lambda _: chart_settings.text(),
     "docs/reference/guards.md": with_guards,
     "docs/runbooks/README.md": lambda text: with_table(text, by_name().values()),
     **{f"docs/balancers/{kind}.md": partial(reference.with_settings, kind=kind) for kind in KINDS},
@@ -35,7 +37,7 @@ PAGE_GENERATORS: Mapping[str, Callable[[str], str]] = {
 
 def pages(root: Path) -> list[Path]:
     """All pages of the manual, and the schemas with generated parts."""
-    schemas = (path for file in document_schemas.RECORDS for path in root.glob(file))
+    schemas = (path for file in (*document_schemas.RECORDS, chart_settings.FILE) for path in root.glob(file))
     return sorted([*schemas, *root.glob("*.md"), *(root / "docs").rglob("*.md")])
 
 

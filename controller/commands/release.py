@@ -60,8 +60,8 @@ def release(options: argparse.Namespace) -> int:
         code = code_of(error)
     lock = (data_dir or DATA_DIR) / DAEMON / FILE  # held by the controller of this directory
     for balancer in balancers:
-        if options.take_over and not options.dry_run:
-            _take_over(balancer, deadline_s)
+        if options.take_over and not options.dry_run and not _take_over(balancer, deadline_s):
+            return int(code)
         on_probation = frozenset(name for name, record in nodes.items() if record.status is NodeStatus.PROBATION)
         at_balancer = partial(release_at_each, balancer, _marks(nodes), now_s=now_s, deadline_s=deadline_s)
         at_balancer = partial(at_balancer, on_probation=on_probation, data_dir=data_dir or DATA_DIR)
@@ -167,13 +167,22 @@ def _warn_of_controller(balancer: BalancerKind, lock: Path, deadline_s: float) -
             sys.stdout.write(f"{printable(held.by)} governs these servers, and will isolate bad ones again: {advice}\n")
 
 
-def _take_over(balancer: BalancerKind, deadline_s: float) -> None:
-    """Take the lease on the servers of a balancer, so that the controller that has it stops isolating any."""
+def _take_over(balancer: BalancerKind, deadline_s: float) -> bool:
+    """Take the lease on the servers of a balancer, so that the controller that has it stops isolating any.
+
+    Returns False if another installation has it, so that this account has nothing to end.
+    """
     keeper = balancer.make_lease_keeper()
     if keeper is not None:
-        with closing(keeper):
-            keeper.hold(_claim(_TAKEN_OVER_S), deadline_s, take_over=True)
+        try:
+            with closing(keeper):
+                keeper.hold(_claim(_TAKEN_OVER_S), deadline_s, take_over=True)
+        except PlantHeldError as held:
+            reason = f"{printable(held.by)} governs these servers, and this account may not take its lease"
+            sys.stdout.write(f"nothing was released: {reason}\n")
+            return False
         time.sleep(2 * RENEW_S)  # the controller notices it when it renews its lease
+    return True
 
 
 def _claim(ttl_s: float) -> Claim:

@@ -9,7 +9,7 @@ namespace: ""
 
 # With `replace` a bad pod is evicted, and with `label` it is kept: see docs/balancers/kubernetes.md.
 isolate: replace
-evict: null # the right that `replace` needs. Not set: true, but an upgrade keeps what the release has
+evict: null # the right that `replace` needs. Not set: granted with it, but an upgrade keeps what the release has
 
 # Permits IACE to cordon a bad node. It asks first, unless config.isolation.cordon_mode is `act`.
 cordon: false

@@ -28,7 +28,7 @@ rules:
   - apiGroups: [apps]
     resources: [replicasets, statefulsets, daemonsets]
     verbs: [list]
-  - apiGroups: [policy] # only for `iace doctor`
+  - apiGroups: [policy]
     resources: [poddisruptionbudgets]
     verbs: [list]
 ---

@@ -68,20 +68,22 @@ def test_copied_values_need_no_choice(helm, tmp_path):
 @pytest.mark.xdist_group(GROUP)
 @pytest.mark.parametrize("release", DEFAULTS)
 def test_an_upgrade_keeps_what_the_installed_release_has(helm, release):
-    """That holds for further upgrades too. The right to evict is granted only on request."""
+    """That holds for further upgrades too. The right to evict is granted only on request, and where it is needed."""
     plane = shared_plane()
     name = plane.namespace(f"upgrade-{release}")
     values = f"--set=namespace={name},ingress.namespace={name},isolate=label"
 
     def after(command, *arguments):
-        helm(command, name, *arguments, "--namespace", name, kubeconfig=plane.kubeconfig)
+        helm(
+            command, name, *arguments, "--no-hooks", "--namespace", name, kubeconfig=plane.kubeconfig
+        )  # no job ends here
         return effects(helm("get", "manifest", name, "--namespace", name, kubeconfig=plane.kubeconfig))
 
     settings, rights = after("install", RELEASED / release / "chart.tgz", values)
     try:
-        for options in (values, "--reuse-values"):
-            assert after("upgrade", CHART, options) == (settings, rights)
         eviction = (name, "pods/eviction", "create")
+        for options in (values, "--reuse-values"):
+            assert after("upgrade", CHART, options) == (settings, rights - {eviction})
         if eviction not in rights:
             with pytest.raises(RuntimeError, match="evict=true"):
                 after("upgrade", CHART, values, "--set=isolate=replace")

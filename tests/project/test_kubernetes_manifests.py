@@ -243,7 +243,7 @@ def render(need_programs):
 def test_helm_chart_every_object_follows_the_published_schema(render, namespace):
     """Each has the form that Kubernetes' own OpenAPI document gives it, for one namespace and for all."""
     objects = render(namespace=namespace, **{"ingress.namespace": namespace})
-    assert ("Role" in objects, "ClusterRole" in objects) == (bool(namespace), not namespace)
+    assert ("ClusterRole" in objects) is not bool(namespace)
     for kind, document in objects.items():
         assert problems(definition_of(document["apiVersion"], kind), document) == []
 
@@ -323,11 +323,63 @@ def test_chart_merges_any_setting(settings):
     assert (list(config.services), config.api.host) == (["shop/*"], "::")
 
 
-@pytest.mark.parametrize("values", [{"isolate": "evict"}, {"tolerate": []}, {"config": "[plant"}, {"cordon": "yes"}])
+@pytest.mark.parametrize(
+    "values",
+    [
+        {"isolate": "evict"},
+        {"tolerate": []},
+        {"config": "[plant"},
+        {"cordon": "yes"},
+        {"interval": 99999},
+        {"ingress": {"selector": "a=b"}},
+        {"ingress": {"enabled": False}},
+        {"config": {"isolation": {"fraction_max": "7"}}},
+        {"config": {"isolation": {"quorum": 1.5}}},
+        {"config": {"isolation": {"qourum": 2}}},
+        {"config": {"isolation": 3}},
+        {"config": {"services": {"shop": {"mode": "off"}}}},
+        {"config": {"api": {"host": "127.0.0.1"}}},
+        {"config": {"plant": {"kind": "embedded"}}},
+        {"config": {"fleet": {"actuator": {"selector": "app=shop"}}}},
+    ],
+)
 def test_chart_refuses_wrong_values(settings, values):
     """Helm fails, so no pod starts with them."""
     with pytest.raises(subprocess.CalledProcessError):
         settings(values)
+
+
+def test_chart_gives_each_value_the_type_of_its_setting(settings):
+    """`--set` makes text of a fraction, and a number of a name."""
+    isolation = {"fraction_max": "0.25", "quorum": "2", "checks_capacity": "false"}
+    config = settings({"config": {"isolation": isolation, "journal": {"name": 12}}})
+    assert config.isolation.model_dump(exclude_unset=True) == {key: json.loads(text) for key, text in isolation.items()}
+    assert config.journal.name == "12"
+
+
+def test_chart_accepts_the_default_of_every_setting(settings):
+    """So its checks are no stricter than IACE's."""
+    usual = settings({})
+    assert settings({"config": configuration.effective(usual)}).fleet == usual.fleet
+
+
+def test_jobs_run_with_settings_that_stop_the_controller(render, tmp_path):
+    """They get only what finds the pods."""
+    objects = render(**{"config.fleet.signals.errors.bad": "x{", "env[0].name": "IACE_TYPO", "env[0].value": "x"})
+    for job in (objects["Job"], objects["CronJob"]["spec"]["jobTemplate"]):
+        (container,) = job["spec"]["template"]["spec"]["containers"]
+        (tmp_path / "job.toml").write_text(objects["ConfigMap"]["data"][container["args"][-1].rpartition("/")[2]])
+        variables = {variable["name"]: variable["value"] for variable in container["env"]}
+        assert configuration.load(tmp_path / "job.toml", {}, variables).fleet.actuator.services == "labelled"
+
+
+def test_rights_and_policy_follow_the_settings(render):
+    """`config` may name another label and a namespace, and pods that are kept need no evictions."""
+    actuator = {"config.fleet.actuator.label": "shop.test/on", "config.fleet.actuator.namespace": "shop"}
+    objects = render(isolate="label", prometheus="http://p", **actuator)
+    policy = json.dumps(objects["ValidatingAdmissionPolicy"])
+    assert ("shop.test/on" in policy, "iace.dev/serving" in policy, "ClusterRole" in objects) == (True, False, False)
+    assert granted(objects["Role"]["rules"]) & {("patch", "pods"), ("create", "pods/eviction")} == {("patch", "pods")}
 
 
 def test_chart_places_all_of_its_pods(render):
@@ -345,10 +397,14 @@ def test_chart_places_all_of_its_pods(render):
 
 
 def test_chart_has_the_rights_and_the_policy_of_the_other_manifests(render):
-    """They differ only in the names."""
+    """They differ only in the names, and in the Leases that IACE may write."""
     objects, manifests = render(), ROOT / "deploy" / "kubernetes"
     _, role, _ = yaml.safe_load_all((manifests / "role.yaml").read_text(encoding="utf-8"))
-    assert objects["ClusterRole"]["rules"] == role["rules"]
+    assert granted(objects["ClusterRole"]["rules"]) == granted(role["rules"]) - {
+        ("create", "leases"),
+        ("patch", "leases"),
+    }
+    assert objects["Role"]["metadata"]["namespace"] == "monitoring"
     policy, _ = yaml.safe_load_all((manifests / "policy.yaml").read_text(encoding="utf-8"))
     ours, theirs = objects["ValidatingAdmissionPolicy"]["spec"], policy["spec"]
     assert [ours[part] for part in ("variables", "validations")] == [

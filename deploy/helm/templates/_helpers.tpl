@@ -8,9 +8,6 @@ image: {{ .Values.image }}
 {{- with .Values.imagePullPolicy }}
 imagePullPolicy: {{ . }}
 {{- end }}
-{{- with .Values.env }}
-env: {{ toJson . }}
-{{- end }}
 securityContext:
   allowPrivilegeEscalation: false
   readOnlyRootFilesystem: true
@@ -48,9 +45,10 @@ serviceAccountName: {{ .Release.Name }}
 {{- end }}
 {{- end }}
 
+{{- /* The volumes of the ConfigMap `.config` and of the `.secrets`, which may be `.optional`. */}}
 {{- define "iace.volumes" -}}
-- {name: config, configMap: {name: {{ .Release.Name }}}}
-{{- range $number, $name := .Values.secrets }}
-- {name: secret-{{ $number }}, secret: {secretName: {{ quote $name }}, defaultMode: 0440}}
+- {name: config, configMap: {name: {{ .config }}}}
+{{- range $number, $name := .secrets }}
+- {name: secret-{{ $number }}, secret: {secretName: {{ quote $name }}, defaultMode: 0440{{ if $.optional }}, optional: true{{ end }}}}
 {{- end }}
 {{- end }}

@@ -3,6 +3,36 @@
 {{- include "iace.settingsWith" (list . (include "iace.defaults" .)) }}
 {{- end }}
 
+{{- /* The text of iace.toml. */}}
+{{- define "iace.toml" -}}
+{{- $toml := include "iace.tomlTable" (dict "path" list "table" (include "iace.settings" . | fromJson)) | trim }}
+{{- $toml }}
+{{- with include "iace.appendedConfig" . }}
+  {{- range regexFindAll `(?m)^\s*\[[\w.]+\]` . -1 }}
+    {{- if has (trim .) (splitList "\n" $toml) }}
+      {{- fail (printf "config repeats the chart's table %s: use Helm 3.17 or newer, or write config as YAML" (trim .)) }}
+    {{- end }}
+  {{- end }}
+  {{- print "\n" . }}
+{{- end }}
+{{- end }}
+
+{{- /* A text of [fleet.actuator] that decides on IACE's rights, for a list of the context and its name. `env` wins. */}}
+{{- define "iace.actuatorSetting" -}}
+{{- $value := get (include "iace.settings" (first .) | fromJson).fleet.actuator (last .) }}
+{{- range (first .).Values.env }}
+  {{- if eq .name (print "IACE_FLEET__ACTUATOR__" (upper (last $))) }}
+    {{- if .valueFrom }}{{ fail (printf "env: %s decides on IACE's rights, so set it in `config` instead" .name) }}{{ end }}
+    {{- $value = .value | default $value }}
+  {{- end }}
+{{- end }}
+{{- $value | default "" }}
+{{- end }}
+
+{{- define "iace.governedNamespace" }}{{ include "iace.actuatorSetting" (list . "namespace") }}{{ end }}
+{{- define "iace.servingLabel" }}{{ include "iace.actuatorSetting" (list . "label") | default "iace.dev/serving" }}{{ end }}
+{{- define "iace.ingressNginx" }}app.kubernetes.io/name=ingress-nginx,app.kubernetes.io/component=controller{{ end }}
+
 {{- /* The text of `config` if this Helm cannot parse it. It then follows the other settings as it is. */}}
 {{- define "iace.appendedConfig" -}}
 {{- if and (kindIs "string" .Values.config) (regexMatch `^v?3\.(1[0-6]|\d)\b` .Capabilities.HelmVersion.Version) }}
@@ -21,6 +51,9 @@
   {{- $config = tpl "{{ .Values.config | fromToml | toJson }}" . | fromJson }}
   {{- with $config.Error }}{{ fail (printf "config is not valid TOML: %s" .) }}{{ end }}
 {{- end }}
+{{- $config = deepCopy $config }}
+{{- $check := dict "tables" (.Files.Get "settings.yaml" | fromYaml) "path" "config" "rule" (dict "table" "Config") }}
+{{- include "iace.checkTable" (set $check "value" $config) }}
 
 {{- $hasSelectors := regexMatch `(?m)^\s*\[\s*fleet\.signals\b` $appended }}
 {{- range dig "fleet" "signals" dict $config }}
@@ -48,8 +81,7 @@
   {{- $isImplied := or (not (or $url $prefersPrometheus)) (not (empty .namespace)) }}
   {{- if ternary .enabled $isImplied (kindIs "bool" .enabled) }}
     {{- $source := printf "gateway:%s" (.namespace | default "*") }}
-    {{- $ingressNginx := "app.kubernetes.io/name=ingress-nginx,app.kubernetes.io/component=controller" }}
-    {{- $selector := .selector | default (ternary $ingressNginx "" $prefersPrometheus) }}
+    {{- $selector := .selector | default (ternary (include "iace.ingressNginx" .) "" $prefersPrometheus) }}
     {{- if and .namespace $selector }}{{ $source = printf "pods:%s/%s" .namespace $selector }}{{ end }}
     {{- $_ := set $fleet "log" (dict "sources" (list $source)) }}
   {{- end }}
@@ -58,7 +90,8 @@
 {{- /* Every request to the API but /livez and /readyz needs a token. */}}
 {{- $settings := dict "plant" $plant "fleet" $fleet "api" (dict "host" "0.0.0.0") "log" (dict "format" "json") }}
 {{- $_ := set $settings "schedule" (dict "interval_s" (float64 .Values.interval)) }}
-{{- mergeOverwrite $settings (deepCopy $config) | toJson }}
+{{- include "iace.checkTable" (set $check "value" $settings) }}
+{{- mergeOverwrite $settings $config | toJson }}
 {{- end }}
 {{- end }}
 

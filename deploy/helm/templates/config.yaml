@@ -1,3 +1,4 @@
+{{- include "iace.checkTogether" . -}}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -9,13 +10,9 @@ metadata:
     iace.dev/evict: {{ include "iace.evict" . | quote }}
 data:
   iace.toml: |
-    {{- $toml := include "iace.tomlTable" (dict "path" list "table" (include "iace.settings" . | fromJson)) | trim }}
-    {{- $toml | nindent 4 }}
-    {{- with include "iace.appendedConfig" . }}
-      {{- range regexFindAll `(?m)^\s*\[[\w.]+\]` . -1 }}
-        {{- if has (trim .) (splitList "\n" $toml) }}
-          {{- fail (printf "config repeats the chart's table %s: use Helm 3.17 or newer, or write config as YAML" (trim .)) }}
-        {{- end }}
-      {{- end }}
-      {{- . | nindent 4 }}
-    {{- end }}
+    {{- include "iace.toml" . | nindent 4 }}
+  release.toml: |
+    {{- /* `iace release` reads no log, but valid settings name some evidence. */}}
+    {{- $actuator := (include "iace.settings" . | fromJson).fleet.actuator }}
+    {{- $fleet := dict "actuator" $actuator "log" (dict "sources" (list "gateway:*")) }}
+    {{- include "iace.tomlTable" (dict "path" list "table" (dict "plant" (dict "kind" "fleet") "fleet" $fleet)) | trim | nindent 4 }}

@@ -40,6 +40,9 @@ spec:
         - name: iace
           {{- include "iace.container" . | nindent 10 }}
           args: [govern, --config, /etc/iace/iace.toml]
+          {{- with .Values.env }}
+          env: {{ toJson . }}
+          {{- end }}
           ports:
             - name: api
               containerPort: {{ $api.port | default 8470 }}
@@ -62,7 +65,7 @@ spec:
             - {name: data, mountPath: /var/lib/iace}
             - {name: tmp, mountPath: /tmp}
       volumes:
-        {{- include "iace.volumes" . | nindent 8 }}
+        {{- include "iace.volumes" (dict "config" .Release.Name "secrets" .Values.secrets) | nindent 8 }}
         - name: data
           persistentVolumeClaim:
             claimName: {{ .Release.Name }}

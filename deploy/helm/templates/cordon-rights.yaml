@@ -41,8 +41,9 @@ spec:
     {{- range list "labels" "annotations" }}
     - expression: >-
         [object, oldObject].all(node, node.metadata.?{{ . }}.orValue({}).all(k,
-        k == 'iace.dev/cordoned' || object.metadata.?{{ . }}[?k] == oldObject.metadata.?{{ . }}[?k]))
-      message: IACE changes no {{ . }} but iace.dev/cordoned
+        k in ['iace.dev/cordoned', 'iace.dev/cordoned-pods']
+        || object.metadata.?{{ . }}[?k] == oldObject.metadata.?{{ . }}[?k]))
+      message: IACE changes no {{ . }} but those of its cordon
     {{- end }}
 ---
 apiVersion: admissionregistration.k8s.io/v1

@@ -21,7 +21,7 @@ rules:
   - apiGroups: [""]
     resources: [pods/log]
     verbs: [get]
-  {{- if and $.Values.namespace (eq (include "iace.defaults" $) "gateway") }}
+  {{- if and (include "iace.governedNamespace" $) (eq (include "iace.defaults" $) "gateway") }}
   - apiGroups: [""]
     resources: [events]
     verbs: [create]

@@ -1,4 +1,5 @@
 {{- if and .Values.policy (semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version) }}
+{{- $label := include "iace.servingLabel" . }}
 # As deploy/kubernetes/policy.yaml, for the account of this release.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -31,11 +32,11 @@ spec:
     - expression: object.spec == oldObject.spec
       message: IACE changes no spec
     - expression: >-
-        variables.labels.all(k, k == 'iace.dev/serving' || variables.oldLabels[?k] == optional.of(variables.labels[k])
+        variables.labels.all(k, k == '{{ $label }}' || variables.oldLabels[?k] == optional.of(variables.labels[k])
         || (k + '=' + variables.labels[k]) in variables.oldRemoved)
-      message: IACE sets the label iace.dev/serving, and otherwise returns labels that it has removed
-    - expression: variables.oldLabels.all(k, k in variables.labels || k == 'iace.dev/serving')
-      message: IACE removes no label but iace.dev/serving
+      message: IACE sets the label {{ $label }}, and otherwise returns labels that it has removed
+    - expression: variables.oldLabels.all(k, k in variables.labels || k == '{{ $label }}')
+      message: IACE removes no label but {{ $label }}
     - expression: "!('iace.dev/removed-labels' in variables.notes) || variables.removed == variables.oldRemoved"
       message: IACE notes no further labels as removed
     - expression: >-

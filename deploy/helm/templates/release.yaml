@@ -1,5 +1,6 @@
 # Readmits the pods that a stopped controller has left isolated, within their time limit. When the chart is removed,
 # another job takes over from the controller, so that it isolates nothing more, and readmits all pods.
+# Both get only the settings that find the pods, so that a mistake in any other one cannot stop them.
 {{- define "iace.releasePod" -}}
 restartPolicy: Never
 {{- include "iace.pod" . | nindent 0 }}
@@ -7,6 +8,11 @@ containers:
   - name: release
     {{- include "iace.container" . | nindent 4 }}
     args: {{ .args }}
+    {{- $env := list }}
+    {{- range .Values.env }}
+      {{- if or (not (hasPrefix "IACE_" .name)) (hasPrefix "IACE_FLEET__ACTUATOR__" .name) }}{{ $env = append $env . }}{{ end }}
+    {{- end }}
+    env: {{ toJson $env }}
     workingDir: /etc/iace # the image's own is closed to the users that OpenShift assigns
     resources:
       requests: {cpu: 10m, memory: 64Mi}
@@ -14,7 +20,7 @@ containers:
     volumeMounts:
       {{- include "iace.mounts" . | nindent 6 }}
 volumes:
-  {{- include "iace.volumes" . | nindent 2 }}
+  {{- include "iace.volumes" (dict "config" .Release.Name "secrets" .Values.secrets "optional" true) | nindent 2 }}
 {{- end }}
 apiVersion: batch/v1
 kind: CronJob
@@ -31,7 +37,7 @@ spec:
       backoffLimit: 0
       template:
         spec:
-          {{- include "iace.releasePod" (merge (dict "args" "[release, --before, 90s, --config, /etc/iace/iace.toml]") .) | nindent 10 }}
+          {{- include "iace.releasePod" (merge (dict "args" "[release, --before, 90s, --config, /etc/iace/release.toml]") .) | nindent 10 }}
 ---
 apiVersion: batch/v1
 kind: Job
@@ -45,4 +51,4 @@ spec:
   backoffLimit: 0
   template:
     spec:
-      {{- include "iace.releasePod" (merge (dict "args" "[release, --all, --take-over, --config, /etc/iace/iace.toml]") .) | nindent 6 }}
+      {{- include "iace.releasePod" (merge (dict "args" "[release, --all, --take-over, --config, /etc/iace/release.toml]") .) | nindent 6 }}

@@ -1,4 +1,6 @@
-{{- $kind := ternary "Role" "ClusterRole" (ne .Values.namespace "") -}}
+{{- $namespace := include "iace.governedNamespace" . -}}
+{{- $kind := ternary "Role" "ClusterRole" (ne $namespace "") -}}
+{{- $replaces := eq (include "iace.actuatorSetting" (list . "isolate")) "replace" -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -8,13 +10,13 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: {{ $kind }}
 metadata:
   name: {{ .Release.Name }}
-  {{- with .Values.namespace }}
+  {{- with $namespace }}
   namespace: {{ . }}
   {{- end }}
 rules:
   - apiGroups: [""]
     resources: [pods]
-    {{- if .Capabilities.APIVersions.Has "security.openshift.io/v1" }}
+    {{- if and $replaces (.Capabilities.APIVersions.Has "security.openshift.io/v1") }}
     verbs: [list, patch, delete] # OpenShift asks for `delete` where the owner of a pod is changed
     {{- else }}
     verbs: [list, patch]
@@ -27,14 +29,14 @@ rules:
     verbs: [list]
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
-    verbs: [list, create, patch]
+    verbs: [list] # to see other controllers
   - apiGroups: [""]
-    resources: [events{{ if eq (include "iace.evict" .) "true" }}, pods/eviction{{ end }}]
+    resources: [events{{ if and (or $replaces .Values.evict) (eq (include "iace.evict" .) "true") }}, pods/eviction{{ end }}]
     verbs: [create]
   - apiGroups: [apps]
     resources: [replicasets, statefulsets, daemonsets]
     verbs: [list]
-  - apiGroups: [policy] # only for `iace doctor`
+  - apiGroups: [policy]
     resources: [poddisruptionbudgets]
     verbs: [list]
 ---
@@ -42,7 +44,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: {{ $kind }}Binding
 metadata:
   name: {{ .Release.Name }}
-  {{- with .Values.namespace }}
+  {{- with $namespace }}
   namespace: {{ . }}
   {{- end }}
 roleRef:

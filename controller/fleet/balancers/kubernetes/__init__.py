@@ -68,12 +68,9 @@ class KubernetesKind(KubernetesSettings, BalancerKind):
 
     def make_lease_keeper(self) -> LeaseKeeper:
         from controller.fleet.balancers.kubernetes.api import connect_api
-        from controller.fleet.balancers.kubernetes.credentials import own_namespace
-        from controller.fleet.balancers.kubernetes.lease import OPTED_IN, OPTED_IN_EVERYWHERE, KubernetesLeaseKeeper
+        from controller.fleet.balancers.kubernetes.lease import lease_keeper
 
-        if self.namespace is None:
-            return KubernetesLeaseKeeper(connect_api(self).within(own_namespace()), OPTED_IN_EVERYWHERE)
-        return KubernetesLeaseKeeper(connect_api(self), self.selector or OPTED_IN)
+        return lease_keeper(connect_api(self), self.selector)
 
     def check_access(self, deadline_s: float) -> str:
         from controller.fleet.balancers.kubernetes.doctor import check_access

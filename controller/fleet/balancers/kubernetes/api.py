@@ -26,6 +26,7 @@ from controller.fleet.balancers.kubernetes.credentials import (
     Credentials,
     RenewedKubeconfig,
     kubeconfig_files,
+    own_namespace,
     service_account,
 )
 from controller.fleet.balancers.kubernetes.settings import KubernetesSettings
@@ -159,11 +160,12 @@ class KubernetesApi:
             self._read(error.answer, request, lambda _: None)  # raises the error with the server's reason
             raise self._error(error.answer.status, "", request) from error
 
-    def may(self, verb: str, resource: str, ends_s: float) -> bool:
-        """Whether we have this permission in the namespace; changes nothing."""
+    def may(self, verb: str, resource: str, ends_s: float, name: str = "") -> bool:
+        """Whether we have this permission in the namespace, for all objects or for the one with a `name`."""
         kind, _, subresource = resource.partition("/")
         attributes = {"namespace": self.namespace, "verb": verb, "group": _GROUPS[kind], "resource": kind}
         attributes |= {"subresource": subresource} if subresource else {}
+        attributes |= {"name": name} if name else {}
         review = {
             "apiVersion": "authorization.k8s.io/v1",
             "kind": "SelfSubjectAccessReview",
@@ -172,6 +174,10 @@ class KubernetesApi:
         answer = self._send("POST", _REVIEWS, ends_s, body=review)
         request = f"to say whether we may {verb} {resource}"
         return self._read(answer, request, lambda document: bool(document["status"]["allowed"]))
+
+    def own_namespace(self) -> str:
+        """The namespace of IACE's pod, or else that of its service account."""
+        return own_namespace(self._credentials().token or "")
 
     @property
     def place(self) -> str:

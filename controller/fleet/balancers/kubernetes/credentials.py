@@ -294,7 +294,13 @@ def _invalid(files: Sequence[Path], problem: str) -> ConfigInvalidError:
     return ConfigInvalidError(_SETTING, [f"{', '.join(map(str, files))}: {problem}"])
 
 
-def own_namespace() -> str:
-    """The namespace of the pod in which IACE runs; outside of a cluster the default one."""
+def own_namespace(token: str = "") -> str:
+    """The namespace of the pod in which IACE runs; outside of a cluster that of the token's account, or the default."""
     file = SERVICE_ACCOUNT / "namespace"
-    return file.read_text(encoding="utf-8").strip() if file.exists() else "default"
+    if file.exists():
+        return file.read_text(encoding="utf-8").strip()
+    try:
+        claims = load_json(base64.urlsafe_b64decode(token.split(".")[1] + "=="))
+        return str(claims["kubernetes.io"]["namespace"])
+    except (ValueError, LookupError, TypeError):
+        return "default"

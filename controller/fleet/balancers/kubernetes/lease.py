@@ -119,8 +119,9 @@ class KubernetesLeaseKeeper(LeaseKeeper):
             renewing = self._held == claim.epoch
             if own is not None and is_of_another(own, claim, None if renewing else now_s):
                 conflicts.insert(0, own)
-            if conflicts and not take_over:
-                first = conflicts[0]
+            lasting = [lease for lease in conflicts if not (take_over and self._may_take(lease, ends_s))]
+            if lasting:
+                first = lasting[0]
                 raise PlantHeldError(Holder(first.name, first.epoch, max(0.0, now_s - first.renewed_s)))
             with suppress(ConflictError):
                 for lease in conflicts:
@@ -130,9 +131,20 @@ class KubernetesLeaseKeeper(LeaseKeeper):
                 self._held = claim.epoch
                 return
 
+    def lacking(self, ends_s: float) -> list[str]:
+        """The permissions for its own lease that the account lacks, as texts."""
+        needed = {"create": "", "patch": self._name}
+        verbs = [verb for verb, name in needed.items() if not self._api.may(verb, "leases", ends_s, name)]
+        return [f"may not {verb} leases in {self._api.place}" for verb in verbs]
+
     def close(self) -> None:
         """Close the connection."""
         self._api.close()
+
+    def _may_take(self, lease: LeaseRecord, ends_s: float) -> bool:
+        """Whether a lease is ours to take over. The chart's account may change no other one than its own."""
+        is_own = (lease.lease, lease.namespace) == (self._name, self._api.namespace)
+        return is_own or self._api.within(lease.namespace).may("patch", "leases", ends_s, lease.lease)
 
     def _is_in_conflict(self, lease: LeaseRecord, claim: Claim, now_s: float, ends_s: float) -> bool:
         """Whether another controller has another lease, and governs some of these pods."""
@@ -165,6 +177,13 @@ class KubernetesLeaseKeeper(LeaseKeeper):
         else:
             changes = {"metadata": {"resourceVersion": lease.version, **metadata}, "spec": spec}
             self._api.within(lease.namespace).patch("leases", lease.lease, changes, ends_s)
+
+
+def lease_keeper(api: KubernetesApi, selector: str | None) -> KubernetesLeaseKeeper:
+    """The lease on the pods that match a selector, or with None on those of the Services that opt in."""
+    if not api.namespace:
+        return KubernetesLeaseKeeper(api.within(api.own_namespace()), OPTED_IN_EVERYWHERE)
+    return KubernetesLeaseKeeper(api, selector or OPTED_IN)
 
 
 class OtherControllers:
