@@ -5,7 +5,8 @@
 
 There is no kubelet. `PodRunner` reports pods as running, sends them requests, and counts them: each Service with
 the annotation `requests: "N"` gets N a second, spread over its ready endpoints. A pod answers as its annotations say:
-`errors: "0.3"` is the share of errors. `/metrics/NAMESPACE/POD` has its counters.
+`errors: "0.3"` is the share of errors. `/metrics/NAMESPACE/POD` has its counters. In a namespace of
+`ControlPlane.stalled`, new pods do not start.
 """
 
 from __future__ import annotations
@@ -52,6 +53,7 @@ class ControlPlane:
         kubeconfig: that of an administrator.
         targets: a file for the pods' addresses, for Prometheus.
         unserved: how many requests to each Service have found no endpoint, by "namespace/name"; `PodRunner` counts.
+        stalled: the namespaces in which `PodRunner` starts no pods.
     """
 
     def __init__(self, directory: Path, *, has_scheduler: bool = False) -> None:
@@ -60,6 +62,7 @@ class ControlPlane:
         self.kubeconfig = directory / "admin.kubeconfig"
         self.targets = directory / "targets.json"
         self.unserved: dict[str, float] = {}
+        self.stalled: set[str] = set()
         self.url = f"https://127.0.0.1:{free_port()}"
         self.token = secrets.token_hex(16)
         self._stack = ExitStack()
@@ -304,6 +307,8 @@ class PodRunner:
         path = f"/api/v1/namespaces/{namespace}/pods/{name}"
         if "deletionTimestamp" in pod["metadata"]:
             self._plane.call("DELETE", path, {"gracePeriodSeconds": 0})
+        elif namespace in self._plane.stalled:
+            return
         elif (namespace, name) not in self._pods or "podIP" not in pod["status"]:  # a new one may have an old name
             if not pod["spec"].get("nodeName"):
                 target = {"apiVersion": "v1", "kind": "Node", "name": "node-1"}

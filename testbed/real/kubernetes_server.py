@@ -104,12 +104,13 @@ def merge_metadata(metadata: Document, patch: Document, manager: str) -> None:
 
 
 def selected(things: Mapping[str, Document], query: Mapping[str, str]) -> Iterator[Document]:
-    """Select objects by their name, and by labels that must exist, or have one of some values."""
+    """Select objects by their name or node, and by labels that must exist, or have one of some values."""
     terms = re.findall(r"([^,= ]+)(?:=([^,]*)| in \(([^)]*)\))?", query.get("labelSelector", ""))
-    names = query.get("fieldSelector", "").removeprefix("metadata.name=")
+    field, _, wanted = query.get("fieldSelector", "").partition("=")
     for name, thing in things.items():
         labels = thing["metadata"].get("labels", {})
-        if names in ("", name) and all(
+        actual = thing["spec"].get("nodeName") if field == "spec.nodeName" else name
+        if wanted in ("", actual) and all(
             labels.get(key) in (value or values).split(",") if value or values else key in labels
             for key, value, values in terms
         ):

@@ -16,9 +16,11 @@ from controller.fleet.balancers.kind import BalancerRefusedError, Mark
 from controller.fleet.balancers.kubernetes import KubernetesKind
 from controller.fleet.balancers.kubernetes.api import connect_api
 from controller.fleet.balancers.kubernetes.lease import OPTED_IN_EVERYWHERE, KubernetesLeaseKeeper
-from controller.fleet.balancers.kubernetes.pods import MARK, SAFE_TO_EVICT
+from controller.fleet.balancers.kubernetes.pods import MARK, REPLACEMENT, REPLACEMENT_S, SAFE_TO_EVICT
+from controller.fleet.release import release_overdue
 from controller.leadership.plant_lease import Claim, PlantHeldError
 from controller.system.doctor_findings import CheckFailedError
+from metrics.observation import Placement
 from testbed.real.control_plane import GROUP, ApiError, shared_plane
 from testbed.real.real_servers import Prometheus, binary
 from testbed.real.waiting import until
@@ -36,7 +38,9 @@ ISOLATION = Mark("run/isolate-1", 1, 2_000_000_000.0)
 class Shop:
     """A namespace with a Deployment behind the Service `shop`, and IACE's rights there."""
 
-    def __init__(self, plane, namespace, labels, selector, stack, pods=3, deployment_selector=None):
+    def __init__(
+        self, plane, namespace, labels, selector, stack, pods=3, deployment_selector=None, *, strategy="RollingUpdate"
+    ):
         self.plane, self.namespace, self._stack = plane, plane.namespace(namespace), stack
         plane.kubectl("apply", "--namespace", namespace, "-f", ROOT / "deploy" / "kubernetes" / "role.yaml")
         self.kubeconfig = plane.directory / f"{namespace}.kubeconfig"
@@ -47,6 +51,7 @@ class Shop:
             "web",
             {
                 "replicas": pods,
+                "strategy": {"type": strategy},
                 "selector": {"matchLabels": deployment_selector or {"app": "shop"}},
                 "template": {
                     "metadata": {"labels": labels},
@@ -131,29 +136,148 @@ def test_isolated_pod_leaves_its_service_and_is_kept(new_shop):
     assert pod not in shop.pods()
 
 
-@pytest.mark.parametrize("budget", [{"maxUnavailable": 0}, {"minAvailable": "100%"}])
-def test_budget_waits_for_the_replacement(new_shop, budget):
-    """Its disruption budget keeps it in service until the replacement is ready, and no longer."""
-    shop = new_shop({"app": "shop"}, {"app": "shop"})
-    actuator, before = shop.actuator(isolate="replace"), shop.pods().keys()
-    pod = min(before)
-    actuator.isolate(pod, ISOLATION, DEADLINE_S)
-    until(lambda: len(shop.endpoints() - {pod}) == 3)
-    (replacement,) = shop.pods().keys() - before
-    shop.set_ready(replacement, ready=False)
-    until(lambda: replacement not in shop.endpoints())
-    shop.create("policy/v1", "poddisruptionbudgets", "shop", {**budget, "selector": {"matchLabels": {"app": "shop"}}})
+class Replacing:
+    """The replacement of one of three pods, behind a Service that ignores the serving label."""
 
-    def tick():
-        member = members(actuator, {pod})[pod]
-        actuator.complete(NO_NODES, DEADLINE_S)
-        return member.serving
+    def __init__(self, shop):
+        self.shop = shop
+        self.before = set(shop.pods())
+        self.pod = min(self.before)
+        self.iace = shop.actuator(isolate="replace")
 
-    assert all(tick() for _ in range(5))
-    assert shop.pods().keys() == before | {replacement}
-    shop.set_ready(replacement, ready=True)
-    until(lambda: not tick())
-    assert shop.pods().keys() == before - {pod} | {replacement}
+    def begin(self):
+        self.iace.replace(self.pod, ISOLATION, DEADLINE_S)
+
+    def tick(self):
+        member = members(self.iace, {self.pod})[self.pod]
+        self.iace.complete(NO_NODES, DEADLINE_S)
+        return member
+
+    def controller(self):
+        owners = self.shop.pods()[self.pod]["metadata"]["ownerReferences"]
+        return next(owner["kind"] for owner in owners if owner.get("controller"))
+
+    def add_budget(self, **limit):
+        self.shop.create(
+            "policy/v1", "poddisruptionbudgets", "shop", {**limit, "selector": {"matchLabels": {"app": "shop"}}}
+        )
+        until(lambda: self.budget()["expectedPods"])
+
+    def budget(self):
+        return self.shop.plane.call("GET", self.shop.path("policy/v1", "poddisruptionbudgets", "shop"))["status"]
+
+    def pass_deadline(self):
+        stored = json.loads(self.shop.pods()[self.pod]["metadata"]["annotations"][REPLACEMENT])
+        stored["since_s"] -= REPLACEMENT_S
+        self.shop.patch("v1", "pods", self.pod, {"metadata": {"annotations": {REPLACEMENT: json.dumps(stored)}}})
+
+
+@pytest.fixture
+def replacing(new_shop):
+    """It has not begun yet."""
+    return Replacing(new_shop({"app": "shop"}, {"app": "shop"}))
+
+
+def test_spare_pod_is_simply_evicted(replacing):
+    """It never leaves its ReplicaSet."""
+    replacing.iace.isolate(replacing.pod, ISOLATION, DEADLINE_S)
+    assert (replacing.controller(), replacing.tick().is_released) == ("ReplicaSet", False)
+    assert replacing.tick().is_deleted
+
+
+def test_budget_waits_for_the_replacement(replacing, plane):
+    """While another pod is not ready, the bad one is released, and serves until its replacement is ready."""
+    shop = replacing.shop
+    shop.set_ready(max(replacing.before), ready=False)
+    replacing.add_budget(maxUnavailable=1)
+    plane.stalled.add(shop.namespace)
+    replacing.iace.isolate(replacing.pod, ISOLATION, DEADLINE_S)
+    until(lambda: replacing.tick().is_released)
+    assert all(replacing.tick().serving for _ in range(5))
+    plane.stalled.remove(shop.namespace)
+    until(lambda: replacing.tick().is_deleted)
+
+
+@pytest.mark.parametrize("end", ["mine", "maxUnavailable", "minAvailable"])
+def test_protected_pod_is_given_back(replacing, end):
+    """A person or a budget keeps it. Its ReplicaSet deletes the ready replacement, and a rollout the pod itself."""
+    shop = replacing.shop
+    time.sleep(1.0)  # the ages of pods are whole seconds
+    replacing.begin()
+    until(lambda: len(shop.endpoints()) == 4)
+    if end == "mine":
+        shop.patch("v1", "pods", replacing.pod, {"metadata": {"labels": {LABEL: "mine"}}})
+    else:
+        replacing.add_budget(**{end: 0 if end == "maxUnavailable" else 3})
+    replacing.tick()
+    until(lambda: len(shop.pods()) == 3)
+    member = replacing.tick()
+    assert (set(shop.pods()), member.admitted, bool(member.drain_problem)) == (replacing.before, True, True)
+    shop.plane.kubectl("rollout", "restart", "deployment/web", "--namespace", shop.namespace)
+    until(lambda: replacing.pod not in shop.pods())
+
+
+@pytest.mark.parametrize("case", ["spare", "needed", "gone"])
+def test_deadline_ends_it(replacing, plane, case):
+    """The replacement never starts. A spare pod is evicted; a needed one is given back, also if IACE is gone."""
+    plane.stalled.add(replacing.shop.namespace)
+    replacing.iace.note_placement(Placement(needed=frozenset({replacing.pod}) if case == "needed" else NO_NODES))
+    replacing.begin()
+    until(lambda: len(replacing.shop.pods()) == 4)
+    assert (replacing.tick().is_released, replacing.controller()) == (True, "Deployment")
+    replacing.pass_deadline()
+    if case == "gone":
+        job = replacing.shop.actuator(isolate="replace")
+        assert list(release_overdue(job, {}, now_s=time.time(), grace_s=0.0, deadline_s=DEADLINE_S))
+    else:
+        replacing.tick()
+    until(lambda: len(replacing.shop.pods()) == 3)
+    member = replacing.tick()
+    assert (member.is_deleted, member.is_given_up) == (case == "spare", case == "needed")
+    assert case == "spare" or replacing.controller() == "ReplicaSet"
+
+
+def test_full_quota_is_noticed(replacing, plane):
+    """The pod makes room for its replacement."""
+    shop = replacing.shop
+    shop.create("v1", "resourcequotas", "full", {"hard": {"pods": "3"}})
+    until(lambda: plane.call("GET", shop.path("v1", "resourcequotas", "full"))["status"].get("used"))
+    replacing.begin()
+    until(lambda: replacing.tick().is_deleted)
+    until(lambda: len(shop.endpoints() - {replacing.pod}) == 3)
+
+
+@pytest.mark.parametrize("owner", ["recreates", "none"])
+def test_other_owners_keep_the_pod(new_shop, plane, owner):
+    """A Deployment with `Recreate` and a bare ReplicaSet keep their pod until its eviction, and the budget stays right."""
+    shop = new_shop({"app": "shop"}, {"app": "shop"}, strategy="Recreate" if owner == "recreates" else "RollingUpdate")
+    if owner == "none":
+        plane.kubectl("delete", "deployment/web", "--cascade=orphan", "--namespace", shop.namespace)
+    replacing = Replacing(shop)
+    replacing.add_budget(maxUnavailable=1)
+    replacing.begin()
+    assert (replacing.controller(), replacing.budget()["expectedPods"]) == ("ReplicaSet", 3)
+    until(lambda: replacing.tick().is_deleted)
+
+
+@pytest.mark.parametrize("is_drained", [False, True])
+def test_drain_keeps_the_cordon(plane, is_drained):
+    """`kubectl drain` writes nothing to the node, so IACE must see it in the pods."""
+    name = plane.namespace(f"cordon-{is_drained}".lower())
+    plane.call("POST", "/api/v1/nodes", {"metadata": {"name": name}})
+    spec = {"nodeName": name, "containers": [{"name": "web", "image": "web:1"}]}
+    plane.call("POST", f"/api/v1/namespaces/{name}/pods", {"metadata": {"name": "web"}, "spec": spec})
+    with closing(KubernetesKind(services="labelled", kubeconfig=plane.kubeconfig).make_actuator()) as actuator:
+
+        def is_cordoned_with(placement):
+            actuator.note_placement(placement)
+            actuator.complete(NO_NODES, DEADLINE_S)
+            return plane.call("GET", f"/api/v1/nodes/{name}")["spec"].get("unschedulable", False)
+
+        until(lambda: is_cordoned_with(Placement(frozenset({name}), {name: 3600.0})))
+        if is_drained:
+            plane.kubectl("drain", name, "--force")
+        assert is_cordoned_with(Placement()) is is_drained
 
 
 def test_doctor_tries_a_replacement_without_any_change(new_shop):
@@ -185,7 +309,7 @@ def test_release_of_a_replaced_pod(new_shop, tmp_path, pods):
     shop = new_shop({"app": "shop"}, {"app": "shop"})
     shop.patch("v1", "services", "shop", {"metadata": {"labels": {"iace.dev/govern": "yes"}}})
     pod = min(shop.pods())
-    shop.actuator(isolate="replace").isolate(pod, Mark("run/isolate-1", 1, time.time() + 1000), DEADLINE_S)
+    shop.actuator(isolate="replace").replace(pod, Mark("run/isolate-1", 1, time.time() + 1000), DEADLINE_S)
     until(lambda: len(shop.endpoints() - {pod}) == 3)
     config = tmp_path / "iace.toml"
     actuator = f'namespace = "{shop.namespace}"\n{pods}\nisolate = "replace"\nkubeconfig = "{shop.kubeconfig}"'
@@ -202,7 +326,7 @@ def test_replaced_pod_ends_with_its_replica_set(new_shop):
     """No ReplicaSet counts it, but it is deleted with its Deployment."""
     shop = new_shop({"app": "shop"}, {"app": "shop"})
     pod = min(shop.pods())
-    shop.actuator(isolate="replace").isolate(pod, ISOLATION, DEADLINE_S)
+    shop.actuator(isolate="replace").replace(pod, ISOLATION, DEADLINE_S)
     until(lambda: len(shop.pods()) == 4)
     shop.plane.call("DELETE", shop.path("apps/v1", "deployments", "web"))
     until(lambda: not shop.pods())
@@ -212,7 +336,7 @@ def test_replaced_pod_can_be_drained_with_its_node(new_shop, plane):
     """`kubectl drain` evicts no pod without a controller unless it is forced to, and would stop."""
     shop = new_shop({"app": "shop"}, {"app": "shop"})
     pod = min(shop.pods())
-    shop.actuator(isolate="replace").isolate(pod, ISOLATION, DEADLINE_S)
+    shop.actuator(isolate="replace").replace(pod, ISOLATION, DEADLINE_S)
     until(lambda: len(shop.pods()) == 4)
     plane.kubectl("label", "pod", pod, "--namespace", shop.namespace, "drained=yes")
     output = plane.kubectl("drain", "node-1", "--pod-selector", "drained=yes", "--dry-run=server")
@@ -406,6 +530,14 @@ def test_account_can_isolate_pods_and_change_nothing_else(installed, plane):
     change({"labels": {LABEL: "no"}, "annotations": isolation})
     change({"labels": {LABEL: None}, "annotations": dict.fromkeys(isolation)})
     assert plane.call("GET", f"{pods}/web")["metadata"]["labels"] == labels
+
+    kubeconfig = plane.directory / f"{installed}.kubeconfig"
+    plane.write_kubeconfig(kubeconfig, token)
+    kind = KubernetesKind(services="labelled", kubeconfig=kubeconfig)
+    with closing(kind.make_lease_keeper()) as keeper, closing(connect_api(kind).within("kube-system")) as system:
+        ends_s = time.monotonic() + DEADLINE_S
+        assert keeper.lacking(ends_s) == []
+        assert not any(system.may(verb, "leases", ends_s) for verb in ("create", "patch"))
 
 
 def keeper_in(kind, namespace):

@@ -35,10 +35,10 @@ def test_users_lose_three_quarters_fewer_requests(audited):
 
 
 def test_people_and_budgets_are_respected(audited):
-    """A StatefulSet keeps its pod. So does a budget that refuses, and the status then says that it still serves."""
+    """A StatefulSet keeps its pod. So does a budget that refuses, and the status then names that budget."""
     outcomes = audited(situations.DISTURBED)
     assert {outcome.case.name for outcome in outcomes if outcome.bad_pods_left} == {"stateful", "refusing"}
-    assert "still gets requests" in outcomes[-1].record.claims[-1].problem
+    assert "forbids every eviction" in " ".join(outcomes[-1].status.split())
 
 
 def test_pods_own_metrics_claim_no_more_than_they_show(audited):

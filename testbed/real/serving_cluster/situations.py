@@ -52,8 +52,8 @@ DISTURBED = (
     Case("a label is put back in a StatefulSet", "stateful", 4, kind="StatefulSet", reaction=_PUT_BACK),
     Case("a rollout during the replacement", "rolled", 2, reaction="rollout restart deployment/{name}"),
     Case("a new pod lands on a bad node", "grown", 6, is_of_node=True, reaction=_GROW, reaction_s=25.0),
-    Case("a budget allows no missing pod", "strict", 4, Fault.RESETS, budget={"maxUnavailable": 0}),
-    Case("a budget refuses for good", "refusing", 3, budget={"minAvailable": 9}),
+    Case("a budget allows one missing pod", "strict", 4, Fault.RESETS, budget={"maxUnavailable": 1}),
+    Case("a budget forbids all evictions", "refusing", 3, budget={"maxUnavailable": 0}),
 )
 SCRAPED = (
     Case("a pod resets connections, only its own metrics", "resetting", 6, Fault.RESETS),

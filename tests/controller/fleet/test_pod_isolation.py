@@ -31,7 +31,8 @@ def stage():
     """Three pods of one ReplicaSet, unchanged for an hour."""
     with KubernetesStage() as running:
         owner = {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web-5d8f", "uid": "1", "controller": True}
-        running.server.replica_sets["web-5d8f"] = {"metadata": {"name": "web-5d8f"}, "spec": {"replicas": 3}}
+        metadata = {"name": "web-5d8f", "ownerReferences": [{**owner, "kind": "Deployment", "name": "web", "uid": "2"}]}
+        running.server.replica_sets["web-5d8f"] = {"metadata": metadata, "spec": {"replicas": 3}}
         for pod in running.server.pods.values():
             pod["metadata"]["ownerReferences"] = [owner]
             pod["metadata"]["labels"]["pod-template-hash"] = "5d8f"
@@ -88,7 +89,7 @@ def test_replaced_pod_lets_the_autoscaler_remove_its_node(stage, own):
     if own:
         merge_metadata(pod, {"annotations": {SAFE_TO_EVICT: own}}, "kubectl-annotate")
     actuator = stage.actuator(replace=True)
-    actuator.isolate("web-a", MARK, DEADLINE_S)
+    actuator.replace("web-a", MARK, DEADLINE_S)
     assert pod["annotations"][SAFE_TO_EVICT] == (own or "true")
     actuator.restore("web-a", MARK, DEADLINE_S)
     assert pod["annotations"].get(SAFE_TO_EVICT) == own
@@ -486,7 +487,9 @@ def test_doctor_checks_each_service(services):
 def test_doctor_tries_an_isolation(stage):
     """It changes nothing, and names rules beyond permissions: on OpenShift, who changes an owner may delete the pod."""
     stage.server.guards_owners = True
-    rights = frozenset(product(("list", "create", "patch"), ("pods", "services", "endpointslices", "leases")))
+    rights = frozenset(
+        product(("list", "create", "patch"), ("pods", "replicasets", "services", "endpointslices", "leases"))
+    )
     settings = KubernetesKind(namespace="shop", selector="app=shop", isolate="replace", server=stage.server.url)
     before = copy.deepcopy(stage.server.pods)
     stage.server.rights[""] = rights

@@ -1,15 +1,17 @@
 """Replacements of pods and cordons of nodes, step by step at the fake API server."""
 
 import copy
+import json
 import math
+import time
 from contextlib import closing
 from dataclasses import replace
 from itertools import product
 
 import pytest
 
-from controller.fleet.balancers.kind import Mark
-from controller.fleet.balancers.kubernetes import cordons, lease, pods as kubernetes, replacement
+from controller.fleet.balancers.kind import DrainsBlockedError, Mark
+from controller.fleet.balancers.kubernetes import budgets, cordons, lease, pods as kubernetes, replica_sets
 from controller.fleet.balancers.kubernetes.cordons import CORDONED
 from controller.fleet.balancers.kubernetes.pod_logs import PodLogs
 from controller.fleet.release import Outcome, release_overdue
@@ -25,6 +27,7 @@ REPLICA_SET = {"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "web-5d8f"
 DEPLOYMENT = {**REPLICA_SET, "kind": "Deployment", "name": "web", "uid": "2"}
 AVOIDED = Placement(frozenset({"node-a"}))
 CORDON = Placement(frozenset({"node-a"}), {"node-a": 3600.0})
+NEEDED = Placement(needed=frozenset({"bad"}))
 
 
 class Shop(KubernetesStage):
@@ -55,6 +58,19 @@ class Shop(KubernetesStage):
         self.pods[name]["spec"]["nodeName"] = node
         self.server.set_ready(name, ready=ready)
 
+    def add_budget(self, name="shop", **limit):
+        self.server.budgets[name] = {"metadata": {"name": name}, "spec": {"selector": {"matchLabels": LABELS}, **limit}}
+        return self.server.budgets[name]
+
+    def pass_deadline(self):
+        stored = json.loads(self.bad["annotations"][kubernetes.REPLACEMENT])
+        stored["since_s"] -= kubernetes.REPLACEMENT_S
+        self.bad["annotations"][kubernetes.REPLACEMENT] = json.dumps(stored)
+
+    def is_as_before(self):
+        metadata = self.pods["bad"]["metadata"]
+        return (metadata["labels"], metadata["ownerReferences"], metadata["annotations"]) == (LABELS, [REPLICA_SET], {})
+
     def members(self):
         return {member.name: member for member in self.iace.nodes(frozenset({"bad"}), DEADLINE_S)}
 
@@ -77,10 +93,10 @@ def shop():
 
 
 def test_pod_keeps_its_labels_until_it_is_evicted(shop):
-    """It leaves once its replacement has a node, and stays listed while the journal has it."""
+    """It never leaves its ReplicaSet, and stays listed while the journal has it."""
     shop.iace.isolate("bad", MARK, DEADLINE_S)
     assert shop.bad["labels"] == {**LABELS, LABEL: "no"}
-    assert shop.bad["ownerReferences"] == [{**REPLICA_SET, "controller": False}, DEPLOYMENT]
+    assert shop.bad["ownerReferences"] == [REPLICA_SET]
     shop.start("new", ready=False)
     member = shop.tick()["bad"]
     assert (member.is_deleted, member.serving, list(shop.pods)) == (True, False, ["good", "new"])
@@ -132,14 +148,113 @@ def test_pod_leaves_if_a_rollout_needs_no_replacement(shop, is_deleted):
 
 @pytest.mark.parametrize("value", ["mine", "yes", None])
 def test_pod_that_a_person_relabels_is_not_evicted(shop, value):
-    """Not even if that happens just before the eviction. A readmitted one returns to its ReplicaSet."""
-    shop.iace.isolate("bad", MARK, DEADLINE_S)
+    """Not even if that happens just before the eviction. It returns to its ReplicaSet, and counts as serving."""
+    shop.iace.replace("bad", MARK, DEADLINE_S)
     shop.start("new")
     shop.server.before_change = lambda: shop.server.set_label("bad", value)
     shop.tick()
     member = shop.tick()["bad"]
-    assert (member.serving, member.held, shop.label("bad")) == (True, value == "mine", value)
-    assert (shop.bad["ownerReferences"] == [REPLICA_SET]) is (value != "mine")
+    assert (member.serving, member.held, shop.label("bad")) == (True, False, value)
+    assert shop.bad["ownerReferences"] == [REPLICA_SET]
+    assert kubernetes.DELETION_COST not in shop.bad["annotations"]
+    assert ("still gets requests" in member.drain_problem) is (value == "mine")
+
+
+@pytest.mark.parametrize("is_needed", [False, True])
+@pytest.mark.parametrize("obstacle", ["no node", "quota", "Rollout", "no owner", "Recreate"])
+def test_replacement_that_cannot_come_first_is_noticed_at_once(shop, obstacle, is_needed):
+    """The pod is evicted, unless its service needs it: then a person is called, and it is given back in the end."""
+    owners = {"Rollout": [{**DEPLOYMENT, "apiVersion": "argoproj.io/v1alpha1", "kind": "Rollout"}], "no owner": []}
+    shop.replica_set["metadata"]["ownerReferences"] = owners.get(obstacle, [DEPLOYMENT])
+    most = "2" if obstacle == "Recreate" else "3"
+    shop.replica_set["metadata"]["annotations"] = {replica_sets.DESIRED_REPLICAS: "2", replica_sets.MAX_REPLICAS: most}
+    shop.iace.replace("bad", MARK, DEADLINE_S)
+    assert (shop.bad["ownerReferences"] != [REPLICA_SET]) is (obstacle in ("no node", "quota"))
+    if obstacle == "no node":
+        start_unschedulable(shop, "new")
+    if obstacle == "quota":
+        shop.replica_set["status"] = {"conditions": [{"type": "ReplicaFailure", "reason": "FailedCreate"}]}
+    member = shop.tick(NEEDED if is_needed else None)["bad"]
+    assert (member.is_deleted, member.note.needs_action) == (not is_needed, is_needed)
+    if is_needed:
+        shop.pass_deadline()
+        assert "kubectl delete pod bad" in shop.tick(NEEDED)["bad"].drain_problem
+        assert shop.is_as_before()
+
+
+def start_unschedulable(shop, name):
+    shop.start(name, "")
+    shop.pods[name]["status"]["conditions"] = [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}]
+
+
+def test_only_one_pod_at_a_time_leaves_before_its_replacement(shop):
+    """The next one waits until that has started."""
+    shop.replica_set["spec"]["replicas"] = 3
+    shop.start("worse")
+    for name in ("bad", "worse"):
+        shop.iace.replace(name, MARK, DEADLINE_S)
+        start_unschedulable(shop, f"for-{name}")
+    shop.tick()
+    shop.tick()
+    assert shop.pods.keys() & {"bad", "worse"} == {"worse"}
+    shop.start("for-bad")
+    assert "worse" not in shop.tick()
+
+
+@pytest.mark.parametrize("cause", ["slow start", "needed", "budget", "pause", "no controller"])
+def test_every_replacement_ends_at_its_deadline(shop, cause):
+    """A pod that may not be evicted is given back, and its ReplicaSet is to delete the replacement."""
+    placement = {"needed": NEEDED, "pause": Placement(paused=NEEDED.needed)}.get(cause)
+    shop.server.allows_evictions = cause != "budget"
+    shop.iace.replace("bad", MARK, DEADLINE_S)
+    shop.start("new", ready=cause in ("budget", "pause"))
+    assert not shop.tick(placement)["bad"].is_deleted
+    assert shop.release(time.time()) == [Outcome.WAITING]
+    shop.pass_deadline()
+    shop.restart()
+    if cause == "no controller":
+        assert shop.release(time.time()) == [Outcome.RELEASED]
+    else:
+        shop.tick(placement)
+    assert "bad" not in shop.pods if cause == "slow start" else shop.is_as_before()
+    if cause in ("budget", "pause"):
+        assert shop.pods["new"]["metadata"]["annotations"] == {kubernetes.DELETION_COST: kubernetes.LOWEST_COST}
+
+
+@pytest.mark.parametrize(
+    ("field", "forbidding", "allowing"),
+    [("maxUnavailable", 0, 1), ("maxUnavailable", "0%", "1%"), ("minAvailable", 2, 1), ("minAvailable", "51%", "50%")],
+)
+def test_budget_that_forbids_all_evictions_is_respected(shop, field, forbidding, allowing):
+    """That also holds if it is tightened during a replacement, whose extra pod would make room in it."""
+    shop.add_budget(**{field: allowing})
+    shop.iace.replace("bad", MARK, DEADLINE_S)
+    shop.start("new")
+    shop.add_budget(**{field: forbidding})
+    assert "forbids every eviction" in shop.tick()["good"].drain_problem
+    assert shop.is_as_before()
+    del shop.pods["new"]
+    shop.restart()
+    with pytest.raises(DrainsBlockedError):
+        shop.iace.isolate("bad", MARK, DEADLINE_S)
+
+
+def test_new_revision_of_an_argo_rollout_has_its_own_undo(shop):
+    """Its pods have another label for their revision."""
+    for name, revision in (("old", "1a"), ("canary", "2b")):
+        shop.server.add_pod(name, {"app": "shop", kubernetes.ROLLOUT_HASH: revision})
+        shop.pods[name]["metadata"]["ownerReferences"] = [{**REPLICA_SET, "name": f"web-{revision}"}]
+    shop.pods["old"]["metadata"]["creationTimestamp"] = "2020-01-01T00:00:00Z"
+    assert shop.members()["canary"].rollback == "kubectl argo rollouts undo web --namespace shop"
+
+
+def test_service_that_loses_its_label_is_logged(shop, caplog):
+    """Flux may have removed it."""
+    shop.iace = shop.opted_in()
+    for labels in ({"iace.dev/govern": "yes"}, {}):
+        shop.server.services["shop"]["metadata"]["labels"] = labels
+        shop.tick()
+    assert caplog.text.count("the Service shop is no longer governed") == 1
 
 
 def test_pod_that_is_restored_too_late_is_no_longer_listed(shop):
@@ -261,6 +376,26 @@ def test_persons_change_of_a_cordon_stays(shop, change):
     assert not shop.node["metadata"].get("annotations")
 
 
+@pytest.mark.parametrize("end", ["decision", "release"])
+@pytest.mark.parametrize("removal", ["drain", "drain under way", "replacement"])
+def test_drained_node_stays_cordoned(shop, removal, end):
+    """The pods that IACE evicts itself are no sign of a drain."""
+    if removal == "drain under way":
+        shop.start("protected", "node-a")
+    shop.tick(CORDON)
+    if removal == "drain":
+        del shop.pods["bad"]
+    elif removal == "drain under way":
+        shop.pods["bad"]["status"]["conditions"] += [{"type": "DisruptionTarget", "reason": "EvictionByEvictionAPI"}]
+    else:
+        shop.iace.replace("bad", MARK, DEADLINE_S)
+        shop.start("new")
+        assert shop.tick(CORDON)["bad"].is_deleted
+    (shop.release if end == "release" else shop.tick)()
+    assert bool(shop.node["spec"]["unschedulable"]) is (removal != "replacement")
+    assert shop.node["metadata"]["annotations"] == {}
+
+
 # What the API requires, or the server always sets. IACE's own annotations are no fields.
 REQUIRED = {"metadata", "name", "resourceVersion", "type", "containerPort"}
 
@@ -295,7 +430,9 @@ def test_optional_fields_may_be_missing(shop):
         (kubernetes.read_services, [*shop.server.services.values()]),
         (kubernetes.read_endpoints, [*endpoint_slices(shop.server.services, shop.pods, [80])]),
         (lease.read_leases, [*shop.server.leases.values()]),
-        (replacement._read_sets, [shop.replica_set]),
+        (replica_sets.read_replica_sets, [shop.replica_set]),
+        (budgets.read_budgets, [shop.add_budget(minAvailable=1)]),
+        (cordons._read_residents, [pod]),
         (cordons._read_nodes, [shop.node]),
     ):
         assert sum(len(list(read(items))) for items in without_a_field(documents))

@@ -3,6 +3,9 @@
 A cordon is IACE's while the node has IACE's label and mark, and no other client has set `spec.unschedulable`. The mark
 has the time limit, after which any IACE ends the cordon. A node that an operator has uncordoned still has the mark,
 which keeps IACE from cordoning it again.
+
+`kubectl drain` writes nothing to a node that is cordoned already, so a drain shows only in its pods. IACE notes some of
+them with its cordon, as *witnesses*. If others evict one of these, or all are gone, the cordon is theirs.
 """
 
 import logging
@@ -14,10 +17,14 @@ from typing import NamedTuple
 
 from controller.fleet.balancers.kind import Mark
 from controller.fleet.balancers.kubernetes.api import MANAGER, ConflictError, Document, KubernetesApi
+from controller.fleet.balancers.kubernetes.pods import REPLACEMENT
 from metrics.errors import PlantError, PlantRefusedError
 from metrics.observation import Cordon, Placement
+from metrics.shell_text import shell_command
 
 CORDONED = "iace.dev/cordoned"  # a label for finding the nodes, and an annotation with the mark
+WITNESSES = "iace.dev/cordoned-pods"  # an annotation with their uids
+WITNESSES_MAX = 50
 CHECK_EVERY_S = 60.0  # for the permission, and for cordons that another IACE has left
 
 _log = logging.getLogger(f"iace.{__name__}")
@@ -28,6 +35,16 @@ class _Node(NamedTuple):
     version: str
     state: Cordon
     mark: Mark | None
+    witnesses: frozenset[str]
+
+
+class _Resident(NamedTuple):
+    """A pod that a drain would remove."""
+
+    uid: str
+    is_replaced: bool  # by IACE
+    is_terminating: bool
+    is_evicted: bool
 
 
 class Cordons:
@@ -40,6 +57,7 @@ class Cordons:
     def __init__(self, api: KubernetesApi) -> None:
         self.states: Mapping[str, Cordon] = {}
         self._api = api.within("")
+        self._pods_api = api
         self._ours: set[str] = set()  # the nodes whose cordon this controller has wanted, until it is ended
         self._is_permitted = False
         self._check_at_s = -math.inf  # monotonic time
@@ -70,9 +88,10 @@ class Cordons:
         for node in nodes:
             if node.name in self._ours or node.mark is None or (node.mark.until_s or 0.0) > due_s:
                 continue
+            checked = self._checked_for_drain(node, ends_s)
             if not dry_run:
-                self._write(node, None, ends_s)
-            if node.state is Cordon.OURS:
+                self._write(checked, None, ends_s)
+            if checked.state is Cordon.OURS:
                 ended[node.name] = node.mark
         return ended
 
@@ -80,23 +99,50 @@ class Cordons:
         """Cordon a node, or end our cordon; returns its state before that."""
         remaining_s = placement.cordons_s.get(host)
         nodes, _ = self._api.list("nodes", _read_nodes, ends_s, fieldSelector=f"metadata.name={host}")
-        for node in nodes:
-            if host in placement.cordoned and node.state is Cordon.POSSIBLE:
+        state = Cordon.BY_OTHERS
+        for listed in nodes:
+            node = self._checked_for_drain(listed, ends_s)
+            state = node.state
+            if host in placement.cordoned and state is Cordon.POSSIBLE:
                 return Cordon.LIFTED
-            if remaining_s is not None and node.state is Cordon.POSSIBLE:
+            has_ended = remaining_s is None and node.mark and (host in self._ours or state is Cordon.LIFTED)
+            if remaining_s is not None and state is Cordon.POSSIBLE:
+                uids = [pod.uid for pod in self._residents(host, ends_s) if not (pod.is_replaced or pod.is_terminating)]
+                node = node._replace(witnesses=frozenset(uids[:WITNESSES_MAX]))
                 self._write(node, Mark("cordon", 0, time.time() + remaining_s), ends_s)
-            elif remaining_s is None and node.mark and (host in self._ours or node.state is Cordon.LIFTED):
+            elif has_ended or state is not listed.state:
                 self._write(node, None, ends_s)
+            elif node.witnesses != listed.witnesses:
+                self._write(node, node.mark, ends_s)
         if remaining_s is None:
             self._ours.discard(host)
-        return nodes[0].state if nodes else Cordon.BY_OTHERS
+        return state
+
+    def _checked_for_drain(self, node: _Node, ends_s: float) -> _Node:
+        """The node without the witnesses that IACE replaces itself, or as others' if they drain it."""
+        if node.state is not Cordon.OURS:
+            return node
+        pods = self._residents(node.name, ends_s)
+        witnesses = node.witnesses - {pod.uid for pod in pods if pod.is_replaced}
+        is_emptied = bool(witnesses) and witnesses.isdisjoint(pod.uid for pod in pods if not pod.is_terminating)
+        if is_emptied or any(pod.is_evicted and pod.uid in witnesses for pod in pods):
+            uncordon = shell_command("kubectl", "uncordon", node.name)
+            _log.warning("%s seems to be drained, so IACE leaves it cordoned. To end that: %s", node.name, uncordon)
+            return node._replace(state=Cordon.BY_OTHERS)
+        return node._replace(witnesses=witnesses)
+
+    def _residents(self, host: str, ends_s: float) -> Sequence[_Resident]:
+        return self._pods_api.list("pods", _read_residents, ends_s, fieldSelector=f"spec.nodeName={host}")[0]
 
     def _write(self, node: _Node, mark: Mark | None, ends_s: float) -> None:
         """Cordon a node, or without a mark remove what IACE has set."""
         metadata = {
             "resourceVersion": node.version,
             "labels": {CORDONED: "yes" if mark else None},
-            "annotations": {CORDONED: mark.text if mark else None},
+            "annotations": {
+                CORDONED: mark.text if mark else None,
+                WITNESSES: ",".join(sorted(node.witnesses)) if mark and node.witnesses else None,
+            },
         }
         spec = {} if node.state is Cordon.BY_OTHERS else {"unschedulable": True if mark else None}
         try:
@@ -110,7 +156,9 @@ class Cordons:
 def _read_nodes(items: Sequence[Document]) -> Iterator[_Node]:
     for item in items:
         metadata = item["metadata"]
-        mark = Mark.read((metadata.get("annotations") or {}).get(CORDONED) or "")
+        annotations = metadata.get("annotations") or {}
+        mark = Mark.read(annotations.get(CORDONED) or "")
+        witnesses = frozenset(filter(None, annotations.get(WITNESSES, "").split(",")))
         managers = {
             entry.get("manager")
             for entry in metadata.get("managedFields") or ()
@@ -121,4 +169,21 @@ def _read_nodes(items: Sequence[Document]) -> Iterator[_Node]:
             state = Cordon.OURS if is_ours else Cordon.BY_OTHERS
         else:
             state = Cordon.POSSIBLE if mark is None else Cordon.LIFTED
-        yield _Node(metadata["name"], metadata["resourceVersion"], state, mark)
+        yield _Node(metadata["name"], metadata["resourceVersion"], state, mark, witnesses)
+
+
+def _read_residents(items: Sequence[Document]) -> Iterator[_Resident]:
+    """The pods of a list, without those that a drain leaves and those that end by themselves."""
+    for item in items:
+        metadata = item["metadata"]
+        status = item.get("status") or {}
+        owners = {owner.get("kind") for owner in metadata.get("ownerReferences") or ()}
+        if owners.isdisjoint({"DaemonSet", "Node", "Job"}) and status.get("phase") not in ("Succeeded", "Failed"):
+            yield _Resident(
+                uid=metadata.get("uid", ""),
+                is_replaced=REPLACEMENT in (metadata.get("annotations") or {}),
+                is_terminating=bool(metadata.get("deletionTimestamp")),
+                is_evicted=any(
+                    entry.get("reason") == "EvictionByEvictionAPI" for entry in status.get("conditions") or ()
+                ),
+            )

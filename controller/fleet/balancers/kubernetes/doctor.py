@@ -6,8 +6,10 @@ from contextlib import closing
 
 from controller.fleet.balancers.kind import Mark
 from controller.fleet.balancers.kubernetes.api import Document, KubernetesApi, connect_api
+from controller.fleet.balancers.kubernetes.budgets import Budgets
 from controller.fleet.balancers.kubernetes.drain import Kubernetes
-from controller.fleet.balancers.kubernetes.pods import GOVERN, Fleet, Pod, Snapshot, find_fleets, matches
+from controller.fleet.balancers.kubernetes.lease import lease_keeper
+from controller.fleet.balancers.kubernetes.pods import GOVERN, Fleet, Pod, Snapshot, find_fleets, matches, selector_text
 from controller.fleet.balancers.kubernetes.settings import KubernetesSettings
 from controller.system.doctor_findings import NotApplicableError, require, require_none
 from metrics.errors import ConfigInvalidError, PlantError, PlantRefusedError
@@ -18,8 +20,6 @@ _NEEDED = (
     ("list", "services"),
     ("list", "endpointslices"),
     ("list", "leases"),
-    ("create", "leases"),
-    ("patch", "leases"),
 )
 _OWNERS = {"replicasets": "ReplicaSet", "statefulsets": "StatefulSet", "daemonsets": "DaemonSet"}
 
@@ -30,13 +30,18 @@ def check_access(settings: KubernetesSettings, deadline_s: float) -> str:
     with closing(connect_api(settings)) as api:
         lacking = (f"may not {verb} {resource}" for verb, resource in _NEEDED if not api.may(verb, resource, ends_s))
         require_none(
-            [f"{problem} in {api.place}" for problem in lacking],
+            [f"{problem} in {api.place}" for problem in lacking] + lease_keeper(api, settings.selector).lacking(ends_s),
             "grant IACE's account these permissions by a Role, such as deploy/kubernetes/role.yaml, and a RoleBinding",
         )
         snapshot, fleets = _read_fleets(api, settings, ends_s)
         require(fleets, f"no Service in {api.place} has the label {GOVERN}", f"kubectl label service NAME {GOVERN}")
         problems = [problem for fleet, pods in fleets for problem in _ignored_label(fleet, pods, settings, snapshot)]
         notes = _missing_for_replacements(api, ends_s) if settings.isolate == "replace" else []
+        budgets = Budgets(api, settings.label)
+        objections = {
+            budgets.objection(pod, ends_s): pod for _, pods in fleets for pod in pods if _is_replaced(pod, settings)
+        }
+        notes += [f"IACE cannot replace {pod.name} or its peers: {text}" for text, pod in objections.items() if text]
         refusals = [] if problems else _refusals(settings, api.trying(), ends_s)
     require_none(
         problems,
@@ -86,7 +91,7 @@ def check_owners(settings: KubernetesSettings, deadline_s: float) -> str:
         "isolated",
     )
     if settings.isolate == "replace":
-        return "a bad pod keeps its labels, is replaced by its Deployment, and is evicted within its disruption budget"
+        return "a bad pod keeps its labels, is evicted within its disruption budget, and is replaced by its Deployment"
     return "an isolated pod is kept, and not replaced"
 
 
@@ -135,9 +140,11 @@ def _refusals(settings: KubernetesSettings, api: KubernetesApi, ends_s: float) -
     actuator = Kubernetes(api, settings.selector, settings.label, replace=settings.isolate == "replace")
     members = actuator.nodes(frozenset(), max(0.0, ends_s - time.monotonic()))
     refusals = []
-    for member in {member.service.rpartition("/")[0]: member for member in members if member.serving}.values():
+    candidates = [member for member in members if member.serving and not member.drain_problem]
+    for member in {member.service.rpartition("/")[0]: member for member in candidates}.values():
+        isolate = actuator.replace if member.is_replaceable else actuator.isolate  # that also changes the owner
         try:
-            actuator.isolate(member.name, Mark("doctor", 0), max(0.0, ends_s - time.monotonic()))
+            isolate(member.name, Mark("doctor", 0), max(0.0, ends_s - time.monotonic()))
         except PlantRefusedError as error:
             if "does not support dry run" not in error.reason:  # a webhook that cannot be tested
                 refusals.append(f"Kubernetes would refuse to isolate {member.name}: {error.reason}")
@@ -149,19 +156,10 @@ def _selectors(api: KubernetesApi, resource: str, ends_s: float) -> Sequence[tup
 
     def read(items: Sequence[Document]) -> Iterator[tuple[str, str]]:
         return (
-            (item["metadata"]["name"], _selector_text((item.get("spec") or {}).get("selector") or {})) for item in items
+            (item["metadata"]["name"], selector_text((item.get("spec") or {}).get("selector") or {})) for item in items
         )
 
     return api.list(resource, read, ends_s)[0]
-
-
-def _selector_text(selector: Document) -> str:
-    """A selector of `matchLabels` and `matchExpressions` as text."""
-    terms = [f"{key}={value}" for key, value in (selector.get("matchLabels") or {}).items()]
-    for expression in selector.get("matchExpressions") or ():
-        key, operator, values = expression["key"], expression["operator"], ",".join(expression.get("values") or ())
-        terms.append({"Exists": key, "DoesNotExist": f"!{key}"}.get(operator, f"{key} {operator.lower()} ({values})"))
-    return ",".join(terms)
 
 
 def _is_replaced(pod: Pod, settings: KubernetesSettings) -> bool:

@@ -19,7 +19,7 @@ from functools import partial
 from itertools import chain
 
 from controller.fleet.balancers.driver import Driver, Order, Target
-from controller.fleet.balancers.kind import BalancerRefusedError, Mark, Member
+from controller.fleet.balancers.kind import BalancerRefusedError, DrainsBlockedError, Mark, Member
 from controller.fleet.balancers.kubernetes import events, pods as kubernetes
 from controller.fleet.balancers.kubernetes.api import ConflictError, KubernetesApi
 from controller.fleet.balancers.kubernetes.cordons import Cordons
@@ -39,10 +39,14 @@ from controller.fleet.balancers.plan import DrainState, Goal, Step
 from metrics.errors import PlantError, PlantUnavailableError
 from metrics.observation import BalancerNote, Cordon, Placement, ServiceId
 from metrics.probe_hint import NO_HINT, ProbeHint
-from metrics.shell_text import iace_command, shell_command
+from metrics.shell_text import iace_command
 
 _NAME = re.compile(r"[a-z0-9]([a-z0-9.-]*[a-z0-9])?")  # other texts could change the request
 _SIBLINGS_MIN = 2  # pods that lack the label because of their template, and not because an operator removed it
+_NOT_GOVERNED = (
+    "the Service %s is no longer governed. If that is not intended, add the label %s to its manifest: Flux removes "
+    "labels that kubectl has set"
+)
 
 _log = logging.getLogger(f"iace.{__name__}")
 
@@ -70,8 +74,7 @@ class Kubernetes(Driver):
         self._with_leftovers: list[Pod] = []  # pods in service with metadata of an earlier isolation
         self._replacements = Replacements(api, label)
         self._cordons = Cordons(api)
-        self._placement = Placement()
-        self._released: dict[str, Pod] = {}  # the pods that are being replaced, by node
+        self._leaving: dict[str, Pod] = {}  # the pods that are being replaced, by node
         self._replaced: dict[str, Member] = {}  # how each of them is listed once it is deleted
         self._addresses: dict[PodKey, str | None] = {}  # as of the latest reading
         self._probe_hints: dict[str, ProbeHint] = {}
@@ -88,7 +91,7 @@ class Kubernetes(Driver):
             raise PlantUnavailableError(f"there is no pod in {scope}: correct [fleet.actuator], or start some")
         self._may_be_empty = True  # after the first pods, the fleet may be scaled to zero
         self._unlabelled, self._with_leftovers, self._problems = [], [], {}
-        self._released = {}
+        self._leaving = {}
         self._probe_hints = {}
         members: dict[PodKey, Member] = {}
         fleets = {service: snapshot.pods_of(fleet) for service, fleet in self._fleets.items()}
@@ -137,10 +140,10 @@ class Kubernetes(Driver):
     def _write(self, order: Order, pod: Pod, services: Sequence[Service], step: Step, *, replaces_first: bool) -> None:
         node, _, mark, deadline = order
         reason = f"{mark.reason}. More: {iace_command('explain', node)}"
-        if step is Step.DRAIN and self._is_replaceable(pod):
+        if step is Step.DRAIN and self._is_replaceable(pod, deadline):
             by_label = any(self._label in service.selector for service in services)
             self._replacements.start(pod, mark, deadline, comes_first=replaces_first, leaves_by_label=by_label)
-            self._released[node] = pod
+            self._leaving[node] = pod
             self._note_replaced(node, pod)
             text = f"IACE replaces this pod, and it is deleted to take it out of service: {reason}"
             events.warn(self._api, pod, "Isolated", text, deadline)
@@ -150,14 +153,17 @@ class Kubernetes(Driver):
         elif step is Step.RENEW_MARK and pod.annotations[kubernetes.MARK] != mark.text:
             self._change(pod, {"annotations": {kubernetes.MARK: mark.text}}, deadline)
         elif step in (Step.RESTORE, Step.REMOVE_MARK):
-            is_evicted = pod.isolated and pod.replacement is not None and self._replacements.finish(pod, deadline)
-            if not is_evicted:
-                self._change(pod, restored(pod, self._label), deadline)
+            self._restore(pod, deadline)
+
+    def _restore(self, pod: Pod, ends_s: float) -> None:
+        if pod.replacement is None:
+            self._change(pod, restored(pod, self._label), ends_s)
+        else:
+            self._replacements.finish(pod, ends_s)
 
     def note_placement(self, placement: Placement) -> None:
         """Learn which nodes are bad."""
-        self._placement = placement
-        self._replacements.bad_hosts = placement.bad_hosts
+        self._replacements.placement = placement
 
     def cordons(self) -> Mapping[str, Cordon]:
         """The state of each bad node."""
@@ -188,21 +194,20 @@ class Kubernetes(Driver):
             _log.warning(text, labelled, self._remedy)
         for pod in self._with_leftovers:
             with suppress(ConflictError, PlantError):
-                self._change(pod, restored(pod, self._label), ends_s)
+                self._restore(pod, ends_s)
         self._unlabelled, self._with_leftovers = [], []
         if renew:
-            self._cordons.follow(self._placement, ends_s)
-            released = [pod for node, pod in self._released.items() if node not in self._placement.paused]
-            self._replacements.advance(released, ends_s)
+            self._cordons.follow(self._replacements.placement, ends_s)
+            self._replacements.advance(self._leaving, ends_s)
 
     def marks(self, deadline_s: float) -> Mapping[str, Mark]:
-        """The marks of all pods."""
+        """The marks of all pods. The deadline of a replacement shortens the time limit."""
         snapshot = self._read(time.monotonic() + deadline_s)
         fleets = reversed([*self._fleets.items()])  # a pod of several belongs to the first
         pods = {pod.key: (service, pod) for service, fleet in fleets for pod in snapshot.pods_of(fleet)}
         for pod in self._abandoned(pods.keys(), snapshot):
             pods[pod.key] = self._former_service(pod, snapshot), pod
-        return {_node_name(service, pod): pod.mark for service, pod in pods.values() if pod.mark}
+        return {_node_name(service, pod): _limited(pod.mark, pod) for service, pod in pods.values() if pod.mark}
 
     def probe_hint(self, node: str, ends_s: float) -> ProbeHint:
         """The hint in the pod's readiness probe."""
@@ -224,24 +229,31 @@ class Kubernetes(Driver):
 
     def _read(self, ends_s: float) -> Snapshot:
         """Read the governed fleets, and all pods that may be nodes."""
+        previous = self._fleets
         self._fleets = self._governed(ends_s)
+        for service in sorted(previous.keys() - self._fleets.keys()):
+            _log.warning(_NOT_GOVERNED, service, kubernetes.GOVERN)
         snapshot = Snapshot(self._api, self._label, ends_s)
         query = {} if self._selector is None else {"labelSelector": self._selector}
         for namespace in {self._api.namespace, *(fleet.namespace for fleet in self._fleets.values())} - {""}:
             snapshot.read_pods(namespace, **query)
+        # With `replace`, a released pod may have any value of the label.
+        isolated_pods = self._label if self._replace else f"{self._label}={ISOLATED}"
         if self._selector is not None:
-            # With `replace`, an operator may have set the label of a pod that has lost the others.
-            isolated_pods = self._label if self._replace else f"{self._label}={ISOLATED}"
             snapshot.read_pods(self._api.namespace, labelSelector=isolated_pods)
         elif not self._api.namespace:
             # Those of a whole cluster come from the server's cache, which is much cheaper, but may be seconds old.
-            snapshot.read_pods("", labelSelector=f"{self._label}={ISOLATED}", resourceVersion="0")
+            cached = Snapshot(self._api, self._label, ends_s)
+            cached.read_pods("", labelSelector=isolated_pods, resourceVersion="0")
+            snapshot.pods = cached.pods | snapshot.pods
+            snapshot.now_s = snapshot.now_s or cached.now_s
         return snapshot
 
     def _member(self, service: ServiceId, pod: Pod, peers: Sequence[Pod], snapshot: Snapshot) -> Member:
         """The state of a pod; `peers` are the pods of its fleet."""
         name = _node_name(service, pod)
-        admitted = pod.serving_label == SERVES and not pod.isolated
+        is_kept = self._is_kept_in_service(pod, snapshot)
+        admitted = is_kept or (pod.serving_label == SERVES and not pod.isolated)
         if pod.serving_label is None:  # while a rollout adds the label, older pods serve without it
             is_used = any(peer.serving_label == SERVES and not peer.removed for peer in peers)
             admitted = not is_used or not any(self._label in own.selector for own in snapshot.services_of(pod))
@@ -252,10 +264,10 @@ class Kubernetes(Driver):
         else:  # EndpointSlices need a moment to follow the label
             serving = bool(endpoints.get(pod.name)) and (pod.replacement is not None or snapshot.is_settled(pod))
         is_starting = admitted and not serving and pod.is_starting(snapshot.now_s)
-        is_released = pod.isolated and pod.replacement is not None
-        if is_released:
-            self._released[name] = pod
-            note: BalancerNote | None = self._replacements.note(pod, snapshot.now_s, is_serving=serving)
+        is_leaving = pod.isolated and pod.replacement is not None
+        if is_leaving:
+            self._leaving[name] = pod
+            note: BalancerNote | None = self._replacements.note(pod, is_serving=serving)
         else:
             note = kubernetes.held_note(pod, self._label) if held else self._note(name, pod, peers, snapshot)
         self._probe_hints[name] = pod.probe_hint
@@ -277,8 +289,8 @@ class Kubernetes(Driver):
             passes_check=pod.ready,
             still_runs=pod.still_runs,
             rollback=self._undo_commands.get(pod.key, ""),
-            is_disposable=is_released,
-            is_replaceable=self._is_replaceable(pod),
+            is_disposable=is_leaving,
+            is_replaceable=not is_kept and self._is_replaceable(pod, snapshot.ends_s),
             drain_problem=self._problems.get(service) or self._drain_problem(pod, snapshot),
             attributes=pod.attributes,
         )
@@ -304,22 +316,30 @@ class Kubernetes(Driver):
             return [*dict.fromkeys([previous, *addresses])]
         return addresses or [pod.address]
 
-    def _is_replaceable(self, pod: Pod) -> bool:
-        return self._replace and pod.is_replaceable and not self._replacements.has_no_room(pod)
+    def _is_replaceable(self, pod: Pod, ends_s: float) -> bool:
+        return self._replace and pod.is_replaceable and not self._replacements.problem(pod, ends_s)
+
+    def _is_kept_in_service(self, pod: Pod, snapshot: Snapshot) -> bool:
+        """Whether an operator has set the serving label of a pod, which all of its Services ignore."""
+        if pod.serving_label in (SERVES, None) or pod.isolated or pod.removed:
+            return False
+        services = snapshot.services_of(pod)
+        return bool(services) and len(self._ignoring_label(services)) == len(services)
 
     def _drain_problem(self, pod: Pod, snapshot: Snapshot) -> str:
-        """With `replace`, why a pod can be neither replaced nor isolated by its label; "" if it can."""
-        if not self._replace or self._is_replaceable(pod) or pod.isolated:
+        """Why a pod can be neither replaced nor isolated by its label; "" if it can."""
+        if self._is_kept_in_service(pod, snapshot):
+            return kubernetes.kept_problem(pod, self._label)
+        if not self._replace or pod.isolated or self._is_replaceable(pod, snapshot.ends_s):
             return ""
         if pod.serving_label is not None and any(self._label in own.selector for own in snapshot.services_of(pod)):
             return ""
         if pod.is_replaceable:
-            drain = shell_command("kubectl", "drain", pod.host, "--ignore-daemonsets")
-            return f"its replacements only start on the bad node {pod.host}: make room elsewhere, then run {drain}"
+            return self._replacements.problem(pod, snapshot.ends_s)
         return f"only the pods of Deployments are replaced: {self._remedy}"
 
     def _note_replaced(self, node: str, pod: Pod) -> None:
-        """Remember how a released pod is listed once it is deleted."""
+        """Remember how a replaced pod is listed once it is deleted."""
         service = node.rpartition("/")[0]
         self._replaced[node] = Member(
             name=node,
@@ -339,7 +359,7 @@ class Kubernetes(Driver):
 
     def _deleted(self, members: Collection[Member]) -> list[Member]:
         """The replaced pods that are gone, and that the caller still counts as isolated."""
-        for node, pod in self._released.items():
+        for node, pod in self._leaving.items():
             self._note_replaced(node, pod)
         self._replaced = {node: member for node, member in self._replaced.items() if node in self._ours}
         names = {member.name for member in members}
@@ -412,10 +432,13 @@ class Kubernetes(Driver):
             raise BalancerRefusedError(order.request, problem)
         if pod.serving_label not in (SERVES, None):
             return []  # it has left them
-        replaceable = self._is_replaceable(pod)
+        snapshot = Snapshot(self._api, self._label, order.deadline)
+        if pod.is_replaceable and (problem := self._drain_problem(pod, snapshot)):
+            raise DrainsBlockedError(order.request, problem)
+        replaceable = self._is_replaceable(pod, order.deadline)
         if pod.serving_label is None and not replaceable:
             raise BalancerRefusedError(order.request, self._remedy)
-        services = Snapshot(self._api, self._label, order.deadline).services_of(pod)
+        services = snapshot.services_of(pod)
         ignoring_label = self._ignoring_label(services)
         if not services or (len(ignoring_label) == len(services) and not replaceable):
             raise BalancerRefusedError(
@@ -431,6 +454,13 @@ class Kubernetes(Driver):
 
     def _change(self, pod: Pod, metadata: Metadata, ends_s: float) -> None:
         change(self._api, pod, metadata, ends_s)
+
+
+def _limited(mark: Mark, pod: Pod) -> Mark:
+    """The mark of a pod, with a time limit that is no later than the end of its replacement."""
+    if pod.replacement is None or not pod.replacement.deadline_s or mark.until_s is None:
+        return mark
+    return dataclasses.replace(mark, until_s=min(mark.until_s, pod.replacement.deadline_s))
 
 
 def _node_name(service: ServiceId, pod: Pod) -> str:

@@ -33,12 +33,14 @@ def isolated(pod: Pod, mark: str, label: str) -> Metadata:
     return {"labels": {label: ISOLATED}, "annotations": annotations}
 
 
-def released(pod: Pod, mark: str, label: str, replacement: Replacement, controller: Document) -> Metadata:
-    """The changes that give a pod another controller, so that its ReplicaSet starts a replacement."""
+def released(pod: Pod, mark: str, label: str, replacement: Replacement, controller: Document | None) -> Metadata:
+    """The changes that mark a pod for its eviction. With another `controller`, its replacement starts before that."""
     changes = isolated(pod, mark, label)
     changes["annotations"][REPLACEMENT] = replacement.text
     if replacement.keeps_label:
         del changes["labels"]
+    if controller is None:
+        return changes
     if SAFE_TO_EVICT not in pod.annotations:  # the cluster autoscaler only knows the usual controllers
         changes["annotations"][SAFE_TO_EVICT] = "true"
     replica_set, *others = original_owners(pod)
@@ -52,7 +54,8 @@ def restored(pod: Pod, label: str) -> Metadata:
     annotations: dict[str, str | None] = dict.fromkeys([MARK, REMOVED_LABELS, REPLACEMENT, *pod.set_by_us])
     if pod.replacement is None:
         return {"labels": {label: SERVES} if pod.isolated else {}, "annotations": annotations}
-    annotations.pop(DELETION_COST, None)  # its ReplicaSet now has a surplus pod, and should delete this one
+    if pod.is_placeholder:  # its ReplicaSet now has a surplus pod, and should delete this one
+        annotations.pop(DELETION_COST, None)
     labels = {label: SERVES if pod.replacement.had_label else None} if pod.isolated else {}
     return {"labels": {**pod.removed, **labels}, "annotations": annotations, "ownerReferences": original_owners(pod)}
 

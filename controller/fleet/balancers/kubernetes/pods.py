@@ -33,23 +33,30 @@ REMOVED_LABELS = "iace.dev/removed-labels"  # such as "app=shop,tier=web"; only 
 REPLACEMENT = "iace.dev/replacement"
 DELETION_COST = "controller.kubernetes.io/pod-deletion-cost"
 TEMPLATE_HASH = "pod-template-hash"
+ROLLOUT_HASH = "rollouts-pod-template-hash"  # of Argo Rollouts
 LOWEST_COST = str(-(2**31))
 SAFE_TO_EVICT = "cluster-autoscaler.kubernetes.io/safe-to-evict"
 _ENDED = frozenset({"Succeeded", "Failed"})
 _USUAL_WAITS = (None, "ContainerCreating", "PodInitializing")  # unlike ImagePullBackOff, for example
 _SETTLED_S = 5.0  # time in which EndpointSlices follow a change of a pod
 STARTING_S = 300.0  # after its creation, in which a pod need not be ready
+REPLACEMENT_S = 300.0  # after which a replacement ends in any case
 
 
 @dataclass(frozen=True, slots=True)
 class Replacement:
-    """What is stored at a pod that IACE has released from its ReplicaSet."""
+    """What is stored at a pod that IACE replaces."""
 
     since_s: float  # time of day by the API server's clock; infinite if unknown
     ready_min: float  # other pods of the ReplicaSet that must be ready before this one is evicted
     had_label: bool  # whether it had the serving label
     keeps_label: bool = False  # that label stays "yes", since it must serve until it is evicted
     is_placeholder: bool = False  # it was itself a replacement, and was scheduled on a bad node
+
+    @property
+    def deadline_s(self) -> float:
+        """The time of day at which the pod is evicted or given back; it has passed if the start is unknown."""
+        return self.since_s + REPLACEMENT_S if math.isfinite(self.since_s) else 0.0
 
     @property
     def text(self) -> str:
@@ -81,9 +88,16 @@ class Pod:
     has_failed: bool  # it was ready before, or one of its containers has restarted or cannot start
     changed_s: float  # time of day at which the label or the readiness was last changed, s; -inf if unknown
     still_runs: bool = False  # it is not ready, but its containers have been running since before that
-    replacement: Replacement | None = None  # None unless IACE has released it
+    replacement: Replacement | None = None  # None unless IACE has begun to replace it
     ip: str = ""  # in brackets for IPv6
     probe_hint: ProbeHint = NO_HINT
+    is_unschedulable: bool = False  # the scheduler has found no node for it
+
+    @property
+    def is_released(self) -> bool:
+        """Whether IACE has taken it from its ReplicaSet, which therefore starts another pod."""
+        has_other_controller = bool(self.owners) and not self.owners[0].get("controller")
+        return self.replacement is not None and (has_other_controller or bool(self.removed))
 
     @property
     def host(self) -> str:
@@ -121,7 +135,8 @@ class Pod:
         ReplicaSet has not deleted it.
         """
         if self.replacement is not None:
-            return self.serving_label in (SERVES, None) and not self.isolated
+            # Its removed labels would put a pod that an operator keeps out back into its Service.
+            return not self.isolated and (self.serving_label in (SERVES, None) or not self.removed)
         return self.serving_label in (SERVES, None) and (MARK in self.annotations or bool(self.set_by_us))
 
     @property
@@ -131,14 +146,16 @@ class Pod:
 
     @property
     def is_replaceable(self) -> bool:
-        """Whether its owner would replace it, under a new name, if it were released."""
+        """Whether its owner would replace it, under a new name, if it were evicted."""
         return self.owner[0] == "ReplicaSet"
 
     @property
     def workload(self) -> tuple[str, str]:
-        """Kind and name of its Deployment, or else of its owner."""
-        (kind, name), template = self.owner, self.labels.get(TEMPLATE_HASH)
-        return ("Deployment", name.removesuffix(f"-{template}")) if kind == "ReplicaSet" and template else self.owner
+        """Kind and name of its Deployment or Rollout, or else of its owner."""
+        for kind, key in (("Rollout", ROLLOUT_HASH), ("Deployment", TEMPLATE_HASH)):
+            if self.is_replaceable and self.labels.get(key):
+                return kind, self.owner[1].removesuffix(f"-{self.labels[key]}")
+        return self.owner
 
     def is_starting(self, now_s: float) -> bool:
         """Whether it is new, and not ready yet."""
@@ -195,7 +212,9 @@ def _pod(metadata: Document, spec: Document, status: Document, label: str) -> Po
             Attribute.ZONE: labels.get("topology.kubernetes.io/zone", ""),
             Attribute.VERSION: labels.get("app.kubernetes.io/version") or labels.get("version", ""),
             Attribute.IMAGE: ", ".join(container.get("image") or "" for container in spec.get("containers") or ()),
-            Attribute.REVISION: labels.get(TEMPLATE_HASH) or labels.get("controller-revision-hash", ""),
+            Attribute.REVISION: labels.get(TEMPLATE_HASH)
+            or labels.get(ROLLOUT_HASH)
+            or labels.get("controller-revision-hash", ""),
         },
         ready=ready.get("status") == "True",
         has_failed=was_ready or any(map(_has_failed, status.get("containerStatuses") or ())),
@@ -203,6 +222,7 @@ def _pod(metadata: Document, spec: Document, status: Document, label: str) -> Po
         still_runs=ready.get("status") != "True" and bool(is_older) and all(is_older),
         replacement=_replacement(annotations.get(REPLACEMENT), removed, label),
         ip=_in_brackets(status.get("podIP") or ""),
+        is_unschedulable=any(entry.get("reason") == "Unschedulable" for entry in status.get("conditions") or ()),
     )
 
 
@@ -277,6 +297,15 @@ def matches(selector: str, labels: Mapping[str, str]) -> bool:
     an isolated pod may have lost some of them.
     """
     return all((labels.get(key) in values) is is_wanted for key, values, is_wanted in _terms(selector))
+
+
+def selector_text(selector: Document) -> str:
+    """A selector of `matchLabels` and `matchExpressions` as text."""
+    terms = [f"{key}={value}" for key, value in (selector.get("matchLabels") or {}).items()]
+    for expression in selector.get("matchExpressions") or ():
+        key, operator, values = expression["key"], expression["operator"], ",".join(expression.get("values") or ())
+        terms.append({"Exists": key, "DoesNotExist": f"!{key}"}.get(operator, f"{key} {operator.lower()} ({values})"))
+    return ",".join(terms)
 
 
 @cache
@@ -522,6 +551,19 @@ def label_command(pod: Pod, label: str) -> str:
     return shell_command("kubectl", "label", "pod", pod.name, "--namespace", pod.namespace, "--overwrite", label)
 
 
+def delete_command(pod: Pod) -> str:
+    """The command that removes a pod without asking its disruption budget."""
+    return shell_command("kubectl", "delete", "pod", pod.name, "--namespace", pod.namespace)
+
+
+def kept_problem(pod: Pod, label: str) -> str:
+    """Why IACE leaves a pod alone that an operator has labelled, although it still gets requests."""
+    return (
+        f"its label {label} is {pod.serving_label!r}, so IACE leaves it alone. It still gets requests, because no "
+        f"Service selects by that label. To remove it: {delete_command(pod)}"
+    )
+
+
 def held_note(pod: Pod, label: str) -> BalancerNote:
     """For a pod that an operator, or another controller, keeps out of service."""
     value = "missing" if pod.serving_label is None else repr(pod.serving_label)
@@ -559,8 +601,8 @@ class Rollouts:
             older = [pod for pod in own if pod.attributes[Attribute.REVISION] != latest]
             # If an older revision gets pods again the rollout is being undone, and a second `undo` would repeat it.
             if len(revisions) > 1 and new and all(pod.created_s <= new[0].created_s for pod in older):
-                command = shell_command(
-                    "kubectl", "rollout", "undo", f"{kind.lower()}/{name}", "--namespace", namespace
-                )
+                is_argo = kind == "Rollout"
+                undo = ("argo", "rollouts", "undo", name) if is_argo else ("rollout", "undo", f"{kind.lower()}/{name}")
+                command = shell_command("kubectl", *undo, "--namespace", namespace)
                 commands |= {pod.key: command for pod in new}
         return commands

@@ -1,195 +1,254 @@
-"""Replaces a pod: releases it from its ReplicaSet, waits for the new pod, and evicts it.
+"""Replaces a pod, and brings every replacement to an end: the pod is evicted, or it is an ordinary pod again.
 
-A ReplicaSet ignores the pods of other controllers, so IACE makes the pod's Deployment its controller. The pod keeps its
-labels. Network policies and disruption budgets thus still cover it, and its node does not look empty to the scheduler.
-An annotation says what the pod waits for, so any later IACE can finish the replacement.
+IACE marks the pod and evicts it. Only if its replacement must come first, IACE *releases* it from its ReplicaSet, by
+making the Deployment its controller. The pod keeps its labels. Network policies and disruption budgets thus still cover
+it, and its node does not look empty to the scheduler. An annotation says what the pod waits for and since when, so any
+later IACE can end the replacement. `Replacements._advance_pod` has the rules.
 
 A replacement that is scheduled on a bad node is released too. It fills that node as a *placeholder* until the scheduler
 chooses another one.
 """
 
+import logging
 import math
+import time
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
-from typing import NamedTuple
 
-from controller.fleet.balancers.kind import BalancerRefusedError, Mark
+from controller.fleet.balancers.kind import DrainsBlockedError, Mark
 from controller.fleet.balancers.kubernetes import events, pod_changes
-from controller.fleet.balancers.kubernetes.api import ConflictError, Document, EvictionRefusedError, KubernetesApi
+from controller.fleet.balancers.kubernetes.api import ConflictError, EvictionRefusedError, KubernetesApi
+from controller.fleet.balancers.kubernetes.budgets import Budgets
 from controller.fleet.balancers.kubernetes.pods import (
+    DELETION_COST,
+    LOWEST_COST,
     MARK,
+    REPLACEMENT_S,
     SERVES,
-    STARTING_S,
-    TEMPLATE_HASH,
     Pod,
     Replacement,
-    Snapshot,
+    delete_command,
 )
+from controller.fleet.balancers.kubernetes.replica_sets import Siblings, read_siblings
 from metrics.errors import PlantError, PlantRefusedError
-from metrics.observation import BalancerNote
+from metrics.observation import BalancerNote, Placement
 from metrics.shell_text import shell_command
+from metrics.time_text import duration
 
-SCHEDULING_S = 5.0  # for which a pod that may leave at once waits until its replacement has a node
+SCHEDULING_S = 5.0  # for which a pod on a bad node waits until its replacement has another one
 PLACEHOLDERS_MAX = 8  # of a ReplicaSet
+RETRY_S = 300.0  # after a replacement was given up
 
 _Place = tuple[str, str, str]  # a namespace, a ReplicaSet and a node
 
-
-class _ReplicaSet(NamedTuple):
-    replicas: float  # infinite if IACE may not read it
-    controller: Document | None
-
-
-@dataclass(frozen=True, slots=True)
-class _Siblings:
-    """The pods of one ReplicaSet, with those that IACE has released, at the server's time `now_s`."""
-
-    replica_set: _ReplicaSet
-    pods: Sequence[Pod]
-    now_s: float
-
-    @property
-    def counted(self) -> list[Pod]:
-        """The pods that the ReplicaSet counts."""
-        return [pod for pod in self.pods if pod.replacement is None]
-
-    @property
-    def are_scheduled(self) -> bool:
-        return len(self.counted) >= self.replica_set.replicas and all(pod.host for pod in self.counted)
-
-    @property
-    def placeholders_max(self) -> int:
-        """With so many placeholders, a node is fuller than any other."""
-        return min(PLACEHOLDERS_MAX, max(Counter(pod.host for pod in self.counted).values(), default=0) + 1)
-
-    def has_ready(self, count: float) -> bool:
-        """Whether so many counted pods are ready, or all that the ReplicaSet wants after it has shrunk."""
-        needed = min(count, self.replica_set.replicas)
-        return sum(pod.ready for pod in self.counted) >= (needed if math.isfinite(needed) else len(self.counted))
+_log = logging.getLogger(f"iace.{__name__}")
 
 
 class Replacements:
     """The replacements at one API server; `label` is the serving label.
 
     Attributes:
-        bad_hosts: the nodes that should get no replacements.
+        placement: what the governor wants now.
     """
 
     def __init__(self, api: KubernetesApi, label: str) -> None:
-        self.bad_hosts: frozenset[str] = frozenset()
+        self.placement = Placement()
         self._api = api
         self._label = label
-        self._refusals: dict[str, str] = {}  # why each pod was not evicted, by its uid
+        self._budgets = Budgets(api, label)
+        self._refused: set[str] = set()  # the uids of the pods whose eviction was refused
+        self._obstacles: dict[str, str] = {}  # why each pod cannot leave, by its uid
+        self._given_up: dict[str, tuple[float, str]] = {}  # the monotonic time and the reason, by the pod's uid
         self._no_room_since_s: dict[_Place, float] = {}  # since when no other node has taken its replacements
 
+    def problem(self, pod: Pod, ends_s: float) -> str:
+        """Why the pod of a ReplicaSet cannot be replaced now, with a remedy; "" if it can."""
+        if self._has_no_room(pod):
+            drain = shell_command("kubectl", "drain", pod.host, "--ignore-daemonsets")
+            return f"its replacements only start on the bad node {pod.host}: make room elsewhere, then run {drain}"
+        if objection := self._budgets.objection(pod, ends_s):
+            return f"{objection}: change that, or remove a bad pod with kubectl delete pod"
+        if pod.uid in self._given_up:
+            return (
+                f"its replacement was given up, because {self._given_up[pod.uid][1]}. IACE tries again after "
+                f"{duration(RETRY_S)}. To remove it now: {delete_command(pod)}"
+            )
+        return ""
+
     def start(self, pod: Pod, mark: Mark, ends_s: float, *, comes_first: bool, leaves_by_label: bool) -> None:
-        """Release a pod. If the replacement `comes_first`, the pod serves until that is ready.
+        """Mark a pod, which `advance` then evicts. If the replacement `comes_first`, it serves until that is ready.
 
         `leaves_by_label` says that a Service selects by the serving label, which no disruption budget would check.
         """
         siblings = self._siblings(pod, ends_s)
+        if objection := self._objection(pod, siblings, ends_s):
+            raise DrainsBlockedError(f"to replace {pod.name!r}", objection)
         if leaves_by_label and not comes_first:
             comes_first = not self._budget_allows(pod, ends_s)
         replacement = Replacement(
             since_s=siblings.now_s,
-            ready_min=sum(other.ready and not other.is_placeholder for other in siblings.pods) if comes_first else 0,
+            ready_min=siblings.serving if comes_first else 0,
             had_label=pod.serving_label is not None,
             keeps_label=comes_first and leaves_by_label,
         )
-        self._release(pod, mark.text, replacement, siblings, ends_s)
+        deployment = siblings.replica_set.deployment if comes_first else None
+        self._change(pod, pod_changes.released(pod, mark.text, self._label, replacement, deployment), ends_s)
 
-    def advance(self, released: Sequence[Pod], ends_s: float) -> None:
-        """Take the next step for these pods. What fails is repeated at the next call."""
-        uids = {pod.uid for pod in released}
-        self._refusals = {uid: reason for uid, reason in self._refusals.items() if uid in uids}
-        self._no_room_since_s = {place: at for place, at in self._no_room_since_s.items() if place[2] in self.bad_hosts}
-        for example in {(pod.namespace, pod.owner): pod for pod in released}.values():
-            with suppress(ConflictError, PlantError):
-                siblings = self._siblings(example, ends_s)
-                leaving = [pod for pod in siblings.pods if pod.uid in uids and pod.isolated]
-                if leaving and not self._steer(leaving, siblings, ends_s):
-                    self._evict_replaced(leaving, siblings, ends_s)
+    def advance(self, leaving: Mapping[str, Pod], ends_s: float) -> None:
+        """Take the next step for these pods, given by their nodes' names. What fails is repeated at the next call."""
+        nodes = {pod.uid: node for node, pod in leaving.items()}
+        bad_hosts = self.placement.bad_hosts
+        self._refused &= nodes.keys()
+        self._obstacles = {uid: reason for uid, reason in self._obstacles.items() if uid in nodes}
+        self._given_up = {uid: end for uid, end in self._given_up.items() if time.monotonic() < end[0] + RETRY_S}
+        self._no_room_since_s = {place: at for place, at in self._no_room_since_s.items() if place[2] in bad_hosts}
+        for example in {(pod.namespace, pod.owner): pod for pod in leaving.values()}.values():
+            with suppress(PlantError):
+                self._advance_siblings(self._siblings(example, ends_s), nodes, ends_s)
 
-    def finish(self, pod: Pod, ends_s: float) -> bool:
-        """Evict a released pod whose isolation ends, if it is replaced; returns whether it is gone."""
+    def finish(self, pod: Pod, ends_s: float) -> None:
+        """End a replacement now: evict the pod if it is IACE's and is replaced, and otherwise give it back."""
         siblings = self._siblings(pod, ends_s)
-        if not pod.is_placeholder and not siblings.has_ready(math.inf):
-            return False
-        try:
-            self._api.within(pod.namespace).evict(pod.name, pod.version, ends_s)
-        except PlantRefusedError:
-            return False
-        return True
+        is_spare = pod.is_placeholder or (pod.is_released and siblings.has_ready(math.inf))
+        may_leave = pod.isolated and is_spare and not self._objection(pod, siblings, ends_s)
+        if not (may_leave and self._evict(pod, siblings, ends_s)):
+            self._give_back(pod, siblings, ends_s)
 
-    def has_no_room(self, pod: Pod) -> bool:
-        """Whether a pod has started on a bad node because no other node would take it."""
-        return pod.created_s >= self._no_room_since_s.get(_place(pod), math.inf)
-
-    def note(self, pod: Pod, now_s: float, *, is_serving: bool) -> BalancerNote:
-        """What a released pod waits for."""
+    def note(self, pod: Pod, *, is_serving: bool) -> BalancerNote:
+        """What a pod that is being replaced waits for."""
         begin = "it still gets requests" if is_serving else "it keeps running"
-        delete = shell_command("kubectl", "delete", "pod", pod.name, "--namespace", pod.namespace)
-        if refusal := self._refusals.get(pod.uid):
-            to_do = f"Check its disruption budget and IACE's permissions. To remove it anyway: {delete}"
-            return BalancerNote(f"{begin}, because Kubernetes refuses to evict it: {refusal}", to_do)
+        if obstacle := self._obstacles.get(pod.uid):
+            return BalancerNote(f"{begin}, because {obstacle}", f"To remove it anyway: {delete_command(pod)}")
         if pod.is_placeholder:
             return BalancerNote(f"it has started on the bad node {pod.host}", "Nothing", needs_action=False)
-        text = f"{begin} until its replacement is ready"
-        if pod.replacement is not None and now_s - pod.replacement.since_s < STARTING_S:
-            return BalancerNote(text, "Nothing yet: wait for the new pod", needs_action=False)
-        return BalancerNote(text, f"See why the new pod does not start. To remove this one anyway: {delete}")
+        until = "its replacement is ready" if pod.is_released else "Kubernetes has evicted it"
+        to_do = f"Nothing yet: a replacement ends within {duration(REPLACEMENT_S)}"
+        return BalancerNote(f"{begin} until {until}", to_do, needs_action=False)
 
-    def _steer(self, leaving: Sequence[Pod], siblings: _Siblings, ends_s: float) -> bool:
+    def _advance_siblings(self, siblings: Siblings, nodes: Mapping[str, str], ends_s: float) -> None:
+        """Take the next step for the leaving pods of one ReplicaSet; `nodes` has their names by uid."""
+        leaving = [pod for pod in siblings.pods if pod.uid in nodes and pod.isolated]
+        unpaused = [pod for pod in leaving if nodes[pod.uid] not in self.placement.paused]
+        if self._steer(unpaused, siblings, ends_s):
+            return
+        for pod in leaving:
+            with suppress(ConflictError, PlantRefusedError):
+                self._advance_pod(nodes[pod.uid], pod, siblings, ends_s)
+            if pod is not leaving[-1]:
+                siblings = self._siblings(pod, ends_s)
+
+    def _advance_pod(self, node: str, pod: Pod, siblings: Siblings, ends_s: float) -> None:
+        """Evict a pod if it may leave. Otherwise it waits for its replacement, and is given back at its deadline."""
+        if (replacement := pod.replacement) is None:
+            return
+        is_overdue = siblings.now_s >= replacement.deadline_s
+        if node in self.placement.paused:
+            if is_overdue:
+                self._give_up(pod, "IACE was paused", siblings, ends_s)
+            return
+        obstacle = siblings.obstacle or ("no replacement has become ready in time" if is_overdue else "")
+        if siblings.has_ready(replacement.ready_min):
+            is_steering = pod.host in self.placement.bad_hosts and not (pod.is_released and siblings.are_scheduled)
+            may_leave = bool(obstacle) or not is_steering or siblings.now_s - replacement.since_s >= SCHEDULING_S
+        else:  # it makes room for its replacement, unless another pod is missing already
+            is_only_gap = siblings.serving >= replacement.ready_min or not pod.ready
+            may_leave = bool(obstacle) and is_only_gap and node not in self.placement.needed
+        if not may_leave:
+            self._obstacles[pod.uid] = obstacle and f"the other pods may not cope without it, and {obstacle}"
+        elif objection := self._objection(pod, siblings, ends_s):
+            self._give_up(pod, objection, siblings, ends_s)
+            return
+        elif self._evict(pod, siblings, ends_s):
+            if obstacle and pod.host in self.placement.bad_hosts:  # the replacement may take its place
+                self._no_room_since_s[_place(pod)] = replacement.since_s
+            return
+        if is_overdue:
+            self._give_up(pod, self._obstacles.get(pod.uid) or "Kubernetes refuses to evict it", siblings, ends_s)
+        elif not pod.is_released and (deployment := siblings.replica_set.deployment):
+            changes = pod_changes.released(pod, pod.annotations[MARK], self._label, replacement, deployment)
+            self._change(pod, changes, ends_s)
+
+    def _steer(self, leaving: Sequence[Pod], siblings: Siblings, ends_s: float) -> bool:
         """Turn the replacements on bad nodes into placeholders; returns whether there were any."""
+        deployment = siblings.replica_set.deployment
+        if not leaving or deployment is None:
+            return False
         since_s = min(pod.replacement.since_s if pod.replacement else math.inf for pod in leaving)
         misplaced = [
             pod
-            for pod in siblings.counted
-            if pod.host in self.bad_hosts and pod.created_s >= since_s and not self.has_no_room(pod)
-            if pod.serving_label in (None, SERVES)
+            for pod in siblings.staying
+            if pod.host in self.placement.bad_hosts and not self._has_no_room(pod)
+            if pod.serving_label in (None, SERVES) and (pod.created_s >= since_s or pod.is_starting(siblings.now_s))
         ]
-        if sum(pod.is_placeholder for pod in siblings.pods) >= siblings.placeholders_max:
-            self._no_room_since_s |= {_place(pod): since_s for pod in misplaced}
+        fullest = max(Counter(pod.host for pod in siblings.staying).values(), default=0)
+        if sum(pod.is_placeholder for pod in siblings.pods) >= min(PLACEHOLDERS_MAX, fullest + 1):
+            self._no_room_since_s |= {_place(pod): min(since_s, pod.created_s) for pod in misplaced}
             return False
         for pod in misplaced:
             replacement = Replacement(siblings.now_s, 0, had_label=pod.serving_label is not None, is_placeholder=True)
-            self._release(pod, leaving[0].annotations[MARK], replacement, siblings, ends_s)
+            changes = pod_changes.released(pod, leaving[0].annotations[MARK], self._label, replacement, deployment)
+            try:
+                self._change(pod, changes, ends_s)
+            except ConflictError:
+                continue
+            except PlantRefusedError:
+                return False
             events.warn(self._api, pod, "BadNode", f"IACE replaces this pod, because {pod.host} is bad", ends_s)
         return bool(misplaced)
 
-    def _evict_replaced(self, leaving: Sequence[Pod], siblings: _Siblings, ends_s: float) -> None:
-        """Evict those of the pods that their service can spare."""
-        for pod in leaving:
-            replacement = pod.replacement
-            if replacement is None or not siblings.has_ready(replacement.ready_min):
-                continue
-            if not siblings.are_scheduled and 0.0 <= siblings.now_s - replacement.since_s < SCHEDULING_S:
-                continue
-            if pod.host in self.bad_hosts and not all(other.host for other in siblings.counted):
-                self._no_room_since_s[_place(pod)] = replacement.since_s  # the waiting pod may take its place
-            self._evict(pod, siblings, ends_s)
+    def _evict(self, pod: Pod, siblings: Siblings, ends_s: float) -> bool:
+        """Evict a pod, and return whether it leaves.
 
-    def _evict(self, pod: Pod, siblings: _Siblings, ends_s: float) -> None:
-        """Evict a pod. Without that permission, its ReplicaSet deletes it as a surplus pod with the lowest cost."""
+        Where no eviction can succeed, the ReplicaSet deletes a replaced pod, as a surplus one with the lowest cost.
+        That is so without the permission, and if an earlier release has given the pod to an unsuitable owner.
+        """
+        api = self._api.within(pod.namespace)
         try:
-            self._api.within(pod.namespace).evict(pod.name, pod.version, ends_s)
+            api.evict(pod.name, pod.version, ends_s)
         except PlantRefusedError as error:
             is_replaced = siblings.has_ready(math.inf)
-            if is_replaced or siblings.now_s - pod.changed_s >= STARTING_S:  # until then a budget may only be waiting
+            if is_replaced or siblings.obstacle:  # otherwise a budget may only be waiting for the replacement
                 self._note_refusal(pod, error.reason, ends_s)
-            is_other_refusal = is_replaced and not isinstance(error, EvictionRefusedError)
-            if is_other_refusal and not self._api.within(pod.namespace).may("create", "pods/eviction", ends_s):
-                changes = {"labels": pod.removed, "ownerReferences": pod_changes.original_owners(pod)}
-                pod_changes.change(self._api, pod, changes, ends_s)
+            if isinstance(error, EvictionRefusedError):
+                is_hopeless = pod.is_released and siblings.replica_set.deployment is None
+            else:
+                is_hopeless = not api.may("create", "pods/eviction", ends_s)
+            if not (is_replaced and is_hopeless):
+                return False
+            self._change(pod, {"labels": pod.removed, "ownerReferences": pod_changes.original_owners(pod)}, ends_s)
+        return True
 
     def _note_refusal(self, pod: Pod, reason: str, ends_s: float) -> None:
         """Report the second refusal, since a budget needs a moment to count the replacement."""
-        earlier = self._refusals.get(pod.uid)
-        self._refusals[pod.uid] = "" if earlier is None else reason
-        if earlier == "":
+        obstacle = f"Kubernetes refuses to evict it: {reason}"
+        if pod.uid in self._refused and self._obstacles.get(pod.uid) != obstacle:
+            self._obstacles[pod.uid] = obstacle
             events.warn(self._api, pod, "EvictionRefused", f"IACE cannot evict this pod: {reason}", ends_s)
+        self._refused.add(pod.uid)
+
+    def _give_up(self, pod: Pod, reason: str, siblings: Siblings, ends_s: float) -> None:
+        self._give_back(pod, siblings, ends_s)
+        self._given_up[pod.uid] = time.monotonic(), reason
+        _log.warning("the replacement of %s is given up, because %s", pod.name, reason)
+        events.warn(self._api, pod, "ReplacementGivenUp", f"IACE leaves this pod in place, because {reason}", ends_s)
+
+    def _give_back(self, pod: Pod, siblings: Siblings, ends_s: float) -> None:
+        """Make a pod an ordinary one again. Its ReplicaSet should delete the replacement, since it asks no budget."""
+        others = [other for other in siblings.staying if DELETION_COST not in other.annotations]
+        if pod.is_released and not pod.is_placeholder and siblings.missing <= 0 and others:
+            newest = max(others, key=lambda other: other.created_s)
+            with suppress(PlantRefusedError):
+                self._change(newest, {"annotations": {DELETION_COST: LOWEST_COST}}, ends_s)
+        self._change(pod, pod_changes.restored(pod, self._label), ends_s)
+
+    def _has_no_room(self, pod: Pod) -> bool:
+        """Whether a pod has started on a bad node because no other node would take it."""
+        return pod.created_s >= self._no_room_since_s.get(_place(pod), math.inf)
+
+    def _objection(self, pod: Pod, siblings: Siblings, ends_s: float) -> str:
+        self._budgets.read(pod.namespace, ends_s)
+        return self._budgets.objection(pod, ends_s, missing=max(0, siblings.missing))
 
     def _budget_allows(self, pod: Pod, ends_s: float) -> bool:
         try:
@@ -198,40 +257,11 @@ class Replacements:
             return not isinstance(error, EvictionRefusedError)
         return True
 
-    def _release(self, pod: Pod, mark: str, replacement: Replacement, siblings: _Siblings, ends_s: float) -> None:
-        """Give a pod to its Deployment, or without one to a sibling."""
-        others = (other for other in siblings.counted if other.uid != pod.uid)
-        references = ({"apiVersion": "v1", "kind": "Pod", "name": other.name, "uid": other.uid} for other in others)
-        controller = siblings.replica_set.controller or next(references, None)
-        if controller is None:
-            raise BalancerRefusedError(f"to replace {pod.name!r}", "its ReplicaSet has no Deployment and no other pod")
-        pod_changes.change(
-            self._api, pod, pod_changes.released(pod, mark, self._label, replacement, controller), ends_s
-        )
+    def _siblings(self, pod: Pod, ends_s: float) -> Siblings:
+        return read_siblings(self._api, pod, self._label, ends_s)
 
-    def _siblings(self, pod: Pod, ends_s: float) -> _Siblings:
-        template = None if pod.removed else pod.labels.get(TEMPLATE_HASH)
-        snapshot = Snapshot(self._api, self._label, ends_s)
-        pods = snapshot.read_pods(pod.namespace, labelSelector=f"{TEMPLATE_HASH}={template}" if template else "")
-        siblings = [other for other in pods if other.owner == pod.owner]
-        return _Siblings(self._replica_set(pod, ends_s), siblings, snapshot.now_s)
-
-    def _replica_set(self, pod: Pod, ends_s: float) -> _ReplicaSet:
-        """The ReplicaSet of a pod; one that a rollout has deleted wants no pods."""
-        api = self._api.within(pod.namespace)
-        try:
-            sets, _ = api.list("replicasets", _read_sets, ends_s, fieldSelector=f"metadata.name={pod.owner[1]}")
-        except PlantRefusedError:  # as with a Role of an earlier version
-            return _ReplicaSet(math.inf, None)
-        return sets[0] if sets else _ReplicaSet(0, None)
-
-
-def _read_sets(items: Sequence[Document]) -> Iterator[_ReplicaSet]:
-    for item in items:
-        owners = item["metadata"].get("ownerReferences") or ()
-        replicas = (item.get("spec") or {}).get("replicas")
-        controller = next((owner for owner in owners if owner.get("controller")), None)
-        yield _ReplicaSet(math.inf if replicas is None else int(replicas), controller)
+    def _change(self, pod: Pod, metadata: pod_changes.Metadata, ends_s: float) -> None:
+        pod_changes.change(self._api, pod, metadata, ends_s)
 
 
 def _place(pod: Pod) -> _Place:
