@@ -522,6 +522,8 @@ class Servers:
         disposable: isolated nodes that others replace, and that do not return.
         replaceable: nodes that an isolation would make disposable.
         deleted: disposable nodes that no longer exist.
+        released: disposable nodes whose replacements start before they are deleted.
+        given_up: nodes whose replacements have lately ended without their deletion.
         cordons: the state of each bad host; None if the balancer places no servers.
         adjustable: nodes whose weight IACE can lower.
         chosen_by_times: nodes of a balancer that prefers quick ones, and may leave a healthy one without requests.
@@ -581,6 +583,8 @@ class Servers:
     request_limits: Mapping[NodeId, int] = field(default_factory=dict)
     hitting_many_clients: frozenset[NodeId] = frozenset()
     session_commands: Mapping[NodeId, str] = field(default_factory=dict)
+    released: frozenset[NodeId] = frozenset()
+    given_up: frozenset[NodeId] = frozenset()
 
     @classmethod
     def all_serving(cls, count: int) -> Servers:

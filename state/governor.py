@@ -145,6 +145,10 @@ class Governor:
         status = with_service_name(status, self._settings.service_name)
         return replace(status, stopped_by=self._forbidding_guards(self._assessment))
 
+    def needed_until_replaced(self) -> frozenset[str]:
+        """The nodes that must not leave before their replacements are ready."""
+        return self._nodes.needed_until_replaced(self.state)
+
     def repair_warm_ups_s(self) -> dict[str, float]:
         """The nodes that are being repaired or are on probation after that, each with the length of its warm-up."""
         return {

@@ -147,7 +147,7 @@ class Loop:
         """The plant's new ticks, oldest first, each with its delay."""
         self.plant.remember(frozenset(self.governor.state.out_of_service()))
         self.plant.note_repairs(self.governor.repair_warm_ups_s())
-        self.plant.note_placement(placement(self.governor.state, self.now_s))
+        self.plant.note_placement(placement(self.governor.state, self.now_s, self.governor.needed_until_replaced()))
         on_probation = self._nodes_with_partial_load()
         self.plant.share_work(on_probation, self.deadline_s / 2)
         if shares := earned_shares(self.governor.state, on_probation):

@@ -128,6 +128,7 @@ class NodeRecord:
         for_repair_of: the other server whose repair it was drained for; None if it was isolated for itself.
         was_starting: True if a start may have caused this isolation; else None.
         replaces_first: whether it serves until its replacement is ready; None if it gets no replacement.
+        lacks_room: True if its service may not cope without it even until a replacement has started; else None.
         baseline: the figures from before the first step, until its probation ends; None unless the policy judges them.
     """
 
@@ -156,6 +157,7 @@ class NodeRecord:
     for_repair_of: str | None = None
     was_starting: bool | None = None
     replaces_first: bool | None = None
+    lacks_room: bool | None = None
     baseline: Baseline | None = None
 
     @property
@@ -542,6 +544,7 @@ ADDED = (  # to records since version 4
     "to_backup",
     "to_cordon",
     "replaces_first",
+    "lacks_room",
     "for_repair_of",
     "was_starting",
     "neighbours",

@@ -33,12 +33,12 @@ class ReplacedServer(NamedTuple):
     at_s: float
 
 
-def placement(state: DurableState, now_s: float) -> Placement:
+def placement(state: DurableState, now_s: float, needed: frozenset[NodeId] = frozenset()) -> Placement:
     """What the balancer must know to carry out replacements and cordons."""
     cordons_s = {host: record.until_s - now_s for host, record in state.hosts.items() if record.cordoned_by}
     paused = frozenset(node for node, record in state.nodes.items() if _is_paused(state, record.service or ""))
     cordoned = frozenset(host for host, record in state.hosts.items() if record.is_cordoned)
-    return Placement(frozenset(state.hosts), cordons_s, paused, cordoned)
+    return Placement(frozenset(state.hosts), cordons_s, paused, cordoned, needed)
 
 
 def may_cordon(state: DurableState, policy: IsolationPolicy) -> bool:

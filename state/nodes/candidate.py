@@ -90,6 +90,7 @@ class Candidate:
         follows_peer: whether the isolation of another server of its group is under way.
         reserved: the indices of servers that keep their place among the isolated ones, although they serve.
         replaces_first: whether it serves until its replacement is ready.
+        lacks_room: whether its service may not cope without it even until a replacement has started.
     """
 
     situation: Situation
@@ -101,6 +102,7 @@ class Candidate:
     follows_peer: bool = False
     reserved: tuple[int, ...] = ()
     replaces_first: bool = False
+    lacks_room: bool = False
 
     @property
     def server(self) -> NodeId:

@@ -249,7 +249,7 @@ def test_full_quota_is_noticed(replacing, plane):
 
 @pytest.mark.parametrize("owner", ["recreates", "none"])
 def test_other_owners_keep_the_pod(new_shop, plane, owner):
-    """A Deployment with `Recreate` and a bare ReplicaSet keep their pod until its eviction, and the budget stays right."""
+    """A Deployment with `Recreate` and a bare ReplicaSet keep their pod until its eviction."""
     shop = new_shop({"app": "shop"}, {"app": "shop"}, strategy="Recreate" if owner == "recreates" else "RollingUpdate")
     if owner == "none":
         plane.kubectl("delete", "deployment/web", "--cascade=orphan", "--namespace", shop.namespace)

@@ -17,8 +17,8 @@ from state.nodes.isolation import Mode
 class Pods(VirtualFleet):
     """Pods that can be replaced: s1 and s2 run on host-0, s3 and s4 on host-1, and so on."""
 
-    def __init__(self, size, bad, later=()):
-        faults = [ServerFault(at_s, 9999, "errors", list(pods), 1.0) for at_s, pods in ((30, bad), (130, later))]
+    def __init__(self, size, bad, later=(), share=1.0):
+        faults = [ServerFault(at_s, 9999, "errors", list(pods), share) for at_s, pods in ((30, bad), (130, later))]
         super().__init__(None, ["shop"], size, faults)
         self.waiting = set()  # for their replacements
         self.placement = Placement()
@@ -75,6 +75,21 @@ def test_needed_pod_is_replaced_first(size, duration_s, monkeypatch):
     stage.tick(100)
     assert (stage.plant.isolated(), stage.plant.waiting) == (set(), {"s1"})
     assert stage.of(E.ISOLATION_JUDGED) == stage.of(E.RESTORATION_INTENDED) == []
+
+
+@pytest.mark.parametrize(
+    ("duration_s", "quorum", "share", "is_needed"),
+    [(0.001, 3, 0.3, False), (0.4, 3, 0.3, True), (0.001, 6, 0.3, True), (0.4, 3, 1.0, False)],
+    ids=["idle", "busy", "raised quorum", "useless"],
+)
+def test_pod_is_needed_while_it_is_of_use_and_its_peers_lack_room(duration_s, quorum, share, is_needed, monkeypatch):
+    """It then stays even if its replacement cannot start, also after a restart."""
+    monkeypatch.setattr("virtual_fleet.IDLE_S", duration_s)
+    stage = FleetStage(6, plant=Pods(6, ["s1"], share=share), policy={"quorum": quorum})
+    stage.tick(70)
+    stage.restart()
+    stage.tick(3)
+    assert (stage.isolated(), "s1" in stage.plant.placement.needed) == (["s1"], is_needed)
 
 
 @pytest.mark.parametrize(

@@ -93,6 +93,8 @@ class Member:
     is_deleted: bool = False  # it was disposable, and is listed for as long as the caller counts it as isolated
     session_command: str = ""  # by which a person moves its sessions; only for a server that we have isolated
     request_limit: int = 0  # the most requests that its balancers send it at once, as by `maxconn`; 0 if unknown
+    is_released: bool = False  # it is disposable, and its replacement starts before it is deleted
+    is_given_up: bool = False  # its replacement has lately ended without its deletion
 
 
 @dataclass(frozen=True, slots=True)

@@ -416,6 +416,8 @@ class FleetPlant(Plant):
             "disposable": frozenset(pod.name for pod in pods if pod.is_disposable),
             "replaceable": frozenset(pod.name for pod in pods if pod.is_replaceable and not pod.waiting),
             "deleted": frozenset(pod.name for pod in pods if pod.is_deleted),
+            "released": frozenset(pod.name for pod in pods if pod.is_released),
+            "given_up": frozenset(member.name for member in members if member.is_given_up),
             "chosen_by_times": frozenset(own.name for own in members if own.goes_by_times),
             "adjustable": frozenset(own.name for own in members if own.has_weight) - self._weighted().refused(),
         }

@@ -290,6 +290,8 @@ class Kubernetes(Driver):
             still_runs=pod.still_runs,
             rollback=self._undo_commands.get(pod.key, ""),
             is_disposable=is_leaving,
+            is_released=is_leaving and pod.is_released,
+            is_given_up=self._replacements.is_given_up(pod),
             is_replaceable=not is_kept and self._is_replaceable(pod, snapshot.ends_s),
             drain_problem=self._problems.get(service) or self._drain_problem(pod, snapshot),
             attributes=pod.attributes,

@@ -69,12 +69,16 @@ class Replacements:
             return f"its replacements only start on the bad node {pod.host}: make room elsewhere, then run {drain}"
         if objection := self._budgets.objection(pod, ends_s):
             return f"{objection}: change that, or remove a bad pod with kubectl delete pod"
-        if pod.uid in self._given_up:
+        if self.is_given_up(pod):
             return (
                 f"its replacement was given up, because {self._given_up[pod.uid][1]}. IACE tries again after "
                 f"{duration(RETRY_S)}. To remove it now: {delete_command(pod)}"
             )
         return ""
+
+    def is_given_up(self, pod: Pod) -> bool:
+        """Whether a pod has lately been given back, because it could not be evicted."""
+        return pod.uid in self._given_up
 
     def start(self, pod: Pod, mark: Mark, ends_s: float, *, comes_first: bool, leaves_by_label: bool) -> None:
         """Mark a pod, which `advance` then evicts. If the replacement `comes_first`, it serves until that is ready.
