@@ -1,6 +1,7 @@
 """Checks that the lines of a live access log arrive, are understood, and name the balancer's servers."""
 
 import time
+from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 
@@ -10,7 +11,7 @@ from controller.commands.doctor.log_advice import format_advice, format_limits
 from controller.commands.doctor.readings import Doctor
 from controller.fleet.balancers.kind import Member, MissingLogError
 from controller.fleet.live_log.follower import LogRemedies
-from controller.fleet.live_log.lines import BLINDING_SHARE, LATE_S, Block, LiveLog
+from controller.fleet.live_log.lines import BLINDING_SHARE, FLUSH_S, LATE_S, Block, LiveLog, LiveLogs
 from controller.fleet.live_log.opening import open_logs
 from controller.fleet.live_log.settings import SourceKind
 from controller.fleet.live_log.syslog import IN_USE, QUEUE_LENGTH_MIN, RAISE_QUEUE_LENGTH, unix_queue_length
@@ -45,18 +46,22 @@ def check_log(doctor: Doctor) -> str:
         except MissingLogError as missing:
             raise CheckFailedError(missing.problem, missing.mend) from missing
     with closing(logs):
-        requests = _listen(logs.logs)
-    if all(log.problem is IN_USE for log in logs.logs):
+        requests, spans_s = _listen(logs)
+    if all(log.problem is IN_USE for log in requests):
         raise NotApplicableError("another process listens for the log; if it is IACE, `iace status` says what arrives")
-    checked = [(log, requests[log.name]) for log in logs.logs if log.problem is not IN_USE]
+    checked = [(log, own) for log, own in requests.items() if log.problem is not IN_USE]
     members, naming = doctor.members or (), doctor.config.fleet.naming
     # A pattern of configured logs may have some that are not in use.
-    with_lines = [(log, own) for log, own in checked if log.counts.total or log.problem] or checked[:1]
-    texts = [_check_lines(log, own) for log, own in with_lines]
+    with_lines = [(log, own) for log, own in checked if log.counts.total or log.problem or log not in logs.sources]
+    with_lines = with_lines or checked[:1]
+    texts, failures = _check_logs(with_lines, logs.sources)
+    usable = [(log, own) for log, own in with_lines if log not in failures]
     servers, *advice = _check_servers(
         [Block(log.name, 0, part) for log, own in checked for part in own], members, naming, checked[0][0].remedies
     )
-    advice += dict.fromkeys(text for log, own in with_lines for text in format_advice(_main_format(log), own))
+    advice += dict.fromkeys(text for log, own in usable for text in format_advice(_main_format(log), own))
+    advice += [f"{failure}. If a governed Service is behind it: {failure.mend}" for failure in failures.values()]
+    advice += [_buffering(log, spans_s[log]) for log, _ in usable if spans_s[log] >= BUFFERED_S and _may_buffer(log)]
     advice += [f"no line has arrived from {log.name}" for log, own in checked if (log, own) not in with_lines]
     advice += [f"{log.name}: {_OLD}" for log, own in with_lines if _age_s(own) > LATE_S]
     if any(log.name.startswith(f"{SourceKind.UNIX.value}:") for log, _ in checked):
@@ -67,29 +72,49 @@ def check_log(doctor: Doctor) -> str:
     return "\n".join(["; ".join([*texts, servers]), *advice])
 
 
-def _listen(logs: Sequence[LiveLog]) -> dict[str, list[Requests]]:
-    """The last and the next requests of each log, however old they are."""
-    requests = {log.name: [*log.earlier().values()] for log in logs}
+def _listen(logs: LiveLogs) -> tuple[dict[LiveLog, list[Requests]], dict[LiveLog, float]]:
+    """The last and the next requests of each log, however old they are, and the longest time that arrived at once."""
+    requests = defaultdict(list, {log: [*log.earlier().values()] for log in logs.logs})
+    spans_s = defaultdict[LiveLog, float](float)
+    before = {log: log.counts.total for log in requests if log.counts.total}
     start_time = time.monotonic()
-    before = [log.counts.total for log in logs]
-    waiting = list(logs)
-    while waiting:
+    while True:
         time.sleep(PAUSE_S)
-        for log in logs:
-            has_begun = log.counts.total > 0  # the first lines may be earlier ones
+        current = logs.logs  # gateways are found meanwhile
+        for log in current:
             arrived = [*log.earlier().values()]
-            if has_begun:
-                _require_unbuffered(log, arrived)
-            requests[log.name] += arrived
+            requests[log] += arrived
+            if log in before:
+                spans_s[log] = max([spans_s[log], *(float(np.ptp(block.end_s)) for block in arrived if len(block))])
+            elif log.counts.total:  # the first lines may be earlier ones
+                before[log] = log.counts.total if _may_buffer(log) else 0
         waited_s = time.monotonic() - start_time
-        news = (log.counts.total - total for log, total in zip(logs, before, strict=True))
-        waiting = [log for log, new in zip(logs, news, strict=True) if _needs_more_lines(log, new, waited_s)]
-    return requests
+        if not any(_needs_more_lines(log, log.counts.total - before.get(log, 0), waited_s) for log in current):
+            return {log: requests[log] for log in current}, spans_s
+
+
+def _check_logs(
+    logs: Sequence[tuple[LiveLog, Sequence[Requests]]], sources: Sequence[LiveLog]
+) -> tuple[list[str], dict[LiveLog, CheckFailedError]]:
+    """Check the lines of each log. Of the gateways that IACE has found, all but one may fail: they may serve others."""
+    texts = []
+    failures = {}
+    for log, requests in logs:
+        try:
+            texts.append(_check_lines(log, requests))
+        except CheckFailedError as failure:
+            if log in sources:
+                raise
+            failures[log] = failure
+    if not texts:
+        mends = dict.fromkeys(failure.mend for failure in failures.values())
+        raise CheckFailedError("; ".join(map(str, failures.values())), ". ".join(mends))
+    return texts, failures
 
 
 def _needs_more_lines(log: LiveLog, new_lines: int, waited_s: float) -> bool:
     """Whether to go on listening; for Envoy until its next flush, at least."""
-    limit_s = LISTEN_S if new_lines or not _may_buffer(log) else LATE_S + 1.0
+    limit_s = LISTEN_S if new_lines or not _may_buffer(log) else FLUSH_S + 1.0
     return log.problem is None and new_lines < ENOUGH_LINES and waited_s < limit_s
 
 
@@ -97,11 +122,12 @@ def _may_buffer(log: LiveLog) -> bool:
     return bool(log.remedies.late) or any(log_format.name in BUFFERING_FORMATS for log_format in log.counts.formats)
 
 
-def _require_unbuffered(log: LiveLog, arrived: Sequence[Requests]) -> None:
-    """Check that the lines which have just arrived together are about the same moment."""
-    span_s = max((float(np.ptp(block.end_s)) for block in arrived if len(block)), default=0.0)
-    text = f"{log.name}: the lines of {duration(span_s)} arrive at once, so IACE would see faults late or not at all"
-    require(span_s < BUFFERED_S or not _may_buffer(log), text, log.remedies.late or _FLUSH)
+def _buffering(log: LiveLog, span_s: float) -> str:
+    """The advice for a log whose lines of this time have arrived together; the check fails if some are too late."""
+    text = f"{log.name}: the lines of {duration(span_s)} arrive at once"
+    to_do = log.remedies.late or _FLUSH
+    require(span_s < LATE_S, f"{text}, so IACE would see faults late or not at all", to_do)
+    return f"{text}, which delays IACE by that time. To avoid that: {to_do}"
 
 
 def _main_format(log: LiveLog) -> Format:

@@ -207,7 +207,9 @@ def _only_service(service: ServiceFields, state: StateFields, explained: set[str
     is_judged = state.get("phase") not in BEFORE_GOVERNING
     problems = (problem for problem in _problems(state) if problem.get("alert") == "IaceEvidenceMissing")
     is_explained = any(problem.get("subject") for problem in problems)
-    if 0 < unseen < int(service["nodes"]) and not is_explained:
+    if is_judged and not int(service["nodes"]) and not service.get("problem"):
+        yield line("no server is governed: `iace doctor` says why", "yellow")
+    elif 0 < unseen < int(service["nodes"]) and not is_explained:
         yield line(f"{counted(unseen, 'server')} without enough data yet: iace nodes --status no-data")
     elif not unseen and not service.get("problem") and not is_outdated(state) and is_judged:
         yield line("no server looks bad", "green")

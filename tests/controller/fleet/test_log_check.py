@@ -1,4 +1,4 @@
-"""`iace doctor` says what a live log cannot show, and refuses one whose lines Envoy holds back."""
+"""`iace doctor` says what a live log cannot show, and for how long Envoy holds its lines back."""
 
 from types import SimpleNamespace
 
@@ -39,10 +39,12 @@ def checked(tmp_path, monkeypatch, earlier, arriving, after_s=0.0):
 
 
 @pytest.mark.parametrize("after_s", [0.0, 9.0])
-def test_envoys_default_flush_interval_is_refused(tmp_path, monkeypatch, after_s):
-    """Doctor waits for the next flush, which has the lines of ten seconds."""
+def test_envoys_default_flush_interval_gets_advice(tmp_path, monkeypatch, after_s):
+    """Doctor waits for the next flush, which has the lines of ten seconds. A longer one is refused."""
+    text = checked(tmp_path, monkeypatch, envoy_line(0), [envoy_line(second) for second in range(1, 11)], after_s)
+    assert "--file-flush-interval-msec" in text
     with pytest.raises(CheckFailedError, match="arrive at once"):
-        checked(tmp_path, monkeypatch, envoy_line(0), [envoy_line(second) for second in range(1, 11)], after_s)
+        checked(tmp_path, monkeypatch, envoy_line(0), [envoy_line(second) for second in range(1, 21)], after_s)
 
 
 def test_envoys_default_format_gets_advice_on_retries(tmp_path, monkeypatch):
