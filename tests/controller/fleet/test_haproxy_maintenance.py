@@ -1,5 +1,6 @@
 """IACE's maintenance at a real HAProxy moves sessions, ends like a drain, and is never mistaken for an operator's."""
 
+import re
 import shlex
 import time
 import urllib.request
@@ -10,7 +11,8 @@ from controller.cli import main
 from controller.fleet.balancers.haproxy import maintenance
 from controller.fleet.balancers.haproxy.drain import HAProxy
 from controller.fleet.balancers.kind import HeldByOthersError, Mark
-from testbed.real.haproxy_server import HAProxyServer, WebServer
+from testbed.real.haproxy_server import HAProxyServer, NewestHAProxyServer, WebServer
+from testbed.repository import DOCS
 
 pytestmark = pytest.mark.proof
 
@@ -88,6 +90,20 @@ def test_an_operators_later_change_stays(haproxy, monkeypatch, states):
     assert first(actuator).held
     with pytest.raises(HeldByOthersError):
         actuator.restore("s1", MARK, TIMEOUT_S)
+
+
+@pytest.mark.parametrize(("kind", "option"), [(HAProxyServer, ""), (NewestHAProxyServer, "init-state down")])
+def test_the_manuals_command_takes_over_a_maintenance(tmp_path, kind, option):
+    """That also holds for a server that stays down between the two states."""
+    command = re.search(r"'(set server .* state maint)'", (DOCS / "balancers" / "haproxy.md").read_text())[1]
+    with WebServer() as web, kind(tmp_path / "h", {"shop": {"s1": f"{web.address} check {option}"}}) as haproxy:
+        actuator = driver(haproxy)
+        actuator.isolate("s1", MARK, TIMEOUT_S)
+        actuator.move_sessions("s1", MARK, TIMEOUT_S)
+        time.sleep(maintenance.SLACK_S + 2.0)
+        assert first(actuator).is_in_maintenance
+        haproxy.ask(command.replace("web3", "s1"))
+        assert first(actuator).held
 
 
 @pytest.mark.parametrize("state", ["ready", "maint"])
