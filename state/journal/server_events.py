@@ -198,6 +198,14 @@ def _readmitted(state: DurableState, event: Event) -> None:
     _note_limit(state, event)
 
 
+def _expired(state: DurableState, event: Event) -> None:
+    """An isolation has ended without a return that the governor has ordered."""
+    if event.data.get("is_given_back"):
+        _fire(state, event.data["node"], Trigger.GIVEN_BACK, event.at_s)
+    else:
+        _fire(state, event.data["node"], Trigger.ENDED_ELSEWHERE, event.at_s, owner=OTHERS)
+
+
 def _taken_over(state: DurableState, event: Event) -> None:
     """A person has drained the server, or has set its weight; its earlier offences are kept."""
     trigger = Trigger.TAKEN_OVER if event.data.get("is_held") else Trigger.LEFT_ALONE
@@ -219,6 +227,8 @@ EFFECTS: Mapping[E, Callable[[DurableState, Event], object]] = {
     E.MAINTENANCE_INTENDED: _maintenance_intended,
     E.MAINTENANCE_VERIFIED: _observed(Trigger.SESSIONS_MOVED, POLICY),
     E.MAINTENANCE_ENDED: _observed(Trigger.SESSIONS_ADMITTED, OTHERS),
+    E.POD_RELEASED: _observed(Trigger.REPLACEMENT_COMES_FIRST, POLICY),
+    E.POD_EVICTED: _observed(Trigger.DELETED, POLICY),
     E.RENEWAL_INTENDED: lambda state, event: _add_intent(state, event, IntentKind.RENEW),
     E.RENEWAL_VERIFIED: _renewal_verified,
     E.RENEWAL_FAILED: action_failed,
@@ -226,7 +236,7 @@ EFFECTS: Mapping[E, Callable[[DurableState, Event], object]] = {
     E.RESTORATION_INTENDED: _return_intended,
     E.RESTORATION_VERIFIED: _return_verified,
     E.NODE_READMITTED: _readmitted,
-    E.ISOLATION_EXPIRED: _observed(Trigger.ENDED_ELSEWHERE, OTHERS),
+    E.ISOLATION_EXPIRED: _expired,
     E.NODE_TAKEN_OVER: _taken_over,
     E.NODE_HANDED_BACK: _observed(Trigger.HANDED_BACK, OTHERS),
     E.NODE_FORGOTTEN: _observed(Trigger.VANISHED, OTHERS),

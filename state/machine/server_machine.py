@@ -25,7 +25,9 @@ class Stage(StrEnum):
     REDUCED = "reduced"  # it has a lower weight
     DRAINED = "drained"  # it gets no new users
     MAINTENANCE = "maintenance"  # it is closed to its sessions too
-    REPLACING = "replacing"  # its platform starts another server, and deletes this one
+    REPLACING = "replacing"  # a pod that is marked for its eviction, and still belongs to its ReplicaSet
+    RELEASED = "released"  # a pod that serves outside its ReplicaSet, until its replacement is ready or its deadline
+    EVICTED = "evicted"  # a pod that is deleted, and is remembered until that has been judged
     PROBATION = "probation"  # it is back, and has yet to prove its health
     HELD = "held"  # a person has taken over its isolation
     GONE = "gone"  # IACE has forgotten it; a new server with the same name begins as SERVING
@@ -39,6 +41,9 @@ class Trigger(StrEnum):
     WEIGHT_SET = "weight_set"  # lower or higher than before, but below the usual one
     DRAIN_VERIFIED = "drain_verified"
     REPLACEMENT_BEGUN = "replacement_begun"
+    REPLACEMENT_COMES_FIRST = "replacement_comes_first"  # for the service, a disruption budget, or to avoid a bad host
+    DELETED = "deleted"
+    GIVEN_BACK = "given_back"  # the pod could not be evicted by its deadline, or its budget forbids all evictions
     SESSIONS_MOVED = "sessions_moved"
     SESSIONS_ADMITTED = "sessions_admitted"  # a reload or a person has made a drain of the maintenance
     STEP_FAILED = "step_failed"  # an isolation, a renewal or a return was refused, had no effect, or was given up
@@ -60,7 +65,9 @@ class Row(NamedTuple):
 
 
 WITH_REQUESTS = (Stage.SERVING, Stage.PRECAUTION, Stage.REDUCED, Stage.PROBATION)
-ISOLATED = (Stage.REDUCED, Stage.DRAINED, Stage.MAINTENANCE, Stage.REPLACING)
+LEAVING = (Stage.REPLACING, Stage.RELEASED)
+MAY_RETURN = (Stage.REDUCED, Stage.DRAINED, Stage.MAINTENANCE, *LEAVING)
+ISOLATED = (*MAY_RETURN, Stage.EVICTED)
 EXISTING = tuple(stage for stage in Stage if stage is not Stage.GONE)
 
 TABLE = (
@@ -73,13 +80,19 @@ TABLE = (
     Row(WITH_REQUESTS, Trigger.REPLACEMENT_BEGUN, Stage.REPLACING),
     Row((Stage.DRAINED,), Trigger.SESSIONS_MOVED, Stage.MAINTENANCE),
     Row(EXISTING, Trigger.STEP_FAILED, None),
+    # The ends of a replacement. An evicted pod never returns, however its isolation ends.
+    Row((Stage.REPLACING,), Trigger.REPLACEMENT_COMES_FIRST, Stage.RELEASED),
+    Row(LEAVING, Trigger.DELETED, Stage.EVICTED),
+    Row(LEAVING, Trigger.GIVEN_BACK, Stage.PROBATION),
+    Row((Stage.EVICTED,), Trigger.RETURN_VERIFIED, Stage.GONE),
+    Row((Stage.EVICTED,), Trigger.ENDED_ELSEWHERE, Stage.GONE),
     # The way back.
-    Row(ISOLATED, Trigger.RETURN_VERIFIED, Stage.PROBATION),
+    Row(MAY_RETURN, Trigger.RETURN_VERIFIED, Stage.PROBATION),
     Row((Stage.PROBATION,), Trigger.PROBATION_ENDED, Stage.SERVING),
     # What others do.
     Row((Stage.MAINTENANCE,), Trigger.SESSIONS_ADMITTED, Stage.DRAINED),
-    Row(ISOLATED, Trigger.ENDED_ELSEWHERE, Stage.PROBATION),
-    Row(ISOLATED, Trigger.TAKEN_OVER, Stage.HELD),
+    Row(MAY_RETURN, Trigger.ENDED_ELSEWHERE, Stage.PROBATION),
+    Row(MAY_RETURN, Trigger.TAKEN_OVER, Stage.HELD),
     Row((Stage.HELD,), Trigger.HANDED_BACK, Stage.SERVING),
     Row(EXISTING, Trigger.LEFT_ALONE, Stage.SERVING),
     Row(EXISTING, Trigger.VANISHED, Stage.GONE),

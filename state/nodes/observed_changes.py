@@ -8,9 +8,11 @@ from metrics.observation import NodeId
 from state.governor_inputs import Draft, NodeView
 from state.journal.records import NodeRecord
 from state.machine.event import EventKind
-from state.machine.server_machine import Stage
+from state.machine.server_machine import LEAVING, Stage
 from state.nodes import zones
 from state.nodes.verification import BACK_IN_SERVICE, DRAINED_BY_OTHERS, GONE, REWEIGHTED
+
+GIVEN_BACK = "it could not be evicted, so its replacement was given up"
 
 
 def record_changes(draft: Draft, view: NodeView) -> list[NodeId]:
@@ -19,7 +21,8 @@ def record_changes(draft: Draft, view: NodeView) -> list[NodeId]:
         _follow_held(draft, view, node)
     isolated = draft.state.settled_isolations()
     for node, record in isolated.items():
-        _follow_isolated(draft, view, node, record)
+        if not _follow_replacement(draft, view, node):
+            _follow_isolated(draft, view, node, record)
     return [node for node in isolated if view.is_admitted(node)]
 
 
@@ -30,6 +33,22 @@ def _follow_held(draft: Draft, view: NodeView, node: NodeId) -> None:
             draft.record(EventKind.NODE_FORGOTTEN, node=node, reason=GONE)
     elif view.active[index] or not view.is_held_by_others(node):
         draft.record(EventKind.NODE_HANDED_BACK, node=node)
+
+
+def _follow_replacement(draft: Draft, view: NodeView, node: NodeId) -> bool:
+    """Record the step that the replacement of a pod has taken; returns whether there was one."""
+    stage = draft.state.stage_of(node)
+    if stage in LEAVING and node in view.servers.deleted:
+        draft.record(EventKind.POD_EVICTED, node=node)
+    elif stage in LEAVING and node in view.servers.given_up:
+        draft.record(EventKind.ISOLATION_EXPIRED, node=node, reason=GIVEN_BACK, is_given_back=True)
+    elif stage is Stage.REPLACING and node in view.servers.released:
+        draft.record(EventKind.POD_RELEASED, node=node)
+    elif stage is Stage.EVICTED and node in view.topology.index and node not in view.servers.deleted:
+        draft.record(EventKind.NODE_FORGOTTEN, node=node, reason=GONE)  # another pod has its name
+    else:
+        return False
+    return True
 
 
 def _follow_isolated(draft: Draft, view: NodeView, node: NodeId, record: NodeRecord) -> None:

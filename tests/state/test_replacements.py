@@ -11,6 +11,7 @@ from metrics.fleet.common_causes import Attribute
 from metrics.observation import Cordon, Placement
 from state.action import Approve, Restore
 from state.machine.event import EventKind as E
+from state.machine.server_machine import Stage
 from state.nodes.isolation import Mode
 
 
@@ -21,6 +22,7 @@ class Pods(VirtualFleet):
         faults = [ServerFault(at_s, 9999, "errors", list(pods), share) for at_s, pods in ((30, bad), (130, later))]
         super().__init__(None, ["shop"], size, faults)
         self.waiting = set()  # for their replacements
+        self.given_up = frozenset()
         self.placement = Placement()
         self.revisions = {}
         self.cordon = None  # as an operator or the permissions have it
@@ -40,6 +42,8 @@ class Pods(VirtualFleet):
             admitted=observation.fleet.servers.admitted & ~np.isin(nodes, list(self.waiting)),
             replaceable=frozenset(nodes),
             disposable=self.isolated() | self.waiting,
+            released=frozenset(self.waiting),
+            given_up=self.given_up,
             deleted=self.isolated(),
             attributes={
                 node: {Attribute.NODE: f"host-{index // 2}", Attribute.REVISION: self.revisions.get(node, "old")}
@@ -61,6 +65,7 @@ def test_pod_that_can_be_spared_leaves_at_once_and_never_returns():
     """Its isolation is judged, and then forgotten."""
     stage = governed(6, ["s1"])
     assert (stage.plant.isolated(), stage.plant.waiting) == ({"s1"}, set())
+    assert stage.state.stage_of("s1") is Stage.EVICTED
     assert not stage.command(Restore("s1")).accepted
     stage.until(E.NODE_FORGOTTEN)
     assert [event.data["helped"] for event in stage.of(E.ISOLATION_JUDGED)] == [True]
@@ -75,6 +80,18 @@ def test_needed_pod_is_replaced_first(size, duration_s, monkeypatch):
     stage.tick(100)
     assert (stage.plant.isolated(), stage.plant.waiting) == (set(), {"s1"})
     assert stage.of(E.ISOLATION_JUDGED) == stage.of(E.RESTORATION_INTENDED) == []
+
+
+def test_pod_that_is_given_back_is_on_probation():
+    """The journal names IACE as the cause, and no operator."""
+    stage = governed(2, ["s1"], quorum=2, evidence_nodes_min=2)
+    stage.restart()
+    assert stage.state.stage_of("s1") is Stage.RELEASED
+    stage.plant.waiting.clear()
+    stage.plant.given_up = frozenset({"s1"})
+    stage.until(E.ISOLATION_EXPIRED)
+    record = stage.state.stages["s1"]
+    assert (record.stage, record.cause, record.owner) == (Stage.PROBATION, "given_back", "policy")
 
 
 @pytest.mark.parametrize(
