@@ -26,7 +26,7 @@ from metrics.assessment import Assessment
 from metrics.errors import PlantError
 from metrics.observation import Bools, Capability, NodeId, Topology
 from state.action import Pause, Resume
-from state.exit_codes import CheckResult, CheckStatus, PhaseResult
+from state.exit_codes import NO_RESULT, CheckResult, CheckStatus, PhaseResult
 from state.governor_inputs import Commanded
 from state.machine.event import Phase
 from state.nodes.start_pauses import CHECKER
@@ -49,7 +49,10 @@ def initialization(session: Session) -> Ticking[PhaseResult]:
     if session.daemon:  # a late tick or a lost request is no lasting failure
         checks = [_reported(check) for check in checks]
     checks += [_evidence(session, observed[-1].assessment), _size(session, observed[-1].assessment)]
-    checks += [_reported(within_limits(session, observed[-1], name)) for name in limited]
+    limits = [_reported(within_limits(session, observed[-1], name)) for name in limited]
+    if session.daemon:  # it has not waited for them
+        limits = [replace(check, only_reported=True) if check.status in NO_RESULT else check for check in limits]
+    checks += limits
     return PhaseResult(Phase.PHASE_I, tuple(checks), started_s, session.loop.now_s)
 
 

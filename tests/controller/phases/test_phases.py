@@ -682,6 +682,13 @@ def test_long_scrape_intervals_do_not_delay_governing(ticks_until, interval_s, t
     assert ticks_until(Phase.GOVERNING, interval_s) == ticks
 
 
+def test_an_ordinary_start_leaves_no_phase_undecided(ticks_until, caplog):
+    """A daemon does not wait for lasting KPIs, so it does not miss them."""
+    with caplog.at_level("INFO", logger="iace"):
+        ticks_until(Phase.GOVERNING, 1.0)
+    assert "PHASE_I has ended: passed" in caplog.messages
+
+
 def test_it_waits_until_servers_have_measurements(ticks_until):
     """A Prometheus that has just started has no window of requests yet."""
     assert ticks_until(Phase.GOVERNING, 15.0, faults=[ServerFault(1, 1, "silent", ALL, share=0.0)]) == 6
