@@ -3,8 +3,10 @@
     python benchmarks/bench_gunicorn.py    # about five minutes
 
 Everything is real and runs in real time, but the handlers sleep instead of computing. Each case has four servers with
-four synchronous workers each. All cases run side by side, and both setups of a case get the same requests at the same
+two synchronous workers each. All cases run side by side, and both setups of a case get the same requests at the same
 times. After a healthy time, one server becomes faulty until the end. The figures are the users' own records.
+
+A machine that is too busy to send the requests in time spoils the run: nothing is saved, and the exit code is 1.
 """
 
 import argparse
@@ -23,11 +25,12 @@ import figures
 import numpy as np
 
 from testbed.real.fleet_governor import iace_govern
-from testbed.real.gunicorn_service import PATIENCE_S, WORKERS, Answer, Replica, Service
+from testbed.real.gunicorn_service import PATIENCE_S, Answer, Replica, Service
 from testbed.real.haproxy_server import HAProxyServer
 from testbed.real.rivals_setups import BEST_HAPROXY
 
 SERVERS = ("web1", "web2", "web3", "web4")
+WORKERS = 2
 BAD_SERVER = "web2"
 LOADS = (0.5, 0.8)  # the share of the time for which the workers of healthy servers are busy
 FAULTS = {
@@ -39,6 +42,7 @@ WORK_S = 0.5  # the mean of a request
 WORK_SHAPE = 4.0  # of its gamma distribution
 POST_SHARE = 0.2  # HAProxy cannot retry these
 HEALTHY_S = 75.0
+LATE_MAX_S = 0.1  # within which 99 % of the requests must be sent
 TUNING = (*BEST_HAPROXY, "timeout server 5s", "timeout check 2s", "timeout queue 10s", "option abortonclose")
 CONFIG = '[plant]\nkind = "fleet"\n[fleet.actuator]\nkind = "haproxy"\nsockets = ["{socket}"]\nbackends = "all"\n'
 
@@ -54,8 +58,8 @@ CASES = [Case(load, fault) for load in LOADS for fault in FAULTS]
 Site = Mapping[Case, Service]
 
 
-def measure(directory: Path, fault_s: float, seed: int) -> list[Sequence[object]]:
-    """Run all cases without and with IACE, and return the table."""
+def measure(directory: Path, fault_s: float, seed: int) -> tuple[list[Sequence[object]], float]:
+    """Run all cases without and with IACE. Return the table, and within what delay 99 % of the requests were sent."""
     with ExitStack() as stack:
         _, alone = _start_site(stack, directory / "alone", seed)
         haproxy, governed = _start_site(stack, directory / "governed", seed)
@@ -92,13 +96,15 @@ def measure(directory: Path, fault_s: float, seed: int) -> list[Sequence[object]
         print(
             f"{case.load:.0%} load, {BAD_SERVER} {case.fault}: drained {', '.join(sorted(service.drained)) or 'none'}"
         )
-    return rows
+    return rows, float(np.percentile([answer.late_s for _, service in services for answer in service.answers], 99))
 
 
 def _start_site(stack: ExitStack, directory: Path, seed: int) -> tuple[HAProxyServer, Site]:
     """Start a tuned HAProxy with a backend for each case. The backend's name is the seed of its users."""
     names = {case: f"case{number}-seed{seed}" for number, case in enumerate(CASES)}
-    replicas = {name: {server: Replica(directory / name / server) for server in SERVERS} for name in names.values()}
+    replicas = {
+        name: {server: Replica(directory / name / server, WORKERS) for server in SERVERS} for name in names.values()
+    }
     all_replicas = [replica for servers in replicas.values() for replica in servers.values()]
     pool = stack.enter_context(ThreadPoolExecutor(len(SERVERS)))
     stack.callback(lambda: list(pool.map(Replica.stop, all_replicas)))
@@ -110,12 +116,13 @@ def _start_site(stack: ExitStack, directory: Path, seed: int) -> tuple[HAProxySe
     }
     haproxy = HAProxyServer(directory / "haproxy", backends)
     tuned = haproxy.config.read_text().replace("option httpchk", "\n  ".join([*TUNING, "option httpchk"]))
-    haproxy.config.write_text(tuned)
+    haproxy.config.write_text(tuned.replace("\nglobal\n", "\nglobal\n  nbthread 1\n"))
     stack.enter_context(haproxy)
     site = {}
     for case, name in names.items():
         site[case] = Service(haproxy, name, replicas[name], case.load * WORKERS * len(SERVERS) / WORK_S)
         site[case].path = _draw_path
+        site[case].watch_s = 2.0
     return haproxy, site
 
 
@@ -140,8 +147,10 @@ def main() -> None:
     figures.add_save_option(parser)
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="iace-") as name:
-        rows = measure((options.keep or Path(name)).absolute(), options.fault_s, options.seed)
-    figures.publish("gunicorn", {"users": rows}, options.save)
+        rows, late_s = measure((options.keep or Path(name)).absolute(), options.fault_s, options.seed)
+    figures.publish("gunicorn", {"users": rows}, options.save if late_s <= LATE_MAX_S else None)
+    if late_s > LATE_MAX_S:
+        raise SystemExit(f"Spoilt: 1 % of the requests were sent over {late_s:.2f} s late. Use a quieter machine.")
 
 
 if __name__ == "__main__":

@@ -8,6 +8,7 @@ import sqlite3
 import sys
 import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -16,6 +17,7 @@ from urllib.parse import urlsplit
 from testbed.real.real_servers import Daemon
 
 WORKERS = 4
+USERS_MAX = 1000  # who wait at the same time
 PATIENCE_S = 15.0  # after which a user gives up
 
 
@@ -26,13 +28,15 @@ class Answer(NamedTuple):
     status: int  # 0 without an answer
     took_s: float
     sent_at: float  # monotonic time
+    late_s: float  # by which a busy machine has delayed sending it
 
 
 class Replica(Daemon):
     """One gunicorn with synchronous workers, and its own database."""
 
-    def __init__(self, directory):
+    def __init__(self, directory, workers=WORKERS):
         super().__init__("gunicorn", directory, "/health")
+        self._workers = workers
         self.address, self.database = f"127.0.0.1:{self.port}", directory / "shop.db"
         with closing(sqlite3.connect(self.database)) as database, database:
             database.execute("create table items as select 'lamp' as name")
@@ -45,7 +49,7 @@ class Replica(Daemon):
 
     def command(self):
         return [
-            *(sys.executable, "-m", "gunicorn", "--workers", str(WORKERS), "--preload", "--no-control-socket"),
+            *(sys.executable, "-m", "gunicorn", "--workers", str(self._workers), "--preload", "--no-control-socket"),
             *("--bind", self.address, "--timeout", "300", "--graceful-timeout", "5"),
             *("--pythonpath", str(Path(__file__).parent), "shop_application:application"),
         ]
@@ -58,14 +62,17 @@ class Service:
         path: draws the path of a request. Those to /order are POSTs.
         answers: an `Answer` for each request that has ended.
         drained: the servers that have been drained at any time.
+        watch_s: how often that is read.
     """
+
+    watch_s = 0.25
 
     def __init__(self, haproxy, name, replicas, rate):
         self.replicas, self.path, self.answers, self.drained = replicas, lambda _: "/item", [], set()
         self._haproxy, self._name, self._rate = haproxy, name, rate
         self._ended = threading.Event()
         self._threads = [threading.Thread(target=work, daemon=True) for work in (self._arrive, self._watch)]
-        self._users = []
+        self._users = ThreadPoolExecutor(USERS_MAX)
 
     def __enter__(self):
         for thread in self._threads:
@@ -76,8 +83,7 @@ class Service:
         self.stop_arrivals()
         for thread in self._threads:
             thread.join()
-        for user in self._users:
-            user.join()
+        self._users.shutdown()
 
     def stop_arrivals(self):
         """Let no further user arrive, without waiting for the open requests."""
@@ -100,17 +106,16 @@ class Service:
         return {row[3] for row in rows if row[6] != "0"}
 
     def _watch(self):
-        while not self._ended.wait(0.25):
+        while not self._ended.wait(self.watch_s):
             self.drained |= self._drained_now()
 
     def _arrive(self):
         draw, due_s = random.Random(self._name), time.monotonic()
         while not self._ended.wait(max(0.0, due_s - time.monotonic())):
-            self._users.append(threading.Thread(target=self._request, args=[self.path(draw)]))
-            self._users[-1].start()
+            self._users.submit(self._request, self.path(draw), due_s)
             due_s = max(due_s + draw.expovariate(self._rate), time.monotonic() - 1.0)  # no flood after a stall
 
-    def _request(self, path):
+    def _request(self, path, due_s):
         status, began_s = 0, time.monotonic()
         connection = http.client.HTTPConnection(urlsplit(self._haproxy.fronts[self._name]).netloc, timeout=PATIENCE_S)
         with closing(connection), suppress(OSError, http.client.HTTPException):
@@ -118,4 +123,4 @@ class Service:
             with connection.getresponse() as answer:
                 answer.read()
                 status = answer.status
-        self.answers.append(Answer(path, status, time.monotonic() - began_s, began_s))
+        self.answers.append(Answer(path, status, time.monotonic() - began_s, began_s, began_s - due_s))
