@@ -7,8 +7,9 @@ A few rule out that it fails often, and about ninety rule out a fault of one req
 With counters or a log, a server also fails as soon as the detector suspects it of slowness again. Slow
 requests in a histogram must also show in the windows, since only these know routes and cold caches.
 
-A repaired server may be slow while it warms up. Each slow reading then begins its probation anew, so it keeps its low
-weight until it is quick, or until the end of its warm-up lets the probation fail.
+A restarted server may be slow while it warms up. Each slow reading then begins its probation anew, so it keeps its low
+weight until it is quick. After a repair, the end of its warm-up lets the probation fail. After any other start, only
+the detector can tell a cold cache from a fault.
 
 Probations are volatile. After a restart of the controller, the windows alone judge a server on probation.
 
@@ -138,7 +139,8 @@ class _Probation:
         faults: the kinds of signals by which it was bad, as the names of their KPIs.
         drained_s, began_s: its first and its last tick out of service.
         tests: by the name of their signal.
-        was_slow: whether it was slow in the warm-up after a repair.
+        was_slow: whether it was slow in its warm-up.
+        was_restarted: whether anything but a repair has restarted it.
     """
 
     faults: set[str]
@@ -149,6 +151,7 @@ class _Probation:
     result: Probation = Probation(ProbationResult.OPEN, 0.0)  # noqa: RUF009 - it is immutable
     failure: _Failure | None = None
     was_slow: bool = False
+    was_restarted: bool = False
 
     def follow(self, tick: _Tick, index: int, *, is_drained: bool) -> None:
         """Count a tick, and judge the server if it has returned."""
@@ -156,10 +159,9 @@ class _Probation:
         up_s = math.inf if tick.fleet.counts.up_s is None else tick.fleet.counts.up_s[index]
         # In its first tick, a readmission looks like a start.
         is_repaired = node in servers.repaired
-        is_warming_up = is_repaired and up_s < tick.limit(tick.fleet.counts.warm_up_s, index)
         has_started = node in servers.restarted or (not self.is_drained and up_s < tick.at_s - self.drained_s)
-        if has_started and not is_repaired:
-            self.faults.discard(SLOW_RATIO)  # a new process may warm up
+        self.was_restarted |= has_started and not is_repaired
+        is_warming_up = self.was_restarted or (is_repaired and up_s < tick.limit(tick.fleet.counts.warm_up_s, index))
         self.is_drained, self.failure = is_drained, None
         if is_drained:
             self.began_s = tick.at_s
@@ -191,7 +193,9 @@ class _Probation:
             self.result = self.result._replace(result=ProbationResult.PASSED)
         if is_slow:
             self._begin_anew(tick)
-        in_doubt |= self.was_slow and self.result.result < ProbationResult.MOSTLY_GOOD
+        # With few requests, some seconds without a slow one prove nothing.
+        is_unproven = self.result.result < ProbationResult.MOSTLY_GOOD or tick.at_s - self.began_s < PATIENCE_MIN_S
+        in_doubt |= self.was_slow and is_unproven
         if self.failure is not None or tick.nodes.excess[index] > 1.0 or in_doubt:
             result = ProbationResult.DOUBTFUL if self.failure is None else ProbationResult.FAILED
             self.result = self.result._replace(result=result)

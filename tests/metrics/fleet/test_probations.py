@@ -20,6 +20,7 @@ class Returned:
         (self._tick_s, self._windows), self.peers, self._bad_min = pace, peers, bad_min
         self._comparison, self._probations, self._history = PeerComparison(), Probations(), []
         self._since = -np.inf
+        self.restarted = frozenset()
         for _ in range(self._windows[0]):
             self.tick(20, *fault)
         for _ in range(self._windows[0] + 1):
@@ -38,7 +39,7 @@ class Returned:
         serves = np.array([not is_drained, True, True, True])
         evidence_s = np.array([(tick - self._since) * self._tick_s, np.inf, np.inf, np.inf])
         counts = Counts(signals, (), evidence_s, bad_min=self._bad_min)
-        fleet, at_s = Fleet(Servers(serves, serves, np.zeros(4, bool)), counts), tick * self._tick_s
+        fleet, at_s = Fleet(Servers(serves, serves, np.zeros(4, bool), restarted=self.restarted), counts), tick * self._tick_s
         observation = Observation(tick, at_s, at_s, {}, TOPOLOGY, fleet=fleet)
         self.findings = self._probations.update(self._comparison.update(observation), at_s)
         return None if is_drained or tick <= self._windows[0] else self.findings.probation(0).result
@@ -100,3 +101,11 @@ def test_healthy_servers_pass_in_a_service_with_errors():
         while len(results) < 60 and ProbationResult.PASSED not in results:
             results.append(server.tick(10, chance.binomial(10, 0.05)))
         assert ProbationResult.FAILED not in results
+
+
+def test_a_server_that_is_as_slow_after_a_restart_earns_no_requests():
+    """It may be warming up, so it does not fail either, and it passes once it has been quick for a while."""
+    server = Returned(fault=(0, 20))
+    server.restarted = frozenset(TOPOLOGY.nodes[:1])
+    assert {server.tick(4, slow=4) for _ in range(150)} == {ProbationResult.DOUBTFUL}
+    assert [server.tick(4) for _ in range(90)][-1] is ProbationResult.PASSED
