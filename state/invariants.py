@@ -18,7 +18,8 @@ enters SAFE_MODE. The comment below lists all invariants, also those that other 
 #     `replay_gives_the_state`.
 #  6. The journal has no gaps and an intact hash chain; otherwise the broken event is named. Enforced by
 #     `state/journal/journal.py`, `iace journal verify`.
-#  7. Every transition is in the table; others are refused. Enforced by `state/machine/state_machine.py`.
+#  7. Every transition is in the table; others are refused. Enforced by `state/machine/state_machine.py`,
+#     and for servers by `state/machine/server_machine.py`.
 #  8. NaN, infinite, old or missing measurements never count towards an isolation. Enforced by
 #     `metrics/gravity/node_comparison.py` (trusted), `state/nodes/bad_nodes.py`. Simulated as
 #     `isolations_need_evidence`.

@@ -29,6 +29,8 @@ from controller.views.api.tokens import TokenFile
 from qecs.faults import RULES, FaultKind
 from qecs.scenario import load_scenario, shipped
 from state.exit_codes import PRECEDENCE, ExitCode
+from state.machine import server_machine
+from state.nodes.return_causes import ReturnCause
 
 TOOLS = Path(__file__).resolve().parent
 TESTS = TOOLS.parent / "tests"
@@ -187,10 +189,37 @@ def detection_limits() -> str:
     return "\n".join(lines)
 
 
+def stage_diagram() -> str:
+    """The life cycle of a server, as a diagram."""
+    return f"```mermaid\n{server_machine.mermaid()}```"
+
+
+def stage_transitions() -> str:
+    """The same life cycle with all of its rows."""
+    rows = [
+        [
+            "any" if row.sources == server_machine.EXISTING else ", ".join(row.sources),
+            f"`{row.trigger}`",
+            str(row.destination or "unchanged"),
+        ]
+        for row in server_machine.TABLE
+    ]
+    return markdown([("from", "trigger", "to"), *rows])
+
+
+def return_causes() -> str:
+    """The causes of a return, in their order."""
+    rows = [
+        [f"`{cause}`", cause.row.meaning or cause.row.text, "yes" if cause.row.waits else "no"] for cause in ReturnCause
+    ]
+    return markdown([("cause", "when", "waits for its turn"), *rows])
+
+
 BLOCKS: Mapping[str, Callable[[], str]] = {
     block.__name__: block
     for block in (
         *(commands, exit_codes, scenarios, faults, log_formats, log_additions, detection_limits),
+        *(stage_diagram, stage_transitions, return_causes),
         *(daemon_routes, cluster_routes, agent_tools, *manual_limits.BLOCKS),
     )
 }

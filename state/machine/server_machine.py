@@ -126,7 +126,9 @@ def mermaid() -> str:
     for (source, trigger), row in _ROWS.items():
         if row.destination is not None and row.sources != EXISTING:
             labels[source, row.destination].append(trigger.replace("_", " "))
-    arrows = [f"    {source} --> {destination}: {', '.join(texts)}" for (source, destination), texts in labels.items()]
+    arrows = [
+        f"    {source} --> {destination}: {'<br/>'.join(texts)}" for (source, destination), texts in labels.items()
+    ]
     return "\n".join(["stateDiagram-v2", f"    [*] --> {Stage.SERVING}", *arrows]) + "\n"
 
 

@@ -62,6 +62,8 @@ def _follow_isolated(draft: Draft, view: NodeView, node: NodeId, record: NodeRec
     elif admitted is None:
         if draft.now_s >= record.until_s:
             draft.record(EventKind.ISOLATION_EXPIRED, node=node, reason=GONE, **record.reduction)
+    elif stage is Stage.EVICTED:  # nobody can take over a deleted pod
+        return
     elif view.is_held_by_others(node) or (stage is Stage.REDUCED and not view.is_reduced(node)):
         draft.record(EventKind.NODE_TAKEN_OVER, node=node, reason=DRAINED_BY_OTHERS, is_held=True)
     elif stage is Stage.DRAINED and node in view.servers.in_maintenance:

@@ -43,12 +43,13 @@ class Probation:
     def advance(self, clean: int, *, may_act: bool) -> None:
         """End the probation of a node that has been `clean` for enough ticks, or give it what it has earned."""
         index = self.view.topology.index[self.node]
-        judged = self.view.findings.probation(index) if self.policy.probation_ticks == PROBATION_TICKS else None
+        judged = self.view.findings.probation(index)
+        earns_shares = may_act and self.policy.probation_ticks == PROBATION_TICKS  # a set length keeps one share
         cause = self._cause_to_end(clean, may_be_bad=judged is not None and judged.result in _MAY_BE_BAD)
         if cause is not None:
             reason = {} if cause is ReturnCause.PASSED else {"reason": cause.row.text}
             self.draft.record(EventKind.NODE_READMITTED, node=self.node, cause=cause.value, **reason)
-        elif judged is not None and self.view.servers.gets_part(index) and may_act:
+        elif judged is not None and self.view.servers.gets_part(index) and earns_shares:
             share = EARNED_SHARES.get(judged.result, 0.0)
             if share > (self.draft.state.nodes[self.node].earned_share or 0.0):
                 requests = round(judged.requests)

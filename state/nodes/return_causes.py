@@ -20,7 +20,7 @@ class Row:
         is_urgent: whether it also applies while IACE doubts its evidence.
         is_withdrawn: whether the isolation does not count against the server.
         ends_zone_shift: whether the other servers of its zone return too.
-        waits: whether the return waits for the guards; the three fields above then do not apply.
+        waits: whether the return waits for the guards; `is_urgent` and the like then do not apply.
         meaning: when it applies, for the manual; empty if `text` says that.
     """
 

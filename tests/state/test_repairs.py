@@ -139,6 +139,21 @@ def test_slowness_after_the_warm_up_is_a_verdict(repaired):
     assert (verdict.data["helped"], 19 <= verdict.at_s - back.at_s <= 45) == (False, True)
 
 
+@pytest.mark.quick
+def test_a_server_that_stays_slow_never_gets_its_full_share(repaired):
+    """Its warm-up outlasts the time after which an undecided server would get it."""
+    fleet = repaired(warm_up_s=40, settings={"isolation": {"probation_ticks": 10}})
+    fleet.effects = {}
+    fleet.servers.suffer(SLOW, "web2")
+    fleet.until_event(E.RESTORATION_VERIFIED)
+    fleet.ticks(35)
+    assert (fleet.servers.named["web2"].on_probation, fleet.node("web2")["stage"]) == (
+        True,
+        {"name": "probation", "cause": "repaired", "owner": "policy"},
+    )
+    assert fleet.until_event(E.REPAIR_JUDGED).data["helped"] is False
+
+
 def test_a_repaired_server_gets_no_further_time_for_its_cache(repaired):
     """It is three times as slow as before its fault, which another new server may be for a quarter of an hour."""
     fleet = repaired(warm_up_s=60)

@@ -17,6 +17,7 @@ from state.machine.state_machine import PhaseMachine
 from state.nodes.bad_nodes import BadNodeDetector
 from state.nodes.candidate import Origin
 from state.nodes.evidence import Evidence
+from state.nodes.guards import AllowedActions
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
 from state.nodes.repair.candidate import RepairCandidate
 from state.nodes.repair.drains import UnitDrains
@@ -108,4 +109,9 @@ def scene(
         governance.repairs.advance(draft, part, stopped_by)
         return [event.kind for event in draft.events]
 
-    return SimpleNamespace(candidate=candidate, draft=draft, view=view, evidence=evidence, advance=advance)
+    def readmit():
+        governance.readmit(draft, part, AllowedActions(armed=True))
+
+    return SimpleNamespace(
+        candidate=candidate, draft=draft, view=view, evidence=evidence, advance=advance, readmit=readmit
+    )

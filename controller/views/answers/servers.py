@@ -67,6 +67,14 @@ class OutFields(TypedDict, total=False):
     repair: Annotated[RepairFields, "Its repair; absent unless one is due, under way, or has not helped."]
 
 
+class StageFields(TypedDict):
+    """What IACE has done to a node, as far as the governed system has confirmed it."""
+
+    name: Annotated[str, "The stage of its life cycle.", "drained"]
+    cause: Annotated[str, "What has led there: the origin of a step, the cause of a return, or a trigger.", "detector"]
+    owner: Annotated[str, "Who has brought it there: policy, an operator's name, or others.", "policy"]
+
+
 class NodeFields(OutFields, total=False):
     """A node. One that is not in use, such as a waiting backup, has only a few fields."""
 
@@ -85,6 +93,7 @@ class NodeFields(OutFields, total=False):
         str | None, "If its status is reduced: the limit that prevents its isolation, in words.", None
     ]
     exemption: Annotated[ExemptionFields | None, "Its exemption from isolation; null without one.", None]
+    stage: NotRequired[Annotated[StageFields, "Absent while it is simply serving."]]
     remaining_requests: NotRequired[
         Annotated[AccountFields, "The requests that still reach it although it is out of service, if there are any."]
     ]

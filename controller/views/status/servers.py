@@ -143,6 +143,8 @@ def node_fields(texts: ServerTexts) -> NodeFields:
         fields["why"] = f"{fields['why']}; {FORKED}"
     if (repair := repair_fields(server)) is not None:
         fields["repair"] = repair
+    if (stage := status.durable.stage_record(name)) is not None:
+        fields["stage"] = {"name": stage.stage.value, "cause": stage.cause, "owner": stage.owner}
     if server.is_partly_out:
         fields["partly_out"] = True
     if texts.remaining is not None:

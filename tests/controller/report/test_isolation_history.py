@@ -108,3 +108,15 @@ def test_guards_see_the_wall_clock_in_a_stage_and_a_backtest(monkeypatch):
         (observation,) = plant.observe()
         replay.take(replace(observation, plant_time_s=stage.started_unix_s + observation.plant_time_s))
     assert set(times_s) == {0.0}
+
+
+@pytest.mark.parametrize("is_next_step", [False, True])
+def test_an_isolation_outlasts_a_failed_step(is_next_step):
+    """It keeps the weight of its earlier step, and a later return ends it."""
+    failed = event(E.ACTION_ABANDONED, 121.0, key="isolate-120.0", reason="refused", stage="reduced")
+    history = IsolationHistory.of([*step(100.0, 0.3), step(120.0, is_next_step=is_next_step)[0], failed])
+    isolation = history.current("web1")
+    assert (isolation.weight_share, [item.out for item in history.steps]) == (0.3, [True, False])
+    for later in restored():
+        history.apply(later)
+    assert (isolation.ending, isolation.ended_at_s) == (Ending.BY_IACE, 200.0)

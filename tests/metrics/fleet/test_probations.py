@@ -39,7 +39,10 @@ class Returned:
         serves = np.array([not is_drained, True, True, True])
         evidence_s = np.array([(tick - self._since) * self._tick_s, np.inf, np.inf, np.inf])
         counts = Counts(signals, (), evidence_s, bad_min=self._bad_min)
-        fleet, at_s = Fleet(Servers(serves, serves, np.zeros(4, bool), restarted=self.restarted), counts), tick * self._tick_s
+        fleet, at_s = (
+            Fleet(Servers(serves, serves, np.zeros(4, bool), restarted=self.restarted), counts),
+            tick * self._tick_s,
+        )
         observation = Observation(tick, at_s, at_s, {}, TOPOLOGY, fleet=fleet)
         self.findings = self._probations.update(self._comparison.update(observation), at_s)
         return None if is_drained or tick <= self._windows[0] else self.findings.probation(0).result
