@@ -8,6 +8,8 @@ from __future__ import annotations
 import shlex
 from collections import Counter
 
+import pytest
+
 from state.machine.event import EventKind
 from testbed.real.serving_cluster.cluster import Cluster
 from testbed.real.serving_cluster.traffic import Fault
@@ -68,6 +70,9 @@ def follow(cluster: Cluster) -> dict[str, str]:
     cluster.until(is_cordoned)
 
     epoch = cluster.state()["epoch"]
+    with pytest.raises(AssertionError, match="pre-upgrade"):  # only IACE itself knows that this is no source
+        cluster.run(*shlex.split(page.lines[0]), "--set=config.fleet.log.sources={udp:nowhere}")
+    assert cluster.state()["epoch"] == epoch
     page.run_next("ingress.namespace")
     cluster.until(lambda: (state := cluster.state()).get("epoch", 0) > epoch and state["phase"] == "GOVERNING")
     assert EventKind.HOST_FOUND_BAD in {event.kind for event in cluster.events()}

@@ -1,5 +1,7 @@
 """Isolating pods by their label, and the errors and warnings where that is not possible."""
 
+import base64
+import json
 import time
 from contextlib import closing
 from dataclasses import replace
@@ -9,6 +11,8 @@ import pytest
 from controller.cli import main
 from controller.fleet.balancers.kind import HeldByOthersError, Mark
 from controller.fleet.balancers.kubernetes import KubernetesKind
+from controller.fleet.balancers.kubernetes.api import KubernetesApi
+from controller.fleet.balancers.kubernetes.credentials import Credentials
 from controller.fleet.balancers.kubernetes.lease import KubernetesLeaseKeeper
 from controller.fleet.balancers.settings import ActuatorSettings
 from controller.leadership.plant_lease import Claim, PlantHeldError
@@ -266,3 +270,28 @@ def test_disruption_budget_that_counts_isolated_pods_is_named(stage, settings, s
     stage.server.budgets["shop"] = {"metadata": {"name": "shop"}, "spec": {"minAvailable": 2, "selector": selector}}
     expected = "the PodDisruptionBudget shop counts isolated pods as available" if counts else ""
     assert problems(KubernetesKind.check_reload, settings) == expected
+
+
+def test_lease_of_all_namespaces_is_in_that_of_the_account(tmp_path, monkeypatch):
+    """Outside of a pod, only the token of a service account names it."""
+    monkeypatch.setattr("controller.fleet.balancers.kubernetes.credentials.SERVICE_ACCOUNT", tmp_path)
+    claims = base64.urlsafe_b64encode(json.dumps({"kubernetes.io": {"namespace": "ops"}}).encode()).decode()
+    of_account = f"header.{claims.rstrip('=')}.signature"
+    (tmp_path / "file").write_text(of_account)
+    for token, namespace in ((of_account, "ops"), (tmp_path / "file", "ops"), ("a.b", "default"), (None, "default")):
+        assert (
+            KubernetesApi(Credentials("http://127.0.0.1:9", "the test", token=token), "").own_namespace() == namespace
+        )
+
+
+def test_take_over_without_the_permission_names_the_holder():
+    """The chart's account may not change the lease of another installation."""
+    with KubernetesStage() as stage:
+        stage.server.rights["chart"] = frozenset({("list", "pods"), ("list", "leases"), ("create", "leases")})
+        with closing(KubernetesLeaseKeeper(stage.api("admin"), "app=shop")) as first:
+            first.hold(Claim("a", "the first", 1, 600.0), 60.0)
+        with (
+            closing(KubernetesLeaseKeeper(stage.api("chart"), "app")) as second,
+            pytest.raises(PlantHeldError, match="the first"),
+        ):
+            second.hold(Claim("b", "the second", 1, 600.0), 60.0, take_over=True)

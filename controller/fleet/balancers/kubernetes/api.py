@@ -14,10 +14,12 @@ import json
 import logging
 import time
 from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from email.utils import parsedate_to_datetime
 from http import HTTPStatus
 from operator import itemgetter
+from pathlib import Path
 from typing import Any, TypeVar
 from urllib.parse import quote, urlencode
 
@@ -177,7 +179,10 @@ class KubernetesApi:
 
     def own_namespace(self) -> str:
         """The namespace of IACE's pod, or else that of its service account."""
-        return own_namespace(self._credentials().token or "")
+        token = self._credentials().token
+        with suppress(OSError, UnicodeDecodeError):  # the first request reports that
+            token = token.read_text(encoding="utf-8") if isinstance(token, Path) else token
+        return own_namespace(token if isinstance(token, str) else "")
 
     @property
     def place(self) -> str:

@@ -119,9 +119,9 @@ class KubernetesLeaseKeeper(LeaseKeeper):
             renewing = self._held == claim.epoch
             if own is not None and is_of_another(own, claim, None if renewing else now_s):
                 conflicts.insert(0, own)
-            lasting = [lease for lease in conflicts if not (take_over and self._may_take(lease, ends_s))]
-            if lasting:
-                first = lasting[0]
+            blocking = [lease for lease in conflicts if not (take_over and self._may_take(lease, ends_s))]
+            if blocking:
+                first = blocking[0]
                 raise PlantHeldError(Holder(first.name, first.epoch, max(0.0, now_s - first.renewed_s)))
             with suppress(ConflictError):
                 for lease in conflicts:
