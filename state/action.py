@@ -151,12 +151,16 @@ def _plain(value: object) -> object:
     return str(value) if isinstance(value, float) and not math.isfinite(value) else value
 
 
+MOVE_SESSIONS = "move_sessions"
+
+
 @dataclass(frozen=True, slots=True)
 class Refusal:
     """A decision not to act. Refusals are equal if rule, guard and subject are, regardless of the values.
 
     Attributes:
-        rule: the action that was not taken: "isolate", "reduce", "renew", "restore", "repair", "heal" or "transition".
+        rule: the action that was not taken: "isolate", "reduce", "renew", "restore", "repair", "heal",
+            "transition" or `MOVE_SESSIONS`.
         guard: the guard that forbade it, see `nodes/guards.py`.
         subject: the node, cluster or parameter.
         observed: the value that the guard checked; for "reduce", the share of its requests that the node would keep.

@@ -8,7 +8,8 @@ enters SAFE_MODE. The comment below lists all invariants, also those that other 
 #
 #  1. Isolated, pending and unknown servers together never exceed the absolute budget, the share of all servers, or the
 #     share of their group. Enforced by `budgets_hold`. Simulated as `budgets_hold`.
-#  2. The remaining servers meet the quorum of each group. Enforced by `quorum_holds`.
+#  2. The remaining servers meet the quorum of each group. Enforced by `quorum_holds`. Both allow the drain of one of
+#     two servers where a move of sessions may need it.
 #  3. Every action is recorded durably before it is sent; there is one action for each idempotency key. Enforced by
 #     `intents_match_nodes`; `controller/loop/loop.py` writes the journal first. Simulated as `one_intent_per_key`,
 #     `one_effect_per_key`, `intents_precede_requests`.
@@ -101,7 +102,7 @@ def budgets_hold(
     out = _ours(state, topology)
     for service, count in _counted(out, topology.service_of, topology, isolated).items():
         total = int(np.count_nonzero(topology.service_of == service))
-        policy = policies.of_size(topology.services[service], total)
+        policy = policies.of_size(topology.services[service], total).for_sessions
         service_text = f" of {short}" if (short := topology.short_name(service)) else ""
         if count > policy.fraction_max * total + ROUNDING:
             return f"{count} of {total} nodes{service_text} out, allowed {policy.fraction_max:.2f}"
@@ -246,4 +247,4 @@ def _counted(
 def _policy_of_cluster(policies: ServicePolicies, topology: Topology, cluster: int) -> IsolationPolicy:
     service = topology.cluster_service(cluster)
     size = int(np.count_nonzero(topology.service_of == service))
-    return policies.of_size(topology.services[service], size)
+    return policies.of_size(topology.services[service], size).for_sessions

@@ -70,6 +70,7 @@ class ServerStatus:
         moved_errors: the server that was drained and the one that its errors moved to, if it is one of them.
         repair: its latest repair, while that concerns its present fault; else None.
         repair_refusal: what forbids its repair now; None if nothing does, or if none is due.
+        session_refusal: why the users who stay with it are not moved; None without such users.
         for_repair_of: the other server whose repair it is drained for, or on probation after; else None.
     """
 
@@ -97,6 +98,8 @@ class ServerStatus:
     repair_refusal: Refusal | None = None
     is_partly_out: bool = False  # others have taken it out, but a balancer still uses it
     for_repair_of: NodeId | None = None
+    session_refusal: Refusal | None = None
+    has_stuck_sessions: bool = False  # they would gain by a move, so a person has to decide
 
     @property
     def needs_person(self) -> bool:

@@ -55,6 +55,8 @@ ONLY_FOR = {
         "isolation.reduced_share",
         "isolation.checks_capacity",
         "isolation.takes_precautions",
+        "isolation.moves_sessions",
+        "isolation.session_price_s",
         "isolation.zone_mode",
         "isolation.backup_mode",
         "isolation.cordon_mode",

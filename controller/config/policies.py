@@ -7,6 +7,7 @@ from functools import cache
 from controller.config.secret_variables import passed_variables
 from controller.config.service_texts import annotated
 from controller.config.settings import Config
+from controller.config.sizes import may_leave_one
 from metrics.assessment import PlantAssessor
 from metrics.kpi import critical_errors
 from metrics.observation import ServiceId
@@ -43,7 +44,13 @@ def governor_settings(
         own = config.model_copy(update={"services": annotated(config.services, service, dict(texts))})
         settings = own.isolation_of(service, nodes)
         repair = _repair_policy(config, service) if repairs else None  # no text at a balancer can name a program
-        return replace(common, **settings.model_dump(), mode=Mode(own.mode_of(service)), repair=repair)
+        return replace(
+            common,
+            **settings.model_dump(),
+            mode=Mode(own.mode_of(service)),
+            repair=repair,
+            may_leave_one=may_leave_one(nodes, own.configured_isolation(service)),
+        )
 
     def own_isolation(service: ServiceId, nodes: int) -> IsolationPolicy:
         return policy(service, nodes, tuple(at_balancer().get(service, {}).items()))

@@ -50,7 +50,8 @@ class IsolationSettings(Section):
     """Number of nodes that may be out of service. Not set: only the shares apply."""
     quorum: int = _number(3, "nodes", ge=1)
     """Active nodes that every cluster keeps, to do the work and to be compared with each other. Not set: 2 for a
-    service of up to four servers. Set 1 to let IACE drain one of two servers."""
+    service of up to four servers. Set 1 to let IACE drain one of two servers. Set 2 to forbid that even where
+    only a drain would move its sessions."""
     evidence_nodes_min: int = _number(EVIDENCE_NODES_MIN, "nodes", ge=1)
     """Nodes with trusted measurements that IACE needs to tell a bad one from its peers. Not set: 4 for a service of
     five servers, 3 for three or four, and 2 for two."""
@@ -97,6 +98,12 @@ class IsolationSettings(Section):
     weights in steps, and undoes an isolation that overloads them. Turn it off only where servers never queue."""
     takes_precautions: bool = True
     """Whether a server gets a lower weight for some seconds at the first clear sign of an unconfirmed fault."""
+    moves_sessions: bool = True
+    """Whether IACE may take further steps for users who stay with a bad server, as by a cookie, which ends their
+    sessions. If not, it sends a critical message instead."""
+    session_price_s: float = _number(10.0, "s", ge=0)
+    """The wait that is as bad for a user as a lost session; a failed request counts as 10 s. Sessions move if their
+    next ten requests would save more. Set 0 if your servers share their sessions."""
     zone_mode: Literal["observe", "approve", "act"] = "approve"
     """What IACE does about a group of `fleet.group` that is bad as a whole: nothing, or it moves the requests to the
     other groups of the service, after `iace approve` or automatically."""
@@ -584,9 +591,14 @@ class Config(Section):
         """The isolation settings of a service; budgets that are not configured fit a service of `nodes` nodes."""
         own = [settings.isolation for settings in self.tables_of(service)]
         settings = merged(IsolationSettings, self.isolation, own)
-        configured = self.isolation.model_fields_set.union(*(table.model_fields_set for table in own))
+        configured = self.configured_isolation(service)
         fitted = {} if nodes is None else for_size(nodes, settings.quorum)
         return settings.model_copy(update={key: value for key, value in fitted.items() if key not in configured})
+
+    def configured_isolation(self, service: str) -> set[str]:
+        """The names of the isolation settings that are set for a service."""
+        tables = self.tables_of(service)
+        return self.isolation.model_fields_set.union(*(table.isolation.model_fields_set for table in tables))
 
     def repair_of(self, service: str) -> RepairSettings:
         """The settings by which the nodes of a service are repaired."""

@@ -8,7 +8,7 @@ EVIDENCE_NODES_MIN = 5  # unless it is configured
 def for_size(nodes: int, quorum: int | None = None) -> dict[str, float]:
     """Budgets that allow one isolation among few nodes, where the defaults allow none.
 
-    One of two nodes is only drained if a `quorum` of 1 is configured; otherwise it gets a lower weight.
+    One of two nodes gets a lower weight, unless a `quorum` of 1 is configured or its sessions must move.
     """
     if nodes == PAIR and quorum == 1:
         return {"evidence_nodes_min": 2, "cluster_fraction_max": 0.5, "fraction_max": 0.5}
@@ -16,3 +16,8 @@ def for_size(nodes: int, quorum: int | None = None) -> dict[str, float]:
         return {"quorum": 2, "evidence_nodes_min": min(max(nodes, PAIR), 3), "fraction_max": 0.34}
     # One less, so that the others are assessed while one is isolated.
     return {"evidence_nodes_min": nodes - 1} if nodes == EVIDENCE_NODES_MIN else {}
+
+
+def may_leave_one(nodes: int, configured: set[str]) -> bool:
+    """Whether a service has two nodes, and none of the `configured` settings says how many must stay in service."""
+    return nodes == PAIR and configured.isdisjoint({"quorum", "fraction_max", "cluster_fraction_max"})

@@ -31,7 +31,7 @@ def settings_of(config: Config, service: ServiceId, at_balancer: Mapping[str, st
     tables: dict[str, Any] = config.model_dump(mode="json", include=dict(_COMMON), exclude_unset=True)
     fleet, isolation = config.fleet_of(service), dict[str, Any]()
     for own in config.tables_of(service):
-        isolation |= own.isolation.model_dump(mode="json", exclude_unset=True)
+        isolation |= own.isolation.model_dump(mode="json", exclude={"moves_sessions"}, exclude_unset=True)
     limits = fleet.model_dump(include={"bad_min", "warm_up_s"}, exclude_none=True)
     if (slow := fleet.signals.get("slow")) is not None and slow.kind is None:  # that of a balancer's counters
         limits["signals"] = {"slow": {"slower_by_s": slow.slower_by_s}}
@@ -45,7 +45,10 @@ def config_of(settings: Mapping[str, Any]) -> Config:
     """A configuration for a replay, which connects to nothing; raises `BadDataError` for invalid settings."""
     # A balancer with counters gives the fleet its KPIs, whatever the source was.
     fleet = {**settings.get("fleet", {}), "actuator": {"kind": "haproxy"}}
+    # An incident lacks the log's clients and the probes, so a replay would wait for a proof that IACE already had.
+    isolation = {**settings.get("isolation", {}), "moves_sessions": False}
+    tables = {**settings, "plant": {"kind": "fleet"}, "fleet": fleet, "isolation": isolation}
     try:
-        return Config.model_validate_json(json.dumps({**settings, "plant": {"kind": "fleet"}, "fleet": fleet}))
+        return Config.model_validate_json(json.dumps(tables))
     except ValidationError as error:
         raise BadDataError(f"the settings of the incident are invalid: {error}") from error

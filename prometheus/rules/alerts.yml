@@ -491,6 +491,25 @@ groups:
           to_do: '{{ $labels.to_do }}'
           command: '{{ or $labels.command "iace status" }}'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceGravityWell.md'
+      - alert: IaceSessionsStuck
+        expr: |-
+          problem:iace_problem:held{job="iace",alert="IaceSessionsStuck"}
+        for: 0s
+        keep_firing_for: 0s
+        labels:
+          severity: 'critical'
+          scope: 'controller'
+          alert: ''
+          command: ''
+          description: ''
+          instance: ''
+          to_do: ''
+        annotations:
+          summary: 'Users stay with a bad server, and IACE does not move their sessions.'
+          description: '{{ $labels.description }}'
+          to_do: '{{ $labels.to_do }}'
+          command: '{{ or $labels.command "iace status" }}'
+          runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceSessionsStuck.md'
       - alert: IaceRepairFailed
         expr: |-
           problem:iace_problem:held{job="iace",alert="IaceRepairFailed"}

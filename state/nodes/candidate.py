@@ -25,6 +25,7 @@ class Origin(StrEnum):
     LOWER_WEIGHT = "lower weight"  # a limit forbade its drain earlier, and it is still bad
     NEXT_STEP = "next step"  # its weight is being lowered in steps
     REPAIR = "repair"  # it is drained for its repair alone
+    SESSIONS = "sessions"  # its users have stayed despite a lower weight, and are to move
 
 
 class Change(StrEnum):
@@ -223,7 +224,7 @@ class ReturnCandidate:
         isolated_min_s: how long its isolation must have lasted.
         is_clean: whether a drained server has been healthy for long enough.
         clean_s, clean_min_s: for how long it has been healthy, and must have been.
-        recovery: what the requests of a reduced server show; None for a drained one.
+        recovery: what the requests of a reduced server show, or the failing sessions of a drained one; else None.
         turn: its place in the queue; None until it is ready to return.
         is_under_repair: whether it is out of service for a repair.
         failure: the failed readmission that delays the next attempt; None without one.

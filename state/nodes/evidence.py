@@ -12,6 +12,7 @@ from state.nodes.added_errors import AddedErrors
 from state.nodes.bad_nodes import BadNodeDetector
 from state.nodes.failed_actions import FailedActions
 from state.nodes.host_faults import HostFaults
+from state.nodes.own_faults import OwnFaults
 from state.nodes.repair.start_watch import StartWatch
 from state.nodes.workload import MEMORY_MAX_S, Workload
 
@@ -97,6 +98,7 @@ class Evidence:
         tick_s: length of a tick in plant time.
         failed_actions: the drains and readmissions that wait for their next attempt.
         hosts: which hosts are proven bad.
+        own_faults: which faults are proven to be no client's.
     """
 
     detector: BadNodeDetector
@@ -110,6 +112,11 @@ class Evidence:
     added_errors: AddedErrors = field(default_factory=AddedErrors)
     failed_actions: FailedActions = field(default_factory=FailedActions)
     hosts: HostFaults = field(default_factory=HostFaults)
+    own_faults: OwnFaults = field(init=False)
+
+    def __post_init__(self) -> None:
+        """Give the proofs their sources."""
+        self.own_faults = OwnFaults(self.starts, self.added_errors)
 
     def bad_clusters(self, part: ServicePart) -> list[int]:
         """The clusters of a service that are confirmed to be bad as a whole."""

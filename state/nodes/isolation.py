@@ -89,6 +89,8 @@ class IsolationPolicy:
         repair: how a bad node is repaired; None for no repairs.
         cordon_mode, cordons_max: what is done about a bad host, and how many may be cordoned at a time.
         bad_host_s: for how long a bad host is avoided or cordoned.
+        moves_sessions, session_price_s: whether users may lose their sessions, and the wait that is as bad as that.
+        may_leave_one: whether the limits are only the defaults for two nodes, which do not apply to moving sessions.
     """
 
     gravity_critical: float = 1.5
@@ -127,6 +129,16 @@ class IsolationPolicy:
     cordon_mode: str = Mode.APPROVE
     cordons_max: int = 1
     bad_host_s: float = 3600.0
+    moves_sessions: bool = True
+    session_price_s: float = 10.0
+    may_leave_one: bool = False
+
+    @property
+    def for_sessions(self) -> IsolationPolicy:
+        """The limits of a drain that moves sessions. One of two nodes has no other way to lose its users."""
+        if self.may_leave_one and self.moves_sessions:
+            return replace(self, quorum=1, fraction_max=0.5, cluster_fraction_max=0.5)
+        return self
 
     def rate(self, nodes: int) -> tuple[float, float]:
         """Tokens a second, and the size of the bucket, for a plant of `nodes`."""

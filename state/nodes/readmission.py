@@ -38,6 +38,7 @@ from state.nodes.isolation import RENEW_BEFORE_S, TICK_MAX_S, IsolationPolicy
 from state.nodes.probation import PROBATIONS_MAX, Probation, is_unproven
 from state.nodes.repair import returns as repair_returns
 from state.nodes.return_causes import ReturnCause, first_cause
+from state.nodes.sessions import recovery_by_sessions
 
 
 class ReadmissionCandidate(NamedTuple):
@@ -228,6 +229,7 @@ class Readmission:
             is_clean=cause is not ReturnCause.CLEAN or bool(view.findings.trusted[index] and clean_s >= clean_min_s),
             clean_s=clean_s,
             clean_min_s=clean_min_s,
+            recovery=recovery_by_sessions(view, node, record, self._evidence.own_faults),
         )
 
     def _stay(

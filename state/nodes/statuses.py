@@ -12,7 +12,7 @@ import numpy as np
 
 from metrics.findings import Finding, Verdict
 from metrics.observation import NodeId, ServiceId, ServiceNaming
-from state.action import Refusal
+from state.action import MOVE_SESSIONS, Refusal
 from state.governor_inputs import Draft, NodeView
 from state.journal.records import OUT, POLICY, DurableState, NodeRecord, NodeStatus
 from state.journal.repair_records import UNDER_WAY, FailedProgram, RepairRecord, RepairStage
@@ -67,6 +67,7 @@ class StatusKeeper:
         self._of_isolations: dict[str, Refusal] = {}  # by server or group
         self._of_returns: dict[NodeId, Refusal] = {}
         self._of_repairs: dict[NodeId, Refusal] = {}
+        self._of_sessions: dict[NodeId, Refusal] = {}
         self._is_outdated = False
         self._problems: dict[ServiceId, ServiceStatus] = {}  # the latest status of services with a problem
 
@@ -74,6 +75,7 @@ class StatusKeeper:
         """Keep the first refusal of each server and group in a tick's decision."""
         self._of_isolations, self._of_returns, self._is_outdated = {}, {}, False
         self._of_repairs = {}
+        self._of_sessions = {refusal.subject: refusal for refusal in draft.noted if refusal.rule == MOVE_SESSIONS}
         for refusal in (*draft.refusals, *draft.noted):
             if refusal.rule == "restore":
                 self._of_returns.setdefault(refusal.subject, refusal)
@@ -152,6 +154,7 @@ class StatusKeeper:
             refusal = self._refusal_to_isolate(server, foresee)
         else:
             refusal = self._of_isolations.get(server)
+        session_refusal = self._of_sessions.get(server)
         status = ServerStatus(
             server=server,
             service=topology.services[topology.service_of[index]],
@@ -164,6 +167,8 @@ class StatusKeeper:
             moved_errors=_moved_errors(draft.state, server),
             repair=_open_repair(draft.state, server),
             repair_refusal=self._of_repairs.get(server),
+            session_refusal=session_refusal,
+            has_stuck_sessions=session_refusal is not None and session_refusal.guard != Guard.SESSION_PRICE,
             is_partly_out=state is ServerState.OUT_ELSEWHERE and view.is_partly_out(index),
         )
         return status if record is None else _with_record(status, record)

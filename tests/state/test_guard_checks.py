@@ -9,6 +9,7 @@ from types import SimpleNamespace
 
 import numpy as np
 import pytest
+from cookie_site import FAULT_S, cookie_site, session_guard
 from governor_stage import topology_of
 
 from controller.simulation.world import SimulatedServers, reading_of
@@ -37,6 +38,7 @@ from state.nodes.failed_actions import FailedAction
 from state.nodes.guards import Conditions, Guard
 from state.nodes.isolation import IsolationPolicy, Mode, budget_state
 from state.nodes.reduction import Recovery
+from testbed.simulated.queueing_servers import Client
 
 NOW_S = 1000.0
 SINCE_A_MINUTE = PauseRecord("ops", "a release", NOW_S - 60, NOW_S + 60)
@@ -120,6 +122,14 @@ def isolation(
     situation = Situation(policy, draft, part, evidence, capacity, budget, stopped_by)
     refusal = guards.forbid(Candidate(situation, 0, origin, follows_peer=follows_peer, replaces_first=replaces_first))
     return refusal and refusal.guard
+
+
+def flooded(for_s):
+    """The guard that keeps a server with cookies in service, after a client has sent it broken requests for so long."""
+    site = cookie_site("")
+    site.servers.add_client(Client(20.0, status=500, server="web1"), FAULT_S, FAULT_S + for_s)
+    server = site.run(FAULT_S + for_s).governor.status().servers["web1"]
+    return None if site.state.out_of_service() else server.refusal.guard
 
 
 def readmission(*, record=None, stopped_by=None, **facts):
@@ -252,6 +262,10 @@ CASES = [
     (Guard.CAPACITY, isolation, {**APPROVED, "has_room": False}, {"has_room": True}),
     (Guard.CAPACITY_UNKNOWN, isolation, {"has_room": False, "knows_load": False}, {"has_room": True}),
     (Guard.PAUSED, isolation, {"stopped_by": Guard.PAUSED}, {"stopped_by": None}),
+    (Guard.AWAITS_PROOF, flooded, {"for_s": 18.0}, {"for_s": 24.0}),
+    (Guard.SESSION_PRICE, session_guard, {"session_price_s": 101.0}, {"session_price_s": 90.0}),
+    (Guard.SESSIONS_KEPT, session_guard, {"moves_sessions": False}, {"moves_sessions": True}),
+    (Guard.FAULT_UNPROVEN, session_guard, {"fault": "5 % errors", "session_price_s": 0.0}, {"fault": "60 % errors"}),
     (Guard.DRIFT, confirmation, {"bad_ticks": 3}, {"is_drifting": False}),
     (Guard.DRIFT, confirmation, {"bad_ticks": 89}, {"bad_ticks": 90}),
     (Guard.DRIFT, confirmation, {"bad_ticks": 90, "is_out_of_lock": True}, {"is_out_of_lock": False}),

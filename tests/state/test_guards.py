@@ -5,6 +5,7 @@ import textwrap
 import tomllib
 
 import pytest
+from cookie_site import cookie_site
 from fleet_stage import FleetStage
 from virtual_fleet import ServerFault
 
@@ -88,6 +89,10 @@ def by_repair():
     return governed.run(130.0)  # before the detector tries again
 
 
+def by_sessions():
+    return cookie_site(servers=2).run(60.0)
+
+
 # For each origin a situation in which it isolates web1, and how many isolations of web1 come before.
 SITUATIONS = {
     Origin.DETECTOR: (by_detector, 0),
@@ -98,6 +103,7 @@ SITUATIONS = {
     Origin.LOWER_WEIGHT: (by_lower_weight, 1),
     Origin.NEXT_STEP: (by_next_step, 1),
     Origin.REPAIR: (by_repair, 1),
+    Origin.SESSIONS: (by_sessions, 1),
 }
 
 

@@ -1,4 +1,4 @@
-"""The account decides whether an isolation has helped, has done harm, or must move sessions."""
+"""The account decides whether an isolation has helped or has done harm."""
 
 from dataclasses import replace
 
@@ -11,7 +11,6 @@ from state.machine.event import EventKind
 from state.nodes import user_gain
 from state.nodes.added_errors import Answers
 from state.nodes.capacity import is_beyond_estimate
-from state.nodes.sessions import must_move
 from state.nodes.workload import Work
 
 
@@ -107,22 +106,6 @@ def test_failures_that_follow_the_sessions_are_a_clients(earlier, later, expecte
     """The healthy servers must have gained at least half of them."""
     move = user_gain.SessionMove(account(0, 45), frozenset(), account(800, earlier))
     assert user_gain.failures_follow(move, account(800, later)) is expected
-
-
-@pytest.mark.parametrize(
-    ("remaining", "failed_for_users", "expected"),
-    [
-        pytest.param(account(2, 15), 15, True, id="most fail"),
-        pytest.param(account(0, 6), 6, False, id="a few fail"),
-        pytest.param(account(70, 30), 30, False, id="most succeed"),
-        pytest.param(account(7, 13), 13, False, id="it may be chance"),
-        pytest.param(account(0, 50), 0, False, id="retries hide them"),
-        pytest.param(account(0, 50, **REPORTED), 50, False, id="they may be health checks"),
-    ],
-)
-def test_sessions_move_only_if_most_of_their_requests_fail(remaining, failed_for_users, expected):
-    """Users lose their sessions by that."""
-    assert must_move(remaining, account(800, failed_for_users)) is expected
 
 
 @pytest.mark.parametrize(

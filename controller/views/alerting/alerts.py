@@ -502,6 +502,11 @@ def _failed_repairs(now: LiveStatus) -> Matches:
             yield {"subject": name, "server": name, "names": name, "since_s": now.unix_s(server.repair.since_s)}
 
 
+def _stuck_sessions(now: LiveStatus) -> Matches:
+    names = sorted(name for name, server in now.decided.servers.items() if server.has_stuck_sessions)
+    return [{"subject": name, "server": name, "names": name} for name in names]
+
+
 def _failed_programs(now: LiveStatus) -> Matches:
     for program in now.decided.failed_programs:
         step = ("--step", str(program.step)) if program.step > 1 else ()
@@ -590,6 +595,7 @@ CHECKS: Mapping[str, Callable[[LiveStatus], Matches]] = {
     "IaceCommonCause": lambda now: [{**cause, "subject": cause["value"]} for cause in now.causes],
     "IaceEvidenceMissing": _unseen,
     "IaceIsolationBlocked": _blocked,
+    "IaceSessionsStuck": _stuck_sessions,
     "IaceApprovalWaiting": _waiting,
     "IaceOutage": _outages,
     "IaceReleaseFailing": _releases,

@@ -38,11 +38,12 @@ BAD, BLOCKED, APPROVAL = "IaceGravityWell", "IaceIsolationBlocked", "IaceApprova
 ISOLATED, OUT_LONG, REDUCED = "IaceNodeIsolated", "IaceNodeOutLong", "IaceTrafficReduced"
 COMMON_CAUSE = "IaceCommonCause"
 REPAIR_FAILED = "IaceRepairFailed"
+SESSIONS_STUCK = "IaceSessionsStuck"
 PROGRAM_FAILED = "IaceRepairProgramFailed"
 UNCONFIRMED_END = "That is what IACE has measured. It cannot see whether all users get their answers"
 _NO_DATA = "there is no data about it"
 _HELD_BACK = " held back"  # ends the key of a cause with bad servers that stay in service
-_OF_SERVERS = (BAD, BLOCKED, APPROVAL, ISOLATED, OUT_LONG, REDUCED, COMMON_CAUSE, REPAIR_FAILED)
+_OF_SERVERS = (BAD, BLOCKED, APPROVAL, ISOLATED, OUT_LONG, REDUCED, COMMON_CAUSE, REPAIR_FAILED, SESSIONS_STUCK)
 _OF_SERVICES = (
     *("IaceOutage", "IaceReleaseFailing", "IaceErrorRatioCritical", "IaceErrorRatioUnhealthy"),
     *("IaceSlowRatioCritical", "IaceSlowRatioUnhealthy"),
@@ -119,7 +120,7 @@ class Notice:
 
     def is_covered_by(self, alerts: Iterable[str]) -> bool:
         """Whether operators who know of these alerts have no reason to act differently now."""
-        if self.alert in (APPROVAL, REPAIR_FAILED):  # only these ask for a decision, or say that IACE has given up
+        if self.alert in (APPROVAL, REPAIR_FAILED, SESSIONS_STUCK):  # only these leave a decision to a person
             return self.alert in alerts
         return any(_urgency(alert) >= _urgency(self.alert) for alert in alerts)
 
@@ -196,9 +197,9 @@ class Notices:
         notices = {}
         for name, (alert, wait_s) in alerts.items():
             service, earlier = self._source.service_of(name), self.by_key.get(name)
-            is_explained = name in explained and alert not in (APPROVAL, OUT_LONG, REPAIR_FAILED)
+            is_explained = name in explained and alert not in (APPROVAL, OUT_LONG, REPAIR_FAILED, SESSIONS_STUCK)
             # Isolations and requests for approval have the short wait, and are news even if their service fails.
-            is_symptom = wait_s > TOGETHER_S and not failing.isdisjoint({service, ""})
+            is_symptom = wait_s > TOGETHER_S and alert != SESSIONS_STUCK and not failing.isdisjoint({service, ""})
             current = Notice(alert, name, service, now_s, now_s, wait_s=wait_s)
             if earlier is not None and earlier.is_known:
                 notices[name] = earlier if is_explained else current
@@ -227,7 +228,9 @@ class Notices:
                 alerts[name] = (ISOLATED, DOWN_S) if node["down"] else (OUT_LONG, OUT_LONG_S)
         alerts |= {item["node"]: (APPROVAL, TOGETHER_S) for item in state["approvals"] if "repair_step" in item}
         failed = (problem["subject"] for problem in state["problems"] if problem["alert"] == REPAIR_FAILED)
-        return alerts | dict.fromkeys(failed, (REPAIR_FAILED, TOGETHER_S))
+        alerts |= dict.fromkeys(failed, (REPAIR_FAILED, TOGETHER_S))
+        stuck = (problem["subject"] for problem in state["problems"] if problem["alert"] == SESSIONS_STUCK)
+        return alerts | dict.fromkeys(stuck, (SESSIONS_STUCK, LASTING_S))
 
     def _report(self, state: StateFields, now_s: float) -> None:
         """End the reports that no longer apply, and add those that are due."""

@@ -208,6 +208,8 @@ class ServerTexts:
             yield "return_delayed"
         if self.remaining is not None:
             yield "still_reached"
+        if server.session_refusal is not None:
+            yield "sessions_stay"
         if self.name in self.view.servers.in_maintenance:
             yield "in_maintenance"
         if self.limited_by is not None:
@@ -299,6 +301,8 @@ class ServerTexts:
     def _advice_rows(self) -> Iterator[Row]:
         """The rows that `does` and `to_do` are taken from, the most specific first."""
         server, state, decided = self.server, self.state, self.status.decided
+        if server.has_stuck_sessions:
+            yield _row("any", "stuck_sessions")
         if case := repair_case(server):
             yield _row("repair", case)
         if state is not ServerState.OUT_ELSEWHERE:
@@ -393,6 +397,12 @@ def _drain(subject: ServerTexts) -> str:
     return subject.clause("delete_pod" if is_pod else "drain")
 
 
+def _move_sessions(subject: ServerTexts) -> str:
+    """How an operator moves the users who stay with it."""
+    has_command = subject.name in subject.view.servers.session_commands
+    return subject.clause("session_command") if has_command else _drain(subject)
+
+
 def _with_those_out(subject: ServerTexts) -> str:
     peers = subject.status.peers(subject.name)
     return named([subject.name, *(peer for peer, is_in_service in peers.items() if not is_in_service)])
@@ -434,6 +444,7 @@ _FIELDS: Mapping[str, Callable[[Any], object]] = {
     "reason": ServerTexts.reason,
     "refused_share": lambda own: percent(own.server.refusal.observed),
     "return_reason": lambda own: own.early_return["reason"],
+    "session_reason": lambda subject: why_refused(subject.server.session_refusal),
     "slower_figures": lambda own: own.view.findings.counts.slower[own.name],
     "watched_because": lambda own: own.view.findings.watched_because(own.index),
     # Its group and service.
@@ -447,6 +458,8 @@ _FIELDS: Mapping[str, Callable[[Any], object]] = {
     "end_deployment": lambda own: iace_command("deploy-ended", _service(own)),
     "explain_group": lambda own: iace_command("explain", own.group),
     "missing_data_to_do": lambda own: own.view.findings.missing_data_of(own.name).to_do,
+    "move_sessions": _move_sessions,
+    "session_command": lambda subject: subject.view.servers.session_commands[subject.name],
     "note_to_do": lambda own: own.note.to_do,
     "resume": lambda own: iace_command("resume", _service(own)),
     "start": lambda own: start_advice([own.name]),

@@ -90,7 +90,8 @@ def is_still_used(candidate: RepairCandidate) -> Objection:
     view = candidate.view
     running = set(filter(candidate.evidence.starts.is_ready, candidate.unit))
     if candidate.fails_probe and not candidate.is_under_way:  # the repair will move these sessions
-        running -= view.servers.with_sessions
+        movable = running & view.servers.with_sessions
+        running -= {node for node in movable if candidate.policies.of(candidate.part_of(node)).moves_sessions}
     return any(view.findings.remaining_requests(view.topology.index[node]) is not None for node in running)
 
 

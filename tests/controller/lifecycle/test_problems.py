@@ -28,7 +28,7 @@ from state.journal.repair_records import FailedProgram, RepairRecord, RepairStag
 from state.machine.event import Phase
 from state.nodes.guards import Guard
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
-from state.status import ServiceState, ServiceStatus
+from state.status import ServerState, ServerStatus, ServiceState, ServiceStatus
 from testbed.real.child_process import Governing
 
 NOON = 1_769_860_800.0  # 2026-01-31 12:00:00Z
@@ -86,6 +86,7 @@ WRONG = {
     "IaceReleaseFailing": {"release_failing": True},
     "IaceRepairFailed": {},
     "IaceRepairProgramFailed": {},
+    "IaceSessionsStuck": {},
     "IaceSourceMissing": {"sources_missing": 1},
     "IaceRollbackFailed": {"trials": {("lambda1", "rollback_failed"): 1}},
     "IaceSafeMode": {"safe_mode": True},
@@ -120,13 +121,17 @@ def status_after(tick, *verdicts, alert="", catalogue=CATALOGUE, phase="GOVERNIN
     assessment.shedding = None
     faults = {"IaceOutage": {"outage": SHARED}, "IaceReleaseFailing": {"release": SHARED}}.get(alert, {})
     services = {"": ServiceStatus(service="", state=ServiceState.HEALTHY, **faults)}
+    decided = replace(status_of(durable_state(**fields)), services=services)
+    if alert == "IaceSessionsStuck":
+        stuck = ServerStatus(server="web-1", service="", state=ServerState.BAD, finding=None, has_stuck_sessions=True)
+        decided = replace(decided, servers={"web-1": stuck})
     return SimpleNamespace(
         assessment=assessment,
         parameters=None,
         policies=ServicePolicies(IsolationPolicy()),
         connected=True,
         held_by="",
-        decided=replace(status_of(durable_state(**fields)), services=services),
+        decided=decided,
         phase=Phase(phase),
         safe_mode=SafeMode("why", None, 5.0),
         calendar=PlantCalendar(),

@@ -1,0 +1,134 @@
+"""Proves that a fault is a server's own, so that no single client costs other users their sessions.
+
+| proof | why one client does not explain it |
+|---|---|
+| a log shows the fault at many clients | they are many |
+| the server fails IACE's probe | no client has sent that request |
+| good answers are missing, as in a hang | a broken client only adds requests |
+
+An isolated server gives fewer good answers anyway, so the last proof needs its full weight. A proof lasts until the
+server has passed its probation. A restart needs the probe itself: see `repair/checks.py`.
+
+Source: docs/sessions.md.
+"""
+
+from dataclasses import dataclass
+
+import numpy as np
+
+from metrics.figures import FAILURES_MIN
+from metrics.fleet.model import nats_against
+from metrics.kpi import ERROR_RATIO
+from metrics.observation import Bools, NodeId
+from state.governor_inputs import Draft, NodeView
+from state.journal.records import NodeStatus
+from state.nodes.added_errors import PROOF_NATS, AddedErrors
+from state.nodes.repair.start_watch import StartWatch
+from state.nodes.session_price import DEVIATIONS
+
+LARGE_SHARE = 0.4  # of failed requests, from which good answers are missing within seconds
+PROOF_WAIT_S = 20.0  # for which the isolation of such a server may wait for that
+
+
+@dataclass(frozen=True, slots=True)
+class _Suspicion:
+    """A server that looks bad with its full weight.
+
+    Attributes:
+        since_s: the plant time at which that began.
+        usual_ratio: its good answers before, as a multiple of a peer's.
+    """
+
+    since_s: float
+    usual_ratio: float
+
+
+class OwnFaults:
+    """The proofs of all servers. After a restart of IACE, only a server in maintenance still has its proof."""
+
+    def __init__(self, starts: StartWatch, added_errors: AddedErrors) -> None:
+        self._starts = starts
+        self._added_errors = added_errors
+        self._proven: set[NodeId] = set()
+        self._suspicions: dict[NodeId, _Suspicion] = {}
+
+    def is_proven(self, node: NodeId) -> bool:
+        """Whether the present fault of a server is proven to be its own."""
+        return node in self._proven
+
+    def awaits_proof(self, view: NodeView, index: int, now_s: float) -> bool:
+        """Whether good answers may be missing in a few seconds, which an isolation would hide."""
+        suspicion = self._suspicions.get(view.topology.nodes[index])
+        return suspicion is not None and now_s - suspicion.since_s < PROOF_WAIT_S and _may_be_large(view, index)
+
+    def update(self, draft: Draft, view: NodeView, looks_bad: Bools) -> None:
+        """Take in a tick."""
+        records = draft.state.nodes
+        withheld = {node for node, record in records.items() if record.status is not NodeStatus.HEALTHY}
+        suspects = {view.topology.nodes[index] for index in np.flatnonzero(looks_bad).tolist()}
+        suspects |= {node for node in withheld if records[node].for_repair_of is None} | draft.state.wells
+        suspects = {node for node in suspects - view.replaced if node in view.topology.index}
+        self._proven &= suspects
+        self._proven |= suspects & (view.servers.hitting_many_clients | view.servers.in_maintenance)
+        self._proven |= {node for node in suspects if self._starts.fails_probe(node, draft.now_s)}
+        earlier = self._suspicions
+        self._suspicions = {}
+        for node in suspects - self._proven - withheld:
+            index = view.topology.index[node]
+            if not view.active[index] or not view.keeps_clients(node):
+                continue
+            peers = view.group_of(index) & view.active & ~view.reduced & ~looks_bad & ~view.among([node])
+            was_isolated = node in records and records[node].offences > 0  # so it may have lost its users
+            suspicion = earlier.get(node) or _Suspicion(
+                draft.now_s, _usual_ratio(view, index, peers, was_isolated=was_isolated)
+            )
+            has_replaced_answers = not was_isolated and self._added_errors.is_own_fault(node)
+            if has_replaced_answers or _lacks_answers(view, index, peers, suspicion, draft.now_s):
+                self._proven.add(node)
+            else:
+                self._suspicions[node] = suspicion
+
+
+def _may_be_large(view: NodeView, index: int) -> bool:
+    """Whether a server may have failed `LARGE_SHARE` of its requests since its fault began, which are few at first."""
+    for counts in view.findings.counts.requests:
+        if counts.kpi == ERROR_RATIO and counts.proven is not None and counts.proven.bad[index] > 0.0:
+            share = counts.proven.share[index]
+            if share * (1.0 + DEVIATIONS / np.sqrt(counts.proven.bad[index])) >= LARGE_SHARE:
+                return True
+    return False
+
+
+def _usual_ratio(view: NodeView, index: int, peers: Bools, *, was_isolated: bool) -> float:
+    """The good answers of a server before the middle window, as a multiple of a peer's.
+
+    A server without any is compared with a peer, unless an isolation explains that and it has good answers now.
+    """
+    server = view.among([view.topology.nodes[index]])
+    at_server, at_peers = (_good(view, nodes, -1) - _good(view, nodes, None) for nodes in (server, peers))
+    if min(at_server, at_peers) >= FAILURES_MIN:
+        return at_server * int(np.count_nonzero(peers)) / at_peers
+    return 0.0 if was_isolated and _good(view, server, 0) else 1.0
+
+
+def _lacks_answers(view: NodeView, index: int, peers: Bools, suspicion: _Suspicion, now_s: float) -> bool:
+    """Whether a server fails a large share of its requests, and gives fewer good answers than usual beyond chance.
+
+    Short windows count only at first, since one of them would sooner or later have few answers by chance.
+    """
+    for window in (0, None, -1) if now_s - suspicion.since_s < PROOF_WAIT_S else (-1,):
+        account = view.findings.server_account(index, window)
+        if account is None or not account.share >= LARGE_SHARE or not (at_peers := _good(view, peers, window)):
+            continue
+        total = account.good + at_peers
+        usual_part = suspicion.usual_ratio / (suspicion.usual_ratio + int(np.count_nonzero(peers)))
+        has_fewer = account.good < (1.0 - LARGE_SHARE / 2.0) * usual_part * total  # second tries may make up for half
+        if has_fewer and nats_against(account.good, total, usual_part) >= PROOF_NATS:
+            return True
+    return False
+
+
+def _good(view: NodeView, servers: Bools, window: int | None) -> float:
+    """The good answers of these servers in a window."""
+    accounts = (view.findings.server_account(index, window) for index in np.flatnonzero(servers).tolist())
+    return sum(account.good for account in accounts if account)
