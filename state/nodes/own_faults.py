@@ -6,6 +6,9 @@
 | the server fails IACE's probe | no client has sent that request |
 | good answers are missing, as in a hang | a broken client only adds requests |
 
+Sessions that have moved stay at their new servers, and may overload these. So after a move, only errors and probes
+count against the peers, and their waits do not.
+
 An isolated server gives fewer good answers anyway, so the last proof needs its full weight. A proof lasts until the
 server has passed its probation. A restart needs the probe itself: see `repair/checks.py`.
 
@@ -25,6 +28,7 @@ from state.journal.records import NodeStatus
 from state.nodes.added_errors import PROOF_NATS, AddedErrors
 from state.nodes.repair.start_watch import StartWatch
 from state.nodes.session_price import DEVIATIONS
+from state.nodes.workload import has_errors
 
 LARGE_SHARE = 0.4  # of failed requests, from which good answers are missing within seconds
 PROOF_WAIT_S = 20.0  # for which the isolation of such a server may wait for that
@@ -50,6 +54,7 @@ class OwnFaults:
         self._starts = starts
         self._added_errors = added_errors
         self._proven: set[NodeId] = set()
+        self._emptied: set[NodeId] = set()  # their sessions have moved, and their offence still counts
         self._suspicions: dict[NodeId, _Suspicion] = {}
 
     def is_proven(self, node: NodeId) -> bool:
@@ -61,16 +66,20 @@ class OwnFaults:
         suspicion = self._suspicions.get(view.topology.nodes[index])
         return suspicion is not None and now_s - suspicion.since_s < PROOF_WAIT_S and _may_be_large(view, index)
 
-    def update(self, draft: Draft, view: NodeView, looks_bad: Bools) -> None:
-        """Take in a tick."""
+    def update(self, draft: Draft, view: NodeView, looks_bad: Bools, critical: float) -> None:
+        """Take in a tick, in which some servers look bad by exceeding the `critical` score."""
         records = draft.state.nodes
         withheld = {node for node, record in records.items() if record.status is not NodeStatus.HEALTHY}
         suspects = {view.topology.nodes[index] for index in np.flatnonzero(looks_bad).tolist()}
         suspects |= {node for node in withheld if records[node].for_repair_of is None} | draft.state.wells
         suspects = {node for node in suspects - view.replaced if node in view.topology.index}
         self._proven &= suspects
-        self._proven |= suspects & (view.servers.hitting_many_clients | view.servers.in_maintenance)
+        self._proven |= suspects & view.servers.in_maintenance
         self._proven |= {node for node in suspects if self._starts.fails_probe(node, draft.now_s)}
+        emptied = (self._emptied | view.servers.in_maintenance) & records.keys()
+        self._emptied = {node for node in emptied if records[node].offences}
+        suspects = {node for node in suspects - self._proven if not self._may_be_crowded(view, node, critical)}
+        self._proven |= suspects & view.servers.hitting_many_clients
         earlier = self._suspicions
         self._suspicions = {}
         for node in suspects - self._proven - withheld:
@@ -87,6 +96,12 @@ class OwnFaults:
                 self._proven.add(node)
             else:
                 self._suspicions[node] = suspicion
+
+    def _may_be_crowded(self, view: NodeView, node: NodeId, critical: float) -> bool:
+        """Whether a server has got the sessions of a peer, and has no errors that would show a fault."""
+        index = view.topology.index[node]
+        has_got_sessions = bool(self._emptied) and (view.among(self._emptied - {node}) & view.group_of(index)).any()
+        return bool(has_got_sessions and not has_errors(view, critical)[index])
 
 
 def _may_be_large(view: NodeView, index: int) -> bool:
@@ -120,15 +135,22 @@ def _lacks_answers(view: NodeView, index: int, peers: Bools, suspicion: _Suspici
         account = view.findings.server_account(index, window)
         if account is None or not account.share >= LARGE_SHARE or not (at_peers := _good(view, peers, window)):
             continue
-        total = account.good + at_peers
+        good = _good(view, view.among([view.topology.nodes[index]]), window)
+        total = good + at_peers
         usual_part = suspicion.usual_ratio / (suspicion.usual_ratio + int(np.count_nonzero(peers)))
-        has_fewer = account.good < (1.0 - LARGE_SHARE / 2.0) * usual_part * total  # second tries may make up for half
-        if has_fewer and nats_against(account.good, total, usual_part) >= PROOF_NATS:
+        has_fewer = good < (1.0 - LARGE_SHARE / 2.0) * usual_part * total  # second tries may make up for half
+        if has_fewer and nats_against(good, total, usual_part) >= PROOF_NATS:
             return True
     return False
 
 
 def _good(view: NodeView, servers: Bools, window: int | None) -> float:
-    """The good answers of these servers in a window."""
-    accounts = (view.findings.server_account(index, window) for index in np.flatnonzero(servers).tolist())
-    return sum(account.good for account in accounts if account)
+    """The good answers of these servers in a window. Late ones count too, since one client can delay all others."""
+    signals = (counts for counts in view.findings.counts.requests if counts.kpi == ERROR_RATIO)
+    answers = [
+        view.findings.requests(counts.name, window)
+        for counts in signals
+        if not counts.is_waiting and not counts.is_scraped
+    ]
+    total = max((float(ended[servers].sum()) for _, ended in answers), default=0.0)
+    return max(0.0, total - sum(float(bad[servers].sum()) for bad, _ in answers))

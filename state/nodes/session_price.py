@@ -74,5 +74,4 @@ def failure_share(latest: Account, longest: Account, service: Account) -> float:
 def _are_most_slow(view: NodeView, index: int) -> bool:
     """Whether most of a server's latest requests are slow. A few long ones raise its mean, and would do so anywhere."""
     signals = (counts for counts in view.findings.counts.requests if counts.kpi == SLOW_RATIO or counts.is_waiting)
-    latest = (view.findings.requests(counts.name, 0) for counts in signals)
-    return any(2.0 * slow[index] > total[index] for slow, total in latest)
+    return any(2.0 * counts.bad[0, index] > counts.of[0, index] for counts in signals)

@@ -16,7 +16,7 @@ from testbed.audit import simulated
 from testbed.audit.checks import violations
 from testbed.audit.record import Record
 from testbed.audit.situations import Affinity, Change, Kind, Setup, Situation
-from testbed.simulated.queueing_servers import Client, Service
+from testbed.simulated.queueing_servers import FAULTS, Client, Service
 
 SERVICE = Service(1, 3, 4, 0.03, 8.0, "steady", faulty=0, length_s=170.0, is_sticky=True)
 ERRORS = Change(Kind.FAULT, ("web1",), 100.0, 170.0, "30 % errors")
@@ -66,6 +66,14 @@ def test_a_broken_client_moves_no_session(servers, sticky_share, rate):
     site.servers.add_client(Client(rate, status=500, server="web1"), FAULT_S, 200.0)
     assert site.run().of(EventKind.ISOLATION_INTENDED)
     assert not site.of(EventKind.MAINTENANCE_INTENDED)
+
+
+@pytest.mark.parametrize(("fault", "moved"), [("hangs", {"web1"}), ("only errors", {"web1", "web2"})])
+def test_only_errors_count_against_a_server_that_got_sessions(fault, moved):
+    """These may have overloaded it, and would then overload the next one."""
+    site = cookie_site(servers=7)
+    site.servers.schedule(FAULT_S + 25.0, FAULTS[fault], "web2")
+    assert site.run().servers.in_maintenance == moved
 
 
 def test_a_failed_probe_is_proof():

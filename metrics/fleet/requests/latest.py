@@ -7,13 +7,14 @@ import numpy as np
 from metrics.fleet.detector.common_failures import FAILURES
 from metrics.fleet.detector.interval import Symptom
 from metrics.fleet.detector.server_state import PerServerArrays
-from metrics.fleet.requests.faults import ALL_ROUTES, KINDS, Fault
+from metrics.fleet.requests.faults import ALL_ROUTES, KINDS, Fault, FaultKind
 from metrics.fleet.requests.table import Bools, ByServer, Indices, Integers, Requests
 from metrics.observation import Floats
 
 KEPT = 64  # requests of each server
 KNOWN_REQUESTS = 32  # of a server, which show how often it gets one
 CLIENTS_MIN = 3  # a fault must hit so many clients
+OCCUPYING_TIMES = 1.5  # the mean duration, from which a client's requests may be what the others wait for
 OVERDUE_TIMES = 4.0  # its longest pause and its longest request, after which the answer of a server is overdue
 ROUTE_BAD_SHARE, ROUTE_SHARE_MAX = 0.8, 0.6  # a route is named if it has most bad requests, but not most of all
 
@@ -96,13 +97,25 @@ class LatestRequests(PerServerArrays):
     def hits_many_clients(self, fault: Fault) -> bool:
         """Whether the requests with this fault came from several clients, of which none has sent most of them.
 
-        That is never so if the log has no clients, or only the address of a proxy.
+        That is never so if the log has no clients, or only the address of a proxy. Nor does a wait count that the
+        long requests of one client may cause.
         """
         bits = sum(1 << symptom for symptom, kind in KINDS.items() if kind is fault.kind)
         filled = slice(self.count[fault.server])
         is_hit = self._symptoms[filled, fault.server] & bits > 0
         _, hits = np.unique(self.client[filled, fault.server][is_hit], return_counts=True)
-        return bool(len(hits) >= CLIENTS_MIN and 2 * hits.max() <= hits.sum())
+        if len(hits) < CLIENTS_MIN or 2 * hits.max() > hits.sum():
+            return False
+        is_wait = fault.kind in (FaultKind.SLOW, FaultKind.SLOW_TAIL, FaultKind.GIVEN_UP)
+        return not (is_wait and self._is_occupied(fault.server))
+
+    def _is_occupied(self, server: int) -> bool:
+        """Whether the client that has taken most of a server's time has clearly longer requests than the others."""
+        filled = slice(self.count[server])
+        took_ms = np.fmax(self._took_ms[filled, server], 0.0)
+        _, client = np.unique(self.client[filled, server], return_inverse=True)
+        is_busiest = client == np.argmax(np.bincount(client, took_ms))
+        return bool(took_ms[is_busiest].mean() > OCCUPYING_TIMES * took_ms[~is_busiest].mean())
 
     def has_failed(self) -> Bools:
         """bool[KEPT, N], the requests that have failed or were given up."""

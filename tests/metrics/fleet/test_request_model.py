@@ -344,3 +344,12 @@ def test_only_a_log_with_clients_shows_that_many_are_hit(client, expected):
     requests = changed(requests, hit(requests, share=0.4), status=500)
     model, _ = each_second(requests if client is None else changed(requests, requests.server >= 0, client=client))
     assert [model.latest.hits_many_clients(fault) for fault in model.faults()] == [expected]
+
+
+@pytest.mark.parametrize(("longer_ms", "expected"), [(0, True), (3000, False)])
+def test_a_wait_behind_one_client_does_not_count_for_many(longer_ms, expected):
+    """All clients wait, but the long requests of one of them may occupy the workers."""
+    requests = healthy(length_s=ONSET_S + 30)
+    requests = changed(requests, hit(requests, share=0.15), plus_ms=longer_ms, client=7)
+    model, _ = each_second(changed(requests, hit(requests), plus_ms=1500), until_s=ONSET_S + 25)
+    assert {model.latest.hits_many_clients(fault) for fault in model.faults()} == {expected}
