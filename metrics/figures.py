@@ -30,6 +30,8 @@ class Account:
         rejected: the good answers with a 4xx. They are usually the client's fault, but servers also shed load so.
         blind_spot: why users may have met more failures; None if the source sees what they got.
         measured_share: the part of the middle window between its first and last scrape; the rest is extrapolated.
+        slow_share: the share of requests that were slow; NaN if no signal shows that.
+        slow_samples: the requests or seconds that this share rests on.
     """
 
     window_s: float
@@ -42,6 +44,8 @@ class Account:
     rejected: float = 0.0
     blind_spot: BlindSpot | None = None
     measured_share: float = 1.0
+    slow_share: float = math.nan
+    slow_samples: float = 0.0
 
     @property
     def requests(self) -> float:

@@ -329,6 +329,9 @@ class ServiceRequests:
         elsewhere: float64[W, S], failures at addresses that are no nodes. Only a log has these three; else None.
         by_servers: bool[S], the services whose counts are only the sums of their servers'; None for none.
         counts_waiting: False if the requests at a server that hangs are only estimated, as from a log.
+        too_late: float64[W, S], those of `failed` that were answered, but later than most users wait; None for none.
+        delayed: float64[W, S], slow requests that no signal of a server shows; None for none.
+        cached: float64[W, S], the requests that the balancer has answered from its cache; None if that is unknown.
     """
 
     windows_s: tuple[float, ...]
@@ -344,6 +347,9 @@ class ServiceRequests:
     elsewhere: Floats | None = None
     by_servers: Bools | None = None
     counts_waiting: bool = True
+    too_late: Floats | None = None
+    delayed: Floats | None = None
+    cached: Floats | None = None
 
     @property
     def middle(self) -> int:

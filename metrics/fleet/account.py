@@ -19,6 +19,7 @@ from numpy.typing import NDArray
 
 from metrics.figures import FAILURES_MIN, Account, BlindSpot
 from metrics.fleet.departed_requests import Departure, departed_requests
+from metrics.fleet.slow_requests import Slowness, slowness
 from metrics.fleet.statistics import has_requests
 from metrics.fleet.windows import USUAL_WINDOWS_S, WINDOW_SCRAPES
 from metrics.kpi import ERROR_RATIO
@@ -84,6 +85,7 @@ class Accounts:
         self._signals = [
             counts for counts in signals if counts not in self._reported and counts.windows_s == self.windows_s
         ]
+        self._slowness: dict[int | None, Slowness] = {}  # by window
         self._departures: list[Departure] = []
         if previous is not None and self._users is None and self.windows_s and previous.windows_s == self.windows_s:
             self._departures = previous.departures(topology, at_s)
@@ -112,6 +114,7 @@ class Accounts:
         """The account of the service at this index; None if nothing counts failed requests."""
         if not self.windows_s:
             return None
+        slow = self.slowness(window)
         window = self.middle if window is None else window
         counts = self._services
         return Account(
@@ -125,7 +128,16 @@ class Accounts:
             rejected=counts.rejected.item(window, service),
             blind_spot=self._blind_spots[service],
             measured_share=self._measured_share if window == self.middle else 1.0,
+            slow_share=slow.share.item(service),
+            slow_samples=slow.samples.item(service),
         )
+
+    def slowness(self, window: int | None = None) -> Slowness:
+        """The slow requests of all services in the middle window or another one."""
+        if window not in self._slowness:
+            tries = self._servers.requests[self.middle if window is None else window] if self.windows_s else None
+            self._slowness[window] = slowness(self._fleet, self._topology, tries, window)
+        return self._slowness[window]
 
     @cached_property
     def known(self) -> tuple[Floats, Floats]:
@@ -222,11 +234,13 @@ class Accounts:
         lost = overdue * (hangs & users.counts_waiting)
         waits = overdue - lost if users.counts_waiting else overdue * self._fleet.servers.serving
         wrong = self._by_service(servers.wrong)
-        good = np.maximum(users.requests - users.failed - wrong, 0.0)
+        too_late = 0.0 if users.too_late is None else users.too_late  # patient users have got these answers
+        good = np.maximum(users.requests - users.failed + too_late - wrong, 0.0)
         bad = users.requests - good + self._by_service(lost)
         past = self._past(self._counted + servers.wrong + lost) + (0.0 if users.past is None else users.past)
+        past = np.clip(past - too_late, 0.0, bad)
         rejected = 0.0 if users.rejected is None else users.rejected - wrong
-        return _ServiceCounts(good, bad, np.minimum(past, bad), self._by_service(waits), np.clip(rejected, 0.0, good))
+        return _ServiceCounts(good, bad, past, self._by_service(waits), np.clip(rejected, 0.0, good))
 
     @property
     def _counted(self) -> Floats:

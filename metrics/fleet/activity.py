@@ -18,7 +18,7 @@ from dataclasses import replace
 import numpy as np
 from numpy.typing import NDArray
 
-from metrics.fleet.counted.durations import RESOLUTION_MS, Durations, Means
+from metrics.fleet.counted.durations import LEARN_S, RESOLUTION_MS, Durations, Means
 from metrics.fleet.counted.judge import CounterJudge, Timing
 from metrics.fleet.counted.open_requests import PATIENCE_TIMES, OpenRequests
 from metrics.fleet.detector.early_signs import early_signs
@@ -66,7 +66,8 @@ PATIENCE_MS = 10_000.0  # if the balancer cannot see clients leave, they are ass
 # Some clients may have left if the mean duration exceeds both `DOUBT_MS` and `DOUBT_TIMES` the usual duration.
 DOUBT_MS = 1000.0 * ANSWER_S
 DOUBT_TIMES = 2.0
-_LONG_QUEUED, _TOO_LATE = -2, -1  # the last rows of `ActivityEvidence._slow`
+TROUBLED_SHARE = 0.1  # of a service's requests; while more fail, its durations do not show what is usual
+_DELAYED, _LONG_QUEUED, _TOO_LATE = -3, -2, -1  # the last rows of `ActivityEvidence._slow`
 
 
 class ActivityEvidence:
@@ -89,11 +90,12 @@ class ActivityEvidence:
         self._error_ms = took_error_ms
         self._judge, self._open, self._durations = CounterJudge(), OpenRequests(), Durations(took_error_ms)
         self._counts = RecentReadings(WINDOWS_S[-1] + ANSWER_S, divides=not judges)
-        # Its rows are the slow seconds, all seconds with answers, the requests with a long wait in the balancer's
-        # queue, and the answers that came too late for their clients.
+        # Its rows are the slow seconds, all seconds with answers, the delayed answers, the requests with a long wait in
+        # the balancer's queue, and the answers that came too late for their clients.
         self._slow = RecentReadings(WINDOWS_S[-1], divides=not judges)
         self._service_of = self._group_of = np.zeros(0, np.intp)
         self._since_s = np.zeros(0)  # when the counts of each server begin, in wall-clock time
+        self._seen_s = np.zeros((2, 0))  # for how long its service has been seen with many failures, and without
         self._starts = Starts()
         self._refused_s = np.zeros(0)  # when each server last refused a connection; -inf if it never has
         self._rejected_s = np.zeros(0)  # when it was last proven to reject requests, or was out or on probation for it
@@ -145,7 +147,8 @@ class ActivityEvidence:
         # The durations of answers lack the wait in the balancer's own queue, which follows from the queue's length.
         service_rate = self._counts.totals(WINDOWS_S)[0, Count.SERVICE_REQUESTS] / WINDOWS_S[0]
         long_queued = np.maximum(counts[Count.SERVICE_QUEUED] - ANSWER_S * service_rate, 0.0)
-        self._slow.add(activity.at_s, length_s, np.array([*durations.seconds, long_queued, late], np.float32))
+        rows = [*durations.seconds, self._delayed_answers(length_s), long_queued, late]
+        self._slow.add(activity.at_s, length_s, np.array(rows, np.float32))
 
     def note_probations(self, *, drained: Bools, partly: Bools) -> None:
         """Note which servers the controller has drained, and which ones get only a part of their requests.
@@ -228,7 +231,7 @@ class ActivityEvidence:
         """Return what the clients of each service got. `services` is the number of services.
 
         If the balancer has no totals for a service, the counts of its servers are added up. Some balancers do not
-        notice that a client has left, and count the answer as good. For those, late answers count as failures.
+        notice that a client has left, and count the answer as good. For those, `failed` includes late answers.
         """
         windows = np.concatenate([self._counts.totals(WINDOWS_S), self._slow.totals(WINDOWS_S)], axis=1)
         rows = (Count.SERVICE_REQUESTS, Count.SERVICE_FAILED, Count.STARTED, Count.ENDED, Count.ERRORS, Count.GIVEN_UP)
@@ -238,28 +241,50 @@ class ActivityEvidence:
         given_up = np.minimum(given_up, np.maximum(started - ended, 0.0))  # the others were closed after their answer
         is_counted = requests[-1] > 0.0
         requests = np.where(is_counted, requests, ended + given_up)
-        failed = np.where(is_counted, failed, errors + given_up) + (0.0 if sees_clients_leave else late)
+        failed = np.minimum(np.where(is_counted, failed, errors + given_up), requests)
+        too_late = np.minimum(0.0 if sees_clients_leave else late, requests - failed)
         queued = np.bincount(self._service_of, self._counts.latest[Count.SERVICE_QUEUED], services)
         of_nodes = windows[:, Count.ERRORS] + windows[:, Count.GIVEN_UP] + windows[:, _TOO_LATE]
-        failed = np.minimum(failed, requests)
         answered = windows[:, Count.ANSWERED]
         may_be_late = windows[:, Count.TOOK_MS] > answered * np.fmax(DOUBT_MS, DOUBT_TIMES * self._durations.usual_ms)
         doubtful_at_servers = answered * may_be_late + windows[:, _LONG_QUEUED]
-        rejected, doubtful = (
+        rejections = windows[:, Count.REJECTED] + windows[:, Count.SERVICE_REJECTED]
+        rejected, doubtful, delayed = (
             np.array([np.bincount(self._service_of, window, services) for window in answers], np.float64)
-            for answers in (windows[:, Count.REJECTED] + windows[:, Count.SERVICE_REJECTED], doubtful_at_servers)
+            for answers in (rejections, doubtful_at_servers, windows[:, _DELAYED])
         )
         return ServiceRequests(
             WINDOWS_S,
             requests,
-            failed,
+            failed + too_late,
             queued.astype(np.float64),
             errors + given_up,
             of_nodes,
             rejected=rejected,
-            late=None if sees_clients_leave else doubtful,
+            late=None if sees_clients_leave else np.maximum(doubtful, too_late),
             by_servers=~is_counted & (requests[-1] > 0.0),
+            too_late=too_late,
+            delayed=delayed,
         )
+
+    def _delayed_answers(self, length_s: float) -> Floats:
+        """Return the answers of the latest reading that were slow, although their server's durations look usual.
+
+        They have waited in the balancer's queue. Or they took over `DOUBT_MS`, and their service has failed for most of
+        the time since IACE started, so that its usual duration may be that of an overload.
+        """
+        answered, took_ms = self._counts.latest[[Count.ANSWERED, Count.TOOK_MS]]
+        recent = self._counts.totals(WINDOWS_S)[0, [Count.SERVICE_QUEUED, Count.ENDED, Count.ERRORS, Count.GIVEN_UP]]
+        queued, ended, errors, given_up = (np.bincount(self._service_of, row)[self._service_of] for row in recent)
+        limit_ms = self._durations.limit_ms
+        has_queued = 1000.0 * queued > limit_ms * ended  # by Little's law, with a reading each second
+
+        is_troubled = errors + given_up > TROUBLED_SHARE * ended
+        self._seen_s += length_s * np.array([is_troubled, ~is_troubled])
+        troubled_s, untroubled_s = self._seen_s
+        is_usual_known = np.bincount(self._service_of, untroubled_s >= np.minimum(troubled_s, LEARN_S)) > 0.0
+        takes_long = ~is_usual_known[self._service_of] & ~(limit_ms < DOUBT_MS) & (took_ms > DOUBT_MS * answered)
+        return np.asarray(answered * (has_queued | takes_long))
 
     def _judge_reading(self, length_s: float, means: Means, weights: Floats) -> None:
         """Give the latest reading to the detector."""
@@ -289,6 +314,7 @@ class ActivityEvidence:
         for part in (self._counts, self._slow, self._open, self._durations, self._starts):
             part.rearrange(positions)
         self._since_s = rearranged(self._since_s, positions, activity.at_s)
+        self._seen_s = rearranged(self._seen_s, positions, 0.0)
         times_s = np.array([self._refused_s, self._rejected_s])
         self._refused_s, self._rejected_s = rearranged(times_s, positions, -np.inf)
         self._is_drained, self._on_probation = rearranged(np.array([self._is_drained, self._on_probation]), positions)

@@ -84,7 +84,7 @@ class _FleetLife:
         is_bad = is_judged & findings.above(self._gravity_critical)
         current = {
             **observation.kpis,
-            **fleet_shares(fleet, topology, findings.by_service, findings.accounts),
+            **fleet_shares(fleet, topology, findings.accounts),
             **_node_counts(fleet, topology, is_judged, is_bad),
         }
         values = {name: float(current.get(name, math.nan)) for name in self._catalogue}

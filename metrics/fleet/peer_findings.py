@@ -24,7 +24,7 @@ from metrics.fleet.detector.signals import response_times
 from metrics.fleet.failing_nodes import failing_nodes
 from metrics.fleet.group_failures import GroupFigures, failing_releases, outages
 from metrics.fleet.service_totals import ServiceTotals
-from metrics.kpi import ERROR_RATIO
+from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.number_text import percent
 from metrics.observation import (
     BalancerNote,
@@ -235,15 +235,13 @@ class PeerFindings(Findings):
         }
 
     def service_shares(self) -> dict[str, Floats]:
-        """float64[S] by KPI: each service's failures by its account, and its slowness by the worst signal."""
+        """float64[S] by KPI: each service's failed and slow requests by its account."""
         shares: dict[str, Floats] = {}
-        with np.errstate(invalid="ignore", divide="ignore"):
-            by_signal = (self.by_service.bad / self.by_service.total).T
-        for counts, share in zip(self.counts.requests, by_signal, strict=True):
-            shares[counts.kpi] = np.fmax(shares.get(counts.kpi, share), share)
         if self.accounts.windows_s:
             failed, requests = self.accounts.known
             shares[ERROR_RATIO] = failed / np.where(requests > 0.0, requests, np.nan)
+        if any(counts.kpi == SLOW_RATIO for counts in self.counts.requests):
+            shares[SLOW_RATIO] = self.accounts.slowness().share
         return shares
 
     def account(self, service: int, /, window: int | None = None) -> Account | None:

@@ -5,11 +5,11 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from metrics.figures import FAILURES_MIN, Account
+from metrics.figures import FAILURES_MIN, MANY_LATE, Account
 from metrics.findings import Findings, Unjudged
 from metrics.fleet.coverage import seen
 from metrics.fleet.service_totals import DEVIATIONS
-from metrics.kpi import ERROR_RATIO, Kpi, KpiStatus, Limit
+from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi, KpiStatus, Limit
 from metrics.observation import Bools, Floats, NodeId, RequestCounts, ServiceId, Topology
 
 
@@ -84,6 +84,22 @@ def has_failed_until_now(findings: Findings, service: int, catalogue: Mapping[st
     if are_too_many(overall.bad - recent.bad, overall.requests - recent.requests):
         return are_too_many(recent.bad, recent.requests)
     return are_too_many(recent.past, recent.requests) and are_too_many(recent.ongoing, recent.requests)
+
+
+def is_too_slow(findings: Findings, service: int, catalogue: Mapping[str, Kpi]) -> bool:
+    """Return whether a service's account has too many slow requests in the longest window, and that has not ended.
+
+    The middle window varies much by chance, so slowness has ended only once that is below half of the limit.
+    After many late answers, it must also be below `MANY_LATE`.
+    """
+    limit = _limit(catalogue, SLOW_RATIO)
+    recent = findings.account(service)
+    if limit is None or recent is None or not recent.slow_share > min(limit.healthy / 2.0, MANY_LATE):
+        return False
+    overall = findings.account(service, -1) or recent
+    samples = np.array([overall.slow_samples])
+    has_lasted = bool(_excess(overall.slow_share * samples, samples, limit.healthy).item() > DEVIATIONS)
+    return overall.has_many_late or (has_lasted and recent.slow_share > limit.healthy / 2.0)
 
 
 def _limit(catalogue: Mapping[str, Kpi], kpi: str) -> Limit | None:

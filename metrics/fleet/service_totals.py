@@ -7,7 +7,7 @@ import numpy as np
 
 from metrics.fleet.account import Accounts
 from metrics.fleet.coverage import seen, served
-from metrics.kpi import ERROR_RATIO
+from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Fleet, Floats, Topology
 
 DEVIATIONS = 3.0  # by which a service is better than its share of bad requests, in doubt
@@ -42,34 +42,29 @@ def service_totals(fleet: Fleet, topology: Topology) -> ServiceTotals:
     return totals
 
 
-def fleet_shares(
-    fleet: Fleet, topology: Topology, totals: ServiceTotals | None = None, accounts: Accounts | None = None
-) -> dict[str, float]:
-    """Share of bad requests for each KPI in the middle window; failures are those of the accounts.
+def fleet_shares(fleet: Fleet, topology: Topology, accounts: Accounts | None = None) -> dict[str, float]:
+    """Share of bad requests for each KPI in the middle window, by the accounts; NaN without requests.
 
     Of several services the worst counts, because the average would hide a failing one. If it has only a few bad
-    requests, they may be chance, and its share is reduced by three standard deviations. If several signals belong to
-    a KPI, the worst counts as well. NaN without requests.
+    requests, they may be chance, and its share is reduced by three standard deviations.
 
-    `totals` and `accounts` save adding up the requests again.
+    `accounts` saves adding up the requests again.
     """
-    totals = totals or service_totals(fleet, topology)
-    by_signal = [
-        (counts.kpi, totals.bad[:, column], totals.total[:, column])
-        for column, counts in enumerate(fleet.counts.requests)
-        if counts.kpi != ERROR_RATIO
-    ]
     accounts = accounts or Accounts(fleet, topology)
+    shares = {}
+    if any(counts.kpi == SLOW_RATIO for counts in fleet.counts.requests):
+        share, samples = accounts.slowness()
+        shares[SLOW_RATIO] = _worst_share(np.nan_to_num(share) * samples, samples)
     if accounts.windows_s:
-        by_signal.append((ERROR_RATIO, *accounts.known))
-    shares: dict[str, float] = {}
-    for kpi, bad, total in by_signal:
-        share = math.nan
-        if total.any():
-            least = np.where(bad < CERTAIN_BAD, bad - DEVIATIONS * np.sqrt(bad), bad) / np.maximum(total, 1.0)
-            share = max(float(bad.sum() / total.sum()), float(least.max()))
-        shares[kpi] = float(np.fmax(shares.get(kpi, math.nan), share))
+        shares[ERROR_RATIO] = _worst_share(*accounts.known)
     return shares
+
+
+def _worst_share(bad: Floats, total: Floats) -> float:
+    if not total.any():
+        return math.nan
+    least = np.where(bad < CERTAIN_BAD, bad - DEVIATIONS * np.sqrt(bad), bad) / np.maximum(total, 1.0)
+    return max(float(bad.sum() / total.sum()), float(least.max()))
 
 
 def reduced_nodes(fleet: Fleet, topology: Topology) -> list[int]:

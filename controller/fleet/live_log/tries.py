@@ -3,6 +3,7 @@
 from collections import Counter
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from http import HTTPStatus
 
 import numpy as np
 
@@ -32,6 +33,8 @@ class Tries:
         unknown: the number of tries at servers that the balancer does not have.
         elsewhere: float64[2, N], all and failed requests that ended there, counted like the refused ones.
         earlier: float64[2, N], all and failed requests that `begun_after` has left out. Their users count all the same.
+        earlier_requests: the rows of these requests.
+        cached: float64[N], requests that the balancer answered from its cache, counted like the refused ones.
     """
 
     requests: Requests
@@ -42,6 +45,8 @@ class Tries:
     unknown: int
     elsewhere: Floats
     earlier: Floats
+    earlier_requests: Requests
+    cached: Floats
 
     def take(self, rows: Bools) -> "Tries":
         """Some of the tries."""
@@ -55,7 +60,7 @@ class Tries:
             return self
         is_earlier = ~is_new & self.is_last
         earlier = _results(self.requests.server[is_earlier], self.requests.status[is_earlier], len(self.refused))
-        return replace(self.take(is_new), earlier=self.earlier + earlier)
+        return replace(self.take(is_new), earlier=earlier, earlier_requests=self.requests[is_earlier])
 
     def counts(self) -> Floats:
         """float64[len(Count), N], without the rows of open requests, which a log does not show."""
@@ -79,6 +84,7 @@ class Tries:
         for row, weight in weights.items():
             counts[row] = np.bincount(requests.server, weight, servers)
         counts[[Count.SERVICE_REQUESTS, Count.SERVICE_FAILED]] += self.refused + self.elsewhere + self.earlier
+        counts[Count.SERVICE_REQUESTS] += self.cached
         return counts
 
 
@@ -110,6 +116,7 @@ class TryFinder:
         tables, streams, lasts = [Requests(np.zeros(0), none, none, none, np.zeros(0), none)], [none], [none > 0]
         beginnings = [np.zeros(0)]
         elsewhere = np.zeros((2, len(members)))
+        cached = np.zeros(len(members))
         for log, stream, logged in blocks:
             matcher = self._matcher(log, logged.names)
             matcher.follow(members)
@@ -129,6 +136,7 @@ class TryFinder:
             lasts.append(~logged.is_retried[rows])
             beginnings.append(table.at_s[rows] - np.fmax(logged.duration_ms[rows], 0.0) / 1000.0)
             refused += _refused(logged, matcher, len(members))
+            cached += _cached(logged, matcher, len(members))
         requests = tables[0].followed_by(*tables[1:])
         requests = replace(requests, resolution_ms=np.where(requests.took_ms % 1.0 > 0.0, FINE_MS, 1.0))
         return Tries(
@@ -140,6 +148,8 @@ class TryFinder:
             unknown,
             elsewhere,
             np.zeros_like(elsewhere),
+            tables[0],
+            cached,
         )
 
     def _matcher(self, log: str, names: Names) -> ServerMatcher:
@@ -172,6 +182,23 @@ def _at_other_addresses(service: Integers, status: Integers, matcher: ServerMatc
             statuses = status[service == number]
             results += _results(np.full(len(statuses), server), statuses, servers)
     return results
+
+
+def _cached(logged: LoggedRequests, matcher: ServerMatcher, servers: int) -> Floats:
+    """float64[servers], the good answers that the balancer gave in place of a service.
+
+    The line must name the service, or have a failed try before its stale answer. Other lines may be static files.
+    """
+    cached = np.zeros(servers)
+    is_cached = (logged.outcome == Outcome.LOCAL.value) & ~logged.is_retried & (logged.status < HTTPStatus.BAD_REQUEST)
+    if not is_cached.any():
+        return cached
+    is_stale = np.append(False, logged.line[1:] == logged.line[:-1])
+    for service in np.unique(logged.service[is_cached]).tolist():
+        if (server := matcher.a_server_of(service)) is not None:
+            is_counted = is_cached & (logged.service == service) & (is_stale | matcher.is_named(service))
+            cached[server] += np.count_nonzero(is_counted)
+    return cached
 
 
 def _refused(logged: LoggedRequests, matcher: ServerMatcher, servers: int) -> Floats:

@@ -1,6 +1,6 @@
 """Defines the fields and examples that several answers have."""
 
-from typing import Annotated, TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
 AT = "2026-01-31T12:00:00.000+00:00"
 LATER = "2026-01-31T12:15:00.000+00:00"
@@ -29,6 +29,7 @@ class AccountFields(TypedDict):
     window_s: Annotated[float, "The time in which they were counted.", 15.0]
     good: Annotated[int, "Requests that were answered.", 570]
     bad: Annotated[int, "Requests that failed.", 30]
+    slow: NotRequired[Annotated[int | None, "Requests that were slow; null if no signal shows that.", 12]]
     waiting: Annotated[int | None, "Requests without an answer yet; null if the source cannot see them.", 2]
     blind_spot: Annotated[
         str | None,

@@ -154,10 +154,12 @@ def node_fields(texts: ServerTexts) -> NodeFields:
 
 def account_fields(account: Account) -> AccountFields:
     """An account as JSON fields, without what Prometheus has extrapolated."""
+    slow = account.slow_share * account.requests
     return {
         "window_s": account.window_s * account.measured_share,
         "good": round(account.good * account.measured_share),
         "bad": round(account.bad * account.measured_share),
+        "slow": round(slow * account.measured_share) if math.isfinite(slow) else None,
         "waiting": round(account.waiting) if math.isfinite(account.waiting) else None,
         "blind_spot": account.blind_spot,
     }

@@ -26,7 +26,7 @@ from controller.views.telemetry.server_states import service_samples
 from metrics.export.snapshot import ServiceSample
 from metrics.figures import Account
 from metrics.findings import Verdict
-from metrics.fleet.service_limits import has_failed_until_now
+from metrics.fleet.service_limits import has_failed_until_now, is_too_slow
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import BalancerNote
 from state.governor_inputs import NodeView
@@ -58,7 +58,7 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
         if index in notes:
             fields["not_judged"] = note_fields(notes[index])
         errors = limits.get(name, {}).get(ERROR_RATIO)
-        doubt = _doubt(status, view, index, account) if account and (account.past or account.late) else None
+        doubt = _doubt(status, view, index, account) if account else None
         if name in problems or sample.has_problem or errors or doubt:
             members = np.flatnonzero(view.topology.service_of == index).tolist()
             fields = _with_problem(fields, status, view, members, sample, problems.get(name))
@@ -221,13 +221,16 @@ def _with_failures(fields: ServiceFields, failures: ServiceProblem) -> ServiceFi
 
 
 def _doubt(status: DaemonStatus, view: NodeView, service: int, account: Account) -> ServiceProblem | None:
-    """Return why users may be failing, although no failures are known to continue."""
+    """Return why users may be failing or waiting, although no failures are known to continue."""
     if account.has_many_late:
         text = "many answers come so late that their users may have left"
         return ServiceProblem("", text, "Look for an overload, or a queue at the load balancer")
     if account.past and has_failed_until_now(view.findings, service, status.record.catalogue):
         text = "requests have failed until a moment ago"
         return ServiceProblem("", text, "Check again in a minute that the failures have ended")
+    if account.slow_share > 0.0 and is_too_slow(view.findings, service, status.record.catalogue):
+        to_do = "If that lasts, look for an overload, a queue at the load balancer, or a slow server: iace nodes"
+        return ServiceProblem("", "many of its requests are slow", to_do)
     return None
 
 

@@ -10,10 +10,10 @@ from controller.views.report.event_text import bad_shares
 from metrics.figures import BlindSpot
 from metrics.fleet.account import Accounts
 from metrics.fleet.peers import PeerComparison
-from metrics.fleet.service_limits import has_failed_until_now
+from metrics.fleet.service_limits import has_failed_until_now, is_too_slow
 from metrics.kpi import FLEET_CATALOGUE
-from metrics.observation import ServiceRequests, Traffic
-from testbed.real.fleet_nodes import WINDOWS_S, errors, seen
+from metrics.observation import Counted, ServiceRequests, Traffic
+from testbed.real.fleet_nodes import WINDOWS_S, errors, seen, slow
 
 EVEN = [50, 50, 50, 50]
 NONE = [0, 0, 0, 0]
@@ -176,3 +176,34 @@ def test_many_late_answers_are_a_problem_without_any_error(late, expected):
     """So many of 200 answers come after their users may have left."""
     account = accounts(errors(NONE, EVEN), users=balancer(200, 0, late=late * LONGER)).of_service(0)
     assert account.has_many_late is expected
+
+
+def test_a_late_answer_is_no_known_failure():
+    """Patient users have got it, so the share of failures is unknown."""
+    users = balancer(200, 80, too_late=80 * LONGER, late=80 * LONGER)
+    account = accounts(errors(NONE, EVEN), users=users).of_service(0)
+    assert (account.bad, account.blind_spot, account.has_many_late) == (0, BlindSpot.LATE_ANSWERS, True)
+
+
+@pytest.mark.parametrize(
+    ("tries", "users", "share"),
+    [
+        pytest.param(50, balancer(200, 0), 0.25, id="it keeps its users"),
+        pytest.param(10, balancer(160, 0), 10 / 160, id="it keeps a few"),
+        pytest.param(0, balancer(150, 0, delayed=60 * LONGER), 0.4, id="requests wait in the balancer"),
+        pytest.param(50, balancer(400, 0, cached=200 * LONGER), 0.125, id="a cache answers half"),
+    ],
+)
+def test_slow_requests_count_wherever_they_have_waited(tries, users, share):
+    """Every second of a drained server is slow."""
+    seconds = slow([5, 0, 0, 0], [5] * 4, counted=Counted.TIME)
+    account = accounts(errors(NONE, [tries, 50, 50, 50]), seconds, users=users, serving=FIRST_IS_OUT).of_service(0)
+    assert account.slow_share == pytest.approx(share)
+
+
+@pytest.mark.parametrize(("recent", "overall", "expected"), [(90, 600, True), (45, 600, True), (15, 600, False), (90, 90, False)])
+def test_slowness_must_last_and_ends_well_below_its_limit(recent, overall, expected):
+    """So many of 600 recent requests were slow at a drained server, and so many of 2,400 in the longest window."""
+    signal = slow([NONE, [recent, 0, 0, 0], [overall, 0, 0, 0]], LONGER * EVEN)
+    findings = PeerComparison().update(seen(errors(NONE, EVEN), signal, serving=FIRST_IS_OUT))
+    assert is_too_slow(findings, 0, FLEET_CATALOGUE) is expected

@@ -345,3 +345,26 @@ def test_a_clear_fault_of_one_server_gives_an_early_sign(seconds, fault, signs):
     for activity in servers.seconds(seconds, fault):
         evidence.add(activity, service_of)
     assert evidence.early_signs() == signs
+
+
+@pytest.mark.parametrize(
+    ("took_ms", "errors", "queued", "share"),
+    [
+        pytest.param(100, 0, 20, 1.0, id="a second in the balancer's queue"),
+        pytest.param(100, 0, 1, 0.0, id="a short queue"),
+        pytest.param(5000, 3, 0, 1.0, id="IACE has started during an overload"),
+        pytest.param(5000, 0, 0, 0.0, id="the pages always take long"),
+    ],
+)
+def test_requests_can_be_slow_although_their_durations_are_usual(took_ms, errors, queued, share):
+    """Two servers have each answered ten requests a second in the same time since the start."""
+    counts = np.zeros((len(Count), 2), np.float32)
+    counts[[Count.STARTED, Count.ENDED, Count.ANSWERED]] = 10
+    counts[Count.TOOK_MS] = 10 * took_ms
+    counts[Count.ERRORS] = errors
+    counts[Count.SERVICE_QUEUED, 0] = queued
+    evidence = ActivityEvidence(0.0, judges=False)
+    for second in range(70):
+        evidence.add(Activity(float(second), 1.0, ("web1", "web2"), counts), np.zeros(2, np.int32))
+    users = evidence.service_requests(1, sees_clients_leave=True)
+    assert users.delayed[0] / users.requests[0] == pytest.approx(share)

@@ -13,7 +13,7 @@ from controller.fleet.live_log.tries import TryFinder
 from controller.fleet.logs.parser import LogOptions, LogParser
 from metrics.excuses import Excuse
 from metrics.findings import Unjudged, Verdict
-from metrics.observation import ServiceNaming
+from metrics.observation import Count, ServiceNaming
 from state.machine.event import EventKind
 from testbed.simulated.logging_servers import (
     START_S,
@@ -523,3 +523,21 @@ def test_the_log_is_judged_again_after_a_time_without_servers():
 
     governed = govern(shop("only errors"), from_s=1.0, simulate=Replaced).run()
     assert [server for server, _ in isolations(governed)] == ["web1"]
+
+
+@pytest.mark.parametrize(
+    ("fields", "counted"),
+    [
+        pytest.param('200 0.000 "shop" "-" "-" "-"', 1, id="a hit"),
+        pytest.param('200 0.010 "shop" "10.0.0.2:80" "500" "0.010"', 1, id="a stale page"),
+        pytest.param('200 0.010 "-" "10.0.0.2:80" "500" "0.010"', 1, id="a stale page of an unnamed service"),
+        pytest.param('200 0.000 "-" "-" "-" "-"', 0, id="a static file"),
+        pytest.param('403 0.000 "shop" "-" "-" "-"', 0, id="a denial"),
+    ],
+)
+def test_answers_from_the_cache_count_for_their_service(fields, counted):
+    """Its users have got them, although no server has given them."""
+    lines = log_line(START_S, "10.0.0.2:80", 200, 0.01) * 3 + f'192.0.2.1 [{START_S:.3f}] "GET /" {fields}\n'
+    requests = LogParser(LogOptions()).feed(lines.encode())
+    counts = TryFinder(ServiceNaming()).find([Block("log", 0, requests)], MEMBERS).counts().sum(axis=1)
+    assert (counts[Count.SERVICE_REQUESTS], counts[Count.SERVICE_FAILED]) == (3 + counted, 0)

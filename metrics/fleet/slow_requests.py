@@ -1,0 +1,55 @@
+"""Adds up the slow requests of each service for its account, wherever they have waited."""
+
+from typing import NamedTuple
+
+import numpy as np
+
+from metrics.fleet.coverage import seen
+from metrics.kpi import SLOW_RATIO
+from metrics.observation import Fleet, Floats, Topology
+
+
+class Slowness(NamedTuple):
+    """The share of slow requests of each service, and the requests or seconds that show it; float64[S] each."""
+
+    share: Floats
+    samples: Floats
+
+
+def slowness(fleet: Fleet, topology: Topology, tries: Floats | None, window: int | None = None) -> Slowness:
+    """Return the slowness by the worst signal, in the middle window or another one; NaN where no signal shows any.
+
+    `tries` are the requests of each server in that window, float64[N]. Where a signal counts seconds, a drained or
+    reduced server has as many as the others, so it counts by its part of the tries. The balancer adds the requests that
+    it has delayed, and those that it has answered from its cache.
+    """
+    services = len(topology.services)
+
+    def total(values: Floats) -> Floats:
+        return np.asarray(np.bincount(topology.service_of, values, services), np.float64)
+
+    has_full_weight = fleet.servers.serving.copy()
+    has_full_weight[[topology.index[node] for node in fleet.servers.reduced if node in topology.index]] = False
+    weights = has_full_weight.astype(np.float64)
+    if tries is not None and not has_full_weight.all():
+        usual = (total(tries * weights) / np.maximum(total(weights), 1.0))[topology.service_of]
+        weights = np.where(has_full_weight, 1.0, np.minimum(tries / np.maximum(usual, 1.0), 1.0))
+
+    share = np.full(services, np.nan)
+    samples = np.zeros(services)
+    for counts in fleet.counts.requests:
+        if counts.kpi == SLOW_RATIO:
+            slow, measured = (total(row if counts.counts_requests else row * weights) for row in seen(counts, window))
+            by_signal = slow / np.where(measured > 0.0, measured, np.nan)
+            samples = np.where((measured > 0.0) & ~(by_signal < share), measured, samples)
+            share = np.fmax(share, by_signal)
+
+    users = fleet.counts.service_requests
+    if users is not None and len(users.queued) == services:
+        row = users.middle if window is None else window
+        requests = np.maximum(users.requests[row], 1.0)
+        if users.cached is not None:
+            share *= np.maximum(1.0 - users.cached[row] / requests, 0.0)
+        if users.delayed is not None:
+            share += (1.0 - share) * np.minimum(users.delayed[row] / requests, 1.0)
+    return Slowness(share, samples)
