@@ -11,7 +11,8 @@ A restarted server may be slow while it warms up. Each slow reading then begins 
 weight until it is quick. After a repair, the end of its warm-up lets the probation fail. After any other start, only
 the detector can tell a cold cache from a fault.
 
-Probations are volatile. After a restart of the controller, the windows alone judge a server on probation.
+Probations are volatile. A restarted controller counts the requests of a server on probation anew. It does not know the
+fault of a server that it has not seen fail, and tests for every kind.
 
 Source: docs/isolation.md.
 """
@@ -49,6 +50,7 @@ class Probations:
         self._nodes: tuple[NodeId, ...] = ()
         self._bad_s = np.zeros((len(_KINDS), 0))  # when each server last looked bad by each kind of signal, or NaN
         self._probations: dict[NodeId, _Probation] = {}  # from the drain on
+        self._partly: set[NodeId] = set()  # the servers with a part of their requests in the previous tick
         self._at_s = -math.inf
 
     def update(self, findings: PeerFindings, at_s: float) -> PeerFindings:
@@ -69,7 +71,10 @@ class Probations:
             if probation is None or not probation.is_drained:
                 were_bad = self._bad_s[:, index] >= at_s - longest_s
                 faults = {kind for kind, was_bad in zip(_KINDS, were_bad, strict=True) if was_bad}
+                if not faults and not any(counts.of[0, index] > 0.0 for counts in signals):  # it was drained earlier
+                    faults = set(_KINDS)
                 self._probations[topology.nodes[index]] = _Probation(faults, drained_s=at_s)
+        self._resume(findings, at_s)
         if self._probations:
             tick = _Tick(findings, at_s)
             for node, probation in self._probations.items() if is_new else ():
@@ -79,6 +84,15 @@ class Probations:
             for column, counts in enumerate(signals):
                 self._bad_s[_KINDS.index(counts.kpi), findings.signal_scores[:, column] > 1.0] = at_s
         return findings
+
+    def _resume(self, findings: PeerFindings, at_s: float) -> None:
+        """Continue the probations that an earlier controller has begun, which show in the servers' weights."""
+        servers = findings.fleet.servers
+        indices = [] if servers.partly is None else np.flatnonzero(servers.partly & ~servers.held).tolist()
+        partly = {findings.topology.nodes[index] for index in indices}
+        for node in partly - self._partly - servers.reduced - self._probations.keys():
+            self._probations[node] = _Probation(set(_KINDS), drained_s=at_s, began_s=at_s, is_drained=False)
+        self._partly = partly
 
     def _with_results(self, findings: PeerFindings, *, is_new: bool) -> PeerFindings:
         nodes, has_failed, results = findings.nodes, np.zeros_like(findings.proven), {}

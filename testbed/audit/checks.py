@@ -104,8 +104,8 @@ def exceeds(share: float, limit: float) -> bool:
 
 
 def _up_s(record: Record, claim: Claim) -> float:
-    down_s = record.situation.down_s
-    return claim.at_s - RESTART_S - down_s if down_s and claim.at_s > RESTART_S else np.inf
+    situation = record.situation
+    return claim.at_s - RESTART_S - situation.down_s if situation.restarts_iace and claim.at_s > RESTART_S else np.inf
 
 
 def _shares(record: Record, claim: Claim, back_s: float = 0.0, overdue: int = 0):

@@ -51,10 +51,8 @@ class _RepairingDaemon(GovernedEstate):
         self._excused_s = {}  # when each server was last in service, or had a reason not to be
         estate = AuditedEstate({name: outcome.world for name, outcome in outcomes.items()}, setup)
         source = estate_by_counters if setup is Setup.HAPROXY else partial(by_log, with_counters=setup.is_haproxy)
-        estate.advance_to(1.0)
-        evidence, config = source(estate, {**INDEPENDENT, "repair": SETTINGS})
-        super().__init__(estate, lambda _: (evidence, config))
-        self.settings = governor_settings(config, dry_run=False, daemon=True, repairs=True)
+        super().__init__(estate, partial(source, settings={**INDEPENDENT, "repair": SETTINGS}))
+        self.settings = governor_settings(self.config, dry_run=False, daemon=True, repairs=True)
         self.governor.configure(self.settings)
         self.use_programs(
             SimulatedPrograms(

@@ -156,10 +156,7 @@ def govern(records: Mapping[str, Record], settings: Mapping, stage: Callable[...
     with _source(estate, situation.setup, settings) as source, closing(stage(estate, source)) as daemon:
         while estate.now_s < situation.service.length_s:
             if situation.restarts_iace and estate.now_s == RESTART_S:
-                if situation.down_s:
-                    daemon.restart_after(situation.down_s)
-                else:
-                    daemon.restart()
+                daemon.restart(situation.down_s)
             daemon.tick()
             if estate.now_s >= AUDITED_FROM_S and daemon.latest is not None:
                 daemon.note_claims(records)

@@ -83,8 +83,8 @@ class Situation:
 
     Attributes:
         sticky_share: the share of requests to which the affinity applies.
-        restarts_iace: whether the governor starts again from its journal during the situation.
-        down_s: how long that takes. If it takes time, the whole process is new, and so is the detector.
+        restarts_iace: whether a new process starts from the journal during the situation.
+        down_s: how long that takes.
         has_sums: whether histograms have the series `_sum`.
         site: situations with the same name here share their hosts, and IACE's limit for all services together.
     """

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 
 from controller.config import loader
 from controller.config.policies import assessor, governor_settings
@@ -11,6 +11,8 @@ from controller.fleet.detection.by_counters import BalancerEvidence
 from controller.fleet.evidence_source import EvidenceSource
 from controller.fleet.services import Services
 from controller.loop.plants.fleet_plant import FleetPlant
+from metrics.assessment import PlantAssessor
+from metrics.observation import Observation
 from state.machine.event import Event, Phase
 from testbed.simulated.loop_stage import DEADLINE_S, START_PHASES, LoopStage
 from testbed.simulated.queueing_servers import QueueingServers, Service
@@ -44,6 +46,7 @@ class GovernedQueues(LoopStage):
 
     Attributes:
         servers: the service.
+        config: IACE's settings.
     """
 
     def __init__(
@@ -71,17 +74,16 @@ class GovernedQueues(LoopStage):
             self.tick()
         return self
 
-    def restart_after(self, down_s: float) -> None:
-        """Let the servers run without IACE for a time. It then starts with nothing but its journal."""
+    def _reconnect(self, down_s: float) -> tuple[FleetPlant, PlantAssessor, Iterable[Observation]]:
         self.close()
         self.servers.advance_to(self.servers.now_s + down_s)
-        self.started_unix_s += down_s
         self.servers.read((), self.servers.now_s, 0.0)  # a first reading of counters has no earlier requests
         plant, config = self._connect(frozenset(self.state.out_of_service()))
-        self.start_again(plant, assessor(config), config.schedule.persistence_ticks * self._tick_s)
+        return plant, assessor(config), plant.past(config.schedule.persistence_ticks * self._tick_s, DEADLINE_S)
 
     def _connect(self, isolated: frozenset[str]) -> tuple[FleetPlant, Config]:
         evidence, config = self._source(self.servers)
+        self.config = config
         plant = FleetPlant(evidence, config.fleet, self.servers, deadline_s=DEADLINE_S, monotonic_s=self._simulated_s)
         plant.remember(isolated)
         self._tick_s = plant.connect(DEADLINE_S).interval_s

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
+from copy import deepcopy
 
 from controller.loop.executor import ActionExecutor
 from controller.loop.loop import Loop
@@ -11,6 +12,7 @@ from controller.loop.plant_time import PlantTime
 from controller.plant import Plant
 from controller.system.clock import SystemClock
 from metrics.assessment import Assessment, PlantAssessor
+from metrics.observation import Observation
 from state.action import Command, Refusal
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor import Governor, GovernorSettings
@@ -22,6 +24,7 @@ from state.machine.event import Event, EventKind, Phase
 from state.machine.state_machine import PhaseMachine
 
 DEADLINE_S = 60.0
+DOWN_S = 5.0  # between two controllers
 START_PHASES = (Phase.PHASE_I, Phase.PHASE_II, Phase.PHASE_III)
 WEDNESDAY_NOON_S = 1_767_787_200.0  # 2026-01-07 12:00:00Z
 
@@ -81,6 +84,7 @@ class LoopStage:
         self.events: list[Event] = []
         self.refusals: list[Refusal] = []
         self._replayed = DurableState(PhaseMachine(daemon=True))
+        self._unused_assessor = deepcopy(assessor)
         self._clock = SimulatedClock(monotonic_s)
         self._loop = self._new_loop(plant, assessor, Governor(settings))
         self.submit(Started(1, plant.info.capabilities, {}))
@@ -138,16 +142,18 @@ class LoopStage:
         """Let these `SimulatedPrograms` run the programs of repairs; without any, each is withheld."""
         self._loop.programs = programs
 
-    def restart(self) -> None:
-        """Continue with a new governor from the journal, while the detector keeps its memory."""
-        self._loop.governor = Governor(self.settings, restored(self.state.as_plain(), daemon=True))
-        self.submit(Restarted(self.state.epoch + 1, self._loop.plant.info.capabilities, self.now_s, {}))
+    def restart(self, down_s: float = DOWN_S) -> None:
+        """Let the plant run without a controller for a time, and continue as a new process with only the journal.
 
-    def start_again(self, plant: Plant, assessor: PlantAssessor, history_s: float) -> None:
-        """Continue as a new process does: with the journal, and with this much of the past that the plant offers."""
+        Repair programs go on meanwhile, and their results are kept.
+        """
+        programs = self._loop.programs
+        plant, assessor, history = self._reconnect(down_s)
+        self.started_unix_s += down_s
         governor = Governor(self.settings, restored(self.state.as_plain(), daemon=True))
         self._loop = self._new_loop(plant, assessor, governor, self.now_s)
-        self._loop.load_history(plant.past(history_s, DEADLINE_S))
+        self._loop.programs = programs
+        self._loop.load_history(history)
         self.submit(Restarted(self.state.epoch + 1, plant.info.capabilities, self._clock.monotonic_s(), {}))
 
     def of(self, kind: EventKind) -> list[Event]:
@@ -182,6 +188,17 @@ class LoopStage:
             deadline_s=DEADLINE_S,
             time=PlantTime(resumed_s, clock=lambda: self.started_unix_s + self.now_s),
         )
+
+    def _reconnect(self, down_s: float) -> tuple[Plant, PlantAssessor, Iterable[Observation]]:
+        """Let time pass, and return the plant, the assessor and the past for a new process.
+
+        A plant that is itself the simulated system stays. Subclasses rebuild one that connects to a system.
+        """
+        plant = self._loop.plant
+        for _ in range(round(down_s / plant.info.interval_s)):
+            self._advance()
+            plant.observe(DEADLINE_S)
+        return plant, deepcopy(self._unused_assessor), ()
 
     def _advance(self) -> None:
         """Let the time of a tick pass, unless the plant does that when it is observed."""

@@ -96,7 +96,7 @@ def test_a_restart_takes_time_and_keeps_only_the_journal():
     governed = GovernedQueues(
         replace(SERVICE, servers=6, load=0.05, faulty=1, fault="only errors", fault_s=(30.0, 99.0))
     )
-    governed.run(50.0).restart_after(20.0)
+    governed.run(50.0).restart(20.0)
     governed.tick(2)
     assert governed.of(EventKind.RESTARTED)[0].at_s == 70.0
     assert (list(governed.state.out_of_service()), governed.servers.named["web1"].drained) == (["web1"], True)
