@@ -154,12 +154,12 @@ def _last_written_s(directory: Path) -> float:
 
 def _latest_events(options: argparse.Namespace) -> str:
     """The latest events that IACE prints while it governs, below a title; "" if there are none."""
-    from controller.views.report.event_text import texts
+    from controller.views.report.event_text import shown_kind, texts
 
     lines = deque[str](maxlen=_EVENTS_SHOWN)
     with suppress(IaceError), _opened(options) as journal:
         for entry, calendar in _dated(journal):
-            if entry.event.kind in texts()["milestones"] and entry.event.kind != "PROPOSAL_WRITTEN":
+            if shown_kind(entry.event) in texts()["milestones"] and entry.event.kind != "PROPOSAL_WRITTEN":
                 at = calendar.event_text(entry.event, entry.wall_time)
                 lines.append(f"  {at}  {calendar.sentence(entry.event)}\n")
     everything = f"iace journal show {command_options(options.data_dir, options.run)}"

@@ -6,6 +6,7 @@ from enum import StrEnum
 
 from controller.views.past.events import PastEvent
 from controller.views.past.period import Period
+from controller.views.report.event_text import shown_kind
 from controller.views.report.isolation_history import Isolation, IsolationHistory
 from state.journal.journal import restored
 from state.journal.records import DurableState
@@ -84,7 +85,7 @@ class Episode:
         during = [
             past
             for past in self.events
-            if (past.event.kind in _REFUSALS and past.entry.seq <= end.entry.seq)
+            if (shown_kind(past.event) in _REFUSALS and past.entry.seq <= end.entry.seq)
             or (past.event.kind in _CONDITIONS and past.entry.seq <= waited_until.entry.seq)
         ]
         return [*self.conditions, *during]

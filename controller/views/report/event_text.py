@@ -19,7 +19,7 @@ from metrics.number_text import counted, moment, percent, quantity
 from metrics.time_text import date_time, duration
 from state.healing import TUNABLE_KPIS
 from state.journal.records import POLICY
-from state.machine.event import Event, Phase
+from state.machine.event import Event, EventKind, Phase
 from state.nodes.verification import GONE
 
 if TYPE_CHECKING:
@@ -155,6 +155,24 @@ def changes(old: Mapping[str, float], new: Mapping[str, float]) -> str:
         for name, label in labels.items()
         if name in old and name in new and old[name] != new[name]
     )
+
+
+def shown_kind(event: Event) -> EventKind:
+    """The kind by which views select an event. An action that has failed is a failure, even if it is tried again."""
+    has_failed = event.kind is EventKind.ACTION_ABANDONED and event.data.get("failed")
+    return EventKind.ISOLATION_FAILED if has_failed else event.kind
+
+
+def journaled_verdict(event: Event) -> tuple[bool | None, str] | None:
+    """Whether an isolation has helped, and the text for that; None if the event has no verdict.
+
+    The rule for capacity journals its verdict with the return that undoes the isolation.
+    """
+    if event.kind is EventKind.ISOLATION_JUDGED:
+        return event.data["helped"], benefit(event.data)
+    if event.kind is EventKind.RESTORATION_INTENDED and "harm_after_s" in event.data:
+        return False, f"made users fare worse ({harm(event.data)})"
+    return None
 
 
 def benefit(data: Mapping[str, Any]) -> str:
@@ -360,6 +378,7 @@ _COMPUTED: Mapping[str, Callable[[Json], str]] = {
     "check_results": _check_results,
     "command_text": _command_text,
     "earned_percent": lambda data: percent(data["earned_share"]),
+    "failed_node": lambda data: data["failed"] and data["node"],  # missing unless the action has failed
     "fault_name": _fault_name,
     "guard_reason": lambda data: because(data["guard"], data["observed"], data["limit"], data.get("servers", 0)),
     "harm_text": harm,

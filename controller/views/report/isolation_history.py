@@ -10,7 +10,7 @@ from enum import StrEnum
 from typing import Any, Self
 
 from controller.views.report.documents import StepFields
-from controller.views.report.event_text import benefit, harm
+from controller.views.report.event_text import harm, journaled_verdict, shown_kind
 from state.journal.records import EXPIRY, POLICY, NodeStatus
 from state.machine.event import Event, EventKind
 from state.machine.server_machine import ISOLATED
@@ -259,7 +259,7 @@ class IsolationHistory:
         if event.kind is EventKind.ISOLATION_VERIFIED:
             step.verified_at_s = event.at_s
             return isolation
-        if event.kind is EventKind.ISOLATION_FAILED:
+        if shown_kind(event) is EventKind.ISOLATION_FAILED:
             step.failure = event.data["reason"]
         else:
             step.is_abandoned = True
@@ -287,15 +287,14 @@ class IsolationHistory:
             isolation.readmitted_at_s = event.at_s
         if not step.out:
             return
+        if verdict := journaled_verdict(event):
+            step.helped, step.benefit = verdict
         match event.kind:
             case EventKind.RENEWAL_INTENDED:
                 self._renewals[step.node] = data["until_s"]
             case EventKind.RENEWAL_VERIFIED:
                 step.until_s = self._renewals.pop(step.node, step.until_s)
                 step.renewals += 1
-            case EventKind.ISOLATION_JUDGED:
-                step.helped = data["helped"]
-                step.benefit = benefit(data)
             case EventKind.RESTORATION_INTENDED:
                 self._decide_return(isolation, event)
             case EventKind.RESTORATION_VERIFIED:
@@ -318,8 +317,6 @@ class IsolationHistory:
         if "harm_after_s" in data:
             isolation.harm = harm(data)
             isolation.undone_at_s = event.at_s
-            step.helped = False
-            step.benefit = f"made users fare worse ({isolation.harm})"
             ending = Ending.HARMFUL
         elif actor == POLICY:
             ending = Ending.INEFFECTIVE if isolation.helped is False else Ending.BY_IACE

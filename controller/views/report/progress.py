@@ -26,6 +26,7 @@ from controller.views.report.event_text import (
     blind_spot_of_kpi,
     named,
     printable,
+    shown_kind,
     slow_share_of,
     texts,
     visible,
@@ -138,7 +139,7 @@ class RunConsole:
         """Show a journaled event if it is a milestone, with its time of day if `calendar` has it."""
         is_proposal = event.kind is EventKind.PROPOSAL_WRITTEN  # for a fleet it repeats what the summary says
         is_early = event.kind is EventKind.RESTORATION_INTENDED and "outage" in event.data  # without a recovery
-        is_milestone = is_early or event.kind.value in texts()["milestones"]
+        is_milestone = is_early or shown_kind(event).value in texts()["milestones"]
         if not is_milestone or (is_proposal and self._status.terms.is_fleet):
             return
         calendar = calendar or PlantCalendar()

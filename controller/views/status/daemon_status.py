@@ -20,7 +20,7 @@ from controller.views.alerting.alerts import SafeMode, safe_mode_exit
 from controller.views.answers.events import ChangeFields, EntryFields
 from controller.views.answers.status import ControllerFields, SafeModeFields, WaitingFields
 from controller.views.api.port import AmbiguousNameError
-from controller.views.report.event_text import vocabulary, why_refused
+from controller.views.report.event_text import shown_kind, vocabulary, why_refused
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.run_record import Recorded, Refused, RunRecord
 from controller.views.status.records import (
@@ -209,7 +209,7 @@ class DaemonStatus:
     @cached_property
     def changes(self) -> Sequence[tuple[float, Recorded]]:
         """The latest events that may have caused a problem, oldest first, each with its Unix time."""
-        latest = [item for item in list(self.record.events) if item.event.kind in CHANGES][-CHANGES_CONSIDERED:]
+        latest = [item for item in list(self.record.events) if shown_kind(item.event) in CHANGES][-CHANGES_CONSIDERED:]
         times_s = [self.calendar.written_s(item.event, item.wall_time) for item in latest]
         return [(-math.inf if at_s is None else at_s, item) for at_s, item in zip(times_s, latest, strict=True)]
 

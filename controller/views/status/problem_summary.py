@@ -15,7 +15,7 @@ from controller.views.answers.problems import HeldBackFields, ProblemFields
 from controller.views.answers.servers import NodeFields, OutFields
 from controller.views.answers.status import SummaryFields
 from controller.views.api.telemetry import limit_fields
-from controller.views.report.event_text import why_refused
+from controller.views.report.event_text import shown_kind, why_refused
 from controller.views.report.run_record import Refused
 from controller.views.status.daemon_status import ACTS, CHANGES, TRIALS, DaemonStatus, dated_events
 from controller.views.status.groups import clusters
@@ -206,7 +206,7 @@ def _between(
     status: DaemonStatus, from_s: float, to_s: float, kinds: Collection[EventKind] = CHANGES
 ) -> list[ChangeFields]:
     """The latest changes of some kinds between two Unix times, as JSON values, oldest first."""
-    items = [item for at_s, item in status.changes if item.event.kind in kinds and from_s <= at_s < to_s]
+    items = [item for at_s, item in status.changes if shown_kind(item.event) in kinds and from_s <= at_s < to_s]
     return dated_events(items[-EVENTS_MAX:], status.calendar)
 
 

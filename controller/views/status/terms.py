@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 
 from controller.views.answers.explanation import ExplanationFields, TermFields
-from controller.views.report.event_text import named, vocabulary
+from controller.views.report.event_text import named, shown_kind, vocabulary
 from controller.views.report.run_record import Recorded
 from controller.views.report.terms import PARAMETER_SYMBOLS, Term
 from controller.views.status.daemon_status import TRIALS, DaemonStatus, dated_events
@@ -58,7 +58,7 @@ def explained_term(status: DaemonStatus, term: Term, catalogue: Mapping[str, Kpi
     if term.about == "trials":
         events = _latest_trial(events, term)
     else:
-        events = [item for item in events if item.event.kind in EVENTS.get(term.about, ())][-EVENTS_LISTED:]
+        events = [item for item in events if shown_kind(item.event) in EVENTS.get(term.about, ())][-EVENTS_LISTED:]
     return {"term": {**fields, "acts": bool(term.about)}, "events": dated_events(events, status.calendar)}
 
 

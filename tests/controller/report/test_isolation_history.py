@@ -10,7 +10,7 @@ from virtual_fleet import ServerFault
 from controller.incidents.settings import config_of
 from controller.replay.fleet import BadNodes, FleetReplay
 from controller.replay.shadow_governor import periods_out
-from controller.views.report.event_text import texts
+from controller.views.report.event_text import shown_kind, texts
 from controller.views.report.isolation_history import Ending, IsolationHistory
 from state.journal.records import EXPIRY
 from state.machine.event import Event, EventKind as E
@@ -120,3 +120,16 @@ def test_an_isolation_outlasts_a_failed_step(is_next_step):
     for later in restored():
         history.apply(later)
     assert (isolation.ending, isolation.ended_at_s) == (Ending.BY_IACE, 200.0)
+
+
+@pytest.mark.parametrize(
+    ("facts", "ending", "kind"),
+    [({"failed": True}, Ending.FAILED, E.ISOLATION_FAILED), ({}, Ending.ABANDONED, E.ACTION_ABANDONED)],
+)
+def test_a_drain_that_is_tried_again_has_failed(facts, ending, kind):
+    """The journal calls it abandoned, like one that IACE no longer wants."""
+    intent, _ = step(100.0)
+    end = event(E.ACTION_ABANDONED, 101.0, key=intent.data["key"], reason="it is busy", **facts)
+    (isolation,) = IsolationHistory.of([intent, end]).isolations
+    assert (isolation.ending, shown_kind(end)) == (ending, kind)
+    assert isolation.steps[0].failure == ("it is busy" if facts else None)
