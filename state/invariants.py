@@ -80,7 +80,7 @@ enters SAFE_MODE. The comment below lists all invariants, also those that other 
 #     leader. Enforced by `controller/leadership/election.py`.
 # 34. When faults stop, exactly one controller leads. Enforced by `controller/leadership/election.py`.
 # 35. No server is isolated again for a problem that isolating it has just failed to solve. Enforced by
-#     `ineffective_isolations_end`, `state/nodes/benefit.py`.
+#     `ineffective_isolations_end`, `state/nodes/effect/spared.py`.
 
 from collections import Counter
 from collections.abc import Collection

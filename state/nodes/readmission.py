@@ -26,10 +26,10 @@ from state.journal.records import POLICY, Actor, IntentKind, NodeRecord, NodeSta
 from state.machine.event import EventKind
 from state.machine.server_machine import ISOLATED, Stage
 from state.nodes import guards, isolation, reduction, replacements, return_obstacles
-from state.nodes.benefit import BenefitWatch
-from state.nodes.benefit_verdict import beyond_chance
 from state.nodes.candidate import ReturnCandidate, Turn
 from state.nodes.early_returns import EarlyReturn
+from state.nodes.effect.chance import beyond_chance
+from state.nodes.effect.watch import EffectWatch
 from state.nodes.evidence import Evidence
 from state.nodes.guards import AllowedActions, Guard
 from state.nodes.host_faults import HostTrial
@@ -62,7 +62,7 @@ class Readmission:
         benefit: knows whose isolation did not help.
     """
 
-    def __init__(self, policy: IsolationPolicy, evidence: Evidence, benefit: BenefitWatch) -> None:
+    def __init__(self, policy: IsolationPolicy, evidence: Evidence, benefit: EffectWatch) -> None:
         self.policy = policy
         self._evidence = evidence
         self._benefit = benefit

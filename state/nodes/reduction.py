@@ -21,7 +21,7 @@ from metrics.observation import Bools, Floats, NodeId, RequestCounts
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import NodeRecord, ZoneShift
 from state.nodes import isolation
-from state.nodes.benefit_verdict import LIKELY_NATS_MIN, beyond_chance
+from state.nodes.effect.chance import LIKELY_NATS_MIN, beyond_chance
 from state.nodes.evidence import Evidence
 from state.nodes.isolation import LAG_TICKS, BudgetState, IsolationPolicy
 from state.nodes.return_causes import ReturnCause

@@ -195,7 +195,7 @@ class LoopStage:
         A plant that is itself the simulated system stays. Subclasses rebuild one that connects to a system.
         """
         plant = self._loop.plant
-        for _ in range(round(down_s / plant.info.interval_s)):
+        for _ in range(round(down_s / (plant.info.interval_s or 1.0))):  # a virtual plant has a tick a second
             self._advance()
             plant.observe(DEADLINE_S)
         return plant, deepcopy(self._unused_assessor), ()

@@ -61,7 +61,7 @@ def test_the_newest_change_gets_its_slow_tests(path, expected):
     [
         ("capacity.py", "test_capacity.py", "test_audit.py"),
         ("capacity_steps.py", "test_capacity.py", "test_audit.py"),
-        ("benefit.py", "test_benefit.py", "test_audit.py"),
+        ("effect/verdict.py", "test_effect.py", "test_audit.py"),
         ("reduction.py", "test_reductions.py", "test_audit.py"),
         ("repair/stages.py", "test_repairs.py", "test_repair_audit.py"),
     ],

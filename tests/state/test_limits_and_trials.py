@@ -137,7 +137,7 @@ def test_errors_that_move_with_a_client(returns, rate):
 
 @pytest.mark.parametrize("is_client", [True, False], ids=["errors of a client", "two failing servers"])
 def test_errors_at_a_peer_right_after_a_restart(is_client):
-    """IACE has lost the rates from before its drain, and still tells errors that have moved from a second fault."""
+    """The journaled rates from before the drain tell errors that have moved from a second fault."""
     stage = GovernedQueues(idle(20, 8, 11.0, length_s=60.0))
     if is_client:
         stage.servers.add_client(Client(4.5, status=500, server="web3", returns=True), 30.0, 60.0)

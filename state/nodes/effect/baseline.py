@@ -4,11 +4,15 @@ import statistics
 
 import numpy as np
 
+from metrics.kpi import ERROR_RATIO
 from metrics.observation import Bools
 from state.governor_inputs import NodeView, ServicePart
-from state.journal.baseline_records import Baseline, Load
+from state.journal.baseline_records import Baseline, Load, Rates, Symptom, Users
+from state.nodes.effect.measured import healthy_share, mean_wait_s, unserved, useful_answers
 from state.nodes.evidence import Evidence
 from state.nodes.workload import Work
+
+PEERS_LISTED = 16  # so that the event stays small in a large service
 
 
 def measure_baseline(part: ServicePart, index: int, evidence: Evidence, now_s: float) -> Baseline:
@@ -24,6 +28,57 @@ def measure_baseline(part: ServicePart, index: int, evidence: Evidence, now_s: f
         usual_rate=_load(view, server, workload.usual(server) if has_work else None).rate,
         peers=_load(view, peers, workload.usual(peers) if has_work else None) if peers.any() else None,
         peer_count=int(np.count_nonzero(peers)),
+    )
+
+
+def measure_symptom(part: ServicePart, index: int, signal: str, clean_below: float) -> Symptom | None:
+    """Measure the bad requests of the server at this index; None for a gauge, or if no other server has requests."""
+    view = part.view
+    findings = view.findings
+    counts = findings.counts.named(signal)
+    figure = next(figure for figure in findings.figures(index) if figure.signal == signal)
+    if counts is None or not np.isfinite([figure.everyone, figure.without]).all():
+        return None
+    middle = np.array(findings.requests(signal)) / counts.windows_s[counts.middle]
+    rates = np.vstack([middle, *findings.latest_rates(signal)])
+    server = Rates(*rates[:, index].tolist())
+    share = float(np.fmax(figure.own, server.latest_bad / max(server.latest_total, 1e-9)))
+    rate = max(server.latest_total, server.total)
+    is_slowness = counts.kpi != ERROR_RATIO
+
+    others = part.of(view.active & ~view.among([view.topology.nodes[index]]))
+    group = others & view.group_of(index)
+    typical = np.median(rates[:, group], axis=1) if group.any() else np.zeros(len(rates))
+    deviations = (np.abs(rates.T - typical) / np.sqrt(typical + 1.0)).sum(axis=1)
+    listed = np.flatnonzero(others)[np.argsort(-deviations[others], kind="stable")[:PEERS_LISTED]].tolist()
+    return Symptom(
+        signal=signal,
+        is_slowness=is_slowness,
+        share=figure.everyone,
+        share_without=figure.without,
+        bad_rate=share * rate,
+        good_rate=(1.0 - share) * rate,
+        client_rate=server.latest_bad,
+        has_own_fault=False,
+        at_healthy=healthy_share(part, signal, clean_below),
+        peers={view.topology.nodes[peer]: Rates(*rates[:, peer].round(4).tolist()) for peer in listed},
+        typical_peer=Rates(*typical.tolist()) if group.any() else None,
+        users=_users(part, index, others & ~view.reduced, 0.0 if is_slowness else share * rate),
+    )
+
+
+def _users(part: ServicePart, index: int, others: Bools, failure_rate: float) -> Users | None:
+    account = part.view.findings.account(part.index)
+    at_server = part.view.findings.server_account(index)
+    if account is None or at_server is None:
+        return None
+    still_to_fail = max(0.0, failure_rate * account.window_s - account.ongoing)  # until the fault fills the window
+    return Users(
+        window_s=account.window_s,
+        unserved=unserved(account),
+        useful_rate=max(0.0, useful_answers(account) - still_to_fail) / account.window_s,
+        server_rate=at_server.requests / at_server.window_s,
+        wait_s=mean_wait_s(part, others),
     )
 
 

@@ -201,7 +201,9 @@ def test_slow_requests_count_wherever_they_have_waited(tries, users, share):
     assert account.slow_share == pytest.approx(share)
 
 
-@pytest.mark.parametrize(("recent", "overall", "expected"), [(90, 600, True), (45, 600, True), (15, 600, False), (90, 90, False)])
+@pytest.mark.parametrize(
+    ("recent", "overall", "expected"), [(90, 600, True), (45, 600, True), (15, 600, False), (90, 90, False)]
+)
 def test_slowness_must_last_and_ends_well_below_its_limit(recent, overall, expected):
     """So many of 600 recent requests were slow at a drained server, and so many of 2,400 in the longest window."""
     signal = slow([NONE, [recent, 0, 0, 0], [overall, 0, 0, 0]], LONGER * EVEN)

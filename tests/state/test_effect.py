@@ -16,7 +16,7 @@ from state.action import Isolate, Pause, Resume
 from state.governor_inputs import ServicePart, view_nodes
 from state.journal.records import IneffectiveIsolation, NodeRecord, NodeStatus
 from state.machine.event import EventKind as E
-from state.nodes.benefit_verdict import ExpectedEffect, Share, healthy_share, is_cause, judge
+from state.nodes.effect.measured import healthy_share
 from state.nodes.guards import Guard
 from testbed.real.fleet_nodes import errors, seen
 
@@ -256,76 +256,6 @@ def test_the_invariant_detects_a_repeated_ineffective_isolation():
     invariants.check(stage.state, stage.governor.policies, stage.latest.topology, isolated=())
 
 
-MANY, FEW = 10_000.0, 20.0
-BAD = ExpectedEffect("s1", 0.10, 0.004)  # nearly all bad requests are its own
-HALF = (ExpectedEffect("s1", 0.10, 0.055), ExpectedEffect("s2", 0.10, 0.055))  # two that have half of them each
-
-
-@pytest.mark.parametrize(
-    ("case", "effects", "share", "requests", "helped"),
-    [
-        ("the node was the cause", [BAD], 0.004, MANY, {"s1": True}),
-        ("other nodes have the bad requests now", [BAD], 0.10, MANY, {"s1": False}),
-        ("the bad requests have increased", [BAD], 0.20, MANY, {"s1": False}),
-        ("less than half of the expected improvement", [BAD], 0.06, MANY, {"s1": False}),
-        ("most of the expected improvement", [BAD], 0.04, MANY, {"s1": True}),
-        ("the fault ended on its own", [BAD], 0.0, MANY, {"s1": True}),
-        ("two share a cause that isolating does not cure", HALF, 0.10, MANY, {"s1": False, "s2": False}),
-        ("both of two were bad", HALF, 0.004, MANY, {"s1": True, "s2": True}),
-        (
-            "one was bad, and the other has a shared cause",
-            [ExpectedEffect("s1", 0.20, 0.17), ExpectedEffect("s2", 0.20, 0.04)],
-            0.17,
-            MANY,
-            {"s1": True, "s2": False},
-        ),
-        (
-            "the second was isolated after the first",
-            [ExpectedEffect("s1", 0.10, 0.055), ExpectedEffect("s2", 0.10, 0.004)],
-            0.10,
-            MANY,
-            {"s1": False, "s2": False},
-        ),
-        ("one of many nodes has too small a share", [ExpectedEffect("s1", 0.030, 0.022)], 0.030, 1e6, {}),
-        ("too few requests", [BAD], 0.10, FEW, {}),
-        ("no requests", [BAD], math.nan, 0.0, {}),
-        ("the share is unknown", [BAD], math.nan, MANY, {}),
-        ("no bad requests before", [ExpectedEffect("s1", 0.0, 0.0)], 0.10, MANY, {}),
-        ("no node is isolated", [], 0.10, MANY, {}),
-    ],
-)
-def test_an_isolation_is_judged_by_the_share_of_the_whole_fleet(case, effects, share, requests, helped):
-    """Each isolation has helped, has not helped, or gets no verdict yet."""
-    verdicts = judge(effects, Share(share, requests, {}))
-    assert {verdict.node: verdict.helped for verdict in verdicts} == helped, case
-    if (effects, share) == ([BAD], 0.10) and verdicts:  # the fault, which causes 9.6 of 10 %, has ended below 5.2 %
-        assert verdicts[0].cause_gone_below == pytest.approx(0.052)
-
-
-@pytest.mark.parametrize(("requests_before", "verdicts"), [(570, []), (57_000, [False])])
-def test_a_share_that_was_low_by_chance_is_no_measure(requests_before, verdicts):
-    """Healthy servers had 3 slow requests of 570 before a right drain, and 18 of 729 afterwards."""
-    after, before = Share(18 / 729, 729, {}), Share(3 / 570, requests_before, {})
-    assert [own.helped for own in judge([ExpectedEffect("s1", 0.042, 0.005)], after, after, before)] == verdicts
-
-
-@pytest.mark.parametrize(
-    ("share_out", "returned", "requests", "expected"),
-    [
-        (0.004, ExpectedEffect("s1", 0.10, 0.004), MANY, True),
-        (0.10, ExpectedEffect("s1", 0.10, 0.004), MANY, False),
-        (0.10, ExpectedEffect("s1", 0.18, 0.10), MANY, True),  # with a shared fault as well
-        (0.10, ExpectedEffect("s1", 0.11, 0.055), MANY, False),
-        (0.10, ExpectedEffect("s1", 0.16, 0.10), FEW, False),
-        (0.10, ExpectedEffect("s1", 0.04, 0.04), MANY, False),
-        (0.10, ExpectedEffect("s1", math.nan, math.nan), MANY, False),
-    ],
-)
-def test_a_return_shows_whether_the_node_is_the_cause(share_out, returned, requests, expected):
-    """A node is the cause if at least half of its bad requests return with it, by more than chance."""
-    assert is_cause(share_out, returned, requests) is expected
-
-
 @pytest.mark.parametrize(
     ("bad", "requests", "changes", "share"),
     [
@@ -339,4 +269,5 @@ def test_a_return_shows_whether_the_node_is_the_cause(share_out, returned, reque
 def test_the_share_of_errors_at_healthy_nodes(bad, requests, changes, share):
     """Only nodes that are compared with others and look healthy count, and the last one in service."""
     part = ServicePart(view_nodes(FleetAssessor().assess(seen(errors(bad, requests), **changes))))
-    assert healthy_share(part, "errors", 0.75).share == pytest.approx(share, nan_ok=True)
+    healthy = healthy_share(part, "errors", 0.75)
+    assert (healthy.share if healthy.requests else math.nan) == pytest.approx(share, nan_ok=True)

@@ -1,0 +1,254 @@
+"""Judges an isolation by comparing the present with its baseline. Nothing here has a memory.
+
+Source: docs/account.md.
+"""
+
+from collections.abc import Mapping
+from enum import StrEnum
+from typing import NamedTuple
+
+from metrics.figures import FAILURES_MIN, BlindSpot
+from metrics.fleet.account import PATIENCE_S
+from state.journal.baseline_records import Baseline, Share, Symptom, Users
+from state.nodes.effect import clients
+from state.nodes.effect.chance import CHANGE_NATS_MIN, LIKELY_NATS_MIN, beyond_chance, shares_differ
+from state.nodes.effect.measured import ENOUGH, LOOKS, UNCHANGED, Measured, unserved, useful_answers
+
+PART_MIN = 1 / 3  # part of the share that the isolated nodes must have had; the others vary by less within minutes
+GAIN_NATS_MIN = 2.0  # evidence that failures have become fewer: two standard deviations
+KEPT_MIN = 0.9  # of the good answers a second; fewer are harm
+QUEUES_FROM = 0.8  # open requests of a peer; with fewer, even a single worker keeps up
+WAIT_MARGIN = 1.15  # by which the wait at busy peers may be longer than one window shows
+
+
+class Effect(StrEnum):
+    """What an isolation has done for users. The journal stores these codes."""
+
+    HARMED = "harmed"
+    CLIENT = "client"
+    NO_GAIN = "no_gain"
+    HELPED = "helped"
+    UNKNOWN = "unknown"
+
+    @property
+    def helped(self) -> bool | None:
+        """The field `helped` of events and reports. The server returns if it is False."""
+        return None if self is Effect.UNKNOWN else self is Effect.HELPED
+
+
+class Verdict(NamedTuple):
+    """An effect with its figures.
+
+    Attributes:
+        effect: what the isolation has done.
+        before, after: the service's shares of bad requests.
+        cause_gone_below: the share below which a cause outside the server counts as gone.
+        moved_to: the peer that has a client's bad requests now.
+        facts: further fields of the event.
+    """
+
+    effect: Effect
+    before: float
+    after: float
+    cause_gone_below: float = 0.0
+    moved_to: str | None = None
+    facts: Mapping[str, object] = {}
+
+
+def judge(baseline: Baseline, now: Measured) -> Verdict | None:
+    """Return the first verdict that applies, or None if there is nothing new to say.
+
+    1. HARMED: users get fewer useful answers.
+    2. CLIENT: the bad requests have moved to one peer, have followed the sessions, or stay although users leave.
+    3. None: the server still gets its requests and still fails them, so the isolation has not been tried yet.
+    4. HELPED: the bad requests have ended, and users pay less in failures and wait. UNKNOWN if no source shows that.
+    5. NO_GAIN: healthy servers have the bad requests now, or failures that may be a client's outlast three windows.
+
+    Only the first two can overturn an earlier HELPED or UNKNOWN.
+    """
+    before = baseline.symptom
+    if before is None:
+        return None
+    if verdict := _harm(before, now) or _moved(baseline, before, now) or _client(baseline, before, now):
+        return verdict
+    if not now.is_first or _is_untried(before, now):
+        return None
+    if _has_improved(before, now):
+        return _gain(baseline, before, now) or _unproven(before, now)
+    return _shared_cause(before, now) or _unproven(before, now)
+
+
+def _harm(before: Symptom, now: Measured) -> Verdict | None:
+    """HARMED if users get fewer useful answers at the same demand, even if no error is counted.
+
+    Servers report only what they have answered, so by their reports alone the demand is taken to be unchanged. If they
+    also report durations, the rule for capacity can tell an overload from a fall in demand, and decides instead.
+    """
+    users = before.users
+    account = now.account
+    if not users or not account or not now.is_settled or now.is_held or now.windows > LOOKS:
+        return None
+    demand = unserved(account).requests
+    useful = useful_answers(account) + min(max(0.0, now.explained - account.past), account.ongoing + account.overdue)
+    expected = users.useful_rate * account.window_s
+    if useful >= KEPT_MIN * expected or not demand or account.blind_spot is BlindSpot.SILENT_SERVER:
+        return None
+    if account.blind_spot is BlindSpot.SERVERS_ONLY:
+        has_lost = now.wait_s is None and beyond_chance(useful / (useful + expected), useful + expected, expected=0.5)
+    else:
+        share_before = users.useful_rate * users.window_s / users.unserved.requests
+        share = useful / demand
+        has_lost = share < KEPT_MIN * share_before and beyond_chance(share, demand, expected=share_before)
+    rates = {"good_before": users.useful_rate, "good_after": useful_answers(account) / account.window_s}
+    return _by_account(Effect.HARMED, users, now, rates) if has_lost else None
+
+
+def _moved(baseline: Baseline, before: Symptom, now: Measured) -> Verdict | None:
+    """CLIENT if the bad requests have moved to one peer. A server that has also failed itself stays out."""
+    peer = next((peer for peer in now.new_bad_peers if clients.have_moved(before, peer)), None)
+    if peer is None or not now.is_first or _is_untried(before, now):
+        return None
+    effect = Effect.CLIENT
+    if before.has_own_fault:
+        effect = Effect.HELPED if _users_gain(before, now, _added_wait_s(baseline, now)) else Effect.UNKNOWN
+    return _by_signal(effect, before, now.total.share, moved_rate=before.client_rate)._replace(moved_to=peer.name)
+
+
+def _client(baseline: Baseline, before: Symptom, now: Measured) -> Verdict | None:
+    """CLIENT if the failures have followed the server's sessions, or have stayed with a client."""
+    if not before.users or not now.account or not now.is_settled or now.is_held:
+        return None
+    has_moved_sessions = baseline.sessions_moved_s is not None and now.windows <= LOOKS
+    if has_moved_sessions and clients.are_most_failures(before, now.spread_rate, now.account.window_s):
+        return _by_account(Effect.CLIENT, before.users, now, {"failures": "followed"})
+    if now.remaining and now.account.sees_users and clients.have_stayed(before, baseline.usual_rate, now.remaining):
+        return _by_account(Effect.CLIENT, before.users, now, {"failures": "stayed"})
+    return None
+
+
+def _is_untried(before: Symptom, now: Measured) -> bool:
+    """Whether the server's users stay with it, and still meet its failures."""
+    remaining = now.remaining
+    if remaining is None or not now.keeps_clients or not clients.keeps_requests(before, remaining):
+        return False
+    return remaining.bad >= ENOUGH * before.failure_rate * remaining.window_s > 0.0
+
+
+def _has_improved(before: Symptom, now: Measured) -> bool:
+    """Whether the service's share of bad requests has fallen by at least half of the server's part."""
+    return before in now.together and before.share - now.total.share >= ENOUGH * before.expected_gain > 0.0
+
+
+def _gain(baseline: Baseline, before: Symptom, now: Measured) -> Verdict | None:
+    """HELPED if the account confirms an improvement, and UNKNOWN if it cannot."""
+    account = now.account
+    if not beyond_chance(now.total.share, now.total.requests, expected=before.share, nats_min=LIKELY_NATS_MIN):
+        return None
+    if account and account.blind_spot is BlindSpot.LATE_ANSWERS:
+        return None  # until it is known what has become of these requests
+    if not account or not before.users or not _users_gain(before, now, added_wait_s=0.0):
+        still_fails = account and account.sees_users and account.ongoing > FAILURES_MIN  # unseen by this signal
+        return None if still_fails else Verdict(Effect.UNKNOWN, before.share, now.total.share)
+    added_wait_s = _added_wait_s(baseline, now)
+    if before.is_slowness:
+        is_quicker = added_wait_s <= _saved_wait_s(baseline, before.users)
+        return Verdict(Effect.HELPED, before.share, now.total.share) if is_quicker else None
+    effect = Effect.HELPED if _users_gain(before, now, added_wait_s) else Effect.UNKNOWN
+    return Verdict(effect, before.users.unserved.share, unserved(account).share)
+
+
+def _users_gain(before: Symptom, now: Measured, added_wait_s: float) -> bool:
+    """Whether the server has fewer requests, and the service fewer failures; after slowness, no more failures.
+
+    The gain cannot exceed the failures of the requests that have left the server, and must outweigh the added wait. It
+    does not count if as many failures have ended at peers that IACE has left alone.
+    """
+    users = before.users
+    account = now.account
+    if not users or not account or not now.at_server or not account.sees_users or not account.requests:
+        return False
+    kept = now.at_server.requests / max(users.server_rate * account.window_s, 1e-9)
+    if kept >= UNCHANGED or clients.are_most_failures(before, now.recovered_rate, account.window_s):
+        return False
+    earlier = users.unserved.share
+    later = unserved(account).share
+    if before.is_slowness:
+        return later <= earlier or not beyond_chance(
+            later, account.requests, expected=earlier, nats_min=LIKELY_NATS_MIN
+        )
+    own_share = before.failure_rate * users.window_s / max(users.unserved.requests, 1e-9)
+    later = max(later, earlier - (1.0 - kept) * min(own_share, earlier)) + added_wait_s / PATIENCE_S
+    # Failures that mostly remain are compared again in every tick, and sooner or later they dip by chance.
+    nats_min = CHANGE_NATS_MIN if later > UNCHANGED * earlier else GAIN_NATS_MIN
+    return later < earlier and shares_differ(users.unserved, Share(later, account.requests), nats_min)
+
+
+def _added_wait_s(baseline: Baseline, now: Measured) -> float:
+    """How much longer a request may take at the other servers; 0 if that is unknown, or if they are nearly idle."""
+    users = baseline.symptom.users if baseline.symptom else None
+    peers = baseline.peers
+    if not users or not peers or users.wait_s is None or now.wait_s is None:
+        return 0.0
+    rate = peers.rate + baseline.usual_rate / baseline.peer_count
+    return max(0.0, WAIT_MARGIN * now.wait_s - users.wait_s) if rate * now.wait_s > QUEUES_FROM else 0.0
+
+
+def _saved_wait_s(baseline: Baseline, users: Users) -> float:
+    """The wait that the server's slowness has added to the mean request of its service."""
+    server = baseline.server
+    excess_open = (server.open or 0.0) - server.rate * (users.wait_s or 0.0)
+    return max(0.0, excess_open) * users.window_s / max(users.unserved.requests, 1.0)
+
+
+def _shared_cause(before: Symptom, now: Measured) -> Verdict | None:
+    """NO_GAIN if healthy servers have taken over half of the bad requests of all isolated ones, as with a database."""
+    if now.share_with_bad_peers is not None and now.share_with_bad_peers >= ENOUGH * before.share:
+        return _by_signal(Effect.NO_GAIN, before, now.share_with_bad_peers)
+    if before not in now.together or _has_ended_most_failures(before, now):
+        return None
+    first = now.together[0]
+    expected = min(first.share, sum(symptom.expected_gain for symptom in now.together))
+    healthy = now.at_healthy
+    have_spread = (
+        expected >= PART_MIN * first.share > 0.0
+        and healthy.share - first.at_healthy.share > ENOUGH * expected
+        and beyond_chance(healthy.share, healthy.requests, expected=first.at_healthy.share)
+        and first.at_healthy.requests > 0.0
+        and shares_differ(first.at_healthy, healthy)
+    )
+    if not have_spread:
+        return None
+    return Verdict(
+        Effect.NO_GAIN, before.share, now.total.share, now.total.share * (1 - ENOUGH * expected / first.share)
+    )
+
+
+def _has_ended_most_failures(before: Symptom, now: Measured) -> bool:
+    """Whether the whole service has far fewer failures than a useless server had, so that they cannot have moved."""
+    account = now.account
+    if account is None or before.did_most_work:
+        return False
+    return account.ongoing + account.overdue < ENOUGH * before.failure_rate * account.window_s
+
+
+def _unproven(before: Symptom, now: Measured) -> Verdict | None:
+    """NO_GAIN if failures that may be a client's still go on after three windows.
+
+    Other changes and other bad servers usually postpone a verdict. They must not keep a healthy server out.
+    """
+    if now.windows < LOOKS or now.is_held or not now.keeps_clients or not before.did_most_work or not now.account:
+        return None
+    rate = now.spread_rate
+    if now.remaining and not now.is_own_fault and not clients.keeps_requests(before, now.remaining):
+        rate += now.remaining.bad / now.remaining.window_s
+    if not clients.are_most_failures(before, rate, now.account.window_s):
+        return None
+    return _by_signal(Effect.NO_GAIN, before, now.total.share, is_unproven=not now.is_own_fault)
+
+
+def _by_signal(effect: Effect, before: Symptom, share: float, **facts: object) -> Verdict:
+    return Verdict(effect, before.share, share, before.share_without + ENOUGH * before.expected_gain, facts=facts)
+
+
+def _by_account(effect: Effect, users: Users, now: Measured, facts: Mapping[str, object]) -> Verdict:
+    return Verdict(effect, users.unserved.share, now.total.share, ENOUGH * now.total.share, facts=facts)
