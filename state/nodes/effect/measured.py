@@ -55,7 +55,7 @@ class Measured:
         at_server: the tries at the server in the same window.
         remaining: the requests that have reached it in spite of the isolation; None without any.
         keeps_clients: whether the balancer sends each client to one server.
-        is_own_fault: whether its errors are proven to have replaced good answers.
+        is_own_fault: whether the fault is proven to be its own.
         explained: the failures at all servers that are bad or isolated.
         spread_rate: the bad requests a second that have been added to peers which still do their work.
         recovered_rate: the bad requests a second that have ended at peers which IACE has left alone.

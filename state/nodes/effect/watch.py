@@ -151,7 +151,7 @@ class EffectWatch:
             at_server=at_server,
             remaining=at_server if is_reduced_for_a_window else findings.remaining_requests(index),
             keeps_clients=view.keeps_clients(node),
-            is_own_fault=self._evidence.added_errors.is_own_fault(node),
+            is_own_fault=self._evidence.own_faults.is_proven(node),
             explained=sum(account.bad for account in map(findings.server_account, bad_servers) if account),
             spread_rate=spread_rate,
             recovered_rate=recovered_rate,
