@@ -553,6 +553,7 @@ ADDED = (  # to records since version 4
     "has_worked",
     "has_restarted",
     "was_stopped",
+    "failed_probe",
     "checksum",
     "cause",
     "owner",

@@ -71,6 +71,7 @@ class RepairRecord:
         has_worked: whether it ended without a problem; None if that is unknown.
         has_restarted: whether the server was seen to restart before its trial.
         was_stopped: True if it had stopped before the repair program ran.
+        failed_probe: True if it failed its probes at that time.
         checksum: of the repair program's configured command line.
     """
 
@@ -100,6 +101,7 @@ class RepairRecord:
     has_worked: bool | None = None
     has_restarted: bool | None = None
     was_stopped: bool | None = None
+    failed_probe: bool | None = None
     checksum: str | None = None
 
     def unit(self, node: str) -> tuple[str, ...]:
@@ -212,6 +214,7 @@ def _program_intended(repairs: Repairs, event: Event) -> None:
     if is_repair:
         record.runs_s = [*record.runs_s, event.at_s][-RUNS_KEPT:]
         record.was_stopped = event.data.get("was_stopped")
+        record.failed_probe = event.data.get("failed_probe")
         record.checksum = event.data.get("checksum")
 
 

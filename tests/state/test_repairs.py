@@ -284,13 +284,27 @@ def test_budgets_outlast_the_controller(repaired_soon, budget):
 
 @pytest.mark.parametrize("last", [E.REPAIR_STARTED, E.REPAIR_PROGRAM_INTENDED, E.REPAIR_PROGRAM_ENDED])
 def test_a_repair_runs_once_whenever_the_controller_is_killed(repaired_soon, last):
-    """A program whose result is lost keeps its server drained until its time limit."""
+    """A program whose result is lost keeps its server drained only until probes show the cure."""
     fleet = repaired_soon(timeout_s=70)
     fleet.servers.suffer(ERRORS, "web2")
     killed = fleet.until_event(last)
     fleet.restart()
     back = fleet.until_event(E.RESTORATION_INTENDED)
-    assert (fleet.calls, back.at_s - killed.at_s > 70) == (RESTARTED, last is E.REPAIR_PROGRAM_INTENDED)
+    assert (fleet.calls, back.at_s - killed.at_s < 30) == (RESTARTED, True)
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("is_cured", [True, False])
+def test_probes_replace_a_result_that_a_failover_has_lost(repaired_soon, is_cured):
+    """No controller sees the restart. While the server still fails, its program may be running until its time limit."""
+    fleet = repaired_soon(timeout_s=40)
+    if not is_cured:
+        fleet.effects.clear()
+    fleet.servers.suffer(ERRORS, "web2")
+    killed = fleet.until_event(E.REPAIR_PROGRAM_INTENDED)
+    fleet.servers.advance_to(fleet.servers.now_s + 5.0)
+    fleet.restart()
+    assert (fleet.until_event(E.REPAIR_PROGRAM_ENDED).at_s - killed.at_s < 30) == is_cured
 
 
 @pytest.mark.parametrize(

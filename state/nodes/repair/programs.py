@@ -1,7 +1,8 @@
 """Journals the start and the end of a repair's programs.
 
 A program is journaled before it runs, and nothing here repeats one. Its result outlasts the controller on the same
-machine. A controller on another machine goes on after the program's time limit.
+machine. A controller on another machine goes on once probes show that the server is cured, or after the program's time
+limit.
 """
 
 import json
@@ -15,6 +16,8 @@ from state.journal.repair_records import WITH_PROGRAM, Purpose, RepairStage
 from state.machine.event import EventKind
 from state.nodes.repair.candidate import RepairCandidate
 from state.nodes.repair.policy import Program
+from state.nodes.repair.start import STOP_WAIT_S
+from state.nodes.repair.start_watch import StartWatch
 
 RESULT_GRACE_S = 5.0  # after a program's time limit, before its result counts as lost
 LAST_LINE_MAX = 200  # characters of a failed program's output that the journal gets; only operators may read the rest
@@ -40,6 +43,7 @@ def start_program(candidate: RepairCandidate, purpose: Purpose) -> None:
         until_s=draft.now_s + lost_after_s,
         **draft.on_clock(until=lost_after_s),
         **known(was_stopped=(start is not None and start.is_stopped) or None),
+        **known(failed_probe=candidate.fails_probe or candidate.evidence.starts.hangs(candidate.server) or None),
     )
     draft.programs.append(RunProgram(key, program, *candidate.target, repair.timeout_s, repair.pass_variables))
 
@@ -80,10 +84,14 @@ def proven_by_older_records(candidate: RepairCandidate) -> list[str]:
     return [checksum(service, program) for step, program in enumerate(candidate.repair.steps, 1) if step in steps]
 
 
-def end_if_lost(draft: Draft, node: NodeId) -> None:
-    """Stop waiting for the result of a program once its time limit has passed."""
+def end_if_lost(draft: Draft, node: NodeId, starts: StartWatch) -> None:
+    """Stop waiting for a program once its time limit has passed, or an earlier controller's has cured its server."""
     record = draft.state.repairs[node]
-    if left_s(record.until_s, record.until_clock_s, draft.now_s, draft.clock_s) <= 0.0:
+    start = starts.of(node)
+    is_inherited = record.stage is RepairStage.RUNNING and record.since_s <= starts.since_s
+    has_changed = record.failed_probe or record.was_stopped or (start is not None and start.has_restarted)
+    is_cured = is_inherited and has_changed and starts.answers_for_s(node, draft.now_s) >= STOP_WAIT_S
+    if is_cured or left_s(record.until_s, record.until_clock_s, draft.now_s, draft.clock_s) <= 0.0:
         _record_end(draft, node, is_lost=True)
 
 

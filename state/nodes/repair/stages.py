@@ -49,7 +49,7 @@ class RepairStages:
         """Continue the repair of `node`; `candidate` is None if the server or its step no longer exists."""
         record = draft.state.repairs[node]
         if record.stage in WITH_PROGRAM:
-            end_if_lost(draft, node)
+            end_if_lost(draft, node, self._evidence.starts)
         elif candidate is None:
             # A server may be missing at its balancer while it restarts.
             has_time = policy.repair is not None and draft.now_s - record.since_s < policy.repair.start_timeout_s

@@ -54,6 +54,7 @@ class StartWatch:
         self._latest_probes: dict[NodeId, Readiness] = {}
         self._new_probes = defaultdict[NodeId, set[Readiness]](set)  # since the last tick
         self._failed_s: dict[NodeId, float] = {}  # when a probe last got an error
+        self._answers_since_s: dict[NodeId, float] = {}  # since when all probes have been answered
         self._hung_s: dict[NodeId, float] = {}  # when a health check last timed out
         self._previous: NodeView | None = None
 
@@ -79,6 +80,10 @@ class StartWatch:
     def fails_probe(self, node: NodeId, now_s: float) -> bool:
         """Whether a server has lately answered a probe with an error that no start explains."""
         return now_s - self._failed_s.get(node, -math.inf) < PROBE_VALID_S
+
+    def answers_for_s(self, node: NodeId, now_s: float) -> float:
+        """For how long a server has answered all of its probes."""
+        return now_s - self._answers_since_s.get(node, now_s)
 
     def hangs(self, node: NodeId) -> bool:
         """Whether a server has not answered its latest probe."""
@@ -153,6 +158,8 @@ class StartWatch:
             probes[node].add(readiness)
         self._failed_s = {node: at_s for node, at_s in self._failed_s.items() if self.fails_probe(node, now_s)}
         self._failed_s |= {node: now_s for node, results in probes.items() if Readiness.FAILS in results}
+        answering = (node for node, results in probes.items() if results == {Readiness.ANSWERS})
+        self._answers_since_s = {node: self._answers_since_s.get(node, now_s) for node in answering}
         return probes
 
     def _note_downtimes(self, draft: Draft, view: NodeView, policies: ServicePolicies) -> None:
