@@ -15,6 +15,7 @@ server has passed its probation. A restart needs the probe itself: see `repair/c
 Source: docs/sessions.md.
 """
 
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
 import numpy as np
@@ -32,6 +33,7 @@ from state.nodes.workload import has_errors
 
 LARGE_SHARE = 0.4  # of failed requests, from which good answers are missing within seconds
 PROOF_WAIT_S = 20.0  # for which the isolation of such a server may wait for that
+UNEVEN_S = 600.0  # after an isolation, for which a server has fewer sessions than its peers
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,7 +56,8 @@ class OwnFaults:
         self._starts = starts
         self._added_errors = added_errors
         self._proven: set[NodeId] = set()
-        self._emptied: set[NodeId] = set()  # their sessions have moved, and their offence still counts
+        self._isolated_at: dict[NodeId, float] = {}  # the latest plant time, while that is recent
+        self._emptied_at: dict[NodeId, float] = {}  # the same for maintenance
         self._suspicions: dict[NodeId, _Suspicion] = {}
 
     def is_proven(self, node: NodeId) -> bool:
@@ -76,8 +79,8 @@ class OwnFaults:
         self._proven &= suspects
         self._proven |= suspects & view.servers.in_maintenance
         self._proven |= {node for node in suspects if self._starts.fails_probe(node, draft.now_s)}
-        emptied = (self._emptied | view.servers.in_maintenance) & records.keys()
-        self._emptied = {node for node in emptied if records[node].offences}
+        self._isolated_at = _recent(self._isolated_at, withheld, draft.now_s)
+        self._emptied_at = _recent(self._emptied_at, view.servers.in_maintenance, draft.now_s)
         suspects = {node for node in suspects - self._proven if not self._may_be_crowded(view, node, critical)}
         self._proven |= suspects & view.servers.hitting_many_clients
         earlier = self._suspicions
@@ -87,7 +90,7 @@ class OwnFaults:
             if not view.active[index] or not view.keeps_clients(node):
                 continue
             peers = view.group_of(index) & view.active & ~view.reduced & ~looks_bad & ~view.among([node])
-            was_isolated = node in records and records[node].offences > 0  # so it may have lost its users
+            was_isolated = node in self._isolated_at  # so it may have lost its users
             suspicion = earlier.get(node) or _Suspicion(
                 draft.now_s, _usual_ratio(view, index, peers, was_isolated=was_isolated)
             )
@@ -100,8 +103,13 @@ class OwnFaults:
     def _may_be_crowded(self, view: NodeView, node: NodeId, critical: float) -> bool:
         """Whether a server has got the sessions of a peer, and has no errors that would show a fault."""
         index = view.topology.index[node]
-        has_got_sessions = bool(self._emptied) and (view.among(self._emptied - {node}) & view.group_of(index)).any()
+        has_got_sessions = (view.among(self._emptied_at.keys() - {node}) & view.group_of(index)).any()
         return bool(has_got_sessions and not has_errors(view, critical)[index])
+
+
+def _recent(times_s: Mapping[NodeId, float], present: Iterable[NodeId], now_s: float) -> dict[NodeId, float]:
+    """The times within `UNEVEN_S`, and `now_s` for the `present` servers."""
+    return {node: at_s for node, at_s in times_s.items() if now_s - at_s < UNEVEN_S} | dict.fromkeys(present, now_s)
 
 
 def _may_be_large(view: NodeView, index: int) -> bool:

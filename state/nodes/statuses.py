@@ -131,7 +131,7 @@ class StatusKeeper:
         state, score, failing = draft.state, view.findings.shown_scores(), view.findings.failing_nodes()
         recorded = [*state.nodes, *state.wells, *state.blocked, *state.exemptions, *state.requests]
         recorded += [node for node, repair in state.repairs.items() if repair.stage in UNDER_WAY]
-        is_notable = view.among([*recorded, *self._of_isolations])
+        is_notable = view.among([*recorded, *self._of_isolations, *self._of_sessions])
         is_notable |= ~view.active | (score > self._policies.common.gravity_critical)
         is_notable[list(failing)] = True
         indices = np.flatnonzero(is_notable).tolist()

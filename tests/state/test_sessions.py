@@ -76,6 +76,14 @@ def test_only_errors_count_against_a_server_that_got_sessions(fault, moved):
     assert site.run().servers.in_maintenance == moved
 
 
+def test_the_call_for_a_person_outlasts_a_return():
+    """A server without proof returns, and its users still fail."""
+    site = cookie_site("", sticky_share=1.0, length_s=150.0)
+    site.servers.add_client(Client(3.0, status=500, server="web1"), FAULT_S, 150.0)
+    assert all(site.run(at_s).governor.status().servers["web1"].has_stuck_sessions for at_s in range(80, 150, 5))
+    assert site.of(EventKind.RESTORATION_INTENDED)
+
+
 def test_a_failed_probe_is_proof():
     """It also ends the dead end after a lower weight without effect."""
     site = cookie_site("", servers=2, sticky_share=1.0, length_s=END_S + 5.0)
