@@ -4,7 +4,7 @@
 
 Everything is real and runs in real time, but the handlers sleep instead of computing. Each case has four servers with
 two synchronous workers each. All cases run side by side, and both setups of a case get the same requests at the same
-times. After a healthy time, one server becomes faulty until the end. The figures are the users' own records.
+pace. After a healthy time, one server becomes faulty until the end. The figures are the users' own records.
 
 A machine that is too busy to send the requests in time spoils the run: nothing is saved, and the exit code is 1.
 """
@@ -42,6 +42,7 @@ WORK_S = 0.5  # the mean of a request
 WORK_SHAPE = 4.0  # of its gamma distribution
 POST_SHARE = 0.2  # HAProxy cannot retry these
 HEALTHY_S = 75.0
+STAGGER_S = 0.1  # between the setups, or the same one would always wait for the processor
 LATE_MAX_S = 0.1  # within which 99 % of the requests must be sent
 TUNING = (*BEST_HAPROXY, "timeout server 5s", "timeout check 2s", "timeout queue 10s", "option abortonclose")
 CONFIG = '[plant]\nkind = "fleet"\n[fleet.actuator]\nkind = "haproxy"\nsockets = ["{socket}"]\nbackends = "all"\n'
@@ -71,6 +72,7 @@ def measure(directory: Path, fault_s: float, seed: int) -> tuple[list[Sequence[o
         services = [(case, site[case]) for case in CASES for site in (alone, governed)]
         for _, service in services:
             stack.enter_context(service)
+            time.sleep(STAGGER_S)
         time.sleep(HEALTHY_S)
         failed_at = time.monotonic()
         for case, service in services:
