@@ -178,15 +178,29 @@ def _one_line(text: str | None) -> str:
     return " ".join((text or "").split())
 
 
+SOURCE_NAMES = {"counters": "counters", "log": "log", "prometheus": "Prometheus", "table": "recording"}
+# Limits that follow from what a source shows, and have no row in the table of situations.
+FURTHER_LIMITS = (
+    ("any", "A fault that all servers share, such as a slow database, is reported, but no server is drained."),
+    ("any", "In a [nearly full service](capacity.md), a slow server is hard to tell from a long queue."),
+    ("counters", "Where durations vary widely, their mean often hides a server that is twice as slow."),
+    ("counters, log", "Errors of GraphQL, and of gRPC behind HAProxy, have status 200. Count them in Prometheus."),
+    ("counters, log", "A fault on a rare route is lost among other requests. Prometheus finds it by a route's label."),
+    ("log", "Most access logs do not name the server that failed before a retry."),
+    ("log", "In a mostly quick service, routes that often take over 5 s count as long polls, and show no slowness."),
+)
+
+
 def detection_limits() -> str:
-    """The known limits of detection, from the table of situations that the tests run."""
+    """The known limits of detection by source, most of them from the table of situations that the tests run."""
     sys.path.append(str(TESTS / "situations"))
     table = importlib.import_module("table")
-    lines = []
+    rows = list(FURTHER_LIMITS)
     for sentence, sources in table.known_limits():
-        is_general = len(sources) > 1
-        lines.append(f"- {sentence}" if is_general else f"- {sentence} (Tested with: {sources[0].value}.)")
-    return "\n".join(lines)
+        names = [SOURCE_NAMES[source] for source in sources]
+        rows.append(("any" if len(names) == len(SOURCE_NAMES) else ", ".join(names), sentence))
+    rows.sort(key=lambda row: row[0].lower())
+    return "\n".join(["| source | limit |", "|---|---|", *(f"| {source} | {limit} |" for source, limit in rows)])
 
 
 def stage_diagram() -> str:
