@@ -5,7 +5,7 @@ KEY is one of:
 - `NAME`: all tables of `NAME.json`, and how they were measured
 - `NAME.TABLE`: one table
 - `NAME.origin`: the command, commit, date and hardware
-- `cluster.headline`, `rivals.headline`: the README's summaries of these two
+- a key of `_SUMMARIES`, such as `rivals.headline`: a sentence or a small table that is made from the saved ones
 """
 
 import json
@@ -40,7 +40,7 @@ def block(root: Path, key: str) -> str:
     if part == "origin":
         return origin
     try:
-        return _HEADLINES[key](tables) if key in _HEADLINES else _table_text(tables[part])
+        return _SUMMARIES[key](tables) if key in _SUMMARIES else _table_text(tables[part])
     except KeyError as error:
         raise MissingBlockError(f"{file} lacks {error}: run its benchmark with that, or change the page") from error
 
@@ -54,29 +54,105 @@ def _origin_text(origin: Origin) -> str:
     return f"{command} at commit {origin.commit[:8]}, on {origin.date}, with {origin.hardware}."
 
 
-def _cluster_headline(tables: Tables) -> str:
-    _, runs, well, named, wrong = tables["endings"][-1]
+def _cells(rows: Sequence[Sequence[str]]) -> dict[str, dict[str, str]]:
+    """The cells of a table, by the first cell of their row and the title of their column."""
+    header, *body = rows
+    return {row[0]: dict(zip(header[1:], row[1:], strict=True)) for row in body}
+
+
+def _cluster_isolated(tables: Tables) -> str:
     _, isolated, delay, others, _ = tables["isolation"][1]
-    rounds = tables["rounds"][1:]
-    healthy = [int(ended_well) for _, _, ended_well, *_ in rounds]
     return (
-        f"Of {runs} simulated runs, {well} ended with a healthy cluster: {min(healthy)} to {max(healthy)} in each of "
-        f"{len(rounds)} rounds, which differ in seeds, sizes and timing. In {named}, IACE named a fault that "
-        f"remained, and {wrong} ended wrongly. In the runs where nodes failed while it governed, it isolated "
-        f"{isolated} bad nodes, after a median of {delay} ticks, and {others} other nodes."
+        f"In simulated clusters, IACE isolated {isolated} bad nodes, after a median of {delay} ticks, and "
+        f"{'no' if others == '0' else others} other nodes."
     )
 
 
-def _rivals_headline(tables: Tables) -> str:
-    """Give each balancer one row alone and one with IACE. With several seeds, a cell has their range."""
-    header, *rows = tables.get("range") or tables["lost"]
-    by_fault = {row[0]: row for row in rows}
-    columns = {title: number for number, title in enumerate(header[:-1]) if header[number + 1] == "with IACE"}
-    lines = [["failed or slow requests, %", *HEADLINE_FAULTS]]
-    for title in HEADLINE_BALANCERS:
-        lines.append([title, *(by_fault[fault][columns[title]] for fault in HEADLINE_FAULTS)])
-        lines.append(["**with IACE**", *(by_fault[fault][columns[title] + 1] for fault in HEADLINE_FAULTS)])
+def _cluster_headline(tables: Tables) -> str:
+    _, runs, well, named, wrong = tables["endings"][-1]
+    return (
+        f"{_cluster_isolated(tables)} Of {runs} runs with every kind of fault, {well} ended healthy. In {named}, IACE "
+        f"named a fault that remained, and {wrong} ended wrongly."
+    )
+
+
+def _healing_collapsed(tables: Tables) -> str:
+    cells = _cells(tables["oracle"])
+    runs, without, with_iace = (
+        sum(map(int, cells[row].values())) for row in ("runs", "collapsed without IACE", "collapsed with IACE")
+    )
+    return f"Strong faults collapsed {without} of {runs} clusters without IACE, and {with_iace or 'none'} with it."
+
+
+def _healing_headline(tables: Tables) -> str:
+    as_modelled, off_model = _cells(tables["oracle"])["IACE's share of the oracle's gain"].values()
+    return (
+        f"{_healing_collapsed(tables)} Healing got {as_modelled} of an oracle's gain, and {off_model} where the "
+        "cluster differed from IACE's model."
+    )
+
+
+def _scoreboard_headline(tables: Tables) -> str:
+    cells = _cells(tables["totals"])
+    fleets = cells["fleets"]
+    audit = cells["audit"]
+    header = ["simulated services", "cases", "share of an oracle's gain", "made worse", "by at most"]
+    columns = ("cases", "gain", "worse off", "worst")
+    rows = [
+        ["at any load", *(fleets[column] for column in columns)],
+        ["with sessions, unusual clients and restarts", *(audit[column] for column in columns)],
+    ]
+    return (
+        f"{markdown([header, *rows])}\n\nIn {audit['untrue']} of those {audit['cases']} cases, IACE said something "
+        "that the clients' own records contradict."
+    )
+
+
+def _rivals_pairs(table: Sequence[Sequence[str]], title: str) -> str:
+    """Give each balancer one row, in which a cell has its figure alone and with IACE."""
+    header, *rows = table
+    by_fault = {row[0]: [cell.partition(" ±")[0] for cell in row] for row in rows}
+    columns = {name: number for number, name in enumerate(header[:-1]) if header[number + 1] == "with IACE"}
+    lines = [[title, *HEADLINE_FAULTS]]
+    for balancer in HEADLINE_BALANCERS:
+        pairs = (by_fault[fault][columns[balancer] : columns[balancer] + 2] for fault in HEADLINE_FAULTS)
+        lines.append([balancer, *(f"{alone} → **{with_iace}**" for alone, with_iace in pairs)])
     return markdown(lines)
 
 
-_HEADLINES = {"cluster.headline": _cluster_headline, "rivals.headline": _rivals_headline}
+def _rivals_headline(tables: Tables) -> str:
+    return _rivals_pairs(tables["lost"], "failed or slow requests, %")
+
+
+def _rivals_ranges(tables: Tables) -> str:
+    """With several seeds, each figure is their range."""
+    return _rivals_pairs(tables.get("range") or tables["lost"], "failed or slow requests, %: alone → with IACE")
+
+
+def _canary_summary(tables: Tables) -> str:
+    """The verdicts of each judge at any traffic. Only the first row of a group has its name."""
+    rows = []
+    group = ""
+    for row in tables["traffic"]:
+        group = row[0] or group
+        if "requests/s" not in group:
+            rows.append(row)
+    return markdown(rows)
+
+
+def _canary_by_traffic(tables: Tables) -> str:
+    header, *rows = tables["traffic"]
+    return markdown([header, *(row for row in rows if "requests/s" in row[0])])
+
+
+_SUMMARIES = {
+    "canary.by_traffic": _canary_by_traffic,
+    "canary.summary": _canary_summary,
+    "cluster.headline": _cluster_headline,
+    "cluster.isolated": _cluster_isolated,
+    "healing.collapsed": _healing_collapsed,
+    "healing.headline": _healing_headline,
+    "rivals.headline": _rivals_headline,
+    "rivals.ranges": _rivals_ranges,
+    "scoreboard.headline": _scoreboard_headline,
+}

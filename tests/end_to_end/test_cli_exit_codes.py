@@ -282,6 +282,8 @@ def test_every_feature_of_the_readme_is_checked():
     rows = {name: row for row, name in re.findall(r"^\|([^|]*)\| `iace run --scenario ([\w-]+)`", readme, re.MULTILINE)}
     assert rows.keys() == FEATURES.keys() <= {row[0] for row in ROWS}
     assert all(word in rows[name] for name, (word, _) in FEATURES.items())
+    codes = dict(re.findall(r"--scenario ([\w-]+)` \|.*\| (\d+) \|$", readme, re.MULTILINE))
+    assert codes == {row[0]: row[2].partition(":")[0] for row in ROWS if row[0] in FEATURES}
 
 
 def test_every_row_is_checked():

@@ -167,6 +167,13 @@ def test_the_picture_of_the_states_is_that_of_the_table(monkeypatch):
     assert {*picture.CONNECTED, *picture.APART} == set(Phase) - {Phase.IDLE}
 
 
+def test_the_life_cycle_in_the_readme_is_part_of_the_real_one():
+    """Each of its arrows is in the diagram that is generated from the table."""
+    simple, whole = (set(re.findall(r"\w+ --> \w+", text(page))) for page in ("README.md", "docs/isolation.md"))
+    assert simple
+    assert simple <= whole
+
+
 def test_every_guard_is_explained():
     """The reference names each of them."""
     page = text("docs/reference/guards.md")

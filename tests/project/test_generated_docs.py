@@ -130,16 +130,17 @@ def test_a_missing_result_is_named_and_the_others_are_filled(clone, capsys, key,
 
 
 def test_the_headline_of_the_balancers_pairs_their_columns(tmp_path):
-    """It has each balancer alone and with IACE, for three faults, and prefers the range of the seeds to their mean."""
+    """It has each balancer alone and with IACE, for three faults: as a mean, or as the range of the seeds."""
     titles = ("HAProxy, round robin", "HAProxy, tuned", "nginx, tuned")
     header = ["fault", *(cell for title in titles for cell in (title, "with IACE"))]
     faults = ("none", "150 ms slower", "30 % errors", "only 404")
     rows = [[fault, *(f"{row}.{column} to 9" for column in range(6))] for row, fault in enumerate(faults)]
     origin = dict.fromkeys(("command", "commit", "date", "hardware"), "")
     (tmp_path / "benchmarks" / "results").mkdir(parents=True)
-    tables = {"lost": [header], "range": [header, *rows]}
+    means = [[cell.replace("to", "±") for cell in row] for row in rows]
+    tables = {"lost": [header, *means], "range": [header, *rows]}
     (tmp_path / "benchmarks/results/rivals.json").write_text(json.dumps(origin | {"tables": tables}))
     lines = generate_docs.manual_figures.block(tmp_path, "rivals.headline").splitlines()
-    assert len(lines) == 8
-    assert lines[-2] == "| nginx, tuned | 1.4 to 9 | 2.4 to 9 | 3.4 to 9 |"
-    assert lines[-1] == "| **with IACE** | 1.5 to 9 | 2.5 to 9 | 3.5 to 9 |"
+    assert len(lines) == 5
+    assert lines[-1] == "| nginx, tuned | 1.4 → **1.5** | 2.4 → **2.5** | 3.4 → **3.5** |"
+    assert generate_docs.manual_figures.block(tmp_path, "rivals.ranges").endswith("| 3.4 to 9 → **3.5 to 9** |")
