@@ -4,22 +4,31 @@ import json
 import re
 import time
 from contextlib import closing
+from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 import yaml
 from pod_log_server import PodLogServer
 
+from controller.commands.doctor import log_check
+from controller.fleet.balancers.kind import Member
 from controller.fleet.balancers.kubernetes import gateways
 from controller.fleet.balancers.kubernetes.api import KubernetesApi
 from controller.fleet.balancers.kubernetes.credentials import Credentials
 from controller.fleet.balancers.kubernetes.pod_logs import PodLogs
+from controller.fleet.live_log.coverage import LogCoverage
 from controller.fleet.live_log.follower import Follower, NewLines
 from controller.fleet.live_log.lines import FIRST_LINE_S, LATE_S, LiveLog, LiveLogs
+from controller.fleet.live_log.tries import TryFinder
+from controller.fleet.settings import FleetSettings
+from metrics.observation import ServiceNaming
 from testbed.real.waiting import until
 
 NAME = "app.kubernetes.io/name"
 OF_GATEWAY = {"gateway.networking.k8s.io/gateway-name": "web"}
 NOW_S = 1_800_000_000.0
+POD = Member("web", "10.0.0.1:8080", None, admitted=True, serving=True, held=False, drained=False)
 
 
 @pytest.mark.parametrize(
@@ -134,3 +143,32 @@ def test_each_gateway_has_its_own_log():
     assert sum(len(block.requests) for reading in readings for block in reading.blocks) == 30
     assert readings[-1].gaps == readings[-1].problems.keys() == {"gateway:shop/other"}
     assert "Traefik" not in readings[-1].problems["gateway:shop/other"].to_do
+
+
+def two_gateways():
+    """A source that has found a gateway with the pod's requests, and one with unknown lines."""
+    source = Repeating("")
+    parts = [Repeating(nginx_line()), Repeating("something else")]
+    for part, name in zip(parts, ("edge", "other"), strict=True):
+        part.name = name
+    source.parts = lambda: parts
+    return LiveLogs([LiveLog(source)])
+
+
+def test_gateway_matters_only_if_a_governed_service_may_be_behind_it():
+    """That is so once a service appears that no log has."""
+    reading = two_gateways().read(NOW_S)
+    coverage = LogCoverage()
+    for members in ([POD], [POD, replace(POD, name="cart", address="10.0.0.2:8080", service="cart")]):
+        coverage.add(NOW_S, reading, TryFinder(ServiceNaming()).find(reading.blocks, members), members)
+        assert (coverage.is_whole, coverage.is_gap, coverage.servers_in("edge")) == (True, False, {"web"})
+        assert coverage.may_matter("other") is (len(members) > 1)
+
+
+def test_doctor_only_mentions_another_gateways_problem(monkeypatch):
+    """The check passes by the log that names the pods."""
+    monkeypatch.setattr(log_check, "open_logs", lambda *_, **__: two_gateways())
+    fleet = FleetSettings.model_validate({"log": {"sources": ["gateway:*"]}})
+    text = log_check.check_log(SimpleNamespace(config=SimpleNamespace(fleet=fleet), members=[POD]))
+    assert "they name 1 of 1 server" in text
+    assert "other: 100 % of its lines are in no known format" in text
