@@ -66,11 +66,11 @@ def test_sessions_leave_a_broken_server_and_a_client_keeps_none_out():
 
 @pytest.mark.proof
 def test_a_faulty_server_that_keeps_most_users_is_drained_in_the_end():
-    """Its first drain cannot tell it from a client. With its full weight, it lacks good answers."""
+    """With its full weight it lacks good answers, which no client explains. So its users move too."""
     fault = BROKEN._replace(fault="30 % errors", until_s=300.0)
     service = replace(STICKY, length_s=300.0)
     (record,) = audited([replace(COOKIES, service=service, changes=(fault,), sticky_share=0.7)])
-    assert any("still gets requests" in (claim.problem or "") for claim in record.claims[-30:])
+    assert record.results.ended(270.0, 300.0)[0] == 0
 
 
 @pytest.mark.proof
