@@ -136,6 +136,8 @@ IsolationSettings:
   "reduced_share": {"type": "number", "maximum": 1, "exclusiveMinimum": 0}
   "checks_capacity": {"type": "boolean"}
   "takes_precautions": {"type": "boolean"}
+  "moves_sessions": {"type": "boolean"}
+  "session_price_s": {"type": "number", "minimum": 0}
   "zone_mode": {"type": "string", "enum": ["observe", "approve", "act"]}
   "backup_mode": {"type": "string", "enum": ["observe", "approve", "act"]}
   "cordon_mode": {"type": "string", "enum": ["observe", "approve", "act"]}
@@ -237,6 +239,8 @@ ServiceIsolation:
   "probation_ticks": {"type": "integer", "minimum": 1}
   "reduced_share": {"type": "number", "maximum": 1, "exclusiveMinimum": 0}
   "takes_precautions": {"type": "boolean"}
+  "moves_sessions": {"type": "boolean"}
+  "session_price_s": {"type": "number", "minimum": 0}
   "zone_mode": {"type": "string", "enum": ["observe", "approve", "act"]}
   "backup_mode": {"type": "string", "enum": ["observe", "approve", "act"]}
   "cordon_mode": {"type": "string", "enum": ["observe", "approve", "act"]}

@@ -20,7 +20,7 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from metrics.figures import FAILURES_MIN
+from metrics.figures import FAILURES_MIN, Account
 from metrics.fleet.model import nats_against
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import Bools, NodeId
@@ -42,11 +42,11 @@ class _Suspicion:
 
     Attributes:
         since_s: the plant time at which that began.
-        usual_ratio: its good answers before, as a multiple of a peer's.
+        usual_ratio: its good answers before, as a multiple of a peer's; None if it is new.
     """
 
     since_s: float
-    usual_ratio: float
+    usual_ratio: float | None
 
 
 class OwnFaults:
@@ -90,12 +90,16 @@ class OwnFaults:
             if not view.active[index] or not view.keeps_clients(node):
                 continue
             peers = view.group_of(index) & view.active & ~view.reduced & ~looks_bad & ~view.among([node])
-            was_isolated = node in self._isolated_at  # so it may have lost its users
-            suspicion = earlier.get(node) or _Suspicion(
-                draft.now_s, _usual_ratio(view, index, peers, was_isolated=was_isolated)
+            served_s = min(view.findings.counts.evidence_s[index], draft.now_s - self._isolated_at.get(node, -np.inf))
+            suspicion = earlier.get(node) or _Suspicion(draft.now_s, _usual_ratio(view, index, peers, served_s))
+            # Short windows count only at first, since one of them would sooner or later have few answers by chance.
+            windows = (0, None, -1) if draft.now_s - suspicion.since_s < PROOF_WAIT_S else (-1,)
+            lacks_answers = any(
+                _lacks_answers(view, index, peers, suspicion.usual_ratio, window)
+                for window in windows
+                if _fails_many(view.findings.server_account(index, window), served_s)
             )
-            has_replaced_answers = not was_isolated and self._added_errors.is_own_fault(node)
-            if has_replaced_answers or _lacks_answers(view, index, peers, suspicion, draft.now_s):
+            if lacks_answers or (node not in self._isolated_at and self._added_errors.is_own_fault(node)):
                 self._proven.add(node)
             else:
                 self._suspicions[node] = suspicion
@@ -122,34 +126,33 @@ def _may_be_large(view: NodeView, index: int) -> bool:
     return False
 
 
-def _usual_ratio(view: NodeView, index: int, peers: Bools, *, was_isolated: bool) -> float:
-    """The good answers of a server before the middle window, as a multiple of a peer's.
+def _usual_ratio(view: NodeView, index: int, peers: Bools, served_s: float) -> float | None:
+    """The good answers of a server before the middle window, as a multiple of a peer's; 1 if none are known.
 
-    A server without any is compared with a peer, unless an isolation explains that and it has good answers now.
+    It is None for a server that has had its full weight only for a short `served_s`, and so may have few users.
     """
+    longest = view.findings.server_account(index, -1)
+    if longest is None or served_s < min(longest.window_s, view.findings.counts.evidence_s[peers].max(initial=0.0)):
+        return None
     server = view.among([view.topology.nodes[index]])
     at_server, at_peers = (_good(view, nodes, -1) - _good(view, nodes, None) for nodes in (server, peers))
-    if min(at_server, at_peers) >= FAILURES_MIN:
-        return at_server * int(np.count_nonzero(peers)) / at_peers
-    return 0.0 if was_isolated and _good(view, server, 0) else 1.0
+    return at_server * int(np.count_nonzero(peers)) / at_peers if min(at_server, at_peers) >= FAILURES_MIN else 1.0
 
 
-def _lacks_answers(view: NodeView, index: int, peers: Bools, suspicion: _Suspicion, now_s: float) -> bool:
-    """Whether a server fails a large share of its requests, and gives fewer good answers than usual beyond chance.
+def _fails_many(account: Account | None, served_s: float) -> bool:
+    """Whether a large share has failed in a window in which the server had its full weight."""
+    return account is not None and account.window_s <= served_s and account.share >= LARGE_SHARE
 
-    Short windows count only at first, since one of them would sooner or later have few answers by chance.
-    """
-    for window in (0, None, -1) if now_s - suspicion.since_s < PROOF_WAIT_S else (-1,):
-        account = view.findings.server_account(index, window)
-        if account is None or not account.share >= LARGE_SHARE or not (at_peers := _good(view, peers, window)):
-            continue
-        good = _good(view, view.among([view.topology.nodes[index]]), window)
-        total = good + at_peers
-        usual_part = suspicion.usual_ratio / (suspicion.usual_ratio + int(np.count_nonzero(peers)))
-        has_fewer = good < (1.0 - LARGE_SHARE / 2.0) * usual_part * total  # second tries may make up for half
-        if has_fewer and nats_against(good, total, usual_part) >= PROOF_NATS:
-            return True
-    return False
+
+def _lacks_answers(view: NodeView, index: int, peers: Bools, usual_ratio: float | None, window: int | None) -> bool:
+    """Whether a server gives fewer good answers than usual beyond chance. Without a usual ratio, it must give none."""
+    good = _good(view, view.among([view.topology.nodes[index]]), window)
+    total = good + _good(view, peers, window)
+    if usual_ratio is None and good:
+        return False
+    usual_part = 1.0 / (1.0 + np.count_nonzero(peers) / (usual_ratio or 1.0))
+    has_fewer = good < (1.0 - LARGE_SHARE / 2.0) * usual_part * total  # second tries may make up for half
+    return bool(has_fewer and nats_against(good, total, usual_part) >= PROOF_NATS)
 
 
 def _good(view: NodeView, servers: Bools, window: int | None) -> float:
