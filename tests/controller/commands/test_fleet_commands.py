@@ -91,7 +91,7 @@ def test_what_the_balancer_lacks_is_told(fleets, configured, doctor):
     results = doctor()
     assert results["balancer"][0] == "finding"
     assert "it needs `level admin`" in results["balancer"][1]
-    assert "a reload of HAProxy puts every drained server back into service" in results["reload"][1]
+    assert results["reload"] == ("ok", "if a reload forgets a drain, IACE repeats it at its next measurement")
     assert results["servers"][0] == "finding"
     assert f"{fleets.shop[4].address} is not a server of" in results["servers"][1]
     assert results["groups"] == ("ok", "1 group of 5 servers: one server of each may be isolated")
