@@ -32,6 +32,7 @@ class Account:
         measured_share: the part of the middle window between its first and last scrape; the rest is extrapolated.
         slow_share: the share of requests that were slow; NaN if no signal shows that.
         slow_samples: the requests or seconds that this share rests on.
+        has_just_begun: whether IACE has counted for less than the shortest window.
     """
 
     window_s: float
@@ -46,6 +47,7 @@ class Account:
     measured_share: float = 1.0
     slow_share: float = math.nan
     slow_samples: float = 0.0
+    has_just_begun: bool = False
 
     @property
     def requests(self) -> float:
@@ -59,9 +61,12 @@ class Account:
 
     @property
     def share(self) -> float:
-        """The share of failed requests; NaN without requests, and in place of about 0 if some seem to be missing."""
+        """The share of failed requests; NaN without requests.
+
+        If some requests seem to be missing, it is also NaN in place of about 0, and in the first seconds of counting.
+        """
         lacks_requests = self.blind_spot in (BlindSpot.SILENT_SERVER, BlindSpot.LATE_ANSWERS)
-        if not self.requests or (lacks_requests and self.bad <= FAILURES_MIN):
+        if not self.requests or (lacks_requests and (self.bad <= FAILURES_MIN or self.has_just_begun)):
             return math.nan
         return self.bad / self.requests
 

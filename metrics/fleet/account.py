@@ -23,7 +23,7 @@ from metrics.fleet.slow_requests import Slowness, slowness
 from metrics.fleet.statistics import has_requests
 from metrics.fleet.windows import USUAL_WINDOWS_S, WINDOW_SCRAPES
 from metrics.kpi import ERROR_RATIO
-from metrics.observation import ANSWER_S, Bools, Fleet, Floats, RequestCounts, Topology
+from metrics.observation import ANSWER_S, Bools, Count, Fleet, Floats, RequestCounts, Topology
 
 HANGING_SHARE = 0.5  # of a server's requests; if more are overdue, they count as failed before they time out
 LATE_SHARE_MAX = 0.02  # of a service's requests; if more are late, it is unknown how many users have left
@@ -130,6 +130,7 @@ class Accounts:
             measured_share=self._measured_share if window == self.middle else 1.0,
             slow_share=slow.share.item(service),
             slow_samples=slow.samples.item(service),
+            has_just_begun=self._counted_s < self.windows_s[0],
         )
 
     def slowness(self, window: int | None = None) -> Slowness:
@@ -177,6 +178,11 @@ class Accounts:
             bad=float(bad[window]),
             blind_spot=None if self._users else BlindSpot.SERVERS_ONLY,
         )
+
+    @cached_property
+    def _counted_s(self) -> float:
+        """For how long there have been counts of any server."""
+        return float(np.fmax.reduce(self._fleet.counts.evidence_s, initial=0.0))
 
     @cached_property
     def _measured_share(self) -> float:
@@ -303,14 +309,18 @@ class Accounts:
         """Return float64[N], the requests that have waited for too long at each server.
 
         A window counts too few of them if requests of an earlier hang time out in it, so this uses the highest count of
-        all windows. At a drained server that gives no good answers, every waiting request counts.
+        all windows. At a drained server that gives no good answers, every waiting request counts. Soon after IACE's
+        start that holds for any server, since the age of its open requests is unknown.
         """
         overdue: Floats = self._overdue.max(axis=0)
         traffic = self._fleet.counts.traffic
         if traffic is None or traffic.waiting is None:
             return overdue
-        is_drained_and_silent = ~self._fleet.servers.serving & (traffic.ended <= traffic.errors)
-        return np.fmax(overdue, traffic.waiting * is_drained_and_silent)
+        is_silent = traffic.ended <= traffic.errors
+        activity = self._fleet.counts.activity
+        if activity is not None and activity.servers == self._topology.nodes and self._counted_s < TIMEOUT_S:
+            return np.fmax(overdue, activity.counts[Count.WAITING] * is_silent)
+        return np.fmax(overdue, traffic.waiting * (is_silent & ~self._fleet.servers.serving))
 
     def _has_silent(self) -> Bools:
         """bool[S], the services in which a server with its full weight reports hardly any requests, unlike others."""

@@ -12,7 +12,7 @@ from metrics.fleet.account import Accounts
 from metrics.fleet.peers import PeerComparison
 from metrics.fleet.service_limits import has_failed_until_now, is_too_slow
 from metrics.kpi import FLEET_CATALOGUE
-from metrics.observation import Counted, ServiceRequests, Traffic
+from metrics.observation import Activity, Count, Counted, ServiceRequests, Traffic
 from testbed.real.fleet_nodes import WINDOWS_S, errors, seen, slow
 
 EVEN = [50, 50, 50, 50]
@@ -209,3 +209,19 @@ def test_slowness_must_last_and_ends_well_below_its_limit(recent, overall, expec
     signal = slow([NONE, [recent, 0, 0, 0], [overall, 0, 0, 0]], LONGER * EVEN)
     findings = PeerComparison().update(seen(errors(NONE, EVEN), signal, serving=FIRST_IS_OUT))
     assert is_too_slow(findings, 0, FLEET_CATALOGUE) is expected
+
+
+@pytest.mark.parametrize(
+    ("counted_s", "sees_users", "share"), [(2.0, False, math.nan), (8.0, False, 0.1), (40.0, True, 0.1)]
+)
+def test_requests_from_before_the_start_may_have_lost_their_users(counted_s, sees_users, share):
+    """A server that gives no answers has had 40 open requests since before the first reading."""
+    observation = seen(errors(NONE, [0, 50, 50, 50]), evidence_s=[counted_s] * 4)
+    rates = np.array([0.0, 10.0, 10.0, 10.0])
+    fleet = observation.fleet.with_counts(
+        service_requests=balancer(150, 15, late=0 * LONGER),
+        traffic=Traffic(5.0, rates, rates, *np.zeros((3, 4))),
+        activity=Activity.of(0.0, 1.0, observation.topology.nodes, {"s0": {Count.WAITING: 40}}),
+    )
+    account = Accounts(fleet, observation.topology).of_service(0)
+    assert (account.sees_users, account.share) == (sees_users, pytest.approx(share, nan_ok=True))
