@@ -121,6 +121,8 @@ class Baseline:
         peer_count: the number of healthy peers.
         symptom: None if the isolation cannot be judged, or has had its final verdict.
         sessions_moved_s: the plant time at which the server's sessions were moved later on; None if they were not.
+        group_part: the part of its group's requests that the server had; None if that is unknown.
+        instead_of: the limit that forbade its drain, so that it got a lower weight; else None.
     """
 
     at_s: float
@@ -130,3 +132,5 @@ class Baseline:
     peer_count: int
     symptom: Symptom | None = None
     sessions_moved_s: float | None = None
+    group_part: float | None = None
+    instead_of: str | None = None

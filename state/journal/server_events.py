@@ -128,7 +128,7 @@ def _step_intended(state: DurableState, event: Event) -> None:
     times = {"since_s": event.at_s, "isolated_s": event.at_s}
     record = records.from_event(NodeRecord, event, status=NodeStatus.ISOLATING, offences=offences, **times)
     if "baseline" in data:
-        record.baseline = from_json(Baseline, data["baseline"])
+        record.baseline = replace(from_json(Baseline, data["baseline"]), instead_of=data.get("instead_of"))
     elif previous is not None and data.get("is_next_step"):
         record.baseline = previous.baseline
     _destination(state, node, record.trigger)  # refuses a step without a row before it is carried out

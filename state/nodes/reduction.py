@@ -17,10 +17,11 @@ from typing import NamedTuple
 import numpy as np
 
 from metrics.kpi import ERROR_RATIO
-from metrics.observation import Bools, Floats, NodeId, RequestCounts
+from metrics.observation import Bools, NodeId, RequestCounts
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import NodeRecord, ZoneShift
 from state.nodes import isolation
+from state.nodes.effect.baseline import all_requests, part_of_requests
 from state.nodes.effect.chance import LIKELY_NATS_MIN, beyond_chance
 from state.nodes.evidence import Evidence
 from state.nodes.isolation import LAG_TICKS, BudgetState, IsolationPolicy
@@ -83,7 +84,7 @@ class ReductionWatch:
     def __init__(self, policy: IsolationPolicy, evidence: Evidence) -> None:
         self.policy = policy
         self._evidence, self._detector = evidence, evidence.detector
-        self._parts_before: dict[NodeId, float] = {}  # of its group's requests, until the effect is checked
+        self._tested: dict[NodeId, float] = {}  # the time of the baseline against which each weight was tested
         self._not_before_s: dict[NodeId, float] = {}  # when nodes may be reduced again
 
     def plan(self, draft: Draft, budget: BudgetState, view: NodeView, index: int) -> Reduction | None:
@@ -94,7 +95,6 @@ class ReductionWatch:
         fault = find_fault(view, node, healthy) if draft.now_s >= self._not_before_s.get(name, -math.inf) else None
         if fault is None or 2 * np.count_nonzero(healthy & ~bad_too(view, fault)) < np.count_nonzero(group):
             return None
-        self._parts_before[name] = _part_of_requests(view, index)
         return plan_reduction(self.policy, budget, view, index, fault)
 
     def has_settled(self, draft: Draft, view: NodeView, node: NodeId) -> bool:
@@ -107,11 +107,27 @@ class ReductionWatch:
         if cause := self._others_problem(draft, part, node):
             # Until the windows have filled again, the node may seem to be the only bad one.
             self._not_before_s[node] = draft.now_s + settling_s(view, self._evidence.tick_s)
-        elif self.has_settled(draft, view, node) and view.is_reduced(node) and _is_large(draft.state.nodes[node]):
-            before = self._parts_before.pop(node, math.nan)
-            if _part_of_requests(view, view.topology.index[node]) >= UNCHANGED * before:
-                cause, self._not_before_s[node] = ReturnCause.NO_EFFECT, draft.now_s + self.policy.backoff_max_s
+        elif self._has_no_effect(draft, view, node):
+            cause, self._not_before_s[node] = ReturnCause.NO_EFFECT, draft.now_s + self.policy.backoff_max_s
         return cause
+
+    def _has_no_effect(self, draft: Draft, view: NodeView, node: NodeId) -> bool:
+        """Whether a node that may not be drained gets as many requests as before.
+
+        That is tested once, since repeated tests would find it by chance.
+        """
+        record = draft.state.nodes[node]
+        before = record.baseline
+        if before is None or before.instead_of is None or self._tested.get(node) == before.at_s:
+            return False
+        part = part_of_requests(view, view.topology.index[node])
+        is_due = self.has_settled(draft, view, node) and view.is_reduced(node) and _is_large(record)
+        # A restarted controller has yet to fill its windows.
+        has_window = draft.now_s - self._evidence.starts.since_s >= settling_s(view, self._evidence.tick_s)
+        if not is_due or not has_window or part is None or before.group_part is None:
+            return False
+        self._tested[node] = before.at_s
+        return part >= UNCHANGED * before.group_part
 
     def _others_problem(self, draft: Draft, part: ServicePart, node: NodeId) -> ReturnCause | None:
         view, record = part.view, draft.state.nodes[node]
@@ -163,7 +179,7 @@ def plan_reduction(
     It keeps `reduced_share` of its requests, and fewer if it does more harm than a slow node. It keeps more if its
     recovery could not be seen otherwise, or if the others would be too busy.
     """
-    requests = float(_all_requests(view)[index])
+    requests = float(all_requests(view)[index])
     is_adjustable = view.topology.nodes[index] in view.servers.adjustable
     if policy.absolute_max == 0 or not is_adjustable or not requests or budget.tokens < 1 - isolation.ROUNDING:
         return None
@@ -249,19 +265,6 @@ def fault_of(record: NodeRecord | ZoneShift) -> Fault:
 def _is_large(record: NodeRecord) -> bool:
     """Whether a reduction must show in the node's requests; chance hides a small step."""
     return (record.weight_share or 0.0) <= SHARE_MAX
-
-
-def _part_of_requests(view: NodeView, index: int) -> float:
-    """The part of its group's requests that the node at this index has had in the middle window; NaN if unknown."""
-    requests = _all_requests(view)
-    total = float(requests[view.group_of(index)].sum())
-    return float(requests[index]) / total if total else math.nan
-
-
-def _all_requests(view: NodeView) -> Floats:
-    """float64[N], the requests of each node in the middle window; 0 if no signal counts them."""
-    counted = [view.findings.requests(own.name)[1] for own in view.findings.counts.requests if own.counts_requests]
-    return np.asarray(np.max([np.zeros(len(view.active)), *counted], axis=0))
 
 
 def _share_for_load(policy: IsolationPolicy, budget: BudgetState, view: NodeView, index: int) -> float:

@@ -236,6 +236,17 @@ def test_a_reduction_ends_when_the_load_rises():
     assert (stage.servers.values(), return_reasons(stage)) == ([1, 1], [ReturnCause.LOAD.row.text])
 
 
+def test_a_weight_without_effect_is_noticed_after_a_restart():
+    """The server's earlier part of the requests is in its baseline."""
+    stage = WeightedStage(2)
+    stage.servers.ignores_weights = True
+    stage.suffer(12, web2=FAILING)
+    assert stage.state.reduced() == {"web2"}
+    stage.restart()
+    stage.suffer(40, web2=FAILING)
+    assert return_reasons(stage) == [ReturnCause.NO_EFFECT.row.text]
+
+
 def test_a_weight_without_effect_is_restored():
     """If the server gets as many requests as before, it is not shown as reduced for long."""
     stage = WeightedStage(2)

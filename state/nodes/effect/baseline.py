@@ -5,7 +5,7 @@ import statistics
 import numpy as np
 
 from metrics.kpi import ERROR_RATIO
-from metrics.observation import Bools
+from metrics.observation import Bools, Floats
 from state.governor_inputs import NodeView, ServicePart
 from state.journal.baseline_records import Baseline, Load, Rates, Symptom, Users
 from state.nodes.effect.measured import healthy_share, mean_wait_s, unserved, useful_answers
@@ -28,7 +28,21 @@ def measure_baseline(part: ServicePart, index: int, evidence: Evidence, now_s: f
         usual_rate=_load(view, server, workload.usual(server) if has_work else None).rate,
         peers=_load(view, peers, workload.usual(peers) if has_work else None) if peers.any() else None,
         peer_count=int(np.count_nonzero(peers)),
+        group_part=part_of_requests(view, index),
     )
+
+
+def part_of_requests(view: NodeView, index: int) -> float | None:
+    """The part of its group's requests that the node at this index has had in the middle window; None if unknown."""
+    requests = all_requests(view)
+    total = float(requests[view.group_of(index)].sum())
+    return float(requests[index]) / total if total else None
+
+
+def all_requests(view: NodeView) -> Floats:
+    """float64[N], the requests of each node in the middle window; 0 if no signal counts them."""
+    counted = [view.findings.requests(own.name)[1] for own in view.findings.counts.requests if own.counts_requests]
+    return np.asarray(np.max([np.zeros(len(view.active)), *counted], axis=0))
 
 
 def measure_symptom(part: ServicePart, index: int, signal: str, clean_below: float) -> Symptom | None:
