@@ -377,9 +377,8 @@ class OperatorCommands:
         order = IsolationOrder(approver=commanded.actor)
         _check_guards(self._nodes.isolate_for_operator(draft, node, allowed, order), draft.state)
         if (share := draft.state.nodes[node].weight_share) is not None:
-            then = (
-                "at first, and fewer if the others cope" if self._nodes.is_in_steps(node) else "until it has recovered"
-            )
+            is_step = draft.state.nodes[node].target_share is not None
+            then = "at first, and fewer if the others cope" if is_step else "until it has recovered"
             return _accepted(f"{node} will get {100 * share:.0f} % of its requests {then}")
         return _accepted(f"{node} will be isolated; to see when it returns: {iace_command('explain', node)}")
 

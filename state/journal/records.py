@@ -121,6 +121,7 @@ class NodeRecord:
         weight_share: the share of its usual requests that it keeps, if its latest isolation is a reduction of its
             weight; None for a drain.
         fault_signal, fault_share: the signal for which it was reduced, and its share of bad requests at the time.
+        target_share: the share that it is to get once its peers have room; None if their room does not limit it.
         zone: the zone with which it was reduced; None if the fault is its own.
         to_backup: True if it served alone, and was drained in favour of a backup; else None.
         is_needed: True if it has returned because the others were overloaded, and so gets all of its requests at once.
@@ -150,6 +151,7 @@ class NodeRecord:
     weight_share: float | None = None
     fault_signal: str | None = None
     fault_share: float | None = None
+    target_share: float | None = None
     zone: str | None = None
     to_backup: bool | None = None
     is_needed: bool | None = None
@@ -539,6 +541,7 @@ ADDED = (  # to records since version 4
     "weight_share",
     "fault_signal",
     "fault_share",
+    "target_share",
     "zone",
     "servers",
     "to_backup",

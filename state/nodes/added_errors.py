@@ -7,7 +7,7 @@ that server cannot give users one more good answer, and costs the capacity of a 
 A sequential test compares the two explanations from the moment that the server looks bad. Users who repeat each failed
 request make a fault look like a client, so the test can only delay an isolation.
 
-Source: docs/capacity.md.
+Source: docs/detection.md.
 """
 
 import math

@@ -7,7 +7,7 @@ from metrics.observation import NodeId
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY, Actor, DurableState, NodeRecord
 from state.machine.server_machine import Trigger, allows
-from state.nodes.capacity import CapacityWatch
+from state.nodes.capacity.watch import CapacityWatch
 from state.nodes.evidence import Evidence
 from state.nodes.failed_actions import FailedAction
 from state.nodes.isolation import BudgetState, IsolationPolicy, Mode, Removal
@@ -87,7 +87,6 @@ class Candidate:
         origin: who proposes it.
         reduction: the lower weight that it is to get; None for a drain.
         order: what is journaled about its author.
-        target_share: the share of its requests that it keeps in the end, if this is a step towards that; else None.
         follows_peer: whether the isolation of another server of its group is under way.
         reserved: the indices of servers that keep their place among the isolated ones, although they serve.
         replaces_first: whether it serves until its replacement is ready.
@@ -99,7 +98,6 @@ class Candidate:
     origin: Origin
     reduction: Reduction | None = None
     order: IsolationOrder = IsolationOrder()
-    target_share: float | None = None
     follows_peer: bool = False
     reserved: tuple[int, ...] = ()
     replaces_first: bool = False

@@ -84,7 +84,7 @@ class IsolationPolicy:
             several services; it limits the damage of an error in the controller.
         reduced_share: share of its requests that a slow node keeps if it may not be drained; over a half for all.
         mode, zone_mode, backup_mode: what is done about a bad node, a bad zone, and a bad node that has a backup.
-        checks_capacity: whether the rules of `capacity.py` apply, which need `judges_benefit` too.
+        checks_capacity: whether the rule in `capacity/` applies, which needs `judges_benefit` too.
         takes_precautions: whether a node gets a lower weight for some seconds at the first sign of a fault.
         repair: how a bad node is repaired; None for no repairs.
         cordon_mode, cordons_max: what is done about a bad host, and how many may be cordoned at a time.

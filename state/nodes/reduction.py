@@ -45,13 +45,22 @@ class Fault(NamedTuple):
 
 
 class Reduction(NamedTuple):
-    """What is journaled with a reduction, see `NodeRecord`; `instead_of` is the guard that forbade the drain."""
+    """What is journaled with a reduction; `NodeRecord` describes most fields.
+
+    Attributes:
+        instead_of: the guard that forbade the drain.
+        added_rate: the requests a second that the peers are forecast to get in addition; None without a forecast.
+        raised_from: the server's previous share, if that was lower.
+    """
 
     weight_share: float
     fault_signal: str
     fault_share: float
     zone: str | None = None
     instead_of: str | None = None
+    target_share: float | None = None
+    added_rate: float | None = None
+    raised_from: float | None = None
 
 
 class Recovery(NamedTuple):

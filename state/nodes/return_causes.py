@@ -60,9 +60,7 @@ class ReturnCause(StrEnum):
         "a peer has left, and the other servers may not have enough capacity",
         is_withdrawn=True,
     )
-    CAUGHT_UP = Row(
-        "caught_up", "it is as quick as its peers again: its requests had only queued by chance", is_withdrawn=True
-    )
+    NEEDED = Row("needed", "the other servers are about to become too busy", is_withdrawn=True)
     OTHERS_BAD = Row("others_bad", "too few of the other servers are healthy")
     LOAD = Row("load", "the other servers are too busy")
     NO_EFFECT = Row(

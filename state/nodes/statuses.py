@@ -27,7 +27,15 @@ Foresight = Callable[[NodeId], Refusal | None]  # what would forbid the isolatio
 
 # Only a tick can tell whether these refuse, so they hold until the next one.
 _OF_THE_TICK = frozenset(
-    {Guard.CAPACITY, Guard.CAPACITY_UNKNOWN, Guard.LOOK_AGAIN, Guard.EVIDENCE_TICKS, Guard.DRIFT, Guard.STORM}
+    {
+        Guard.CAPACITY,
+        Guard.CAPACITY_UNKNOWN,
+        Guard.CAPACITY_PENDING,
+        Guard.LOOK_AGAIN,
+        Guard.EVIDENCE_TICKS,
+        Guard.DRIFT,
+        Guard.STORM,
+    }
 )
 _MAY_BE_ISOLATED = frozenset({ServerState.SUSPECT, ServerState.BAD, ServerState.PROBATION})
 _BY_VERDICT = {

@@ -552,6 +552,7 @@ class QueueingServers(Actuator, ServerCounters):
 
     def nodes(self, *_) -> Sequence[Member]:
         """All servers."""
+        has_limit = self._service.balance == "tuned" and hasattr(Member, "request_limit")  # earlier releases lack it
         return [
             Member(
                 server.name,
@@ -566,6 +567,7 @@ class QueueingServers(Actuator, ServerCounters):
                 has_weight=self._service.has_weights,
                 keeps_clients=self._service.is_sticky,
                 turns=0.0 if self._service.is_sticky else self._weight(server),
+                **({"request_limit": self._service.workers} if has_limit else {}),
             )
             for server in self.servers
         ]

@@ -179,9 +179,8 @@ def isolated_in_cluster(config):
 
 
 def cases():
-    unknown_load = pytest.mark.xfail(reason="without durations, a drain needs 80 % errors", raises=AssertionError)
     for text, place in PLACES.items():
-        yield pytest.param(text, 0.7, id=place, marks=[unknown_load] if has_only_error_counters(text) else [])
+        yield pytest.param(text, 0.7, id=place)
         if has_only_error_counters(text):
             yield pytest.param(text, 1.0, id=f"{place}-only-errors")
 

@@ -2,21 +2,25 @@
 
 from dataclasses import replace
 
-import numpy as np
 import pytest
 from benchmarked_fleets import compared
 from governed_together import Run, all_governed, governs, own_result  # noqa: F401 - fixtures that pytest finds here
 
-from controller.views.report.event_text import sentence
+from controller.views.report.event_text import lack_of_room, sentence
 from controller.views.report.timeline import timeline, undone_isolations
 from metrics.fleet.activity import ActivityEvidence
 from state.journal.journal import restored
 from state.machine.event import EventKind
+from state.nodes.capacity.room import Limit
+from state.nodes.capacity.tracking import HOLD_S
+from state.nodes.capacity.watch import CapacityWatch, Choice
 from state.nodes.guards import Guard
-from state.nodes.queueing import Queue
 from state.nodes.return_causes import ReturnCause
+from testbed.harm import tolerated_s
+from testbed.scoreboard.references import chance_of
 from testbed.simulated.governed_queues import GovernedQueues
 from testbed.simulated.queueing_servers import Client, QueueingServers, Service, SimulatedHAProxy
+from testbed.simulated.random_fleets import Fleet
 
 pytestmark = pytest.mark.proof
 
@@ -27,8 +31,18 @@ NEARLY_FULL = Service(324, 4, 8, 0.95, 15.0, "steady", fault="only errors", quie
 
 @pytest.fixture
 def blind_forecast(monkeypatch):
-    """The forecast sees no queue, so that only the check after an action protects users."""
-    monkeypatch.setattr(Queue, "slowdown", lambda _, more: np.ones_like(more))
+    """The rule foresees no queue before its first step, and undoes that only once requests at the peers take 1.7 s."""
+    best_share, shortages = CapacityWatch.best_share, CapacityWatch.shortages
+
+    def too_bold(watch, draft, view, index, lowest=0.0):
+        choice = best_share(watch, draft, view, index, lowest)
+        return choice if draft.state.actions else Choice(lowest, Limit.NONE)
+
+    def only_measured(*arguments):
+        return (shortage for shortage in shortages(*arguments) if shortage.facts.get("harm_after_s", 0.0) > 1.7)
+
+    monkeypatch.setattr(CapacityWatch, "best_share", too_bold)
+    monkeypatch.setattr(CapacityWatch, "shortages", only_measured)
 
 
 def shares(governed):
@@ -38,7 +52,7 @@ def shares(governed):
 
 
 def undone(governed):
-    return [event for event in governed.of(EventKind.RESTORATION_INTENDED) if "harm_after_s" in event.data]
+    return [event for event in governed.of(EventKind.RESTORATION_INTENDED) if event.data.get("is_withdrawn")]
 
 
 @governs(
@@ -62,18 +76,21 @@ def test_a_far_slower_server_among_peers_without_queues_is_drained_at_once(gover
 @pytest.mark.quick
 def test_in_doubt_the_weight_is_lowered_in_steps():
     """Busy servers with spare workers get the requests of a bad one in steps, which count as one isolation."""
-    service = Service(workers=32, rate=20.0, load=0.1, work="steady", fault="30 % errors", **SHORT)
+    service = Service(workers=32, rate=20.0, load=0.2, work="steady", fault="30 % errors", **SHORT)
     governed = GovernedQueues(service).run(135.0)
     steps = shares(governed)
     assert steps == sorted(steps, reverse=True)
-    assert (steps[0] > 0.5, steps[-1]) == (True, 0.0)
+    assert steps[0] > steps[-1] == 0.0
+    first = governed.of(EventKind.ISOLATION_INTENDED)[0].data
+    assert first["added_rate"] == pytest.approx((1.0 - steps[0]) * service.rate, rel=0.3)
+    assert f"room for about {first['added_rate']:.0f} more requests a second" in lack_of_room(first)
     assert governed.governor.state.nodes["web1"].offences == 1
     assert undone_isolations(governed.events)["of"] == 1
 
 
 def test_the_check_can_be_turned_off():
     """With `isolation.checks_capacity = false` the same server is drained without steps."""
-    service = Service(workers=32, rate=20.0, load=0.1, work="steady", fault="30 % errors", **SHORT)
+    service = Service(workers=32, rate=20.0, load=0.2, work="steady", fault="30 % errors", **SHORT)
     assert shares(GovernedQueues(service, policy={"checks_capacity": False}).run(105.0)) == [0.0]
 
 
@@ -87,12 +104,13 @@ def test_the_check_can_be_turned_off():
         (5, "only errors", False, []),
         (6, "only errors", False, [0.0]),
         (6, "5 % errors", False, []),
-        (10, "30 % errors", True, []),
+        (6, "30 % errors", False, []),
+        (20, "30 % errors", False, [0.0]),
         (10, "only errors", True, [0.0]),
     ],
 )
 def test_missing_figures_on_load_allow_a_single_step(monkeypatch, servers, fault, has_weights, expected):
-    """Only a server that mostly fails gives its peers more: an eighth, or without weights a fifth. Refusals say why."""
+    """The peers get an eighth more at most, or a fifth for a useless server without a weight. Refusals say why."""
     monkeypatch.setattr(ActivityEvidence, "traffic", lambda _: None)
     service = Service(servers=servers, load=0.1, rate=40.0, fault=fault, has_weights=has_weights, fault_s=(30.0, 90.0))
     governed = GovernedQueues(service).run(70.0)
@@ -127,22 +145,24 @@ def test_nearly_full_servers_get_no_more_than_they_can_take(governed):
     assert Guard.CAPACITY in {refusal.guard for refusal in governed.refusals}
 
 
-@governs(Run(replace(SINGLE_WORKERS, fault="five times as slow", fault_s=(90.0, 300.0), length_s=300.0), 230.0))
-def test_a_quiet_moment_of_a_busy_service_is_no_spare_capacity(governed):
-    """`leastconn` already spares a slow server. It stays in service, also when its peers' queues are briefly short."""
+@governs(Run(Service(46102, 3, 2, 0.85, 8.0, "steady", "tuned", fault="30 % errors"), 360.0))
+def test_a_fault_that_costs_little_takes_no_server_from_busy_peers(governed):
+    """The balancer retries its errors, and ignores weights while all servers are full."""
     assert not governed.drains()
-    assert Guard.CAPACITY in {refusal.guard for refusal in governed.refusals}
+    assert "web1" in {refusal.subject for refusal in governed.refusals}
 
 
 @governs(
-    Run(Service(45002, 10, 2, 0.85, 4.0, "wide", "leastconn", fault="hangs"), 360.0),  # `leastconn` spares it
-    Run(Service(45134, 16, 4, 0.85, 4.0, "steady", fault="5 % errors"), 360.0),  # errors bunch by chance
-    Run(Service(46102, 3, 2, 0.85, 8.0, "steady", "tuned", fault="30 % errors"), 360.0),  # weights are ignored
+    Run(replace(SINGLE_WORKERS, fault="five times as slow", fault_s=(90.0, 300.0), length_s=300.0)),
+    Run(Service(45002, 10, 2, 0.85, 4.0, "wide", "leastconn", fault="hangs")),  # `leastconn` spares it
+    Run(Service(45134, 16, 4, 0.85, 4.0, "steady", fault="5 % errors")),  # errors bunch by chance
+    Run(Service(90094, 10, 1, 0.85, 4.0, "steady", fault="30 % errors", faulty=2), has_cheap_weights=True),
 )
-def test_a_fault_that_costs_little_takes_no_server_from_busy_peers(governed):
-    """The gain of a drain is that of the requests which the server still gets, at its true share of errors."""
-    assert not governed.drains()
-    assert "web1" in {refusal.subject for refusal in governed.refusals}
+def test_a_busy_service_with_little_to_gain_is_not_worse_off(governed):
+    """Its users are judged as on the scoreboard, beside runs without IACE."""
+    unaided_s = QueueingServers(governed.service).result().cost_s
+    limit_s = unaided_s + tolerated_s(unaided_s, chance_of(Fleet(governed.service, 0.0)))
+    assert governed.servers.result().cost_s <= limit_s
 
 
 @governs(Run(Service(48122, 4, 1, 0.5, 15.0, "reports", "tuned", fault="5 % errors", quiet_s=110.0)))
@@ -160,8 +180,8 @@ def test_errors_that_retries_hide_are_weighed_against_short_queues_at_the_others
     )
 )
 def test_late_answers_after_a_hang_lead_to_no_drain(governed):
-    """The server has had a low weight during its hang, and is healthy once it answers the requests that it held."""
-    assert shares(governed) == [0.1]
+    """The server is isolated during its hang, and is healthy once it answers the requests that it held."""
+    assert governed.of(EventKind.ISOLATION_INTENDED)[-1].at_s < governed.service.fault_s[1]
 
 
 @governs(Run(Service(84013, 16, 4, 0.85, 4.0, "wide", fault="hangs"), 275.0))
@@ -184,13 +204,6 @@ def test_no_further_step_follows_once_errors_have_stopped(governed):
     """They end at 350 s, and the windows still show them for a minute."""
     steps = governed.of(EventKind.ISOLATION_INTENDED)
     assert 300.0 < steps[-1].at_s <= 355.0
-
-
-@governs(Run(Service(90094, 10, 1, 0.85, 4.0, "steady", fault="30 % errors", faulty=2), 210.0, has_cheap_weights=True))
-def test_an_overload_ends_all_isolations_of_its_group(governed):
-    """The return of one of two failing servers would leave the peers nearly full, and their queue would stay."""
-    first, second = undone(governed)
-    assert (first.data["node"], second.data["node"], second.at_s) == ("web1", "web2", first.at_s)
 
 
 @governs(
@@ -226,20 +239,20 @@ def test_a_drain_that_overloads_the_others_is_undone():
 
 @pytest.mark.usefixtures("blind_forecast")
 def test_a_drain_that_was_undone_is_tried_again():
-    """The load that was too much is kept to for two minutes."""
+    """Even if the forecast saw room again, the next attempt would wait."""
     service = Service(
         servers=3, workers=16, rate=15.0, load=0.76, work="steady", fault="only errors", has_weights=False
     )
     governed = GovernedQueues(replace(service, fault_s=(90.0, 300.0))).run(260.0)
-    assert governed.drains()[1].at_s - undone(governed)[0].at_s >= 120.0
+    assert governed.drains()[1].at_s - undone(governed)[0].at_s >= HOLD_S
 
 
-@governs(Run(Service(91003, 4, 1, 0.5, 8.0, quiet_s=110.0, fault="five times as slow"), 230.0, has_cheap_weights=True))
-def test_a_lower_weight_that_was_undone_by_chance_is_soon_tried_again(governed):
+@governs(Run(Service(91003, 4, 1, 0.5, 8.0, quiet_s=110.0, fault="five times as slow"), has_cheap_weights=True))
+def test_a_queue_by_chance_raises_the_weight_only_a_little(governed):
     """Single workers at half load have long queues now and then. The slow server's own queue grows without end."""
-    (undoing,) = undone(governed)
-    assert 30.0 <= governed.of(EventKind.ISOLATION_INTENDED)[1].at_s - undoing.at_s < 40.0
-    assert shares(governed)[-1] == 0.0
+    raised = [event for event in governed.of(EventKind.ISOLATION_INTENDED) if "raised_from" in event.data]
+    assert sentence(raised[0]).startswith("raising the weight of web1")
+    assert governed.servers.result().cost_s < QueueingServers(governed.service).result().cost_s / 3.0
 
 
 @pytest.mark.parametrize("restarts", [False, True])
@@ -254,7 +267,6 @@ def test_a_surge_brings_an_isolated_server_back(restarts):
     assert [140.0 < event.at_s < 155.0 for event in undone(governed)] == [True]
 
 
-@pytest.mark.usefixtures("blind_forecast")
 def test_an_unlucky_server_is_suspect_and_not_named():
     """A healthy server with a long queue gets a precaution at most, which nobody hears of."""
     governed = GovernedQueues(Service(70039, 10, 1, 0.5, 4.0, quiet_s=110.0, surge=1.8)).run(250.0)

@@ -8,9 +8,8 @@ from controller.views.report.event_text import sentence
 from controller.views.report.progress import texts
 from state.journal.journal import restored
 from state.machine.event import EventKind as E
+from state.nodes.capacity.peers import Peers
 from state.nodes.precautions import PRECAUTION_S
-from state.nodes.queueing import Queue
-from state.nodes.workload import Workload
 from testbed.simulated.governed_queues import GovernedQueues, by_counters
 from testbed.simulated.reflex_balancer import BAD, FAULT_S, governed
 
@@ -70,15 +69,15 @@ def test_a_precaution_in_vain_is_not_repeated_soon():
 def test_no_precaution_is_taken(obstacle, monkeypatch):
     """It needs guards that allow the drain, cheap weights, and peers with room."""
     source = with_settings(absolute_max=0) if obstacle == "guard" else by_counters
-    service = failing(source=source, rate=30.0 if obstacle == "nearly full" else 8.0)
+    service = failing(source=source, rate=30.0 if obstacle in ("queues", "nearly full") else 8.0)
     if obstacle == "dry run":
         service.governor.configure(replace(service.settings, dry_run=True))
     elif obstacle == "reload":
         service.servers.has_cheap_weights = False
     elif obstacle == "queues":
-        monkeypatch.setattr(Workload, "rise", lambda *_: 1.5)
+        monkeypatch.setattr(Peers, "cost_s", lambda _, rates: (rates / rates[-1]) ** 8)
     elif obstacle == "nearly full":
-        monkeypatch.setattr(Queue, "slowdown", lambda _, more: more**8)
+        monkeypatch.setattr(Peers, "capacity", lambda *_, **__: 1.0)
     service.run(FAULT_S + 4.0)
     assert service.of(E.GRAVITY_WELL_CONFIRMED)
     assert not service.of(E.PRECAUTION_TAKEN)

@@ -1,30 +1,8 @@
 """What open requests say of spare capacity."""
 
 import numpy as np
-import pytest
 
 from state.nodes import queueing
-from state.nodes.queueing import Queue
-
-MORE = np.array([1.0, 1.1, 4 / 3])
-
-
-def test_a_single_worker_follows_the_formula():
-    """A worker that is busy half of the time takes 1 / (1 - u) times its work."""
-    slower = Queue(open_requests=0.5, sensitivity=1.02, rise=1.0, busy_max=0.5).slowdown(MORE)
-    assert slower == pytest.approx(0.5 / (1.0 - 0.5 * MORE), rel=0.03)
-
-
-def test_many_open_requests_may_hide_a_full_queue():
-    """With the same low sensitivity, a few open requests leave room for a third more, and a hundred do not."""
-    few, many = (Queue(count, 0.3, 1.0, 1.0).slowdown(MORE) for count in (5.0, 100.0))
-    assert few[-1] < 1.5
-    assert (many[1] < 1.5, many[-1]) == (True, np.inf)
-
-
-def test_a_rise_above_the_quiet_level_is_a_queue():
-    """Servers that take 40 % longer than when they were quiet are nearly full, whatever the sensitivity says."""
-    assert Queue(20.0, 0.0, 1.4, 1.0).slowdown(MORE)[-1] == np.inf
 
 
 def test_quieter_minutes_are_left_out():

@@ -8,8 +8,6 @@ from virtual_fleet import ServerFault
 
 from state.machine.event import EventKind
 from state.nodes.added_errors import Answers
-from state.nodes.capacity import is_beyond_estimate
-from state.nodes.workload import Work
 
 
 @pytest.mark.parametrize(
@@ -26,20 +24,6 @@ from state.nodes.workload import Work
 def test_a_client_adds_errors_and_a_fault_replaces_good_answers(good, errors, length_s, expected):
     """The server usually gives ten good answers a second."""
     assert Answers(good, errors, 10 * length_s, length_s).may_be_added is expected
-
-
-@pytest.mark.parametrize(
-    ("errors", "rise", "failed", "expected"),
-    [
-        pytest.param(0.0, 1.2, 1.0, True, id="its pages always take that long"),
-        pytest.param(0.0, 8.0, 1.0, False, id="it is overloaded"),
-        pytest.param(0.1, 1.2, 1.0, False, id="its users give up"),
-        pytest.param(0.0, 1.2, 0.6, False, id="the server still does some work"),
-    ],
-)
-def test_a_very_slow_service_can_lose_a_useless_server(errors, rise, failed, expected):
-    """The peers take 12 s, which is more than a failure is usually taken to cost."""
-    assert is_beyond_estimate(Work(0.5, 0.5, errors, 6.0), rise, failed) is expected
 
 
 def drained_stage(change_counts):

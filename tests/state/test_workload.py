@@ -8,7 +8,7 @@ import pytest
 from metrics.fleet.assessor import FleetAssessor
 from metrics.observation import ServiceRequests, Traffic
 from state.governor_inputs import view_nodes
-from state.nodes.workload import Work, Workload, noticed_share
+from state.nodes.workload import Workload, noticed_share
 from testbed.real.fleet_nodes import WINDOWS_S, errors, seen
 
 ALL = np.ones(4, np.bool_)
@@ -62,39 +62,22 @@ def test_an_overload_is_remembered(afterwards):
     assert workload_after((90, 20, 0.02, 0), (60, 20, 2.0, 0), afterwards).usual(ALL).duration_s > 0.5
 
 
-@pytest.mark.parametrize(
-    ("rates", "failed", "expected_s"),
-    [([10, 7, 7, 7], 0.0, 1.0), ([7, 7, 7, 7], 0.0, 0.0), ([1, 0.7, 0.7, 0.7], 0.0, 0.0), ([10, 7, 7, 7], 0.5, 0.0)],
-    ids=["a higher weight", "no more requests", "more by chance", "fewer good answers"],
-)
-def test_the_queue_at_a_single_crowded_server_counts(rates, failed, expected_s):
-    """The first server takes 3.1 s longer than the others. That is an overload only if it does more work."""
-    workload = workload_after((30, rates, np.array([3.6, 0.5, 0.5, 0.5]), np.array([failed, 0, 0, 0])))
-    assert workload.crowded_wait_s(ALL) == pytest.approx(expected_s)
-
-
-@pytest.mark.parametrize(
-    ("first_s", "failed", "is_prompt", "expected_s"),
-    [(4.5, 0.0, None, 1.0), (0.9, 0.0, None, 0.0), (4.5, 0.5, None, 0.0), (4.5, 0.0, ALL, 0.0)],
-    ids=["a queue", "a little slower", "fewer good answers", "only one client waits"],
-)
-def test_the_queue_at_a_single_full_server_counts(first_s, failed, is_prompt, expected_s):
-    """All servers get the same requests, but the first one takes longer."""
-    period = (30, 7, np.array([first_s, 0.5, 0.5, 0.5]), np.array([failed, 0, 0, 0]))
-    assert workload_after(period, is_prompt=is_prompt).full_wait_s(ALL) == pytest.approx(expected_s)
+def test_a_server_with_a_queue_keeps_up_and_a_failing_one_does_not():
+    """The first server takes 3.1 s longer than the others, and the second fails half of its requests."""
+    workload = workload_after((30, 7, np.array([3.6, 0.5, 0.5, 0.5]), np.array([0, 0.5, 0, 0])))
+    assert workload.keeping_up(ALL).tolist() == [True, False, True, True]
 
 
 def test_a_server_at_which_only_one_client_waits_is_not_crowded():
     """It gets more requests and is slow on average, but its log shows no queue."""
     workload = workload_after((30, [10, 7, 7, 7], np.array([3.6, 0.5, 0.5, 0.5]), 0), is_prompt=ALL)
     assert workload.with_slow_clients(ALL).tolist() == [True, False, False, False]
-    assert workload.crowded_wait_s(ALL) == 0.0
 
 
-@pytest.mark.parametrize(("ticks", "failed", "expected"), [(1, 0.0, False), (10, 0.0, True), (10, 0.1, False)])
-def test_rare_requests_add_up_to_show_that_errors_have_stopped(ticks, failed, expected):
-    """A server that failed every request now gets one in two seconds."""
-    assert workload_after((1, 7, 0.5, 0)).lacks_errors(Work(0.5, 0.5, failed, 0.1), 1.0, ticks) is expected
+def test_windows_do_not_overlap():
+    """Each tick has the mean of five seconds, so every fifth one counts."""
+    windows = workload_after((10, 8, 0.5, 0), (5, 12, 0.25, 0.5)).windows(ALL)
+    assert windows[:, :, 0].T.tolist() == [[8, 8, 0, 4], [8, 8, 0, 4], [12, 12, 6, 3]]
 
 
 def test_quick_errors_are_no_quiet_level():

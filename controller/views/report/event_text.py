@@ -249,6 +249,14 @@ def reduced(weight_share: float) -> str:
     return f"gets {percent(weight_share)} of its requests"
 
 
+def lack_of_room(step: Mapping[str, Any]) -> str:
+    """Why a server keeps the share of this step, if the room of its peers has limited it."""
+    if (rate := step.get("added_rate")) is None:
+        return "the load of the other servers is unknown, so they get only a little more"
+    requests = f"{rate:,.0f} more requests" if round(rate) > 1 else "one more request"
+    return f"the other servers have room for about {requests} a second"
+
+
 def reduced_node(node: Json) -> str:
     """Describe the lower weight of a server from the API, with its balancer's note if that has little effect."""
     note = node.get("balancer_note") if node.get("active", True) else None
@@ -382,6 +390,7 @@ _COMPUTED: Mapping[str, Callable[[Json], str]] = {
     "fault_name": _fault_name,
     "guard_reason": lambda data: because(data["guard"], data["observed"], data["limit"], data.get("servers", 0)),
     "harm_text": harm,
+    "raised_share": lambda data: percent(float(data["raised_from"])),
     "kept_share": lambda data: percent(float(data["weight_share"])),
     "measured_text": _measured_text,
     "reduced_node": lambda data: data["kept_share"] and data["node"],  # missing unless only its weight is lower

@@ -192,8 +192,14 @@ class DaemonStatus:
     @cached_property
     def isolations(self) -> Mapping[NodeId, Mapping[str, Any]]:
         """The data of each node's latest isolation, with its reason, since isolated nodes have no evidence any more."""
-        events = (item.event for item in list(self.record.events))
-        return {str(event.data["node"]): event.data for event in events if event.kind is E.ISOLATION_INTENDED}
+        latest: dict[NodeId, Mapping[str, Any]] = {}
+        for item in list(self.record.events):
+            if item.event.kind is E.ISOLATION_INTENDED:
+                data = item.event.data
+                if data.get("is_next_step") and (first := latest.get(data["node"])):  # a low weight hides the fault
+                    data = {**data, **{name: first[name] for name in ("reason", "components") if name in first}}
+                latest[data["node"]] = data
+        return latest
 
     @cached_property
     def confirmations(self) -> Mapping[str, Mapping[str, Any]]:

@@ -11,7 +11,15 @@ from typing import Any
 from controller.config.sizes import PAIR
 from controller.system.toml_text import toml_key
 from controller.views.alerting.alerts import by_name
-from controller.views.report.event_text import errors_moved, named, plain_reason, reduced_node, texts, why_refused
+from controller.views.report.event_text import (
+    errors_moved,
+    lack_of_room,
+    named,
+    plain_reason,
+    reduced_node,
+    texts,
+    why_refused,
+)
 from controller.views.status.daemon_status import DaemonStatus
 from controller.views.status.repairs import repair_case, repair_text
 from metrics.figures import FAILURES_MIN
@@ -113,7 +121,11 @@ class ServerTexts:
     @property
     def limited_by(self) -> str | None:
         """The limit because of which it has a lower weight instead of a drain, in words."""
-        guard = self.isolation.get("instead_of") if self.state is ServerState.REDUCED else None
+        if self.state is not ServerState.REDUCED:
+            return None
+        if "target_share" in self.isolation:
+            return lack_of_room(self.isolation)
+        guard = self.isolation.get("instead_of")
         return None if guard is None else plain_reason(guard)
 
     @cached_property

@@ -4,8 +4,6 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Protocol
 
-import numpy as np
-
 from metrics.observation import NodeId, ServiceId
 from state.action import Refusal
 from state.governor_inputs import Draft, NodeView, ServicePart
@@ -15,7 +13,6 @@ from state.nodes.candidate import Candidate, IsolationOrder, Origin, Situation
 from state.nodes.guards import BUDGET_GUARDS, Guard
 from state.nodes.isolation import ServicePolicies
 from state.nodes.repair.candidate import RepairCandidate
-from state.nodes.workload import IDLE_MAX
 
 # These doubt that a comparison has found the right server. A neighbour, or a server that is down, was not compared.
 _OF_COMPARISONS = frozenset({Guard.EVIDENCE_NODES, Guard.NO_HELP})
@@ -100,16 +97,9 @@ def _forbid(repair: RepairCandidate, drain: Candidate) -> Refusal | None:
 
 
 def _is_needed(drain: Candidate) -> bool:
-    """Whether requests may queue at the peers of a healthy server if it is drained."""
-    view = drain.view
-    workload = drain.situation.evidence.workload
-    if not drain.policy.checks_capacity or not workload.covers(view) or not view.active[drain.index]:
+    """Whether the peers of a healthy server cannot do without it; it cannot return while it is restarted."""
+    situation = drain.situation
+    if not drain.view.active[drain.index]:
         return False
-    serving = view.active & view.group_of(drain.index)
-    staying = serving & ~drain.situation.budget.out
-    staying[drain.index] = False
-    usual = workload.usual(staying)
-    if usual is None:
-        return False
-    open_requests = usual.open * np.count_nonzero(serving) / np.count_nonzero(staying)
-    return bool(open_requests > IDLE_MAX and workload.sensitivity(staying).may_queue)
+    room = situation.capacity.room(situation.draft, drain.view, drain.index, situation.budget.out)
+    return not room.allows(0.0, is_reversible=False)

@@ -1,0 +1,108 @@
+"""Derives from the recent work of a group how many requests its users send, and what its healthy servers can take."""
+
+from typing import NamedTuple
+
+import numpy as np
+
+from metrics.fleet.account import PATIENCE_S
+from metrics.observation import Bools, Floats
+from state.nodes.capacity import forecast
+from state.nodes.capacity.forecast import Guesses, Past
+from state.nodes.queueing import MORE_DEVIATIONS
+from state.nodes.workload import FEWER
+
+RETRIED = 0.3  # the share of failed requests that users are assumed to send again
+DEMAND_S = 45.0  # over which the demand is averaged, unless it has risen beyond chance
+HORIZON_S = 18.0  # for which an overload of the peers lasts until it is undone, besides two ticks to see it
+WINDOWS_MIN = 3  # from which a trend can be told from chance
+
+
+class Peers(NamedTuple):
+    """The forecast for the healthy servers of a group. Rates are requests a second of all of them together.
+
+    Attributes:
+        guesses: those for one of the peers that fill up first.
+        part: the part of the peers' requests that it gets.
+        open_now: its open requests.
+        failed: the share of its requests that fail.
+        horizon_s: how far ahead their wait is forecast.
+        is_seen_promptly: whether the source counts requests when they arrive, and so shows an overload in seconds.
+    """
+
+    guesses: Guesses
+    part: float
+    open_now: float
+    failed: float
+    horizon_s: float
+    is_seen_promptly: bool
+
+    def cost_s(self, rates: Floats) -> Floats:
+        """Return what a request is expected to cost its user at each of these rates."""
+        return self.guesses.expected_cost_s(self.part * rates, self.open_now, self.horizon_s)
+
+    def capacity(self, doubt: float) -> float:
+        """Return the rate that they can answer at least, except with the probability `doubt`."""
+        return self.guesses.least_capacity(doubt) / self.part
+
+
+class Group(NamedTuple):
+    """The servers that share some requests.
+
+    Attributes:
+        past: float64[4, W, n], the fields of `Work` of all of them in consecutive windows; NaN where unknown.
+        is_peer: bool[n], the healthy ones that have their full weight.
+        size: how many would serve without IACE.
+        elsewhere: the requests a second of those that are neither peers nor the server in question.
+        request_limit: the requests that the balancer sends a peer at a time at most; None without a limit.
+        is_seen_promptly: as in `Peers`.
+    """
+
+    past: Floats
+    is_peer: Bools
+    size: int
+    elsewhere: float
+    window_s: float
+    tick_s: float
+    request_limit: int | None = None
+    is_seen_promptly: bool = True
+
+    def demand(self, repeated: float) -> float:
+        """Return the requests a second of users, without the second tries for a `repeated` share of errors."""
+        started, _, errors, is_open = self._recent[:, ::-1]
+        is_given_up = is_open > PATIENCE_S * started
+        second_tries = np.where(is_given_up, RETRIED * started, repeated * np.minimum(errors, started))
+        rates = np.nansum(started - second_tries * ~self.is_peer, axis=1)
+        rates = rates[rates > 0.0] if rates.any() else np.array([1e-3])
+        windows = np.arange(1, len(rates) + 1)
+        means = rates.cumsum() / windows
+        deviation = np.sqrt(means[-1] / windows / self.window_s)
+        least = means - MORE_DEVIATIONS * deviation
+        is_surge = least - deviation > means[-1]  # it fills only a part of these windows, so it is at least their mean
+        return float(max(means[-1], np.where(is_surge, means, least).max()))
+
+    def peers(self, demand: float) -> Peers | None:
+        """Return the forecast for the peers; None until enough of their work is known."""
+        is_known = self.is_peer & (self.past[0] > 0.0) & np.isfinite(self.past).all(axis=0)
+        recent_rates = self._recent[0]
+        is_recent = is_known[-len(recent_rates) :]
+        rates = recent_rates.sum(axis=0, where=is_recent) / np.maximum(is_recent.sum(axis=0), 1)
+        by_chance = np.sqrt(rates.max() / (len(recent_rates) * self.window_s))
+        fills_first = (rates > 0.0) & (rates + by_chance >= FEWER * rates.max())  # by a higher weight, or by a hash
+        is_known &= fills_first
+        servers = is_known.sum(axis=1)
+        if np.count_nonzero(servers) < WINDOWS_MIN or not rates.any():
+            return None
+        rate, _, errors, is_open = self.past.sum(axis=2, where=is_known)[:, servers > 0] / servers[servers > 0]
+        past = Past(rate, is_open, servers[servers > 0], self.window_s)
+        return Peers(
+            guesses=forecast.fit(past, demand / self.size, self.request_limit),
+            part=float(rates[fills_first].mean() / rates.sum()),
+            open_now=float(is_open[-1]),
+            failed=float(errors[-WINDOWS_MIN:].sum() / rate[-WINDOWS_MIN:].sum()),
+            horizon_s=HORIZON_S + 2.0 * self.tick_s,
+            is_seen_promptly=self.is_seen_promptly,
+        )
+
+    @property
+    def _recent(self) -> Floats:
+        return self.past[:, -max(2, round(DEMAND_S / self.window_s)) :]

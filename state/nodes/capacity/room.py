@@ -1,0 +1,86 @@
+"""Says how many of a server's requests its peers have room for. Every action that moves requests asks for this.
+
+Source: docs/capacity.md.
+"""
+
+import math
+from enum import StrEnum
+from typing import NamedTuple
+
+import numpy as np
+
+from metrics.observation import Bools, Floats
+from state.nodes.capacity.peers import RETRIED, Peers
+from state.nodes.isolation import ROUNDING
+
+BUSY_MAX = 0.95  # the part of their capacity up to which peers are given more requests
+BUSY_SAFE = 0.85  # the same if IACE would see an overload late, or could not undo it
+DOUBT = 0.25  # the probability with which their capacity may be lower than IACE assumes for that
+WORSE = 1.25  # the ratio of two costs that users notice
+# With unknown load, the part by which the peers' requests may rise, by the share that fails at the bad server.
+UNKNOWN_MORE = {0.0: 0.05, 0.5: 0.12, 0.9: 0.2}
+
+SHARES = np.append(np.linspace(0.0, 0.8, 17).round(2), 1.0)  # a smaller step is lost in the noise
+
+
+class Limit(StrEnum):
+    """What limits the room of some peers."""
+
+    NONE = "none"  # they are idle, or IACE does not check their capacity
+    QUEUES = "queues"
+    NEARLY_FULL = "nearly full"
+    UNKNOWN_LOAD = "unknown load"
+
+
+class Room(NamedTuple):
+    """The room of a server's peers, as shares of that server's usual requests.
+
+    Attributes:
+        limit: what limits it.
+        needed: the share that the server must keep.
+        needed_for_good: the same if IACE cannot take the change back.
+        unnoticed: the share from which the users of the peers are not even expected to notice the change.
+    """
+
+    limit: Limit
+    needed: float
+    needed_for_good: float
+    unnoticed: float
+
+    def allows(self, share: float, *, is_reversible: bool) -> bool:
+        """Whether the server may be left with this share. A change that IACE cannot take back needs more room."""
+        return share >= (self.needed if is_reversible else self.needed_for_good)
+
+
+UNLIMITED = Room(Limit.NONE, 0.0, 0.0, 0.0)
+
+
+def by_forecast(peers: Peers, rates: Floats, costs_s: Floats) -> Room:
+    """Return the room of peers that get these rates, at these costs, if the server has each of `SHARES`."""
+    busy = rates / peers.capacity(DOUBT)
+    for_good = _lowest_share(busy <= BUSY_SAFE)
+    needed = _lowest_share(busy <= BUSY_MAX) if peers.is_seen_promptly else for_good
+    unnoticed = max(for_good, _lowest_share(costs_s <= WORSE * costs_s[-1]))
+    return Room(Limit.NEARLY_FULL if needed == 1.0 else Limit.QUEUES, needed, for_good, unnoticed)
+
+
+def with_unknown_load(peers: int, missing: float, failed: float | None, *, has_weight: bool) -> Room:
+    """Return the room of so many peers whose load is unknown: they may get only a little more than usual.
+
+    They already do the work of `missing` other servers, and get the second tries of the share that has `failed` at
+    this one; that is None if it is only slow, or healthy. The highest rise is only for a server without a weight,
+    where the alternative is to do nothing.
+    """
+    least, usual, _ = UNKNOWN_MORE.values()
+    more = usual if failed is None else float(np.interp(failed, list(UNKNOWN_MORE), list(UNKNOWN_MORE.values())))
+
+    def needed(more: float) -> float:
+        share = (1.0 + missing - more * peers) / (1.0 - RETRIED * (failed or 0.0))
+        return float(np.clip(math.ceil(100.0 * share - ROUNDING) / 100.0, 0.0, 1.0))
+
+    for_good = needed(min(more, usual))
+    return Room(Limit.UNKNOWN_LOAD, for_good if has_weight else needed(more), for_good, needed(least))
+
+
+def _lowest_share(is_enough: Bools) -> float:
+    return float(SHARES[is_enough].min(initial=1.0))

@@ -1,0 +1,117 @@
+"""The rule for a bad server's share: it keeps the share of its requests with which all users together pay least.
+
+The choice is made anew every few seconds, so a first step, a further one and an undo are all the same decision. This
+module knows only numbers, and `watch.py` connects it to the governor.
+
+Source: docs/capacity.md.
+"""
+
+from typing import NamedTuple
+
+import numpy as np
+
+from metrics.observation import Floats
+from state.nodes.capacity import room
+from state.nodes.capacity.bad_server import BadServer
+from state.nodes.capacity.peers import HORIZON_S, RETRIED, Group, Peers
+from state.nodes.capacity.room import SHARES, WORSE, Room
+
+RISK = 0.5  # up to this share of their response time, a longer wait at the peers counts twice
+# The prices of a change and of a withheld server, as shares of the cost of one server's requests.
+CHANGE_PRICE = 0.1
+WITHHELD_PRICE = 0.15
+FULL = -2  # the place of the full share in the arrays of an `Outlook`
+PRESENT = -1
+
+
+class Outlook(NamedTuple):
+    """What each share of a bad server would lead to. The arrays are for `SHARES`, and then for its present share.
+
+    Attributes:
+        costs_s: of a request in the whole group.
+        peers_s: of a request at the peers.
+        peers_rates: the requests a second of all peers.
+        size: the number of servers in the group.
+    """
+
+    shares: Floats
+    costs_s: Floats
+    peers_s: Floats
+    peers_rates: Floats
+    peers: Peers
+    size: int
+
+    @property
+    def room(self) -> Room:
+        """The room of the peers."""
+        return room.by_forecast(self.peers, self.peers_rates[:PRESENT], self.peers_s[:PRESENT])
+
+    def added_rate(self, share: float) -> float:
+        """Return the requests a second that the peers get in addition if the server keeps this share."""
+        return float(np.interp(share, SHARES, self.peers_rates[:PRESENT]) - self.peers_rates[FULL])
+
+
+def outlook(bad: BadServer, group: Group, demand: float) -> Outlook | None:
+    """Forecast the users' cost for each share of a bad server; None until its peers are known.
+
+        cost = (own_rate * own_cost + peers_rate * (peers_cost + risk)) / demand + price
+
+    A request costs its wait, and the users' patience more if it fails. The peers get all other requests of the
+    `demand`, and the second tries. `risk` counts the first part of their added wait again, since the forecast may be
+    wrong. `price` is that of withholding a server which a surge may need, and grows with the time to see that.
+    """
+    peers = group.peers(demand)
+    if peers is None:
+        return None
+    patience_s = peers.guesses.patience_s
+    shares = np.append(SHARES, bad.share)
+    own_rates = np.minimum(bad.parts(shares) / group.size, 1.0) * demand
+    wait_s = bad.wait_cost_s(own_rates, peers.guesses)
+
+    given_up = np.clip(wait_s / patience_s - 1.0, 0.0, 1.0)
+    repeated = np.maximum(bad.repeated * bad.failed, RETRIED * given_up)
+    own_rates /= 1.0 - np.minimum(repeated, RETRIED) * own_rates / demand  # some second tries come back to it
+    peers_rates = np.maximum(demand - group.elsewhere - own_rates * (1.0 - repeated), 0.0)
+    peers_s = peers.cost_s(peers_rates)
+    usual_s = peers_s[FULL]
+
+    if bad.only_fails:
+        wait_s = np.minimum(wait_s, usual_s)
+    own_s = (1.0 - bad.failed) * wait_s + patience_s * (1.0 - bad.repeated) * max(0.0, bad.failed - peers.failed)
+    if bad.is_spared:  # it gets its requests when the peers are busy, so these would have waited there too
+        own_s -= (1.0 - bad.full_pull) * np.clip(own_s - usual_s, 0.0, 2.0 * usual_s)
+    if bad.looks_bad and not bad.only_fails:  # the means may miss its fault, such as a slow route or a bad gauge
+        own_s = np.maximum(own_s, WORSE**2 * usual_s)
+    price_s = WITHHELD_PRICE * peers.horizon_s / HORIZON_S * usual_s * (1.0 - shares) / group.size
+    costs_s = (own_rates * own_s + peers_rates * _with_risk(peers_s, usual_s)) / demand + price_s
+    return Outlook(shares, costs_s, peers_s, peers_rates, peers, group.size)
+
+
+def best_share(outlook: Outlook, lowest: float, *, has_weight: bool) -> float:
+    """Return the share from `lowest` on that costs least, including the price of the change.
+
+    A lower share than the present one needs room at the peers. No share may give them more than they can probably
+    answer, since second tries keep an overload alive after its cause is gone. Without a weight, a server gets all of
+    its requests or none.
+    """
+    shares = outlook.shares
+    present = float(shares[PRESENT])
+    if outlook.peers_s[FULL] > outlook.peers.guesses.patience_s / 2.0:  # so many users give up that nothing is gained
+        return 1.0
+    is_possible = shares >= min(max(lowest, outlook.room.needed), present)
+    is_possible &= outlook.peers_rates <= outlook.peers.capacity(doubt=0.5) if has_weight else shares % 1.0 == 0.0
+    is_possible[FULL] = True
+    price_s = CHANGE_PRICE / outlook.size * outlook.costs_s[PRESENT] * (shares != present)
+    return float(shares[np.argmin(np.where(is_possible, outlook.costs_s + price_s, np.inf))])
+
+
+def is_worth_moving(outlook: Outlook, rate: float, saved_s: float) -> bool:
+    """Whether users gain if the last `rate` requests a second leave the server, and each of them saves `saved_s`."""
+    rates = np.maximum(outlook.peers_rates[0] - np.array([rate, 0.0]), 0.0)
+    peers_s = outlook.peers.cost_s(rates)
+    before_s, after_s = _with_risk(peers_s, peers_s[0])
+    return outlook.room.allows(0.0, is_reversible=False) and bool(rate * saved_s > rates[1] * (after_s - before_s))
+
+
+def _with_risk(peers_s: Floats, usual_s: float) -> Floats:
+    return np.asarray(peers_s + np.minimum(peers_s - usual_s, RISK * usual_s))

@@ -1,0 +1,106 @@
+"""Follows one bad server over time, and renews the forecast for it."""
+
+import math
+
+import numpy as np
+
+from metrics.fleet.account import PATIENCE_S
+from state.nodes.capacity import share_choice
+from state.nodes.capacity.bad_server import BadServer
+from state.nodes.capacity.peers import DEMAND_S, WINDOWS_MIN, Group
+from state.nodes.capacity.room import DOUBT
+from state.nodes.capacity.share_choice import Outlook
+from state.nodes.capacity.surroundings import Surroundings
+from state.nodes.workload import USELESS_ERRORS, Work, noticed_share
+
+HOLD_S = 15.0  # for which a share is not lowered after it had to be raised, times the number of such undos
+
+
+class TrackedServer:
+    """What is remembered of one bad server. After a restart, it begins with the journaled baseline.
+
+    Attributes:
+        seen_s: the time of the latest forecast.
+        held_until_s: before which no share in its group is lowered, because a change has yet to show or was undone.
+        peers_before_s: what a request cost at its peers before its isolation.
+    """
+
+    def __init__(self, server: Surroundings) -> None:
+        self._bad = BadServer(server.share, failed=server.recorded_error_share)
+        self._outlook: Outlook | None = None
+        self._needed: dict[float, float] = {}  # the share that recent forecasts have required, by their time
+        self._with_slow_clients = server.odd_peers if server.judged_error_share >= USELESS_ERRORS else []
+        self._undos = 0
+        self._was_raised = False
+        self._changed_s = -math.inf if server.share == 1.0 else server.draft.now_s
+        self._full_demand = 0.0
+        self.group_name = server.group_name
+        self.seen_s = -math.inf
+        overload = server.draft.state.limits.get(server.group_name)
+        self.held_until_s = -math.inf if overload is None else min(overload.since_s, server.draft.now_s) + HOLD_S
+        self.peers_before_s = server.usual.harm_s if server.usual else 0.0
+        if baseline := server.isolation and server.isolation.baseline:
+            own, peer = baseline.server, baseline.peers
+            self._bad.open = own.open or 0.0
+            self._bad.good = own.rate * (1.0 - self._bad.failed)
+            self._bad.worst_s = self._bad.open / max(own.rate, 1e-3)
+            if peer is not None and peer.open is not None:
+                self.peers_before_s = Work(peer.rate, peer.rate, peer.rate * peer.failure_share, peer.open).harm_s
+
+    def outlook(self, server: Surroundings) -> Outlook | None:
+        """Return the forecast, which is renewed after a third of a window; None until the peers are known."""
+        bad, now_s, workload = self._bad, server.draft.now_s, server.evidence.workload
+        if server.share != bad.share:
+            self._changed_s = min(now_s, self.seen_s + workload.window_s / 2.0)
+            self.held_until_s = max(self.held_until_s, self._changed_s + workload.window_s / 2.0)
+            self._was_raised &= server.share > bad.share
+            bad.share = server.share
+        elif now_s - self.seen_s < workload.window_s / WINDOWS_MIN:
+            return self._outlook
+        group = server.group(self._with_slow_clients)
+        bad.open_now = server.work.open if server.work else 0.0
+        if bad.share:
+            self._learn(server, server.work or Work(0.0, 0.0, 0.0, 0.0), group)
+        demand = group.demand(bad.repeated)
+        if bad.share == 1.0:
+            self._full_demand = demand
+        elif not workload.sees_arrivals and now_s - self._changed_s < DEMAND_S + workload.window_s:
+            demand = max(demand, self._full_demand)  # the windows lack the requests that have piled up at the server
+        self.seen_s = now_s
+        self._outlook = share_choice.outlook(bad, group, demand)
+        self._needed = {at_s: share for at_s, share in self._needed.items() if now_s - at_s < HOLD_S}
+        if self._outlook is not None:
+            self._needed[now_s] = self._outlook.room.needed
+        return self._outlook
+
+    @property
+    def needed(self) -> float:
+        """The share that most recent forecasts leave it at least. A quiet moment of a busy service is no room."""
+        return float(np.quantile(list(self._needed.values()), 1.0 - DOUBT, method="higher"))
+
+    def note_undo(self, now_s: float) -> None:
+        """Take in that its share is being raised. Several raises in a row are one undo."""
+        self._undos += not self._was_raised
+        self._was_raised = True
+        self.held_until_s = now_s + HOLD_S * self._undos
+
+    def _learn(self, server: Surroundings, work: Work, group: Group) -> None:
+        bad, now_s, workload = self._bad, server.draft.now_s, server.evidence.workload
+        has_settled = now_s - self._changed_s > group.window_s
+        due_rate = bad.share * float(np.nansum(group.past[0, -1])) / group.size
+        bad.learn(work, due_rate if has_settled else None, now_s - self.seen_s)
+        if workload.sees_arrivals:
+            recent = np.nan_to_num(workload.windows(server.view.among([server.node]))[:, -WINDOWS_MIN:, 0])
+            bad.learn_worst_wait(Work(*recent.mean(axis=1).tolist()), recent.shape[1] * group.window_s)
+        else:
+            bad.learn_worst_wait(work, group.window_s)
+        findings = server.view.findings
+        bad.looks_bad = bool(findings.score[server.index] > findings.critical)
+        if bad.looks_bad:
+            bad.only_fails = server.only_fails
+        if server.hangs:
+            bad.note_hang()
+        elif work.duration_s < PATIENCE_S / 2.0:
+            judged = server.judged_error_share if server.evidence.detector.looking_bad[server.index] else 0.0
+            bad.failed = max(bad.failed, judged, workload.least_error_share(work))
+            bad.noticed = noticed_share(server.view, server.index) if work.errors else bad.noticed

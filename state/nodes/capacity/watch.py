@@ -1,0 +1,190 @@
+"""Answers all questions about the capacity of one service: by `room.py` what fits, by `share_choice.py` what is best.
+
+Source: docs/capacity.md.
+"""
+
+from collections.abc import Iterator
+from typing import NamedTuple
+
+import numpy as np
+
+from metrics.observation import Bools, NodeId
+from state.governor_inputs import Draft, NodeView, ServicePart
+from state.journal.records import POLICY, NodeStatus
+from state.nodes.capacity import share_choice
+from state.nodes.capacity.bad_server import FAULT_HORIZON_S, BadServer
+from state.nodes.capacity.peers import HORIZON_S, RETRIED
+from state.nodes.capacity.room import SHARES, UNLIMITED, WORSE, Limit, Room
+from state.nodes.capacity.share_choice import CHANGE_PRICE, FULL, PRESENT, Outlook
+from state.nodes.capacity.surroundings import Surroundings
+from state.nodes.capacity.tracking import TrackedServer
+from state.nodes.evidence import Evidence
+from state.nodes.isolation import IsolationPolicy
+from state.nodes.reduction import SHARE_MAX
+from state.nodes.return_causes import ReturnCause
+from state.nodes.workload import IDLE_MAX, MAY_QUEUE
+
+
+class Choice(NamedTuple):
+    """The share of its usual requests that a bad server should have.
+
+    Attributes:
+        limit: why it is not lower.
+        added_rate: the requests a second that its peers then get in addition; None without a forecast.
+        is_waiting: whether it would be lower, but the latest change has yet to show its effect.
+    """
+
+    share: float
+    limit: Limit
+    added_rate: float | None = None
+    is_waiting: bool = False
+
+
+class Shortage(NamedTuple):
+    """A withheld server that must get more requests, and the figures that are journaled if it returns."""
+
+    node: NodeId
+    choice: Choice
+    cause: ReturnCause
+    facts: dict[str, object]
+
+
+class CapacityWatch:
+    """The spare capacity of one service; volatile. The same question has the same answer throughout a tick."""
+
+    def __init__(self, policy: IsolationPolicy, evidence: Evidence) -> None:
+        self.policy = policy
+        self._evidence = evidence
+        self._tracked: dict[NodeId, TrackedServer] = {}
+
+    @property
+    def applies(self) -> bool:
+        """Whether IACE acts on a fleet, and checks its capacity."""
+        return self.policy.judges_benefit and self.policy.checks_capacity
+
+    def room(self, draft: Draft, view: NodeView, index: int, leaving: Bools | None = None) -> Room:
+        """Return the room for the requests of a server, if the servers in `leaving` are drained too."""
+        server = Surroundings(draft, view, self._evidence, index, leaving)
+        if self._has_no_limit(server):
+            return UNLIMITED
+        if server.usual is not None:
+            group = server.group()
+            if outlook := share_choice.outlook(BadServer(), group, group.demand(RETRIED)):
+                return outlook.room
+        return self._room_without_forecast(server)
+
+    def best_share(self, draft: Draft, view: NodeView, index: int, lowest: float = 0.0) -> Choice:
+        """Return the share that a bad server should have now, if the limits allow any from `lowest` on."""
+        server = Surroundings(draft, view, self._evidence, index)
+        if self._has_no_limit(server) or (self.policy.load_max is not None and not self._is_on_hold(server)):
+            return Choice(lowest, Limit.NONE)  # the guard `load` reads a gauge, which says more than a forecast
+        has_weight = self._has_weight(server)
+        outlook = self._outlook(server)
+        if outlook is None:
+            room = self._room_without_forecast(server)
+            if room.needed < lowest + SHARES[1]:
+                return Choice(lowest, Limit.NONE)
+            is_step = has_weight and room.needed < 1.0 - SHARES[1] and abs(room.needed - server.share) > SHARES[1]
+            return Choice(room.needed if is_step else server.share, room.limit, is_waiting=server.usual is not None)
+        needed = self._tracked[server.node].needed
+        share = share_choice.best_share(outlook, max(lowest, needed), has_weight=has_weight)
+        if lowest < share < min(server.share, lowest + SHARES[1]):
+            share = lowest
+        is_waiting = share < server.share and self._is_on_hold(server)
+        share = server.share if is_waiting else share
+        limit = Limit.NEARLY_FULL if needed == 1.0 else Limit.QUEUES
+        return Choice(share, limit, outlook.added_rate(share), is_waiting)
+
+    def is_worth_moving(self, draft: Draft, view: NodeView, index: int, rate: float, saved_s: float) -> bool:
+        """Whether users gain if the last `rate` requests a second leave a server, and each of them saves `saved_s`."""
+        server = Surroundings(draft, view, self._evidence, index)
+        if self._has_no_limit(server) or self.policy.load_max is not None:
+            return saved_s > 0.0
+        if outlook := self._outlook(server):
+            has_room = self._tracked[server.node].needed == 0.0 and not self._is_on_hold(server)
+            return has_room and share_choice.is_worth_moving(outlook, rate, saved_s)
+        return saved_s > 0.0 and self._room_without_forecast(server).allows(0.0, is_reversible=False)
+
+    def shortages(self, draft: Draft, part: ServicePart) -> Iterator[Shortage]:
+        """Yield the servers that IACE withholds, although their service needs more of them now."""
+        if not self.applies:
+            return
+        view = part.view
+        fixed = draft.state.in_flight() | draft.state.held_for_repair() | view.servers.disposable
+        for node, record in sorted(part.nodes(draft.state).items()):
+            is_ours = record.by == POLICY and record.status is not NodeStatus.HEALTHY and not record.to_backup
+            if not is_ours or not part.has(node) or node in fixed or view.is_held_by_others(node):
+                continue
+            server = Surroundings(draft, view, self._evidence, view.topology.index[node])
+            if server.share < 1.0 and not self._has_no_limit(server) and (shortage := self._shortage(server)):
+                yield shortage
+
+    def may_serve_a_broken_client(self, draft: Draft, view: NodeView, index: int) -> bool:
+        """Whether a server's errors may be a client's, and a drain to find that out is costly or was in vain."""
+        node = view.topology.nodes[index]
+        if not self.applies or not self._evidence.added_errors.may_be_added(node):
+            return False
+        record = draft.state.nodes.get(node)
+        if record is not None and record.offences and record.status is not NodeStatus.ISOLATED:
+            return not self._evidence.own_faults.is_proven(node)
+        return IDLE_MAX < Surroundings(draft, view, self._evidence, index).open_without < np.inf
+
+    def _shortage(self, server: Surroundings) -> Shortage | None:
+        has_lost_peer = server.lost_peers(HORIZON_S) > 0
+        outlook = self._outlook(server)
+        if outlook is None:
+            if has_lost_peer and self._room_without_forecast(server).needed > server.share + SHARES[1]:
+                return Shortage(server.node, Choice(1.0, Limit.UNKNOWN_LOAD), ReturnCause.PEER_LOST, {})
+            return None
+        share = share_choice.best_share(outlook, server.share, has_weight=self._has_weight(server))
+        is_burden = outlook.peers_s[PRESENT] > (1.0 + CHANGE_PRICE) * outlook.peers_s[FULL]
+        if share <= server.share or not (is_burden or outlook.room.limit is Limit.NEARLY_FULL):
+            return None
+        record = server.isolation
+        if share < 1.0 and (record is None or not record.is_reduced or record.zone):  # the others can only end
+            if outlook.costs_s[PRESENT] <= (1.0 if server.is_surging else WORSE) * outlook.costs_s.min():
+                return None
+            share = 1.0
+        tracked = self._tracked[server.node]
+        choice = Choice(share, outlook.room.limit, outlook.added_rate(share))
+        is_certain = has_lost_peer or tracked.needed > server.share  # a single forecast may be chance
+        peer = self._evidence.workload.typical(server.peers)
+        if peer is not None and peer.harm_s > WORSE * tracked.peers_before_s:
+            harms = {"harm_before_s": tracked.peers_before_s, "harm_after_s": peer.harm_s}
+            facts = {**harms, "cluster": server.group_name, "rate_limit": peer.started}
+            shortage = Shortage(server.node, choice, ReturnCause.OVERLOAD, facts)
+        elif self.policy.load_max is None and (is_certain or server.is_surging):
+            shortage = Shortage(server.node, choice, ReturnCause.PEER_LOST if has_lost_peer else ReturnCause.NEEDED, {})
+        else:
+            return None
+        tracked.note_undo(server.draft.now_s)
+        return shortage
+
+    def _has_no_limit(self, server: Surroundings) -> bool:
+        """Whether the peers are idle even with all requests, or their capacity is not in question."""
+        if not self.applies or server.node in server.view.servers.has_backup:
+            return True
+        return server.open_without < MAY_QUEUE
+
+    def _has_weight(self, server: Surroundings) -> bool:
+        return server.node in server.view.servers.adjustable and self.policy.reduced_share <= SHARE_MAX
+
+    def _is_on_hold(self, server: Surroundings) -> bool:
+        in_group = (other for other in self._tracked.values() if other.group_name == server.group_name)
+        return any(other.seen_s <= server.draft.now_s < other.held_until_s for other in in_group)
+
+    def _room_without_forecast(self, server: Surroundings) -> Room:
+        if server.open_without <= IDLE_MAX or self.policy.load_max is not None:
+            return UNLIMITED
+        return server.room_with_unknown_load(has_weight=self._has_weight(server))
+
+    def _outlook(self, server: Surroundings) -> Outlook | None:
+        """The forecast for a bad server; None if its load or that of its peers is unknown."""
+        if server.usual is None:
+            return None
+        now_s = server.draft.now_s
+        remembered_s = FAULT_HORIZON_S + self._evidence.tick_s
+        self._tracked = {node: own for node, own in self._tracked.items() if 0.0 <= now_s - own.seen_s < remembered_s}
+        if server.node not in self._tracked:
+            self._tracked[server.node] = TrackedServer(server)
+        return self._tracked[server.node].outlook(server)
