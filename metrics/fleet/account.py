@@ -319,7 +319,7 @@ class Accounts:
         is_silent = traffic.ended <= traffic.errors
         activity = self._fleet.counts.activity
         if activity is not None and activity.servers == self._topology.nodes and self._counted_s < TIMEOUT_S:
-            return np.fmax(overdue, activity.counts[Count.WAITING] * is_silent)
+            return np.asarray(np.fmax(overdue, activity.counts[Count.WAITING] * is_silent))
         return np.fmax(overdue, traffic.waiting * (is_silent & ~self._fleet.servers.serving))
 
     def _has_silent(self) -> Bools:
