@@ -20,7 +20,9 @@ ALWAYS = ("make lint", "make wheel", QUICK_TESTS, HAPROXY_DRAIN)
 BUILDS = ("make lint", "make wheel", "make deb deb-test", "make versions")
 TARGETS = (*BUILDS, QUICK_TESTS, SCOREBOARD)
 AUDITS = {
-    "state/nodes/repair/": "tests/situations/test_repair_audit.py",
+    "state/nodes/repair": "tests/situations/test_repair_audit.py",
+    "state/nodes/guards/repair_": "tests/situations/test_repair_audit.py",
+    "state/nodes/evidence/start": "tests/situations/test_repair_audit.py",
     "state/nodes/": "tests/situations/test_audit.py",
 }
 # Decisions, detection, and the scoreboard itself.
@@ -106,8 +108,8 @@ def expected_s(jobs: set[Job]) -> float:
 def _own_tests(paths: Sequence[str]) -> Iterator[str]:
     """Patterns for the test files of these paths, the closest first.
 
-    `state/nodes/repair/start_watch.py` has the files in `tests/state/` that are named after `start_watch`, then its
-    audit, then the files that are named after `start` or `repair`. A test file is its own test.
+    `state/nodes/evidence/start_watch.py` has the files in `tests/state/` that are named after `start_watch`, then its
+    audit, then the files that are named after `start` or `evidence`. A test file is its own test.
     """
     modules = [PurePosixPath(path) for path in paths if path.endswith(".py")]
     for module in modules:

@@ -7,7 +7,8 @@ so healthy nodes cost nothing.
 Each producer scores nodes in its own unit. Settings, events, the API and metrics have one scale for both, on which
 `SHOWN_CRITICAL` is critical. Only `Findings` converts between the two.
 
-A producer judges one tick, and so calls a node suspect at most. `state/nodes/bad_nodes.py` confirms that it is bad.
+A producer judges one tick, and so calls a node suspect at most. `state/nodes/evidence/bad_nodes.py` confirms that it is
+bad.
 """
 
 from __future__ import annotations

@@ -22,12 +22,12 @@ from state.journal.repair_records import AFTER_PROGRAM_BEGAN
 from state.journal.replay import RETRIED, SELF_ENDING
 from state.machine.event import BEFORE_GOVERNING, EventKind, Phase
 from state.machine.state_machine import EXCURSIONS, PhaseMachine
-from state.nodes.guards import SAFETY_GUARDS, AllowedActions, Conditions, Guard, stopping_guards
-from state.nodes.intents import restore
+from state.nodes.actions.intents import restore
+from state.nodes.evidence.start_watch import StartWatch
+from state.nodes.guards.guards import SAFETY_GUARDS, AllowedActions, Conditions, Guard, stopping_guards
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
 from state.nodes.node_governance import NodeGovernance
 from state.nodes.repair.programs import program_ended
-from state.nodes.repair.start_watch import StartWatch
 from state.nodes.return_causes import ReturnCause
 from state.nodes.statuses import with_service_name
 from state.operator_commands import OperatorCommands, ProposalGovernance

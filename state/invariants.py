@@ -22,19 +22,19 @@ enters SAFE_MODE. The comment below lists all invariants, also those that other 
 #  7. Every transition is in the table; others are refused. Enforced by `state/machine/state_machine.py`,
 #     and for servers by `state/machine/server_machine.py`.
 #  8. NaN, infinite, old or missing measurements never count towards an isolation. Enforced by
-#     `metrics/gravity/node_comparison.py` (trusted), `state/nodes/bad_nodes.py`. Simulated as
+#     `metrics/gravity/node_comparison.py` (trusted), `state/nodes/evidence/bad_nodes.py`. Simulated as
 #     `isolations_need_evidence`.
 #  9. An empty set of targets never means "all". Enforced by `state/nodes/node_governance.py`.
 # 10. During an operator's pause nothing new starts, and only time limits are renewed. Enforced by `pause_is_kept`,
 #     `state/operator_commands.py`. Simulated as `pause_is_kept`.
 # 11. An action is cancelled if its measurements are too old when it would be sent. Enforced by
-#     `state/nodes/bad_nodes.py`, `controller/loop/loop.py`. Simulated as `evidence_is_fresh`.
+#     `state/nodes/evidence/bad_nodes.py`, `controller/loop/loop.py`. Simulated as `evidence_is_fresh`.
 # 12. Parameters stay within their bounds; the last good values are recorded before a trial starts; each trial has its
 #     phase. Enforced by `parameters_within_bounds`, `trial_has_its_phase`. Simulated as `parameters_within_bounds`,
 #     `steps_are_small`, `last_good_is_known`, `last_good_is_restored`.
 # 13. If at least 55 % of the servers look bad at the same time, only operators' commands are carried out, and this tick
 #     counts neither for nor against any server. If it lasts, SAFE_MODE follows, and then every server must be confirmed
-#     again. Enforced by `state/nodes/doubts.py`. Simulated as `storms_are_no_evidence`.
+#     again. Enforced by `state/nodes/evidence/doubts.py`. Simulated as `storms_are_no_evidence`.
 # 14. No timer of the rules uses the wall clock. Enforced by `tests/project/test_layers.py`. Simulated as
 #     `timers_ignore_clock_steps`, `time_is_monotonic`.
 # 15. Rate limits and back-off survive a restart. Enforced by `state/journal/records.py`. Simulated as `rate_is_kept`,
@@ -46,12 +46,12 @@ enters SAFE_MODE. The comment below lists all invariants, also those that other 
 # 18. Published points = written + dropped + buffered; a failing store never delays a decision. Enforced by
 #     `metrics/store/writer.py`.
 # 19. An action with an unknown result stays unknown until the governed system has been observed again. Enforced by
-#     `state/nodes/verification.py`.
+#     `state/nodes/actions/verification.py`.
 # 20. No event has a lower epoch than an earlier one. Enforced by `state/journal/journal.py`. Simulated as
 #     `stale_epochs_are_fenced`, `epochs_never_decrease`.
 # 21. When faults stop, every action is settled within a time limit, and every isolation ends, is renewed with new
-#     measurements, or causes an alert. Enforced by `state/nodes/verification.py`. Simulated as `intents_are_settled`,
-#     `everything_settles`.
+#     measurements, or causes an alert. Enforced by `state/nodes/actions/verification.py`. Simulated as
+#     `intents_are_settled`, `everything_settles`.
 # 22. SAFE_MODE always has a reason and a way out. Enforced by `safe_mode_has_a_reason`,
 #     `state/machine/state_machine.py`. Simulated as `safe_mode_can_end`.
 # 23. A data directory has one controller, and so has a governed system that supports leases; a second controller is
@@ -59,16 +59,16 @@ enters SAFE_MODE. The comment below lists all invariants, also those that other 
 # 24. SIGTERM ends the process in time, with the journal closed and the governed system unchanged. Enforced by
 #     `controller/loop/lifecycle/daemon.py`.
 # 25. A server that was drained by others is neither isolated, renewed nor readmitted by IACE. Enforced by
-#     `state/nodes/verification.py`, `controller/fleet/`. Simulated as `operator_drains_are_respected`.
+#     `state/nodes/actions/verification.py`, `controller/fleet/`. Simulated as `operator_drains_are_respected`.
 # 26. Manual changes at a load balancer and failed health checks never lead to SAFE_MODE. Enforced by
-#     `state/nodes/verification.py`, `controller/loop/loop.py`. Simulated as `operator_actions_are_no_failures`.
+#     `state/nodes/actions/verification.py`, `controller/loop/loop.py`. Simulated as `operator_actions_are_no_failures`.
 # 27. Budgets and quorum refer to the servers that could serve now, without those that others have drained or that fail
 #     their health check. Enforced by `state/nodes/isolation.py`. Simulated as `unavailable_nodes_count`.
 # 28. Models do not learn from untrusted measurements, and no trial uses a model that does not match the present.
 #     Enforced by `state/governor.py` (`evidence_doubted`), `state/healing/expectations.py`. Simulated as
 #     `doubted_evidence_is_not_learned`, `trials_use_a_current_model`.
 # 29. In a tick, no more servers are readmitted automatically than may be isolated in that time, and at least one. If no
-#     server is in service, neither this limit nor a back-off applies. Enforced by `state/nodes/readmission.py`.
+#     server is in service, neither this limit nor a back-off applies. Enforced by `state/nodes/returns/readmission.py`.
 #     Simulated as `readmissions_are_limited`.
 # 30. Events in a shared journal always have the epoch of the current lease. Enforced by
 #     `controller/leadership/election.py`.

@@ -28,10 +28,10 @@ from state.journal.repair_records import UNDER_WAY, RepairStage
 from state.journal.replay import SELF_ENDING
 from state.machine.event import EventKind, Phase
 from state.machine.state_machine import PAUSABLE
-from state.nodes import bad_hosts, zones
-from state.nodes.candidate import IsolationOrder
-from state.nodes.guards import SAFETY_GUARDS, AllowedActions, Guard
-from state.nodes.intents import restore
+from state.nodes.actions import bad_hosts, zones
+from state.nodes.actions.intents import restore
+from state.nodes.guards.candidate import IsolationOrder
+from state.nodes.guards.guards import SAFETY_GUARDS, AllowedActions, Guard
 from state.nodes.node_governance import NodeGovernance
 from state.nodes.return_causes import ReturnCause
 

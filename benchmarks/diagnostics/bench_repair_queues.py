@@ -16,7 +16,7 @@ from typing import NamedTuple
 from state.action import RunProgram
 from state.governor_inputs import ProgramEnded
 from state.machine.event import EventKind
-from state.nodes.repair.policy import RepairPolicy
+from state.nodes.repair_policy.policy import RepairPolicy
 from testbed.simulated.governed_queues import GovernedQueues
 from testbed.simulated.queueing_servers import HEALTHY
 from testbed.simulated.random_fleets import draw_fleet

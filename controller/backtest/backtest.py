@@ -21,7 +21,7 @@ from controller.replay.shadow_governor import (
 from controller.views.report.event_text import because, named, reduced, refused_action, times, visible, with_time
 from metrics.number_text import UNIX_FROM_S, counted, moment as as_text
 from metrics.time_text import duration
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 
 if TYPE_CHECKING:
     from controller.recordings.recording import Recording

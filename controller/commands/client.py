@@ -80,7 +80,7 @@ def show(options: argparse.Namespace, document: object, view: str, *values: obje
 def refused(options: argparse.Namespace, error: RequestRefusedError) -> int:
     """Print the refusal of a daemon without the name of a guard; returns the exit code."""
     from controller.views.report.event_text import printable, refused_command
-    from state.nodes.guards import Guard
+    from state.nodes.guards.guards import Guard
 
     refusal = cast("ApiRefusedError", error)  # the only kind; `main` catches its base, which is quick to import
     if getattr(options, "format", "text") == "json":

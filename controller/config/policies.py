@@ -15,7 +15,7 @@ from metrics.store.rollups import Retention
 from state.governor import GovernorSettings
 from state.healing import HealingPolicy, Limits
 from state.nodes.isolation import IsolationPolicy, Mode
-from state.nodes.repair.policy import RepairPolicy
+from state.nodes.repair_policy.policy import RepairPolicy
 
 
 def governor_settings(

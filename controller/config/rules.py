@@ -10,7 +10,7 @@ from controller.system.clock import utc_ns
 from controller.system.endpoint import is_service_url, parse_endpoint, parse_webhook
 from metrics.errors import ConfigInvalidError
 from metrics.kpi import Side
-from state.nodes.repair.policy import PLACEHOLDERS
+from state.nodes.repair_policy.policy import PLACEHOLDERS
 
 _HEADER = re.compile(r"[A-Za-z0-9-]+")
 

@@ -29,9 +29,9 @@ from state.healing import HealingPolicy
 from state.journal.journal import Entry, Journal
 from state.journal.records import DurableState, IntentKind
 from state.machine.event import Event, EventKind, Phase
-from state.nodes.bad_hosts import placement
+from state.nodes.actions.bad_hosts import placement
 from state.nodes.isolation import IsolationPolicy
-from state.nodes.probation import earned_shares, nodes_with_partial_load
+from state.nodes.returns.probation import earned_shares, nodes_with_partial_load
 
 
 @dataclass(frozen=True, slots=True)

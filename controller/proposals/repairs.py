@@ -24,7 +24,7 @@ from metrics.number_text import quantity
 from state.healing import TUNABLE_KPIS
 from state.journal.records import POLICY
 from state.machine.event import EventKind
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 
 SHARE_MAX = 0.5  # with half of the nodes isolated, the others no longer outvote them
 RATE_FACTOR = 2.0

@@ -26,7 +26,7 @@ from state.journal.records import MODELLED, OUT, POLICY, RETURN, DurableState
 from state.journal.replay import apply
 from state.machine.event import Event, EventKind, Phase
 from state.machine.state_machine import PhaseMachine
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 from state.nodes.isolation import IsolationPolicy
 
 if TYPE_CHECKING:

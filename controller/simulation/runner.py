@@ -35,7 +35,7 @@ from controller.simulation.process import KEY_PREFIX, Process, Row, SimulatedJou
 from controller.simulation.world import LightAssessor, LightWorld, command_of, routine_commands
 from metrics.cluster_assessor import Assessor
 from metrics.errors import StoreFailedError
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 
 if TYPE_CHECKING:
     from controller.simulation.checks import Core

@@ -13,7 +13,7 @@ import numpy as np
 from metrics.observation import Floats, Parameters
 from state.action import Refusal, Reply
 from state.governor_inputs import Assessed, Draft
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 
 SMOOTHING_TICKS = 15  # length of the KPIs' averages
 HOUR_S = 3600.0

@@ -24,8 +24,8 @@ from state.action import Refusal
 from state.governor_inputs import Assessed
 from state.healing import SMOOTHING_TICKS, TUNABLE_KPIS, HealingPolicy
 from state.journal.records import DurableState, NodeStatus
-from state.nodes.bad_nodes import DRIFT_SPREAD
-from state.nodes.guards import Guard
+from state.nodes.evidence.bad_nodes import DRIFT_SPREAD
+from state.nodes.guards.guards import Guard
 
 CHANCE_VIOLATION = 0.3  # divided by the nodes: the noise of a healthy cluster can make the model predict as much
 COLLAPSE_VIOLATION = 0.1  # predicted; from this on healing does not wait for `trigger_ticks`

@@ -25,8 +25,8 @@ from state.healing.verdict import judge
 from state.healing.window import BLIND_FACTOR, Comparison, Effect, Window, figures
 from state.journal.records import ALPHA, GRAY_BOX, IMPROVEMENT, OPTIONAL_TRIALS, RETURN, RollbackFault, Trial
 from state.machine.event import EventKind
-from state.nodes.guards import Guard
-from state.nodes.verification import REPLY_EVENTS, Replies
+from state.nodes.actions.verification import REPLY_EVENTS, Replies
+from state.nodes.guards.guards import Guard
 
 STEER_TICKS = 5  # between two steps of a trial: the environment is estimated as often
 STEPS_MAX = 8  # of one trial, so that it ends; the next one goes on if need be

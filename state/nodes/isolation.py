@@ -32,7 +32,7 @@ from metrics.kpi import ERROR_RATIO
 from metrics.observation import Floats, ServiceId, Topology
 from state.governor_inputs import ServicePart
 from state.journal.records import DurableState
-from state.nodes.repair.policy import RepairPolicy
+from state.nodes.repair_policy.policy import RepairPolicy
 
 ROUNDING = 1e-9  # tolerance, so that a third of six nodes is two
 SLOW_HARM = 0.1  # harm of a slow request, relative to a failed one

@@ -16,9 +16,9 @@ from state.action import MOVE_SESSIONS, Refusal
 from state.governor_inputs import Draft, NodeView
 from state.journal.records import OUT, POLICY, DurableState, NodeRecord, NodeStatus
 from state.journal.repair_records import UNDER_WAY, FailedProgram, RepairRecord, RepairStage
-from state.nodes.evidence import Evidence
-from state.nodes.guards import AllowedActions, Guard
-from state.nodes.intents import APPROVAL_MAX_S
+from state.nodes.actions.intents import APPROVAL_MAX_S
+from state.nodes.evidence.evidence import Evidence
+from state.nodes.guards.guards import AllowedActions, Guard
 from state.nodes.isolation import Mode, ServicePolicies
 from state.nodes.service_governance import allowed_in_service, worst_first
 from state.status import RepairRequest, ServerState, ServerStatus, ServiceState, ServiceStatus, Status

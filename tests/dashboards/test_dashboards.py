@@ -31,7 +31,7 @@ from metrics.store.line_protocol import EVENT, KPI, NODE
 from state.exit_codes import ExitCode, PhaseVerdict
 from state.journal.records import NodeStatus
 from state.machine.event import EventKind, Phase
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 from testbed.repository import ROOT
 
 SCHEMA = ROOT / "tests" / "data" / "grafana-dashboard.schema.json"

@@ -18,7 +18,7 @@ from controller.cli import _parser
 from state.exit_codes import PRECEDENCE, ExitCode
 from state.machine.event import Phase
 from state.machine.state_machine import mermaid
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 from testbed.real.fleet_stack import KEEPS_STATE, FleetStack
 from testbed.real.waiting import until
 from testbed.repository import ROOT

@@ -44,7 +44,7 @@ def test_every_test_file_has_its_turn():
 @pytest.mark.parametrize(
     ("path", "expected"),
     [
-        ("state/nodes/guards.py", "tests/state/test_governor.py"),
+        ("state/nodes/guards/guards.py", "tests/state/test_governor.py"),
         ("a_new_folder/module.py", "tests/state/test_governor.py"),
         ("controller/fleet/balancers/nginx/drain.py", "tests/controller/fleet/test_nginx.py"),
         ("tests/qecs/test_segments.py", "tests/qecs/test_segments.py"),
@@ -59,11 +59,11 @@ def test_the_newest_change_gets_its_slow_tests(path, expected):
 @pytest.mark.parametrize(
     ("path", "own_tests", "audit"),
     [
-        ("capacity.py", "test_capacity.py", "test_audit.py"),
-        ("capacity_steps.py", "test_capacity.py", "test_audit.py"),
-        ("effect/verdict.py", "test_effect.py", "test_audit.py"),
-        ("reduction.py", "test_reductions.py", "test_audit.py"),
-        ("repair/stages.py", "test_repairs.py", "test_repair_audit.py"),
+        ("capacity.py", "nodes/capacity/test_capacity.py", "test_audit.py"),
+        ("guards/capacity_steps.py", "nodes/capacity/test_capacity.py", "test_audit.py"),
+        ("effect/verdict.py", "nodes/effect/test_effect.py", "test_audit.py"),
+        ("reduction.py", "nodes/test_reductions.py", "test_audit.py"),
+        ("repair/stages.py", "nodes/repair/test_repairs.py", "test_repair_audit.py"),
     ],
 )
 def test_a_rule_gets_its_own_tests_first(path, own_tests, audit):
@@ -89,7 +89,7 @@ def test_a_change_to_every_test_requires_no_more_than_can_end():
     selected = gate.select(JOBS, [["state/nodes/capacity.py"], [job.name for job in JOBS]], 0)
     assert {job.name for job in selected if job.is_required} == set(gate_jobs.ALWAYS)
     optional = [job for job in selected if not job.is_required]
-    assert [job.name for job in optional[:2]] == ["make score", "tests/state/test_capacity.py"]
+    assert [job.name for job in optional[:2]] == ["make score", "tests/state/nodes/capacity/test_capacity.py"]
     assert gate_jobs.expected_s(set(optional)) <= gate_jobs.BUDGET_S
 
 

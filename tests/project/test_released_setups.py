@@ -26,7 +26,7 @@ from controller.system.clock import SteadyClock, VirtualClock
 from state.action import Readiness
 from state.governor_inputs import ProgramEnded
 from state.machine.event import EventKind
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 from testbed.real.real_servers import need
 from testbed.real.writable_prometheus import WritablePrometheus
 from testbed.repository import RELEASED

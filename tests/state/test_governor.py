@@ -13,7 +13,7 @@ from state.action import IsolateNode, Refusal, Reply, RestoreNode
 from state.exit_codes import CheckStatus, ExitCode, Outcome
 from state.journal.records import NodeStatus
 from state.machine.event import EventKind as E, Phase
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 from state.nodes.isolation import IsolationPolicy
 
 QUICK = IsolationPolicy(probation_ticks=5, backoff_base_s=10.0, backoff_jitter=0.0, ttl_s=60.0, forgive_s=30.0)

@@ -14,7 +14,7 @@ from state.journal.journal import restored
 from state.journal.records import NodeStatus
 from state.journal.replay import COMMANDS_KEPT
 from state.machine.event import EventKind as E, Phase
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 from state.nodes.isolation import IsolationPolicy
 
 QUICK = IsolationPolicy(probation_ticks=5, backoff_base_s=10.0, backoff_jitter=0.0, ttl_s=60.0)

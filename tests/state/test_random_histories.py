@@ -23,7 +23,7 @@ from state.governor import DOUBTS
 from state.healing import HealingPolicy
 from state.journal.records import POLICY, NodeStatus
 from state.machine.event import EventKind as E, Phase
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 from state.nodes.isolation import IsolationPolicy
 
 HISTORIES = int(os.environ.get("HISTORIES", "60"))

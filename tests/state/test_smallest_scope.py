@@ -11,7 +11,7 @@ from metrics.errors import PlantRefusedError
 from metrics.observation import Obstacle, Prevented
 from state.action import Pause
 from state.machine.event import EventKind as E, Phase
-from state.nodes import start_pauses
+from state.nodes.actions import start_pauses
 
 QUICK = {"backoff_base_s": 5, "judges_benefit": False}
 

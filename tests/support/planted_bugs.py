@@ -2,8 +2,8 @@
 
 from state.governor import DOUBTS, Governor
 from state.governor_inputs import Draft
-from state.nodes.bad_nodes import BadNodeDetector
-from state.nodes.guards import Guard
+from state.nodes.evidence.bad_nodes import BadNodeDetector
+from state.nodes.guards.guards import Guard
 from state.nodes.isolation import BudgetState
 from state.nodes.service_governance import ServiceGovernance
 
@@ -68,15 +68,17 @@ def require_health_check(assessment, node):
 
 BUGS = {
     "the budget is counted before the action": [("state.nodes.isolation.BudgetState.removal", count_before)],
-    "nan counts as bad": [("state.nodes.confirmation.Confirmation.update", count_missing_as_bad)],
+    "nan counts as bad": [("state.nodes.evidence.confirmation.Confirmation.update", count_missing_as_bad)],
     "a pause is ignored": [("state.governor.Governor._forbidding_guards", ignore_pause)],
     "the policy overrules doubts": [
         ("state.governor.Governor._forbidding_guards", overrule_doubts),
-        ("state.nodes.bad_nodes.BadNodeDetector.count", count_despite_doubts),
+        ("state.nodes.evidence.bad_nodes.BadNodeDetector.count", count_despite_doubts),
     ],
-    "storms are ignored": [("state.nodes.bad_nodes.suspect_nodes", lambda _policy, _nodes, bad, _, **_by: bad & ~bad)],
+    "storms are ignored": [
+        ("state.nodes.evidence.bad_nodes.suspect_nodes", lambda _policy, _nodes, bad, _, **_by: bad & ~bad)
+    ],
     "doubts are not reported": [("state.governor.Governor.evidence_doubted", property(lambda _: False))],
-    "failed actions stay in flight": [("state.nodes.verification.ActionVerification._fail", lambda *_: None)],
+    "failed actions stay in flight": [("state.nodes.actions.verification.ActionVerification._fail", lambda *_: None)],
     "a rollback is not sent": [("state.governor_inputs.Draft.act", send_no_rollback)],
     "drained nodes are ignored": [("state.governor_inputs.NodeView.is_held_by_others", lambda *_: False)],
     "a failed health check is a failure": [("state.governor_inputs.NodeView.is_admitted", require_health_check)],

@@ -14,14 +14,14 @@ from state.journal.records import DurableState, NodeRecord, NodeStatus
 from state.journal.repair_records import RepairRecord, RepairStage
 from state.machine.event import Phase
 from state.machine.state_machine import PhaseMachine
-from state.nodes.bad_nodes import BadNodeDetector
-from state.nodes.candidate import Origin
-from state.nodes.evidence import Evidence
-from state.nodes.guards import AllowedActions
+from state.nodes.evidence.bad_nodes import BadNodeDetector
+from state.nodes.evidence.evidence import Evidence
+from state.nodes.guards.candidate import Origin
+from state.nodes.guards.guards import AllowedActions
+from state.nodes.guards.repair_candidate import RepairCandidate
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
-from state.nodes.repair.candidate import RepairCandidate
 from state.nodes.repair.drains import UnitDrains
-from state.nodes.repair.policy import RepairPolicy
+from state.nodes.repair_policy.policy import RepairPolicy
 from state.nodes.service_governance import ServiceGovernance
 
 NOW_S = 10_000.0

@@ -13,7 +13,7 @@ from state.governor_inputs import Draft, known
 from state.journal.records import POLICY
 from state.machine.event import EventKind as E, Phase
 from state.machine.server_machine import TABLE, Stage, Trigger
-from state.nodes import intents
+from state.nodes.actions import intents
 from state.nodes.isolation import IsolationPolicy
 from state.nodes.return_causes import ReturnCause
 

@@ -25,9 +25,9 @@ from state.action import Action
 from state.governor import Governor, GovernorSettings
 from state.governor_inputs import Assessed, Decision, Draft, NodeView, Replied, ServicePart, Stimulus
 from state.machine.event import EventKind, Phase
-from state.nodes.bad_nodes import BadNodeDetector
-from state.nodes.guards import AllowedActions
-from state.nodes.intents import restore
+from state.nodes.actions.intents import restore
+from state.nodes.evidence.bad_nodes import BadNodeDetector
+from state.nodes.guards.guards import AllowedActions
 from state.nodes.isolation import IsolationPolicy
 from state.nodes.service_governance import ServiceGovernance
 

@@ -31,7 +31,7 @@ from metrics.assessment import Assessment
 from state.action import Action, IsolateNode, RestoreNode
 from state.governor_inputs import NodeView, Replied, view_nodes
 from state.journal.records import IntentKind
-from state.nodes.workload import MAY_QUEUE
+from state.nodes.evidence.workload import MAY_QUEUE
 
 DEADLINE_S = 3600.0  # no call waits for anything, and a slow machine must not change a result
 OMITTED_MAX_S = 15.0  # for which only the detector may get the readings

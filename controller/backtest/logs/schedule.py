@@ -16,7 +16,7 @@ from metrics.fleet.detector.warm_ups import AGE_STEP_S
 from metrics.fleet.requests.faults import FaultKind
 from metrics.fleet.windows import USUAL_WINDOWS_S
 from state.journal.records import DurableState, NodeStatus
-from state.nodes.workload import HISTORY_TICKS, MEMORY_MAX_S
+from state.nodes.evidence.workload import HISTORY_TICKS, MEMORY_MAX_S
 
 WINDOW_S = USUAL_WINDOWS_S[0]
 NOISE_S = 60.0  # in which the detector learns how much durations vary from second to second

@@ -22,7 +22,7 @@ from metrics.fleet.model import nats_between
 from metrics.fleet.requests.faults import FaultKind, milliseconds
 from metrics.number_text import counted, moment, percent
 from metrics.time_text import duration
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 
 WIDTH = 120
 FINDINGS_SHOWN, SERVERS_SHOWN, NOTES_SHOWN, UNREAD_SHOWN = 3, 12, 5, 3

@@ -14,9 +14,9 @@ from controller.fleet.services import Services
 from controller.system.doctor_findings import NotApplicableError, listed, require_none
 from controller.system.operating_system import IS_POSIX
 from metrics.number_text import counted
-from state.nodes.repair.command_line import Target, empty_placeholders, is_safe
-from state.nodes.repair.policy import Program
-from state.nodes.repair.reach import Reach
+from state.nodes.repair_policy.command_line import Target, empty_placeholders, is_safe
+from state.nodes.repair_policy.policy import Program
+from state.nodes.repair_policy.reach import Reach
 
 if IS_POSIX:
     import pwd

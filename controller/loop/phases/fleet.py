@@ -29,7 +29,7 @@ from state.action import Pause, Resume
 from state.exit_codes import NO_RESULT, CheckResult, CheckStatus, PhaseResult
 from state.governor_inputs import Commanded
 from state.machine.event import Phase
-from state.nodes.start_pauses import CHECKER
+from state.nodes.actions.start_pauses import CHECKER
 from state.operator_commands import PAUSE_MAX_S
 
 WATCHED_S = 10.0  # for which the fleet is watched, if that is more than `TICKS_MIN`

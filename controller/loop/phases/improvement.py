@@ -33,7 +33,7 @@ from state.governor_inputs import CorrectionsClosed, CorrectionsOpened, Settings
 from state.journal.records import OPEN, DurableState, ProposalStatus
 from state.journal.replay import DOUBTS
 from state.machine.event import BEFORE_GOVERNING, EventKind, Phase
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 
 if TYPE_CHECKING:
     from controller.recordings.recording import Recording

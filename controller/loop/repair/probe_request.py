@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from metrics.probe_hint import HOST_PATTERN, STARTING_STATUSES, ProbeProtocol
 from state.action import ProbeServer, Readiness
-from state.nodes.repair.command_line import host_and_port
+from state.nodes.repair_policy.command_line import host_and_port
 
 HOSTS_MAX = 4  # from the balancer's configuration that are tried
 _STATUS_LINE = re.compile(rb"HTTP/\d\.\d (\d{3})")

@@ -24,7 +24,7 @@ from metrics.observation import NodeId
 from metrics.time_text import duration
 from state.action import ProbeServer, RunProgram
 from state.governor_inputs import ProgramEnded, ServerProbed
-from state.nodes.repair.command_line import Target, command_line
+from state.nodes.repair_policy.command_line import Target, command_line
 
 if IS_POSIX:
     import fcntl

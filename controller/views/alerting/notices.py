@@ -21,7 +21,7 @@ from metrics.shell_text import iace_command
 from metrics.time_text import duration
 from state.journal.records import OUT, POLICY
 from state.machine.event import BEFORE_GOVERNING
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 
 TOGETHER_S = 6.0  # servers that are isolated within this time share a message
 LASTING_S = 30.0  # other problems often end by themselves before

@@ -20,7 +20,7 @@ from metrics.time_text import date_time, duration
 from state.healing import TUNABLE_KPIS
 from state.journal.records import POLICY
 from state.machine.event import Event, EventKind, Phase
-from state.nodes.verification import GONE
+from state.nodes.actions.verification import GONE
 
 if TYPE_CHECKING:
     from controller.views.answers.services import ServiceFields

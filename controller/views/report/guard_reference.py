@@ -1,4 +1,4 @@
-"""Generates the tables of guards in `docs/reference/guards.md` from the rows in `state/nodes/guards.py`.
+"""Generates the tables of guards in `docs/reference/guards.md` from the rows in `state/nodes/guards/guards.py`.
 
 After a change run `make docs`; a test compares them.
 """
@@ -7,9 +7,9 @@ import sys
 from inspect import getdoc
 from pathlib import Path
 
-from state.nodes.guards import Guard, Row
+from state.nodes.guards.guards import Guard, Row
 
-_SERVERS_MARK = "<!-- Generated from state/nodes/guards.py by controller/views/report/guard_reference.py. -->"
+_SERVERS_MARK = "<!-- Generated from state/nodes/guards/guards.py by controller/views/report/guard_reference.py. -->"
 _QECS_MARK = "<!-- Generated likewise: the guards that never apply to servers. -->"
 _COLUMNS = """\
 | guard | kind | forbids | when | exempt |

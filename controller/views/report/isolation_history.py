@@ -14,7 +14,7 @@ from controller.views.report.event_text import harm, journaled_verdict, shown_ki
 from state.journal.records import EXPIRY, POLICY, NodeStatus
 from state.machine.event import Event, EventKind
 from state.machine.server_machine import ISOLATED
-from state.nodes.verification import GONE
+from state.nodes.actions.verification import GONE
 
 SUPERSEDED = "a later isolation has replaced it"  # the `return_reason` of a lower weight that was not enough
 

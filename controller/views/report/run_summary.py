@@ -37,7 +37,7 @@ from state.governor import Refusal
 from state.healing import SUPPLY_KPI, TUNABLE_KPIS
 from state.journal.records import ALPHA, POLICY
 from state.machine.event import EventKind, Phase
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 
 COUNTED = ("gravity_wells", "unseen_nodes")  # KPIs without a limit that count bad nodes
 FLEET_COUNTS = dict(zip(COUNTED, ("bad_servers", "servers_without_data"), strict=True))  # their names for operators

@@ -40,7 +40,7 @@ from state.governor_inputs import NodeView, view_nodes
 from state.journal.journal import Entry
 from state.journal.records import DurableState, ProposalRecord, ProposalStatus
 from state.machine.event import BEFORE_GOVERNING, Event, EventKind as E, Phase
-from state.nodes.guards import WATCHING_GUARDS, Guard
+from state.nodes.guards.guards import WATCHING_GUARDS, Guard
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
 from state.status import ServerState, ServerStatus, Status
 

@@ -8,7 +8,7 @@ from controller.views.answers.services import ObstacleFields
 from controller.views.report.event_text import named
 from controller.views.status.daemon_status import DaemonStatus
 from metrics.observation import NodeId, Obstacle, Prevented, ServiceId, Topology
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 from state.nodes.isolation import Mode
 
 OBSTACLES_LISTED = 20

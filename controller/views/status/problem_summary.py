@@ -28,7 +28,7 @@ from metrics.shell_text import with_name
 from metrics.time_text import iso_time
 from state.journal.records import OUT
 from state.machine.event import EventKind
-from state.nodes.guards import SAFETY_GUARDS
+from state.nodes.guards.guards import SAFETY_GUARDS
 
 EVENTS_MAX = 5  # of each kind beside a problem
 CHANGES_MAX = 10

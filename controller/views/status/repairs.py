@@ -3,7 +3,7 @@
 from controller.views.answers.servers import RepairFields
 from controller.views.report.event_text import neighbour_note, repair_step, texts, why_refused
 from state.journal.repair_records import UNDER_WAY, RepairStage
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 from state.status import ServerStatus
 
 

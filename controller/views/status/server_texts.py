@@ -32,7 +32,7 @@ from state.governor_inputs import NodeView
 from state.journal.records import POLICY
 from state.journal.repair_records import UNDER_WAY
 from state.machine.event import EventKind
-from state.nodes.guards import SAFETY_GUARDS, WATCHING_GUARDS, Guard, Kind
+from state.nodes.guards.guards import SAFETY_GUARDS, WATCHING_GUARDS, Guard, Kind
 from state.nodes.isolation import Mode
 from state.status import HELD_OUT, ServerState
 

@@ -25,7 +25,7 @@ from metrics.observation import PARAMETER_BOUNDS, NodeId, Observation, ServiceId
 from state.action import Refusal
 from state.journal.records import POLICY
 from state.machine.event import Event, EventKind
-from state.nodes.guards import SAFETY_GUARDS, WATCHING_GUARDS, Guard
+from state.nodes.guards.guards import SAFETY_GUARDS, WATCHING_GUARDS, Guard
 
 BOUNDS_S = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 TICK = "tick"  # the job that observes the plant

@@ -31,7 +31,7 @@ from state.governor_inputs import NodeView, view_nodes
 from state.journal.records import POLICY, DurableState, ProposalStatus
 from state.journal.repair_records import OUT_OF_SERVICE
 from state.machine.event import BEFORE_GOVERNING, EventKind, Phase
-from state.nodes.guards import SAFETY_GUARDS
+from state.nodes.guards.guards import SAFETY_GUARDS
 from state.status import HELD_OUT, Status
 
 

@@ -9,7 +9,7 @@ from metrics.fleet.account import PATIENCE_S
 from metrics.observation import Floats
 from state.nodes.capacity.forecast import Guesses
 from state.nodes.capacity.peers import RETRIED
-from state.nodes.workload import FEWER, Work
+from state.nodes.evidence.workload import FEWER, Work
 
 FAULT_HORIZON_S = 80.0  # for which a fault is expected to last
 REQUESTS_KEPT = 30.0  # by which the server's work is known

@@ -8,8 +8,8 @@ from metrics.fleet.account import PATIENCE_S
 from metrics.observation import Bools, Floats
 from state.nodes.capacity import forecast
 from state.nodes.capacity.forecast import Guesses, Past
-from state.nodes.queueing import MORE_DEVIATIONS
-from state.nodes.workload import FEWER
+from state.nodes.evidence.queueing import MORE_DEVIATIONS
+from state.nodes.evidence.workload import FEWER
 
 RETRIED = 0.3  # the share of failed requests that users are assumed to send again
 DEMAND_S = 45.0  # over which the demand is averaged, unless it has risen beyond chance

@@ -15,9 +15,9 @@ from state.journal.records import NodeRecord, NodeStatus
 from state.nodes.capacity import room
 from state.nodes.capacity.peers import WINDOWS_MIN, Group
 from state.nodes.capacity.room import Room
-from state.nodes.evidence import Evidence
+from state.nodes.evidence.evidence import Evidence
+from state.nodes.evidence.workload import HARM_TIMES, MEMORY_MAX_S, Work, hanging, least_share
 from state.nodes.isolation import SLOW_HARM
-from state.nodes.workload import HARM_TIMES, MEMORY_MAX_S, Work, hanging, least_share
 
 PROBATION_SHARE = 0.1  # with which a probation begins by default
 

@@ -11,7 +11,7 @@ from state.nodes.capacity.peers import DEMAND_S, WINDOWS_MIN, Group
 from state.nodes.capacity.room import DOUBT
 from state.nodes.capacity.share_choice import Outlook
 from state.nodes.capacity.surroundings import Surroundings
-from state.nodes.workload import USELESS_ERRORS, Work, noticed_share
+from state.nodes.evidence.workload import USELESS_ERRORS, Work, noticed_share
 
 HOLD_S = 15.0  # for which a share is not lowered after it had to be raised, times the number of such undos
 

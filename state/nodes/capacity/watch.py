@@ -18,11 +18,11 @@ from state.nodes.capacity.room import SHARES, UNLIMITED, WORSE, Limit, Room
 from state.nodes.capacity.share_choice import CHANGE_PRICE, FULL, PRESENT, Outlook
 from state.nodes.capacity.surroundings import Surroundings
 from state.nodes.capacity.tracking import TrackedServer
-from state.nodes.evidence import Evidence
+from state.nodes.evidence.evidence import Evidence
+from state.nodes.evidence.workload import IDLE_MAX, MAY_QUEUE
 from state.nodes.isolation import IsolationPolicy
 from state.nodes.reduction import SHARE_MAX
 from state.nodes.return_causes import ReturnCause
-from state.nodes.workload import IDLE_MAX, MAY_QUEUE
 
 
 class Choice(NamedTuple):

@@ -9,8 +9,8 @@ from metrics.observation import Bools, Floats
 from state.governor_inputs import NodeView, ServicePart
 from state.journal.baseline_records import Baseline, Load, Rates, Symptom, Users
 from state.nodes.effect.measured import healthy_share, mean_wait_s, unserved, useful_answers
-from state.nodes.evidence import Evidence
-from state.nodes.workload import Work
+from state.nodes.evidence.evidence import Evidence
+from state.nodes.evidence.workload import Work
 
 PEERS_LISTED = 16  # so that the event stays small in a large service
 

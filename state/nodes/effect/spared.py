@@ -22,7 +22,7 @@ from state.machine.event import EventKind
 from state.nodes.effect.chance import LIKELY_NATS_MIN, beyond_chance
 from state.nodes.effect.clients import MOVED_RATIO
 from state.nodes.effect.measured import ENOUGH, LOOKS
-from state.nodes.evidence import Evidence
+from state.nodes.evidence.evidence import Evidence
 from state.nodes.isolation import LAG_TICKS, IsolationPolicy
 
 BOTH_MORE = 1.5  # bad requests of two nodes that both fail, relative to the errors that seemed to move

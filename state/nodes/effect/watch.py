@@ -17,7 +17,7 @@ from state.nodes.effect.baseline import measure_baseline, measure_symptom
 from state.nodes.effect.measured import LOOKS, Measured, NewBadPeer, bad_signals
 from state.nodes.effect.spared import SparedServers, may_return
 from state.nodes.effect.verdict import Verdict, judge
-from state.nodes.evidence import Evidence
+from state.nodes.evidence.evidence import Evidence
 from state.nodes.isolation import LAG_TICKS, TICK_MAX_S, IsolationPolicy
 
 

@@ -8,11 +8,11 @@ from metrics.observation import NodeId, ServiceId
 from state.action import Refusal
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY
-from state.nodes import guards
-from state.nodes.candidate import Candidate, IsolationOrder, Origin, Situation
-from state.nodes.guards import BUDGET_GUARDS, Guard
+from state.nodes.guards import guards
+from state.nodes.guards.candidate import Candidate, IsolationOrder, Origin, Situation
+from state.nodes.guards.guards import BUDGET_GUARDS, Guard
+from state.nodes.guards.repair_candidate import RepairCandidate
 from state.nodes.isolation import ServicePolicies
-from state.nodes.repair.candidate import RepairCandidate
 
 # These doubt that a comparison has found the right server. A neighbour, or a server that is down, was not compared.
 _OF_COMPARISONS = frozenset({Guard.EVIDENCE_NODES, Guard.NO_HELP})

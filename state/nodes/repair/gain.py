@@ -13,9 +13,9 @@ from collections.abc import Iterable
 
 from metrics.observation import NodeId
 from state.governor_inputs import NodeView
-from state.nodes.evidence import Evidence
+from state.nodes.evidence.evidence import Evidence
+from state.nodes.evidence.workload import FEWER, HARM_TIMES, USELESS_ERRORS, Work, busy_period_s
 from state.nodes.isolation import ROUNDING, TICKS_MIN
-from state.nodes.workload import FEWER, HARM_TIMES, USELESS_ERRORS, Work, busy_period_s
 
 SLOW_S = 12.0  # in which a healthy server with half of its requests works off a queue of several seconds
 FAILING_S = 5.0

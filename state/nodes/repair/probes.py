@@ -8,9 +8,9 @@ from state.action import ProbeServer
 from state.governor_inputs import NodeView
 from state.journal.records import POLICY, DurableState
 from state.journal.repair_records import UNDER_WAY, RepairStage
-from state.nodes.evidence import Evidence
+from state.nodes.evidence.evidence import Evidence
+from state.nodes.evidence.start_watch import repair_policy
 from state.nodes.isolation import Mode, ServicePolicies
-from state.nodes.repair.start_watch import repair_policy
 
 PROBED_MAX = 32  # servers at a time; those under repair come first
 

@@ -14,10 +14,10 @@ from state.governor_inputs import Draft, ProgramEnded, known
 from state.journal.records import left_s
 from state.journal.repair_records import WITH_PROGRAM, Purpose, RepairStage
 from state.machine.event import EventKind
-from state.nodes.repair.candidate import RepairCandidate
-from state.nodes.repair.policy import Program
-from state.nodes.repair.start import STOP_WAIT_S
-from state.nodes.repair.start_watch import StartWatch
+from state.nodes.evidence.start import STOP_WAIT_S
+from state.nodes.evidence.start_watch import StartWatch
+from state.nodes.guards.repair_candidate import RepairCandidate
+from state.nodes.repair_policy.policy import Program
 
 RESULT_GRACE_S = 5.0  # after a program's time limit, before its result counts as lost
 LAST_LINE_MAX = 200  # characters of a failed program's output that the journal gets; only operators may read the rest

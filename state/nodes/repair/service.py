@@ -19,18 +19,18 @@ from state.governor_inputs import Draft, ServicePart, known
 from state.journal.records import POLICY, Actor, NodeRecord, NodeStatus
 from state.journal.repair_records import UNDER_WAY, RepairStage
 from state.machine.event import EventKind
-from state.nodes import guards
-from state.nodes.candidate import IsolationOrder, Origin
-from state.nodes.evidence import Evidence
-from state.nodes.guards import Guard
-from state.nodes.intents import APPROVAL_MAX_S
+from state.nodes.actions.intents import APPROVAL_MAX_S
+from state.nodes.evidence.evidence import Evidence
+from state.nodes.guards import guards
+from state.nodes.guards.candidate import IsolationOrder, Origin
+from state.nodes.guards.guards import Guard
+from state.nodes.guards.repair_candidate import RepairCandidate
 from state.nodes.isolation import IsolationPolicy
-from state.nodes.repair.candidate import RepairCandidate
 from state.nodes.repair.drains import UnitDrains
 from state.nodes.repair.gain import RepairGain
-from state.nodes.repair.policy import RepairPolicy
 from state.nodes.repair.programs import proven_by_older_records
 from state.nodes.repair.stages import RepairStages
+from state.nodes.repair_policy.policy import RepairPolicy
 
 FOR_REPAIR = "it is drained for its repair"
 _NOT_JOURNALED = (Guard.REPAIR_NO_HELP, Guard.AWAITS_SUPERVISOR, Guard.DRAIN_NOT_JUDGED)  # these are no news

@@ -17,14 +17,14 @@ from state.governor_inputs import Draft, ServicePart, known
 from state.journal.records import POLICY, NodeStatus
 from state.journal.repair_records import WITH_PROGRAM, Purpose, RepairRecord, RepairStage
 from state.machine.event import EventKind
-from state.nodes import guards
-from state.nodes.candidate import Origin
-from state.nodes.evidence import Evidence
+from state.nodes.evidence.evidence import Evidence
+from state.nodes.evidence.start import STOP_WAIT_S
+from state.nodes.guards import guards
+from state.nodes.guards.candidate import Origin
+from state.nodes.guards.repair_candidate import RepairCandidate
 from state.nodes.isolation import LAG_TICKS, IsolationPolicy, lasting_ticks
-from state.nodes.repair.candidate import RepairCandidate
 from state.nodes.repair.drains import UnitDrains
 from state.nodes.repair.programs import PROGRAM_FAILED, abandon, end_if_lost, start_program
-from state.nodes.repair.start import STOP_WAIT_S
 
 DRAINED_MIN_S = 3.0  # in which the balancer reports the open requests
 SPREAD_S = 12.0  # in which a fault that spreads, or that moves with its clients, shows at another server

@@ -28,7 +28,7 @@ from metrics.store.sqlite import SqliteStore
 from state.governor_inputs import Answer
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 from testbed.real.waiting import until
 
 READ = {"state", "kpis", "history", "nodes", "clusters", "explain", "proposals", "proposal", "verify_proposal"}

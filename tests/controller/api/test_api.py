@@ -33,7 +33,7 @@ from metrics.store.sqlite import SqliteStore
 from metrics.time_text import unix_time
 from state.governor_inputs import Answer
 from state.journal.records import NodeStatus, ProposalStatus
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 from testbed.real.relays import SocketClient
 from testbed.repository import ROOT
 

@@ -24,7 +24,7 @@ from metrics.errors import NotPermittedError
 from state.governor_inputs import Answer
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 from testbed.real.served import AnswersServer
 
 pytestmark = pytest.mark.usefixtures("daemon")

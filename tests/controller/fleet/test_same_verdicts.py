@@ -20,7 +20,7 @@ from metrics.fleet.excused_signals import excused_signals
 from metrics.fleet.peers import PeerComparison
 from metrics.fleet.requests.table import Requests
 from metrics.observation import Activity, Count, Observation, Topology
-from state.nodes.confirmation import PROVEN_TICKS, Confirmation
+from state.nodes.evidence.confirmation import PROVEN_TICKS, Confirmation
 from testbed.real.fleet_nodes import serving
 from testbed.real.real_servers import need
 

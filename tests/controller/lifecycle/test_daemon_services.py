@@ -19,7 +19,7 @@ from metrics.errors import PlantRefusedError
 from metrics.fleet.peer_findings import PeerFindings
 from metrics.observation import Capability, ServiceRequests
 from state.action import Approve, Isolate, Pause, Restore, Resume, StartDeployment
-from state.nodes.evidence import ServingChanges
+from state.nodes.evidence.evidence import ServingChanges
 from testbed.real.fleet_nodes import changed
 
 BAD = ServerFault(60, 5000, "errors", ["shop/web-3", "api/web-2", "search/web-1"], share=0.3)

@@ -26,7 +26,7 @@ from state.exit_codes import ExitCode
 from state.journal.records import IsolationRequest, NodeRecord, NodeStatus
 from state.journal.repair_records import FailedProgram, RepairRecord, RepairStage
 from state.machine.event import Phase
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
 from state.status import ServerState, ServerStatus, ServiceState, ServiceStatus
 from testbed.real.child_process import Governing

@@ -11,7 +11,7 @@ from controller.views.report.event_text import sentence, why_refused
 from controller.views.status import servers
 from state.action import Isolate, Refusal
 from state.machine.event import Event, EventKind
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 
 
 def test_the_minute_rate_is_the_reason_everywhere(tmp_path, monkeypatch):

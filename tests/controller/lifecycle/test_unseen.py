@@ -26,7 +26,7 @@ from metrics.kpi import CATALOGUE
 from state.exit_codes import CheckResult, CheckStatus, ExitCode, PhaseResult, decide
 from state.governor_inputs import view_nodes
 from state.machine.event import Phase
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 
 NAN = math.nan
 

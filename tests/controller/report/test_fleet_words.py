@@ -38,7 +38,7 @@ from state.action import ExemptionKind, Refusal
 from state.journal.records import DurableState, Exemption, IsolationRequest, NodeRecord, NodeStatus, ZoneShift
 from state.machine.event import Event, EventKind, Phase
 from state.machine.state_machine import PhaseMachine
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 from testbed.real.fleet_nodes import with_servers
 
 SETTINGS = {

@@ -14,8 +14,8 @@ from controller.views.report.event_text import shown_kind, texts
 from controller.views.report.isolation_history import Ending, IsolationHistory
 from state.journal.records import EXPIRY
 from state.machine.event import Event, EventKind as E
-from state.nodes import guards
-from state.nodes.verification import BACK_IN_SERVICE, GONE
+from state.nodes.actions.verification import BACK_IN_SERVICE, GONE
+from state.nodes.guards import guards
 
 
 def event(kind, at_s, **data):

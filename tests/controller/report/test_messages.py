@@ -12,7 +12,7 @@ from controller.fleet.live_log.files import FollowedFiles
 from controller.fleet.live_log.lines import LiveLog
 from controller.views.alerting.alerts import by_name, never
 from controller.views.report.event_text import because, texts
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 from testbed.repository import ROOT
 from testbed.simulated.log_lines import ZERO_S, Request, combined, log_text
 

@@ -30,7 +30,7 @@ from state.governor_inputs import view_nodes
 from state.journal.records import DurableState, NodeRecord, NodeStatus, ProposalRecord, ProposalStatus
 from state.machine.event import Event, EventKind, Phase
 from state.machine.state_machine import PhaseMachine
-from state.nodes.guards import SAFETY_GUARDS
+from state.nodes.guards.guards import SAFETY_GUARDS
 from testbed.real.fleet_nodes import errors, seen
 
 E = EventKind

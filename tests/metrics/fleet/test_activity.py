@@ -13,7 +13,7 @@ from metrics.fleet.excused_signals import excused_signals
 from metrics.fleet.peers import PeerComparison
 from metrics.fleet.service_totals import fleet_shares
 from metrics.observation import Activity, Count, Observation, Topology
-from state.nodes.confirmation import Confirmation
+from state.nodes.evidence.confirmation import Confirmation
 from testbed.real.fleet_nodes import errors, seen, serving
 from testbed.simulated.counted_servers import CountedServers
 from testbed.simulated.queueing_servers import Fault, late

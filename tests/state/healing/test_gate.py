@@ -13,7 +13,7 @@ from state.governor_inputs import Assessed
 from state.healing import HealingPolicy
 from state.healing.gate import Need, TrialGate
 from state.machine.event import EventKind, Phase
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 
 NOW_S = 1000.0
 USUAL = Parameters()

@@ -10,7 +10,7 @@ from state.governor_inputs import CorrectionsOpened, Ended, InvariantBroken, Win
 from state.healing import HealingPolicy
 from state.healing.window import Effect, Window, compare, t_quantile
 from state.machine.event import EventKind as E, Phase
-from state.nodes.guards import Guard
+from state.nodes.guards.guards import Guard
 
 DEFAULT = Parameters()
 BOTH_UP = Parameters(lambda1=0.45, lambda2=0.525)

@@ -1,0 +1,1 @@
+"""Starts the actions on servers that the guards allow, and verifies them."""

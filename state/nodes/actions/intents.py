@@ -1,0 +1,133 @@
+"""Starts the isolations and readmissions that the guards have allowed.
+
+Nothing here talks to a balancer. An *intent* event and its action are added to the tick's draft. The loop writes the
+event to the journal before it carries out the action, so a restarted controller knows what may have been done.
+"""
+
+import math
+
+from metrics.fleet.windows import WINDOW_SCRAPES
+from state.action import IsolateNode, RestoreNode
+from state.governor_inputs import Draft, known
+from state.journal.records import POLICY, Actor
+from state.machine.event import EventKind
+from state.nodes import isolation, reduction
+from state.nodes.effect.watch import EffectWatch
+from state.nodes.guards.candidate import Candidate, Origin
+from state.nodes.return_causes import ReturnCause
+
+APPROVAL_MAX_S = 3600.0  # a request for approval expires after this time, and is made again if the fault lasts
+
+
+def isolate(candidate: Candidate, benefit: EffectWatch) -> None:
+    """Start draining a server, or lowering its weight. `benefit` judges later whether that has helped.
+
+    An isolation that IACE decides on usually counts as an *offence*, and each offence keeps the server out for longer.
+    """
+    situation, view, index, node = candidate.situation, candidate.view, candidate.index, candidate.server
+    draft, order, planned = situation.draft, candidate.order, candidate.reduction
+    is_next_step = candidate.origin is Origin.NEXT_STEP  # all steps together are one isolation
+    is_next_step |= candidate.origin is Origin.SESSIONS and node in draft.state.reduced()
+    situation.budget.add_isolated(index, is_reduced=planned is not None)
+    if is_next_step:
+        situation.budget.tokens += 1
+    situation.evidence.renewals_due.discard(node)
+    record = draft.state.nodes.get(node)
+    offence = record.offences if record else 0
+    is_starting = situation.evidence.starts.excuses_isolation(node, draft.now_s, draft.now_s)
+    is_excused = order.for_repair_of is not None or (is_starting and offence > 0)
+    is_excused |= candidate.origin is Origin.LOWER_WEIGHT  # the lower weight has already counted for this fault
+    if order.actor == POLICY and not is_next_step and not is_excused:
+        offence += 1
+    window_s = _window_s(candidate) if planned is None else 0.0
+    backoff_s = candidate.policy.backoff_s(node, offence, window_s, situation.evidence.tick_s)
+    ttl_s = candidate.policy.time_limit_s(backoff_s) if order.for_s is None else order.for_s
+    score = candidate.score if math.isfinite(candidate.score) else 0.0  # the journal holds finite numbers only
+    key, reason = f"isolate-{draft.state.actions + 1}", order.reason or _fault_text(candidate)
+    if not reason:
+        ticks = int(situation.evidence.detector.nodes.bad[index])
+        reason = f"|g| {score:.2f} above {candidate.policy.gravity_critical:g} for {ticks} ticks"
+    draft.record(
+        EventKind.ISOLATION_INTENDED,
+        key=key,
+        node=node,
+        cluster=view.topology.clusters[candidate.group],
+        gravity=score,
+        components=view.findings.parts(index),
+        finding=situation.evidence.detector.finding(index).to_json(),
+        until_s=draft.now_s + ttl_s,
+        offence=offence,
+        backoff_s=backoff_s,
+        by=order.actor,
+        cause=candidate.origin.name.lower(),
+        tokens=situation.budget.tokens,
+        reason=reason,
+        **known(service=situation.part.journal_name or None, approved_by=order.approver),
+        **({} if planned is None else known(**planned._asdict())),
+        **known(to_backup=candidate.has_backup or None),
+        **known(replaces_first=candidate.replaces_first if candidate.is_replaceable else None),
+        **known(lacks_room=candidate.lacks_room or None),
+        **known(for_repair_of=order.for_repair_of, is_excused=is_excused or None, was_starting=is_starting or None),
+        **({} if order.for_s is None else draft.on_clock(until=order.for_s)),
+        **_figures_to_judge(candidate, benefit, is_next_step=is_next_step),
+    )
+    share = None if planned is None else planned.weight_share
+    draft.act(IsolateNode(key, node, ttl_s, reason, share, replaces_first=candidate.replaces_first))
+
+
+def request_approval(candidate: Candidate) -> None:
+    """Request approval of an isolation, unless it is already requested."""
+    if candidate.server in candidate.state.requests:
+        return
+    candidate.situation.draft.record(
+        EventKind.ISOLATION_REQUESTED,
+        node=candidate.server,
+        service=candidate.situation.part.journal_name,
+        cluster=candidate.view.topology.clusters[candidate.group],
+        reason=_fault_text(candidate) or "",
+        until_s=candidate.now_s + APPROVAL_MAX_S,
+        **known(weight_share=None if candidate.reduction is None else candidate.reduction.weight_share),
+        **known(to_backup=candidate.has_backup or None),
+    )
+
+
+def restore(
+    draft: Draft, node: str, reason: str, actor: Actor = POLICY, *, cause: ReturnCause, **facts: object
+) -> None:
+    """Start readmitting a node. `facts` become fields of the event; see `EffectWatch.share` and `EarlyReturn`."""
+    key = f"restore-{draft.state.actions + 1}"
+    if node in draft.state.nodes:  # else the table of stages refuses the event
+        facts |= draft.state.nodes[node].reduction
+    draft.record(
+        EventKind.RESTORATION_INTENDED, key=key, node=node, reason=reason, by=actor, cause=cause.value, **facts
+    )
+    draft.act(RestoreNode(key, node))
+
+
+def _window_s(candidate: Candidate) -> float:
+    """Return how many seconds back the evidence against the node can reach."""
+    parts = candidate.view.findings.parts(candidate.index)
+    worst = reduction.Fault(max(parts, key=parts.__getitem__, default=""), 0.0)
+    return max(reduction.window_s(candidate.view, worst), WINDOW_SCRAPES[-1] * candidate.situation.evidence.tick_s)
+
+
+def _figures_to_judge(candidate: Candidate, benefit: EffectWatch, *, is_next_step: bool) -> dict[str, object]:
+    """Return the figures that the journal needs to judge later whether the isolation has helped.
+
+    A further step of a gradual drain keeps the figures of the first step. An isolation by an operator or for a repair
+    is not judged, and has none.
+    """
+    if is_next_step:
+        first = candidate.state.nodes[candidate.server]
+        shares = known(share_before=first.share_before, share_without=first.share_without)
+        return {**known(harm=first.harm, signals=first.signals), **shares, "is_next_step": True}
+    if candidate.order.actor != POLICY or candidate.origin is Origin.REPAIR:
+        return {}
+    figures = benefit.figures(candidate.situation.draft, candidate.situation.part, candidate.index)
+    return {**known(harm=isolation.harm(candidate.view.findings, candidate.index)), **figures}
+
+
+def _fault_text(candidate: Candidate) -> str | None:
+    """Describe the node's fault. The only active server before a backup has no peers, so its group is described."""
+    findings = candidate.view.findings
+    return findings.cluster_reason(candidate.group) if candidate.has_backup else findings.reason(candidate.index)

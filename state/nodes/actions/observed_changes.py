@@ -1,0 +1,72 @@
+"""Records the changes of a server's stage that the plant shows while no action on that server is in flight.
+
+A server that others have drained stays under their control until they readmit it. The isolation of a server that is
+missing from the plant ends with its time limit, because it may only be restarting.
+"""
+
+from metrics.observation import NodeId
+from state.governor_inputs import Draft, NodeView
+from state.journal.records import NodeRecord
+from state.machine.event import EventKind
+from state.machine.server_machine import LEAVING, Stage
+from state.nodes.actions import zones
+from state.nodes.actions.verification import BACK_IN_SERVICE, DRAINED_BY_OTHERS, GONE, REWEIGHTED
+
+GIVEN_BACK = "it could not be evicted, so its replacement was given up"
+
+
+def record_changes(draft: Draft, view: NodeView) -> list[NodeId]:
+    """Record the changes that this tick shows; returns the isolated servers that others have put back into service."""
+    for node in sorted(node for node, record in draft.state.stages.items() if record.stage is Stage.HELD):
+        _follow_held(draft, view, node)
+    isolated = draft.state.settled_isolations()
+    for node, record in isolated.items():
+        if not _follow_replacement(draft, view, node):
+            _follow_isolated(draft, view, node, record)
+    return [node for node in isolated if view.is_admitted(node)]
+
+
+def _follow_held(draft: Draft, view: NodeView, node: NodeId) -> None:
+    index = view.topology.index.get(node)
+    if index is None:
+        if node not in draft.state.nodes:  # else `readmission.py` keeps its offences for a while
+            draft.record(EventKind.NODE_FORGOTTEN, node=node, reason=GONE)
+    elif view.active[index] or not view.is_held_by_others(node):
+        draft.record(EventKind.NODE_HANDED_BACK, node=node)
+
+
+def _follow_replacement(draft: Draft, view: NodeView, node: NodeId) -> bool:
+    """Record the step that the replacement of a pod has taken; returns whether there was one."""
+    stage = draft.state.stage_of(node)
+    if stage in LEAVING and node in view.servers.deleted:
+        draft.record(EventKind.POD_EVICTED, node=node)
+    elif stage in LEAVING and node in view.servers.given_up:
+        draft.record(EventKind.ISOLATION_EXPIRED, node=node, reason=GIVEN_BACK, is_given_back=True)
+    elif stage is Stage.REPLACING and node in view.servers.released:
+        draft.record(EventKind.POD_RELEASED, node=node)
+    elif stage is Stage.EVICTED and node in view.topology.index and node not in view.servers.deleted:
+        draft.record(EventKind.NODE_FORGOTTEN, node=node, reason=GONE)  # another pod has its name
+    else:
+        return False
+    return True
+
+
+def _follow_isolated(draft: Draft, view: NodeView, node: NodeId, record: NodeRecord) -> None:
+    stage = draft.state.stage_of(node)
+    admitted = view.is_admitted(node)
+    if node in view.servers.reweighted:
+        draft.record(EventKind.NODE_TAKEN_OVER, node=node, reason=REWEIGHTED, **record.reduction)
+        zones.leave_alone(draft, node, REWEIGHTED)
+    elif admitted:
+        draft.record(EventKind.ISOLATION_EXPIRED, node=node, reason=BACK_IN_SERVICE, **record.reduction)
+    elif admitted is None:
+        if draft.now_s >= record.until_s:
+            draft.record(EventKind.ISOLATION_EXPIRED, node=node, reason=GONE, **record.reduction)
+    elif stage is Stage.EVICTED:  # nobody can take over a deleted pod
+        return
+    elif view.is_held_by_others(node) or (stage is Stage.REDUCED and not view.is_reduced(node)):
+        draft.record(EventKind.NODE_TAKEN_OVER, node=node, reason=DRAINED_BY_OTHERS, is_held=True)
+    elif stage is Stage.DRAINED and node in view.servers.in_maintenance:
+        draft.record(EventKind.MAINTENANCE_VERIFIED, node=node)
+    elif stage is Stage.MAINTENANCE and node not in view.servers.in_maintenance:
+        draft.record(EventKind.MAINTENANCE_ENDED, node=node)

@@ -1,0 +1,58 @@
+"""Decides on servers that their platform replaces, such as the pods of a Deployment.
+
+Such a server is deleted, so its isolation cannot be undone. It leaves at once only if the limits allow a drain and its
+peers clearly have the capacity. Otherwise its replacement comes first, which withholds nothing from the service.
+If that is impossible, the server leaves first after all, unless it is `needed`.
+
+A deleted server stays a node until its back-off is over. Its requests thus stay in the account, and its isolation is
+judged like any other.
+"""
+
+from dataclasses import replace
+
+from metrics.observation import NodeId
+from state.governor_inputs import Draft, NodeView
+from state.journal.records import DurableState
+from state.machine.event import EventKind
+from state.nodes.guards import guards
+from state.nodes.guards.candidate import Candidate
+from state.nodes.isolation import IsolationPolicy
+
+REPLACED = "another server has replaced it"
+USELESS_SHARE = 0.5  # of failed requests, from which a server is of no use to its peers
+
+
+def in_safe_order(drain: Candidate) -> Candidate:
+    """The drain, after a replacement if there can be one and the service may need the server until then."""
+    if not drain.is_replaceable:
+        return drain
+    shortages = {refusal.guard for refusal in guards.refusals(drain)} & guards.SHORTAGE_GUARDS
+    is_promised = guards.Guard.QUORUM in shortages and drain.policy.quorum > IsolationPolicy().quorum
+    lacks_room = is_promised or not _have_room(drain)
+    return replace(drain, replaces_first=bool(shortages) or lacks_room, lacks_room=lacks_room)
+
+
+def needed(state: DurableState, view: NodeView | None) -> frozenset[NodeId]:
+    """The servers that must not leave before their replacements: their peers lack room, and they are still of use."""
+    return frozenset(node for node, record in state.nodes.items() if record.lacks_room and not _is_useless(node, view))
+
+
+def _is_useless(node: NodeId, view: NodeView | None) -> bool:
+    """Whether a server is known to fail most of its requests, while a peer is in service."""
+    if view is None or (index := view.topology.index.get(node)) is None:
+        return False
+    account = view.findings.server_account(index)
+    has_peer = (view.active & view.group_of(index) & ~view.among([node])).any()
+    return bool(has_peer) and account is not None and account.requests > 0 and account.share > USELESS_SHARE
+
+
+def finish(draft: Draft, node: NodeId) -> None:
+    """End the isolation of a server that was replaced and deleted."""
+    draft.record(EventKind.NODE_FORGOTTEN, node=node, reason=REPLACED)
+
+
+def _have_room(drain: Candidate) -> bool:
+    """Whether the peers would hardly notice that the server is gone."""
+    situation = drain.situation
+    room = situation.capacity.room(situation.draft, drain.view, drain.index, situation.budget.out)
+    return room.unnoticed == 0.0

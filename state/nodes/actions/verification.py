@@ -1,0 +1,199 @@
+"""Verifies actions on nodes by reading their effect back from the plant.
+
+A reply does not prove an effect: only an observation received after the reply completes an action, and an unknown
+result stays unknown until then. After a refusal the observation shows whether the node still exists. An effect that
+is not observed in time counts as failed. The time starts with the first observation after the reply, so that an
+unreachable plant does not count as ignoring actions. A deferred action has no time limit: it waits while the balancer
+reports an obstacle, and is then decided again unless its effect shows.
+
+A failed action leaves the server in its stage, and is retried: see `failed_actions.py`. Only `iace run` with a single
+service enters SAFE_MODE instead, because its exit code reports the failure.
+"""
+
+from state.action import RESTART, Reply
+from state.governor_inputs import Draft, NodeView, known
+from state.journal.records import Intent, IntentKind, NodeRecord
+from state.machine.event import EventKind
+from state.machine.server_machine import Stage
+from state.nodes.actions import zones
+from state.nodes.evidence.failed_actions import FailedActions
+
+REPLY_EVENTS = {
+    Reply.APPLIED: EventKind.ACTION_APPLIED,
+    Reply.REFUSED: EventKind.ACTION_REFUSED,
+    Reply.UNKNOWN: EventKind.ACTION_UNKNOWN,
+    Reply.DEFERRED: EventKind.ACTION_UNKNOWN,
+    Reply.VOID: EventKind.ACTION_ABANDONED,
+}
+_VERIFIED = {
+    IntentKind.ISOLATE: EventKind.ISOLATION_VERIFIED,
+    IntentKind.RENEW: EventKind.RENEWAL_VERIFIED,
+    IntentKind.RESTORE: EventKind.RESTORATION_VERIFIED,
+}
+# The journal stores these reasons as codes, so they never change; `[stored_reasons]` in texts.toml words them.
+GONE, BACK_IN_SERVICE = "the node no longer exists", "the plant shows it in service"
+DRAINED_BY_OTHERS = "the node was drained by others"
+REWEIGHTED = "an operator has changed the weights"
+RESTORED_BY_OTHERS = "the node was isolated, and others have restored it"
+
+
+class Replies:
+    """When the plant replied to each action, and since when observations can show the effect; volatile."""
+
+    def __init__(self) -> None:
+        self._replied_at: dict[str, float] = {}
+        self._first_seen_s: dict[str, float] = {}
+
+    def add(self, key: str, received_s: float) -> None:
+        """Note a reply that was received at the controller's monotonic time `received_s`."""
+        self._replied_at[key] = received_s
+        self._first_seen_s.pop(key, None)
+
+    def forget(self, key: str) -> None:
+        """Drop an action that has ended."""
+        self._replied_at.pop(key, None)
+        self._first_seen_s.pop(key, None)
+
+    def observed_for_s(self, key: str, now_s: float, received_s: float) -> float | None:
+        """For how long observations could have shown the effect; None if this one is from before the reply.
+
+        It is the shorter of the times by the plant's and by the controller's clock: neither a plant that runs faster
+        than real time nor a backlog of observations must count as a failure.
+        """
+        replied_at = self._replied_at.get(key)
+        if replied_at is None or received_s <= replied_at:
+            return None
+        return min(now_s - self._first_seen_s.setdefault(key, now_s), received_s - replied_at)
+
+
+class ActionVerification:
+    """The actions on nodes that are in flight, of which each may stay unverified for `verify_s`."""
+
+    def __init__(self, verify_s: float, failures: FailedActions) -> None:
+        self._failures = failures
+        self._verify_s = verify_s
+        self._replies = Replies()
+        self._refused: dict[str, str] = {}  # reasons given by the plant
+        self._deferred: dict[str, str] = {}  # the same for actions that wait for an obstacle
+        self._uncertain: set[str] = set()  # intents that may never have been sent
+
+    def replied(self, draft: Draft, key: str, reply: Reply, reason: str, received_s: float) -> None:
+        """Handle the plant's reply; an action that was never sent ends here."""
+        self._replies.add(key, received_s)
+        kept = _kept_stage(draft, draft.state.intents[key]) if reply is Reply.VOID else {}
+        draft.record(REPLY_EVENTS[reply], key=key, **known(reason=reason or None), **kept)
+        if reply is Reply.REFUSED:
+            self._refused[key] = reason
+        elif reply is Reply.DEFERRED:
+            self._deferred[key] = reason
+        elif reply is Reply.VOID:
+            self._forget(key)
+
+    def reconcile(self, draft: Draft, now_received_s: float, cause: str = RESTART) -> None:
+        """After a restart, or another `cause`, treat every result in flight as unknown until it is read back."""
+        self._uncertain = {key for key, i in draft.state.intents.items() if i.reply in (None, Reply.UNKNOWN)}
+        for key in [key for key, intent in draft.state.intents.items() if intent.reply is None]:
+            draft.record(EventKind.ACTION_UNKNOWN, key=key, reason=cause)
+        for key in draft.state.intents:
+            self._replies.add(key, now_received_s)
+
+    def settle(self, draft: Draft, view: NodeView) -> list[Intent]:
+        """Complete actions whose effect is visible or overdue; returns the intents that have ended."""
+        return [intent for intent in list(draft.state.intents.values()) if self._has_ended(draft, view, intent)]
+
+    def _has_ended(self, draft: Draft, view: NodeView, intent: Intent) -> bool:
+        """Complete an action if its effect is visible or overdue; returns whether it has ended."""
+        key, admitted, isolates = intent.key, view.is_admitted(intent.node), intent.kind is IntentKind.ISOLATE
+        observed_for_s = self._replies.observed_for_s(key, draft.now_s, view.received_s)
+        if observed_for_s is None:
+            return False
+        record, is_restoration = draft.state.nodes[intent.node], intent.kind is IntentKind.RESTORE
+        is_further_step = isolates and draft.state.stage_of(intent.node) is Stage.REDUCED
+        is_shown = _is_shown(view, intent, record, is_further_step=is_further_step)
+        self._defer_if_blocked(view, intent)
+        # A balancer may have drained a reduced server, and only have refused to take its lower weight back.
+        is_refused = intent.reply is Reply.REFUSED and key not in self._deferred and not (is_further_step and is_shown)
+        if view.is_held_by_others(intent.node):
+            self._abandon(draft, intent, DRAINED_BY_OTHERS)  # a change by others is not a failure of the plant
+        elif record.is_reduced and not is_restoration and intent.node in view.servers.reweighted:
+            self._abandon(draft, intent, REWEIGHTED)
+            zones.leave_alone(draft, intent.node, REWEIGHTED)
+        elif intent.reply is Reply.REFUSED and isolates and record.is_reduced and not is_further_step:
+            # Some balancers show only now that they have no weights.
+            self._abandon(draft, intent, self._refused.get(key, "it was refused"))
+        elif is_refused and admitted is not None:
+            self._fail(draft, intent, self._refused.get(key, "it was refused"))
+        elif is_refused:
+            self._abandon(draft, intent, GONE)  # a node that has left can be neither isolated nor restored
+        elif is_shown:
+            replaced = known(replaced_node=intent.node if intent.node in view.servers.disposable else None)
+            draft.record(_VERIFIED[intent.kind], key=key, node=intent.node, **record.reduction, **replaced)
+            self._failures.forget(intent)
+            self._forget(key)
+        elif self._is_awaited(view, intent, observed_for_s):
+            return False
+        elif admitted is None:
+            self._abandon(draft, intent, GONE)
+        elif isolates and intent.reply is Reply.APPLIED and view.held is not None:
+            self._abandon(draft, intent, RESTORED_BY_OTHERS)
+        elif isolates and draft.now_s >= intent.until_s:
+            self._abandon(draft, intent, "its time limit passed before its effect was read back")
+        else:
+            self._fail(draft, intent, f"it had no effect within {self._verify_s:g} s")
+        return True
+
+    def _defer_if_blocked(self, view: NodeView, intent: Intent) -> None:
+        """Let a readmission wait for an obstacle. Whatever the reply was, the balancer has not failed then."""
+        if intent.kind is IntentKind.RESTORE and (obstacle := view.servers.return_obstacle(intent.node)):
+            self._deferred.setdefault(intent.key, obstacle.text)
+
+    def _is_awaited(self, view: NodeView, intent: Intent, observed_for_s: float) -> bool:
+        """Whether the effect of an action may still come."""
+        if intent.key in self._deferred:
+            return intent.node in view.servers.not_drainable or view.servers.return_obstacle(intent.node) is not None
+        return observed_for_s < self._verify_s
+
+    def _fail(self, draft: Draft, intent: Intent, reason: str) -> None:
+        if intent.key in self._uncertain or intent.key in self._deferred:
+            # The controller may have stopped before it was sent, or it had to wait, so the plant has not failed.
+            self._abandon(draft, intent, self._deferred.get(intent.key, reason))
+            return
+        is_retried = draft.state.machine.daemon or draft.state.nodes[intent.node].has_other_services
+        if is_retried and intent.kind is not IntentKind.RENEW:
+            self._failures.add(intent, reason, draft.now_s)
+            self._abandon(draft, intent, reason, failed=True)
+            return
+        # After a failed renewal the old time limit holds, and the renewal is retried.
+        kind = EventKind.RENEWAL_FAILED if intent.kind is IntentKind.RENEW else EventKind.ISOLATION_FAILED
+        draft.record(kind, key=intent.key, node=intent.node, reason=reason, **_kept_stage(draft, intent))
+        self._forget(intent.key)
+
+    def _abandon(self, draft: Draft, intent: Intent, reason: str, *, failed: bool | None = None) -> None:
+        facts = {**known(failed=failed), **_kept_stage(draft, intent)}
+        draft.record(EventKind.ACTION_ABANDONED, key=intent.key, node=intent.node, reason=reason, **facts)
+        self._forget(intent.key)
+
+    def _forget(self, key: str) -> None:
+        self._uncertain.discard(key)
+        self._refused.pop(key, None)
+        self._deferred.pop(key, None)
+        self._replies.forget(key)
+
+
+def _is_shown(view: NodeView, intent: Intent, record: NodeRecord, *, is_further_step: bool) -> bool:
+    """Whether the plant shows the effect of an action.
+
+    It shows neither a time limit nor how low a weight is, so a change of these needs the plant's reply too.
+    """
+    admitted = view.is_admitted(intent.node)
+    if intent.kind is IntentKind.RESTORE:
+        return admitted is True
+    needs_reply = intent.kind is IntentKind.RENEW or (is_further_step and record.is_reduced)
+    is_isolated = admitted is False and view.is_reduced(intent.node) == record.is_reduced
+    return is_isolated and (intent.reply is Reply.APPLIED or not needs_reply)
+
+
+def _kept_stage(draft: Draft, intent: Intent) -> dict[str, str]:
+    """The field of the event that says in which stage a failed step leaves its server; empty if that is serving."""
+    stage = draft.state.stage_of(intent.node)
+    return {"stage": stage.value} if intent.kind is IntentKind.ISOLATE and stage is not Stage.SERVING else {}

@@ -1,0 +1,1 @@
+"""Counts what is known of the servers over several ticks."""

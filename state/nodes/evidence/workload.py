@@ -1,0 +1,466 @@
+"""Describes the work of a fleet's nodes: how much they get, how long users wait, and whether requests may queue.
+
+There is no load gauge here. A node cannot be busier than it has requests open, so one with hardly any has capacity to
+spare, however few workers it has. With more of them, queues give themselves away: see `queueing.py`.
+
+Requests in one queue are not independent. Under load each node has busy periods by chance, which last for many
+response times. So waiting is evidence of a fault only once it has lasted for longer than that.
+
+Source: docs/capacity.md.
+"""
+
+import math
+from collections import deque
+from collections.abc import Callable
+from enum import IntEnum
+from itertools import islice
+from typing import NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from metrics.fleet.account import PATIENCE_S, SEEN_MIN
+from metrics.kpi import ERROR_RATIO
+from metrics.observation import ANSWER_S, Bools, Floats, NodeId, PerNode, RequestCounts, Topology, columns_of
+from state.governor_inputs import NodeView
+from state.nodes.evidence import queueing
+from state.nodes.evidence.calm_periods import CalmPeriods, has_fewer_requests
+from state.nodes.evidence.queueing import HISTORY_MIN, Sensitivity, are_more
+from state.nodes.isolation import LAG_TICKS
+
+HARM_TIMES = 2.0  # ratio of two harms that makes a clear difference to users
+USUAL_S = 60.0  # time constant of the usual work
+QUIET_S = 600.0  # time constant with which a longer response time becomes the quiet level
+QUIET_BY_CHANCE = 1.4  # ratio to that level which needs no queue
+MAY_QUEUE = 0.5  # open requests of a typical node from which requests may wait for each other
+IDLE_MAX = 0.8  # open requests up to which even a node with a single worker keeps up
+BUSY_PERIOD = 15.0  # response times for which a busy period may last by chance
+BUSY_PERIOD_MAX_S = 45.0
+OUTLASTED_S = 2.0 * BUSY_PERIOD_MAX_S  # a proof that reaches so far back needs no further wait
+LONG_REQUEST = 100.0  # response times that one request in millions takes, if their logarithm varies by 1
+CATCHING_UP_S = 2.0 * PATIENCE_S  # for the longest request, and the backlog behind it
+BACKLOG_MIN, BACKLOG_TICKS = 4.0, 5  # open requests that a node has worked off in so many ticks, if it is catching up
+USELESS_ERRORS = 0.5  # share of errors from which a node does almost no useful work
+HANGING = 0.9  # share of requests without an answer
+HISTORY_TICKS = 120  # from which queues and the capacity are estimated
+FEWER = 0.8  # share of a peer's answers, below which a node is not merely busy
+MEMORY_MAX_S = 300.0  # for which a sign of queues may keep IACE from confirming a fault, or from acting
+
+
+class _Row(IntEnum):
+    """The fields of `Work` as rows of an array."""
+
+    STARTED = 0
+    ENDED = 1
+    ERRORS = 2
+    OPEN = 3
+
+
+class Work(NamedTuple):
+    """The work of one node: requests a second that it gets, ends and fails, and those that are open."""
+
+    started: float
+    ended: float
+    errors: float
+    open: float
+
+    @property
+    def duration_s(self) -> float:
+        """For how long a request waits, by Little's law; 0 without any."""
+        return float(_duration_s(np.array(self)))
+
+    @property
+    def good_rate(self) -> float:
+        """Its good answers a second."""
+        return max(0.0, self.ended - self.errors)
+
+    @property
+    def error_share(self) -> float:
+        """The share of its requests that fail."""
+        return float(_error_share(np.array(self)))
+
+    @property
+    def harm_s(self) -> float:
+        """What a request costs its user: the wait, and `PATIENCE_S` more if it fails."""
+        return float(_harm_s(np.array(self)))
+
+
+class Workload:
+    """The latest and the usual work of all nodes; volatile."""
+
+    def __init__(self) -> None:
+        self._nodes: tuple[NodeId, ...] = ()
+        self._latest = self._usual = np.zeros((len(Work._fields), 0))  # NaN where unknown
+        # [2, N]: for how long each node has been measured, and its shortest usual duration lately.
+        self._quiet = np.zeros((2, 0))
+        # [5, N] a tick: started requests, those open at its end, good answers, errors, and the mean open ones.
+        self._history: deque[NDArray[np.float32]] = deque(maxlen=HISTORY_TICKS)
+        self._calm = CalmPeriods(len(Work._fields))
+        self._has_instants = False  # whether those open requests are of single instants, and no means
+        self._is_prompt: Bools = np.zeros(0, np.bool_)  # see `Traffic.is_prompt`
+        self._missed = 0  # ticks in a row without a measurement
+        self._window_s = 1.0  # of the started ones
+        self._tick_s = 1.0
+        self._estimates: dict[bytes, Sensitivity] = {}  # of this tick, by the mask of their nodes
+        self._queued_s: dict[str, float] = {}  # by group, when the peers of a slow node last showed queues
+        self._now_s = 0.0  # the sum of all ticks
+
+    def update(self, view: NodeView, tick_s: float) -> None:
+        """Take in a tick. A few without any measurement leave the latest one in force."""
+        self._tick_s, self._estimates = tick_s, {}
+        self._now_s += tick_s
+        self._missed = self._missed + 1 if view.findings.counts.traffic is None else 0
+        if 0 < self._missed <= LAG_TICKS and view.topology.nodes == self._nodes:
+            return
+        if view.topology.nodes != self._nodes:
+            before, self._nodes = self._nodes, view.topology.nodes
+            self._usual = columns_of(self._usual, before, self._nodes)
+            self._quiet = columns_of(self._quiet, before, self._nodes)
+            self._history = deque((columns_of(row, before, self._nodes) for row in self._history), HISTORY_TICKS)
+            self._calm.rearrange(before, self._nodes)
+        self._latest, waiting = _latest_work(view)
+        latest, self._has_instants = self._latest, waiting is not None
+        if (traffic := view.findings.counts.traffic) is not None:
+            self._window_s = traffic.window_s
+        self._is_prompt = np.zeros_like(view.active) if not traffic or traffic.is_prompt is None else traffic.is_prompt
+        is_open = latest[_Row.OPEN] if waiting is None else waiting
+        started, ended, errors, mean_open = latest
+        self._history.append(np.array([started, is_open, ended - errors, errors, mean_open], np.float32))
+        age_s, quiet_s = np.nan_to_num(self._quiet[0]) + tick_s * np.isfinite(latest[_Row.OPEN]), self._quiet[1]
+        learned = self._usual + tick_s / np.clip(age_s, tick_s, max(USUAL_S, tick_s)) * (latest - self._usual)
+        self._usual = np.where(np.isnan(learned), np.fmax(latest, self._usual), learned)
+        usual_s = np.where((age_s >= USUAL_S) & (self._usual[_Row.ENDED] > 0.0), _duration_s(self._usual), np.nan)
+        good_s = usual_s / np.maximum(1.0 - _error_share(self._usual), 1e-9)  # quick errors are no quiet level
+        quiet_s = np.where(np.isnan(quiet_s), usual_s, quiet_s + (usual_s - quiet_s) * min(1.0, tick_s / QUIET_S))
+        self._quiet = np.array([age_s, np.fmin(good_s, quiet_s)])
+        self._forget_disturbances(view.topology)
+
+    def _forget_disturbances(self, topology: Topology) -> None:
+        """Keep only the work since the end of a disturbance that a group shared; see `calm_periods.py`."""
+        calm, usual, group_of = self._calm, self._usual.copy(), topology.cluster_of
+        usual[_Row.ERRORS] = np.maximum(
+            usual[_Row.ERRORS] - 1.0 / self._window_s, 0.0
+        )  # a window may lack one by chance
+        is_better = HARM_TIMES * _harm_s(self._latest) < _harm_s(usual)
+        calm.add(self._latest, is_better, self._latest[_Row.STARTED] > 0.0, group_of)
+        for group in calm.have_lasted(_duration_s(calm.work), group_of, self._tick_s):
+            nodes = np.flatnonzero(group_of == group)
+            ticks, work = min(int(calm.ticks[nodes].max()), len(self._history)), calm.work[:, nodes]
+            if not has_fewer_requests(np.array([row[0, nodes] for row in self._history]), ticks, self._tick_s):
+                self._usual[:, nodes] = np.where(np.isnan(work), self._usual[:, nodes], work)
+                for row in islice(self._history, len(self._history) - ticks):
+                    row[:, nodes] = np.nan
+                calm.ticks[nodes] = 0
+                self._queued_s.pop(topology.clusters[group], None)
+
+    @property
+    def has_history(self) -> bool:
+        """Whether enough ticks have been measured to show queues."""
+        return len(self._history) >= HISTORY_MIN
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether IACE has run for long enough to have a whole history."""
+        return len(self._history) == HISTORY_TICKS
+
+    @property
+    def window_s(self) -> float:
+        """The time over which the latest work is a mean."""
+        return self._window_s
+
+    @property
+    def sees_arrivals(self) -> bool:
+        """Whether the source knows of requests before they end; a server's own histogram does not."""
+        return self._has_instants
+
+    def windows(self, nodes: Bools) -> Floats:
+        """float64[4, W, n], the fields of `Work` of these nodes in consecutive windows, of which the last ends now."""
+        columns = np.flatnonzero(nodes)
+        rows = islice(reversed(self._history), 0, None, max(1, round(self._window_s / self._tick_s)))
+        started, _, good, errors, is_open = np.stack([row.take(columns, axis=1) for row in rows][::-1], axis=1)
+        return np.array([started, good + errors, errors, is_open], np.float64)
+
+    def covers(self, view: NodeView) -> bool:
+        """Whether the work of these nodes is counted at all; that of a QECS cluster is not."""
+        return view.topology.nodes == self._nodes
+
+    def of(self, index: int) -> Work | None:
+        """The latest work of the node at this index; None if it is unknown."""
+        return _typical(self._latest[:, [index]])
+
+    def least_error_share(self, work: Work) -> float:
+        """The share of errors in this latest work, less what chance may have added among so few requests."""
+        return least_share(work.error_share, work.errors * self._window_s, queueing.CAUTION)
+
+    def typical(self, nodes: Bools) -> Work | None:
+        """The latest work of a typical one of these nodes; None if it is unknown."""
+        return _typical(self._latest.compress(nodes, axis=1))
+
+    def usual(self, nodes: Bools) -> Work | None:
+        """The same in the last minute. It follows a rise by half at once, since a rise is what matters."""
+        return _typical(self._recent(nodes))
+
+    def usual_good_rate(self, index: int) -> float:
+        """The good answers a second of the node at this index in the last minute; 0 if that is unknown."""
+        work = _typical(self._usual[:, [index]])
+        return work.good_rate if work else 0.0
+
+    def keeping_up(self, nodes: Bools) -> Bools:
+        """bool[N], the nodes that give about as many good answers as a typical one of these, or more."""
+        typical = self.typical(nodes)
+        good = self._latest[_Row.ENDED] - self._latest[_Row.ERRORS]
+        return np.asarray(good >= (math.inf if typical is None else FEWER * typical.good_rate))
+
+    def with_slow_clients(self, nodes: Bools) -> Bools:
+        """bool[N], those of these nodes that look far slower than a typical one, although their log shows no queue."""
+        typical = self.typical(nodes) if self._is_prompt[nodes].any() else None
+        if typical is None:
+            return np.zeros_like(nodes)
+        durations_s = np.fmax(_duration_s(self._latest), _duration_s(self._usual))
+        return np.asarray(nodes & self._is_prompt & (durations_s > HARM_TIMES * typical.duration_s))
+
+    def demand(self, nodes: Bools) -> float:
+        """The requests a second of these nodes together, in the last minute."""
+        return float(np.nansum(self._usual[_Row.STARTED, nodes]))
+
+    def is_surging(self, nodes: Bools) -> bool:
+        """Whether these nodes together get more requests than usual, beyond chance, and work off no backlog.
+
+        A source that counts only answers has as many started requests as ended ones.
+        """
+        latest = self._latest.compress(nodes, axis=1)
+        started, ended = np.nansum(latest[[_Row.STARTED, _Row.ENDED]], axis=1) * self._window_s
+        return bool(started >= ended) and are_more(started, than=self.demand(nodes) * self._window_s)
+
+    def sensitivity(self, nodes: Bools) -> Sensitivity:
+        """That of these nodes (see `queueing.py`); at least what a rise above their quiet level implies."""
+        key = np.packbits(nodes).tobytes()
+        if key not in self._estimates:
+            estimate = self._sensitivity_by_history(nodes)
+            self._estimates[key] = estimate._replace(value=max(estimate.value, self.rise(nodes) - 1.0))
+        return self._estimates[key]
+
+    def rise(self, nodes: Bools) -> float:
+        """The factor by which these nodes' response time exceeds their quiet level and chance; else at most 1.
+
+        Equal nodes only differ by their queues, so the ratio of the slow to the quick quarter of them counts as well.
+        """
+        durations_s = _duration_s(self._recent(nodes))
+        known_s = durations_s[durations_s > 0.0]
+        spread = np.divide(*np.quantile(known_s, [0.75, 0.25])) if known_s.size else 1.0
+        return max(self.above_quiet(nodes), float(spread)) / QUIET_BY_CHANCE
+
+    def above_quiet(self, nodes: Bools) -> float:
+        """The response time of a typical one of these nodes in multiples of its quiet level; 1 if that is unknown."""
+        rises = _duration_s(self._recent(nodes)) / np.maximum(self._quiet[1, nodes], 1e-9)
+        rises = rises[np.isfinite(rises)]
+        return float(np.median(rises)) if rises.size else 1.0
+
+    def chance_s(self, view: NodeView, suspects: Bools, critical: float, *, acts: bool) -> Floats:
+        """float64[N], for how long the `suspects` may look bad by chance; 0 where no queue would explain a fault.
+
+        Means still show a busy period for a window after its end. If IACE `acts`, a node that has no weight for a small
+        first step must outlast that as well. With few open requests a node may have one worker, which a single long
+        request stops. That looks like a hang, and like slowness until the node has caught up. It does not explain a
+        proof that reaches further back.
+        """
+        chance_s, partly = np.zeros(len(suspects)), view.servers.partly
+        suspects = suspects & ~self.fails(view, critical)
+        if partly is not None:  # with a part of its requests a node has no queue by chance
+            suspects &= ~partly
+        for group in set(view.topology.cluster_of[suspects].tolist()):
+            nodes = view.active & (view.topology.cluster_of == group)
+            usual = self.usual(nodes)
+            if usual is not None and usual.open >= MAY_QUEUE:
+                # The busier a queue is, the longer are its busy periods. In them it still answers, unlike a hang.
+                longer = np.where(hanging(view), 1.0, 1.0 + self.sensitivity(nodes & ~suspects).value)
+                lasts_s = busy_period_s(usual.duration_s * longer) * (_proven_for_s(view) < OUTLASTED_S)
+                if acts and not self._has_instants:
+                    has_weight = view.among(view.servers.adjustable)
+                    lasts_s = lasts_s + np.where(has_weight | hanging(view), 0.0, self._window_s + self._tick_s)
+                if not self.has_history:
+                    lasts_s = np.where(hanging(view), lasts_s, np.inf)
+                chance_s = np.where(nodes & suspects, lasts_s, chance_s)
+            if (peers := self.usual(nodes & ~suspects)) is not None and peers.open <= IDLE_MAX:
+                if peers.open < MAY_QUEUE:
+                    suspects &= ~(nodes & (_proven_for_s(view) > CATCHING_UP_S))
+                long_request_s = min(LONG_REQUEST * peers.duration_s, PATIENCE_S)
+                busy = min(peers.open, MAY_QUEUE)
+                stopped_s = (long_request_s - ANSWER_S) * _looks_bad_by(view, critical, lambda own: own.is_waiting)
+                catching_up_s = long_request_s * busy / (1.0 - busy)
+                # Among nodes that may queue, a hang only has to outlast the busy period above.
+                waits = nodes & suspects & ~(hanging(view) & (peers.open >= MAY_QUEUE))
+                chance_s = np.maximum(chance_s, waits * np.maximum(stopped_s, catching_up_s))
+        return np.asarray(np.maximum(chance_s, CATCHING_UP_S * (suspects & self._is_catching_up())))
+
+    def untested_s(self, view: NodeView, suspects: Bools, critical: float) -> Floats:
+        """float64[N], `MEMORY_MAX_S` for the slow `suspects` whose peers queue, until they have failed a test.
+
+        A healthy node with a long queue answers as many requests as its peers, or more, until it has caught up. A bad
+        one stays slow while it answers fewer, because it cannot do more, or because it gets fewer.
+        """
+        untested_s = np.zeros(len(suspects))
+        slow = suspects & ~self.fails(view, critical) & ~hanging(view)
+        if view.servers.partly is not None:
+            slow &= ~view.servers.partly
+        for group in set(view.topology.cluster_of[slow].tolist()):
+            members = view.active & (view.topology.cluster_of == group)
+            peers = members & ~suspects & ~view.reduced
+            usual = self.usual(peers)
+            if usual is None or usual.open < MAY_QUEUE:
+                continue
+            name = view.topology.clusters[group]
+            if self.sensitivity(peers).value >= queueing.NO_QUEUE_MAX:
+                self._queued_s[name] = self._now_s
+            if self._now_s - self._queued_s.get(name, -math.inf) > USUAL_S:  # a lull does not end their queues
+                continue
+            recent = islice(reversed(self._history), math.ceil(self.test_s(usual) / self._tick_s))
+            answers = np.nan_to_num(np.array([row[2] for row in recent])).mean(axis=0)
+            answers_fewer = answers < FEWER * np.median(answers[peers])
+            is_slower = FEWER * _duration_s(self._latest) > usual.duration_s
+            untested_s[members & slow & ~(answers_fewer & is_slower)] = MEMORY_MAX_S
+        return untested_s
+
+    def test_s(self, peers: Work) -> float:
+        """For how long a slow node must answer fewer requests than these peers to show that it is not merely busy."""
+        return max(2.0 * self._window_s, float(busy_period_s(2.0 * peers.duration_s)))
+
+    def _is_catching_up(self) -> Bools:
+        """bool[N], the nodes that have just worked off most of a backlog, which one that stays slow cannot."""
+        recent = np.array([row[1] for row in islice(reversed(self._history), BACKLOG_TICKS)])
+        return np.asarray(self._has_instants & (recent.max(axis=0) - recent[0] >= np.maximum(recent[0], BACKLOG_MIN)))
+
+    def fails(self, view: NodeView, critical: float) -> Bools:
+        """bool[N], the nodes that are bad by their errors, unless these are timeouts in their queue."""
+        return np.asarray(has_errors(view, critical) & ~(_duration_s(self._latest) >= PATIENCE_S / 2.0))
+
+    def _sensitivity_by_history(self, nodes: Bools) -> Sensitivity:
+        history = np.array([row[:2, nodes] for row in self._history], np.float64)
+        is_known = np.isfinite(history).all(axis=1) & (history[:, 0] > 0.0)
+        ticks = is_known.sum(axis=1) > np.count_nonzero(nodes) / 2
+        if np.count_nonzero(ticks) < HISTORY_MIN:
+            return Sensitivity()
+        totals = np.sum(history[ticks], axis=2, where=is_known[ticks, None])
+        rate, open_requests = totals[queueing.at_present_load(totals[:, 0], self._tick_s)].T
+        if not open_requests.any():
+            return Sensitivity()
+        if self._has_instants:
+            return queueing.by_instants(rate, open_requests, int(np.count_nonzero(nodes)), self._window_s, self._tick_s)
+        return queueing.by_means(rate, open_requests)
+
+    def _recent(self, nodes: Bools) -> Floats:
+        usual = self._usual.compress(nodes, axis=1)
+        return np.asarray(np.maximum(usual, (usual + self._latest.compress(nodes, axis=1)) / 2.0))
+
+
+def least_share(share: float, errors: float, deviations: float = 1.0) -> float:
+    """A share of so many errors, less some standard deviations. A fault is found when its errors bunch by chance."""
+    return max(0.0, share * (1.0 - deviations * math.sqrt(max(0.0, 1.0 - share) / max(1.0, errors))))
+
+
+def noticed_share(view: NodeView, index: int) -> float:
+    """The share of the errors of this node that reach its users.
+
+    The balancer retries the others. It cannot retry what it takes for a success, such as a 404 or a gRPC error.
+    """
+    counts, service_of = view.findings.counts, view.topology.service_of
+    clients, service, signals = counts.service_requests, service_of[index], [*filter(_counts_errors, counts.requests)]
+    if clients is None or not signals:
+        return 1.0
+    longest_s, members = clients.windows_s[-1], service_of == service
+    worst = max(signals, key=lambda own: _bad_in(own, longest_s, index))
+    if worst.is_rejection or clients.of_servers[-1, service] < SEEN_MIN * _bad_in(worst, longest_s, index):
+        return 1.0
+    errors = max((np.nansum(own.bad[-1, members]) for own in signals if own.windows_s[-1] == longest_s), default=0.0)
+    failed = clients.failed[-1, service]
+    return float(failed / errors) if failed < errors else 1.0
+
+
+def _bad_in(counts: RequestCounts, length_s: float, index: int) -> float:
+    """The bad requests of a node in the last `length_s`, estimated from the window that is nearest in length."""
+    window_s = min(counts.windows_s, key=lambda window_s: abs(window_s - length_s))
+    bad = float(counts.bad[counts.windows_s.index(window_s), index])
+    return 0.0 if math.isnan(bad) else bad * length_s / window_s
+
+
+def has_errors(view: NodeView, critical: float) -> Bools:
+    """bool[N], the nodes that look bad by their failed requests."""
+    return _looks_bad_by(view, critical, _counts_errors)
+
+
+def _counts_errors(counts: RequestCounts) -> bool:
+    return counts.kpi == ERROR_RATIO and not counts.is_waiting
+
+
+def hanging(view: NodeView) -> Bools:
+    """bool[N], the nodes that answer hardly any request."""
+    hangs = np.zeros_like(view.active)
+    for counts in view.findings.counts.requests:
+        if counts.is_waiting:
+            hangs |= view.findings.own_values(counts.name) >= HANGING
+    return hangs
+
+
+def _looks_bad_by(view: NodeView, critical: float, selects: Callable[[RequestCounts], bool]) -> Bools:
+    """bool[N], the nodes that look bad by one of the selected signals."""
+    columns = [number for number, own in enumerate(view.findings.counts.requests) if selects(own)]
+    return np.asarray((view.findings.signal_scores[:, columns] > view.findings.limit(critical)).any(axis=1))
+
+
+def _proven_for_s(view: NodeView) -> Floats:
+    """float64[N], for how long the proven fault of each node has lasted; 0 without one."""
+    proofs = (own.proven for own in view.findings.counts.requests if own.proven is not None)
+    return np.asarray(np.max([np.zeros(len(view.active)), *(own.age_s * (own.excess > 1.0) for own in proofs)], axis=0))
+
+
+def busy_period_s(duration_s: PerNode) -> PerNode:
+    """For how long a queue may last by chance where requests take so long."""
+    return np.minimum(BUSY_PERIOD * duration_s, BUSY_PERIOD_MAX_S)
+
+
+def _latest_work(view: NodeView) -> tuple[Floats, Floats | None]:
+    """float64[4, N], the fields of `Work`, and `Traffic.waiting`.
+
+    The requests that wait in the balancer, or that it refuses, are shared out among the nodes.
+    """
+    traffic, service = view.findings.counts.traffic, view.findings.counts.service_requests
+    if traffic is None:
+        return np.full((len(Work._fields), len(view.active)), np.nan), None
+    work = np.array([traffic.started, traffic.ended, traffic.errors, traffic.open])
+    if service is None:
+        return work, traffic.waiting
+    service_of, known = view.topology.service_of, np.nan_to_num(work)
+
+    def total(values: Floats) -> Floats:
+        return np.asarray(np.bincount(service_of, values, len(service.queued)), np.float64)
+
+    part = known[_Row.STARTED] / np.maximum(total(known[_Row.STARTED]), 1e-9)[service_of]
+    failed = service.failed[0] - sum(stray[0] for stray in (service.earlier, service.elsewhere) if stray is not None)
+    refused = np.maximum(failed / service.windows_s[0] - total(known[_Row.ERRORS]), 0.0)
+    refused[total(known[_Row.OPEN] * ~view.active) > 0.0] = 0.0  # users give up the last requests of a drained node
+    refused[total(np.where(np.isnan(work[_Row.ERRORS]) & ~view.active, 1.0, 0.0)) > 0.0] = (
+        0.0  # or they were its errors
+    )
+    work[[_Row.STARTED, _Row.ENDED, _Row.ERRORS]] += part * refused[service_of]
+    queued = part * np.nan_to_num(service.queued)[service_of]
+    work[_Row.OPEN] += queued
+    return work, None if traffic.waiting is None else traffic.waiting + queued
+
+
+def _duration_s(work: Floats) -> Floats:
+    rate = np.maximum((work[_Row.STARTED] + work[_Row.ENDED]) / 2.0, 1e-9)
+    return np.asarray(np.minimum(work[_Row.OPEN] / rate, 3.0 * PATIENCE_S))
+
+
+def _error_share(work: Floats) -> Floats:
+    return np.asarray(np.minimum(work[_Row.ERRORS] / np.where(work[_Row.ENDED] == 0.0, np.inf, work[_Row.ENDED]), 1.0))
+
+
+def _harm_s(work: Floats) -> Floats:
+    return _duration_s(work) + PATIENCE_S * _error_share(work)
+
+
+def _typical(work: Floats) -> Work | None:
+    """The lower median of each field, so that one further bad node does not count as an overload of all."""
+    work = np.sort(work[:, np.isfinite(work).all(axis=0)], axis=1)
+    return Work(*work[:, math.ceil(work.shape[1] / 2) - 1].tolist()) if work.size else None

@@ -1,0 +1,1 @@
+"""Decides whether an isolation, a return or a repair may start."""

@@ -1,0 +1,1 @@
+"""Decides when an isolated server returns, and how many requests it then gets."""

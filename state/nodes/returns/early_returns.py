@@ -1,0 +1,53 @@
+"""Returns isolated servers before they have recovered, for the causes in `return_causes.py`.
+
+They pass no guard for returns: the service needs the server, or its isolation is of no use. If several causes apply to
+a server, the first in the table is recorded.
+"""
+
+from collections.abc import Iterable, Mapping
+from typing import NamedTuple
+
+from metrics.observation import NodeId
+from state.governor_inputs import Draft, ServicePart, known
+from state.journal.records import POLICY
+from state.machine.event import EventKind
+from state.machine.server_machine import Stage
+from state.nodes.actions import zones
+from state.nodes.actions.intents import restore
+from state.nodes.evidence.evidence import Evidence
+from state.nodes.return_causes import ReturnCause
+from state.nodes.returns import return_obstacles
+
+
+class EarlyReturn(NamedTuple):
+    """A server that returns early, and the figures that are journaled with that."""
+
+    server: NodeId
+    cause: ReturnCause
+    facts: Mapping[str, object] = {}
+
+
+def is_possible(draft: Draft, part: ServicePart, evidence: Evidence, early: EarlyReturn) -> bool:
+    """Whether the server could take requests. In an outage there is nothing to lose by trying."""
+    node = early.server
+    if node in part.view.servers.disposable:
+        return False
+    is_closed = draft.state.stage_of(node) is Stage.MAINTENANCE and return_obstacles.may_be_deployed(draft, part, node)
+    return early.cause is ReturnCause.OUTAGE or not (is_closed or return_obstacles.is_down(draft, evidence, node))
+
+
+def carry_out(draft: Draft, returns: Iterable[EarlyReturn]) -> None:
+    """Start these returns, each for its first cause."""
+    done = set[NodeId]()
+    for server, cause, facts in sorted(returns, key=lambda early: early.cause.rank):
+        if server in done:
+            continue
+        done.add(server)
+        record, reason = draft.state.nodes[server], cause.row.text.format_map(facts)
+        if draft.state.stage_of(server) is Stage.PROBATION:
+            draft.record(EventKind.NODE_READMITTED, node=server, reason=reason, cause=cause.value, **facts)
+            continue
+        if cause.row.ends_zone_shift and record.zone in draft.state.zones:
+            zones.end(draft, record.zone, reason, left_alone_by=POLICY)
+        flags = known(outage=cause.row.is_urgent or None, is_withdrawn=cause.row.is_withdrawn or None)
+        restore(draft, server, reason, POLICY, cause=cause, **flags, **facts)

@@ -1,0 +1,118 @@
+"""The rule for a bad server's share, on plain numbers."""
+
+import numpy as np
+import pytest
+
+from state.nodes.capacity import room, share_choice
+from state.nodes.capacity.bad_server import BadServer
+from state.nodes.capacity.peers import Group
+from state.nodes.capacity.room import Limit
+from state.nodes.evidence.workload import Work
+
+RATE = 20.0  # of each of four servers
+STEADY = [(RATE, 0.2)] * 24
+CARRIED_MORE = [(2.0 * RATE, 0.2)] * 12 + STEADY[:12]
+QUEUEING = [(0.5 * RATE, 0.2)] * 12 + [(RATE, 0.4 + 0.1 * window) for window in range(12)]
+
+
+def group(windows, **fields):
+    """Four servers with these requests a second and response times; the first one is the bad one."""
+    past = np.array([[Work(rate, rate, 0.0, rate * took_s)] * 4 for rate, took_s in windows]).transpose(2, 0, 1)
+    return Group(past, np.arange(4) > 0, 4, 0.0, 5.0, 1.0, **fields)
+
+
+def outlook(windows, failed=0.3, share=1.0, noticed=1.0, **fields):
+    good, took_s = RATE * (1.0 - failed), windows[0][1]
+    bad = BadServer(share, good * took_s, good, failed, noticed=noticed, worst_s=took_s)
+    return share_choice.outlook(bad, group(windows, **fields), 4.0 * RATE)
+
+
+def best(windows, lowest=0.0, *, has_weight=True, **fields):
+    return share_choice.best_share(outlook(windows, **fields), lowest, has_weight=has_weight)
+
+
+def test_a_load_that_the_peers_have_carried_allows_a_drain():
+    """Without that knowledge, the same mild fault is worth only a step."""
+    assert best(CARRIED_MORE, failed=0.05) == 0.0
+    assert 0.0 < best(STEADY, failed=0.05) < 1.0
+
+
+def test_a_worse_fault_is_worth_a_larger_step():
+    """Errors that the balancer retries count as a mild fault."""
+    assert best(STEADY, failed=1.0) < best(STEADY, failed=0.05)
+    assert best(STEADY, failed=0.3) < best(STEADY, failed=0.3, noticed=0.0)
+
+
+def test_the_limits_bound_the_share():
+    """A server without a weight gets all of its requests or none."""
+    assert best(CARRIED_MORE, lowest=0.1) == 0.1
+    assert best(CARRIED_MORE, has_weight=False) == 0.0
+    assert best(STEADY, failed=0.02, has_weight=False) == 1.0
+
+
+def test_peers_that_queue_get_nothing_more():
+    """That holds even if the server fails every request, and the room names the reason."""
+    assert best(QUEUEING, failed=1.0) == 1.0
+    assert outlook(QUEUEING).room.limit is Limit.NEARLY_FULL
+
+
+def test_an_undo_is_the_same_decision():
+    """A server with a low weight gets more requests once its peers queue."""
+    assert best(STEADY[:20] + [(1.3 * RATE, took_s) for took_s in (0.5, 1.0, 1.5, 2.0)], share=0.1) > 0.3
+
+
+def test_the_limit_of_the_balancer_bounds_the_capacity():
+    """Peers with 40 open requests show no queue, but `maxconn 42` leaves them no room."""
+    windows = [(RATE, 2.0)] * 24
+    assert outlook(windows, request_limit=42).room.limit is Limit.NEARLY_FULL
+    assert outlook(windows, request_limit=500).room.limit is Limit.QUEUES
+
+
+def test_what_cannot_be_undone_promptly_needs_more_room():
+    """A source that shows an overload late allows no more than a change that is for good."""
+    windows = [(RATE, 2.0)] * 24
+    prompt, late = (outlook(windows, request_limit=70, is_seen_promptly=seen).room for seen in (True, False))
+    assert prompt.needed < prompt.needed_for_good == late.needed <= prompt.unnoticed
+    assert prompt.allows(prompt.needed, is_reversible=True)
+    assert not prompt.allows(prompt.needed, is_reversible=False)
+
+
+def test_a_service_that_is_always_slow_is_not_taken_for_a_collapsed_one():
+    """Its requests take six seconds at any load."""
+    assert best([(rate, 6.0) for rate, _ in CARRIED_MORE], failed=1.0) == 0.0
+
+
+def test_sessions_move_only_for_a_gain_and_into_room():
+    """Their last requests save three seconds each, or nothing."""
+    assert share_choice.is_worth_moving(outlook(CARRIED_MORE, share=0.0), RATE, 3.0)
+    assert not share_choice.is_worth_moving(outlook(CARRIED_MORE, share=0.0), RATE, 0.0)
+    assert not share_choice.is_worth_moving(outlook(QUEUEING, share=0.0), RATE, 3.0)
+
+
+def test_a_surge_counts_at_once_and_a_lull_does_not():
+    """The demand is a mean, unless the latest window is beyond chance."""
+    assert group([*STEADY, (2.0 * RATE, 0.2)]).demand(0.3) > 1.8 * 4.0 * RATE
+    assert group([*STEADY, (0.5 * RATE, 0.2)]).demand(0.3) > 0.9 * 4.0 * RATE
+
+
+def test_two_windows_give_no_forecast():
+    """They cannot tell a trend from chance."""
+    assert outlook(STEADY[:2]) is None
+
+
+@pytest.mark.parametrize(
+    ("peers", "missing", "failed", "has_weight", "may_drain"),
+    [
+        (19, 0, 0.7, False, True),
+        (19, 0, 0.05, False, True),
+        (19, 2, 0.5, False, False),
+        (9, 0, None, False, True),
+        (5, 0, 0.25, False, False),
+        (5, 0, 1.0, False, True),
+        (5, 0, 1.0, True, False),
+    ],
+)
+def test_unknown_load_allows_a_little_more(peers, missing, failed, has_weight, may_drain):
+    """The peers get 5 to 20 % more, and servers that are already missing use that up."""
+    result = room.with_unknown_load(peers, missing, failed, has_weight=has_weight)
+    assert (result.limit, result.allows(0.0, is_reversible=True)) == (Limit.UNKNOWN_LOAD, may_drain)
