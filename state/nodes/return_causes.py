@@ -1,7 +1,7 @@
 """The ordered table of all causes for which a server returns. If several apply, the first one counts.
 
 `early_returns.py` applies the causes that cannot wait, and `readmission.py` those that wait for the guards of a return.
-`probation.py` applies the last one.
+`probation.py` applies those that end a probation.
 """
 
 from collections.abc import Iterable
@@ -54,7 +54,12 @@ class ReturnCause(StrEnum):
 
     # The service needs the server, or its isolation is of no use.
     OUTAGE = Row("outage", "no other node is in service", ends_zone_shift=False)
-    OVERLOAD = Row("overload", "the other servers are too busy", is_withdrawn=True)
+    OVERLOAD = Row(
+        "overload",
+        "the other servers are too busy",
+        is_withdrawn=True,
+        meaning="requests at the other servers have become clearly slower, or fail",
+    )
     PEER_LOST = Row(
         "peer_lost",
         "a peer has left, and the other servers may not have enough capacity",
@@ -62,7 +67,9 @@ class ReturnCause(StrEnum):
     )
     NEEDED = Row("needed", "the other servers are about to become too busy", is_withdrawn=True)
     OTHERS_BAD = Row("others_bad", "too few of the other servers are healthy")
-    LOAD = Row("load", "the other servers are too busy")
+    LOAD = Row(
+        "load", "the other servers are too busy", meaning="the load gauge of the other servers is over its limit"
+    )
     NO_EFFECT = Row(
         "no_effect",
         "its lower weight has no effect: clients keep their server, or the balancer ignores weights, as `leastconn` "
@@ -82,7 +89,7 @@ class ReturnCause(StrEnum):
     ONLY_FOR_REPAIR = _waiting("only_for_repair", "it was only drained for a repair")
     REPAIRED = _waiting("repaired", "its repair has ended")
     MAY_HAVE_STARTED = _waiting("may_have_started", "it may have finished starting")
-    NO_HELP = _waiting("no_help", "isolating it did not help")
+    NO_HELP = _waiting("no_help", "isolating it did not help", "the verdict is `harmed`, `client` or `no_gain`")
     TIME_LIMIT = _waiting(
         "time_limit",
         "its time limit has passed",

@@ -92,7 +92,8 @@ def best_share(outlook: Outlook, lowest: float, *, has_weight: bool) -> float:
 
     A lower share than the present one needs room at the peers. No share may give them more than they can probably
     answer, since second tries keep an overload alive after its cause is gone. Without a weight, a server gets all of
-    its requests or none.
+    its requests or none. With one, it is drained among busy peers only if that is clearly better than the lowest
+    weight, which can be corrected and shows its recovery.
     """
     shares = outlook.shares
     present = float(shares[PRESENT])
@@ -100,6 +101,8 @@ def best_share(outlook: Outlook, lowest: float, *, has_weight: bool) -> float:
         return 1.0
     is_possible = shares >= min(max(lowest, outlook.room.needed), present)
     is_possible &= outlook.peers_rates <= outlook.peers.capacity(doubt=0.5) if has_weight else shares % 1.0 == 0.0
+    if has_weight and not outlook.room.allows(0.0, is_reversible=False):
+        is_possible[0] &= outlook.costs_s[1] > WORSE * outlook.costs_s[0]
     is_possible[FULL] = True
     price_s = CHANGE_PRICE / outlook.size * outlook.costs_s[PRESENT] * (shares != present)
     return float(shares[np.argmin(np.where(is_possible, outlook.costs_s + price_s, np.inf))])

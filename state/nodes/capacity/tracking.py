@@ -48,14 +48,14 @@ class TrackedServer:
                 self.peers_before_s = Work(peer.rate, peer.rate, peer.rate * peer.failure_share, peer.open).harm_s
 
     def outlook(self, server: Surroundings) -> Outlook | None:
-        """Return the forecast, which is renewed after a third of a window; None until the peers are known."""
+        """Return the forecast, which is renewed after a third of a window, or in a surge; None without one."""
         bad, now_s, workload = self._bad, server.draft.now_s, server.evidence.workload
         if server.share != bad.share:
             self._changed_s = min(now_s, self.seen_s + workload.window_s / 2.0)
             self.held_until_s = max(self.held_until_s, self._changed_s + workload.window_s / 2.0)
             self._was_raised &= server.share > bad.share
             bad.share = server.share
-        elif now_s - self.seen_s < workload.window_s / WINDOWS_MIN:
+        elif now_s - self.seen_s < workload.window_s / WINDOWS_MIN and (now_s == self.seen_s or not server.is_surging):
             return self._outlook
         group = server.group(self._with_slow_clients)
         bad.open_now = server.work.open if server.work else 0.0

@@ -64,7 +64,8 @@ def judge(baseline: Baseline, now: Measured) -> Verdict | None:
     4. HELPED: the bad requests have ended, and users pay less in failures and wait. UNKNOWN if no source shows that.
     5. NO_GAIN: healthy servers have the bad requests now, or failures that may be a client's outlast three windows.
 
-    Only the first two can overturn an earlier HELPED or UNKNOWN.
+    Only the first two can overturn an earlier HELPED or UNKNOWN. HARMED, CLIENT and NO_GAIN return the server with the
+    cause `no_help`. Peers that queue do not wait for a verdict: `capacity/` returns it within seconds as `overload`.
     """
     before = baseline.symptom
     if before is None:

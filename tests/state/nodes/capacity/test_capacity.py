@@ -88,6 +88,18 @@ def test_in_doubt_the_weight_is_lowered_in_steps():
     assert undone_isolations(governed.events)["of"] == 1
 
 
+@pytest.mark.quick
+def test_a_weight_rises_again_within_the_same_isolation():
+    """More users come than the only peer can serve, so the failing server gets a part of its requests back."""
+    service = Service(servers=2, workers=8, rate=20.0, load=0.4, work="steady", fault="30 % errors", fault_s=(60, 200))
+    governed = GovernedQueues(replace(service, length_s=130.0))
+    governed.servers.add_client(Client(16.0, work_s=service.work_s), 100.0, 130.0)
+    raised = next(event for event in governed.run().of(EventKind.ISOLATION_INTENDED) if "raised_from" in event.data)
+    assert raised.data["raised_from"] < raised.data["weight_share"] < 1.0
+    assert raised.data["offence"] == 1
+    assert sentence(raised).startswith("raising the weight of web1")
+
+
 def test_the_check_can_be_turned_off():
     """With `isolation.checks_capacity = false` the same server is drained without steps."""
     service = Service(workers=32, rate=20.0, load=0.2, work="steady", fault="30 % errors", **SHORT)
@@ -145,17 +157,19 @@ def test_nearly_full_servers_get_no_more_than_they_can_take(governed):
     assert Guard.CAPACITY in {refusal.guard for refusal in governed.refusals}
 
 
-@governs(Run(Service(46102, 3, 2, 0.85, 8.0, "steady", "tuned", fault="30 % errors"), 360.0))
+@governs(
+    Run(Service(45002, 10, 2, 0.85, 4.0, "wide", "leastconn", fault="hangs"), 360.0),  # `leastconn` spares it
+    Run(Service(45134, 16, 4, 0.85, 4.0, "steady", fault="5 % errors"), 360.0),  # errors bunch by chance
+    Run(Service(46102, 3, 2, 0.85, 8.0, "steady", "tuned", fault="30 % errors"), 360.0),  # weights are ignored
+)
 def test_a_fault_that_costs_little_takes_no_server_from_busy_peers(governed):
-    """The balancer retries its errors, and ignores weights while all servers are full."""
+    """The gain of a drain is that of the requests which the server still gets, at its true share of errors."""
     assert not governed.drains()
     assert "web1" in {refusal.subject for refusal in governed.refusals}
 
 
 @governs(
     Run(replace(SINGLE_WORKERS, fault="five times as slow", fault_s=(90.0, 300.0), length_s=300.0)),
-    Run(Service(45002, 10, 2, 0.85, 4.0, "wide", "leastconn", fault="hangs")),  # `leastconn` spares it
-    Run(Service(45134, 16, 4, 0.85, 4.0, "steady", fault="5 % errors")),  # errors bunch by chance
     Run(Service(90094, 10, 1, 0.85, 4.0, "steady", fault="30 % errors", faulty=2), has_cheap_weights=True),
 )
 def test_a_busy_service_with_little_to_gain_is_not_worse_off(governed):
@@ -184,11 +198,11 @@ def test_late_answers_after_a_hang_lead_to_no_drain(governed):
     assert governed.of(EventKind.ISOLATION_INTENDED)[-1].at_s < governed.service.fault_s[1]
 
 
-@governs(Run(Service(84013, 16, 4, 0.85, 4.0, "wide", fault="hangs"), 275.0))
+@governs(Run(Service(84013, 2, 4, 0.3, 8.0, "wide", fault="hangs"), 275.0))
 def test_a_hung_server_has_not_recovered_when_its_requests_time_out(governed):
-    """It keeps most of its weight, and its failures count as errors after 30 s."""
+    """As one of two servers it keeps a part of its weight, and its failures count as errors after 30 s."""
     assert shares(governed)
-    assert all("cause" in event.data for event in governed.of(EventKind.RESTORATION_INTENDED))
+    assert ReturnCause.RECOVERED not in {event.data["cause"] for event in governed.of(EventKind.RESTORATION_INTENDED)}
 
 
 @governs(Run(Service(84030, 6, 2, 0.1, 8.0, "reports", fault="five times as slow", faulty=2), has_cheap_weights=True))
@@ -248,10 +262,8 @@ def test_a_drain_that_was_undone_is_tried_again():
 
 
 @governs(Run(Service(91003, 4, 1, 0.5, 8.0, quiet_s=110.0, fault="five times as slow"), has_cheap_weights=True))
-def test_a_queue_by_chance_raises_the_weight_only_a_little(governed):
+def test_queues_by_chance_do_not_keep_a_slow_server_in_service(governed):
     """Single workers at half load have long queues now and then. The slow server's own queue grows without end."""
-    raised = [event for event in governed.of(EventKind.ISOLATION_INTENDED) if "raised_from" in event.data]
-    assert sentence(raised[0]).startswith("raising the weight of web1")
     assert governed.servers.result().cost_s < QueueingServers(governed.service).result().cost_s / 3.0
 
 
