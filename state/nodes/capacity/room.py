@@ -4,6 +4,7 @@ Source: docs/capacity.md.
 """
 
 import math
+from collections.abc import Sequence
 from enum import StrEnum
 from typing import NamedTuple
 
@@ -61,7 +62,13 @@ def by_forecast(peers: Peers, rates: Floats, costs_s: Floats) -> Room:
     for_good = _lowest_share(busy <= BUSY_SAFE)
     needed = _lowest_share(busy <= BUSY_MAX) if peers.is_seen_promptly else for_good
     unnoticed = max(for_good, _lowest_share(costs_s <= WORSE * costs_s[-1]))
-    return Room(Limit.NEARLY_FULL if needed == 1.0 else Limit.QUEUES, needed, for_good, unnoticed)
+    return _with_queues(needed, for_good, unnoticed)
+
+
+def lasting(rooms: Sequence[Room]) -> Room:
+    """Return the room that most of these forecasts agree on. A quiet moment is no room."""
+    shares = np.array([room[1:] for room in rooms])
+    return _with_queues(*np.quantile(shares, 1.0 - DOUBT, axis=0, method="higher").tolist())
 
 
 def with_unknown_load(peers: int, missing: float, failed: float | None, *, has_weight: bool) -> Room:
@@ -80,6 +87,10 @@ def with_unknown_load(peers: int, missing: float, failed: float | None, *, has_w
 
     for_good = needed(min(more, usual))
     return Room(Limit.UNKNOWN_LOAD, for_good if has_weight else needed(more), for_good, needed(least))
+
+
+def _with_queues(needed: float, needed_for_good: float, unnoticed: float) -> Room:
+    return Room(Limit.NEARLY_FULL if needed == 1.0 else Limit.QUEUES, needed, needed_for_good, unnoticed)
 
 
 def _lowest_share(is_enough: Bools) -> float:

@@ -11,10 +11,9 @@ from typing import NamedTuple
 import numpy as np
 
 from metrics.observation import Floats
-from state.nodes.capacity import room
 from state.nodes.capacity.bad_server import BadServer
 from state.nodes.capacity.peers import HORIZON_S, RETRIED, Group, Peers
-from state.nodes.capacity.room import SHARES, WORSE, Room
+from state.nodes.capacity.room import SHARES, WORSE, Room, by_forecast
 
 RISK = 0.5  # up to this share of their response time, a longer wait at the peers counts twice
 # The prices of a change and of a withheld server, as shares of the cost of one server's requests.
@@ -40,11 +39,7 @@ class Outlook(NamedTuple):
     peers_rates: Floats
     peers: Peers
     size: int
-
-    @property
-    def room(self) -> Room:
-        """The room of the peers."""
-        return room.by_forecast(self.peers, self.peers_rates[:PRESENT], self.peers_s[:PRESENT])
+    room: Room
 
     def added_rate(self, share: float) -> float:
         """Return the requests a second that the peers get in addition if the server keeps this share."""
@@ -84,7 +79,8 @@ def outlook(bad: BadServer, group: Group, demand: float) -> Outlook | None:
         own_s = np.maximum(own_s, WORSE**2 * usual_s)
     price_s = WITHHELD_PRICE * peers.horizon_s / HORIZON_S * usual_s * (1.0 - shares) / group.size
     costs_s = (own_rates * own_s + peers_rates * _with_risk(peers_s, usual_s)) / demand + price_s
-    return Outlook(shares, costs_s, peers_s, peers_rates, peers, group.size)
+    room = by_forecast(peers, peers_rates[:PRESENT], peers_s[:PRESENT])
+    return Outlook(shares, costs_s, peers_s, peers_rates, peers, group.size, room)
 
 
 def best_share(outlook: Outlook, lowest: float, *, has_weight: bool) -> float:

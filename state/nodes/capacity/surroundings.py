@@ -99,7 +99,8 @@ class Surroundings:
     @property
     def is_surging(self) -> bool:
         """Whether its group gets more requests than usual."""
-        return self.evidence.workload.is_surging(self._members)
+        workload = self.evidence.workload
+        return workload.has_history and workload.is_surging(self._members)
 
     @property
     def hangs(self) -> bool:

@@ -8,7 +8,7 @@ from metrics.fleet.account import PATIENCE_S
 from state.nodes.capacity import share_choice
 from state.nodes.capacity.bad_server import BadServer
 from state.nodes.capacity.peers import DEMAND_S, WINDOWS_MIN, Group
-from state.nodes.capacity.room import DOUBT
+from state.nodes.capacity.room import Room, lasting
 from state.nodes.capacity.share_choice import Outlook
 from state.nodes.capacity.surroundings import Surroundings
 from state.nodes.evidence.workload import USELESS_ERRORS, Work, noticed_share
@@ -28,7 +28,7 @@ class TrackedServer:
     def __init__(self, server: Surroundings) -> None:
         self._bad = BadServer(server.share, failed=server.recorded_error_share)
         self._outlook: Outlook | None = None
-        self._needed: dict[float, float] = {}  # the share that recent forecasts have required, by their time
+        self._rooms: dict[float, Room] = {}  # of recent forecasts, by their time
         self._with_slow_clients = server.odd_peers if server.judged_error_share >= USELESS_ERRORS else []
         self._undos = 0
         self._was_raised = False
@@ -68,15 +68,11 @@ class TrackedServer:
             demand = max(demand, self._full_demand)  # the windows lack the requests that have piled up at the server
         self.seen_s = now_s
         self._outlook = share_choice.outlook(bad, group, demand)
-        self._needed = {at_s: share for at_s, share in self._needed.items() if now_s - at_s < HOLD_S}
+        self._rooms = {at_s: room for at_s, room in self._rooms.items() if now_s - at_s < HOLD_S}
         if self._outlook is not None:
-            self._needed[now_s] = self._outlook.room.needed
+            self._rooms[now_s] = self._outlook.room
+            self._outlook = self._outlook._replace(room=lasting(list(self._rooms.values())))
         return self._outlook
-
-    @property
-    def needed(self) -> float:
-        """The share that most recent forecasts leave it at least. A quiet moment of a busy service is no room."""
-        return float(np.quantile(list(self._needed.values()), 1.0 - DOUBT, method="higher"))
 
     def note_undo(self, now_s: float) -> None:
         """Take in that its share is being raised. Several raises in a row are one undo."""

@@ -86,14 +86,12 @@ class CapacityWatch:
                 return Choice(lowest, Limit.NONE)
             is_step = has_weight and room.needed < 1.0 - SHARES[1] and abs(room.needed - server.share) > SHARES[1]
             return Choice(room.needed if is_step else server.share, room.limit, is_waiting=server.usual is not None)
-        needed = self._tracked[server.node].needed
-        share = share_choice.best_share(outlook, max(lowest, needed), has_weight=has_weight)
+        share = share_choice.best_share(outlook, lowest, has_weight=has_weight)
         if lowest < share < min(server.share, lowest + SHARES[1]):
             share = lowest
         is_waiting = share < server.share and self._is_on_hold(server)
         share = server.share if is_waiting else share
-        limit = Limit.NEARLY_FULL if needed == 1.0 else Limit.QUEUES
-        return Choice(share, limit, outlook.added_rate(share), is_waiting)
+        return Choice(share, outlook.room.limit, outlook.added_rate(share), is_waiting)
 
     def is_worth_moving(self, draft: Draft, view: NodeView, index: int, rate: float, saved_s: float) -> bool:
         """Whether users gain if the last `rate` requests a second leave a server, and each of them saves `saved_s`."""
@@ -101,8 +99,7 @@ class CapacityWatch:
         if self._has_no_limit(server) or self.policy.load_max is not None:
             return saved_s > 0.0
         if outlook := self._outlook(server):
-            has_room = self._tracked[server.node].needed == 0.0 and not self._is_on_hold(server)
-            return has_room and share_choice.is_worth_moving(outlook, rate, saved_s)
+            return not self._is_on_hold(server) and share_choice.is_worth_moving(outlook, rate, saved_s)
         return saved_s > 0.0 and self._room_without_forecast(server).allows(0.0, is_reversible=False)
 
     def shortages(self, draft: Draft, part: ServicePart) -> Iterator[Shortage]:
@@ -136,29 +133,38 @@ class CapacityWatch:
             if has_lost_peer and self._room_without_forecast(server).needed > server.share + SHARES[1]:
                 return Shortage(server.node, Choice(1.0, Limit.UNKNOWN_LOAD), ReturnCause.PEER_LOST, {})
             return None
+        tracked = self._tracked[server.node]
+        peer = self._evidence.workload.typical(server.peers)
+        facts: dict[str, object] = {}
+        if peer is not None and peer.harm_s > WORSE * tracked.peers_before_s:
+            cause = ReturnCause.OVERLOAD
+            facts = {"harm_before_s": tracked.peers_before_s, "harm_after_s": peer.harm_s}
+            facts |= {"cluster": server.group_name, "rate_limit": peer.started}
+        elif self.policy.load_max is None and (
+            has_lost_peer or outlook.room.needed > server.share or server.is_surging
+        ):
+            cause = ReturnCause.PEER_LOST if has_lost_peer else ReturnCause.NEEDED
+        else:  # a single forecast may be chance
+            return None
+        # Scrapes count only answers, so they cannot show how large a surge is once the peers queue.
+        is_unmeasured = cause is ReturnCause.OVERLOAD and not outlook.peers.is_seen_promptly and server.is_surging
+        share = 1.0 if is_unmeasured else self._higher_share(server, outlook)
+        if share is None:
+            return None
+        tracked.note_undo(server.draft.now_s)
+        return Shortage(server.node, Choice(share, outlook.room.limit, outlook.added_rate(share)), cause, facts)
+
+    def _higher_share(self, server: Surroundings, outlook: Outlook) -> float | None:
+        """The share that relieves the peers of a withheld server; None if its present one is best."""
         share = share_choice.best_share(outlook, server.share, has_weight=self._has_weight(server))
         is_burden = outlook.peers_s[PRESENT] > (1.0 + CHANGE_PRICE) * outlook.peers_s[FULL]
         if share <= server.share or not (is_burden or outlook.room.limit is Limit.NEARLY_FULL):
             return None
         record = server.isolation
-        if share < 1.0 and (record is None or not record.is_reduced or record.zone):  # the others can only end
-            if outlook.costs_s[PRESENT] <= (1.0 if server.is_surging else WORSE) * outlook.costs_s.min():
-                return None
-            share = 1.0
-        tracked = self._tracked[server.node]
-        choice = Choice(share, outlook.room.limit, outlook.added_rate(share))
-        is_certain = has_lost_peer or tracked.needed > server.share  # a single forecast may be chance
-        peer = self._evidence.workload.typical(server.peers)
-        if peer is not None and peer.harm_s > WORSE * tracked.peers_before_s:
-            harms = {"harm_before_s": tracked.peers_before_s, "harm_after_s": peer.harm_s}
-            facts = {**harms, "cluster": server.group_name, "rate_limit": peer.started}
-            shortage = Shortage(server.node, choice, ReturnCause.OVERLOAD, facts)
-        elif self.policy.load_max is None and (is_certain or server.is_surging):
-            shortage = Shortage(server.node, choice, ReturnCause.PEER_LOST if has_lost_peer else ReturnCause.NEEDED, {})
-        else:
-            return None
-        tracked.note_undo(server.draft.now_s)
-        return shortage
+        if share == 1.0 or (record is not None and record.is_reduced and not record.zone):
+            return share
+        # A drain, a probation and the shift of a zone can only end as a whole, which needs a clear gain.
+        return 1.0 if outlook.costs_s[PRESENT] > (1.0 if server.is_surging else WORSE) * outlook.costs_s.min() else None
 
     def _has_no_limit(self, server: Surroundings) -> bool:
         """Whether the peers are idle even with all requests, or their capacity is not in question."""
@@ -180,7 +186,7 @@ class CapacityWatch:
 
     def _outlook(self, server: Surroundings) -> Outlook | None:
         """The forecast for a bad server; None if its load or that of its peers is unknown."""
-        if server.usual is None:
+        if server.usual is None or not self._evidence.workload.has_window:
             return None
         now_s = server.draft.now_s
         remembered_s = FAULT_HORIZON_S + self._evidence.tick_s

@@ -159,6 +159,15 @@ class Workload:
         return len(self._history) >= HISTORY_MIN
 
     @property
+    def has_window(self) -> bool:
+        """Whether IACE has run for a whole window."""
+        return len(self._history) >= self._window_ticks
+
+    @property
+    def _window_ticks(self) -> int:
+        return max(1, round(self._window_s / self._tick_s))
+
+    @property
     def is_complete(self) -> bool:
         """Whether IACE has run for long enough to have a whole history."""
         return len(self._history) == HISTORY_TICKS
@@ -176,7 +185,8 @@ class Workload:
     def windows(self, nodes: Bools) -> Floats:
         """float64[4, W, n], the fields of `Work` of these nodes in consecutive windows, of which the last ends now."""
         columns = np.flatnonzero(nodes)
-        rows = islice(reversed(self._history), 0, None, max(1, round(self._window_s / self._tick_s)))
+        whole = len(self._history) + 1 - self._window_ticks  # the first windows after a start are only filled in part
+        rows = islice(reversed(self._history), 0, max(1, whole), self._window_ticks)
         started, _, good, errors, is_open = np.stack([row.take(columns, axis=1) for row in rows][::-1], axis=1)
         return np.array([started, good + errors, errors, is_open], np.float64)
 

@@ -12,7 +12,6 @@ from metrics.fleet.activity import ActivityEvidence
 from state.journal.journal import restored
 from state.machine.event import EventKind
 from state.nodes.capacity.room import Limit
-from state.nodes.capacity.tracking import HOLD_S
 from state.nodes.capacity.watch import CapacityWatch, Choice
 from state.nodes.guards.guards import Guard
 from state.nodes.return_causes import ReturnCause
@@ -31,7 +30,7 @@ NEARLY_FULL = Service(324, 4, 8, 0.95, 15.0, "steady", fault="only errors", quie
 
 @pytest.fixture
 def blind_forecast(monkeypatch):
-    """The rule foresees no queue before its first step, and undoes that only once requests at the peers take 1.7 s."""
+    """The rule foresees no queue before its first step, and undoes that only once requests at the peers take 2 s."""
     best_share, shortages = CapacityWatch.best_share, CapacityWatch.shortages
 
     def too_bold(watch, draft, view, index, lowest=0.0):
@@ -39,7 +38,7 @@ def blind_forecast(monkeypatch):
         return choice if draft.state.actions else Choice(lowest, Limit.NONE)
 
     def only_measured(*arguments):
-        return (shortage for shortage in shortages(*arguments) if shortage.facts.get("harm_after_s", 0.0) > 1.7)
+        return (shortage for shortage in shortages(*arguments) if shortage.facts.get("harm_after_s", 0.0) > 2.0)
 
     monkeypatch.setattr(CapacityWatch, "best_share", too_bold)
     monkeypatch.setattr(CapacityWatch, "shortages", only_measured)
@@ -110,7 +109,7 @@ def test_the_check_can_be_turned_off():
     ("servers", "fault", "has_weights", "expected"),
     [
         (4, "only errors", True, [0.92]),
-        (6, "only errors", True, [0.58]),
+        (6, "only errors", True, [0.57]),
         (3, "only errors", False, []),
         (4, "only errors", False, []),
         (5, "only errors", False, []),
@@ -252,13 +251,14 @@ def test_a_drain_that_overloads_the_others_is_undone():
 
 
 @pytest.mark.usefixtures("blind_forecast")
-def test_a_drain_that_was_undone_is_tried_again():
-    """Even if the forecast saw room again, the next attempt would wait."""
+def test_a_drain_that_has_overloaded_the_peers_is_not_repeated_soon():
+    """The forecast has learned from their queue."""
     service = Service(
         servers=3, workers=16, rate=15.0, load=0.76, work="steady", fault="only errors", has_weights=False
     )
     governed = GovernedQueues(replace(service, fault_s=(90.0, 300.0))).run(260.0)
-    assert governed.drains()[1].at_s - undone(governed)[0].at_s >= HOLD_S
+    assert all(drain.at_s - undone(governed)[0].at_s >= 120.0 for drain in governed.drains()[1:])
+    assert undone(governed)
 
 
 @governs(Run(Service(91003, 4, 1, 0.5, 8.0, quiet_s=110.0, fault="five times as slow"), has_cheap_weights=True))
@@ -302,7 +302,7 @@ def test_a_small_service_gets_help_through_prometheus(tmp_path):
     [
         pytest.param(21075, id="a healthy server has a long queue"),
         pytest.param(30239, id="two servers fail at once"),
-        pytest.param(49257, id="traffic surges while one server of three is drained"),
+        pytest.param(45124, id="traffic surges during a fault"),
         pytest.param(49391, id="a mild fault without weights, and peers that hardly show their queues"),
     ],
 )
@@ -314,9 +314,9 @@ def test_busy_fleets_that_prometheus_shows_are_not_worse_off(tmp_path, seed):
 
 @pytest.mark.process
 def test_a_surge_shows_in_prometheus_too(tmp_path, capsys):
-    """It counts only answers. The surge begins at 500 s, and the second scrape after that brings the server back."""
-    assert not compared(45124, tmp_path).is_worse
-    assert "525 s RESTORATION_INTENDED web1 the other servers are too busy" in capsys.readouterr().out
+    """It counts only answers. The surge begins at 500 s, and the first scrape after that brings the server back."""
+    assert not compared(49257, tmp_path).is_worse
+    assert "510 s RESTORATION_INTENDED web1 the other servers are too busy" in capsys.readouterr().out
 
 
 @pytest.mark.process
