@@ -14,7 +14,7 @@ from metrics.observation import Bools, Floats
 from state.nodes.capacity.peers import RETRIED, Peers
 from state.nodes.isolation import ROUNDING
 
-BUSY_MAX = 0.95  # the part of their capacity up to which peers are given more requests
+BUSY_MAX = 0.9  # the part of their capacity up to which peers are given more requests
 BUSY_SAFE = 0.85  # the same if IACE would see an overload late, or could not undo it
 DOUBT = 0.25  # the probability with which their capacity may be lower than IACE assumes for that
 WORSE = 1.25  # the ratio of two costs that users notice
