@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from state.machine.event import Event, EventKind
+from state.nodes.return_causes import ReturnCause
 from testbed.audit.situations import RESTART_S, Change, Situation
 from testbed.scoreboard.cases import fault_of
 from testbed.scoreboard.runs import Refused
@@ -99,7 +100,7 @@ class _History:
             case EventKind.ISOLATION_JUDGED:
                 self.did_not_help = event.data["helped"] is False
             case EventKind.RESTORATION_INTENDED:
-                is_early = "outage" in event.data or event.data.get("cause") in ("worse_peer", "backup_bad")
+                is_early = event.data.get("cause") not in (None, *(cause for cause in ReturnCause if cause.row.waits))
                 cause = event.data.get("cause") if is_early else "no_help" if self.did_not_help else None
                 self.stage = f"undo `{cause}`" if cause else PROBATION
                 self.is_undone = bool(cause)

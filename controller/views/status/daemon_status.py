@@ -197,7 +197,8 @@ class DaemonStatus:
             if item.event.kind is E.ISOLATION_INTENDED:
                 data = item.event.data
                 if data.get("is_next_step") and (first := latest.get(data["node"])):  # a low weight hides the fault
-                    data = {**data, **{name: first[name] for name in ("reason", "components") if name in first}}
+                    kept = first.keys() & {"reason", "components", "instead_of"}
+                    data = {**data, **{name: first[name] for name in kept}}
                 latest[data["node"]] = data
         return latest
 

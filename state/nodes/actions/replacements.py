@@ -14,6 +14,7 @@ from metrics.observation import NodeId
 from state.governor_inputs import Draft, NodeView
 from state.journal.records import DurableState
 from state.machine.event import EventKind
+from state.nodes.capacity.room import UNKNOWN_MORE, Limit
 from state.nodes.guards import guards
 from state.nodes.guards.candidate import Candidate
 from state.nodes.isolation import IsolationPolicy
@@ -52,7 +53,8 @@ def finish(draft: Draft, node: NodeId) -> None:
 
 
 def _have_room(drain: Candidate) -> bool:
-    """Whether the peers would hardly notice that the server is gone."""
+    """Whether the peers are idle, or have room and get only a little more. A forecast alone may be wrong."""
     situation = drain.situation
     room = situation.capacity.room(situation.draft, drain.view, drain.index, situation.budget.out)
-    return room.unnoticed == 0.0
+    peers = int((drain.view.active & drain.view.group_of(drain.index) & ~situation.budget.out).sum()) - 1
+    return room.limit is Limit.NONE or (room.unnoticed == 0.0 and peers * min(UNKNOWN_MORE.values()) >= 1.0)

@@ -30,6 +30,8 @@ from state.journal.records import (
 )
 from state.machine.event import Phase
 from state.machine.state_machine import PhaseMachine
+from state.nodes.capacity.room import Limit
+from state.nodes.capacity.watch import Choice
 from state.nodes.evidence.bad_nodes import BadNodeDetector
 from state.nodes.evidence.evidence import Evidence
 from state.nodes.evidence.failed_actions import FailedAction
@@ -111,11 +113,10 @@ def isolation(
     evidence.failed_actions.add(Intent("key", IntentKind.ISOLATE, "n0", 0.0, 0.0), "refused", NOW_S - failed_ago_s)
     for _ in range(bad_ticks):
         evidence.detector.count(part.view)
+    limit = Limit.QUEUES if knows_load else Limit.UNKNOWN_LOAD
     capacity = SimpleNamespace(
-        share_to_keep=lambda *_: 0.0 if has_room else None,
-        knows_load=lambda *_: knows_load,
+        best_share=lambda *_: Choice(0.0 if has_room else 1.0, limit, is_waiting=is_settling),
         may_serve_a_broken_client=lambda *_: may_be_client,
-        is_settling=lambda *_: is_settling,
     )
     draft = Draft(DurableState(PhaseMachine(daemon=True), **(state or {})), NOW_S)
     budget = budget_state(policy, draft.state, part, assessed=servers, at_s=NOW_S)
@@ -238,7 +239,7 @@ CASES = [
     (Guard.ADDED_ERRORS, isolation, {"may_be_client": True}, {"may_be_client": False}),
     (Guard.SILENT_PEERS, isolation, {"silent_peers": 3}, {"silent_peers": 2}),
     (Guard.LOOK_AGAIN, isolation, {"follows_peer": True, "score": 3.0}, {"score": 3.01}),
-    (Guard.LOOK_AGAIN, isolation, {"has_room": False, "is_settling": True}, {"has_room": True}),
+    (Guard.CAPACITY_PENDING, isolation, {"has_room": False, "is_settling": True}, {"has_room": True}),
     (Guard.OBSERVE_ONLY, isolation, {"mode": Mode.OBSERVE}, ORDERED),
     (Guard.APPROVAL, isolation, {"mode": Mode.APPROVE}, APPROVED),
     (Guard.APPROVAL, isolation, TO_BACKUP, {"backup_mode": Mode.ACT}),
