@@ -146,7 +146,8 @@ class Accounts:
         bad = self._services.bad[self.middle].copy()
         requests = self._services.good[self.middle] + bad
         spots = self._blind_spots
-        for service in np.flatnonzero((spots == BlindSpot.SILENT_SERVER) | (spots == BlindSpot.LATE_ANSWERS)).tolist():
+        is_in_doubt = (spots == BlindSpot.SILENT_SERVER) | (spots == BlindSpot.LATE_ANSWERS)
+        for service in np.flatnonzero(is_in_doubt | (self._counted_s < self.windows_s[0])).tolist():
             if (account := self.of_service(service)) and np.isnan(account.share):
                 bad[service] = requests[service] = 0.0
         return bad, requests

@@ -16,7 +16,7 @@ from state.nodes.capacity import room
 from state.nodes.capacity.peers import WINDOWS_MIN, Group
 from state.nodes.capacity.room import Room
 from state.nodes.evidence.evidence import Evidence
-from state.nodes.evidence.workload import HARM_TIMES, MEMORY_MAX_S, Work, hanging, least_share
+from state.nodes.evidence.workload import HARM_TIMES, MEMORY_MAX_S, Work, hanging, least_share, noticed_share
 from state.nodes.isolation import SLOW_HARM
 
 PROBATION_SHARE = 0.1  # with which a probation begins by default
@@ -74,12 +74,12 @@ class Surroundings:
         """The work of a typical peer in the last minute; None if the source has no durations."""
         return self.evidence.workload.usual(self.peers)
 
-    @property
-    def open_without(self) -> float:
-        """The open requests of each peer if they got all requests of the group; infinite if that is unknown."""
+    def open_with(self, share: float) -> float:
+        """Return the open requests of each peer if they get all but this share; infinite if that is unknown."""
         if self.usual is None:
             return np.inf
-        return self.usual.duration_s * self.evidence.workload.demand(self._members) / int(np.count_nonzero(self.peers))
+        rate = self.evidence.workload.demand(self._members) * (1.0 - share / self._size if share else 1.0)
+        return self.usual.duration_s * rate / int(np.count_nonzero(self.peers))
 
     @cached_property
     def work(self) -> Work | None:
@@ -113,6 +113,11 @@ class Surroundings:
         signals = {name for name, score in self.view.findings.parts(self.index).items() if score > SHOWN_CRITICAL}
         is_quick = self.work is not None and self.work.duration_s < PATIENCE_S / 2.0
         return is_quick and signals <= {counts.name for counts in self._error_signals}
+
+    @property
+    def loses_requests(self) -> bool:
+        """Whether it has errors that mostly reach its users, because the balancer does not retry them."""
+        return self.only_fails and self.judged_error_share > 0.0 and 2.0 * noticed_share(self.view, self.index) > 1.0
 
     @property
     def odd_peers(self) -> list[NodeId]:

@@ -78,6 +78,8 @@ class CapacityWatch:
         server = Surroundings(draft, view, self._evidence, index)
         if self._has_no_limit(server) or (self.policy.load_max is not None and not self._is_on_hold(server)):
             return Choice(lowest, Limit.NONE)  # the guard `load` reads a gauge, which says more than a forecast
+        if server.open_with(lowest) <= IDLE_MAX and server.loses_requests and not self._is_on_hold(server):
+            return Choice(lowest, Limit.NONE)  # even single workers keep up, and a short queue is better than a failure
         has_weight = self._has_weight(server)
         outlook = self._outlook(server)
         if outlook is None:
@@ -124,7 +126,7 @@ class CapacityWatch:
         record = draft.state.nodes.get(node)
         if record is not None and record.offences and record.status is not NodeStatus.ISOLATED:
             return not self._evidence.own_faults.is_proven(node)
-        return IDLE_MAX < Surroundings(draft, view, self._evidence, index).open_without < np.inf
+        return IDLE_MAX < Surroundings(draft, view, self._evidence, index).open_with(0.0) < np.inf
 
     def _shortage(self, server: Surroundings) -> Shortage | None:
         has_lost_peer = server.lost_peers(HORIZON_S) > 0
@@ -135,14 +137,14 @@ class CapacityWatch:
             return None
         tracked = self._tracked[server.node]
         peer = self._evidence.workload.typical(server.peers)
+        is_foreseen = has_lost_peer or outlook.room.needed > server.share or server.is_surging
+        is_foreseen &= server.usual is not None and server.usual.open > IDLE_MAX  # idle peers can be watched first
         facts: dict[str, object] = {}
         if peer is not None and peer.harm_s > WORSE * tracked.peers_before_s:
             cause = ReturnCause.OVERLOAD
             facts = {"harm_before_s": tracked.peers_before_s, "harm_after_s": peer.harm_s}
             facts |= {"cluster": server.group_name, "rate_limit": peer.started}
-        elif self.policy.load_max is None and (
-            has_lost_peer or outlook.room.needed > server.share or server.is_surging
-        ):
+        elif self.policy.load_max is None and is_foreseen:
             cause = ReturnCause.PEER_LOST if has_lost_peer else ReturnCause.NEEDED
         else:  # a single forecast may be chance
             return None
@@ -170,7 +172,7 @@ class CapacityWatch:
         """Whether the peers are idle even with all requests, or their capacity is not in question."""
         if not self.applies or server.node in server.view.servers.has_backup:
             return True
-        return server.open_without < MAY_QUEUE
+        return server.open_with(0.0) < MAY_QUEUE
 
     def _has_weight(self, server: Surroundings) -> bool:
         return server.node in server.view.servers.adjustable and self.policy.reduced_share <= SHARE_MAX
@@ -180,7 +182,7 @@ class CapacityWatch:
         return any(other.seen_s <= server.draft.now_s < other.held_until_s for other in in_group)
 
     def _room_without_forecast(self, server: Surroundings) -> Room:
-        if server.open_without <= IDLE_MAX or self.policy.load_max is not None:
+        if server.open_with(0.0) <= IDLE_MAX or self.policy.load_max is not None:
             return UNLIMITED
         return server.room_with_unknown_load(has_weight=self._has_weight(server))
 

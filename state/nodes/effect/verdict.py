@@ -122,7 +122,7 @@ def _client(baseline: Baseline, before: Symptom, now: Measured) -> Verdict | Non
     has_moved_sessions = baseline.sessions_moved_s is not None and now.windows <= LOOKS
     if has_moved_sessions and clients.are_most_failures(before, now.spread_rate, now.account.window_s):
         return _by_account(Effect.CLIENT, before.users, now, {"failures": "followed"})
-    may_be_client = now.account.sees_users and not now.is_own_fault
+    may_be_client = now.account.sees_users and not now.is_own_fault and (now.is_first or now.keeps_clients)
     if now.remaining and may_be_client and clients.have_stayed(before, baseline.usual_rate, now.remaining):
         return _by_account(Effect.CLIENT, before.users, now, {"failures": "stayed"})
     return None

@@ -75,7 +75,7 @@ def test_both_bad_share_equally_at_once(fault, other):
 @pytest.mark.parametrize(("other", "reduced"), [(SLOW, {"web4"}), (FAILING, set())])
 def test_a_slow_peer_does_not_give_a_failing_server_its_weight_back(other, reduced):
     """Of five servers two are down, and an isolated one returns although it is still bad."""
-    stage = WeightedStage(5, healthy_s=LEARNED_S)
+    stage = WeightedStage(5, {"checks_capacity": False}, healthy_s=LEARNED_S)  # one server gets the requests of five
     stage.suffer(20, web3=other)
     stage.servers.named["web1"].fails_check = stage.servers.named["web2"].fails_check = True
     stage.suffer(20, web3=other, web4=FAILING)
