@@ -114,6 +114,15 @@ def test_hard_situations(title):
 
 
 @pytest.mark.proof
+@pytest.mark.xfail(reason="the forecast overestimates these peers, and users pay 5 % more", raises=AssertionError)
+def test_a_short_hang_in_a_nearly_full_service():
+    """The peers cannot take the requests of the hanging server, and a log shows their queues late."""
+    service = {"seed": 66147, "servers": 5, "workers": 4, "load": 0.85, "rate": 4.8, "work": "steady"}
+    changes = [(Kind.FAULT, ["web2"], 146.0, 196.0, "hangs"), (Kind.WEIGHT, ["web3"], 155.0, 340.0)]
+    audited([written_out(Setup.NGINX, service, changes, Affinity.HASH, sticky_share=1.0)])
+
+
+@pytest.mark.proof
 @pytest.mark.night
 @pytest.mark.parametrize("setup", real.SETUPS)
 def test_situations_at_a_real_balancer(setup, tmp_path_factory):

@@ -58,6 +58,7 @@ class Surroundings:
         """bool[N], the other servers of its group that have their full weight, and are healthy if any is.
 
         A suspect that gives as many good answers as the others still counts, because that is how an overload begins.
+        Where clients stay with their server, so does a confirmed one: its slowness may be a client's.
         """
         view, detector, workload = self.view, self.evidence.detector, self.evidence.workload
         peers = self._members & view.active & ~view.reduced
@@ -66,7 +67,8 @@ class Surroundings:
             peers[other] = self._share_of(other) == 1.0
         healthy = peers & ~detector.looking_bad
         if (peers & ~healthy).any():
-            healthy |= peers & ~detector.confirmed() & workload.keeping_up(peers)
+            is_in_doubt = ~detector.confirmed() | view.keeps_clients(self.node)
+            healthy |= peers & is_in_doubt & workload.keeping_up(peers)
         return np.asarray(healthy if healthy.any() else peers)
 
     @cached_property
