@@ -10,7 +10,7 @@ Sessions that have moved stay at their new servers, and may overload these. So a
 count against the peers, and their waits do not.
 
 An isolated server gives fewer good answers anyway, so the last proof needs its full weight. A proof lasts until the
-server has passed its probation. A restart needs the probe itself: see `repair/checks.py`.
+server has passed its probation. A restart needs the probe itself: see `guards/repair_checks.py`.
 
 Source: docs/sessions.md.
 """
