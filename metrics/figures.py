@@ -68,7 +68,8 @@ class Account:
         lacks_requests = self.blind_spot in (BlindSpot.SILENT_SERVER, BlindSpot.LATE_ANSWERS)
         if not self.requests or (lacks_requests and (self.bad <= FAILURES_MIN or self.has_just_begun)):
             return math.nan
-        if self.has_just_begun and 0.0 < self.bad <= FAILURES_MIN:  # they may be timeouts of much older requests
+        # In the first seconds, a few failures may be timeouts of much older requests, and a backlog may hide many.
+        if self.has_just_begun and (0.0 < self.bad <= FAILURES_MIN or self.waiting > self.requests):
             return math.nan
         return self.bad / self.requests
 

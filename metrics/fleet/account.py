@@ -311,7 +311,7 @@ class Accounts:
 
         A window counts too few of them if requests of an earlier hang time out in it, so this uses the highest count of
         all windows. At a drained server that gives no good answers, every waiting request counts. Soon after IACE's
-        start that holds for any server, since the age of its open requests is unknown.
+        start that holds for any such server, and for one with a backlog, since the age of open requests is unknown.
         """
         overdue: Floats = self._overdue.max(axis=0)
         traffic = self._fleet.counts.traffic
@@ -320,7 +320,8 @@ class Accounts:
         is_silent = traffic.ended <= traffic.errors
         activity = self._fleet.counts.activity
         if activity is not None and activity.servers == self._topology.nodes and self._counted_s < TIMEOUT_S:
-            return np.asarray(np.fmax(overdue, activity.counts[Count.WAITING] * is_silent))
+            waiting = activity.counts[Count.WAITING]
+            return np.asarray(np.fmax(overdue, waiting * (is_silent | (waiting > PATIENCE_S * traffic.ended))))
         return np.fmax(overdue, traffic.waiting * (is_silent & ~self._fleet.servers.serving))
 
     def _has_silent(self) -> Bools:

@@ -17,6 +17,7 @@ from state.nodes.isolation import ROUNDING
 BUSY_MAX = 0.9  # the part of their capacity up to which peers are given more requests
 BUSY_SAFE = 0.85  # the same if IACE would see an overload late, or could not undo it
 DOUBT = 0.25  # the probability with which their capacity may be lower than IACE assumes for that
+MANY_OPEN = 32.0  # requests of a server, from which it shows no queue until it is full
 WORSE = 1.25  # the ratio of two costs that users notice
 # With unknown load, the part by which the peers' requests may rise, by the share that fails at the bad server.
 UNKNOWN_MORE = {0.0: 0.05, 0.5: 0.12, 0.9: 0.2}
@@ -56,11 +57,14 @@ class Room(NamedTuple):
 UNLIMITED = Room(Limit.NONE, 0.0, 0.0, 0.0)
 
 
-def by_forecast(peers: Peers, rates: Floats, costs_s: Floats) -> Room:
+def by_forecast(peers: Peers, rates: Floats, costs_s: Floats, present_rate: float) -> Room:
     """Return the room of peers that get these rates, at these costs, if the server has each of `SHARES`."""
     busy = rates / peers.capacity(DOUBT)
     for_good = _lowest_share(busy <= BUSY_SAFE)
     needed = _lowest_share(busy <= BUSY_MAX) if peers.is_seen_promptly else for_good
+    if peers.open_now > MANY_OPEN and peers.capacity(1.0 - DOUBT) > WORSE * peers.capacity(DOUBT):
+        _, more, _ = UNKNOWN_MORE.values()  # their load is as good as unknown, and only a step can show it
+        needed = min(needed, _lowest_share(rates <= (1.0 + more) * present_rate))
     unnoticed = max(for_good, _lowest_share(costs_s <= WORSE * costs_s[-1]))
     return _with_queues(needed, for_good, unnoticed)
 

@@ -79,7 +79,7 @@ def outlook(bad: BadServer, group: Group, demand: float) -> Outlook | None:
         own_s = np.maximum(own_s, WORSE**2 * usual_s)
     price_s = WITHHELD_PRICE * peers.horizon_s / HORIZON_S * usual_s * (1.0 - shares) / group.size
     costs_s = (own_rates * own_s + peers_rates * _with_risk(peers_s, usual_s)) / demand + price_s
-    room = by_forecast(peers, peers_rates[:PRESENT], peers_s[:PRESENT])
+    room = by_forecast(peers, peers_rates[:PRESENT], peers_s[:PRESENT], peers_rates[PRESENT])
     return Outlook(shares, costs_s, peers_s, peers_rates, peers, group.size, room)
 
 

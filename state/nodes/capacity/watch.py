@@ -163,8 +163,11 @@ class CapacityWatch:
         if share <= server.share or not (is_burden or outlook.room.limit is Limit.NEARLY_FULL):
             return None
         record = server.isolation
-        if share == 1.0 or (record is not None and record.is_reduced and not record.zone):
+        if share == 1.0:
             return share
+        if record is not None and record.is_reduced and not record.zone:
+            # A step would only delay the return of a server that is recovering, unless its peers are short of room.
+            return share if server.shows_fault or outlook.room.unnoticed > server.share else None
         # A drain, a probation and the shift of a zone can only end as a whole, which needs a clear gain.
         return 1.0 if outlook.costs_s[PRESENT] > (1.0 if server.is_surging else WORSE) * outlook.costs_s.min() else None
 

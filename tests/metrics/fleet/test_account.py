@@ -7,7 +7,7 @@ import numpy as np
 import pytest
 
 from controller.views.report.event_text import bad_shares
-from metrics.figures import BlindSpot
+from metrics.figures import Account, BlindSpot
 from metrics.fleet.account import Accounts
 from metrics.fleet.peers import PeerComparison
 from metrics.fleet.service_limits import has_failed_until_now, is_too_slow
@@ -225,3 +225,10 @@ def test_requests_from_before_the_start_may_have_lost_their_users(counted_s, see
     )
     account = Accounts(fleet, observation.topology).of_service(0)
     assert (account.sees_users, account.share) == (sees_users, pytest.approx(share, nan_ok=True))
+
+
+@pytest.mark.parametrize(("bad", "waiting", "is_known"), [(0, 2, True), (3, 2, False), (0, 90, False), (10, 2, True)])
+def test_the_first_seconds_give_a_share_only_if_it_is_clear(bad, waiting, is_known):
+    """A few failures may be old timeouts, and the users behind a backlog may have left."""
+    account = Account(window_s=15.0, good=20.0, bad=bad, waiting=waiting, has_just_begun=True)
+    assert np.isfinite(account.share) == is_known

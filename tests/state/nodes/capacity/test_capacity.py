@@ -92,7 +92,7 @@ def test_a_weight_rises_again_within_the_same_isolation():
     """More users come than the only peer can serve, so the failing server gets a part of its requests back."""
     service = Service(servers=2, workers=8, rate=20.0, load=0.4, work="steady", fault="30 % errors", fault_s=(60, 200))
     governed = GovernedQueues(replace(service, length_s=130.0))
-    governed.servers.add_client(Client(16.0, work_s=service.work_s), 100.0, 130.0)
+    governed.servers.add_client(Client(13.0, work_s=service.work_s), 100.0, 130.0)
     raised = next(event for event in governed.run().of(EventKind.ISOLATION_INTENDED) if "raised_from" in event.data)
     assert raised.data["raised_from"] < raised.data["weight_share"] < 1.0
     assert raised.data["offence"] == 1
@@ -212,11 +212,12 @@ def test_a_slow_server_returns_only_after_its_proof_has_ended(governed):
     assert all(event.at_s > governed.service.fault_s[1] for event in returns)
 
 
-@governs(Run(Service(49282, 6, 4, 0.85, 10.0, "steady", fault="30 % errors"), 380.0, has_cheap_weights=True))
-def test_no_further_step_follows_once_errors_have_stopped(governed):
-    """They end at 350 s, and the windows still show them for a minute."""
-    steps = governed.of(EventKind.ISOLATION_INTENDED)
-    assert 300.0 < steps[-1].at_s <= 355.0
+def test_no_further_step_follows_once_errors_have_stopped():
+    """They end between two steps, and the windows still show them for a minute."""
+    service = Service(workers=32, rate=20.0, load=0.4, work="steady", fault="30 % errors", fault_s=(90.0, 98.0))
+    governed = GovernedQueues(replace(service, length_s=150.0)).run()
+    assert 90.0 < governed.of(EventKind.ISOLATION_INTENDED)[-1].at_s <= service.fault_s[1] + 5.0
+    assert not governed.drains()
 
 
 @governs(

@@ -68,10 +68,18 @@ def test_the_limit_of_the_balancer_bounds_the_capacity():
     assert outlook(windows, request_limit=500).room.limit is Limit.QUEUES
 
 
+def test_many_open_requests_without_a_queue_are_not_called_full(monkeypatch):
+    """A hundred open requests say nothing about the capacity, so the peers get a little more."""
+    monkeypatch.setitem(globals(), "RATE", 500.0)
+    windows = [(RATE, 0.2)] * 24
+    assert outlook(windows).room.limit is Limit.QUEUES
+    assert 0.4 < best(windows, failed=1.0) < 1.0
+
+
 def test_what_cannot_be_undone_promptly_needs_more_room():
     """A source that shows an overload late allows no more than a change that is for good."""
-    windows = [(RATE, 2.0)] * 24
-    prompt, late = (outlook(windows, request_limit=70, is_seen_promptly=seen).room for seen in (True, False))
+    windows = [(RATE, 1.0)] * 24
+    prompt, late = (outlook(windows, is_seen_promptly=seen).room for seen in (True, False))
     assert prompt.needed < prompt.needed_for_good == late.needed <= prompt.unnoticed
     assert prompt.allows(prompt.needed, is_reversible=True)
     assert not prompt.allows(prompt.needed, is_reversible=False)
