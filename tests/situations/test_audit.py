@@ -97,6 +97,14 @@ def test_the_servers_own_counters_prove_neither_health_nor_capacity():
 
 
 @pytest.mark.proof
+def test_buckets_show_that_peers_are_idle():
+    """The histograms lack their `_sum`. With unknown load, one of five pods would have to stay."""
+    fault = BROKEN._replace(fault="30 % errors")
+    (record,) = audited([Situation(Setup.PODS, replace(IDLE, has_weights=False), (fault,), has_sums=False)])
+    assert record.results.ended(140.0, 170.0)[0] == 0
+
+
+@pytest.mark.proof
 @pytest.mark.parametrize(
     ("setup", "count"),
     [(Setup.HAPROXY, 6), (Setup.NGINX, 4), (Setup.PODS, 4), *(at_night(setup, 50) for setup in Setup)],

@@ -254,12 +254,12 @@ def check_load(doctor: Doctor) -> str:
 
 
 def _has_response_times(doctor: Doctor) -> bool:
-    """Whether the balancer measures them, or Prometheus has the sum of a histogram."""
+    """Whether the balancer measures them, or Prometheus has a histogram of them."""
     fleet = doctor.config.fleet
     if fleet.has_counters or fleet.log.sources or doctor.config.plant.url is None:
         return True
     histograms = (signal for signal in doctor.survey.signals if isinstance(signal, Slow))
-    if any(doctor.label_sets(signal.sum, signal.node) for signal in histograms):
+    if any(doctor.label_sets(signal.buckets, signal.node) for signal in histograms):
         return True
     with suppress(IaceError):  # `fleet.log` reports why the balancer has no usable log
         return fleet.has_log and doctor.latest[1].counts.named(SLOW_REQUESTS) is not None

@@ -2,6 +2,8 @@
 
 import contextlib
 import json
+import re
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -98,7 +100,7 @@ def test_what_the_balancer_lacks_is_told(fleets, configured, doctor):
 
 
 def test_missing_response_times_are_advice(fleets, configured, capsys, monkeypatch):
-    """Without the balancer's counters, only a histogram with a sum shows an overload. The exit code stays 0."""
+    """Without the balancer's counters, only a histogram shows an overload. The exit code stays 0."""
 
     def has_advice():
         assert main(["doctor", *(word for name in CHECKS if name != "fleet.load" for word in ("--skip", name))]) == 0
@@ -107,10 +109,10 @@ def test_missing_response_times_are_advice(fleets, configured, capsys, monkeypat
     configured("--haproxy", fleets.balancer.socket)
     assert not has_advice()
     monkeypatch.setenv("IACE_FLEET__ACTUATOR__COUNTERS", "false")
+    assert not has_advice()
+    config = Path("iace.toml")
+    config.write_text(re.sub(r"(?ms)^\[fleet.signals.slow\].*?(?=^\[|\Z)", "", config.read_text()))
     assert has_advice()
-    for node in fleets.shop:
-        monkeypatch.setattr(node, "took_s", 0.01)
-    until(lambda: not has_advice())
 
 
 def test_a_selector_that_matches_nothing_stops_what_builds_on_it(configured, doctor):
