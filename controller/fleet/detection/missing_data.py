@@ -23,7 +23,7 @@ from controller.fleet.prometheus.promql import parse_selector
 from controller.fleet.prometheus.signal_kinds import TOO_FEW, Signal
 from controller.fleet.sources.prometheus.scrape import LOOK_EVERY_S, Scrape
 from metrics.errors import PlantError
-from metrics.fleet.model import PROBATION_NATS, limit_nats, share_nats
+from metrics.fleet.model import PROBATION_NATS, limit_nats, nats_against
 from metrics.observation import Bools, Fleet, Floats, MissingData, NodeId, Observation, Topology, fleet_of
 from metrics.shell_text import iace_command
 from metrics.time_text import duration
@@ -70,10 +70,10 @@ def silent_periods(requests: Floats, server: int) -> int | None:
 
 
 def are_requests_lost(requests: Floats, server: int, periods: int) -> bool:
-    """Whether a server has answered nothing in the latest `periods`, and its group lacks just these answers.
+    """Whether a server has answered nothing in the latest `periods`, and its peers have not taken its place.
 
-    Any other change of the peers' answers counts like a rise, since it could hide one. `requests` is as in
-    `silent_periods`.
+    They get the second tries of its users, but clearly fewer requests than if the balancer passed it over. A fall of
+    their answers counts like a rise, since it could hide one. `requests` is as in `silent_periods`.
     """
     after = requests[-periods:][:AROUND]
     before = requests[: -periods - 1][-len(after) :]
@@ -84,9 +84,8 @@ def are_requests_lost(requests: Floats, server: int, periods: int) -> bool:
     earlier, ratio = before[:, is_peer].sum(), len(after) / len(before)
     later = ratio * earlier + abs(after[:, is_peer].sum() - ratio * earlier)
     if_moved = ratio * (1.0 + before[:, server].sum() / np.nansum(np.delete(before, server, axis=1)))
-    return bool(
-        share_nats(later, earlier + later, ratio / (1.0 + ratio), if_moved / (1.0 + if_moved)) >= PROBATION_NATS
-    )
+    nats = nats_against(later, earlier + later, if_moved / (1.0 + if_moved))
+    return bool(later < if_moved * earlier and nats >= PROBATION_NATS)
 
 
 def _is_even(requests: Floats, usual: Floats) -> Bools:

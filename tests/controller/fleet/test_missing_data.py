@@ -47,6 +47,7 @@ LOST = {
     "hangs": (HANGS, True),
     "two hang": (changed(1, LATEST, 0.0, HANGS), True),
     "a peer is not scraped": (changed(2, LATEST, np.nan, HANGS), True),
+    "most of its users try again": (changed(PEERS, LATEST, 1.16, 5.0 * HANGS), True),
     "moved to its peers": (changed(PEERS, LATEST, 1.25, HANGS), False),
     "moved while traffic halves": (changed(PEERS, LATEST, 0.625, HANGS), False),
     "moved, and traffic falls later": (changed(PEERS, slice(-10, -5), 1.25, HANGS), False),
@@ -58,6 +59,6 @@ LOST = {
 
 
 @pytest.mark.parametrize(("requests", "expected"), LOST.values(), ids=LOST)
-def test_requests_are_lost_only_if_the_peers_go_on_as_before(requests, expected):
-    """The server must answer nothing, and its group must lack just its share."""
+def test_requests_are_lost_only_if_the_peers_do_not_get_them_all(requests, expected):
+    """The server must answer nothing, and its group must lack a clear part of its share."""
     assert are_requests_lost(requests, 0, 10) == expected
