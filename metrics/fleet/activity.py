@@ -246,7 +246,11 @@ class ActivityEvidence:
         queued = np.bincount(self._service_of, self._counts.latest[Count.SERVICE_QUEUED], services)
         of_nodes = windows[:, Count.ERRORS] + windows[:, Count.GIVEN_UP] + windows[:, _TOO_LATE]
         answered = windows[:, Count.ANSWERED]
-        may_be_late = windows[:, Count.TOOK_MS] > answered * np.fmax(DOUBT_MS, DOUBT_TIMES * self._durations.usual_ms)
+        # An overload at IACE's start is learned as usual. So while many requests fail, every long wait is doubtful.
+        is_troubled = (failed > TROUBLED_SHARE * requests)[:, self._service_of]
+        doubt_ms = np.fmax(DOUBT_MS, DOUBT_TIMES * self._durations.usual_ms)
+        doubt_ms = np.where(is_troubled, np.minimum(doubt_ms, PATIENCE_MS), doubt_ms)
+        may_be_late = windows[:, Count.TOOK_MS] > answered * doubt_ms
         doubtful_at_servers = answered * may_be_late + windows[:, _LONG_QUEUED]
         rejections = windows[:, Count.REJECTED] + windows[:, Count.SERVICE_REJECTED]
         rejected, doubtful, delayed = (

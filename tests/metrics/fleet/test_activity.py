@@ -227,6 +227,19 @@ def test_users_may_have_left_a_long_queue_at_the_balancer(queued, is_doubtful):
     assert evidence.service_requests(1, sees_clients_leave=False).late.any() == is_doubtful
 
 
+@pytest.mark.parametrize(("failed", "is_doubtful"), [(0, False), (8, True)])
+def test_long_waits_are_usual_only_while_few_requests_fail(failed, is_doubtful):
+    """Each answer has taken 25 s since IACE started, so the service is slow by design or has collapsed."""
+    evidence = ActivityEvidence(took_error_ms=512.0)
+    counts = np.zeros((len(Count), 2), np.float32)
+    counts[[Count.STARTED, Count.ENDED, Count.ANSWERED]] = 10
+    counts[Count.TOOK_MS] = 250_000
+    counts[[Count.SERVICE_REQUESTS, Count.SERVICE_FAILED], 0] = 20, failed
+    for second in range(70):
+        evidence.add(Activity(float(second), 1.0, ("web1", "web2"), counts), np.zeros(2, np.int32))
+    assert evidence.service_requests(1, sees_clients_leave=False).late[0].any() == is_doubtful
+
+
 def test_a_server_that_refused_all_connections_has_been_restarted():
     """So it may be slow for a while, also where no health check has seen the restart."""
     servers = CountedServers(seed=1)
