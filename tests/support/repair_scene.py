@@ -54,14 +54,15 @@ def scene(
     step=1,
     origin=Origin.DETECTOR,
     stopped_by=None,
+    isolation=None,
     **settings,
 ):
     """The services shop and staff with the servers n0, n1 and so on, of which n0 is drained and proposed for repair.
 
     `idle` has the indices of services without requests, and `remaining` those of drained servers that still get some.
     `up_s` is the uptime of n1, and an operator has drained the `held` servers. `down` and `probes` have the downtime
-    and the latest probe of some servers. `servers`, `state` and `settings` are fields of `Servers`, `DurableState` and
-    `RepairPolicy`.
+    and the latest probe of some servers. `servers`, `state`, `isolation` and `settings` are fields of `Servers`,
+    `DurableState`, `IsolationPolicy` and `RepairPolicy`.
     """
     count = sum(sizes)
 
@@ -87,10 +88,11 @@ def scene(
     active = admitted & ~np.isin(topology.nodes, list(down or ()))
     view = NodeView(topology, findings, active, NOW_S, admitted, is_held, servers=reported)
 
-    policy = IsolationPolicy(repair=RepairPolicy(**{"steps": STEPS, **settings}))
+    policy = IsolationPolicy(repair=RepairPolicy(**{"steps": STEPS, **settings}), **(isolation or {}))
     policies = ServicePolicies(policy)
     evidence = Evidence(BadNodeDetector(policy))
     evidence.detector.count(view)
+    evidence.workload.update(view, 1.0)
     evidence.starts.since_s = 0.0
     evidence.starts.down = dict(down or {})
     for node, readiness in (probes or {}).items():

@@ -8,6 +8,7 @@ from metrics.observation import NodeId, ServiceId
 from state.action import Refusal
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY
+from state.nodes.capacity.room import Limit
 from state.nodes.guards import guards
 from state.nodes.guards.candidate import Candidate, IsolationOrder, Origin, Situation
 from state.nodes.guards.guards import BUDGET_GUARDS, Guard
@@ -91,15 +92,17 @@ def _forbid(repair: RepairCandidate, drain: Candidate) -> Refusal | None:
     if repair.origin is Origin.OPERATOR and drain.server not in repair.view.servers.not_drainable:
         ignored |= {guard for guard in Guard if Origin.OPERATOR in guard.row.exempt}
     refusal = guards.forbid(drain, ignoring=ignored)
-    if refusal is None and Guard.CAPACITY not in ignored and drain.server in repair.neighbours and _is_needed(drain):
-        return guards.refusal_by(Guard.CAPACITY, drain)
+    if refusal is None and Guard.CAPACITY not in ignored and drain.server in repair.neighbours:
+        return _refusal_if_needed(drain)
     return refusal
 
 
-def _is_needed(drain: Candidate) -> bool:
-    """Whether the peers of a healthy server cannot do without it; it cannot return while it is restarted."""
+def _refusal_if_needed(drain: Candidate) -> Refusal | None:
+    """Refuse the drain of a healthy server that its peers may need, since it cannot return while it is restarted."""
     situation = drain.situation
     if not drain.view.active[drain.index]:
-        return False
+        return None
     room = situation.capacity.room(situation.draft, drain.view, drain.index, situation.budget.out)
-    return not room.allows(0.0, is_reversible=False)
+    if room.allows(0.0, is_reversible=False):
+        return None
+    return guards.refusal_by(Guard.CAPACITY_UNKNOWN if room.limit is Limit.UNKNOWN_LOAD else Guard.CAPACITY, drain)

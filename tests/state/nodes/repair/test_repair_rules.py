@@ -48,6 +48,7 @@ def test_all_that_a_program_reaches_is_drained_first():
         (["n1", "n2", "n3"], {}, Guard.BUDGET_CLUSTER, "n3"),
         (["n1", "n10"], {"sizes": (10, 2)}, Guard.BUDGET_CLUSTER, "n10"),
         (["n1", "n10"], {"state": {"services": {"staff": PAUSED}}}, Guard.PAUSED, "n10"),
+        (["n10"], {"isolation": {"judges_benefit": True}}, Guard.CAPACITY_UNKNOWN, "n10"),
     ],
 )
 def test_no_server_is_drained_if_one_of_them_may_not_be(reached, facts, guard, neighbour):
