@@ -15,12 +15,12 @@ from state.governor_inputs import Draft, NodeView
 from state.journal.records import DurableState
 from state.machine.event import EventKind
 from state.nodes.capacity.room import UNKNOWN_MORE, Limit
+from state.nodes.evidence.workload import USELESS_ERRORS
 from state.nodes.guards import guards
 from state.nodes.guards.candidate import Candidate
 from state.nodes.isolation import IsolationPolicy
 
 REPLACED = "another server has replaced it"
-USELESS_SHARE = 0.5  # of failed requests, from which a server is of no use to its peers
 
 
 def in_safe_order(drain: Candidate) -> Candidate:
@@ -44,7 +44,7 @@ def _is_useless(node: NodeId, view: NodeView | None) -> bool:
         return False
     account = view.findings.server_account(index)
     has_peer = (view.active & view.group_of(index) & ~view.among([node])).any()
-    return bool(has_peer) and account is not None and account.requests > 0 and account.share > USELESS_SHARE
+    return bool(has_peer) and account is not None and account.requests > 0 and account.share > USELESS_ERRORS
 
 
 def finish(draft: Draft, node: NodeId) -> None:

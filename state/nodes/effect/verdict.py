@@ -13,11 +13,11 @@ from state.journal.baseline_records import Baseline, Share, Symptom, Users
 from state.nodes.effect import clients
 from state.nodes.effect.chance import CHANGE_NATS_MIN, LIKELY_NATS_MIN, beyond_chance, shares_differ
 from state.nodes.effect.measured import ENOUGH, LOOKS, UNCHANGED, Measured, unserved, useful_answers
+from state.nodes.evidence.workload import IDLE_MAX
 
 PART_MIN = 1 / 3  # part of the share that the isolated nodes must have had; the others vary by less within minutes
 GAIN_NATS_MIN = 2.0  # evidence that failures have become fewer: two standard deviations
 KEPT_MIN = 0.9  # of the good answers a second; fewer are harm
-QUEUES_FROM = 0.8  # open requests of a peer; with fewer, even a single worker keeps up
 WAIT_MARGIN = 1.15  # by which the wait at busy peers may be longer than one window shows
 
 
@@ -192,7 +192,7 @@ def _added_wait_s(baseline: Baseline, now: Measured) -> float:
     if not users or not peers or users.wait_s is None or now.wait_s is None:
         return 0.0
     rate = peers.rate + baseline.usual_rate / baseline.peer_count
-    return max(0.0, WAIT_MARGIN * now.wait_s - users.wait_s) if rate * now.wait_s > QUEUES_FROM else 0.0
+    return max(0.0, WAIT_MARGIN * now.wait_s - users.wait_s) if rate * now.wait_s > IDLE_MAX else 0.0
 
 
 def _saved_wait_s(baseline: Baseline, users: Users) -> float:

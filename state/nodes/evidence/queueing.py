@@ -9,7 +9,6 @@ Source: docs/detection.md.
 """
 
 import math
-from typing import NamedTuple
 
 import numpy as np
 
@@ -19,23 +18,8 @@ HISTORY_MIN = 8  # ticks from which the sensitivity is estimated
 SIMILAR_LOAD = 0.93  # share of the present rate that the history must have on average
 BURST_BY_CHANCE = 1.5  # the mean size of bursts that is estimated at most for independent requests
 NORMAL_RANGE = 2.563  # standard deviations between the 10 % and the 90 % quantile of a normal distribution
-VARIANCE_ERROR = 1.8  # relative standard error of a variance from these quantiles, times the root of the samples
-ERROR_MAX = 1.0  # the standard error of a sensitivity where nothing is known
-CAUTION = 1.5  # standard errors by which an estimate may be wrong
 MORE_TIMES, MORE_DEVIATIONS = 1.05, 2.0  # a rise in requests counts from this factor, plus so many standard deviations
 NO_QUEUE_MAX = 0.25  # the sensitivity of servers that show no queue
-
-
-class Sensitivity(NamedTuple):
-    """An estimate of the sensitivity, and by how much the true one may be higher."""
-
-    value: float = 0.0
-    doubt: float = CAUTION * ERROR_MAX
-
-    @property
-    def may_queue(self) -> bool:
-        """Whether it shows a queue, or too little is known to rule one out."""
-        return self.value >= NO_QUEUE_MAX or self.doubt >= CAUTION * ERROR_MAX
 
 
 def are_more(requests: float, *, than: float) -> bool:
@@ -56,8 +40,8 @@ def at_present_load(rate: Floats, tick_s: float) -> slice:
     return slice(-1 - int(np.flatnonzero(means >= lowest)[-1]), None)
 
 
-def by_instants(rate: Floats, open_requests: Floats, nodes: int, window_s: float, tick_s: float) -> Sensitivity:
-    """Estimate from the requests open at so many nodes at the end of each tick; `rate` is a mean over `window_s`."""
+def by_instants(rate: Floats, open_requests: Floats, window_s: float) -> float:
+    """Estimate the sensitivity from the requests open at the end of each tick; `rate` is a mean over `window_s`."""
     duration_s = open_requests.sum() / rate.sum()
     # Quantiles, since a short pause of all nodes is no queue.
     low, high = np.quantile(open_requests - duration_s * rate, [0.1, 0.9])
@@ -65,17 +49,12 @@ def by_instants(rate: Floats, open_requests: Floats, nodes: int, window_s: float
     # Requests that arrive in bursts, as for the parts of a page, raise that ratio without any queue.
     lag = min(round(window_s), len(rate) - 1)
     burst = np.mean((rate[lag:] - rate[:-lag]) ** 2) / 2.0 * window_s / rate.mean()
-    ratio = max(1.0, float(ratio / max(1.0, burst / BURST_BY_CHANCE)))
-    samples = len(rate) / (1.0 + ratio * duration_s / tick_s)  # a request that stays open is seen several times
-    smoothed = 1.0 / nodes  # a balancer deals requests out evenly, so those of a part of the nodes vary less
-    return Sensitivity(ratio - 1.0, ratio * (CAUTION * min(ERROR_MAX, VARIANCE_ERROR / math.sqrt(samples)) + smoothed))
+    return max(0.0, float(ratio / max(1.0, burst / BURST_BY_CHANCE)) - 1.0)
 
 
-def by_means(rate: Floats, open_requests: Floats) -> Sensitivity:
-    """Estimate from the mean number of open requests in each tick."""
+def by_means(rate: Floats, open_requests: Floats) -> float:
+    """Estimate the sensitivity from the mean number of open requests in each tick."""
     more_requests, slower = np.log(rate), np.log(np.maximum(open_requests, 1e-9) / rate)
     more_requests, slower = more_requests - more_requests.mean(), slower - slower.mean()
     spread = max(more_requests @ more_requests, 1e-9)
-    slope = float(more_requests @ slower / spread)
-    error = math.sqrt(np.sum((slower - slope * more_requests) ** 2) / (len(rate) - 2) / spread)
-    return Sensitivity(max(0.0, slope), CAUTION * min(ERROR_MAX, error))
+    return max(0.0, float(more_requests @ slower / spread))

@@ -25,7 +25,7 @@ from metrics.observation import ANSWER_S, Bools, Floats, NodeId, PerNode, Reques
 from state.governor_inputs import NodeView
 from state.nodes.evidence import queueing
 from state.nodes.evidence.calm_periods import CalmPeriods, has_fewer_requests
-from state.nodes.evidence.queueing import HISTORY_MIN, Sensitivity, are_more
+from state.nodes.evidence.queueing import HISTORY_MIN, are_more
 from state.nodes.isolation import LAG_TICKS
 
 HARM_TIMES = 2.0  # ratio of two harms that makes a clear difference to users
@@ -41,6 +41,7 @@ LONG_REQUEST = 100.0  # response times that one request in millions takes, if th
 CATCHING_UP_S = 2.0 * PATIENCE_S  # for the longest request, and the backlog behind it
 BACKLOG_MIN, BACKLOG_TICKS = 4.0, 5  # open requests that a node has worked off in so many ticks, if it is catching up
 USELESS_ERRORS = 0.5  # share of errors from which a node does almost no useful work
+CAUTION = 1.5  # standard deviations by which a share of errors may be too high
 HANGING = 0.9  # share of requests without an answer
 HISTORY_TICKS = 120  # from which queues and the capacity are estimated
 FEWER = 0.8  # share of a peer's answers, below which a node is not merely busy
@@ -101,7 +102,7 @@ class Workload:
         self._missed = 0  # ticks in a row without a measurement
         self._window_s = 1.0  # of the started ones
         self._tick_s = 1.0
-        self._estimates: dict[bytes, Sensitivity] = {}  # of this tick, by the mask of their nodes
+        self._estimates: dict[bytes, float] = {}  # of this tick, by the mask of their nodes
         self._queued_s: dict[str, float] = {}  # by group, when the peers of a slow node last showed queues
         self._now_s = 0.0  # the sum of all ticks
 
@@ -200,7 +201,7 @@ class Workload:
 
     def least_error_share(self, work: Work) -> float:
         """The share of errors in this latest work, less what chance may have added among so few requests."""
-        return least_share(work.error_share, work.errors * self._window_s, queueing.CAUTION)
+        return least_share(work.error_share, work.errors * self._window_s, CAUTION)
 
     def typical(self, nodes: Bools) -> Work | None:
         """The latest work of a typical one of these nodes; None if it is unknown."""
@@ -242,12 +243,11 @@ class Workload:
         started, ended = np.nansum(latest[[_Row.STARTED, _Row.ENDED]], axis=1) * self._window_s
         return bool(started >= ended) and are_more(started, than=self.demand(nodes) * self._window_s)
 
-    def sensitivity(self, nodes: Bools) -> Sensitivity:
-        """That of these nodes (see `queueing.py`); at least what a rise above their quiet level implies."""
+    def sensitivity(self, nodes: Bools) -> float:
+        """The sensitivity of these nodes (see `queueing.py`); at least what a rise above their quiet level implies."""
         key = np.packbits(nodes).tobytes()
         if key not in self._estimates:
-            estimate = self._sensitivity_by_history(nodes)
-            self._estimates[key] = estimate._replace(value=max(estimate.value, self.rise(nodes) - 1.0))
+            self._estimates[key] = max(self._sensitivity_by_history(nodes), self.rise(nodes) - 1.0)
         return self._estimates[key]
 
     def rise(self, nodes: Bools) -> float:
@@ -283,7 +283,7 @@ class Workload:
             usual = self.usual(nodes)
             if usual is not None and usual.open >= MAY_QUEUE:
                 # The busier a queue is, the longer are its busy periods. In them it still answers, unlike a hang.
-                longer = np.where(hanging(view), 1.0, 1.0 + self.sensitivity(nodes & ~suspects).value)
+                longer = np.where(hanging(view), 1.0, 1.0 + self.sensitivity(nodes & ~suspects))
                 lasts_s = busy_period_s(usual.duration_s * longer) * (_proven_for_s(view) < OUTLASTED_S)
                 if acts and not self._has_instants:
                     has_weight = view.among(view.servers.adjustable)
@@ -320,7 +320,7 @@ class Workload:
             if usual is None or usual.open < MAY_QUEUE:
                 continue
             name = view.topology.clusters[group]
-            if self.sensitivity(peers).value >= queueing.NO_QUEUE_MAX:
+            if self.sensitivity(peers) >= queueing.NO_QUEUE_MAX:
                 self._queued_s[name] = self._now_s
             if self._now_s - self._queued_s.get(name, -math.inf) > USUAL_S:  # a lull does not end their queues
                 continue
@@ -344,18 +344,18 @@ class Workload:
         """bool[N], the nodes that are bad by their errors, unless these are timeouts in their queue."""
         return np.asarray(has_errors(view, critical) & ~(_duration_s(self._latest) >= PATIENCE_S / 2.0))
 
-    def _sensitivity_by_history(self, nodes: Bools) -> Sensitivity:
+    def _sensitivity_by_history(self, nodes: Bools) -> float:
         history = np.array([row[:2, nodes] for row in self._history], np.float64)
         is_known = np.isfinite(history).all(axis=1) & (history[:, 0] > 0.0)
         ticks = is_known.sum(axis=1) > np.count_nonzero(nodes) / 2
         if np.count_nonzero(ticks) < HISTORY_MIN:
-            return Sensitivity()
+            return 0.0
         totals = np.sum(history[ticks], axis=2, where=is_known[ticks, None])
         rate, open_requests = totals[queueing.at_present_load(totals[:, 0], self._tick_s)].T
         if not open_requests.any():
-            return Sensitivity()
+            return 0.0
         if self._has_instants:
-            return queueing.by_instants(rate, open_requests, int(np.count_nonzero(nodes)), self._window_s, self._tick_s)
+            return queueing.by_instants(rate, open_requests, self._window_s)
         return queueing.by_means(rate, open_requests)
 
     def _recent(self, nodes: Bools) -> Floats:
@@ -446,11 +446,13 @@ def _latest_work(view: NodeView) -> tuple[Floats, Floats | None]:
 
     part = known[_Row.STARTED] / np.maximum(total(known[_Row.STARTED]), 1e-9)[service_of]
     failed = service.failed[0] - sum(stray[0] for stray in (service.earlier, service.elsewhere) if stray is not None)
-    refused = np.maximum(failed / service.windows_s[0] - total(known[_Row.ERRORS]), 0.0)
+    window_s = service.windows_s[0]
+    # A request that its user gives up at a slow node is no error there, but must not count as one at its peers either.
+    at_nodes = known[_Row.ERRORS] if service.of_nodes is None else np.nan_to_num(service.of_nodes[0]) / window_s
+    refused = np.maximum(failed / window_s - total(at_nodes), 0.0)
     refused[total(known[_Row.OPEN] * ~view.active) > 0.0] = 0.0  # users give up the last requests of a drained node
-    refused[total(np.where(np.isnan(work[_Row.ERRORS]) & ~view.active, 1.0, 0.0)) > 0.0] = (
-        0.0  # or they were its errors
-    )
+    is_unmeasured = np.isnan(work[_Row.ERRORS]) & ~view.active
+    refused[total(is_unmeasured.astype(np.float64)) > 0.0] = 0.0  # or they were its errors
     work[[_Row.STARTED, _Row.ENDED, _Row.ERRORS]] += part * refused[service_of]
     queued = part * np.nan_to_num(service.queued)[service_of]
     work[_Row.OPEN] += queued

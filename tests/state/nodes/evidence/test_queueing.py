@@ -12,9 +12,9 @@ def test_quieter_minutes_are_left_out():
     assert len(rate[queueing.at_present_load(rate[::-1], 1.0)]) == len(rate)
 
 
-def test_a_longer_history_leaves_less_doubt():
-    """Independent requests show no queue, and the estimate says so more firmly after two minutes."""
-    open_requests = np.random.default_rng(1).poisson(10.0, 120).astype(float)
-    short, long = (queueing.by_instants(np.full(n, 100.0), open_requests[:n], 10, 5.0, 1.0) for n in (10, 120))
-    assert long.value < 0.3
-    assert long.doubt < short.doubt / 2.0
+def test_open_requests_vary_more_in_a_queue():
+    """Independent requests have a Poisson distribution, and those in a queue a geometric one with the same mean."""
+    draw = np.random.default_rng(1)
+    rate = np.full(120, 100.0)
+    assert queueing.by_instants(rate, draw.poisson(10.0, 120).astype(float), 5.0) < 0.3
+    assert queueing.by_instants(rate, draw.geometric(0.1, 120).astype(float), 5.0) > 3.0

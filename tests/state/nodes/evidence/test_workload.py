@@ -33,6 +33,20 @@ def test_a_balancer_hides_only_errors_that_it_sees(windows_s, counted, failed, e
     assert noticed_share(view_nodes(FleetAssessor().assess(tick)), 0) == pytest.approx(expected)
 
 
+@pytest.mark.parametrize(("given_up", "refused"), [(8.0, 0.0), (4.0, 1.0), (0.0, 2.0)])
+def test_only_the_balancers_own_failures_count_at_the_peers(given_up, refused):
+    """Eight requests a second fail. Users have given up some of them at the first of four servers."""
+    seconds = np.array(WINDOWS_S)[:, None]
+    of_nodes = seconds * [given_up, 0.0, 0.0, 0.0]
+    clients = ServiceRequests(WINDOWS_S, 40.0 * seconds, 8.0 * seconds, np.zeros(1), given_up * seconds, of_nodes)
+    rates = np.full(4, 10.0)
+    tick = seen(errors([0.0] * 4, [100.0] * 4))
+    fleet = tick.fleet.with_counts(service_requests=clients, traffic=Traffic(5.0, rates, rates, 0.0 * rates, rates))
+    workload = Workload()
+    workload.update(view_nodes(FleetAssessor().assess(replace(tick, fleet=fleet))), 1.0)
+    assert (workload.of(1).started, workload.of(1).errors) == pytest.approx((10.0 + refused, refused))
+
+
 def workload_after(*periods, tick_s=1, is_prompt=None):
     """That of four servers; each period has its seconds, requests a second, response time and share of errors."""
     workload, tick = Workload(), seen(errors([0.0] * 4, [100.0] * 4))
