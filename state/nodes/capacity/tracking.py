@@ -13,7 +13,7 @@ from state.nodes.capacity.share_choice import Outlook
 from state.nodes.capacity.surroundings import Surroundings
 from state.nodes.evidence.workload import USELESS_ERRORS, Work, noticed_share
 
-HOLD_S = 15.0  # for which a share is not lowered after it had to be raised, times the number of such undos
+HOLD_S = 15.0  # for which room must last, and for which no share is lowered after one had to be raised
 
 
 class TrackedServer:
@@ -30,8 +30,6 @@ class TrackedServer:
         self._outlook: Outlook | None = None
         self._rooms: dict[float, Room] = {}  # of recent forecasts, by their time
         self._with_slow_clients = server.odd_peers if server.judged_error_share >= USELESS_ERRORS else []
-        self._undos = 0
-        self._was_raised = False
         self._changed_s = -math.inf if server.share == 1.0 else server.draft.now_s
         self._full_demand = 0.0
         self.group_name = server.group_name
@@ -53,7 +51,6 @@ class TrackedServer:
         if server.share != bad.share:
             self._changed_s = min(now_s, self.seen_s + workload.window_s / 2.0)
             self.held_until_s = max(self.held_until_s, self._changed_s + workload.window_s / 2.0)
-            self._was_raised &= server.share > bad.share
             bad.share = server.share
         elif now_s - self.seen_s < workload.window_s / WINDOWS_MIN and (now_s == self.seen_s or not server.is_surging):
             return self._outlook
@@ -75,10 +72,8 @@ class TrackedServer:
         return self._outlook
 
     def note_undo(self, now_s: float) -> None:
-        """Take in that its share is being raised. Several raises in a row are one undo."""
-        self._undos += not self._was_raised
-        self._was_raised = True
-        self.held_until_s = now_s + HOLD_S * self._undos
+        """Take in that its share is being raised."""
+        self.held_until_s = now_s + HOLD_S
 
     def _learn(self, server: Surroundings, work: Work, group: Group) -> None:
         bad, now_s, workload = self._bad, server.draft.now_s, server.evidence.workload
