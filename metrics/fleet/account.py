@@ -39,6 +39,7 @@ class _ServerCounts(NamedTuple):
     """The requests of each server by all signals of failures; float64[W, N] each."""
 
     requests: Floats
+    ended: Floats
     errors: Floats
     wrong: Floats  # answers that the balancer takes for good ones: unusual 3xx and 4xx, or gRPC errors
     unanswered: Floats  # given up, or overdue
@@ -203,6 +204,7 @@ class Accounts:
 
         servers = _ServerCounts(
             requests=largest(_valid(counts, counts.of) for counts in self._signals),
+            ended=largest(_valid(counts, counts.of) for counts in self._signals if not counts.is_waiting),
             errors=largest(bad[counts] for counts in bad if not counts.is_waiting and not counts.is_rejection),
             wrong=largest(bad[counts] for counts in bad if counts.is_rejection),
             unanswered=largest(bad[counts] for counts in waiting),
@@ -215,8 +217,8 @@ class Accounts:
         """float64[W, N] each: all and bad requests that began after a server went out; 0 in longer windows."""
         servers = self._servers
         out_before_s = self._fleet.counts.evidence_s - np.array(self.windows_s)[:, None]
-        if servers.began is not None:  # its windows end `ANSWER_S` ago
-            requests = servers.began * (out_before_s >= ANSWER_S)
+        if servers.began is not None:  # its windows end `ANSWER_S` ago, so they may have requests that the errors lack
+            requests = np.minimum(servers.began, servers.ended + servers.unanswered) * (out_before_s >= ANSWER_S)
             bad = np.minimum(servers.bad, requests)
         else:
             bad = servers.bad * (out_before_s >= TIMEOUT_S)

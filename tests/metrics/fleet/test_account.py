@@ -95,6 +95,13 @@ def test_remaining_requests_began_after_the_drain(out_for_s, expected):
     assert all_accounts.remaining(1) is None
 
 
+@pytest.mark.parametrize("began", [8, 12, 16])
+def test_a_drained_server_that_fails_everything_has_no_good_requests(began):
+    """Twelve requests have ended. Those that began are counted in a slightly earlier window."""
+    signals = errors([12, 0, 0, 0], [12, 50, 50, 50]), unanswered(NONE, [began, 50, 50, 50])
+    assert accounts(*signals, users=balancer(162, 12), serving=FIRST_IS_OUT).remaining(0).share == 1.0
+
+
 def test_requests_that_time_out_after_the_drain_are_not_new():
     """They count as failures of the service, but new requests do not meet them."""
     signals = errors([50, 0, 0, 0], EVEN), unanswered(NONE, [0, 50, 50, 50])
