@@ -50,6 +50,8 @@ class Precautions:
         if len(suspects) != 1 or not detector.assessed_nodes[suspects[0]]:
             return
         drain = Candidate(situation, suspects[0], Origin.DETECTOR)
+        if drain.server in draft.state.wells:  # its fault is confirmed, so the rule for capacity has chosen its share
+            return
         # `_share` asks more of the capacity than its guard does.
         if drain.server not in signs or guards.forbid(drain, ignoring={Guard.CAPACITY}):
             return

@@ -14,6 +14,7 @@ from metrics.observation import Floats
 from state.nodes.capacity.bad_server import BadServer
 from state.nodes.capacity.peers import HORIZON_S, RETRIED, Group, Peers
 from state.nodes.capacity.room import SHARES, WORSE, Room, by_forecast
+from state.nodes.evidence.workload import HARM_TIMES
 
 RISK = 0.5  # up to this share of their response time, a longer wait at the peers counts twice
 # The prices of a change and of a withheld server, as shares of the cost of one server's requests.
@@ -44,6 +45,10 @@ class Outlook(NamedTuple):
     def added_rate(self, share: float) -> float:
         """Return the requests a second that the peers get in addition if the server keeps this share."""
         return float(np.interp(share, SHARES, self.peers_rates[:PRESENT]) - self.peers_rates[FULL])
+
+    def is_far_better(self, share: float) -> bool:
+        """Whether users would pay less than half as much with this share as with the full one."""
+        return bool(HARM_TIMES * np.interp(share, SHARES, self.costs_s[:PRESENT]) < self.costs_s[FULL])
 
 
 def outlook(bad: BadServer, group: Group, demand: float) -> Outlook | None:

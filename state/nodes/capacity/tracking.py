@@ -22,6 +22,7 @@ class TrackedServer:
     Attributes:
         seen_s: the time of the latest forecast.
         held_until_s: before which no share in its group is lowered, because a change has yet to show or was undone.
+        was_undone: whether its share has had to be raised.
         peers_before_s: what a request cost at its peers before its isolation.
     """
 
@@ -33,6 +34,7 @@ class TrackedServer:
         self._changed_s = -math.inf if server.share == 1.0 else server.draft.now_s
         self._full_demand = 0.0
         self.group_name = server.group_name
+        self.was_undone = False
         self.seen_s = -math.inf
         overload = server.draft.state.limits.get(server.group_name)
         self.held_until_s = -math.inf if overload is None else min(overload.since_s, server.draft.now_s) + HOLD_S
@@ -65,7 +67,8 @@ class TrackedServer:
             demand = max(demand, self._full_demand)  # the windows lack the requests that have piled up at the server
         self.seen_s = now_s
         self._outlook = share_choice.outlook(bad, group, demand)
-        self._rooms = {at_s: room for at_s, room in self._rooms.items() if now_s - at_s < HOLD_S}
+        lasts_s = DEMAND_S if self.was_undone else HOLD_S  # the end of an overload looks like room
+        self._rooms = {at_s: room for at_s, room in self._rooms.items() if now_s - at_s < lasts_s}
         if self._outlook is not None:
             self._rooms[now_s] = self._outlook.room
             self._outlook = self._outlook._replace(room=lasting(list(self._rooms.values())))
@@ -73,6 +76,7 @@ class TrackedServer:
 
     def note_undo(self, now_s: float) -> None:
         """Take in that its share is being raised."""
+        self.was_undone = True
         self.held_until_s = now_s + HOLD_S
 
     def _learn(self, server: Surroundings, work: Work, group: Group) -> None:

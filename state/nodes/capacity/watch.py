@@ -78,8 +78,8 @@ class CapacityWatch:
         server = Surroundings(draft, view, self._evidence, index)
         if self._has_no_limit(server) or (self.policy.load_max is not None and not self._is_on_hold(server)):
             return Choice(lowest, Limit.NONE)  # the guard `load` reads a gauge, which says more than a forecast
-        if server.open_with(lowest) <= IDLE_MAX and server.loses_requests and not self._is_on_hold(server):
-            return Choice(lowest, Limit.NONE)  # even single workers keep up, and a short queue is better than a failure
+        if self._needs_no_forecast(server, lowest) and not self._is_on_hold(server):
+            return Choice(lowest, Limit.NONE)
         has_weight = self._has_weight(server)
         outlook = self._outlook(server)
         if outlook is None:
@@ -89,6 +89,8 @@ class CapacityWatch:
             is_step = has_weight and room.needed < 1.0 - SHARES[1] and abs(room.needed - server.share) > SHARES[1]
             return Choice(room.needed if is_step else server.share, room.limit, is_waiting=server.usual is not None)
         share = share_choice.best_share(outlook, lowest, has_weight=has_weight)
+        if self._tracked[server.node].was_undone and not outlook.is_far_better(share):
+            share = max(share, server.share)  # the forecast has been wrong, so only a severe fault is worth another try
         if lowest < share < min(server.share, lowest + SHARES[1]):
             share = lowest
         is_waiting = share < server.share and self._is_on_hold(server)
@@ -148,8 +150,9 @@ class CapacityWatch:
             cause = ReturnCause.PEER_LOST if has_lost_peer else ReturnCause.NEEDED
         else:  # a single forecast may be chance
             return None
-        # Scrapes count only answers, so they cannot show how large a surge is once the peers queue.
-        is_unmeasured = cause is ReturnCause.OVERLOAD and not outlook.peers.is_seen_promptly and server.is_surging
+        # Scrapes count only answers, so they cannot show how large a surge is once the peers are full.
+        is_full = cause is ReturnCause.OVERLOAD and outlook.room.needed > server.share
+        is_unmeasured = is_full and not outlook.peers.is_seen_promptly and server.is_surging
         share = 1.0 if is_unmeasured else self._higher_share(server, outlook)
         if share is None:
             return None
@@ -176,6 +179,11 @@ class CapacityWatch:
         if not self.applies or server.node in server.view.servers.has_backup:
             return True
         return server.open_with(0.0) < MAY_QUEUE
+
+    def _needs_no_forecast(self, server: Surroundings, share: float) -> bool:
+        """Whether even single workers keep up if a failing server has this share. A short queue beats a failure."""
+        tracked = self._tracked.get(server.node)
+        return server.open_with(share) <= IDLE_MAX and server.loses_requests and not (tracked and tracked.was_undone)
 
     def _has_weight(self, server: Surroundings) -> bool:
         return server.node in server.view.servers.adjustable and self.policy.reduced_share <= SHARE_MAX

@@ -16,10 +16,12 @@ from state.nodes.capacity.watch import CapacityWatch, Choice
 from state.nodes.guards.guards import Guard
 from state.nodes.return_causes import ReturnCause
 from testbed.harm import tolerated_s
+from testbed.scoreboard.cases import draw_cases
 from testbed.scoreboard.references import chance_of
+from testbed.scoreboard.runs import Variant, govern
 from testbed.simulated.governed_queues import GovernedQueues
 from testbed.simulated.queueing_servers import Client, QueueingServers, Service, SimulatedHAProxy
-from testbed.simulated.random_fleets import Fleet
+from testbed.simulated.random_fleets import Fleet, draw_fleet, with_random_users
 
 pytestmark = pytest.mark.proof
 
@@ -178,6 +180,20 @@ def test_a_busy_service_with_little_to_gain_is_not_worse_off(governed):
     assert governed.servers.result().cost_s <= limit_s
 
 
+@governs(Run(with_random_users(draw_fleet(800121).service)))
+def test_a_mild_fault_gets_no_second_try_after_an_overload(governed):
+    """The balancer retries most of its errors, and each drain makes the single workers of its peers queue."""
+    (undo,) = undone(governed)
+    assert governed.of(EventKind.ISOLATION_INTENDED)[-1].at_s < undo.at_s
+
+
+@governs(Run(with_random_users(draw_fleet(800126).service), 200.0))
+def test_a_precaution_does_not_overrule_a_lack_of_room(governed):
+    """The fault is confirmed in a nearly full service, which then has a quiet moment."""
+    assert Guard.CAPACITY in {refusal.guard for refusal in governed.refusals}
+    assert not governed.of(EventKind.PRECAUTION_TAKEN)
+
+
 @governs(Run(Service(48122, 4, 1, 0.5, 15.0, "reports", "tuned", fault="5 % errors", quiet_s=110.0)))
 def test_errors_that_retries_hide_are_weighed_against_short_queues_at_the_others(governed):
     """Single workers keep up with 0.7 open requests each, but users would wait a quarter longer."""
@@ -318,6 +334,15 @@ def test_a_surge_shows_in_prometheus_too(tmp_path, capsys):
     """It counts only answers. The surge begins at 500 s, and the first scrape after that brings the server back."""
     assert not compared(49257, tmp_path).is_worse
     assert "510 s RESTORATION_INTENDED web1 the other servers are too busy" in capsys.readouterr().out
+
+
+@pytest.mark.process
+def test_more_answers_after_the_drain_of_a_full_server_are_no_surge(need_programs):
+    """Scrapes have lacked the requests that piled up there. The peers are 40 % busy, so the drain stays."""
+    need_programs("prometheus")
+    (run,) = govern(Variant(), draw_cases([800189], []))
+    assert any(event.kind is EventKind.ISOLATION_VERIFIED for event in run.events)
+    assert not any(event.data.get("is_withdrawn") for event in run.events)
 
 
 @pytest.mark.process

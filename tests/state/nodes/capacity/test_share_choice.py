@@ -43,6 +43,12 @@ def test_a_worse_fault_is_worth_a_larger_step():
     assert best(STEADY, failed=0.3) < best(STEADY, failed=0.3, noticed=0.0)
 
 
+def test_only_a_severe_fault_is_worth_a_second_try():
+    """The peers have room in both cases."""
+    assert outlook(CARRIED_MORE, failed=1.0).is_far_better(0.0)
+    assert not outlook(CARRIED_MORE, failed=0.05).is_far_better(0.0)
+
+
 def test_the_limits_bound_the_share():
     """A server without a weight gets all of its requests or none."""
     assert best(CARRIED_MORE, lowest=0.1) == 0.1
