@@ -114,7 +114,8 @@ def test_a_new_row_applies_to_every_origin(origin, is_exempt, monkeypatch):
     row = Row("new", lambda candidate: candidate.origin is origin, exempt=(origin,) if is_exempt else ())
     monkeypatch.setattr(guards, "_TABLE", (*guards._TABLE, (row.name, row)))
     situation, earlier = SITUATIONS[origin]
-    isolations = [event for event in situation().of(EventKind.ISOLATION_INTENDED) if event.data["node"] == "web1"]
+    changes = [event for event in situation().of(EventKind.ISOLATION_INTENDED) if event.data["node"] == "web1"]
+    isolations = [event for event in changes if "raised_from" not in event.data]  # a higher weight passes no guard
     assert (len(isolations) > earlier) == is_exempt
 
 
