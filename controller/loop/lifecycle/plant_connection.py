@@ -23,6 +23,7 @@ from controller.config.settings import Config
 from controller.fleet import readmission_process
 from controller.incidents.recorder import IncidentRecorder
 from controller.leadership.plant_lease import PlantLease, describe_process, identify
+from controller.loop.broken_limits import BrokenLimits
 from controller.loop.executor import ActionExecutor
 from controller.loop.lifecycle import cleanup
 from controller.loop.lifecycle.plant_identity import note_plant, require_same_plant
@@ -142,7 +143,7 @@ class PlantConnection:
         self.plant_clock: Clock = self.clock
         self.meter = Meter(job.config)
         self.telemetry = Telemetry()
-        self.publisher = Publisher(None, console, record, self.meter)
+        self.publisher = Publisher(None, console, record, self.meter, limits=None if time is None else BrokenLimits())
         self.readmission: cleanup.ReadmissionProcess | None = None
         self.interrupted = RESTART
         self.next_epoch: Callable[[int], int] = lambda latest_epoch: latest_epoch + 1
