@@ -18,17 +18,29 @@ class Feature(NamedTuple):
 
     name: str
     routes: str
+    builds_on: frozenset[Capability] = frozenset()  # without these, its own routes add nothing
 
 
 BASIC_FEATURES = "KPIs and their limits, anomalies, forecasts, alerts, history, proposals"
 FEATURES: Mapping[Capability, Feature] = {
     Capability.COMMIT: Feature("probes of the ledger (with --allow-probes)", "POST /ledger/commit"),
     Capability.NODES: Feature("the search for bad nodes", "GET /nodes and /observations"),
-    Capability.ISOLATE: Feature("isolation", "GET /isolations, POST /nodes/NODE/isolate and /nodes/NODE/restore"),
+    Capability.ISOLATE: Feature(
+        "isolation", "GET /isolations, POST /nodes/NODE/isolate and /nodes/NODE/restore", frozenset({Capability.NODES})
+    ),
     Capability.PARAMETERS: Feature("healing", "GET and PUT /parameters"),
     Capability.LEDGER: Feature("the audit of the ledger", "GET /ledger/tips, /ledger/blocks and /ledger/accounts/NAME"),
-    Capability.FAULTS: Feature("the test of isolation (with --allow-fault-injection)", "POST /faults"),
+    Capability.FAULTS: Feature(
+        "the test of isolation (with --allow-fault-injection)",
+        "POST /faults",
+        frozenset({Capability.NODES, Capability.ISOLATE}),
+    ),
 }
+
+
+def features_within_reach(capabilities: Collection[Capability]) -> dict[Capability, Feature]:
+    """The features that work with these capabilities, or that lack only their own routes."""
+    return {capability: feature for capability, feature in FEATURES.items() if feature.builds_on.issubset(capabilities)}
 
 
 def unavailable_checks(

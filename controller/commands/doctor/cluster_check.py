@@ -3,7 +3,7 @@
 from collections.abc import Collection, Iterator
 from contextlib import closing
 
-from controller.cluster.support import BASIC_FEATURES, FEATURES
+from controller.cluster.support import BASIC_FEATURES, features_within_reach
 from controller.commands.doctor.readings import Doctor
 from controller.loop.plants.factory import make_plant
 from controller.system.clock import VirtualClock
@@ -25,16 +25,21 @@ def check_plant(doctor: Doctor) -> str:
         observations = plant.observe(config.plant.connect_s)
     limited = [name for name, kpi in config.catalogue().items() if kpi.limit is not None]
     unpublished = [name for name in limited if observations and name not in observations[-1].kpis]
-    working = [feature.name for capability, feature in FEATURES.items() if capability in info.capabilities]
+    features = features_within_reach(info.capabilities)
+    working = [feature.name for capability, feature in features.items() if capability in info.capabilities]
     text = f"{info.name} ({info.system}) offers enough for {', '.join([BASIC_FEATURES, *working])}"
     return "\n".join([text, *_additions(info.capabilities, unpublished)])
 
 
 def _additions(capabilities: Collection[Capability], unpublished: Collection[str]) -> Iterator[str]:
-    """What the cluster would have to offer for each feature that is missing."""
-    missing = [capability for capability in FEATURES if capability not in capabilities]
+    """What the cluster would have to offer for each missing feature that it could add next."""
+    features = features_within_reach(capabilities)
+    missing = [capability for capability in features if capability not in capabilities]
+    if missing:
+        yield "Further routes are optional"
     for capability in missing:
-        yield f"{FEATURES[capability].routes} would add {FEATURES[capability].name}"
+        reason = "The cluster shows no nodes: " if capability is Capability.NODES else ""
+        yield f"{reason}{features[capability].routes} would add {features[capability].name}"
     if missing:
         yield f"GET /capabilities must announce these routes as {', '.join(missing)}"
     if unpublished:
