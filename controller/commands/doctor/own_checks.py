@@ -26,7 +26,8 @@ from controller.system.files import network_file_system
 from controller.system.http_client import NoAnswerError, Transport
 from controller.system.operating_system import IS_POSIX
 from controller.views.alerting.delivery import obstacle
-from controller.views.api.client import ApiRefusedError, ApiUnreachableError
+from controller.views.answers.status import StateFields
+from controller.views.api.client import ApiClient, ApiRefusedError, ApiUnreachableError
 from controller.views.api.tokens import FILE, Role, TokenFile, TokenStatus, rights_of_others
 from controller.views.telemetry.sinks import DIRECTORY, target
 from metrics.errors import ConfigInvalidError, IaceError, JournalAwayError, StoreFailedError
@@ -34,7 +35,7 @@ from metrics.shell_text import shell_command
 from metrics.store.influx import InfluxClient
 from metrics.store.spool import refused_lines
 from metrics.store.sqlite import SqliteStore
-from state.machine.event import EventKind
+from state.machine.event import BEFORE_GOVERNING, EventKind
 
 FREE_BYTES_MIN = 200 * 1024 * 1024
 _DEADLINE_S = 5.0
@@ -131,7 +132,7 @@ def _leader(database: Database, config: Config) -> str:
 
 
 def check_api(doctor: Doctor) -> str:
-    """Check that the daemon answers, if one should run."""
+    """Check that the daemon answers, if one should run, and that it governs or is starting."""
     url = doctor.api.url
     try:
         with remedy("see the daemon's log, then restart it", ApiRefusedError, text=f"{url} is unhealthy: {{}}"):
@@ -140,11 +141,28 @@ def check_api(doctor: Doctor) -> str:
         if isinstance(error, ApiUnreachableError) and not _expects_daemon(doctor.options):
             raise NotApplicableError(f"`iace govern` is not running at {url}") from error
         raise CheckFailedError(str(error), "start iace govern, or give its address with --api") from error
+    if step := _start_step(doctor.api):
+        return f"{url} is healthy and still starting: {step}"
     with remedy("run iace status; it shows the way out", ApiRefusedError, text=f"{url} is not governing: {{}}"):
         doctor.api.get("readyz")
     return (
         f"{url} is healthy and {'ready: it governs, or could take over' if doctor.config.journal.url else 'governing'}"
     )
+
+
+def _start_step(api: ApiClient) -> str:
+    """What a starting daemon is doing; "" if it has started, if something holds it up, or if it does not say."""
+    try:
+        state: StateFields = api.get("api", "control", "state")["data"]
+        is_connected, phase = state["connected"], state["phase"]
+    except IaceError:
+        return ""
+    is_disk_full = any(problem["alert"] == "IaceDiskFull" for problem in state.get("problems", ()))
+    if is_disk_full or state.get("held_by") or state.get("undecided") or state.get("unreachable") or state["safe_mode"]:
+        return ""
+    if not is_connected:
+        return "it is connecting"
+    return f"it governs once its checks have passed, and is now in {phase}" if phase in BEFORE_GOVERNING else ""
 
 
 def _expects_daemon(options: argparse.Namespace) -> bool:
