@@ -1,14 +1,20 @@
 """The daemon governs a QECS cluster with what it offers, and proposes what to do about a forecast."""
 
 import json
+from contextlib import ExitStack
+from types import SimpleNamespace
 
 import pytest
 from rich.console import Console
 
 from controller.cli import main
+from controller.commands.doctor import cluster_check
 from controller.commands.screens.status import status
 from controller.leadership import plant_lease
+from controller.loop.lifecycle.late_api import serve_api
 from controller.views.api import telemetry
+from metrics.observation import Capability
+from metrics.store.sqlite import DiskSpace
 from state import action
 from state.exit_codes import ExitCode
 from state.machine.event import EventKind, Phase
@@ -31,6 +37,26 @@ def govern(tmp_path, monkeypatch):
         governed.daemon.stop(ExitCode.TERMINATED, "the test is over")
         governed.die()
         governed.lease.__exit__(None, None, None)
+
+
+@pytest.fixture
+def served():
+    """Call it with a daemon to serve its API; returns the flags that name it."""
+    with ExitStack() as stack:
+
+        def serve(governed):
+            api = serve_api(governed.daemon, governed.load(), governed.directory, at=0)
+            stack.callback(api.stop)
+            return ["--api", api.url]
+
+        yield serve
+
+
+def examined(capsys, data_dir, *flags):
+    """The doctor's exit code, and its results by name."""
+    capsys.readouterr()
+    code = main(["doctor", "--data-dir", str(data_dir), "--format", "json", *flags])
+    return code, {result["name"]: result for result in json.loads(capsys.readouterr().out)}
 
 
 def at(server, **settings):
@@ -130,3 +156,67 @@ def test_the_doctor_says_which_route_would_add_what(start_fake_qecs, capsys, tmp
     assert "PUT /parameters would add healing" in result["mend"]
     assert "rsi" in result["mend"]
     assert {method for method, _ in server.requests} == {"GET"}
+
+
+@pytest.mark.parametrize(
+    ("offered", "advised"),
+    [
+        ([], ["GET /nodes"]),
+        (["faults"], ["GET /nodes"]),
+        (["nodes"], ["/isolations"]),
+        (["nodes", "faults"], ["/isolations"]),
+        (["nodes", "isolate"], ["/faults"]),
+    ],
+    ids=str,
+)
+def test_the_doctor_speaks_only_of_features_within_reach(offered, advised, monkeypatch, capsys, tmp_path):
+    """It neither advises nor promises isolation for a cluster that shows no nodes."""
+    info = SimpleNamespace(name="cluster", system="qecs", capabilities=frozenset(map(Capability, offered)))
+    plant = SimpleNamespace(connect=lambda _: info, observe=lambda _: [], close=lambda: None)
+    monkeypatch.setattr(cluster_check, "make_plant", lambda *_: plant)
+    flags = ["--url", "http://127.0.0.1:1", "--skip", "api", "--skip", "clock"]
+    result = examined(capsys, tmp_path, *flags)[1]["plant"]
+    assert [route for route in ("GET /nodes", "/isolations", "/faults") if route in result["mend"]] == advised
+    assert "test of isolation" not in result["text"]
+
+
+def test_a_starting_daemon_is_no_finding(govern, start_fake_qecs, served, capsys, tmp_path):
+    """The doctor ends with 0 from before the first connection until GOVERNING, and after a restart."""
+    governed = govern(**at(start_fake_qecs()))
+    flags = served(governed)
+    for phase in (Phase.IDLE, Phase.PHASE_I, Phase.PHASE_III, Phase.GOVERNING):
+        governed.until(lambda phase=phase: governed.phase is phase)
+        code, results = examined(capsys, tmp_path, *flags)
+        assert (code, "starting" in results["api"]["text"]) == (0, phase is not Phase.GOVERNING)
+    governed.daemon.connection.plant.close()
+    governed.restart()
+    assert examined(capsys, tmp_path, *served(governed))[0] == 0
+
+
+@pytest.mark.parametrize("obstacle", ["no answer", "failed check", "full disk"])
+def test_a_start_that_is_held_up_is_a_finding(obstacle, govern, start_fake_qecs, served, monkeypatch, capsys, tmp_path):
+    """Waiting does not help there."""
+    server = start_fake_qecs()
+    if obstacle == "no answer":
+        server.turn("server_errors")
+    elif obstacle == "failed check":
+        server.turn("approves_everything")
+    else:
+        monkeypatch.setattr(DiskSpace, "free_bytes", 1.0)
+    governed = govern(**at(server, allow_probes=True))
+    governed.ticks(1)
+    if obstacle == "failed check":
+        governed.until(lambda: governed.phase is Phase.SAFE_MODE)
+    code, results = examined(capsys, tmp_path, *served(governed), "--skip", "plant")
+    assert (code, results["api"]["standing"]) == (1, "finding")
+
+
+def test_the_log_has_a_broken_limit_and_its_end(govern, start_fake_qecs, capsys):
+    """Each has one line, however long it lasts."""
+    server = start_fake_qecs()
+    governed = govern(**at(server)).governing()
+    for gas in (0.93, 0.974):
+        server.kpis["gas"] = gas
+        governed.ticks(90)
+    lines = [line.split()[:4] for line in capsys.readouterr().err.splitlines() if line.startswith("limit ")]
+    assert lines == [["limit", "broken:", "GAS", "has"], ["limit", "holds", "again:", "GAS"]]
