@@ -60,6 +60,7 @@ _STORE_WINDOW_S, _BACKLOG_WINDOW_S = 600.0, 300.0
 _ANOMALY_WINDOW_S = 300.0
 _TRIALS_WINDOW_S, _ROLLBACK_WINDOW_S, _ROLLED_BACK_MIN = 1800.0, 600.0, 3
 
+_WITHOUT_NODES = "Find out what changed in the cluster when this began: `{history}` shows the course"
 _CLEAR = "iace safe-mode clear --reason TEXT"
 _RETRIED = f"See what the failed check reports. IACE retries the phase automatically; to retry now: {_CLEAR}"
 _SAFE_MODE_EXITS: Mapping[str, str] = {
@@ -309,6 +310,8 @@ def kpi_limit(name: str, levels: Mapping[KpiStatus, str], now: LiveStatus) -> Ma
     level, limit = levels[verdict.persistent], kpi.limit
     bound = limit.critical if level == "critical" and limit.critical is not None else limit.healthy
     texts = {"title": kpi_title(kpi), "now": quantity(verdict.value), "side": wrong_side(limit), "level": level}
+    if name in CATALOGUE and not now.groups:  # the alert's own advice is about nodes
+        texts["to_do"] = _WITHOUT_NODES.format(history=iace_command("history", name))
     cause = now.likely_cause()
     return when(quantity(bound), subject=name, cause=LIKELY_CAUSE + cause if cause else "", **texts)
 

@@ -220,3 +220,11 @@ def test_the_log_has_a_broken_limit_and_its_end(govern, start_fake_qecs, capsys)
         governed.ticks(90)
     lines = [line.split()[:4] for line in capsys.readouterr().err.splitlines() if line.startswith("limit ")]
     assert lines == [["limit", "broken:", "GAS", "has"], ["limit", "holds", "again:", "GAS"]]
+
+
+def test_advice_on_a_broken_limit_needs_no_nodes(govern, start_fake_qecs):
+    """It names a command that works for a cluster that shows only its KPIs."""
+    governed = govern(**at(start_fake_qecs(kpis={"gas": 0.93}))).governing()
+    governed.until(lambda: governed.daemon.state()["problems"])
+    (problem,) = [problem for problem in governed.daemon.state()["problems"] if problem["alert"] == "IaceGasUnhealthy"]
+    assert "iace history gas" in problem["to_do"]
