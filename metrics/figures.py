@@ -26,6 +26,7 @@ class Account:
         waiting: the requests without an answer at the end of the window; NaN if the source cannot see them.
         overdue: those of them that have waited unusually long, and may still be answered.
         late: the good answers that came so late that their users may have left.
+        too_late: those of them that came later than most users wait.
         past: the bad requests that were sent to a server before it went out of service.
         rejected: the good answers with a 4xx. They are usually the client's fault, but servers also shed load so.
         blind_spot: why users may have met more failures; None if the source sees what they got.
@@ -41,6 +42,7 @@ class Account:
     waiting: float = math.nan
     overdue: float = 0.0
     late: float = 0.0
+    too_late: float = 0.0
     past: float = 0.0
     rejected: float = 0.0
     blind_spot: BlindSpot | None = None

@@ -118,13 +118,15 @@ class Accounts:
         slow = self.slowness(window)
         window = self.middle if window is None else window
         counts = self._services
+        users = self._users
         return Account(
             window_s=self.windows_s[window],
             good=counts.good.item(window, service),
             bad=counts.bad.item(window, service),
             waiting=self._waiting.item(service),
             overdue=counts.overdue.item(window, service),
-            late=0.0 if self._users is None or self._users.late is None else self._users.late.item(window, service),
+            late=0.0 if users is None or users.late is None else users.late.item(window, service),
+            too_late=0.0 if users is None or users.too_late is None else users.too_late.item(window, service),
             past=counts.past.item(window, service),
             rejected=counts.rejected.item(window, service),
             blind_spot=self._blind_spots[service],
@@ -312,8 +314,9 @@ class Accounts:
         """Return float64[N], the requests that have waited for too long at each server.
 
         A window counts too few of them if requests of an earlier hang time out in it, so this uses the highest count of
-        all windows. At a drained server that gives no good answers, every waiting request counts. Soon after IACE's
-        start that holds for any such server, and for one with a backlog, since the age of open requests is unknown.
+        all windows. Every waiting request counts at a server that gives no good answers, if it is drained or its
+        requests fail; any other may only hold WebSockets. Soon after IACE's start that holds for every server without
+        good answers, and for one with a backlog, since the age of open requests is unknown.
         """
         overdue: Floats = self._overdue.max(axis=0)
         traffic = self._fleet.counts.traffic
@@ -324,7 +327,8 @@ class Accounts:
         if activity is not None and activity.servers == self._topology.nodes and self._counted_s < TIMEOUT_S:
             waiting = activity.counts[Count.WAITING]
             return np.asarray(np.fmax(overdue, waiting * (is_silent | (waiting > PATIENCE_S * traffic.ended))))
-        return np.fmax(overdue, traffic.waiting * (is_silent & ~self._fleet.servers.serving))
+        is_stuck = is_silent & (~self._fleet.servers.serving | (traffic.errors > 0.0))
+        return np.fmax(overdue, traffic.waiting * is_stuck)
 
     def _has_silent(self) -> Bools:
         """bool[S], the services in which a server with its full weight reports hardly any requests, unlike others."""

@@ -5,7 +5,7 @@ from dataclasses import dataclass, replace
 
 import numpy as np
 
-from metrics.figures import FAILURES_MIN, MANY_LATE, Account
+from metrics.figures import FAILURES_MIN, MANY_LATE, Account, BlindSpot
 from metrics.findings import Findings, Unjudged
 from metrics.fleet.coverage import seen
 from metrics.fleet.service_totals import DEVIATIONS
@@ -84,6 +84,26 @@ def has_failed_until_now(findings: Findings, service: int, catalogue: Mapping[st
     if are_too_many(overall.bad - recent.bad, overall.requests - recent.requests):
         return are_too_many(recent.bad, recent.requests)
     return are_too_many(recent.past, recent.requests) and are_too_many(recent.ongoing, recent.requests)
+
+
+def answers_too_late(findings: Findings, service: int, catalogue: Mapping[str, Kpi]) -> bool:
+    """Return whether a service's users may be leaving, because many of its answers are late.
+
+    An answer that comes later than most users wait is no known failure, but it counts towards the limit for failures.
+    """
+    limit = _limit(catalogue, ERROR_RATIO)
+    recent = findings.account(service)
+    if recent is None:
+        return False
+    if recent.has_many_late or limit is None or recent.blind_spot is not BlindSpot.LATE_ANSWERS:
+        return recent.has_many_late
+
+    def amounts(account: Account) -> list[Floats]:
+        return [np.array([account.ongoing + account.too_late]), np.array([account.requests])]
+
+    overall = findings.account(service, -1) or recent
+    is_above = _shares_above(amounts(recent), amounts(overall), limit, np.zeros(1, np.bool_)).item() > 0.0
+    return bool(is_above and overall.too_late > FAILURES_MIN)
 
 
 def is_too_slow(findings: Findings, service: int, catalogue: Mapping[str, Kpi]) -> bool:
