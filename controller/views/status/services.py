@@ -26,13 +26,13 @@ from controller.views.telemetry.server_states import service_samples
 from metrics.export.snapshot import ServiceSample
 from metrics.figures import Account
 from metrics.findings import Verdict
-from metrics.fleet.service_limits import has_failed_until_now, is_too_slow
+from metrics.fleet.service_limits import answers_too_late, has_failed_until_now, is_too_slow
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import BalancerNote
 from state.governor_inputs import NodeView
 from state.journal.records import POLICY, NodeStatus
 from state.nodes.isolation import Mode
-from state.status import ServerState, ServiceStatus
+from state.status import ServerState, ServerStatus, ServiceStatus
 
 SERVERS_MAX = 3  # named with a service; `iace nodes --service` lists the others
 SERVICES_NAMED = 5
@@ -50,6 +50,7 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
     problems = service_problems(status, view, samples, limits)
     incomparable = np.bincount(view.topology.service_of, view.findings.incomparable(), len(samples))
     notes = _first_notes(view)
+    with_relapse = {server.service for server in status.decided.servers.values() if _is_bad_on_probation(server)}
     summaries = []
     for index, (name, sample) in enumerate(samples.items()):
         fields = _fields(status, status.decided.services[name], sample)
@@ -59,7 +60,7 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
             fields["not_judged"] = note_fields(notes[index])
         errors = limits.get(name, {}).get(ERROR_RATIO)
         doubt = _doubt(status, view, index, account) if account else None
-        if name in problems or sample.has_problem or errors or doubt:
+        if name in problems or sample.has_problem or name in with_relapse or errors or doubt:
             members = np.flatnonzero(view.topology.service_of == index).tolist()
             fields = _with_problem(fields, status, view, members, sample, problems.get(name))
             failures = failures_problem(errors) if errors else doubt
@@ -222,7 +223,7 @@ def _with_failures(fields: ServiceFields, failures: ServiceProblem) -> ServiceFi
 
 def _doubt(status: DaemonStatus, view: NodeView, service: int, account: Account) -> ServiceProblem | None:
     """Return why users may be failing or waiting, although no failures are known to continue."""
-    if account.has_many_late:
+    if account.blind_spot and answers_too_late(view.findings, service, status.record.catalogue):
         text = "many answers come so late that their users may have left"
         return ServiceProblem("", text, "Look for an overload, or a queue at the load balancer")
     if account.past and has_failed_until_now(view.findings, service, status.record.catalogue):
@@ -254,9 +255,10 @@ def _notable_servers(status: DaemonStatus, view: NodeView, members: Sequence[int
         server, is_active = decided.servers.get(view.topology.nodes[index]), view.active[index]
         if server is None:
             continue
+        is_bad = server.server in decided.confirmed or _is_bad_on_probation(server)
         kinds = (
             server.server in decided.requests,
-            is_active and server.server in decided.confirmed and server.weight_share is None,
+            is_active and is_bad and server.weight_share is None,
             is_active and server.weight_share is not None,
             not is_active and server.state is not ServerState.OUT_ELSEWHERE,
             not is_active,
@@ -264,6 +266,11 @@ def _notable_servers(status: DaemonStatus, view: NodeView, members: Sequence[int
         if any(kinds):
             ranks[index] = kinds.index(True)
     return sorted(ranks, key=ranks.__getitem__)
+
+
+def _is_bad_on_probation(server: ServerStatus) -> bool:
+    """Whether a server has returned and looks bad. Its fault is known, so the status waits for no new confirmation."""
+    return server.state is ServerState.PROBATION and server.looks_bad
 
 
 def _server_text(node: NodeFields, *, is_serving: bool) -> str:
