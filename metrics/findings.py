@@ -435,6 +435,10 @@ class Findings(ABC):
         """The requests that still reach the node at this index although it is out; None if there are none."""
         return None
 
+    def first_remaining_requests(self, _node: int, /) -> Account | None:
+        """The requests that have reached the node at this index in the first seconds after its drain; else None."""
+        return None
+
     def releases(self) -> Sequence[SharedFault]:
         """The latest release of each service whose new servers fail more than the older ones."""
         return ()

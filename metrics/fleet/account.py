@@ -19,11 +19,12 @@ from numpy.typing import NDArray
 
 from metrics.figures import FAILURES_MIN, Account, BlindSpot
 from metrics.fleet.departed_requests import Departure, departed_requests
+from metrics.fleet.first_remaining import FirstRequests, add_reading
 from metrics.fleet.slow_requests import Slowness, slowness
 from metrics.fleet.statistics import has_requests
 from metrics.fleet.windows import USUAL_WINDOWS_S, WINDOW_SCRAPES
 from metrics.kpi import ERROR_RATIO
-from metrics.observation import ANSWER_S, Bools, Count, Fleet, Floats, RequestCounts, Topology
+from metrics.observation import ANSWER_S, Bools, Count, Fleet, Floats, NodeId, RequestCounts, Topology
 
 HANGING_SHARE = 0.5  # of a server's requests; if more are overdue, they count as failed before they time out
 LATE_SHARE_MAX = 0.02  # of a service's requests; if more are late, it is unknown how many users have left
@@ -71,6 +72,7 @@ class Accounts:
     Attributes:
         windows_s: the length of each window; empty if nothing counts failed requests.
         middle: the index of the usual window.
+        first_requests: the requests at each server that has gone out of service too recently for any window.
     """
 
     def __init__(self, fleet: Fleet, topology: Topology, at_s: float = 0.0, previous: "Accounts | None" = None) -> None:
@@ -90,6 +92,10 @@ class Accounts:
         self._departures: list[Departure] = []
         if previous is not None and self._users is None and self.windows_s and previous.windows_s == self.windows_s:
             self._departures = previous.departures(topology, at_s)
+        self.first_requests: dict[NodeId, FirstRequests] = {}
+        if self.windows_s and not fleet.servers.serving.all():
+            earlier = {} if previous is None else previous.first_requests
+            self.first_requests = add_reading(earlier, fleet, topology, self.windows_s[0] + ANSWER_S)
 
     def departures(self, later: Topology, later_s: float) -> list[Departure]:
         """Return the servers that a later tick no longer has, although its windows still cover their requests."""
@@ -182,6 +188,17 @@ class Accounts:
             bad=float(bad[window]),
             blind_spot=None if self._users else BlindSpot.SERVERS_ONLY,
         )
+
+    def first_remaining(self, node: int) -> Account | None:
+        """The requests that have reached a server since its drain, until `remaining` has a window; None without any.
+
+        They are too few to decide anything.
+        """
+        name = self._topology.nodes[node]
+        first = self.first_requests.get(name)
+        if first is None or not first.began or name in self._fleet.servers.in_maintenance:
+            return None
+        return Account(window_s=first.length_s, good=first.began - first.failed, bad=first.failed)
 
     @cached_property
     def _counted_s(self) -> float:

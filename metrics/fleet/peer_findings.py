@@ -256,6 +256,10 @@ class PeerFindings(Findings):
         """The requests that still reach the node at this index although it is out; None if there are none."""
         return self.accounts.remaining(node)
 
+    def first_remaining_requests(self, node: int, /) -> Account | None:
+        """The requests that have reached the node at this index in the first seconds after its drain; else None."""
+        return self.accounts.first_remaining(node)
+
     def releases(self) -> Sequence[SharedFault]:
         """The latest release of each service whose new servers fail more than the older ones."""
         return failing_releases(self.fleet, self.topology)

@@ -90,7 +90,7 @@ class ServerTexts:
         is_held_out = self.state in HELD_OUT
         self.isolation: Mapping[str, Any] = status.isolations.get(self.name, {}) if is_held_out else {}
         self._fields = _Fields(self)
-        self.remaining = view.findings.remaining_requests(index)
+        self.remaining = view.findings.remaining_requests(index) or view.findings.first_remaining_requests(index)
         if self.remaining is not None and self.state is ServerState.ISOLATED:
             text = self.clause("remaining")
             if self.note is None:

@@ -10,9 +10,9 @@ from controller.views.report.event_text import bad_shares
 from metrics.figures import Account, BlindSpot
 from metrics.fleet.account import Accounts
 from metrics.fleet.peers import PeerComparison
-from metrics.fleet.service_limits import has_failed_until_now, is_too_slow
+from metrics.fleet.service_limits import answers_too_late, has_failed_until_now, is_too_slow
 from metrics.kpi import FLEET_CATALOGUE
-from metrics.observation import Activity, Count, Counted, ServiceRequests, Traffic
+from metrics.observation import Activity, Count, Counted, CounterTraits, ServiceRequests, Traffic
 from testbed.real.fleet_nodes import WINDOWS_S, errors, seen, slow
 
 EVEN = [50, 50, 50, 50]
@@ -176,6 +176,69 @@ def test_users_may_still_wait_at_a_drained_server(good_rate, out_for_s, blind_sp
         traffic=Traffic(5.0, rates, rates, np.zeros(4), waiting, waiting),
     )
     assert Accounts(fleet, observation.topology).of_service(0).blind_spot is blind_spot
+
+
+@pytest.mark.parametrize(
+    ("ended", "failed", "blind_spot"), [(3.0, 3.0, BlindSpot.LATE_ANSWERS), (5.0, 3.0, None), (0.0, 0.0, None)]
+)
+def test_users_may_leave_a_server_in_service_whose_requests_all_time_out(ended, failed, blind_spot):
+    """Its backlog of 150 requests is older than any window. If no request ends, they may be WebSockets."""
+    rates = np.array([ended, 10.0, 10.0, 10.0])
+    waiting = np.array([150.0, 1.0, 1.0, 1.0])
+    observation = seen(errors(NONE, EVEN))
+    fleet = observation.fleet.with_counts(
+        service_requests=balancer(200, 0, late=0 * LONGER),
+        traffic=Traffic(5.0, rates, rates, np.array([failed, 0.0, 0.0, 0.0]), waiting, waiting),
+    )
+    assert Accounts(fleet, observation.topology).of_service(0).blind_spot is blind_spot
+
+
+@pytest.mark.parametrize(
+    ("late", "too_late", "failed", "expected"),
+    [
+        pytest.param([10, 30, 120], [10, 30, 120], [0, 0, 0], True, id="5 % come after their users have left"),
+        pytest.param([10, 30, 120], [0, 0, 0], [0, 0, 0], False, id="they may be ordinary long requests"),
+        pytest.param([30, 90, 360], [0, 0, 0], [0, 0, 0], True, id="too many for that"),
+        pytest.param([0, 15, 120], [0, 8, 120], [10, 20, 20], True, id="they turn into timeouts"),
+        pytest.param([10, 30, 30], [10, 30, 30], [0, 0, 0], False, id="it has not lasted"),
+        pytest.param([0, 0, 120], [0, 0, 120], [0, 0, 0], False, id="it has ended"),
+    ],
+)
+def test_answers_that_are_too_late_count_towards_the_limit_for_failures(late, too_late, failed, expected):
+    """The windows have 200, 600 and 2,400 requests."""
+    late, too_late, failed = np.array([late, too_late, failed], float)[:, :, None]
+    users = replace(balancer(200, 0), failed=failed + too_late, late=late, too_late=too_late)
+    observation = seen(errors(NONE, EVEN))
+    fleet = observation.fleet.with_counts(service_requests=users)
+    findings = PeerComparison().update(replace(observation, fleet=fleet))
+    assert answers_too_late(findings, 0, FLEET_CATALOGUE) is expected
+
+
+@pytest.mark.parametrize(
+    ("readings", "counts_open_requests", "expected"),
+    [
+        pytest.param([(0, 9, 3), (1, 4, 1), (2, 5, 2)], True, (2, 9, 3), id="users stay"),
+        pytest.param([(0, 9, 3), (1, 0, 4), (2, 0, 2)], True, None, id="old requests end"),
+        pytest.param([(1, 0, 4), (2, 2, 1)], True, (2, 2, 1), id="their failures are not those of new ones"),
+        pytest.param([(1, 4, 1), (1, 4, 1)], True, (1, 4, 1), id="a reading counts once"),
+        pytest.param([(1, 4, 1), (3, 5, 2)], True, (1, 5, 2), id="a reading is missing"),
+        pytest.param([(1, 4, 1), (2, 5, 2)], False, None, id="the source sees only the end of a request"),
+        pytest.param([(7, 4, 1), (8, 5, 2)], True, None, id="a window lies after the drain"),
+    ],
+)
+def test_the_first_requests_after_a_drain_are_added_up(readings, counts_open_requests, expected):
+    """Each reading has the time since the drain, the requests that began at the server, and its failures."""
+    latest = None
+    for out_s, began, failed in readings:
+        observation = seen(errors(NONE, EVEN), serving=FIRST_IS_OUT, evidence_s=[out_s, 99, 99, 99])
+        counted = {"s0": {Count.STARTED: began, Count.ERRORS: failed}}
+        fleet = observation.fleet.with_counts(
+            activity=Activity.of(out_s, 1.0, observation.topology.nodes, counted),
+            traits=CounterTraits(counts_open_requests=counts_open_requests),
+        )
+        latest = Accounts(fleet, observation.topology, out_s, latest)
+    first = latest.first_remaining(0)
+    assert (first and (first.window_s, first.requests, first.bad)) == expected
 
 
 @pytest.mark.parametrize(("late", "expected"), [(0, False), (10, False), (150, True)])
