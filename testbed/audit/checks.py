@@ -161,14 +161,23 @@ def _verdicts(record: Record) -> Iterator[Violation]:
             node, period = event.data["node"], (event.at_s - COMPARED_S, event.at_s)
             faults = [change for change in record.situation.changes if change.kind in (Kind.FAULT, Kind.CLIENT)]
             reference_s = record.unaided.cost_s(*period)
-            if any(change.until_s < event.at_s for change in faults):
+            has_ended = any(change.until_s < event.at_s for change in faults)
+            if has_ended:
                 reference_s = max(reference_s, record.results.cost_s(began_s[node] - COMPARED_S, began_s[node]))
+            if has_ended or _have_failures_paused(record, began_s[node], *period):
                 since_action = (began_s[node], event.at_s)
                 if record.results.cost_s(*since_action) < record.unaided.cost_s(*since_action):
                     continue  # it has helped while the fault lasted
             if (after_s := record.results.cost_s(*period)) >= reference_s:
                 text = f"{node} at {event.at_s:.0f} s: a request cost {after_s:.3f} s instead of {reference_s:.3f} s"
                 yield Violation(Rule.HELPED, text)
+
+
+def _have_failures_paused(record: Record, action_s: float, from_s: float, until_s: float) -> bool:
+    """Whether an action has ended all failures, and those without IACE are so rare that a period has none by chance."""
+    unaided = record.unaided
+    is_paused = unaided.ended(action_s, from_s)[0] > 0 and unaided.ended(from_s, until_s)[0] == 0
+    return bool(is_paused and record.results.ended(from_s, until_s)[0] == 0)
 
 
 def _resolutions(record: Record) -> Iterator[Violation]:

@@ -122,6 +122,34 @@ def test_hard_situations(title):
 
 
 @pytest.mark.proof
+def test_a_server_that_returns_while_still_slow_stays_in_the_status():
+    """Its only peer is too busy, so it gets its weight back. Its fault is confirmed again two seconds later."""
+    service = {"seed": 800103, "servers": 3, "workers": 4, "load": 0.1, "rate": 8.0, "work": "steady"}
+    service |= {"patience_s": 20.0, "retry_share": 0.8}
+    changes = [
+        (Kind.FAULT, ["web1"], 152.0, 202.0, "most workers stuck"),
+        (Kind.MAINTENANCE, ["web3"], 116.0, 266.0),
+        (Kind.SLOW_CLIENT, ["web2"], 153.0, 340.0),
+    ]
+    fields = {"sticky_share": 1.0, "restarts_iace": True, "down_s": 20.0}
+    (record,) = audited([written_out(Setup.NGINX, service, changes, Affinity.HASH, **fields)])
+    assert untrue_claims_of_speed(record) == []
+    assert all("web2" in claim.problem for claim in record.claims if 205.0 <= claim.at_s <= 265.0)
+
+
+@pytest.mark.proof
+def test_the_status_shows_the_users_who_stay_right_after_a_drain():
+    """No window lies after the drain yet. Without cookies, no request reaches the server."""
+    short = replace(STICKY, length_s=130.0)
+    with_cookies = replace(COOKIES, service=short, changes=(BROKEN._replace(fault="30 % errors"),))
+    without = Situation(Setup.HAPROXY, replace(short, is_sticky=False), with_cookies.changes)
+    for record, is_reached in zip(audited([with_cookies, without]), (True, False), strict=True):
+        drained_s = next(claim.at_s for claim in record.claims if "is isolated" in (claim.problem or ""))
+        problems = [claim.problem for claim in record.claims if claim.at_s >= drained_s + 2.0]
+        assert {"still gets requests" in problem for problem in problems} == {is_reached}
+
+
+@pytest.mark.proof
 @pytest.mark.xfail(reason="the forecast overestimates these peers, and users pay 5 % more", raises=AssertionError)
 def test_a_short_hang_in_a_nearly_full_service():
     """The peers cannot take the requests of the hanging server, and a log shows their queues late."""
@@ -175,6 +203,28 @@ def test_the_audit_finds_each_kind_of_violation(field, value, rules):
     record.results = record.unaided = losing(10)
     setattr(record, field, value)
     assert [violation.rule for violation in violations(record)] == rules
+
+
+def failing_at(*times_s):
+    """Twenty requests a second, of which those at these times fail."""
+    return Results(Result(number / 20, number / 20 + 1 / 64, number / 20 in times_s) for number in range(4000))
+
+
+@pytest.mark.parametrize(
+    ("with_iace", "unaided", "is_true"),
+    [
+        pytest.param([105], [105, 112, 135], True, id="it has prevented a failure before the compared time"),
+        pytest.param([105], [105, 135], False, id="it has prevented none yet"),
+        pytest.param([105, 112], [105, 112, 135], False, id="that failure has happened"),
+        pytest.param([105, 120], [105, 111, 112, 135], False, id="it has caused a later one"),
+    ],
+)
+def test_an_action_against_rare_failures_must_have_prevented_one(with_iace, unaided, is_true):
+    """By chance, no request fails without IACE in the 15 s before the verdict."""
+    record = Record(COOKIES, events=HELPED)
+    record.results = failing_at(*with_iace)
+    record.unaided = failing_at(*unaided)
+    assert (Rule.HELPED not in [violation.rule for violation in violations(record)]) is is_true
 
 
 SLOW = TRUE._replace(at_s=180.0, error_ratio=0.0, slow_ratio=0.25)
