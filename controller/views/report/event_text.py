@@ -185,7 +185,9 @@ def benefit(data: Mapping[str, Any]) -> str:
     if data["helped"] is not False and "moved_to" in data:
         return f"ended its own errors, but other errors moved to {data['moved_to']}: look for a client that causes them"
     share_before, share_after = percent(data["before"]), percent(data["after"])
-    figures = f"{data['signal']}: {share_before} of its service's requests before, {share_after} after"
+    # The window may begin before the fault. Events of earlier releases do not name it.
+    period = f"in the {duration(data['window_s'])} before" if "window_s" in data else "before"
+    figures = f"{data['signal']}: {share_before} of its service's requests {period}, {share_after} after"
     if data["helped"] is None:
         return f"has improved the servers' figures ({figures}), but IACE cannot tell whether users gained"
     if not data["helped"] and data["after"] < _UNCHANGED * data["before"]:

@@ -45,6 +45,7 @@ class Verdict(NamedTuple):
         cause_gone_below: the share below which a cause outside the server counts as gone.
         moved_to: the peer that has a client's bad requests now.
         facts: further fields of the event.
+        window_s: the time in which `before` was counted, if that is not the window of the signal.
     """
 
     effect: Effect
@@ -53,6 +54,7 @@ class Verdict(NamedTuple):
     cause_gone_below: float = 0.0
     moved_to: str | None = None
     facts: Mapping[str, object] = {}
+    window_s: float | None = None
 
 
 def judge(baseline: Baseline, now: Measured) -> Verdict | None:
@@ -156,7 +158,7 @@ def _gain(baseline: Baseline, before: Symptom, now: Measured) -> Verdict | None:
         is_quicker = added_wait_s <= _saved_wait_s(baseline, before.users)
         return Verdict(Effect.HELPED, before.share, now.total.share) if is_quicker else None
     effect = Effect.HELPED if _users_gain(before, now, added_wait_s) else Effect.UNKNOWN
-    return Verdict(effect, before.users.unserved.share, unserved(account).share)
+    return Verdict(effect, before.users.unserved.share, unserved(account).share, window_s=before.users.window_s)
 
 
 def _users_gain(before: Symptom, now: Measured, added_wait_s: float) -> bool:
@@ -253,4 +255,5 @@ def _by_signal(effect: Effect, before: Symptom, share: float, **facts: object) -
 
 
 def _by_account(effect: Effect, users: Users, now: Measured, facts: Mapping[str, object]) -> Verdict:
-    return Verdict(effect, users.unserved.share, now.total.share, ENOUGH * now.total.share, facts=facts)
+    share = now.total.share
+    return Verdict(effect, users.unserved.share, share, ENOUGH * share, facts=facts, window_s=users.window_s)

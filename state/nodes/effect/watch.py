@@ -214,6 +214,7 @@ class EffectWatch:
             effect=verdict.effect.value,
             helped=verdict.effect.helped,
             before=verdict.before,
+            window_s=verdict.window_s or measured.window_s(part.view, before.signal),
             without=before.share_without,
             after=verdict.after,
             **known(moved_to=verdict.moved_to),

@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from controller.views.report.event_text import benefit
 from metrics.figures import Account, BlindSpot
 from state.journal.baseline_records import Baseline, Load, Rates, Share, Symptom, Users
 from state.nodes.effect.measured import Measured, NewBadPeer
@@ -212,6 +213,13 @@ def test_overlapping_isolations_are_judged_by_the_share_of_the_whole_service(sha
     before = replace(SLOW, at_healthy=Share(0.004, MANY))
     together = [replace(before, share=share, share_without=without) for share, without in shares]
     assert [effect(symptom, together=together, total=after, at_healthy=after) for symptom in together] == expected
+
+
+@pytest.mark.parametrize(("fields", "period"), [({"window_s": 15.0}, "in the 15 s before"), ({}, "requests before")])
+def test_a_verdict_names_the_window_of_its_earlier_share(fields, period):
+    """That window may begin before the fault. Events of earlier releases lack it."""
+    assert verdict(FAULT).window_s == FAULT.users.window_s
+    assert period in benefit({"signal": "errors", "helped": True, "before": 0.023, "after": 0.0, **fields})
 
 
 def test_a_shared_cause_is_gone_once_half_of_its_bad_requests_are():
