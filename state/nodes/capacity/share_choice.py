@@ -6,6 +6,7 @@ module knows only numbers, and `watch.py` connects it to the governor.
 Source: docs/capacity.md.
 """
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -46,9 +47,9 @@ class Outlook(NamedTuple):
         """Return the requests a second that the peers get in addition if the server keeps this share."""
         return float(np.interp(share, SHARES, self.peers_rates[:PRESENT]) - self.peers_rates[FULL])
 
-    def is_far_better(self, share: float) -> bool:
-        """Whether users would pay less than half as much with this share as with the full one."""
-        return bool(HARM_TIMES * np.interp(share, SHARES, self.costs_s[:PRESENT]) < self.costs_s[FULL])
+    def cost_s(self, share: float) -> float:
+        """Return the cost of a request in the whole group if the server keeps this share."""
+        return float(np.interp(share, SHARES, self.costs_s[:PRESENT]))
 
 
 def outlook(bad: BadServer, group: Group, demand: float) -> Outlook | None:
@@ -88,25 +89,61 @@ def outlook(bad: BadServer, group: Group, demand: float) -> Outlook | None:
     return Outlook(shares, costs_s, peers_s, peers_rates, peers, group.size, room)
 
 
-def best_share(outlook: Outlook, lowest: float, *, has_weight: bool) -> float:
+def best_share(outlook: Outlook, lowest: float, *, has_weight: bool, was_undone: bool = False) -> float:
     """Return the share from `lowest` on that costs least, including the price of the change.
 
-    A lower share than the present one needs room at the peers. No share may give them more than they can probably
-    answer, since second tries keep an overload alive after its cause is gone. Without a weight, a server gets all of
-    its requests or none. With one, it is drained among busy peers only if that is clearly better than the lowest
-    weight, which can be corrected and shows its recovery.
+    Holding back has a price too, so the more users gain, the fuller the peers may get:
+
+    | the cost falls | the peers are filled up to |
+    |---|---|
+    | at all | their room |
+    | by `CHANGE_PRICE` | their probable capacity; second tries would keep an overload alive after its cause is gone |
+    | to half of that with the full share | any load at which the forecast still says so |
+
+    If a step `was_undone` lately, the forecast has been wrong. A lower share must then have room and halve the cost.
+
+    Without a weight, a server gets all of its requests or none. With one, it is drained among busy peers only if that
+    is clearly better than the lowest weight, which can be corrected and shows its recovery.
     """
-    shares = outlook.shares
+    shares, costs_s = outlook.shares, outlook.costs_s
     present = float(shares[PRESENT])
     if outlook.peers_s[FULL] > outlook.peers.guesses.patience_s / 2.0:  # so many users give up that nothing is gained
         return 1.0
-    is_possible = shares >= min(max(lowest, outlook.room.needed), present)
-    is_possible &= outlook.peers_rates <= outlook.peers.capacity(doubt=0.5) if has_weight else shares % 1.0 == 0.0
+    has_capacity = outlook.peers_rates <= outlook.peers.capacity(doubt=0.5)
+    has_room = (shares >= min(outlook.room.needed, present)) & (has_capacity | (not has_weight))
+    is_better = (1.0 + CHANGE_PRICE) * costs_s < costs_s[PRESENT]
+    is_far_better = HARM_TIMES * costs_s < costs_s[FULL]
+    if was_undone:
+        is_possible = has_room & (is_far_better | (shares >= present))
+    else:
+        is_possible = has_room | (is_better & has_capacity) | is_far_better
+    is_possible &= (shares >= min(lowest, present)) & (has_weight | (shares % 1.0 == 0.0))
     if has_weight and not outlook.room.allows(0.0, is_reversible=False):
-        is_possible[0] &= outlook.costs_s[1] > WORSE * outlook.costs_s[0]
+        is_possible[0] &= is_far_better[0] or costs_s[1] > WORSE * costs_s[0]
     is_possible[FULL] = True
-    price_s = CHANGE_PRICE / outlook.size * outlook.costs_s[PRESENT] * (shares != present)
-    return float(shares[np.argmin(np.where(is_possible, outlook.costs_s + price_s, np.inf))])
+    price_s = CHANGE_PRICE / outlook.size * costs_s[PRESENT] * (shares != present)
+    return float(shares[np.argmin(np.where(is_possible, costs_s + price_s, np.inf))])
+
+
+def is_worth_undoing(outlook: Outlook, share: float, peers_now_s: float | None) -> bool:
+    """Whether users clearly gain if the server's share rises to `share`, which gives them its fault again.
+
+    A queue by chance looks like the beginning of an overload. So `peers_now_s`, the measured cost of a request at the
+    peers, must have reached the cost with the full share, or a quarter of the users' patience. It is None after a
+    surge or the loss of a peer. Each second then lengthens the queue, so the forecast is enough.
+    """
+    if not outlook.peers.is_seen_promptly:  # its figures are too old to wait for more
+        return True
+    if peers_now_s is None:
+        return bool(outlook.costs_s[PRESENT] >= outlook.cost_s(share))
+    has_begun = peers_now_s >= min(outlook.costs_s[FULL], outlook.peers.guesses.patience_s / 4.0)
+    return bool(has_begun and outlook.costs_s[PRESENT] >= (1.0 + CHANGE_PRICE) * outlook.cost_s(share))
+
+
+def steady_costs_s(outlooks: Sequence[Outlook]) -> Floats:
+    """Return the median costs of these outlooks, for the shares of the last. A single one follows each lull."""
+    costs_s = np.median([earlier.costs_s[:PRESENT] for earlier in outlooks], axis=0)
+    return np.append(costs_s, np.interp(outlooks[-1].shares[PRESENT], SHARES, costs_s))
 
 
 def is_worth_moving(outlook: Outlook, rate: float, saved_s: float) -> bool:

@@ -16,7 +16,16 @@ from state.nodes.capacity import room
 from state.nodes.capacity.peers import WINDOWS_MIN, Group
 from state.nodes.capacity.room import Room
 from state.nodes.evidence.evidence import Evidence
-from state.nodes.evidence.workload import HARM_TIMES, MEMORY_MAX_S, Work, hanging, least_share, noticed_share
+from state.nodes.evidence.workload import (
+    FEWER,
+    HARM_TIMES,
+    MEMORY_MAX_S,
+    USELESS_ERRORS,
+    Work,
+    hanging,
+    least_share,
+    noticed_share,
+)
 from state.nodes.isolation import SLOW_HARM
 
 PROBATION_SHARE = 0.1  # with which a probation begins by default
@@ -120,6 +129,19 @@ class Surroundings:
     def loses_requests(self) -> bool:
         """Whether it has errors that mostly reach its users, because the balancer does not retry them."""
         return self.only_fails and self.judged_error_share > 0.0 and 2.0 * noticed_share(self.view, self.index) > 1.0
+
+    @property
+    def attracts_requests(self) -> bool:
+        """Whether it fails most requests at once, and its balancer therefore prefers it at any weight.
+
+        `leastconn` and `least_time` do that. A client with many failing requests only adds these. So the peers must
+        also have lost requests, or the server must lack good answers.
+        """
+        work, peer = self.work, self.evidence.workload.typical(self.peers)
+        if work is None or peer is None or self.usual is None or self.view.keeps_clients(self.node):
+            return False
+        is_no_client = peer.started < FEWER * self.usual.started or work.good_rate < FEWER * peer.good_rate
+        return is_no_client and work.error_share >= USELESS_ERRORS and work.started > HARM_TIMES * peer.started
 
     @property
     def odd_peers(self) -> list[NodeId]:
