@@ -14,7 +14,7 @@ import numpy as np
 from metrics.observation import Floats
 from state.nodes.capacity.bad_server import BadServer
 from state.nodes.capacity.peers import HORIZON_S, RETRIED, Group, Peers
-from state.nodes.capacity.room import SHARES, WORSE, Room, by_forecast
+from state.nodes.capacity.room import SHARES, UNKNOWN_MORE, WORSE, Room, by_forecast
 from state.nodes.evidence.workload import HARM_TIMES
 
 RISK = 0.5  # up to this share of their response time, a longer wait at the peers counts twice
@@ -100,6 +100,7 @@ def best_share(outlook: Outlook, lowest: float, *, has_weight: bool, was_undone:
     | by `CHANGE_PRICE` | their probable capacity; second tries would keep an overload alive after its cause is gone |
     | to half of that with the full share | any load at which the forecast still says so |
 
+    Beyond their room, a weight gives them only a little more in each step, so that an overload shows while it is small.
     If a step `was_undone` lately, the forecast has been wrong. A lower share must then have room and halve the cost.
 
     Without a weight, a server gets all of its requests or none. With one, it is drained among busy peers only if that
@@ -116,7 +117,9 @@ def best_share(outlook: Outlook, lowest: float, *, has_weight: bool, was_undone:
     if was_undone:
         is_possible = has_room & (is_far_better | (shares >= present))
     else:
-        is_possible = has_room | (is_better & has_capacity) | is_far_better
+        _, more, _ = UNKNOWN_MORE.values()
+        is_small_step = (outlook.peers_rates <= (1.0 + more) * outlook.peers_rates[PRESENT]) | (not has_weight)
+        is_possible = has_room | (is_small_step & ((is_better & has_capacity) | is_far_better))
     is_possible &= (shares >= min(lowest, present)) & (has_weight | (shares % 1.0 == 0.0))
     if has_weight and not outlook.room.allows(0.0, is_reversible=False):
         is_possible[0] &= is_far_better[0] or costs_s[1] > WORSE * costs_s[0]
@@ -125,19 +128,20 @@ def best_share(outlook: Outlook, lowest: float, *, has_weight: bool, was_undone:
     return float(shares[np.argmin(np.where(is_possible, costs_s + price_s, np.inf))])
 
 
-def is_worth_undoing(outlook: Outlook, share: float, peers_now_s: float | None) -> bool:
+def is_worth_undoing(outlook: Outlook, share: float, *, is_sudden: bool) -> bool:
     """Whether users clearly gain if the server's share rises to `share`, which gives them its fault again.
 
-    A queue by chance looks like the beginning of an overload. So `peers_now_s`, the measured cost of a request at the
-    peers, must have reached the cost with the full share, or a quarter of the users' patience. It is None after a
-    surge or the loss of a peer. Each second then lengthens the queue, so the forecast is enough.
+    A queue by chance looks like the beginning of an overload. So a request at the fullest peers must already cost as
+    much as it would with the full share, or a quarter of the users' patience. If the peers' load `is_sudden`, as in a
+    surge or after the loss of one, each second lengthens their queue, and the forecast is enough.
     """
-    if not outlook.peers.is_seen_promptly:  # its figures are too old to wait for more
+    peers, costs_s = outlook.peers, outlook.costs_s
+    if not peers.is_seen_promptly:  # its figures are too old to wait for more
         return True
-    if peers_now_s is None:
-        return bool(outlook.costs_s[PRESENT] >= outlook.cost_s(share))
-    has_begun = peers_now_s >= min(outlook.costs_s[FULL], outlook.peers.guesses.patience_s / 4.0)
-    return bool(has_begun and outlook.costs_s[PRESENT] >= (1.0 + CHANGE_PRICE) * outlook.cost_s(share))
+    if is_sudden:
+        return bool(costs_s[PRESENT] >= outlook.cost_s(share))
+    has_begun = peers.cost_now_s >= min(costs_s[FULL], peers.guesses.patience_s / 4.0)
+    return bool(has_begun and costs_s[PRESENT] >= (1.0 + CHANGE_PRICE) * outlook.cost_s(share))
 
 
 def steady_costs_s(outlooks: Sequence[Outlook]) -> Floats:

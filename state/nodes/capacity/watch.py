@@ -157,20 +157,20 @@ class CapacityWatch:
         # Scrapes count only answers, so they cannot show how large a surge is once the peers are full.
         is_full = cause is ReturnCause.OVERLOAD and outlook.room.needed > server.share
         is_unmeasured = is_full and not outlook.peers.is_seen_promptly and server.is_surging
-        peers_now_s = None if peer is None or has_lost_peer or server.is_surging else peer.harm_s
-        share = 1.0 if is_unmeasured else self._higher_share(server, outlook, peers_now_s)
+        is_sudden = has_lost_peer or server.is_surging
+        share = 1.0 if is_unmeasured else self._higher_share(server, outlook, is_sudden=is_sudden)
         if share is None:
             return None
         tracked.note_undo(server.draft.now_s)
         return Shortage(server.node, Choice(share, outlook.room.limit, outlook.added_rate(share)), cause, facts)
 
-    def _higher_share(self, server: Surroundings, outlook: Outlook, peers_now_s: float | None) -> float | None:
+    def _higher_share(self, server: Surroundings, outlook: Outlook, *, is_sudden: bool) -> float | None:
         """The share that relieves the peers of a withheld server; None if its present one is best."""
         share = share_choice.best_share(outlook, server.share, has_weight=self._has_weight(server))
         is_burden = outlook.peers_s[PRESENT] > (1.0 + CHANGE_PRICE) * outlook.peers_s[FULL]
         if share <= server.share or not (is_burden or outlook.room.limit is Limit.NEARLY_FULL):
             return None
-        if not share_choice.is_worth_undoing(outlook, share, peers_now_s):
+        if not share_choice.is_worth_undoing(outlook, share, is_sudden=is_sudden):
             return None
         record = server.isolation
         if share == 1.0:

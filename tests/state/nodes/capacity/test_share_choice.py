@@ -66,16 +66,19 @@ def test_one_odd_forecast_does_not_move_the_costs():
     assert share_choice.steady_costs_s([calm, calm, outlook(QUEUEING)]) == pytest.approx(calm.costs_s)
 
 
-@pytest.mark.parametrize(("peers_now_s", "is_undone"), [(0.5, False), (3.0, True), (None, True)])
-def test_an_undo_waits_until_users_fare_worse_than_with_the_fault(peers_now_s, is_undone):
+@pytest.mark.parametrize(
+    ("now_s", "is_sudden", "is_undone"), [(0.5, False, False), (3.0, False, True), (0.5, True, True)]
+)
+def test_an_undo_waits_until_users_fare_worse_than_with_the_fault(now_s, is_sudden, is_undone):
     """The forecast sees an overload in each case. After a surge, that alone counts."""
     forecast = outlook(OVERLOADED, share=0.1)
-    assert share_choice.is_worth_undoing(forecast, 1.0, peers_now_s) == is_undone
+    forecast = forecast._replace(peers=forecast.peers._replace(cost_now_s=now_s))
+    assert share_choice.is_worth_undoing(forecast, 1.0, is_sudden=is_sudden) == is_undone
 
 
 def test_a_surge_does_not_bring_back_a_server_that_costs_more_than_it_relieves():
     """It fails every request, and the peers have carried more before."""
-    assert not share_choice.is_worth_undoing(outlook(CARRIED_MORE, failed=1.0, share=0.1), 1.0, None)
+    assert not share_choice.is_worth_undoing(outlook(CARRIED_MORE, failed=1.0, share=0.1), 1.0, is_sudden=True)
 
 
 def test_the_limits_bound_the_share():
