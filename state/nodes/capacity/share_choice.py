@@ -89,7 +89,7 @@ def outlook(bad: BadServer, group: Group, demand: float) -> Outlook | None:
     return Outlook(shares, costs_s, peers_s, peers_rates, peers, group.size, room)
 
 
-def best_share(outlook: Outlook, lowest: float, *, has_weight: bool, was_undone: bool = False) -> float:
+def best_share(outlook: Outlook, lowest: float, *, has_weight: bool, is_cautious: bool = False) -> float:
     """Return the share from `lowest` on that costs least, including the price of the change.
 
     Holding back has a price too, so the more users gain, the fuller the peers may get:
@@ -98,10 +98,10 @@ def best_share(outlook: Outlook, lowest: float, *, has_weight: bool, was_undone:
     |---|---|
     | at all | their room |
     | by `CHANGE_PRICE` | their probable capacity; second tries would keep an overload alive after its cause is gone |
-    | to half of that with the full share | any load at which the forecast still says so |
+    | to half of that with the full share | any load at which the forecast still says so, in steps of a weight |
 
-    Beyond their room, a weight gives them only a little more in each step, so that an overload shows while it is small.
-    If a step `was_undone` lately, the forecast has been wrong. A lower share must then have room and halve the cost.
+    Beyond their room, each step of a weight gives them only a little more, so that an overload shows while it is small.
+    IACE `is_cautious` after an undo and in a surge. The peers must then have room, and a lower share halve the cost.
 
     Without a weight, a server gets all of its requests or none. With one, it is drained among busy peers only if that
     is clearly better than the lowest weight, which can be corrected and shows its recovery.
@@ -111,15 +111,15 @@ def best_share(outlook: Outlook, lowest: float, *, has_weight: bool, was_undone:
     if outlook.peers_s[FULL] > outlook.peers.guesses.patience_s / 2.0:  # so many users give up that nothing is gained
         return 1.0
     has_capacity = outlook.peers_rates <= outlook.peers.capacity(doubt=0.5)
-    has_room = (shares >= min(outlook.room.needed, present)) & (has_capacity | (not has_weight))
-    is_better = (1.0 + CHANGE_PRICE) * costs_s < costs_s[PRESENT]
+    is_possible = (shares >= min(outlook.room.needed, present)) & (has_capacity | (not has_weight))
     is_far_better = HARM_TIMES * costs_s < costs_s[FULL]
-    if was_undone:
-        is_possible = has_room & (is_far_better | (shares >= present))
+    if is_cautious:
+        is_possible &= is_far_better | (shares >= present)
     else:
         _, more, _ = UNKNOWN_MORE.values()
-        is_small_step = (outlook.peers_rates <= (1.0 + more) * outlook.peers_rates[PRESENT]) | (not has_weight)
-        is_possible = has_room | (is_small_step & ((is_better & has_capacity) | is_far_better))
+        is_small_step = outlook.peers_rates <= (1.0 + more) * outlook.peers_rates[PRESENT]
+        is_better = has_capacity & ((1.0 + CHANGE_PRICE) * costs_s < costs_s[PRESENT])
+        is_possible |= is_small_step & (is_better | is_far_better) if has_weight else is_better
     is_possible &= (shares >= min(lowest, present)) & (has_weight | (shares % 1.0 == 0.0))
     if has_weight and not outlook.room.allows(0.0, is_reversible=False):
         is_possible[0] &= is_far_better[0] or costs_s[1] > WORSE * costs_s[0]
@@ -128,18 +128,13 @@ def best_share(outlook: Outlook, lowest: float, *, has_weight: bool, was_undone:
     return float(shares[np.argmin(np.where(is_possible, costs_s + price_s, np.inf))])
 
 
-def is_worth_undoing(outlook: Outlook, share: float, *, is_sudden: bool) -> bool:
+def is_worth_undoing(outlook: Outlook, share: float) -> bool:
     """Whether users clearly gain if the server's share rises to `share`, which gives them its fault again.
 
     A queue by chance looks like the beginning of an overload. So a request at the fullest peers must already cost as
-    much as it would with the full share, or a quarter of the users' patience. If the peers' load `is_sudden`, as in a
-    surge or after the loss of one, each second lengthens their queue, and the forecast is enough.
+    much as it would with the full share, or a quarter of the users' patience.
     """
     peers, costs_s = outlook.peers, outlook.costs_s
-    if not peers.is_seen_promptly:  # its figures are too old to wait for more
-        return True
-    if is_sudden:
-        return bool(costs_s[PRESENT] >= outlook.cost_s(share))
     has_begun = peers.cost_now_s >= min(costs_s[FULL], peers.guesses.patience_s / 4.0)
     return bool(has_begun and costs_s[PRESENT] >= (1.0 + CHANGE_PRICE) * outlook.cost_s(share))
 

@@ -74,6 +74,11 @@ class TrackedServer:
             self._outlook = self._outlook._replace(room=lasting([earlier.room for earlier in self._recent.values()]))
         return self._outlook
 
+    @property
+    def is_useless(self) -> bool:
+        """Whether it fails most of its requests."""
+        return self._bad.failed >= USELESS_ERRORS
+
     def steady(self, latest: Outlook) -> Outlook:
         """Return the `latest` forecast with the costs that the recent ones agree on."""
         return latest._replace(costs_s=share_choice.steady_costs_s(list(self._recent.values())))

@@ -93,7 +93,7 @@ class CapacityWatch:
         limit = outlook.room.limit
         share = share_choice.best_share(outlook, lowest, has_weight=has_weight)
         if share < server.share and tracked.was_undone(draft.now_s):
-            share = share_choice.best_share(outlook, lowest, has_weight=has_weight, was_undone=True)
+            share = share_choice.best_share(outlook, lowest, has_weight=has_weight, is_cautious=True)
             limit = Limit.RECENT_UNDO if limit is Limit.QUEUES else limit
         if lowest < share < min(server.share, lowest + SHARES[1]):
             share = lowest
@@ -157,20 +157,24 @@ class CapacityWatch:
         # Scrapes count only answers, so they cannot show how large a surge is once the peers are full.
         is_full = cause is ReturnCause.OVERLOAD and outlook.room.needed > server.share
         is_unmeasured = is_full and not outlook.peers.is_seen_promptly and server.is_surging
-        is_sudden = has_lost_peer or server.is_surging
-        share = 1.0 if is_unmeasured else self._higher_share(server, outlook, is_sudden=is_sudden)
+        # Each second of a sudden load lengthens the queue, unless the server would add no capacity anyway.
+        is_sudden = (has_lost_peer or server.is_surging) and not tracked.is_useless
+        is_urgent = is_sudden or not outlook.peers.is_seen_promptly
+        share = 1.0 if is_unmeasured else self._higher_share(server, outlook, is_urgent=is_urgent)
         if share is None:
             return None
         tracked.note_undo(server.draft.now_s)
         return Shortage(server.node, Choice(share, outlook.room.limit, outlook.added_rate(share)), cause, facts)
 
-    def _higher_share(self, server: Surroundings, outlook: Outlook, *, is_sudden: bool) -> float | None:
+    def _higher_share(self, server: Surroundings, outlook: Outlook, *, is_urgent: bool) -> float | None:
         """The share that relieves the peers of a withheld server; None if its present one is best."""
-        share = share_choice.best_share(outlook, server.share, has_weight=self._has_weight(server))
+        share = share_choice.best_share(
+            outlook, server.share, has_weight=self._has_weight(server), is_cautious=is_urgent
+        )
         is_burden = outlook.peers_s[PRESENT] > (1.0 + CHANGE_PRICE) * outlook.peers_s[FULL]
         if share <= server.share or not (is_burden or outlook.room.limit is Limit.NEARLY_FULL):
             return None
-        if not share_choice.is_worth_undoing(outlook, share, is_sudden=is_sudden):
+        if not is_urgent and not share_choice.is_worth_undoing(outlook, share):
             return None
         record = server.isolation
         if share == 1.0:

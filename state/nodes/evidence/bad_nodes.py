@@ -42,7 +42,6 @@ PULLED_MAX = 2.0
 DRIFT_TICKS = 60  # how long a drift is remembered, because isolating the worst nodes narrows the spread for a while
 DRIFTING_CONFIRM_TICKS = 90  # a trial begins within some 30 ticks of a drift, and takes 50
 LASTING_DRIFT_TICKS = 20  # a new bad node can look like a drift for a shorter time
-NEARLY_BAD = 0.95  # the share of the critical gravity that a server has whose fault only lacks a proof
 BACK_IN_STEP = 0.5  # below this share of the critical gravity, a drift has left no trace on a node
 
 
@@ -70,7 +69,6 @@ class BadNodeDetector:
         self.assessed_nodes = np.zeros(0, dtype=np.bool_)
         self.drifting = np.zeros(0, dtype=np.bool_)
         self._drifted_ticks: Floats = np.zeros(0)  # in drifts, since each node was last in step with its peers
-        self._suspect_ticks: Floats = np.zeros(0)  # in a row in which each node has looked bad, or nearly so
         self._findings: Findings | None = None
         self._bad_since_s: dict[str, float] = {}  # plant time, by node
         self._drift_ticks = 0
@@ -123,8 +121,6 @@ class BadNodeDetector:
         self.doubted = np.ones_like(self.in_storm) if doubted else self.in_storm
         self._note_drifting(view, drifting, is_out_of_lock=is_out_of_lock)
         self._count_nodes(view, trusted, extra_ticks)
-        is_suspect = assessed & findings.above(NEARLY_BAD * policy.gravity_critical)
-        self._suspect_ticks = (self._suspect_ticks + ~self.doubted) * is_suspect
         self._note_beginnings(now_s)
         self._count_clusters(view, doubted=doubted or (self.storm is not None and not by_cluster))
 
@@ -189,10 +185,9 @@ class BadNodeDetector:
     def await_queues(self, ticks: Floats) -> None:
         """Delay the confirmation of nodes that may only have a temporary queue. This applies to the current tick.
 
-        `ticks` is float64[N], and says how long such a queue can last at each node. The time counts from when a node
-        began to look nearly bad, since the proofs against a saturated server come and go while its queue stays.
+        `ticks` is float64[N], and says how long such a queue can last at each node.
         """
-        self._may_be_queued = np.maximum(self.nodes.bad, self._suspect_ticks) < ticks
+        self._may_be_queued = self.nodes.bad < ticks
 
     def maybe_queued(self) -> NDArray[np.bool_]:
         """Return bool[N], the nodes that are unconfirmed only because a temporary queue could explain their fault."""
@@ -299,7 +294,6 @@ class BadNodeDetector:
         self._usual = self._usual.moved_to(before.nodes, current.nodes)
         self.drifting = view.among([before.nodes[index] for index in np.flatnonzero(self.drifting).tolist()])
         self._drifted_ticks = np.nan_to_num(columns_of(self._drifted_ticks[None], before.nodes, current.nodes)[0])
-        self._suspect_ticks = np.nan_to_num(columns_of(self._suspect_ticks[None], before.nodes, current.nodes)[0])
         self.clusters = self.clusters.moved_to(before.clusters, current.clusters)
         for cluster in clusters_left.intersection(current.clusters):
             self.confirm_again(view, current.clusters.index(cluster), PULLED_MAX * self._policy.gravity_critical)

@@ -39,7 +39,7 @@ BUSY_PERIOD_MAX_S = 45.0
 OUTLASTED_S = 2.0 * BUSY_PERIOD_MAX_S  # a proof that reaches so far back needs no further wait
 LONG_REQUEST = 100.0  # response times that one request in millions takes, if their logarithm varies by 1
 CATCHING_UP_S = 2.0 * PATIENCE_S  # for the longest request, and the backlog behind it
-BACKLOG_TIMES = 10.0  # a wait of so many times the peers' is no queue by chance, if it also exceeds the users' patience
+BACKLOG_TIMES = 10.0  # a wait of so many times the peers' is no queue by chance, if it also exceeds `CATCHING_UP_S`
 BACKLOG_MIN, BACKLOG_TICKS = 4.0, 5  # open requests that a node has worked off in so many ticks, if it is catching up
 USELESS_ERRORS = 0.5  # share of errors from which a node does almost no useful work
 CAUTION = 1.5  # standard deviations by which a share of errors may be too high
@@ -344,7 +344,7 @@ class Workload:
     def has_backlog(self, view: NodeView, suspects: Bools) -> Bools:
         """bool[N], the suspects that answer too late for their users, while their peers hardly make users wait."""
         durations_s = _duration_s(self._latest)
-        has_backlog = suspects & (durations_s > PATIENCE_S) & (self._latest[_Row.ENDED] > 0.0)
+        has_backlog = suspects & (durations_s > CATCHING_UP_S) & (self._latest[_Row.ENDED] > 0.0)
         for index in np.flatnonzero(has_backlog).tolist():
             peers = self.usual(view.group_of(index) & view.active & ~suspects)
             has_backlog[index] = peers is not None and durations_s[index] > BACKLOG_TIMES * peers.duration_s

@@ -225,7 +225,7 @@ def test_a_flood_of_errors_from_one_client_drains_neither_of_two():
 
 @pytest.mark.quick
 def test_a_backlog_far_beyond_the_queues_of_busy_peers_is_confirmed_early():
-    """Its users wait for over ten seconds, and those of its peers for one. No queue by chance explains that."""
+    """Its users wait for over twenty seconds, and those of its peers for one. No queue by chance explains that."""
     service = Service(800032, 6, 8, 0.7, 8.0, "reports", fault="five times as slow", fault_s=(90.0, 200.0))
     governed = GovernedQueues(service).run(120.0)
     assert [event.data["subject"] for event in governed.of(EventKind.GRAVITY_WELL_CONFIRMED)] == ["web1"]

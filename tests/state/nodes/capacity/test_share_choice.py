@@ -48,16 +48,19 @@ def test_only_a_severe_fault_is_worth_a_second_try():
     """The peers have room in both cases."""
     for failed, expected in ((1.0, 0.0), (0.05, 1.0)):
         forecast = outlook(CARRIED_MORE, failed=failed)
-        assert share_choice.best_share(forecast, 0.0, has_weight=True, was_undone=True) == expected
+        assert share_choice.best_share(forecast, 0.0, has_weight=True, is_cautious=True) == expected
 
 
 @pytest.mark.parametrize(
-    ("failed", "was_undone", "is_lowered"), [(1.0, False, True), (0.01, False, False), (1.0, True, False)]
+    ("failed", "doubts", "is_lowered"),
+    [(1.0, {}, True), (0.01, {}, False), (1.0, {"is_cautious": True}, False)],
 )
-def test_a_clear_gain_is_worth_more_than_the_room(failed, was_undone, is_lowered):
+def test_a_clear_gain_is_worth_a_small_step_beyond_the_room(failed, doubts, is_lowered):
     """The peers can probably take the requests, but IACE is not sure. After an undo it must be."""
     forecast = outlook(CARRIED_MORE, failed=failed)._replace(room=room.Room(Limit.NEARLY_FULL, 1.0, 1.0, 1.0))
-    assert (share_choice.best_share(forecast, 0.0, has_weight=True, was_undone=was_undone) < 1.0) == is_lowered
+    share = share_choice.best_share(forecast, 0.0, has_weight=True, **doubts)
+    assert (share < 1.0) == is_lowered
+    assert forecast.added_rate(share) <= 0.12 * 4.0 * RATE
 
 
 def test_one_odd_forecast_does_not_move_the_costs():
@@ -66,19 +69,12 @@ def test_one_odd_forecast_does_not_move_the_costs():
     assert share_choice.steady_costs_s([calm, calm, outlook(QUEUEING)]) == pytest.approx(calm.costs_s)
 
 
-@pytest.mark.parametrize(
-    ("now_s", "is_sudden", "is_undone"), [(0.5, False, False), (3.0, False, True), (0.5, True, True)]
-)
-def test_an_undo_waits_until_users_fare_worse_than_with_the_fault(now_s, is_sudden, is_undone):
-    """The forecast sees an overload in each case. After a surge, that alone counts."""
+@pytest.mark.parametrize(("now_s", "is_undone"), [(0.5, False), (3.0, True)])
+def test_an_undo_waits_until_users_fare_worse_than_with_the_fault(now_s, is_undone):
+    """The forecast sees an overload in both cases, but a queue by chance looks the same at first."""
     forecast = outlook(OVERLOADED, share=0.1)
     forecast = forecast._replace(peers=forecast.peers._replace(cost_now_s=now_s))
-    assert share_choice.is_worth_undoing(forecast, 1.0, is_sudden=is_sudden) == is_undone
-
-
-def test_a_surge_does_not_bring_back_a_server_that_costs_more_than_it_relieves():
-    """It fails every request, and the peers have carried more before."""
-    assert not share_choice.is_worth_undoing(outlook(CARRIED_MORE, failed=1.0, share=0.1), 1.0, is_sudden=True)
+    assert share_choice.is_worth_undoing(forecast, 1.0) == is_undone
 
 
 def test_the_limits_bound_the_share():
