@@ -14,7 +14,7 @@ import numpy as np
 from metrics.observation import Floats
 from state.nodes.capacity.bad_server import BadServer
 from state.nodes.capacity.peers import HORIZON_S, RETRIED, Group, Peers
-from state.nodes.capacity.room import SHARES, UNKNOWN_MORE, WORSE, Room, by_forecast
+from state.nodes.capacity.room import SHARES, UNKNOWN_MORE, WORSE, Limit, Room, by_forecast
 from state.nodes.evidence.workload import HARM_TIMES
 
 RISK = 0.5  # up to this share of their response time, a longer wait at the peers counts twice
@@ -101,6 +101,7 @@ def best_share(outlook: Outlook, lowest: float, *, has_weight: bool, is_cautious
     | to half of that with the full share | any load at which the forecast still says so, in steps of a weight |
 
     Beyond their room, each step of a weight gives them only a little more, so that an overload shows while it is small.
+    Peers without any room get nothing more, since a lull would sooner or later pass for a gain.
     IACE `is_cautious` after an undo and in a surge. The peers must then have room, and a lower share halve the cost.
 
     Without a weight, a server gets all of its requests or none. With one, it is drained among busy peers only if that
@@ -115,7 +116,7 @@ def best_share(outlook: Outlook, lowest: float, *, has_weight: bool, is_cautious
     is_far_better = HARM_TIMES * costs_s < costs_s[FULL]
     if is_cautious:
         is_possible &= is_far_better | (shares >= present)
-    else:
+    elif outlook.room.limit is not Limit.NEARLY_FULL:
         _, more, _ = UNKNOWN_MORE.values()
         is_small_step = outlook.peers_rates <= (1.0 + more) * outlook.peers_rates[PRESENT]
         is_better = has_capacity & ((1.0 + CHANGE_PRICE) * costs_s < costs_s[PRESENT])

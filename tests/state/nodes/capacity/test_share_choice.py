@@ -57,10 +57,16 @@ def test_only_a_severe_fault_is_worth_a_second_try():
 )
 def test_a_clear_gain_is_worth_a_small_step_beyond_the_room(failed, doubts, is_lowered):
     """The peers can probably take the requests, but IACE is not sure. After an undo it must be."""
-    forecast = outlook(CARRIED_MORE, failed=failed)._replace(room=room.Room(Limit.NEARLY_FULL, 1.0, 1.0, 1.0))
+    forecast = outlook(CARRIED_MORE, failed=failed)._replace(room=room.Room(Limit.QUEUES, 0.8, 1.0, 1.0))
     share = share_choice.best_share(forecast, 0.0, has_weight=True, **doubts)
-    assert (share < 1.0) == is_lowered
+    assert (share < 0.8) == is_lowered
     assert forecast.added_rate(share) <= 0.12 * 4.0 * RATE
+
+
+def test_no_gain_is_worth_a_step_in_a_nearly_full_service():
+    """The latest forecast is calm, but most recent ones have found no room."""
+    forecast = outlook(CARRIED_MORE, failed=1.0)._replace(room=room.Room(Limit.NEARLY_FULL, 1.0, 1.0, 1.0))
+    assert share_choice.best_share(forecast, 0.0, has_weight=True) == 1.0
 
 
 def test_one_odd_forecast_does_not_move_the_costs():
