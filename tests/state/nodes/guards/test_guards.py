@@ -86,25 +86,33 @@ def by_next_step():
 def by_repair():
     governed = GovernedQueues(NO_SPARE_SERVER)
     governed.governor.configure(governed.settings.with_isolation(repair=RepairPolicy((("restart",),))))
-    return governed.run(130.0)  # before the detector tries again
+    return governed.run(130.0)
 
 
 def by_sessions():
     return cookie_site(servers=2).run(60.0)
 
 
-# For each origin a situation in which it isolates web1, and how many isolations of web1 come before.
+# For each origin a situation in which it isolates web1.
 SITUATIONS = {
-    Origin.DETECTOR: (by_detector, 0),
-    Origin.OPERATOR: (by_operator, 0),
-    Origin.APPROVAL: (by_approval, 0),
-    Origin.ZONE: (by_zone, 0),
-    Origin.BACKUP: (by_backup, 0),
-    Origin.LOWER_WEIGHT: (by_lower_weight, 1),
-    Origin.NEXT_STEP: (by_next_step, 1),
-    Origin.REPAIR: (by_repair, 1),
-    Origin.SESSIONS: (by_sessions, 1),
+    Origin.DETECTOR: by_detector,
+    Origin.OPERATOR: by_operator,
+    Origin.APPROVAL: by_approval,
+    Origin.ZONE: by_zone,
+    Origin.BACKUP: by_backup,
+    Origin.LOWER_WEIGHT: by_lower_weight,
+    Origin.NEXT_STEP: by_next_step,
+    Origin.REPAIR: by_repair,
+    Origin.SESSIONS: by_sessions,
 }
+
+
+def isolates(origin):
+    """Whether this origin isolates web1 in its situation. A higher weight is no isolation, and passes no guard."""
+    changes = (event.data for event in SITUATIONS[origin]().of(EventKind.ISOLATION_INTENDED))
+    return ("web1", origin.name.lower()) in {
+        (data["node"], data["cause"]) for data in changes if "raised_from" not in data
+    }
 
 
 @pytest.mark.parametrize("is_exempt", [False, True])
@@ -113,10 +121,7 @@ def test_a_new_row_applies_to_every_origin(origin, is_exempt, monkeypatch):
     """One more row prevents the isolation, unless it exempts the origin."""
     row = Row("new", lambda candidate: candidate.origin is origin, exempt=(origin,) if is_exempt else ())
     monkeypatch.setattr(guards, "_TABLE", (*guards._TABLE, (row.name, row)))
-    situation, earlier = SITUATIONS[origin]
-    changes = [event for event in situation().of(EventKind.ISOLATION_INTENDED) if event.data["node"] == "web1"]
-    isolations = [event for event in changes if "raised_from" not in event.data]  # a higher weight passes no guard
-    assert (len(isolations) > earlier) == is_exempt
+    assert isolates(origin) == is_exempt
 
 
 @pytest.fixture
@@ -144,8 +149,7 @@ def test_the_example_of_a_guard_passes_its_test(example_test):
 @pytest.mark.parametrize("origin", Origin)
 def test_the_example_of_a_guard_leaves_other_tests_alone(origin):
     """The servers of these situations have all just started, and are isolated nevertheless."""
-    situation, earlier = SITUATIONS[origin]
-    assert [event.data["node"] for event in situation().of(EventKind.ISOLATION_INTENDED)].count("web1") > earlier
+    assert isolates(origin)
 
 
 def test_an_operator_hears_of_a_pause_first():
