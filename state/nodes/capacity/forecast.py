@@ -20,7 +20,7 @@ UNEVENNESS = (0.15, 0.7)  # how unevenly requests may reach a server; 1 is at ra
 WORK_NOISE = 0.05  # the relative error with which even the right guess predicts the work
 QUEUE_NOISE = 0.6  # the same for the queue
 DEGREES = 6.0  # of Student's distribution, so that one odd window decides nothing
-INDEPENDENCE = 0.4  # the weight of a window, since consecutive ones are alike
+INDEPENDENCE = 0.5  # the weight of a window, since consecutive ones are alike
 PATIENT_TIMES = 4.0  # users of a slow service wait for so many usual response times
 
 _UTILISATIONS = np.arange(0.08, 1.15, 0.045)
