@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
+from operator import attrgetter
 from typing import Any
 
 import numpy as np
@@ -54,6 +55,13 @@ WORTH_MOVING = 0.1  # share of a server's requests that must fail before its dra
 MOVES_CLIENTS = (
     "a drain would move most clients of the healthy servers too, unless HAProxy has `hash-type consistent`, so IACE "
     f"drains it only if over {percent(WORTH_MOVING)} of its requests fail"
+)
+
+# Most servers have none of these, so a tick looks for them in one pass instead of one pass each.
+_RARE_FIELDS = attrgetter(
+    *("waiting", "rollback", "is_disposable", "is_replaceable", "is_deleted", "is_given_up", "goes_by_times"),
+    *("has_backup", "drain_problem", "open_requests", "request_limit", "session_command", "keeps_clients"),
+    *("drain_moves_clients", "returns_by_weight", "partly"),
 )
 
 
@@ -407,44 +415,50 @@ class FleetPlant(Plant):
             return None
         members = self._actuator.nodes(self._ours(), max(0.0, ends_s - time.monotonic()))
         in_use = [member for member in members if not member.waiting]
+        marked = [member for member in members if any(_RARE_FIELDS(member))]
+        marked_in_use = [member for member in marked if not member.waiting]
         reduced, reweighted = self._weighted().shown(max(0.0, ends_s - time.monotonic()))
         reduced &= self._ours() & {member.name for member in members if member.admitted}
-        pods = [member for member in members if member.is_disposable or member.is_replaceable or member.is_deleted]
+        pods = [member for member in marked if member.is_disposable or member.is_replaceable or member.is_deleted]
         self._reported = {
-            "unused": {own.name: own.note for own in members if own.waiting and own.note},
-            "rollbacks": {own.name: own.rollback for own in members if own.rollback},
+            "unused": {own.name: own.note for own in marked if own.waiting and own.note},
+            "rollbacks": {own.name: own.rollback for own in marked if own.rollback},
             "disposable": frozenset(pod.name for pod in pods if pod.is_disposable),
             "replaceable": frozenset(pod.name for pod in pods if pod.is_replaceable and not pod.waiting),
             "deleted": frozenset(pod.name for pod in pods if pod.is_deleted),
             "released": frozenset(pod.name for pod in pods if pod.is_released),
-            "given_up": frozenset(member.name for member in members if member.is_given_up),
-            "chosen_by_times": frozenset(own.name for own in members if own.goes_by_times),
+            "given_up": frozenset(member.name for member in marked if member.is_given_up),
+            "chosen_by_times": frozenset(own.name for own in marked if own.goes_by_times),
             "adjustable": frozenset(own.name for own in members if own.has_weight) - self._weighted().refused(),
         }
-        has_backup = frozenset(own.name for own in in_use if own.has_backup and not own.drain_problem)
+        has_backup = frozenset(own.name for own in marked_in_use if own.has_backup and not own.drain_problem)
         self._present = {"reduced": reduced, "reweighted": reweighted, "has_backup": has_backup}
-        self._drain_problems = {own.name: own.drain_problem for own in members if own.drain_problem}
-        self._open_requests = {own.name: own.open_requests for own in members if own.open_requests and not own.held}
+        self._drain_problems = {own.name: own.drain_problem for own in marked if own.drain_problem}
+        self._open_requests = {own.name: own.open_requests for own in marked if own.open_requests and not own.held}
         failing = [member for member in in_use if member.passes_check is False and not member.held]
         not_admitted = [member for member in in_use if not member.admitted]
         self._present |= {
             "addresses": {member.name: member.address for member in in_use if member.address},
             "open_requests": self._open_requests if self._actuator.reports_open_requests else None,
-            "request_limits": {member.name: member.request_limit for member in in_use if member.request_limit},
-            "session_commands": {member.name: member.session_command for member in in_use if member.session_command},
+            "request_limits": {member.name: member.request_limit for member in marked_in_use if member.request_limit},
+            "session_commands": {
+                member.name: member.session_command for member in marked_in_use if member.session_command
+            },
             "with_sessions": frozenset(member.name for member in not_admitted if member.keeps_sessions),
             "in_maintenance": frozenset(member.name for member in not_admitted if member.is_in_maintenance),
             "failing_check": frozenset(member.name for member in failing),
             "stopped": frozenset(member.name for member in failing if not member.still_runs),
             "hanging_check": frozenset(member.name for member in failing if member.check_hangs),
-            "keeping_clients": frozenset(m.name for m in in_use if m.keeps_clients and not m.goes_by_times),
+            "keeping_clients": frozenset(m.name for m in marked_in_use if m.keeps_clients and not m.goes_by_times),
             "cordons": self._actuator.cordons(),
             "repaired": frozenset(self._warm_ups_s),
         }
-        self._moving_clients = frozenset(own.name for own in members if own.drain_moves_clients)
-        self._returning_by_weight = frozenset(own.name for own in members if own.returns_by_weight and not own.held)
+        self._moving_clients = frozenset(own.name for own in marked if own.drain_moves_clients)
+        self._returning_by_weight = frozenset(own.name for own in marked if own.returns_by_weight and not own.held)
         by_weights = self._weighted().on_probation()
-        by_balancer = {own.name: self._first_share for own in in_use if own.partly and own.serving and own.has_weight}
+        by_balancer = {
+            own.name: self._first_share for own in marked_in_use if own.partly and own.serving and own.has_weight
+        }
         self._probation_shares = by_balancer | by_weights
         partly = reduced | by_weights.keys()
         return [replace(member, partly=True) if member.name in partly else member for member in in_use]
