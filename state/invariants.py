@@ -102,7 +102,7 @@ def budgets_hold(
     out = _ours(state, topology)
     for service, count in _counted(out, topology.service_of, topology, isolated).items():
         total = int(np.count_nonzero(topology.service_of == service))
-        policy = policies.of_size(topology.services[service], total).for_sessions
+        policy = policies.of_size(topology.services[service], total).if_weights_fail
         service_text = f" of {short}" if (short := topology.short_name(service)) else ""
         if count > policy.fraction_max * total + ROUNDING:
             return f"{count} of {total} nodes{service_text} out, allowed {policy.fraction_max:.2f}"
@@ -247,4 +247,4 @@ def _counted(
 def _policy_of_cluster(policies: ServicePolicies, topology: Topology, cluster: int) -> IsolationPolicy:
     service = topology.cluster_service(cluster)
     size = int(np.count_nonzero(topology.service_of == service))
-    return policies.of_size(topology.services[service], size).for_sessions
+    return policies.of_size(topology.services[service], size).if_weights_fail

@@ -90,7 +90,7 @@ class IsolationPolicy:
         cordon_mode, cordons_max: what is done about a bad host, and how many may be cordoned at a time.
         bad_host_s: for how long a bad host is avoided or cordoned.
         moves_sessions, session_price_s: whether users may lose their sessions, and the wait that is as bad as that.
-        may_leave_one: whether the limits are only the defaults for two nodes, which do not apply to moving sessions.
+        may_leave_one: whether the limits are only the defaults for two nodes; see `if_weights_fail`.
     """
 
     gravity_critical: float = 1.5
@@ -134,11 +134,9 @@ class IsolationPolicy:
     may_leave_one: bool = False
 
     @property
-    def for_sessions(self) -> IsolationPolicy:
-        """The limits of a drain that moves sessions. One of two nodes has no other way to lose its users."""
-        if self.may_leave_one and self.moves_sessions:
-            return replace(self, quorum=1, fraction_max=0.5, cluster_fraction_max=0.5)
-        return self
+    def if_weights_fail(self) -> IsolationPolicy:
+        """The limits for a node that keeps its users at any weight. One of two has no other way to lose them."""
+        return replace(self, quorum=1, fraction_max=0.5, cluster_fraction_max=0.5) if self.may_leave_one else self
 
     def rate(self, nodes: int) -> tuple[float, float]:
         """Tokens a second, and the size of the bucket, for a plant of `nodes`."""

@@ -30,6 +30,7 @@ _OF_THE_TICK = frozenset(
     {
         Guard.CAPACITY,
         Guard.CAPACITY_UNKNOWN,
+        Guard.CAPACITY_UNDONE,
         Guard.CAPACITY_PENDING,
         Guard.LOOK_AGAIN,
         Guard.EVIDENCE_TICKS,

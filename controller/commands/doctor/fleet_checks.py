@@ -191,7 +191,7 @@ def check_groups(doctor: Doctor) -> str:
     texts = {
         f"{counted(len(usable), 'group')} of {sizes_text} servers: one server of each may be isolated": usable,
         f"{named(pairs)}: with only two servers, a bad one gets a lower weight, if possible. By default it is "
-        "only drained to move its sessions (isolation.quorum)": pairs,
+        "only drained if its users stay with it at any weight (isolation.quorum)": pairs,
         f"{named(backed_up)}: if it fails, IACE can drain it in favour of its backup": backed_up,
         f"{len(problems)} too small for an isolation: {named(problems)}": problems,
     }

@@ -76,7 +76,7 @@ class SessionWatch:
         draft = situation.draft
         progress = self._progress[node]
         index = situation.part.view.topology.index[node]
-        drain = Candidate(replace(situation, policy=situation.policy.for_sessions), index, Origin.SESSIONS)
+        drain = Candidate(replace(situation, policy=situation.policy.if_weights_fail), index, Origin.SESSIONS)
         if node in draft.state.in_flight():
             return None
         decided, progress.decided = progress.decided, None

@@ -14,7 +14,9 @@ import numpy as np
 
 from metrics.fleet.account import PATIENCE_S
 from metrics.observation import Floats, PerNode
+from state.nodes.evidence.workload import HARM_TIMES
 
+WINDOWS_MIN = 3  # from which a trend can be told from chance
 SPREADS = (0.7, 1.8)  # how much the work of requests may vary, as a multiple of its mean
 UNEVENNESS = (0.15, 0.7)  # how unevenly requests may reach a server; 1 is at random
 WORK_NOISE = 0.05  # the relative error with which even the right guess predicts the work
@@ -42,6 +44,16 @@ class Past(NamedTuple):
     open: Floats
     servers: Floats
     window_s: float
+
+    def comparable(self) -> "Past":
+        """Return it without the windows that had far fewer and yet far slower requests than the latest ones.
+
+        No queue explains that. The requests are lighter now, as in a scan for missing pages.
+        """
+        rate, is_open = self.rate[-WINDOWS_MIN:].mean(), self.open[-WINDOWS_MIN:].mean()
+        is_other = (HARM_TIMES * self.rate < rate) & (self.open / self.rate > HARM_TIMES * is_open / rate)
+        is_other[-WINDOWS_MIN:] = False
+        return Past(self.rate[~is_other], self.open[~is_other], self.servers[~is_other], self.window_s)
 
 
 class Guesses(NamedTuple):

@@ -7,14 +7,13 @@ import numpy as np
 from metrics.fleet.account import PATIENCE_S
 from metrics.observation import Bools, Floats
 from state.nodes.capacity import forecast
-from state.nodes.capacity.forecast import Guesses, Past
+from state.nodes.capacity.forecast import WINDOWS_MIN, Guesses, Past
 from state.nodes.evidence.queueing import MORE_DEVIATIONS
-from state.nodes.evidence.workload import FEWER
+from state.nodes.evidence.workload import FEWER, Work
 
 RETRIED = 0.3  # the share of failed requests that users are assumed to send again
 DEMAND_S = 45.0  # over which the demand is averaged, unless it has risen beyond chance
 HORIZON_S = 18.0  # for which an overload of the peers lasts until it is undone, besides two ticks to see it
-WINDOWS_MIN = 3  # from which a trend can be told from chance
 
 
 class Peers(NamedTuple):
@@ -24,6 +23,7 @@ class Peers(NamedTuple):
         guesses: those for one of the peers that fill up first.
         part: the part of the peers' requests that it gets.
         open_now: its open requests.
+        cost_now_s: what a request there costs its user, as measured.
         failed: the share of its requests that fail.
         horizon_s: how far ahead their wait is forecast.
         is_seen_promptly: whether the source counts requests when they arrive, and so shows an overload in seconds.
@@ -32,6 +32,7 @@ class Peers(NamedTuple):
     guesses: Guesses
     part: float
     open_now: float
+    cost_now_s: float
     failed: float
     horizon_s: float
     is_seen_promptly: bool
@@ -92,12 +93,13 @@ class Group(NamedTuple):
         servers = is_known.sum(axis=1)
         if np.count_nonzero(servers) < WINDOWS_MIN or not rates.any():
             return None
-        rate, _, errors, is_open = self.past.sum(axis=2, where=is_known)[:, servers > 0] / servers[servers > 0]
-        past = Past(rate, is_open, servers[servers > 0], self.window_s)
+        rate, ended, errors, is_open = self.past.sum(axis=2, where=is_known)[:, servers > 0] / servers[servers > 0]
+        past = Past(rate, is_open, servers[servers > 0], self.window_s).comparable()
         return Peers(
             guesses=forecast.fit(past, demand / self.size, self.request_limit),
             part=float(rates[fills_first].mean() / rates.sum()),
             open_now=float(is_open[-1]),
+            cost_now_s=Work(rate[-1], ended[-1], errors[-1], is_open[-1]).harm_s,
             failed=float(errors[-WINDOWS_MIN:].sum() / rate[-WINDOWS_MIN:].sum()),
             horizon_s=HORIZON_S + 2.0 * self.tick_s,
             is_seen_promptly=self.is_seen_promptly,

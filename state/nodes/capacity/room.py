@@ -32,6 +32,7 @@ class Limit(StrEnum):
     QUEUES = "queues"
     NEARLY_FULL = "nearly full"
     UNKNOWN_LOAD = "unknown load"
+    RECENT_UNDO = "recent undo"  # they seem to have room, but the latest step had to be undone
 
 
 class Room(NamedTuple):

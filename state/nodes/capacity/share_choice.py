@@ -6,6 +6,7 @@ module knows only numbers, and `watch.py` connects it to the governor.
 Source: docs/capacity.md.
 """
 
+from collections.abc import Sequence
 from typing import NamedTuple
 
 import numpy as np
@@ -13,7 +14,7 @@ import numpy as np
 from metrics.observation import Floats
 from state.nodes.capacity.bad_server import BadServer
 from state.nodes.capacity.peers import HORIZON_S, RETRIED, Group, Peers
-from state.nodes.capacity.room import SHARES, WORSE, Room, by_forecast
+from state.nodes.capacity.room import SHARES, UNKNOWN_MORE, WORSE, Limit, Room, by_forecast
 from state.nodes.evidence.workload import HARM_TIMES
 
 RISK = 0.5  # up to this share of their response time, a longer wait at the peers counts twice
@@ -46,9 +47,9 @@ class Outlook(NamedTuple):
         """Return the requests a second that the peers get in addition if the server keeps this share."""
         return float(np.interp(share, SHARES, self.peers_rates[:PRESENT]) - self.peers_rates[FULL])
 
-    def is_far_better(self, share: float) -> bool:
-        """Whether users would pay less than half as much with this share as with the full one."""
-        return bool(HARM_TIMES * np.interp(share, SHARES, self.costs_s[:PRESENT]) < self.costs_s[FULL])
+    def cost_s(self, share: float) -> float:
+        """Return the cost of a request in the whole group if the server keeps this share."""
+        return float(np.interp(share, SHARES, self.costs_s[:PRESENT]))
 
 
 def outlook(bad: BadServer, group: Group, demand: float) -> Outlook | None:
@@ -88,25 +89,79 @@ def outlook(bad: BadServer, group: Group, demand: float) -> Outlook | None:
     return Outlook(shares, costs_s, peers_s, peers_rates, peers, group.size, room)
 
 
-def best_share(outlook: Outlook, lowest: float, *, has_weight: bool) -> float:
+def best_share(outlook: Outlook, lowest: float, *, has_weight: bool, is_cautious: bool = False) -> float:
     """Return the share from `lowest` on that costs least, including the price of the change.
 
-    A lower share than the present one needs room at the peers. No share may give them more than they can probably
-    answer, since second tries keep an overload alive after its cause is gone. Without a weight, a server gets all of
-    its requests or none. With one, it is drained among busy peers only if that is clearly better than the lowest
-    weight, which can be corrected and shows its recovery.
+    Holding back has a price too, so the more users gain, the fuller the peers may get:
+
+    | the cost falls | the peers are filled up to |
+    |---|---|
+    | at all | their room |
+    | by `CHANGE_PRICE` | their probable capacity; second tries would keep an overload alive after its cause is gone |
+    | to half of that with the full share | any load at which the forecast still says so, in steps of a weight |
+
+    Beyond their room, each step of a weight gives them only a little more, so that an overload shows while it is small.
+    Peers without any room get nothing more, since a lull would sooner or later pass for a gain.
+    IACE `is_cautious` after an undo and in a surge. The peers must then have room, and a lower share halve the cost.
+
+    Without a weight, a server gets all of its requests or none. With one, it is drained among busy peers only if that
+    is clearly better than the lowest weight, which can be corrected and shows its recovery. If the peers have room for
+    good, a drain takes the place of the lowest weight.
     """
-    shares = outlook.shares
+    shares, costs_s = outlook.shares, outlook.costs_s
     present = float(shares[PRESENT])
     if outlook.peers_s[FULL] > outlook.peers.guesses.patience_s / 2.0:  # so many users give up that nothing is gained
         return 1.0
-    is_possible = shares >= min(max(lowest, outlook.room.needed), present)
-    is_possible &= outlook.peers_rates <= outlook.peers.capacity(doubt=0.5) if has_weight else shares % 1.0 == 0.0
+    has_capacity = outlook.peers_rates <= outlook.peers.capacity(doubt=0.5)
+    is_possible = (shares >= min(outlook.room.needed, present)) & (has_capacity | (not has_weight))
+    is_far_better = HARM_TIMES * costs_s < costs_s[FULL]
+    if is_cautious:
+        is_possible &= is_far_better | (shares >= present)
+    elif outlook.room.limit is not Limit.NEARLY_FULL:
+        _, more, _ = UNKNOWN_MORE.values()
+        is_small_step = outlook.peers_rates <= (1.0 + more) * outlook.peers_rates[PRESENT]
+        is_better = has_capacity & ((1.0 + CHANGE_PRICE) * costs_s < costs_s[PRESENT])
+        is_possible |= is_small_step & (is_better | is_far_better) if has_weight else is_better
+    is_possible &= (shares >= min(lowest, present)) & (has_weight | (shares % 1.0 == 0.0))
     if has_weight and not outlook.room.allows(0.0, is_reversible=False):
-        is_possible[0] &= outlook.costs_s[1] > WORSE * outlook.costs_s[0]
+        is_possible[0] &= is_far_better[0] or costs_s[1] > WORSE * costs_s[0]
+    elif is_possible[0]:
+        is_possible[1] = False
     is_possible[FULL] = True
-    price_s = CHANGE_PRICE / outlook.size * outlook.costs_s[PRESENT] * (shares != present)
-    return float(shares[np.argmin(np.where(is_possible, outlook.costs_s + price_s, np.inf))])
+    price_s = CHANGE_PRICE / outlook.size * costs_s[PRESENT] * (shares != present)
+    return float(shares[np.argmin(np.where(is_possible, costs_s + price_s, np.inf))])
+
+
+def is_worth_undoing(outlook: Outlook, share: float) -> bool:
+    """Whether users clearly gain if the server's share rises to `share`, which gives them its fault again.
+
+    A queue by chance looks like the beginning of an overload. So a request at the fullest peers must already cost as
+    much as it would with the full share, or a quarter of the users' patience.
+    """
+    peers, costs_s = outlook.peers, outlook.costs_s
+    has_begun = peers.cost_now_s >= min(costs_s[FULL], peers.guesses.patience_s / 4.0)
+    return bool(has_begun and costs_s[PRESENT] >= (1.0 + CHANGE_PRICE) * outlook.cost_s(share))
+
+
+def is_risk_without_gain(steady: Outlook, share: float) -> bool:
+    """Whether the peers are filled beyond their room, although the recent forecasts prefer the higher `share`."""
+    return bool(steady.shares[PRESENT] < steady.room.needed and steady.costs_s[PRESENT] > steady.cost_s(share))
+
+
+def is_worth_ending(outlook: Outlook, *, is_surging: bool) -> bool:
+    """Whether a server that needs a part of its requests back should get all of them, because it cannot get a part.
+
+    Its weight can be lowered again later. Until then, users must not fare far worse than now.
+    """
+    present_s, full_s = outlook.costs_s[[PRESENT, FULL]]
+    has_clear_gain = present_s > WORSE * outlook.costs_s.min() or (is_surging and present_s > full_s)
+    return bool(has_clear_gain and full_s <= HARM_TIMES * present_s)
+
+
+def steady_costs_s(outlooks: Sequence[Outlook]) -> Floats:
+    """Return the median costs of these outlooks, for the shares of the last. A single one follows each lull."""
+    costs_s = np.median([earlier.costs_s[:PRESENT] for earlier in outlooks], axis=0)
+    return np.append(costs_s, np.interp(outlooks[-1].shares[PRESENT], SHARES, costs_s))
 
 
 def is_worth_moving(outlook: Outlook, rate: float, saved_s: float) -> bool:

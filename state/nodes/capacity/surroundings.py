@@ -13,7 +13,8 @@ from metrics.observation import Bools, Floats, NodeId, RequestCounts
 from state.governor_inputs import Draft, NodeView
 from state.journal.records import NodeRecord, NodeStatus
 from state.nodes.capacity import room
-from state.nodes.capacity.peers import WINDOWS_MIN, Group
+from state.nodes.capacity.forecast import WINDOWS_MIN
+from state.nodes.capacity.peers import Group
 from state.nodes.capacity.room import Room
 from state.nodes.evidence.evidence import Evidence
 from state.nodes.evidence.workload import (
@@ -223,9 +224,12 @@ class Surroundings:
         column = int(np.count_nonzero(members[: self.index]))
         if self.work and (counted := workload.of(self.index)) and self.work.started > counted.started:
             started[:, column] = np.maximum(started[:, column], self.work.started)
-        has_slow_client = (workload.with_slow_clients(self.peers) | self.view.among(with_slow_clients))[members]
-        if has_slow_client.any() and self.usual is not None:  # its requests are open, but nobody waits behind them
-            is_open[:, has_slow_client] = self.usual.duration_s * started[:, has_slow_client]
+        by_log = workload.with_slow_clients(self.peers)[members]
+        is_odd = self.view.among(with_slow_clients)[members]
+        if (by_log | is_odd).any() and self.usual is not None:
+            # A slow client's requests are open, but nobody waits behind them. An earlier queue of many clients counts.
+            is_client = is_odd | (by_log & workload.were_prompt(members))
+            is_open[is_client] = self.usual.duration_s * started[is_client]
         baseline = self.isolation and self.isolation.baseline
         if workload.is_complete or not baseline or (peer := baseline.peers) is None or peer.open is None:
             return past

@@ -7,13 +7,15 @@ import numpy as np
 from metrics.fleet.account import PATIENCE_S
 from state.nodes.capacity import share_choice
 from state.nodes.capacity.bad_server import BadServer
-from state.nodes.capacity.peers import DEMAND_S, WINDOWS_MIN, Group
-from state.nodes.capacity.room import Room, lasting
+from state.nodes.capacity.forecast import WINDOWS_MIN
+from state.nodes.capacity.peers import DEMAND_S, Group
+from state.nodes.capacity.room import lasting
 from state.nodes.capacity.share_choice import Outlook
 from state.nodes.capacity.surroundings import Surroundings
 from state.nodes.evidence.workload import USELESS_ERRORS, Work, noticed_share
 
-HOLD_S = 15.0  # for which room must last, and for which no share is lowered after one had to be raised
+HOLD_S = 15.0  # for which room and gain must last, and for which no share is lowered after one had to be raised
+CAUTION_S = 6.0 * HOLD_S  # after an undo, for which only a severe fault is worth another try
 
 
 class TrackedServer:
@@ -22,22 +24,21 @@ class TrackedServer:
     Attributes:
         seen_s: the time of the latest forecast.
         held_until_s: before which no share in its group is lowered, because a change has yet to show or was undone.
-        was_undone: whether its share has had to be raised.
         peers_before_s: what a request cost at its peers before its isolation.
     """
 
     def __init__(self, server: Surroundings) -> None:
         self._bad = BadServer(server.share, failed=server.recorded_error_share)
         self._outlook: Outlook | None = None
-        self._rooms: dict[float, Room] = {}  # of recent forecasts, by their time
+        self._recent: dict[float, Outlook] = {}  # the forecasts, by their time
         self._with_slow_clients = server.odd_peers if server.judged_error_share >= USELESS_ERRORS else []
         self._changed_s = -math.inf if server.share == 1.0 else server.draft.now_s
         self._full_demand = 0.0
         self.group_name = server.group_name
-        self.was_undone = False
         self.seen_s = -math.inf
         overload = server.draft.state.limits.get(server.group_name)
-        self.held_until_s = -math.inf if overload is None else min(overload.since_s, server.draft.now_s) + HOLD_S
+        self._undone_s = -math.inf if overload is None else min(overload.since_s, server.draft.now_s)
+        self.held_until_s = self._undone_s + HOLD_S
         self.peers_before_s = server.usual.harm_s if server.usual else 0.0
         if baseline := server.isolation and server.isolation.baseline:
             own, peer = baseline.server, baseline.peers
@@ -67,16 +68,29 @@ class TrackedServer:
             demand = max(demand, self._full_demand)  # the windows lack the requests that have piled up at the server
         self.seen_s = now_s
         self._outlook = share_choice.outlook(bad, group, demand)
-        lasts_s = DEMAND_S if self.was_undone else HOLD_S  # the end of an overload looks like room
-        self._rooms = {at_s: room for at_s, room in self._rooms.items() if now_s - at_s < lasts_s}
+        lasts_s = DEMAND_S if self.was_undone(now_s) else HOLD_S  # the end of an overload looks like room
+        self._recent = {at_s: earlier for at_s, earlier in self._recent.items() if now_s - at_s < lasts_s}
         if self._outlook is not None:
-            self._rooms[now_s] = self._outlook.room
-            self._outlook = self._outlook._replace(room=lasting(list(self._rooms.values())))
+            self._recent[now_s] = self._outlook
+            self._outlook = self._outlook._replace(room=lasting([earlier.room for earlier in self._recent.values()]))
         return self._outlook
+
+    @property
+    def is_useless(self) -> bool:
+        """Whether it fails most of its requests."""
+        return self._bad.failed >= USELESS_ERRORS
+
+    def steady(self, latest: Outlook) -> Outlook:
+        """Return the `latest` forecast with the costs that the recent ones agree on."""
+        return latest._replace(costs_s=share_choice.steady_costs_s(list(self._recent.values())))
+
+    def was_undone(self, now_s: float) -> bool:
+        """Whether its share has lately had to be raised. After a restart, the journal's latest overload counts."""
+        return now_s - self._undone_s < CAUTION_S
 
     def note_undo(self, now_s: float) -> None:
         """Take in that its share is being raised."""
-        self.was_undone = True
+        self._undone_s = now_s
         self.held_until_s = now_s + HOLD_S
 
     def _learn(self, server: Surroundings, work: Work, group: Group) -> None:

@@ -88,14 +88,18 @@ class CapacityWatch:
                 return Choice(lowest, Limit.NONE)
             is_step = has_weight and room.needed < 1.0 - SHARES[1] and abs(room.needed - server.share) > SHARES[1]
             return Choice(room.needed if is_step else server.share, room.limit, is_waiting=server.usual is not None)
+        tracked = self._tracked[server.node]
+        outlook = tracked.steady(outlook)
+        limit = outlook.room.limit
         share = share_choice.best_share(outlook, lowest, has_weight=has_weight)
-        if self._tracked[server.node].was_undone and not outlook.is_far_better(share):
-            share = max(share, server.share)  # the forecast has been wrong, so only a severe fault is worth another try
+        if share < server.share and tracked.was_undone(draft.now_s):
+            share = share_choice.best_share(outlook, lowest, has_weight=has_weight, is_cautious=True)
+            limit = Limit.RECENT_UNDO if limit is Limit.QUEUES else limit
         if lowest < share < min(server.share, lowest + SHARES[1]):
             share = lowest
         is_waiting = share < server.share and self._is_on_hold(server)
         share = server.share if is_waiting else share
-        return Choice(share, outlook.room.limit, outlook.added_rate(share), is_waiting)
+        return Choice(share, limit, outlook.added_rate(share), is_waiting)
 
     def is_worth_moving(self, draft: Draft, view: NodeView, index: int, rate: float, saved_s: float) -> bool:
         """Whether users gain if the last `rate` requests a second leave a server, and each of them saves `saved_s`."""
@@ -153,26 +157,35 @@ class CapacityWatch:
         # Scrapes count only answers, so they cannot show how large a surge is once the peers are full.
         is_full = cause is ReturnCause.OVERLOAD and outlook.room.needed > server.share
         is_unmeasured = is_full and not outlook.peers.is_seen_promptly and server.is_surging
-        share = 1.0 if is_unmeasured else self._higher_share(server, outlook)
+        # Each second of a sudden load lengthens the queue, unless the server would add no capacity anyway.
+        is_sudden = has_lost_peer or (server.is_surging and not tracked.is_useless)
+        is_urgent = is_sudden or not outlook.peers.is_seen_promptly
+        share = 1.0 if is_unmeasured else self._higher_share(server, outlook, is_urgent=is_urgent)
         if share is None:
             return None
         tracked.note_undo(server.draft.now_s)
         return Shortage(server.node, Choice(share, outlook.room.limit, outlook.added_rate(share)), cause, facts)
 
-    def _higher_share(self, server: Surroundings, outlook: Outlook) -> float | None:
+    def _higher_share(self, server: Surroundings, outlook: Outlook, *, is_urgent: bool) -> float | None:
         """The share that relieves the peers of a withheld server; None if its present one is best."""
-        share = share_choice.best_share(outlook, server.share, has_weight=self._has_weight(server))
+        share = share_choice.best_share(
+            outlook, server.share, has_weight=self._has_weight(server), is_cautious=is_urgent
+        )
         is_burden = outlook.peers_s[PRESENT] > (1.0 + CHANGE_PRICE) * outlook.peers_s[FULL]
         if share <= server.share or not (is_burden or outlook.room.limit is Limit.NEARLY_FULL):
             return None
+        is_due = is_urgent or share_choice.is_worth_undoing(outlook, share)
         record = server.isolation
-        if share == 1.0:
-            return share
-        if record is not None and record.is_reduced and not record.zone:
+        if share < 1.0 and record is not None and record.is_reduced and not record.zone:
             # A step would only delay the return of a server that is recovering, unless its peers are short of room.
-            return share if server.shows_fault or outlook.room.unnoticed > server.share else None
-        # A drain, a probation and the shift of a zone can only end as a whole, which needs a clear gain.
-        return 1.0 if outlook.costs_s[PRESENT] > (1.0 if server.is_surging else WORSE) * outlook.costs_s.min() else None
+            if not (server.shows_fault or outlook.room.unnoticed > server.share):
+                return None
+        elif share < 1.0:  # a drain, a probation and the shift of a zone can only end as a whole
+            if not share_choice.is_worth_ending(outlook, is_surging=server.is_surging):
+                return None
+            share = 1.0
+        steady = self._tracked[server.node].steady(outlook)
+        return share if is_due or share_choice.is_risk_without_gain(steady, share) else None
 
     def _has_no_limit(self, server: Surroundings) -> bool:
         """Whether the peers are idle even with all requests, or their capacity is not in question."""
@@ -183,10 +196,12 @@ class CapacityWatch:
     def _needs_no_forecast(self, server: Surroundings, share: float) -> bool:
         """Whether even single workers keep up if a failing server has this share. A short queue beats a failure."""
         tracked = self._tracked.get(server.node)
-        return server.open_with(share) <= IDLE_MAX and server.loses_requests and not (tracked and tracked.was_undone)
+        was_undone = tracked is not None and tracked.was_undone(server.draft.now_s)
+        return server.open_with(share) <= IDLE_MAX and server.loses_requests and not was_undone
 
     def _has_weight(self, server: Surroundings) -> bool:
-        return server.node in server.view.servers.adjustable and self.policy.reduced_share <= SHARE_MAX
+        is_adjustable = server.node in server.view.servers.adjustable and self.policy.reduced_share <= SHARE_MAX
+        return is_adjustable and not server.attracts_requests
 
     def _is_on_hold(self, server: Surroundings) -> bool:
         in_group = (other for other in self._tracked.values() if other.group_name == server.group_name)
@@ -195,7 +210,7 @@ class CapacityWatch:
     def _room_without_forecast(self, server: Surroundings) -> Room:
         if server.open_with(0.0) <= IDLE_MAX or self.policy.load_max is not None:
             return UNLIMITED
-        return server.room_with_unknown_load(has_weight=self._has_weight(server) and not server.attracts_requests)
+        return server.room_with_unknown_load(has_weight=self._has_weight(server))
 
     def _outlook(self, server: Surroundings) -> Outlook | None:
         """The forecast for a bad server; None if its load or that of its peers is unknown."""

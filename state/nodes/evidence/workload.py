@@ -39,6 +39,7 @@ BUSY_PERIOD_MAX_S = 45.0
 OUTLASTED_S = 2.0 * BUSY_PERIOD_MAX_S  # a proof that reaches so far back needs no further wait
 LONG_REQUEST = 100.0  # response times that one request in millions takes, if their logarithm varies by 1
 CATCHING_UP_S = 2.0 * PATIENCE_S  # for the longest request, and the backlog behind it
+BACKLOG_TIMES = 10.0  # a wait of so many times the peers' is no queue by chance, if it also exceeds `CATCHING_UP_S`
 BACKLOG_MIN, BACKLOG_TICKS = 4.0, 5  # open requests that a node has worked off in so many ticks, if it is catching up
 USELESS_ERRORS = 0.5  # share of errors from which a node does almost no useful work
 CAUTION = 1.5  # standard deviations by which a share of errors may be too high
@@ -94,7 +95,7 @@ class Workload:
         self._latest = self._usual = np.zeros((len(Work._fields), 0))  # NaN where unknown
         # [2, N]: for how long each node has been measured, and its shortest usual duration lately.
         self._quiet = np.zeros((2, 0))
-        # [5, N] a tick: started requests, those open at its end, good answers, errors, and the mean open ones.
+        # [6, N] a tick: started requests, those open at its end, good answers, errors, the mean open ones, `is_prompt`.
         self._history: deque[NDArray[np.float32]] = deque(maxlen=HISTORY_TICKS)
         self._calm = CalmPeriods(len(Work._fields))
         self._has_instants = False  # whether those open requests are of single instants, and no means
@@ -126,7 +127,9 @@ class Workload:
         self._is_prompt = np.zeros_like(view.active) if not traffic or traffic.is_prompt is None else traffic.is_prompt
         is_open = latest[_Row.OPEN] if waiting is None else waiting
         started, ended, errors, mean_open = latest
-        self._history.append(np.array([started, is_open, ended - errors, errors, mean_open], np.float32))
+        self._history.append(
+            np.array([started, is_open, ended - errors, errors, mean_open, self._is_prompt], np.float32)
+        )
         age_s, quiet_s = np.nan_to_num(self._quiet[0]) + tick_s * np.isfinite(latest[_Row.OPEN]), self._quiet[1]
         learned = self._usual + tick_s / np.clip(age_s, tick_s, max(USUAL_S, tick_s)) * (latest - self._usual)
         self._usual = np.where(np.isnan(learned), np.fmax(latest, self._usual), learned)
@@ -185,11 +188,18 @@ class Workload:
 
     def windows(self, nodes: Bools) -> Floats:
         """float64[4, W, n], the fields of `Work` of these nodes in consecutive windows, of which the last ends now."""
+        started, _, good, errors, is_open, _ = self._in_windows(nodes)
+        return np.array([started, good + errors, errors, is_open], np.float64)
+
+    def were_prompt(self, nodes: Bools) -> Bools:
+        """bool[W, n], the `windows` in which a log showed that at most one client waited at each of these nodes."""
+        return np.asarray(self._in_windows(nodes)[-1] > 0.0)
+
+    def _in_windows(self, nodes: Bools) -> NDArray[np.float32]:
         columns = np.flatnonzero(nodes)
         whole = len(self._history) + 1 - self._window_ticks  # the first windows after a start are only filled in part
         rows = islice(reversed(self._history), 0, max(1, whole), self._window_ticks)
-        started, _, good, errors, is_open = np.stack([row.take(columns, axis=1) for row in rows][::-1], axis=1)
-        return np.array([started, good + errors, errors, is_open], np.float64)
+        return np.stack([row.take(columns, axis=1) for row in rows][::-1], axis=1)
 
     def covers(self, view: NodeView) -> bool:
         """Whether the work of these nodes is counted at all; that of a QECS cluster is not."""
@@ -330,6 +340,15 @@ class Workload:
             is_slower = FEWER * _duration_s(self._latest) > usual.duration_s
             untested_s[members & slow & ~(answers_fewer & is_slower)] = MEMORY_MAX_S
         return untested_s
+
+    def has_backlog(self, view: NodeView, suspects: Bools) -> Bools:
+        """bool[N], the suspects that answer too late for their users, while their peers hardly make users wait."""
+        durations_s = _duration_s(self._latest)
+        has_backlog = suspects & (durations_s > CATCHING_UP_S) & (self._latest[_Row.ENDED] > 0.0)
+        for index in np.flatnonzero(has_backlog).tolist():
+            peers = self.usual(view.group_of(index) & view.active & ~suspects)
+            has_backlog[index] = peers is not None and durations_s[index] > BACKLOG_TIMES * peers.duration_s
+        return np.asarray(has_backlog)
 
     def test_s(self, peers: Work) -> float:
         """For how long a slow node must answer fewer requests than these peers to show that it is not merely busy."""

@@ -298,6 +298,8 @@ def _lacks_capacity(candidate: Candidate) -> Objection:
         return replace(figures, reported_as=Guard.CAPACITY_PENDING)
     if choice.limit is Limit.UNKNOWN_LOAD:
         return replace(figures, reported_as=Guard.CAPACITY_UNKNOWN)
+    if choice.limit is Limit.RECENT_UNDO:
+        return replace(figures, reported_as=Guard.CAPACITY_UNDONE)
     return replace(figures, detail=choice.limit.value if choice.limit is Limit.NEARLY_FULL else "")
 
 
@@ -580,6 +582,11 @@ class Guard(StrEnum):
         "capacity_unknown",
         kind=Kind.SAFETY,
         note="Reported in place of `capacity` if IACE has [no response times](capacity.md#what-iace-needs).",
+    )
+    CAPACITY_UNDONE = Row(
+        "capacity_undone",
+        kind=Kind.SAFETY,
+        note="Reported in place of `capacity` for 90 s [after an undo](capacity.md#the-rule), if the peers have room.",
     )
     NOT_PROBED = Row("not_probed", readmission=_awaits_probe)
     CAPACITY_PENDING = Row(

@@ -6,12 +6,14 @@ import pytest
 from benchmarked_fleets import compared
 from governed_together import Run, all_governed, governs, own_result  # noqa: F401 - fixtures that pytest finds here
 
+from controller.config import loader
 from controller.views.report.event_text import lack_of_room, sentence
 from controller.views.report.timeline import timeline, undone_isolations
 from metrics.fleet.activity import ActivityEvidence
 from state.journal.journal import restored
 from state.machine.event import EventKind
 from state.nodes.capacity.room import Limit
+from state.nodes.capacity.tracking import CAUTION_S
 from state.nodes.capacity.watch import CapacityWatch, Choice
 from state.nodes.guards.guards import Guard
 from state.nodes.return_causes import ReturnCause
@@ -19,7 +21,7 @@ from testbed.harm import tolerated_s
 from testbed.scoreboard.cases import draw_cases
 from testbed.scoreboard.references import chance_of
 from testbed.scoreboard.runs import Variant, govern
-from testbed.simulated.governed_queues import GovernedQueues
+from testbed.simulated.governed_queues import BY_COUNTERS, GovernedQueues, by_counters, merged
 from testbed.simulated.queueing_servers import Client, QueueingServers, Service, SimulatedHAProxy
 from testbed.simulated.random_fleets import Fleet, draw_fleet, with_random_users
 
@@ -180,11 +182,53 @@ def test_a_busy_service_with_little_to_gain_is_not_worse_off(governed):
     assert governed.servers.result().cost_s <= limit_s
 
 
-@governs(Run(with_random_users(draw_fleet(800121).service)))
-def test_a_mild_fault_gets_no_second_try_after_an_overload(governed):
-    """The balancer retries most of its errors, and each drain makes the single workers of its peers queue."""
-    (undo,) = undone(governed)
-    assert governed.of(EventKind.ISOLATION_INTENDED)[-1].at_s < undo.at_s
+def test_a_mild_fault_gets_its_second_try_only_after_a_pause():
+    """A short surge undoes the isolation. The operator reads that IACE waits, and the wait ends."""
+    service = Service(workers=8, rate=20.0, load=0.4, work="steady", fault="0.5 s late", fault_s=(60.0, 400.0))
+    governed = GovernedQueues(replace(service, length_s=280.0))
+    governed.servers.add_client(Client(100.0, work_s=service.work_s), 120.0, 130.0)
+    (undo,) = undone(governed.run())
+    second_try = next(event for event in governed.of(EventKind.ISOLATION_INTENDED) if event.at_s > undo.at_s)
+    assert second_try.at_s - undo.at_s >= CAUTION_S
+    assert Guard.CAPACITY_UNDONE in {refusal.guard for refusal in governed.refusals}
+
+
+PAIR = Service(1, 2, 8, 0.2, 20.0, "steady", "leastconn", fault="only errors", fault_s=(60.0, 200.0), length_s=110.0)
+
+
+@pytest.mark.quick
+def test_one_of_two_that_attracts_requests_and_fails_them_is_drained():
+    """`leastconn` prefers it at any weight. The second tries of its users are no surge that brings it back."""
+    governed = GovernedQueues(PAIR).run()
+    assert governed.servers.named["web1"].drained
+    assert governed.servers.result().failed < QueueingServers(PAIR).result().failed / 3.0
+
+
+def test_a_quorum_keeps_one_of_two_in_service():
+    """The operator has asked for two servers, so the one that attracts the requests is not drained."""
+
+    def with_quorum(servers):
+        config = loader.load(None, merged(BY_COUNTERS, {"isolation": {"quorum": 2}}))
+        return by_counters(servers)[0], config
+
+    governed = GovernedQueues(PAIR, with_quorum).run()
+    assert governed.of(EventKind.GRAVITY_WELL_CONFIRMED)
+    assert not governed.drains()
+
+
+def test_a_flood_of_errors_from_one_client_drains_neither_of_two():
+    """Its server gets most of the requests and fails them, but gives its usual good answers."""
+    governed = GovernedQueues(replace(PAIR, fault="", balance="roundrobin"))
+    governed.servers.add_client(Client(100.0, status=500, server="web1"), 60.0, 110.0)
+    assert not governed.run().drains()
+
+
+@pytest.mark.quick
+def test_a_backlog_far_beyond_the_queues_of_busy_peers_is_confirmed_early():
+    """Its users wait for over twenty seconds, and those of its peers for one. No queue by chance explains that."""
+    service = Service(800032, 6, 8, 0.7, 8.0, "reports", fault="five times as slow", fault_s=(90.0, 200.0))
+    governed = GovernedQueues(service).run(120.0)
+    assert [event.data["subject"] for event in governed.of(EventKind.GRAVITY_WELL_CONFIRMED)] == ["web1"]
 
 
 @governs(Run(with_random_users(draw_fleet(800126).service), 200.0))
@@ -288,7 +332,7 @@ def test_queues_by_chance_do_not_keep_a_slow_server_in_service(governed):
 def test_a_surge_brings_an_isolated_server_back(restarts):
     """Once the service needs its capacity, a slow server returns before its back-off ends, also after a restart."""
     service = Service(workers=8, rate=20.0, load=0.5, work="steady", fault="0.5 s late", surge=1.8, length_s=200.0)
-    governed = GovernedQueues(replace(service, fault_s=(90.0, 190.0))).run(130.0)
+    governed = GovernedQueues(replace(service, fault_s=(60.0, 220.0))).run(130.0)
     assert governed.drains()
     if restarts:
         governed.restart()

@@ -12,6 +12,7 @@ from state.nodes.evidence.workload import Work
 RATE = 20.0  # of each of four servers
 STEADY = [(RATE, 0.2)] * 24
 CARRIED_MORE = [(2.0 * RATE, 0.2)] * 12 + STEADY[:12]
+OVERLOADED = STEADY[:20] + [(1.3 * RATE, took_s) for took_s in (0.5, 1.0, 1.5, 2.0)]
 QUEUEING = [(0.5 * RATE, 0.2)] * 12 + [(RATE, 0.4 + 0.1 * window) for window in range(12)]
 
 
@@ -45,8 +46,63 @@ def test_a_worse_fault_is_worth_a_larger_step():
 
 def test_only_a_severe_fault_is_worth_a_second_try():
     """The peers have room in both cases."""
-    assert outlook(CARRIED_MORE, failed=1.0).is_far_better(0.0)
-    assert not outlook(CARRIED_MORE, failed=0.05).is_far_better(0.0)
+    for failed, expected in ((1.0, 0.0), (0.05, 1.0)):
+        forecast = outlook(CARRIED_MORE, failed=failed)
+        assert share_choice.best_share(forecast, 0.0, has_weight=True, is_cautious=True) == expected
+
+
+@pytest.mark.parametrize(
+    ("failed", "doubts", "is_lowered"),
+    [(1.0, {}, True), (0.01, {}, False), (1.0, {"is_cautious": True}, False)],
+)
+def test_a_clear_gain_is_worth_a_small_step_beyond_the_room(failed, doubts, is_lowered):
+    """The peers can probably take the requests, but IACE is not sure. After an undo it must be."""
+    forecast = outlook(CARRIED_MORE, failed=failed)._replace(room=room.Room(Limit.QUEUES, 0.8, 1.0, 1.0))
+    share = share_choice.best_share(forecast, 0.0, has_weight=True, **doubts)
+    assert (share < 0.8) == is_lowered
+    assert forecast.added_rate(share) <= 0.12 * 4.0 * RATE
+
+
+def test_no_gain_is_worth_a_step_in_a_nearly_full_service():
+    """The latest forecast is calm, but most recent ones have found no room."""
+    forecast = outlook(CARRIED_MORE, failed=1.0)._replace(room=room.Room(Limit.NEARLY_FULL, 1.0, 1.0, 1.0))
+    assert share_choice.best_share(forecast, 0.0, has_weight=True) == 1.0
+
+
+def test_one_odd_forecast_does_not_move_the_costs():
+    """It sees a queue that the two before it did not."""
+    calm = outlook(CARRIED_MORE)
+    assert share_choice.steady_costs_s([calm, calm, outlook(QUEUEING)]) == pytest.approx(calm.costs_s)
+
+
+@pytest.mark.parametrize(("now_s", "is_undone"), [(0.5, False), (3.0, True)])
+def test_an_undo_waits_until_users_fare_worse_than_with_the_fault(now_s, is_undone):
+    """The forecast sees an overload in both cases, but a queue by chance looks the same at first."""
+    forecast = outlook(OVERLOADED, share=0.1)
+    forecast = forecast._replace(peers=forecast.peers._replace(cost_now_s=now_s))
+    assert share_choice.is_worth_undoing(forecast, 1.0) == is_undone
+
+
+def test_a_lasting_forecast_of_an_overload_needs_no_measured_harm():
+    """The peers lack room, and the recent forecasts agree that the lower weight costs users more."""
+    assert share_choice.is_risk_without_gain(outlook(OVERLOADED, share=0.1), 1.0)
+    assert not share_choice.is_risk_without_gain(outlook(CARRIED_MORE, share=0.1), 1.0)
+
+
+@pytest.mark.parametrize(
+    ("best_s", "full_s", "is_surging", "ends"),
+    [(0.5, 1.5, False, True), (0.5, 9.0, False, False), (0.9, 1.5, True, False), (0.9, 0.95, True, True)],
+    ids=["a weight is clearly better", "the fault is far worse", "little to gain", "a surge needs all of it"],
+)
+def test_a_drain_ends_only_if_users_gain(best_s, full_s, is_surging, ends):
+    """A request costs 1 s with the drain. The server can only return with all of its requests."""
+    forecast = outlook(STEADY, share=0.0)._replace(costs_s=np.array([1.0, best_s, full_s, 1.0]))
+    assert share_choice.is_worth_ending(forecast, is_surging=is_surging) == ends
+
+
+def test_windows_with_other_requests_do_not_hide_the_room():
+    """A scan has brought many light requests. The peers work no more than before, and are not full."""
+    assert outlook([(RATE / 2.5, 0.1)] * 18 + [(RATE, 0.04)] * 6).room.needed < 1.0
 
 
 def test_the_limits_bound_the_share():
@@ -64,7 +120,7 @@ def test_peers_that_queue_get_nothing_more():
 
 def test_an_undo_is_the_same_decision():
     """A server with a low weight gets more requests once its peers queue."""
-    assert best(STEADY[:20] + [(1.3 * RATE, took_s) for took_s in (0.5, 1.0, 1.5, 2.0)], share=0.1) > 0.3
+    assert best(OVERLOADED, share=0.1) > 0.3
 
 
 def test_the_limit_of_the_balancer_bounds_the_capacity():

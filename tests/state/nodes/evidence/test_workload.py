@@ -88,6 +88,13 @@ def test_a_server_at_which_only_one_client_waits_is_not_crowded():
     assert workload.with_slow_clients(ALL).tolist() == [True, False, False, False]
 
 
+@pytest.mark.parametrize("is_prompt", [ALL, ~ALL])
+def test_each_window_remembers_whether_many_clients_waited(is_prompt):
+    """A quiet moment must not turn an earlier queue into the requests of a slow client."""
+    workload = workload_after((15, 8, 0.5, 0), is_prompt=is_prompt)
+    assert workload.were_prompt(ALL).tolist() == [is_prompt.tolist()] * 3
+
+
 def test_windows_do_not_overlap():
     """Each tick has the mean of five seconds, so every fifth one counts."""
     windows = workload_after((10, 8, 0.5, 0), (5, 12, 0.25, 0.5)).windows(ALL)

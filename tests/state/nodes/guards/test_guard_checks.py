@@ -59,7 +59,7 @@ def isolation(
     silent_peers=0,
     is_fleet=True,
     has_room=True,
-    knows_load=True,
+    limit=Limit.QUEUES,
     is_settling=False,
     may_be_client=False,
     follows_peer=False,
@@ -113,7 +113,6 @@ def isolation(
     evidence.failed_actions.add(Intent("key", IntentKind.ISOLATE, "n0", 0.0, 0.0), "refused", NOW_S - failed_ago_s)
     for _ in range(bad_ticks):
         evidence.detector.count(part.view)
-    limit = Limit.QUEUES if knows_load else Limit.UNKNOWN_LOAD
     capacity = SimpleNamespace(
         best_share=lambda *_: Choice(0.0 if has_room else 1.0, limit, is_waiting=is_settling),
         may_serve_a_broken_client=lambda *_: may_be_client,
@@ -261,7 +260,8 @@ CASES = [
     (Guard.BUDGET_ABSOLUTE, isolation, {"replaces_first": True, "absolute_max": 0}, {"absolute_max": 1}),
     (Guard.CAPACITY, isolation, {"has_room": False}, ORDERED),
     (Guard.CAPACITY, isolation, {**APPROVED, "has_room": False}, {"has_room": True}),
-    (Guard.CAPACITY_UNKNOWN, isolation, {"has_room": False, "knows_load": False}, {"has_room": True}),
+    (Guard.CAPACITY_UNKNOWN, isolation, {"has_room": False, "limit": Limit.UNKNOWN_LOAD}, {"has_room": True}),
+    (Guard.CAPACITY_UNDONE, isolation, {"has_room": False, "limit": Limit.RECENT_UNDO}, {"has_room": True}),
     (Guard.PAUSED, isolation, {"stopped_by": Guard.PAUSED}, {"stopped_by": None}),
     (Guard.AWAITS_PROOF, flooded, {"for_s": 18.0}, {"for_s": 24.0}),
     (Guard.SESSION_PRICE, session_guard, {"session_price_s": 101.0}, {"session_price_s": 90.0}),
