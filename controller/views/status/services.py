@@ -31,6 +31,7 @@ from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import BalancerNote
 from state.governor_inputs import NodeView
 from state.journal.records import POLICY, NodeStatus
+from state.nodes.guards.guards import Guard
 from state.nodes.isolation import Mode
 from state.status import ServerState, ServerStatus, ServiceStatus
 
@@ -50,7 +51,7 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
     problems = service_problems(status, view, samples, limits)
     incomparable = np.bincount(view.topology.service_of, view.findings.incomparable(), len(samples))
     notes = _first_notes(view)
-    with_relapse = {server.service for server in status.decided.servers.values() if _is_bad_on_probation(server)}
+    with_relapse = {server.service for server in status.decided.servers.values() if _has_relapsed(server)}
     summaries = []
     for index, (name, sample) in enumerate(samples.items()):
         fields = _fields(status, status.decided.services[name], sample)
@@ -255,7 +256,7 @@ def _notable_servers(status: DaemonStatus, view: NodeView, members: Sequence[int
         server, is_active = decided.servers.get(view.topology.nodes[index]), view.active[index]
         if server is None:
             continue
-        is_bad = server.server in decided.confirmed or _is_bad_on_probation(server)
+        is_bad = server.server in decided.confirmed or _has_relapsed(server)
         kinds = (
             server.server in decided.requests,
             is_active and is_bad and server.weight_share is None,
@@ -268,9 +269,10 @@ def _notable_servers(status: DaemonStatus, view: NodeView, members: Sequence[int
     return sorted(ranks, key=ranks.__getitem__)
 
 
-def _is_bad_on_probation(server: ServerStatus) -> bool:
+def _has_relapsed(server: ServerStatus) -> bool:
     """Whether a server has returned and looks bad. Its fault is known, so the status waits for no new confirmation."""
-    return server.state is ServerState.PROBATION and server.looks_bad
+    was_undone = server.refusal is not None and server.refusal.guard in (Guard.NO_HELP, Guard.CAPACITY_UNDONE)
+    return (was_undone or server.state is ServerState.PROBATION) and server.looks_bad
 
 
 def _server_text(node: NodeFields, *, is_serving: bool) -> str:
