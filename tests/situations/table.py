@@ -507,7 +507,7 @@ QUEUES = [
             replace(WITH_QUERIES, seed=seed),
             FAULTS["most workers stuck"],
             seconds(120),
-            limit=LOST_WORKERS if seed in (0, 2) else "",
+            limit=LOST_WORKERS if seed in (0, 6) else "",
         )
         for seed in range(10)
     ),
