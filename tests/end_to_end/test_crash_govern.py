@@ -85,8 +85,8 @@ class Life:
             return list(journal.entries())
 
 
-# What the console says besides events: of phases and their checks, of the plant, and of the API.
-SAID = re.compile(r"\[[^]]+\] ( |[A-Z_]+[:, ]|governing |the API answers |a tick is due )")
+# What the console says besides events: of phases and their checks, of the plant and its limits, and of the API.
+SAID = re.compile(r"\[[^]]+\] ( |[A-Z_]+[:, ]|governing |the API answers |a tick is due |limit (broken|holds again): )")
 
 
 def lines(entries):
