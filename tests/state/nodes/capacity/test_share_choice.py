@@ -105,6 +105,13 @@ def test_windows_with_other_requests_do_not_hide_the_room():
     assert outlook([(RATE / 2.5, 0.1)] * 18 + [(RATE, 0.04)] * 6).room.needed < 1.0
 
 
+def test_a_drain_takes_the_place_of_the_lowest_weight_if_the_peers_have_room():
+    """Otherwise a mild fault would stay at that weight, since the last step gains less than a change costs."""
+    forecast = outlook(CARRIED_MORE)
+    forecast.costs_s[0] = 1.001 * forecast.costs_s[1]
+    assert share_choice.best_share(forecast, 0.0, has_weight=True) == 0.0
+
+
 def test_the_limits_bound_the_share():
     """A server without a weight gets all of its requests or none."""
     assert best(CARRIED_MORE, lowest=0.1) == 0.1
