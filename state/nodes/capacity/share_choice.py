@@ -148,14 +148,15 @@ def is_risk_without_gain(steady: Outlook, share: float) -> bool:
     return bool(steady.shares[PRESENT] < steady.room.needed and steady.costs_s[PRESENT] > steady.cost_s(share))
 
 
-def is_worth_ending(outlook: Outlook, *, is_surging: bool) -> bool:
+def is_worth_ending(outlook: Outlook, *, is_demand_rising: bool) -> bool:
     """Whether a server that needs a part of its requests back should get all of them, because it cannot get a part.
 
-    Its weight can be lowered again later. Until then, users must not fare far worse than now.
+    Its weight can be lowered again later. Until then, users must not fare far worse than now. While the demand rises,
+    the forecast lags behind it, so the first sign of a shortage is enough.
     """
     present_s, full_s = outlook.costs_s[[PRESENT, FULL]]
-    has_clear_gain = present_s > WORSE * outlook.costs_s.min() or (is_surging and present_s > full_s)
-    return bool(has_clear_gain and full_s <= HARM_TIMES * present_s)
+    has_clear_gain = present_s > min(WORSE * outlook.costs_s.min(), full_s)
+    return is_demand_rising or bool(has_clear_gain and full_s <= HARM_TIMES * present_s)
 
 
 def steady_costs_s(outlooks: Sequence[Outlook]) -> Floats:

@@ -9,7 +9,7 @@ from state.nodes.capacity import share_choice
 from state.nodes.capacity.bad_server import BadServer
 from state.nodes.capacity.forecast import WINDOWS_MIN
 from state.nodes.capacity.peers import DEMAND_S, Group
-from state.nodes.capacity.room import lasting
+from state.nodes.capacity.room import WORSE, lasting
 from state.nodes.capacity.share_choice import Outlook
 from state.nodes.capacity.surroundings import Surroundings
 from state.nodes.evidence.workload import USELESS_ERRORS, Work, noticed_share
@@ -79,6 +79,12 @@ class TrackedServer:
     def is_useless(self) -> bool:
         """Whether it fails most of its requests."""
         return self._bad.failed >= USELESS_ERRORS
+
+    @property
+    def is_demand_rising(self) -> bool:
+        """Whether the latest forecast is for clearly more requests than the other recent ones."""
+        rates = [outlook.peers_rates[0] for outlook in self._recent.values()]
+        return bool(rates[-1] > WORSE * np.median(rates))
 
     def steady(self, latest: Outlook) -> Outlook:
         """Return the `latest` forecast with the costs that the recent ones agree on."""

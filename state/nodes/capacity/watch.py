@@ -175,17 +175,18 @@ class CapacityWatch:
         if share <= server.share or not (is_burden or outlook.room.limit is Limit.NEARLY_FULL):
             return None
         is_due = is_urgent or share_choice.is_worth_undoing(outlook, share)
-        record = server.isolation
+        record, tracked = server.isolation, self._tracked[server.node]
         if share < 1.0 and record is not None and record.is_reduced and not record.zone:
             # A step would only delay the return of a server that is recovering, unless its peers are short of room.
             if not (server.shows_fault or outlook.room.unnoticed > server.share):
                 return None
         elif share < 1.0:  # a drain, a probation and the shift of a zone can only end as a whole
-            if not share_choice.is_worth_ending(outlook, is_surging=server.is_surging):
+            if not share_choice.is_worth_ending(
+                outlook, is_demand_rising=server.is_surging and tracked.is_demand_rising
+            ):
                 return None
             share = 1.0
-        steady = self._tracked[server.node].steady(outlook)
-        return share if is_due or share_choice.is_risk_without_gain(steady, share) else None
+        return share if is_due or share_choice.is_risk_without_gain(tracked.steady(outlook), share) else None
 
     def _has_no_limit(self, server: Surroundings) -> bool:
         """Whether the peers are idle even with all requests, or their capacity is not in question."""

@@ -90,14 +90,14 @@ def test_a_lasting_forecast_of_an_overload_needs_no_measured_harm():
 
 
 @pytest.mark.parametrize(
-    ("best_s", "full_s", "is_surging", "ends"),
-    [(0.5, 1.5, False, True), (0.5, 9.0, False, False), (0.9, 1.5, True, False), (0.9, 0.95, True, True)],
-    ids=["a weight is clearly better", "the fault is far worse", "little to gain", "a surge needs all of it"],
+    ("best_s", "full_s", "is_demand_rising", "ends"),
+    [(0.5, 1.5, False, True), (0.5, 9.0, False, False), (0.9, 1.5, False, False), (0.9, 9.0, True, True)],
+    ids=["a weight is clearly better", "the fault is far worse", "little to gain", "a surge has begun"],
 )
-def test_a_drain_ends_only_if_users_gain(best_s, full_s, is_surging, ends):
+def test_a_drain_ends_only_if_users_gain(best_s, full_s, is_demand_rising, ends):
     """A request costs 1 s with the drain. The server can only return with all of its requests."""
     forecast = outlook(STEADY, share=0.0)._replace(costs_s=np.array([1.0, best_s, full_s, 1.0]))
-    assert share_choice.is_worth_ending(forecast, is_surging=is_surging) == ends
+    assert share_choice.is_worth_ending(forecast, is_demand_rising=is_demand_rising) == ends
 
 
 def test_windows_with_other_requests_do_not_hide_the_room():
