@@ -398,8 +398,8 @@ def test_a_log_that_does_not_fit_into_memory_gets_the_same_drain(iace, monkeypat
 
 @pytest.mark.proof
 def test_a_server_with_busy_peers_is_not_drained_at_once(iace):
-    """Each server has several requests open, so the daemon's check of capacity only allows a step."""
-    busy = [r._replace(ms=25 * r.ms) for r in healthy(servers=3, length_s=75)]
+    """Each server has many requests open, so the daemon's check of capacity only allows a step."""
+    busy = [r._replace(ms=100 * r.ms) for r in healthy(servers=3, length_s=75)]
     requests = with_fault(requests=busy, from_s=ZERO_S + 65)
     assert "IACE would have lowered its weight after" in iace(requests)[1]
     Path("iace.toml").write_text("[isolation]\nchecks_capacity = false\n")
