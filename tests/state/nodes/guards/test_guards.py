@@ -80,7 +80,7 @@ def by_lower_weight():
 
 
 def by_next_step():
-    return GovernedQueues(SPARE_WORKERS).run(110.0)
+    return GovernedQueues(SPARE_WORKERS).run(135.0)
 
 
 def by_repair():
