@@ -66,7 +66,7 @@ class GovernedQueues(LoopStage):
         plant, config = self._connect(frozenset())
         settings = governor_settings(config, dry_run=dry_run, daemon=True)
         settings = settings.with_isolation(**policy) if policy else settings
-        super().__init__(plant, settings, assessor(config), self._simulated_s, passed)
+        super().__init__(plant, settings, lambda: assessor(config), self._simulated_s, passed)
 
     def run(self, until_s: float | None = None) -> GovernedQueues:
         """Govern until this time, or to the end."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterable, Sequence
-from copy import deepcopy
 
 from controller.loop.executor import ActionExecutor
 from controller.loop.loop import Loop
@@ -64,6 +63,7 @@ class LoopStage:
     """A controller of a connected plant. After each decision it checks that the journal would restore its state.
 
     Args:
+        new_assessor: makes the assessor, at the start and after each restart.
         monotonic_s: the clock of the plant's observations.
         passed: the phases that the controller has passed.
 
@@ -76,7 +76,7 @@ class LoopStage:
         self,
         plant: Plant,
         settings: GovernorSettings,
-        assessor: PlantAssessor,
+        new_assessor: Callable[[], PlantAssessor],
         monotonic_s: Callable[[], float],
         passed: Sequence[Phase] = START_PHASES,
     ) -> None:
@@ -84,9 +84,9 @@ class LoopStage:
         self.events: list[Event] = []
         self.refusals: list[Refusal] = []
         self._replayed = DurableState(PhaseMachine(daemon=True))
-        self._unused_assessor = deepcopy(assessor)
+        self._new_assessor = new_assessor
         self._clock = SimulatedClock(monotonic_s)
-        self._loop = self._new_loop(plant, assessor, Governor(settings))
+        self._loop = self._new_loop(plant, new_assessor(), Governor(settings))
         self.submit(Started(1, plant.info.capabilities, {}))
         for phase in passed:
             self.submit(PhaseEnded(PhaseResult(phase, (CheckResult("a.check", CheckStatus.PASSED, ""),))))
@@ -198,7 +198,7 @@ class LoopStage:
         for _ in range(round(down_s / (plant.info.interval_s or 1.0))):  # a virtual plant has a tick a second
             self._advance()
             plant.observe(DEADLINE_S)
-        return plant, deepcopy(self._unused_assessor), ()
+        return plant, self._new_assessor(), ()
 
     def _advance(self) -> None:
         """Let the time of a tick pass, unless the plant does that when it is observed."""

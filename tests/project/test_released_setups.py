@@ -171,7 +171,7 @@ def isolated_in_cluster(config):
     plant = EmbeddedPlant(config.plant.nodes, config.plant.clusters, 0, clock=clock)
     plant.connect(DEADLINE_S)
     settings = governor_settings(config, dry_run=False, daemon=True)
-    with closing(LoopStage(plant, settings, assessor(config), clock.monotonic_s)) as stage:
+    with closing(LoopStage(plant, settings, partial(assessor, config), clock.monotonic_s)) as stage:
         stage.tick(40)
         plant.inject({"id": "slow", "kind": "slow", "magnitude": 0.3, "nodes": ["node-0003"]}, key="slow", epoch=1)
         stage.until(EventKind.ISOLATION_INTENDED, 100)

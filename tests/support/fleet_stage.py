@@ -37,7 +37,7 @@ class FleetStage(LoopStage):
         clock = VirtualClock()
         self.plant = plant or VirtualFleet(clock, services or ["shop"], size, services=bool(services), **fleet)
         self.plant.clock = clock
-        super().__init__(self.plant, settings, FleetAssessor(), clock.monotonic_s, START_PHASES)
+        super().__init__(self.plant, settings, FleetAssessor, clock.monotonic_s, START_PHASES)
 
     def shown(self, server):
         """The fields of a server in `iace status` and the API, such as `status`, `guard` and `why`."""
