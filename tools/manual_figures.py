@@ -102,10 +102,9 @@ def _scoreboard_headline(tables: Tables) -> str:
         ["at any load", *(fleets[column] for column in columns)],
         ["with sessions, unusual clients and restarts", *(audit[column] for column in columns)],
     ]
-    untrue = "none" if audit["untrue"] == "0" else audit["untrue"]
     return (
-        f"{markdown([header, *rows])}\n\nIn {untrue} of those {audit['cases']} cases, IACE said something "
-        "that the clients' own records contradict."
+        f"{markdown([header, *rows])}\n\nThe clients' own records contradicted what IACE said in "
+        f"{audit['untrue']} of those {audit['cases']} cases."
     )
 
 
