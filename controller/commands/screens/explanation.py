@@ -129,7 +129,8 @@ def _server_refusals(data: ExplanationFields, node: NodeFields) -> Iterator[str]
     for item in refusals:
         guard = item.get("guard")
         lasts = item.get("lasts", True)
-        is_over = item.get("rule") == ("isolate" if is_isolated else "restore") or (guard == "backoff" and not lasts)
+        is_outdated = not lasts and (guard == "backoff" or node.get("status") == "probation")
+        is_over = is_outdated or item.get("rule") == ("isolate" if is_isolated else "restore")
         is_explained = guard == "observe_only" and node.get("outlook") and node.get("guard")
         if not (is_over or is_explained or node.get("disposable")):  # the latter is never readmitted
             yield _refusal(item, subject)

@@ -123,7 +123,9 @@ def _condition(service: ServiceFields) -> str:
     if service.get("unjudged"):
         return f"not judged: {service['unjudged']}"
     if unseen:
-        return f"no measurements of {counted(unseen, 'server')}"
+        on_probation = ", ".join(service.get("on_probation") or ())
+        missing = f"no measurements of {counted(unseen, 'server')}"
+        return f"{missing}; on probation: {on_probation}" if on_probation else missing
     if service.get("is_healthy", (service.get("error_ratio") or 0.0) < ERRORS_NAMED):
         return "healthy"
     return "; ".join(["no bad server", *bad_shares({"error_ratio": service["error_ratio"]}, None, blind_spot(service))])

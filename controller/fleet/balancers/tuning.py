@@ -22,7 +22,7 @@ class Defence(Enum):
     RETRIES = (
         "retries",
         "repeats a failed request, so that most errors reach no user",
-        "more load when all servers fail, and a POST that is repeated may take effect twice",
+        "more load when all servers fail, and a repeated request may take effect twice",
     )
     PASSIVE_CHECKS = (
         "passive checks",

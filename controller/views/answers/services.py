@@ -46,6 +46,7 @@ class ServiceFields(ServiceAdviceFields):
     bad: Annotated[int, "Servers in service that are far worse than their peers.", 0]
     reduced: NotRequired[Annotated[int, "Servers in service whose weight IACE has reduced.", 0]]
     unseen: Annotated[int, "Servers in service without measurements.", 0]
+    on_probation: NotRequired[Annotated[list[str], "Up to 3 servers that have returned, and are on probation.", []]]
     too_few: Annotated[bool, "Whether it has too few servers for one to be isolated."]
     mode: Annotated[str, "What is done about a bad server: observe, approve or act."]
     inactive: Annotated[str | None, "Why the mode has no effect now, as in a dry run; else null."]

@@ -199,6 +199,14 @@ class ServerTexts:
         return self.server.looks_bad and self.state in (ServerState.SUSPECT, ServerState.BAD, ServerState.PROBATION)
 
     @property
+    def _was_worse(self) -> bool:
+        """Whether its fault is confirmed, and its figures are still worse than those of its peers."""
+        own, peers = self.server.finding.own, self.server.finding.peers
+        return (
+            self.server.state is ServerState.BAD and own is not None and peers is not None and own.value > peers.value
+        )
+
+    @property
     def _is_untrusted(self) -> bool:
         """Whether it is a node of a QECS cluster whose latest evidence is not used."""
         is_judged = self.state in (ServerState.HEALTHY, ServerState.SUSPECT, ServerState.BAD)
@@ -238,6 +246,7 @@ class ServerTexts:
                     "untrusted": self._is_untrusted,
                     "failing": server.failing_share is not None,
                     "slower": self.name in findings.counts.slower,
+                    "was_worse": self._was_worse,
                 }
             case ServerState.NO_DATA:
                 cases = {"known_cause": findings.missing_data_of(self.name) is not None}

@@ -26,7 +26,7 @@ from metrics.shell_text import iace_command
 from state.governor_inputs import NodeView
 from state.journal.records import POLICY, NodeStatus
 from state.machine.event import EventKind
-from state.status import ServerState
+from state.status import HELD_OUT, ServerState
 
 FORKED = "its ledger has forked: its chain differs from the cluster's"
 UNUSED = "not in use"  # status of a waiting backup, a free slot or a server disabled by configuration
@@ -40,7 +40,10 @@ def nodes(status: DaemonStatus, out_max: int | None = None, among: NDArray[np.bo
     view = status.view
     if view is None:
         return []
-    order = np.argsort(-np.nan_to_num(status.scores, nan=-1.0), kind="stable")
+    # A server that was bad and has no measurements since comes after the bad ones, and before the healthy ones.
+    was_bad = view.among(status.decided.in_state(*HELD_OUT, ServerState.PROBATION))
+    without_score = np.where(was_bad, status.policies.common.gravity_critical, -1.0)
+    order = np.argsort(-np.where(np.isnan(status.scores), without_score, status.scores), kind="stable")
     if out_max is not None:
         is_out = view.among(status.decided.in_state(ServerState.ISOLATING, ServerState.ISOLATED)) | ~view.active
         order = order[is_out[order]][:out_max]

@@ -1,6 +1,7 @@
 """Describes each service as JSON: its figures, what is wrong with it, and what to do."""
 
 import math
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
 import numpy as np
@@ -52,9 +53,13 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
     incomparable = np.bincount(view.topology.service_of, view.findings.incomparable(), len(samples))
     notes = _first_notes(view)
     with_relapse = {server.service for server in status.decided.servers.values() if _has_relapsed(server)}
+    on_probation = defaultdict[str, list[str]](list)
+    for server in status.decided.in_state(ServerState.PROBATION).values():
+        on_probation[server.service].append(server.server)
     summaries = []
     for index, (name, sample) in enumerate(samples.items()):
         fields = _fields(status, status.decided.services[name], sample)
+        fields["on_probation"] = on_probation[name][:SERVERS_MAX]
         if account := view.findings.account(index):
             fields["account"] = account_fields(account)
         if index in notes:

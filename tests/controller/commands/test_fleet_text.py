@@ -115,6 +115,14 @@ def test_a_server_is_explained_without_names_of_guards():
     assert "not isolated" not in text(explanation_screen({"system": "fleet", "node": node, "not_done": [earlier]}))
 
 
+@pytest.mark.parametrize("lasts", [True, False])
+def test_a_server_on_probation_is_explained_by_present_refusals(lasts):
+    """What delayed an earlier isolation says nothing about this probation."""
+    refused = {"rule": "isolate", "because": "40 % of its group would be out of service", "lasts": lasts}
+    answer = {"system": "fleet", "node": {**NODE, "status": "probation"}, "not_done": [refused]}
+    assert ("not isolated" in text(explanation_screen(answer))) == lasts
+
+
 def test_a_shared_cause_is_named_once_instead_of_each_server():
     """The first line has the cause and its servers."""
     cause = {"text": "All 2 bad servers run on the host h1, none of the 6 healthy ones", "servers": ["s1", "s2"]}

@@ -23,6 +23,10 @@ from state.nodes.evidence.evidence import ServingChanges
 from testbed.real.fleet_nodes import changed
 
 BAD = ServerFault(60, 5000, "errors", ["shop/web-3", "api/web-2", "search/web-1"], share=0.3)
+RECOVERING = (
+    r"web-2 \(was bad a moment ago; now not clearly worse than its peers; "
+    r"recent figures for errors: [\d.]+ % of requests answered with an error, peers [\d.]+ %\)"
+)
 MODES = {"api": {"mode": "approve"}, "search": {"mode": "observe"}}
 ONLY_SHOP = {
     "fleet": {
@@ -197,7 +201,7 @@ def test_a_request_for_a_server_that_recovers_is_not_recommended(governing):
     assert fleet.daemon.approvals()
     assert fleet.submit(Approve("api/web-2")).guard == "not_bad"
     service = fleet.daemon.service("api")
-    assert service["problem"] == "web-2 (was bad a moment ago; now like its peers)"
+    assert re.fullmatch(RECOVERING, service["problem"])
     assert "iace approve" not in service["to_do"]
     fleet.until(lambda: not fleet.daemon.approvals())
     assert fleet.daemon.service("api")["problem"] is None
@@ -624,9 +628,23 @@ def test_a_service_that_is_slow_and_fails_has_both_problems(governing, monkeypat
 
 
 def test_a_server_that_has_recovered_is_not_called_bad(governing):
-    """Nobody should repair a server that is like its peers again."""
+    """Nobody should repair it. It is not called like its peers while its figures still differ from theirs."""
     fault = ServerFault(60, 130, "errors", ["api/web-2"], share=0.5)
     fleet = governing("shop", "api", settings={"services": {"api": {"mode": "observe"}}}, faults=[fault], ticks=80)
     assert "web-2 looks bad, and is not isolated (errors: " in fleet.daemon.services()[0]["problem"]
     fleet.until(lambda: fleet.daemon.services()[0]["to_do"] == "Nothing")
-    assert fleet.daemon.services()[0]["problem"] == "web-2 (was bad a moment ago; now like its peers)"
+    assert re.fullmatch(RECOVERING, fleet.daemon.services()[0]["problem"])
+    fleet.until(lambda: fleet.node("api/web-2")["why"] == "like its peers")
+
+
+def test_a_server_that_was_bad_is_listed_before_healthy_ones(governing):
+    """It has no measurements while it is drained. Its service names it during its probation."""
+    fault = ServerFault(60, 100, "errors", ["shop/web-3"], share=0.5)
+    fleet = governing("shop", "api", faults=[fault])
+    fleet.until(lambda: fleet.node("shop/web-3")["gravity"] is None)
+    assert fleet.daemon.nodes()[0]["node"] == "shop/web-3"
+    assert fleet.daemon.service("shop")["on_probation"] == []
+    fleet.until(lambda: fleet.node("shop/web-3")["status"] == "probation")
+    assert [fleet.daemon.service(name)["on_probation"] for name in ("shop", "api")] == [["shop/web-3"], []]
+    without_requests = {**fleet.daemon.service("shop"), "unseen": 1, "problem": None}
+    assert "on probation: shop/web-3" in text(overview([without_requests], {"total": 1}, 8))
