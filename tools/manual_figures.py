@@ -72,7 +72,7 @@ def _cluster_headline(tables: Tables) -> str:
     _, runs, well, named, wrong = tables["endings"][-1]
     return (
         f"{_cluster_isolated(tables)} Of {runs} runs with every kind of fault, {well} ended healthy. In {named}, IACE "
-        f"named a fault that remained, and {wrong} ended wrongly."
+        f"named a fault that remained, and {wrong} had neither result."
     )
 
 
@@ -103,7 +103,7 @@ def _scoreboard_headline(tables: Tables) -> str:
         ["with sessions, unusual clients and restarts", *(audit[column] for column in columns)],
     ]
     return (
-        f"{markdown([header, *rows])}\n\nThe clients' own records contradicted what IACE said in "
+        f"{markdown([header, *rows])}\n\nThe clients' own records contradicted a figure or verdict in IACE's API in "
         f"{audit['untrue']} of those {audit['cases']} cases."
     )
 
