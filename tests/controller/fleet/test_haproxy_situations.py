@@ -8,7 +8,7 @@ from dataclasses import replace
 import pytest
 
 from controller.fleet.balancers.backends import EVERY_BACKEND
-from controller.fleet.balancers.haproxy import HAProxyKind, drain
+from controller.fleet.balancers.haproxy import HAProxyKind, instance
 from controller.fleet.balancers.haproxy.drain import HAProxy
 from controller.fleet.balancers.haproxy.routing import BY_RULES, consistent_backends
 from controller.fleet.balancers.kind import Mark
@@ -29,7 +29,7 @@ CHECK = "check inter 200 rise 1 fall 1"
 @pytest.fixture
 def webs(monkeypatch):
     """Three web servers; IACE reads HAProxy's statistics at each call."""
-    monkeypatch.setattr(drain, "STATISTICS_S", 0.0)
+    monkeypatch.setattr(instance, "STATISTICS_S", 0.0)
     with ExitStack() as stack:
         yield [stack.enter_context(WebServer()) for _ in range(3)]
 
