@@ -8,6 +8,7 @@ checks that need them are skipped with the reason. Every call has a total deadli
 
 from __future__ import annotations
 
+import math
 from collections.abc import Collection, Mapping, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import dataclass, field
@@ -144,6 +145,10 @@ class Plant(Protocol):
         """
         del deadline_s
         raise UnsupportedError("observe")
+
+    def next_tick_in_s(self) -> float:
+        """The time until `observe` has a new tick; negative if it has one already, and infinite if that is unknown."""
+        return math.inf
 
     def remember(self, isolated: frozenset[NodeId]) -> None:
         """Remember the nodes that the caller's journal holds isolated; called before each `observe`.

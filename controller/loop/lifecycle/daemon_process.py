@@ -22,13 +22,13 @@ from controller.loop.lifecycle.daemon import Daemon, GovernJob
 from controller.loop.lifecycle.late_api import LateApi, serve_api
 from controller.loop.lifecycle.shared_leadership import SharedLeadership
 from controller.loop.lifecycle.standby import stand_by
+from controller.loop.lifecycle.tick_schedule import TickSchedule
 from controller.system import crash_report, restart, signals
 from controller.system.data_dir import DAEMON, JOURNAL, TELEMETRY
 from controller.system.scheduler import Job, JobScheduler
 from controller.system.threads import ThreadFailures
 from controller.views.api.port import RequestError
 from controller.views.report.progress import RunConsole
-from controller.views.telemetry.counters import TICK
 from metrics import errors
 from state.exit_codes import ExitCode, code_of
 from state.journal.journal import Journal
@@ -85,8 +85,9 @@ def _live(
     job: GovernJob, daemon: Daemon, console: RunConsole, failures: ThreadFailures, api_port: int | None
 ) -> ExitCode:
     schedule, meter, connection = job.config.schedule, daemon.connection.meter, daemon.connection
+    ticks = TickSchedule(daemon.tick, schedule.interval_s, connection.next_measurements_in_s, meter, connection.clock)
     jobs = [
-        Job(TICK, meter.scheduled(daemon.tick, schedule.interval_s, connection.clock), schedule.interval_s),
+        ticks.job,
         Job("lease", daemon.check_lease, RENEW_S),
         Job("files", daemon.exchange_files, FILES_S),
         Job("flush", daemon.flush, min(schedule.flush_s, job.config.store.flush_ticks * schedule.interval_s)),
@@ -112,6 +113,7 @@ def _live(
                         api.start()
                     if not scheduler.alive:
                         raise RuntimeError("the scheduler has stopped, so no tick would ever run again")
+                    ticks.restart_if_due(scheduler.run_now)
                     if job.reload_asked():
                         _reload(daemon, console)
                     if daemon.report_asked.is_set():

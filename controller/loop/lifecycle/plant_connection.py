@@ -223,6 +223,14 @@ class PlantConnection:
         """The destinations of telemetry, once the plant's name is known."""
         return self.publisher.sinks
 
+    def next_measurements_in_s(self) -> float:
+        """The time until the plant has new measurements; infinite if the schedule's interval is longer than its own."""
+        if "plant" not in vars(self):  # it is created with the first connection
+            return math.inf
+        wait_s = self.plant.next_tick_in_s()
+        is_followed = math.isfinite(wait_s) and self.job.config.schedule.interval_s <= self.plant.info.interval_s
+        return wait_s if is_followed else math.inf
+
     def give_up(self) -> None:
         """Abort all calls to the plant."""
         if self._bounded is not None:

@@ -34,7 +34,6 @@ from controller.views.report import report_files
 from controller.views.report.likely_cause import likely_cause
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_summary import ROWS_MAX, would_isolate
-from controller.views.telemetry.counters import TICK
 from controller.views.telemetry.server_states import unseen_nodes
 from controller.views.telemetry.sinks import prepare
 from metrics import errors
@@ -163,6 +162,7 @@ class _Run:
             raise driver.error
 
     def _drive_in_real_time(self, driver: Driver) -> None:
+        from controller.loop.lifecycle.tick_schedule import TickSchedule  # noqa: PLC0415 - it loads the scheduler
         from controller.system import scheduler  # noqa: PLC0415 - a virtual run need not wait for it
 
         def renew_lease() -> None:
@@ -174,11 +174,13 @@ class _Run:
                 driver.error = lost
 
         interval_s = self._config.schedule.interval_s
-        tick = self._connection.meter.scheduled(driver.tick, interval_s, self._connection.clock)
-        jobs = [scheduler.Job(TICK, tick, interval_s), scheduler.Job("lease", renew_lease, RENEW_S)]
-        with scheduler.JobScheduler(jobs):
+        connection = self._connection
+        ticks = TickSchedule(
+            driver.tick, interval_s, connection.next_measurements_in_s, connection.meter, connection.clock
+        )
+        with scheduler.JobScheduler([ticks.job, scheduler.Job("lease", renew_lease, RENEW_S)]) as jobs:
             while not driver.ended.wait(min(interval_s, WAKE_S)) and not driver.stopping:
-                pass
+                ticks.restart_if_due(jobs.run_now)
         driver.tick()  # ends the run after a signal, since the next scheduled tick may be far away
 
     def _lead(self, epoch: int) -> None:

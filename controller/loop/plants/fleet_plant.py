@@ -115,6 +115,7 @@ class FleetPlant(Plant):
         self._info: PlantInfo | None = None
         self._last: int | None = None
         self._delay_s = 0.0
+        self._next_tick_at = math.inf  # by the monotonic clock
         self._nodes = 0
         self._is_live = False
         self._renumbered = 0
@@ -177,10 +178,13 @@ class FleetPlant(Plant):
         """
         ends_s = time.monotonic() + deadline_s
         now_s = self._source.now_s(ends_s)
+        source_ahead_s = now_s - self._monotonic_s()
         if pace := self._source.new_pace(now_s, lambda: self._members(ends_s), ends_s):
             self._follow(pace, now_s)
         interval_s = self.info.interval_s
         latest = self._latest(now_s)
+        if not self._is_live:
+            self._next_tick_at = (latest + 1) * interval_s + self._delay_s - source_ahead_s
         count = min(CATCH_UP_TICKS, max(1, CATCH_UP_VALUES // max(1, self._nodes)))
         first = latest if self._last is None else max(self._last + 1, latest + 1 - count)
         if first > latest:
@@ -206,6 +210,10 @@ class FleetPlant(Plant):
         self._last = latest
         self._latest_tick = observations[-1].tick
         return observations
+
+    def next_tick_in_s(self) -> float:
+        """The time until the evidence of the next tick is complete; infinite for a source that is read live."""
+        return self._next_tick_at - self._monotonic_s()
 
     def remember(self, isolated: frozenset[NodeId]) -> None:
         """Remember which isolations the caller's journal holds, as balancers do not record who drained a node."""

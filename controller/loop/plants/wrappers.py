@@ -64,6 +64,10 @@ class WrappedPlant(Plant):
         """The plant's name, system and capabilities."""
         return self._plant.info
 
+    def next_tick_in_s(self) -> float:
+        """The time until `observe` has a new tick."""
+        return self._plant.next_tick_in_s()
+
     def remember(self, isolated: frozenset[NodeId]) -> None:
         """Remember the nodes that the caller's journal holds isolated."""
         self._plant.remember(isolated)

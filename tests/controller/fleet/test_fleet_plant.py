@@ -1,6 +1,7 @@
 """Observing a fleet through a real Prometheus that scrapes small servers every second."""
 
 import contextlib
+import math
 import time
 import urllib.request
 
@@ -108,6 +109,16 @@ def test_ticks_follow_the_clock_of_prometheus(fleet, monkeypatch):
     assert first.tick == first.plant_time_s
     assert real_time() - 1000 < first.plant_time_s <= real_time() - 1
     assert second.tick > first.tick
+
+
+def test_the_time_of_the_next_tick_is_known(fleet):
+    """It is unknown before the first reading, and at most one interval away after it. Then there is a new tick."""
+    with connected(fleet.prometheus) as plant:
+        assert plant.next_tick_in_s() == math.inf
+        last = latest(plant).tick
+        assert plant.next_tick_in_s() <= plant.info.interval_s
+        until(lambda: plant.next_tick_in_s() < -0.01)
+        assert plant.observe(DEADLINE_S)[0].tick == last + 1
 
 
 def test_missed_ticks_are_read_in_order(fleet):

@@ -8,7 +8,10 @@ from controller.loop.plants.wrappers import CHANGING, READING, ReadOnlyPlant
 from controller.plant import Plant
 from metrics.errors import UnsupportedError
 
-PASSED_ON = {"info", "remember", "note_repairs", "note_placement", "begin_batch", "service_settings", "close"}
+PASSED_ON = {
+    *("info", "next_tick_in_s", "remember", "note_repairs", "note_placement", "begin_batch", "service_settings"),
+    "close",
+}
 
 
 def test_a_dry_run_reads_and_changes_nothing():
