@@ -128,8 +128,9 @@ def _server_refusals(data: ExplanationFields, node: NodeFields) -> Iterator[str]
         yield f"{subject} not isolated: {plain_reason(guard)}"
     for item in refusals:
         guard = item.get("guard")
-        lasts = item.get("lasts", True)
-        is_outdated = not lasts and (guard == "backoff" or node.get("status") == "probation")
+        since_s = node.get("since_s")
+        is_of_earlier_state = since_s is not None and item.get("last_s", since_s) <= since_s
+        is_outdated = not item.get("lasts", True) and (guard == "backoff" or is_of_earlier_state)
         is_over = is_outdated or item.get("rule") == ("isolate" if is_isolated else "restore")
         is_explained = guard == "observe_only" and node.get("outlook") and node.get("guard")
         if not (is_over or is_explained or node.get("disposable")):  # the latter is never readmitted

@@ -119,13 +119,20 @@ def cluster_text(cluster: ClusterFields, gravity: str) -> str:
 
 
 def _condition(service: ServiceFields) -> str:
+    """How a service without a problem is, and which of its servers are on probation."""
+    named = service.get("on_probation")
+    if not named:
+        return _health(service)
+    more = service.get("on_probation_total", 0) - len(named)
+    return f"{_health(service)}; on probation: {', '.join(named)}" + (f" and {more} more" if more > 0 else "")
+
+
+def _health(service: ServiceFields) -> str:
     unseen = int(service["unseen"])
     if service.get("unjudged"):
         return f"not judged: {service['unjudged']}"
     if unseen:
-        on_probation = ", ".join(service.get("on_probation") or ())
-        missing = f"no measurements of {counted(unseen, 'server')}"
-        return f"{missing}; on probation: {on_probation}" if on_probation else missing
+        return f"no measurements of {counted(unseen, 'server')}"
     if service.get("is_healthy", (service.get("error_ratio") or 0.0) < ERRORS_NAMED):
         return "healthy"
     return "; ".join(["no bad server", *bad_shares({"error_ratio": service["error_ratio"]}, None, blind_spot(service))])

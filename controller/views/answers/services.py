@@ -47,6 +47,7 @@ class ServiceFields(ServiceAdviceFields):
     reduced: NotRequired[Annotated[int, "Servers in service whose weight IACE has reduced.", 0]]
     unseen: Annotated[int, "Servers in service without measurements.", 0]
     on_probation: NotRequired[Annotated[list[str], "Up to 3 servers that have returned, and are on probation.", []]]
+    on_probation_total: NotRequired[Annotated[int, "How many servers are on probation.", 0]]
     too_few: Annotated[bool, "Whether it has too few servers for one to be isolated."]
     mode: Annotated[str, "What is done about a bad server: observe, approve or act."]
     inactive: Annotated[str | None, "Why the mode has no effect now, as in a dry run; else null."]

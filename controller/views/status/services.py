@@ -60,6 +60,7 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
     for index, (name, sample) in enumerate(samples.items()):
         fields = _fields(status, status.decided.services[name], sample)
         fields["on_probation"] = on_probation[name][:SERVERS_MAX]
+        fields["on_probation_total"] = len(on_probation[name])
         if account := view.findings.account(index):
             fields["account"] = account_fields(account)
         if index in notes:

@@ -115,12 +115,13 @@ def test_a_server_is_explained_without_names_of_guards():
     assert "not isolated" not in text(explanation_screen({"system": "fleet", "node": node, "not_done": [earlier]}))
 
 
-@pytest.mark.parametrize("lasts", [True, False])
-def test_a_server_on_probation_is_explained_by_present_refusals(lasts):
-    """What delayed an earlier isolation says nothing about this probation."""
-    refused = {"rule": "isolate", "because": "40 % of its group would be out of service", "lasts": lasts}
-    answer = {"system": "fleet", "node": {**NODE, "status": "probation"}, "not_done": [refused]}
-    assert ("not isolated" in text(explanation_screen(answer))) == lasts
+@pytest.mark.parametrize("status", ["probation", "healthy"])
+@pytest.mark.parametrize(("last_s", "lasts", "is_shown"), [(90, False, False), (110, False, True), (90, True, True)])
+def test_a_server_is_explained_by_the_refusals_of_its_present_state(status, last_s, lasts, is_shown):
+    """It has returned at 100 s. What delayed its isolation before that says nothing about it now."""
+    refused = {"rule": "isolate", "because": "40 % of its group would be out", "lasts": lasts, "last_s": last_s}
+    answer = {"system": "fleet", "node": {**NODE, "status": status, "since_s": 100}, "not_done": [refused]}
+    assert ("not isolated" in text(explanation_screen(answer))) == is_shown
 
 
 def test_a_shared_cause_is_named_once_instead_of_each_server():

@@ -646,5 +646,8 @@ def test_a_server_that_was_bad_is_listed_before_healthy_ones(governing):
     assert fleet.daemon.service("shop")["on_probation"] == []
     fleet.until(lambda: fleet.node("shop/web-3")["status"] == "probation")
     assert [fleet.daemon.service(name)["on_probation"] for name in ("shop", "api")] == [["shop/web-3"], []]
-    without_requests = {**fleet.daemon.service("shop"), "unseen": 1, "problem": None}
-    assert "on probation: shop/web-3" in text(overview([without_requests], {"total": 1}, 8))
+    assert [fleet.daemon.service(name)["on_probation_total"] for name in ("shop", "api")] == [1, 0]
+    for unseen in (0, 1):
+        shop = {**fleet.daemon.service("shop"), "unseen": unseen, "problem": None}
+        assert text(overview([shop], {"total": 1}, 8)).endswith("on probation: shop/web-3\n")
+    assert text(overview([{**shop, "on_probation_total": 50}], {"total": 1}, 8)).endswith("shop/web-3 and 49 more\n")
