@@ -72,7 +72,7 @@ def _cluster_headline(tables: Tables) -> str:
     _, runs, well, named, wrong = tables["endings"][-1]
     return (
         f"{_cluster_isolated(tables)} Of {runs} runs with every kind of fault, {well} ended healthy. In {named}, IACE "
-        f"named a fault that remained, and {wrong} had neither result."
+        f"named a fault that remained, and {wrong} ended wrongly, for example with a fault unnamed."
     )
 
 
