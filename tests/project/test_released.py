@@ -33,15 +33,19 @@ from state.journal.journal import SCHEMA_VERSION, Journal, recover
 from state.journal.records import NodeStatus
 from state.journal.repair_records import RepairStage
 from state.machine.event import Event, EventKind
+from state.machine.server_machine import Stage
 from testbed.real.haproxy_server import HAProxyServer
 from testbed.real.nginx_stage import NginxServer
 from testbed.real.waiting import until
 from testbed.repository import RELEASED, ROOT, SHARED, unpack
 
-RELEASES = ("6d8effc", "b90c078", "344d1468", "f4ce911f", "75d583df", "471ceaa2", "c1f7cb0b")
+RELEASES = ("6d8effc", "b90c078", "344d1468", "f4ce911f", "75d583df", "471ceaa2", "c1f7cb0b", "bcb7b26a")
 NGINX, HAPROXY = "75d583df/nginx", "75d583df/haproxy"  # that release has a folder for each balancer
 REPAIRS, CLUSTER = "471ceaa2/haproxy", "471ceaa2/qecs"
 COOKIES, TRIALS, STEERED = "c1f7cb0b/haproxy", "c1f7cb0b/qecs", "c1f7cb0b/steered"
+STAGES = "bcb7b26a/haproxy"
+THREE_ROUTES = "bcb7b26a/three"
+DRIFT = "bcb7b26a/drift"
 DAEMONS = {
     "6d8effc": "6d8effc/govern-data",
     **{release: f"{release}/fleet-data" for release in RELEASES[1:4]},
@@ -51,6 +55,8 @@ DAEMONS = {
     CLUSTER: f"{CLUSTER}/qecs-data",
     COOKIES: f"{COOKIES}/haproxy-data",
     TRIALS: f"{TRIALS}/qecs-data",
+    STAGES: f"{STAGES}/haproxy-data",
+    THREE_ROUTES: f"{THREE_ROUTES}/three-data",
 }
 DRAINED, LOWERED = "web/127.0.0.1:38757", "pair/127.0.0.1:39787"  # at that nginx
 
@@ -118,6 +124,9 @@ def test_the_samples_have_no_paths_of_a_workplace(stored, release):
         (f"{DAEMONS[COOKIES]}/govern", 73, "bd420708a03b24c91b23ca311726a62f2b709feb6fac76850b8e9387e712c1ca"),
         (f"{DAEMONS[TRIALS]}/govern", 20, "471c909366513c170c5e0ed775c2cb6878529fbe34bc3640ddd9d3e6793aa9af"),
         (f"{STEERED}/steered-data/runs/1", 34, "0d1ffed261ee27b9ca286902a6651f1477251e3c6e5911d80ae71a87098e2216"),
+        (f"{DAEMONS[STAGES]}/govern", 140, "f640f5b92ae2b603d93c6c58b40080c61f357819458abeca7d43fb6c93794e13"),
+        (f"{DAEMONS[THREE_ROUTES]}/govern", 8, "da3352c952399743a56ef033d7c10f558242f9f49ffa651911016adc95ec85bf"),
+        (f"{DRIFT}/drift-data/runs/1", 22, "c7dba92eabe72b0ea24ebc937bb0aed1a6a92789c8c1ea9de5dc69bad728a85e"),
     ],
 )
 def test_a_journal_is_whole(stored, journal, events, tip):
@@ -182,6 +191,8 @@ def test_a_daemon_goes_on_with_what_its_operators_had_decided(stored):
         (f"{DAEMONS[CLUSTER]}/govern", "gas", 350, None),
         (f"{DAEMONS[COOKIES]}/govern", "error_ratio", 142, None),
         (f"{DAEMONS[TRIALS]}/govern", "gas", 396, None),
+        (f"{DAEMONS[STAGES]}/govern", "error_ratio", 199, None),
+        (f"{DAEMONS[THREE_ROUTES]}/govern", "gas", 140, None),
     ],
 )
 def test_telemetry_is_whole(stored, store, kpi, count, first):
@@ -213,7 +224,7 @@ def test_waiting_points_reach_influxdb(stored):
     assert len(sent) == 304
 
 
-@pytest.mark.parametrize("release", [*RELEASES[:4], NGINX, REPAIRS, COOKIES])
+@pytest.mark.parametrize("release", [*RELEASES[:4], NGINX, REPAIRS, COOKIES, STAGES])
 def test_a_token_is_still_an_operators(stored, release):
     """Tokens remain valid after an upgrade."""
     token = (stored / release / "ops.token").read_text(encoding="utf-8").strip()
@@ -284,7 +295,7 @@ def test_a_ledger_goes_on_from_its_last_block(stored, tmp_path):
     ("schema", "pattern", "releases"),
     [
         ("report", "report.json", RELEASES),
-        ("proposal", "proposals/*.json", ("6d8effc", "c1f7cb0b")),
+        ("proposal", "proposals/*.json", ("6d8effc", "c1f7cb0b", "bcb7b26a")),
         ("canary", "canary.json", RELEASES[3:4]),
         ("backtest", "backtest.json", RELEASES[3:5]),
     ],
@@ -309,7 +320,7 @@ def test_proposals_are_still_proven_by_their_journal(stored, report, run, capsys
         assert "chain whole" in capsys.readouterr().out
 
 
-@pytest.mark.parametrize("release", DAEMONS)
+@pytest.mark.parametrize("release", [*DAEMONS, DRIFT])
 def test_a_configuration_is_read_without_a_complaint(stored, release, monkeypatch):
     """iace.toml needs no change after an upgrade."""
     monkeypatch.chdir(stored / release)
@@ -428,13 +439,14 @@ def test_a_daemon_knows_the_repairs_of_hosts(stored):
     assert set(state.out_of_service()) == {"shop/shop2", "cart/cart4", "web/web5", "api/api5"}
 
 
-def test_an_incident_of_the_second_format_is_explained_and_saved(stored, capsys, tmp_path):
+@pytest.mark.parametrize(("release", "at"), [(COOKIES, "2027-01-02T09:52:50Z"), (STAGES, "2027-01-03T13:12:50Z")])
+def test_an_incident_of_the_second_format_is_explained_and_saved(stored, release, at, capsys, tmp_path):
     """It needs no servers.db, and the answer keeps its fields."""
-    data_dir, file = stored / DAEMONS[COOKIES], tmp_path / "incident.json"
+    data_dir, file = stored / DAEMONS[release], tmp_path / "incident.json"
     (data_dir / "servers.db").unlink()
     options = ["--data-dir", str(data_dir), "--format", "json", "--save", str(file)]
     with mock.patch("time.time", return_value=4e9):
-        assert main(["explain", "shop/shop2", "--at", "2027-01-02T09:52:50Z", *options]) == 0
+        assert main(["explain", "shop/shop2", "--at", at, *options]) == 0
     answer = json.loads(capsys.readouterr().out)
     assert answer["saved"]["was_recorded"]
     assert answer.keys() >= json.loads((stored / COOKIES / "explain.json").read_text()).keys()
@@ -449,3 +461,32 @@ def test_a_steered_cluster_keeps_its_trials_proposals_and_ledger(stored):
     assert [main(["proposals", "verify", str(proposal), *options]) for proposal in proposals] == [0, 0]
     with closing(Ledger.recover(stored / TRIALS / "ledger" / "ledger")) as ledger:
         assert ledger.tip.height == 414
+
+
+def test_a_daemon_knows_the_stage_of_each_server(stored):
+    """It also knows why each has returned, the figures from before each drain, and which program has worked."""
+    state = state_of(stored, STAGES)
+    stages = {
+        "cart/cart4": Stage.DRAINED,
+        "editor/editor4": Stage.DRAINED,
+        "pair/pair2": Stage.REDUCED,
+        "web/web5": Stage.HELD,
+    }
+    assert {server: state.stage_of(server) for server in stages} == stages
+    assert state.nodes["pair/pair2"].weight_share == pytest.approx(0.06, abs=0.005)
+    for server, cause in {"shop/shop2": "needed", "api/api1": "time_limit", "api/api5": "operator"}.items():
+        assert (state.stage_of(server), state.stage_record(server).cause) == (Stage.PROBATION, cause)
+    assert state.nodes["cart/cart4"].baseline.symptom
+    assert state.nodes["editor/editor4"].baseline.symptom
+    assert state.proven_programs == {"a397514b"}
+
+
+def test_proposals_about_forecasts_are_proven(stored):
+    """That holds for the one of a daemon, and for the one of a run."""
+    data_dir = stored / DAEMONS[THREE_ROUTES]
+    of_daemon = data_dir / "govern/proposals/p-400680967072.json"
+    assert main(["proposals", "verify", str(of_daemon), "--data-dir", str(data_dir)]) == 0
+    of_run = stored / DRIFT / "drift-report/proposals/p-a82d7af85535.json"
+    assert (
+        main(["proposals", "verify", str(of_run), "--data-dir", str(stored / DRIFT / "drift-data"), "--run", "1"]) == 0
+    )
