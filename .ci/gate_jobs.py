@@ -27,7 +27,7 @@ AUDITS = {
 }
 # Decisions, detection, and the scoreboard itself.
 SCORED = (
-    *("state/nodes/", "state/governor", "controller/loop/loop.py", "controller/loop/plants/fleet_plant.py"),
+    *("state/nodes/", "state/governor", "controller/loop/loop.py", "controller/systems/fleet/plant.py"),
     *("controller/config/settings.py", "controller/fleet/balancers/weights.py"),
     *("metrics/fleet/", "controller/fleet/detection/", "controller/fleet/sources/", "controller/fleet/prometheus/"),
     *("testbed/audit/", "testbed/scoreboard/", "testbed/simulated/", "benchmarks/scoreboard.py"),

@@ -16,8 +16,8 @@ from typing import NamedTuple
 
 import figures
 
-from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.system.clock import VirtualClock
+from controller.systems.cluster.plants.embedded import EmbeddedPlant
 from metrics.cluster_assessor import Assessor
 from metrics.kpi import CATALOGUE, KpiStatus
 from metrics.observation import Observation

@@ -8,7 +8,6 @@ import qecs.routes
 import qecs.scenario
 from controller.backtest.rules import files as rule_files, traffic
 from controller.backtest.rules.formats import alerts
-from controller.cluster.ledger import ledger_audit
 from controller.commands import backtest, canary
 from controller.config import files as config_files
 from controller.fleet import nginx_config, readmission_process
@@ -19,10 +18,11 @@ from controller.fleet.live_log import files as live_files, follower, lines, sysl
 from controller.fleet.logs import files, formats, layouts, masking, parser, recognition, routes, servers, streams, tries
 from controller.incidents import incident
 from controller.leadership import journal_access
-from controller.loop.repair import runner
 from controller.proposals import builder
 from controller.recordings import json_reader, recording, samples, sections, tables
 from controller.system import documents, http_client, pipes, processes, strict_json, text
+from controller.systems.cluster.ledger import ledger_audit
+from controller.systems.fleet.repair import runner
 from controller.views.api import tokens
 from controller.views.report import report_files
 from metrics.anomaly import detector

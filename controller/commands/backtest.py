@@ -54,9 +54,9 @@ if TYPE_CHECKING:
     from controller.backtest.rules.files import RuleFile
     from controller.backtest.rules.traffic import Traffic, TrafficLog
     from controller.config.settings import Config
-    from controller.loop.plants.fleet_plant import FleetPlant
     from controller.recordings.recording import Recording
     from controller.replay.outcome import Outcome, SuspectsAt
+    from controller.systems.fleet.plant import FleetPlant
     from controller.views.report.rules_document import RuleComparison
 
 SCHEMA_VERSION = 1
@@ -359,7 +359,7 @@ def _read_ahead(plant: FleetPlant, from_s: float, to_s: float) -> Generator[Obse
 def connected(config: Config, data_dir: Path | None = None) -> Iterator[FleetPlant]:
     """Connect to the configured fleet, for reading only; `ConfigInvalidError` without one, or `PlantError`."""
     from controller.loop.plants.factory import make_plant
-    from controller.loop.plants.fleet_plant import FleetPlant
+    from controller.systems.fleet.plant import FleetPlant
 
     plant = make_plant(config, VirtualClock(), data_dir=data_dir) if config.plant.kind == "fleet" else None
     if not isinstance(plant, FleetPlant):

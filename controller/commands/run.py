@@ -68,7 +68,7 @@ def _scenarios(prefix: str, **_context: object) -> list[str]:
     """The completions of --scenario."""
     import glob
 
-    from controller.cluster.plants.embedded import scenario  # type: ignore[attr-defined] # only it may import qecs
+    from controller.systems.cluster.plants.embedded import scenario  # type: ignore[attr-defined] # only it may import qecs
 
     paths = glob.glob(f"{glob.escape(prefix)}*")  # noqa: PTH207 - Path would drop a "./" that was typed
     return [*scenario.shipped(), *(f"{path}/" if Path(path).is_dir() else path for path in paths)]
@@ -126,7 +126,7 @@ def _run(options: argparse.Namespace) -> int:
     set_up_log(config.log.level, config.log.format)
     scenario = None
     if options.scenario is not None:
-        from controller.cluster.plants.embedded import load_scenario
+        from controller.systems.cluster.plants.embedded import load_scenario
 
         scenario = load_scenario(options.scenario)
     kind = config.plant.kind

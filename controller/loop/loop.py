@@ -12,10 +12,10 @@ from controller.incidents.recorder import IncidentRecorder
 from controller.loop.executor import ActionExecutor
 from controller.loop.plant_time import PlantTime
 from controller.loop.publisher import Publisher
-from controller.loop.repair.hints import ProbeHints
-from controller.loop.repair.programs import RepairPrograms
 from controller.plant import Plant
 from controller.system.clock import Clock
+from controller.systems.fleet.repair.hints import ProbeHints
+from controller.systems.fleet.repair.programs import RepairPrograms
 from controller.views.report.run_record import Recorded
 from metrics.assessment import Assessment, PlantAssessor
 from metrics.former_names import former_method

@@ -10,7 +10,7 @@ from controller.config.settings import Config
 from controller.fleet.detection.by_counters import BalancerEvidence
 from controller.fleet.evidence_source import EvidenceSource
 from controller.fleet.services import Services
-from controller.loop.plants.fleet_plant import FleetPlant
+from controller.systems.fleet.plant import FleetPlant
 from metrics.assessment import PlantAssessor
 from metrics.observation import Observation
 from state.machine.event import Event, Phase

@@ -6,8 +6,8 @@ from controller.config import loader
 from controller.fleet.detection.by_counters import BalancerEvidence
 from controller.fleet.services import Services
 from controller.loop.lifecycle import plant_connection
-from controller.loop.plants.fleet_plant import FleetPlant
 from controller.system.clock import SteadyClock, SystemClock
+from controller.systems.fleet.plant import FleetPlant
 from state.action import Readiness
 from state.governor_inputs import ProgramEnded
 from state.machine.event import EventKind

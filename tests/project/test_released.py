@@ -16,12 +16,12 @@ import numpy as np
 import pytest
 
 from controller.cli import main
-from controller.cluster.ledger.ledger_audit import LedgerAuditor
 from controller.config.loader import load
 from controller.fleet.balancers.settings import KINDS
 from controller.fleet.readmission_process import FILE_VERSION
 from controller.incidents.incident import read_incident
 from controller.system.format_version import read_document
+from controller.systems.cluster.ledger.ledger_audit import LedgerAuditor
 from controller.views.api.tokens import FILE, Role, TokenFile, TokenStatus
 from metrics.anomaly.detector import StreamingDetector
 from metrics.haru.autoregression import HarmonicAutoregression

@@ -14,7 +14,6 @@ import numpy as np
 import pytest
 
 from controller import cli
-from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.commands.plant_options import overrides
 from controller.config import loader
 from controller.config.policies import assessor, governor_settings
@@ -23,6 +22,7 @@ from controller.fleet.live_log.follower import Follower
 from controller.fleet.live_log.lines import LiveLog, LiveLogs
 from controller.loop.plants.factory import make_evidence
 from controller.system.clock import SteadyClock, VirtualClock
+from controller.systems.cluster.plants.embedded import EmbeddedPlant
 from state.action import Readiness
 from state.governor_inputs import ProgramEnded
 from state.machine.event import EventKind

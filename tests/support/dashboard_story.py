@@ -13,14 +13,14 @@ from datetime import UTC, datetime
 
 import pytest
 
-from controller.cluster.plants.embedded import load_scenario
 from controller.config.loader import load
 from controller.fleet.detection.by_counters import BalancerEvidence
 from controller.fleet.services import Services
 from controller.loop.lifecycle import plant_connection
 from controller.loop.lifecycle.run import Job, execute
-from controller.loop.plants.fleet_plant import FleetPlant
 from controller.system.clock import SteadyClock, SystemClock
+from controller.systems.cluster.plants.embedded import load_scenario
+from controller.systems.fleet.plant import FleetPlant
 from controller.views.report.progress import RunConsole
 from controller.views.telemetry.final_metrics import FinalMetrics
 from metrics.export.exporter import Exporter

@@ -13,8 +13,6 @@ from types import SimpleNamespace
 
 import numpy as np
 
-from controller.cluster.plants import wire
-from controller.cluster.plants.embedded import load_scenario
 from controller.config import loader
 from controller.fleet.balancers import command
 from controller.fleet.balancers.backends import GovernedBackends
@@ -34,6 +32,8 @@ from controller.recordings.request_logs import find_logs
 from controller.system import documents
 from controller.system.endpoint import parse_endpoint, parse_webhook
 from controller.system.http_client import Answer
+from controller.systems.cluster.plants import wire
+from controller.systems.cluster.plants.embedded import load_scenario
 from metrics import time_text
 from metrics.errors import BadDataError, ConfigInvalidError, PlantError
 from testbed.simulated import log_lines

@@ -27,8 +27,8 @@ from controller.commands.screens.status import status as status_screen
 from controller.config import loader
 from controller.leadership import plant_lease
 from controller.loop.lifecycle import cleanup, daemon, plant_connection
-from controller.loop.plants.fleet_plant import FleetPlant
 from controller.system.clock import SystemClock
+from controller.systems.fleet.plant import FleetPlant
 from metrics.time_text import iso_time
 from state.action import Command, described
 from state.governor import Governor

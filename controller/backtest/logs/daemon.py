@@ -22,11 +22,11 @@ from controller.fleet.detection.by_log import LogEvidence
 from controller.fleet.logs.requests import Requests
 from controller.fleet.services import Services
 from controller.loop.executor import ActionExecutor
-from controller.loop.plants.fleet_plant import FleetPlant
 from controller.replay.moments import Moment, Suspects
 from controller.replay.settings import ReplaySettings
 from controller.replay.shadow_governor import ShadowGovernor
 from controller.system.clock import VirtualClock
+from controller.systems.fleet.plant import FleetPlant
 from metrics.assessment import Assessment
 from state.action import Action, IsolateNode, RestoreNode
 from state.governor_inputs import NodeView, Replied, view_nodes

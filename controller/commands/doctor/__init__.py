@@ -9,17 +9,18 @@ from collections.abc import Callable, Container, Mapping
 from contextlib import suppress
 
 from controller.commands.client import client_of, show
-from controller.commands.doctor import fleet_checks, own_checks
-from controller.commands.doctor.cluster_check import check_plant
-from controller.commands.doctor.log_check import check_log
+from controller.commands.doctor import own_checks
 from controller.commands.doctor.own_checks import fetch, shared_journal
-from controller.commands.doctor.readings import Doctor
-from controller.commands.doctor.repair_check import check_repair
 from controller.commands.plant_options import balancer_overrides
 from controller.config import loader as configuration
 from controller.fleet.balancers.kind import MissingLogError
 from controller.fleet.live_log.settings import NAME_PREFIX
 from controller.system.doctor_findings import CheckFailedError, NotApplicableError
+from controller.systems.cluster.doctor import check_plant
+from controller.systems.fleet.doctor import fleet_checks
+from controller.systems.fleet.doctor.log_check import check_log
+from controller.systems.fleet.doctor.readings import Doctor
+from controller.systems.fleet.doctor.repair_check import check_repair
 from controller.views.answers.status import StateFields
 from controller.views.api.client import ApiClient
 from metrics.errors import IaceError

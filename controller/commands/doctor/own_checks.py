@@ -12,7 +12,6 @@ from http import HTTPStatus
 from typing import Any
 from urllib.parse import urlencode
 
-from controller.commands.doctor.readings import SKEW_MAX_S, SYNCHRONISE, Doctor
 from controller.config.settings import Config
 from controller.leadership.election import INSTALL, Database, SharedLease, require_driver
 from controller.leadership.journal_access import Access, access_to, controllers_of, open_stored
@@ -25,6 +24,7 @@ from controller.system.endpoint import parse_endpoint
 from controller.system.files import network_file_system
 from controller.system.http_client import NoAnswerError, Transport
 from controller.system.operating_system import IS_POSIX
+from controller.systems.fleet.doctor.readings import SKEW_MAX_S, SYNCHRONISE, Doctor
 from controller.views.alerting.delivery import obstacle
 from controller.views.answers.status import StateFields
 from controller.views.api.client import ApiClient, ApiRefusedError, ApiUnreachableError

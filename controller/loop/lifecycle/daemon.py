@@ -32,7 +32,6 @@ from controller.loop.lifecycle.daemon_queries import DaemonQueries, Measured
 from controller.loop.lifecycle.plant_connection import LOST, Job, PhaseRunner, PlantConnection
 from controller.loop.lifecycle.resumption import CLOCK_NOTE, TRIM_TICKS, resumed_record, resumed_s, steady_clock
 from controller.loop.loop import Loop
-from controller.loop.phases import improvement
 from controller.loop.plant_time import PlantTime
 from controller.proposals.builder import ProposalFailedError, write, written
 from controller.proposals.findings import GOVERN
@@ -40,6 +39,7 @@ from controller.recordings.recording import Recording
 from controller.system.clock import PROCESS_STARTED_S
 from controller.system.data_dir import DAEMON, PROPOSALS, TELEMETRY
 from controller.system.log import set_up_log
+from controller.systems import improvement
 from controller.views.alerting.notifications import Notifier
 from controller.views.api.port import COMMAND_WAIT_S, BusyError, Commanded, FailedError, RequestError
 from controller.views.report import report_files

@@ -34,10 +34,10 @@ from controller.loop.plant_time import PlantTime
 from controller.loop.plants.factory import make_lease_keeper, make_plant
 from controller.loop.plants.wrappers import BoundedPlant, MeteredPlant, ReadOnlyPlant
 from controller.loop.publisher import Publisher
-from controller.loop.repair.programs import RepairPrograms
 from controller.plant import Plant, PlantInfo
 from controller.system.clock import Clock, SteadyClock, SystemClock, VirtualClock
 from controller.system.data_dir import REPAIRS, settle_run
+from controller.systems.fleet.repair.programs import RepairPrograms
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import Recorded, RunRecord
 from controller.views.telemetry.counters import Meter
@@ -59,8 +59,8 @@ from state.machine.event import Event, Phase
 from state.status import Status
 
 if TYPE_CHECKING:
-    from controller.cluster.plants.embedded import EmbeddedPlant, Scenario
-    from controller.loop.phases.monitoring import ClusterMonitor
+    from controller.systems.cluster.phases.monitoring import ClusterMonitor
+    from controller.systems.cluster.plants.embedded import EmbeddedPlant, Scenario
 
 HISTORY_VALUES_MAX = 50_000  # nodes times ticks, which a daemon reads before it begins to observe
 BODIES_MAX = 3600  # an hour of an embedded plant's transactions
@@ -159,7 +159,7 @@ class PlantConnection:
         self.monitor = self._new_monitor() if job.config.plant.kind in ("embedded", "http") else None
 
     def _new_monitor(self) -> ClusterMonitor:
-        from controller.loop.phases.monitoring import ClusterMonitor  # noqa: PLC0415 - fleets do not load it
+        from controller.systems.cluster.phases.monitoring import ClusterMonitor  # noqa: PLC0415 - fleets do not load it
 
         def unmetered() -> Plant:
             return self._bounded or self._adapter
@@ -191,7 +191,7 @@ class PlantConnection:
         """The cluster behind the embedded plant of a daemon, which other controllers can reach; else None."""
         if not self._is_daemon or self.job.config.plant.kind != "embedded":
             return None
-        from controller.cluster.plants.embedded import EmbeddedPlant  # noqa: PLC0415 - it loads the reference cluster
+        from controller.systems.cluster.plants.embedded import EmbeddedPlant  # noqa: PLC0415 - it loads the reference cluster
 
         return self._adapter if isinstance(self._adapter, EmbeddedPlant) else None
 

@@ -20,16 +20,16 @@ from controller.leadership.plant_lease import LEASE_S, RENEW_S, PlantHeldError
 from controller.loop.lifecycle.cleanup import Leftover, leftovers
 from controller.loop.lifecycle.driver import Driver
 from controller.loop.lifecycle.plant_connection import Job, PlantConnection, new_record, start_facts
-from controller.loop.lifecycle.scenario_faults import ScenarioFaults
 from controller.loop.loop import Loop
 from controller.loop.phases.checks import checks_of
-from controller.loop.phases.improvement import final_facts, improvement, still_isolated
 from controller.loop.phases.session import Session, Ticking, settled
 from controller.plant import PlantInfo
 from controller.proposals.builder import clear
 from controller.system import crash_report, signals
 from controller.system.data_dir import JOURNAL, PROPOSALS, TELEMETRY, new_run, remove_old_runs, run_directory
 from controller.system.suggestions import joined
+from controller.systems.cluster.scenario_faults import ScenarioFaults
+from controller.systems.improvement import final_facts, improvement, still_isolated
 from controller.views.report import report_files
 from controller.views.report.likely_cause import likely_cause
 from controller.views.report.progress import RunConsole

@@ -16,11 +16,11 @@ ESSENTIAL_CHECKS = ("plant.answers", "telemetry.round_trip")  # an error here pu
 def checks_of(config: Config) -> Checks:
     """The checks of the configured plant, in the order of the phases."""
     if config.plant.kind == "fleet":
-        from controller.loop.phases import fleet  # noqa: PLC0415 - see the module's docstring
+        from controller.systems.fleet import phases as fleet  # noqa: PLC0415 - see the module's docstring
 
         return {Phase.PHASE_I: fleet.initialization, Phase.PHASE_II: fleet.transactions, Phase.PHASE_III: fleet.field}
-    from controller.loop.phases.field_security import field  # noqa: PLC0415 - the same
-    from controller.loop.phases.transaction_security import transactions  # noqa: PLC0415 - the same
+    from controller.systems.cluster.phases.field_security import field  # noqa: PLC0415 - the same
+    from controller.systems.cluster.phases.transaction_security import transactions  # noqa: PLC0415 - the same
 
     return {Phase.PHASE_I: initialization, Phase.PHASE_II: transactions, Phase.PHASE_III: field}
 

@@ -25,7 +25,7 @@ from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.machine.event import Phase
 
 if TYPE_CHECKING:  # fleets have no ledger
-    from controller.cluster.ledger.ledger_audit import LedgerAuditor
+    from controller.systems.cluster.ledger.ledger_audit import LedgerAuditor
 
 Result = TypeVar("Result")
 Ticking = Generator[None, ProcessedTick, Result]

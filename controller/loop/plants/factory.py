@@ -52,12 +52,12 @@ def make_plant(
     """
     plant = config.plant
     if plant.kind == "http":
-        from controller.cluster.plants.http import HttpPlant  # noqa: PLC0415 - as the docstring says
+        from controller.systems.cluster.plants.http import HttpPlant  # noqa: PLC0415 - as the docstring says
 
         headers, clock_s = plant_headers(plant), SystemClock().monotonic_s
         return HttpPlant(plant.url or "", deadline_s=plant.deadline_s, headers=headers, monotonic_s=clock_s)
     if plant.kind == "fleet":
-        from controller.loop.plants.fleet_plant import FleetPlant  # noqa: PLC0415 - as the docstring says
+        from controller.systems.fleet.plant import FleetPlant  # noqa: PLC0415 - as the docstring says
 
         evidence, actuator = make_evidence(config, data_dir, is_daemon=is_daemon), make_actuator(config.fleet.actuator)
         if actuator is not None and data_dir is not None:
@@ -68,7 +68,7 @@ def make_plant(
         from controller.recordings.plant import replay  # noqa: PLC0415 - as the docstring says
 
         return replay(config, virtual)
-    from controller.cluster.plants.embedded import EmbeddedPlant  # noqa: PLC0415 - as the docstring says
+    from controller.systems.cluster.plants.embedded import EmbeddedPlant  # noqa: PLC0415 - as the docstring says
 
     return EmbeddedPlant(plant.nodes, plant.clusters, plant.seed, clock=virtual, bodies_max=bodies_max)
 
@@ -126,13 +126,13 @@ def make_lease_keeper(config: Config, host: object | None = None) -> LeaseKeeper
     """
     plant, balancer = config.plant, config.fleet.actuator.balancer
     if plant.kind == "http":
-        from controller.cluster.plants.http import HttpLeaseKeeper  # noqa: PLC0415 - as for the plant
+        from controller.systems.cluster.plants.http import HttpLeaseKeeper  # noqa: PLC0415 - as for the plant
 
         return HttpLeaseKeeper(plant.url or "", headers=plant_headers(plant))
     if plant.kind == "fleet" and balancer is not None:
         return balancer.make_lease_keeper()
     if plant.kind == "embedded" and host is not None:
-        from controller.cluster.plants.embedded import EmbeddedLeaseKeeper  # noqa: PLC0415 - as for the plant
+        from controller.systems.cluster.plants.embedded import EmbeddedLeaseKeeper  # noqa: PLC0415 - as for the plant
 
         return EmbeddedLeaseKeeper(host)
     return None

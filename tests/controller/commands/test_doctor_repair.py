@@ -7,9 +7,9 @@ from types import SimpleNamespace
 import pytest
 
 from controller.commands.doctor import run_check
-from controller.commands.doctor.repair_check import can_run
 from controller.config import loader
 from controller.fleet.balancers.kind import Member
+from controller.systems.fleet.doctor.repair_check import can_run
 
 HAPROXY = {"kind": "haproxy", "sockets": ["/none"], "backends": "all"}
 

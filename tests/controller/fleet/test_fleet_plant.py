@@ -12,7 +12,7 @@ from controller.fleet.balancers.haproxy.drain import HAProxy
 from controller.fleet.balancers.kind import HeldByOthersError
 from controller.fleet.prometheus.prometheus_client import Prometheus
 from controller.fleet.settings import FleetSettings
-from controller.loop.plants.fleet_plant import FleetPlant
+from controller.systems.fleet.plant import FleetPlant
 from metrics.errors import PlantError, PlantUnavailableError, UnsupportedError
 from metrics.observation import Capability
 from testbed.real.fleet_nodes import FleetNode, watched

@@ -11,7 +11,6 @@ import pytest
 import yaml
 from pod_log_server import PodLogServer
 
-from controller.commands.doctor import log_check
 from controller.fleet.balancers.kind import Member
 from controller.fleet.balancers.kubernetes import gateways
 from controller.fleet.balancers.kubernetes.api import KubernetesApi
@@ -22,6 +21,7 @@ from controller.fleet.live_log.follower import Follower, NewLines
 from controller.fleet.live_log.lines import FIRST_LINE_S, LATE_S, LiveLog, LiveLogs
 from controller.fleet.live_log.tries import TryFinder
 from controller.fleet.settings import FleetSettings
+from controller.systems.fleet.doctor import log_check
 from metrics.observation import ServiceNaming
 from testbed.real.waiting import until
 

@@ -20,9 +20,9 @@ from controller.fleet.logs.formats import NGINX_LOG_FORMAT, NGINX_STREAM_LOG_FOR
 from controller.fleet.release import readmit_due, release_overdue
 from controller.leadership.plant_lease import Claim
 from controller.loop.executor import ActionExecutor
-from controller.loop.plants.fleet_plant import FleetPlant
 from controller.system.clock import SystemClock
 from controller.system.doctor_findings import CheckFailedError
+from controller.systems.fleet.plant import FleetPlant
 from metrics.errors import PlantUnavailableError
 from state.action import IsolateNode, Reply, RestoreNode
 from testbed.real import real_servers

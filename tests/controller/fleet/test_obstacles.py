@@ -21,7 +21,7 @@ from controller.fleet.detection.by_log import with_logs
 from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
 from controller.leadership.plant_lease import Claim
-from controller.loop.plants.fleet_plant import FleetPlant
+from controller.systems.fleet.plant import FleetPlant
 from metrics.observation import Obstacle, Prevented
 from testbed.real.envoy_stage import EnvoyStage
 from testbed.real.haproxy_server import WebServer

@@ -16,9 +16,9 @@ from controller.fleet.evidence_source import EvidenceSource, Pace, observe
 from controller.fleet.prometheus.prometheus_client import Span
 from controller.fleet.services import Services
 from controller.fleet.settings import FleetSettings
-from controller.loop.plants.fleet_plant import FleetPlant
 from controller.plant import PlantInfo
 from controller.system.http_client import NoAnswerError
+from controller.systems.fleet.plant import FleetPlant
 from metrics.errors import PlantUnavailableError
 from metrics.excuses import EXCUSED, Excuse
 from metrics.fleet.detector.warm_ups import WARM_UP_S

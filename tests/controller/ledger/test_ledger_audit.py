@@ -7,11 +7,11 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from controller.cluster.ledger.ledger_audit import OVERLAP_TICKS, RECHECK_BLOCKS, LedgerAuditor
-from controller.cluster.ledger.wash_trades import WashTradeDetector
-from controller.cluster.plants.embedded import EmbeddedPlant
-from controller.cluster.plants.http import HttpPlant
 from controller.system.clock import VirtualClock
+from controller.systems.cluster.ledger.ledger_audit import OVERLAP_TICKS, RECHECK_BLOCKS, LedgerAuditor
+from controller.systems.cluster.ledger.wash_trades import WashTradeDetector
+from controller.systems.cluster.plants.embedded import EmbeddedPlant
+from controller.systems.cluster.plants.http import HttpPlant
 from metrics.errors import PlantUnavailableError
 from qecs.faults import Fault
 from testbed.real.served import served_qecs

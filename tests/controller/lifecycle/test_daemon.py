@@ -10,17 +10,17 @@ from dataclasses import replace
 import jsonschema
 import pytest
 
-from controller.cluster.plants.embedded import EmbeddedLeaseKeeper, EmbeddedPlant
 from controller.config import loader as configuration
 from controller.leadership import plant_lease
 from controller.leadership.plant_lease import Identity, PlantLease
 from controller.loop.lifecycle import daemon as daemon_module
 from controller.loop.lifecycle.cleanup import leftovers
 from controller.loop.lifecycle.plant_connection import PhaseRunner
-from controller.loop.phases import improvement
 from controller.system import clock as system_clock
 from controller.system.clock import SystemClock
 from controller.system.data_dir import new_run
+from controller.systems import improvement
+from controller.systems.cluster.plants.embedded import EmbeddedLeaseKeeper, EmbeddedPlant
 from controller.views.api.port import BusyError, FailedError
 from metrics import errors
 from metrics.observation import Parameters
@@ -122,7 +122,7 @@ def test_a_plant_with_a_fault_at_the_start_is_governed(governed, fault):
 def test_a_retried_phase_injects_its_test_fault_anew(governed, monkeypatch):
     """With the key of the first attempt, the plant would ignore the second fault, and the phase could never pass."""
     with monkeypatch.context() as patched:
-        patched.setattr("controller.loop.phases.field_security.RECOVER_TICKS", 1)
+        patched.setattr("controller.systems.cluster.phases.field_security.RECOVER_TICKS", 1)
         governed.until(lambda: governed.phase is Phase.SAFE_MODE)
     governed.until(lambda: governed.phase is Phase.GOVERNING, 900)
     assert governed.kinds().count(E.ISOLATION_INTENDED) == 2

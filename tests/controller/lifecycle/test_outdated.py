@@ -10,10 +10,10 @@ from governed_fleet import GoverningFleet
 
 from controller.agents.tools import BacktestSource, Tools
 from controller.cli import main
-from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.config.settings import ApiSettings
 from controller.leadership import plant_lease
 from controller.system.clock import SystemClock
+from controller.systems.cluster.plants.embedded import EmbeddedPlant
 from controller.views.api.client import ApiClient
 from controller.views.api.server import ApiServer
 from metrics.errors import PlantUnavailableError

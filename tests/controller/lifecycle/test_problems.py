@@ -8,7 +8,7 @@ from unittest.mock import Mock
 import pytest
 from statuses import durable_state, status_of
 
-from controller.cluster.plants.embedded import EmbeddedPlant
+from controller.systems.cluster.plants.embedded import EmbeddedPlant
 from controller.views.alerting.alerts import SafeMode, by_name
 from controller.views.report.event_text import because, plain_reason
 from controller.views.report.plant_calendar import PlantCalendar

@@ -8,10 +8,10 @@ import pytest
 from rich.console import Console
 
 from controller.cli import main
-from controller.commands.doctor import cluster_check
 from controller.commands.screens.status import status
 from controller.leadership import plant_lease
 from controller.loop.lifecycle.late_api import serve_api
+from controller.systems.cluster import doctor as cluster_check
 from controller.views.api import telemetry
 from metrics.observation import Capability
 from metrics.store.sqlite import DiskSpace

@@ -13,7 +13,7 @@ from rich.console import Console
 from controller.commands.screens.status import status
 from controller.config.loader import load
 from controller.loop.lifecycle.plant_connection import new_record
-from controller.loop.phases.improvement import (
+from controller.systems.improvement import (
     describe_blocked,
     final_facts,
     unjudged,

@@ -14,10 +14,10 @@ from observed_plant import Plant
 from controller.cli import main
 from controller.loop.executor import ActionExecutor
 from controller.loop.loop import Loop
-from controller.loop.phases.field_security import PROBE
 from controller.loop.plant_time import PlantTime
 from controller.loop.publisher import Publisher
 from controller.system.clock import SystemClock
+from controller.systems.cluster.phases.field_security import PROBE
 from controller.views.telemetry.counters import AvoidableRequests
 from metrics.anomaly.watch import Anomaly
 from metrics.assessment import Assessment

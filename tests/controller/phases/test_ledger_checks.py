@@ -11,11 +11,11 @@ from types import SimpleNamespace
 import pytest
 from hypothesis import given, settings, strategies as st
 
-from controller.cluster.ledger.chain_audit import COLUMNS, ChainAudit, Claim
-from controller.cluster.plants.embedded import EmbeddedPlant
-from controller.loop.phases.ledger_probes import PROBES, LedgerProbe
 from controller.plant import CommitAnswer
 from controller.system.clock import VirtualClock
+from controller.systems.cluster.ledger.chain_audit import COLUMNS, ChainAudit, Claim
+from controller.systems.cluster.phases.ledger_probes import PROBES, LedgerProbe
+from controller.systems.cluster.plants.embedded import EmbeddedPlant
 from metrics.errors import PlantUnavailableError
 from metrics.observation import Capability
 from qecs.block import NO_HASH

@@ -5,10 +5,10 @@ from types import SimpleNamespace
 
 import pytest
 
-from controller.cluster.support import PROBES
 from controller.config.loader import effective, load
-from controller.loop.phases.ledger_probes import LedgerProbe
 from controller.plant import CommitAnswer
+from controller.systems.cluster.phases.ledger_probes import LedgerProbe
+from controller.systems.cluster.support import PROBES
 from metrics.errors import ConfigInvalidError
 
 FIELDS = {"memo": {"cost_centre": "ops", "shares": [1, 0.5]}}

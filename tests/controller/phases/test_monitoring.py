@@ -8,12 +8,12 @@ import jsonschema
 import pytest
 from run_proposals import SCHEMA
 
-from controller.cluster.plants.embedded import EmbeddedPlant, PlannedFault, Scenario
 from controller.config.loader import load
 from controller.loop.lifecycle import plant_connection
 from controller.loop.lifecycle.run import Job, execute
-from controller.loop.phases import improvement
 from controller.system.clock import VirtualClock
+from controller.systems import improvement
+from controller.systems.cluster.plants.embedded import EmbeddedPlant, PlannedFault, Scenario
 from controller.views.report.progress import RunConsole
 from metrics.errors import PlantUnavailableError
 from state.exit_codes import ExitCode

@@ -12,22 +12,19 @@ import pytest
 from governed_fleet import SIZE, GoverningFleet, NamedFleet
 from virtual_fleet import ServerFault, VirtualFleet
 
-from controller.cluster.ledger import ledger_audit
-from controller.cluster.ledger.chain_audit import ChainAudit, Claim
-from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.config.settings import Config
-from controller.loop.phases import (
-    field_security as field,
-    fleet,
-    improvement,
-    session as initialization,
-    transaction_security as transactions,
-)
+from controller.loop.phases import session as initialization
 from controller.loop.phases.checks import can_go_on_unchecked
 from controller.loop.phases.session import Session, caught_up, settle, until
 from controller.plant import CommitAnswer, LedgerState, LedgerTip, PlantInfo
 from controller.simulation.world import reading_of
 from controller.system.clock import VirtualClock
+from controller.systems import improvement
+from controller.systems.cluster.ledger import ledger_audit
+from controller.systems.cluster.ledger.chain_audit import ChainAudit, Claim
+from controller.systems.cluster.phases import field_security as field, transaction_security as transactions
+from controller.systems.cluster.plants.embedded import EmbeddedPlant
+from controller.systems.fleet import phases as fleet
 from metrics.errors import ConfigInvalidError, PlantUnavailableError, StoreFailedError
 from metrics.fleet.assessor import FleetAssessor
 from metrics.kpi import CATALOGUE, KpiStatus

@@ -5,8 +5,6 @@ from contextlib import closing
 
 import pytest
 
-from controller.cluster.plants.embedded import EmbeddedLeaseKeeper
-from controller.cluster.plants.http import HttpLeaseKeeper
 from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.haproxy.lease import HAProxyLeaseKeeper
 from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
@@ -14,6 +12,8 @@ from controller.fleet.balancers.kind import BalancerKind
 from controller.fleet.balancers.kubernetes.lease import OPTED_IN, KubernetesLeaseKeeper
 from controller.fleet.balancers.settings import KINDS
 from controller.leadership.plant_lease import Claim, PlantHeldError
+from controller.systems.cluster.plants.embedded import EmbeddedLeaseKeeper
+from controller.systems.cluster.plants.http import HttpLeaseKeeper
 from metrics.errors import PlantUnavailableError
 from qecs import routes
 from testbed.real.balancer_stages import STAGES

@@ -7,11 +7,11 @@ from typing import Any
 import numpy as np
 import pytest
 
-from controller.cluster.ledger.chain_audit import ChainAudit
-from controller.cluster.plants.embedded import EmbeddedPlant
-from controller.cluster.plants.http import HttpPlant
 from controller.loop.executor import ActionExecutor
 from controller.system.clock import SystemClock, VirtualClock
+from controller.systems.cluster.ledger.chain_audit import ChainAudit
+from controller.systems.cluster.plants.embedded import EmbeddedPlant
+from controller.systems.cluster.plants.http import HttpPlant
 from metrics.errors import PlantRefusedError
 from metrics.observation import PARAMETER_BOUNDS, SIGNAL_NAMES, Capability, Parameters
 from qecs.write_gate import WriteGate

@@ -12,8 +12,8 @@ from run_proposals import SCHEMA
 
 from controller.cli import main
 from controller.config import loader as configuration
-from controller.loop.phases import improvement
 from controller.proposals.findings import GOVERN
+from controller.systems import improvement
 from metrics.observation import Parameters
 from state import action as cmd
 from state.exit_codes import ExitCode

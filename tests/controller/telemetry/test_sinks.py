@@ -7,10 +7,10 @@ from contextlib import closing
 
 import pytest
 
-from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.config.loader import load
 from controller.config.policies import governor_settings
 from controller.system.clock import VirtualClock, utc_ns
+from controller.systems.cluster.plants.embedded import EmbeddedPlant
 from controller.views.report.run_record import Recorded
 from controller.views.telemetry.sinks import LATE_MAX_NS, Anchor, Sinks, prepare, target
 from metrics.cluster_assessor import Assessor

@@ -12,10 +12,10 @@ import audited_balancers
 import pytest
 from audited_site import BROKEN, CANCELLED, FAILED, GONE, GOOD, LONG_S, REQUESTS, SORRY, Site
 
-from controller.commands.doctor.log_advice import format_advice, format_limits
 from controller.fleet.logs.formats import DIALECTS, NGINX_LOG_FORMAT
 from controller.fleet.logs.requests import NO_SERVER, UNKNOWN_ROUTE, Outcome, Timing
 from controller.recordings.request_logs import find_logs
+from controller.systems.fleet.doctor.log_advice import format_advice, format_limits
 from testbed.real.waiting import until
 
 pytestmark = pytest.mark.proof

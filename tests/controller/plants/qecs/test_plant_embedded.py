@@ -4,8 +4,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from controller.cluster.plants.embedded import EmbeddedPlant, load_scenario
 from controller.system.clock import VirtualClock
+from controller.systems.cluster.plants.embedded import EmbeddedPlant, load_scenario
 from metrics.errors import BadDataError, ConfigInvalidError, PlantUnavailableError
 from qecs.errors import QecsError
 

@@ -14,8 +14,8 @@ from unittest.mock import Mock
 import numpy as np
 import pytest
 
-from controller.cluster.plants.http import STALLED_S, HttpPlant
 from controller.system import endpoint
+from controller.systems.cluster.plants.http import STALLED_S, HttpPlant
 from metrics.errors import (
     ConfigInvalidError,
     NotPermittedError,

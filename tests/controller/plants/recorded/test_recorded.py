@@ -9,7 +9,6 @@ import numpy as np
 import pytest
 
 from controller.cli import main
-from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.commands.backtest import is_prometheus
 from controller.config.loader import load
 from controller.config.settings import Config
@@ -24,6 +23,7 @@ from controller.recordings.plant import (
 from controller.replay.cluster import replay_nodes
 from controller.replay.evidence import Evidence
 from controller.system.clock import VirtualClock
+from controller.systems.cluster.plants.embedded import EmbeddedPlant
 from metrics.errors import BadDataError, ConfigInvalidError, RecordingEndedError, UnsupportedError
 from metrics.observation import SIGNAL_NAMES, Capability, Parameters
 

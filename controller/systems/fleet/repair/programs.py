@@ -17,9 +17,9 @@ from pathlib import Path
 from queue import SimpleQueue
 
 from controller.config.secret_variables import withheld_variables
-from controller.loop.repair import runner
-from controller.loop.repair.probes import Probes
 from controller.system.operating_system import IS_POSIX
+from controller.systems.fleet.repair import runner
+from controller.systems.fleet.repair.probes import Probes
 from metrics.observation import NodeId
 from metrics.time_text import duration
 from state.action import ProbeServer, RunProgram

@@ -9,10 +9,10 @@ from collections import Counter
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 
-from controller.cluster.ledger.chain_audit import AMOUNT
-from controller.cluster.support import PROBE_CHECKS, PROBES
 from controller.loop.phases.session import Session, judged
 from controller.plant import CommitAnswer
+from controller.systems.cluster.ledger.chain_audit import AMOUNT
+from controller.systems.cluster.support import PROBE_CHECKS, PROBES
 from metrics.errors import PlantError, PlantRefusedError, UnsupportedError
 from metrics.observation import Capability
 from state.exit_codes import CheckResult, CheckStatus

@@ -1,8 +1,8 @@
 """Injects the faults of a scenario into a run."""
 
-from controller.cluster.plants.embedded import PlannedFault, Scenario
 from controller.loop.phases.session import Session
 from controller.plant import Plant
+from controller.systems.cluster.plants.embedded import PlannedFault, Scenario
 from metrics import errors
 from state.governor_inputs import ProbeEnded, ProbeIntended
 from state.machine.event import Phase

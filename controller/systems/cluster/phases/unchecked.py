@@ -1,7 +1,7 @@
 """Lists the checks of a QECS cluster that have neither passed nor failed, so that the status can show them."""
 
-from controller.cluster.support import unavailable_checks
 from controller.loop.phases.session import NOT_PUBLISHED, Session
+from controller.systems.cluster.support import unavailable_checks
 from state.exit_codes import NO_RESULT
 from state.machine.event import EventKind
 

@@ -15,8 +15,8 @@ from dataclasses import replace
 from functools import partial
 from typing import Any
 
-from controller.cluster.ledger.chain_audit import FINDINGS_MAX, ChainAudit, Claim
 from controller.plant import LedgerState, LedgerTip, Plant
+from controller.systems.cluster.ledger.chain_audit import FINDINGS_MAX, ChainAudit, Claim
 from metrics.errors import PlantUnavailableError
 from state.exit_codes import CheckResult, CheckStatus
 from state.governor_inputs import LedgerReplaced

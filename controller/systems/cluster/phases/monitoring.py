@@ -11,12 +11,12 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
-from controller.cluster.ledger.ledger_audit import LEDGER_CHECKS, LedgerAuditor
-from controller.cluster.ledger.wash_trades import WashTradeDetector
 from controller.loop.loop import ProcessedTick
 from controller.loop.phases.session import Session, Ticking, modules, stream
-from controller.loop.phases.unchecked import unchecked
 from controller.plant import Plant
+from controller.systems.cluster.ledger.ledger_audit import LEDGER_CHECKS, LedgerAuditor
+from controller.systems.cluster.ledger.wash_trades import WashTradeDetector
+from controller.systems.cluster.phases.unchecked import unchecked
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import RunRecord
 from metrics.errors import PlantError

@@ -3,8 +3,8 @@
 from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
-from controller.cluster.ledger.ledger_audit import LEDGER_CHECKS
 from controller.config.settings import PlantSettings
+from controller.systems.cluster.ledger.ledger_audit import LEDGER_CHECKS
 from metrics.observation import Capability
 
 PROBES = ("good", "overdraft", "replay", "conflict", "malformed")  # later ones use the answers to earlier ones

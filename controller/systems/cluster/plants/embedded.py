@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, cast
 
 import numpy as np
 
-from controller.cluster.plants.wire import as_fields, read_ledger, require_ours
 from controller.leadership.plant_lease import Claim, LeaseKeeper, PlantHeldError
 from controller.plant import CommitAnswer, LedgerState, Plant, PlantInfo
 from controller.system.clock import VirtualClock
 from controller.system.toml_text import toml_text
+from controller.systems.cluster.plants.wire import as_fields, read_ledger, require_ours
 from metrics.errors import BadDataError, ConfigInvalidError, PlantRefusedError, PlantUnavailableError
 from metrics.observation import Capability, ClusterId, NodeId, NodeSignals, Observation, Parameters, Topology
 from qecs import parameters as qecs_parameters, scenario

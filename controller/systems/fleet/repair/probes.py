@@ -10,7 +10,14 @@ import threading
 import time
 from collections.abc import Callable, Mapping
 
-from controller.loop.repair.probe_request import Reply, Request, best_request, possible_requests, protocol_of, send
+from controller.systems.fleet.repair.probe_request import (
+    Reply,
+    Request,
+    best_request,
+    possible_requests,
+    protocol_of,
+    send,
+)
 from metrics.observation import NodeId
 from metrics.probe_hint import ProbeProtocol
 from state.action import ProbeServer, Readiness

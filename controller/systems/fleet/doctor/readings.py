@@ -16,8 +16,8 @@ from controller.fleet.prometheus.prometheus_client import Moment, Prometheus
 from controller.fleet.services import Services
 from controller.fleet.setup.survey import Survey, survey
 from controller.loop.plants.factory import make_actuator
-from controller.loop.plants.fleet_plant import FleetPlant
 from controller.system.doctor_findings import NotApplicableError, remedy
+from controller.systems.fleet.plant import FleetPlant
 from controller.views.api.client import ApiClient
 from metrics.errors import PlantError
 from metrics.fleet.common_causes import Attribute

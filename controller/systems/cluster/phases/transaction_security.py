@@ -5,12 +5,12 @@ import time
 from collections.abc import Sequence
 from dataclasses import replace
 
-from controller.cluster.ledger.ledger_audit import LEDGER_CHECKS, LedgerAuditor
-from controller.cluster.support import PROBE_CHECKS
 from controller.loop.loop import ProcessedTick
-from controller.loop.phases.ledger_probes import LedgerProbe, probe_transaction
 from controller.loop.phases.session import NOT_PUBLISHED, Session, Ticking, judged, ticks
-from controller.loop.phases.unchecked import unavailable
+from controller.systems.cluster.ledger.ledger_audit import LEDGER_CHECKS, LedgerAuditor
+from controller.systems.cluster.phases.ledger_probes import LedgerProbe, probe_transaction
+from controller.systems.cluster.phases.unchecked import unavailable
+from controller.systems.cluster.support import PROBE_CHECKS
 from metrics.errors import PlantError
 from metrics.observation import Capability, NodeId
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult

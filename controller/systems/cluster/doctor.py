@@ -3,11 +3,11 @@
 from collections.abc import Collection, Iterator
 from contextlib import closing
 
-from controller.cluster.support import BASIC_FEATURES, features_within_reach
-from controller.commands.doctor.readings import Doctor
 from controller.loop.plants.factory import make_plant
 from controller.system.clock import VirtualClock
 from controller.system.doctor_findings import NotApplicableError, remedy
+from controller.systems.cluster.support import BASIC_FEATURES, features_within_reach
+from controller.systems.fleet.doctor.readings import Doctor
 from metrics.errors import IaceError
 from metrics.observation import Capability
 

@@ -10,10 +10,10 @@ from collections.abc import Mapping, Sequence
 
 import numpy as np
 
-from controller.cluster.support import DISTRIBUTION, GATING
 from controller.loop.loop import ProcessedTick
 from controller.loop.phases.session import Session, Ticking, caught_up, judged, ticks, until
-from controller.loop.phases.unchecked import unavailable
+from controller.systems.cluster.phases.unchecked import unavailable
+from controller.systems.cluster.support import DISTRIBUTION, GATING
 from controller.views.report.event_text import plain_reason
 from metrics.averages import median
 from metrics.errors import PlantError

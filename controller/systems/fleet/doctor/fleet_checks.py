@@ -10,7 +10,6 @@ from itertools import chain
 
 import numpy as np
 
-from controller.commands.doctor.readings import SKEW_MAX_S, SYNCHRONISE, Doctor
 from controller.commands.progress import progress_bar
 from controller.config.response_times import WITHOUT_RESPONSE_TIMES, needs_response_times
 from controller.config.settings import IsolationSettings, unused
@@ -21,6 +20,7 @@ from controller.fleet.prometheus.signal_kinds import Slow
 from controller.fleet.setup.survey import falling_counters
 from controller.replay.fleet import isolation_summary, judge_past
 from controller.system.doctor_findings import NotApplicableError, remedy, require, require_none
+from controller.systems.fleet.doctor.readings import SKEW_MAX_S, SYNCHRONISE, Doctor
 from controller.views.report.event_text import named
 from metrics.errors import BadDataError, IaceError, PlantError
 from metrics.fleet.logged.judge import SLOW_REQUESTS

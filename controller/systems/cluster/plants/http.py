@@ -16,12 +16,12 @@ from dataclasses import asdict
 from datetime import UTC, datetime
 from urllib.parse import quote
 
-from controller.cluster.plants import wire
-from controller.cluster.plants.client import Client, PermissionRefusedError
 from controller.leadership.plant_lease import Claim, LeaseKeeper, PlantHeldError
 from controller.plant import SILENT_TICKS, CommitAnswer, LedgerState, Plant, PlantInfo
 from controller.system.endpoint import Headers, Token
 from controller.system.http_client import ANSWER_MAX_BYTES
+from controller.systems.cluster.plants import wire
+from controller.systems.cluster.plants.client import Client, PermissionRefusedError
 from metrics.errors import BadDataError, NotPermittedError, PlantRefusedError, PlantUnavailableError, UnsupportedError
 from metrics.kpi import CATALOGUE
 from metrics.observation import (

@@ -6,10 +6,10 @@ from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Any
 
-from controller.cluster.plants.wire import Fields, excerpt, parse_fields
 from controller.plant import CommitAnswer
 from controller.system.endpoint import Headers, Token, parse_endpoint
 from controller.system.http_client import Answer, Transport
+from controller.systems.cluster.plants.wire import Fields, excerpt, parse_fields
 from metrics.errors import PlantError, PlantRefusedError, PlantUnavailableError, UnsupportedError
 
 _PERMISSION = frozenset({HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN})

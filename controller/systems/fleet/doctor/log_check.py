@@ -7,8 +7,6 @@ from contextlib import closing
 
 import numpy as np
 
-from controller.commands.doctor.log_advice import format_advice, format_limits
-from controller.commands.doctor.readings import Doctor
 from controller.fleet.balancers.kind import Member, MissingLogError
 from controller.fleet.live_log.follower import LogRemedies
 from controller.fleet.live_log.lines import BLINDING_SHARE, FLUSH_S, LATE_S, Block, LiveLog, LiveLogs
@@ -18,6 +16,8 @@ from controller.fleet.live_log.syslog import IN_USE, QUEUE_LENGTH_MIN, RAISE_QUE
 from controller.fleet.live_log.tries import TryFinder
 from controller.fleet.logs.requests import NO_SERVER, Format, Requests
 from controller.system.doctor_findings import CheckFailedError, NotApplicableError, listed, remedy, require
+from controller.systems.fleet.doctor.log_advice import format_advice, format_limits
+from controller.systems.fleet.doctor.readings import Doctor
 from metrics.errors import ConfigInvalidError
 from metrics.number_text import counted, percent
 from metrics.observation import ServiceNaming

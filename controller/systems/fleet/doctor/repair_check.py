@@ -6,13 +6,13 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from controller.commands.doctor.readings import Doctor
 from controller.config.repair_settings import RepairSettings
 from controller.config.secret_variables import SECRET_VARIABLES, passed_variables, withheld_variables
 from controller.config.settings import Config
 from controller.fleet.services import Services
 from controller.system.doctor_findings import NotApplicableError, listed, require_none
 from controller.system.operating_system import IS_POSIX
+from controller.systems.fleet.doctor.readings import Doctor
 from metrics.number_text import counted
 from state.nodes.repair_policy.command_line import Target, empty_placeholders, is_safe
 from state.nodes.repair_policy.policy import Program

@@ -1,0 +1,1 @@
+"""Governs and repairs servers behind a load balancer."""

@@ -1,0 +1,1 @@
+"""Has the checks of `iace doctor` for servers behind a load balancer."""
