@@ -3,7 +3,7 @@
 # loopback only. To govern a cluster of yours, change plant.url in deploy/compose/iace.toml and leave qecs out.
 
 x-iace: &iace
-  image: iace:2.3.0  # built by the service `tokens` alone, which the others wait for
+  image: iace:2.4.0  # built by the service `tokens` alone, which the others wait for
 
 # What every container has in common: nothing to write to but its volumes and a small /tmp, nothing to gain.
 x-hardened: &hardened
