@@ -11,13 +11,15 @@ from concurrent.futures import Executor, ProcessPoolExecutor
 from contextlib import contextmanager
 from importlib import import_module
 from pathlib import Path
-from shutil import copytree
+from shutil import copyfile, copytree
 
 from testbed.repository import ROOT, unpack
 from testbed.scoreboard.cache import digest
 
 PACKAGES = ("controller", "metrics", "qecs", "state")
 LINKED = ("docs", "prometheus")  # the packages have links to files in these
+# Modules that the test bed imports, each with its path in earlier products.
+MOVED = {"controller/systems/fleet/plant.py": "controller/loop/plants/fleet_plant.py"}
 
 
 @contextmanager
@@ -32,6 +34,7 @@ def product_of(commit: str | None) -> Iterator[Path]:
             archive = folder / "product.tar"
             subprocess.run(["git", "archive", "-o", archive, commit, *PACKAGES, *LINKED], cwd=ROOT, check=True)
             unpack(archive, folder)
+            _adapt(folder)
         yield folder
 
 
@@ -52,6 +55,15 @@ def processes_with(folder: Path, jobs: int) -> Iterator[Executor]:
     finally:
         pool.shutdown(cancel_futures=True)
         sys.path.remove(str(folder))
+
+
+def _adapt(folder: Path) -> None:
+    """Give an earlier product the modules that today's test bed imports."""
+    for path, former_path in MOVED.items():
+        module = folder / path
+        if not module.exists():
+            module.parent.mkdir(parents=True, exist_ok=True)
+            copyfile(folder / former_path, module)
 
 
 def _prepare(folder: Path) -> None:
