@@ -4,6 +4,7 @@
 
 PYTHON ?= python3
 ARGS ?=
+SINCE ?= $(shell git rev-parse --quiet --verify origin/main || echo HEAD)
 VENV := .venv
 BIN := $(VENV)/bin
 PIP := $(BIN)/python -m pip install --quiet --disable-pip-version-check -c constraints.txt
@@ -13,7 +14,7 @@ PYTEST := PYTHONDONTWRITEBYTECODE= OPENBLAS_NUM_THREADS=1 $(BIN)/python -m pytes
 
 .DEFAULT_GOAL := help
 .NOTPARALLEL:
-.PHONY: help run stack demo-fleet has-haproxy test proof score compiled lint docs wheel deb deb-test versions check night bench explore simulate crashes failovers soak clean
+.PHONY: help run stack demo-fleet has-haproxy test changed proof score compiled lint docs wheel deb deb-test versions check night bench explore simulate crashes failovers soak clean
 
 help:  ## list the targets
 	@sed -n '/^[a-z-]*:.*## /{s/:.*## */            /;s/^\(.\{12\}\) */  make \1/;p;}' $(firstword $(MAKEFILE_LIST))
@@ -28,7 +29,10 @@ demo-fleet: has-haproxy $(VENV)/installed  ## a web server behind HAProxy fails,
 	@$(BIN)/python examples/demo_fleet.py
 
 test: compiled  ## the quick tests, which need no other programs
-	@$(PYTEST) -n 2 -m 'quick or not proof'
+	@$(PYTEST) -n 2 -m 'quick or not proof' $(ARGS)
+
+changed: compiled  ## the slow tests of what you have changed; SINCE: where your change begins, by default origin/main
+	@$(BIN)/python .ci/gate.py --since $(SINCE) $(ARGS)
 
 proof: compiled  ## the slow tests: real servers, crashes, simulations; ARGS: only these paths, such as tests/state
 	@$(BIN)/python .ci/gate.py --all $(or $(ARGS),tests/)

@@ -15,7 +15,7 @@ import hypothesis
 import iace_process
 import pytest
 from checkout_guard import CheckoutGuard, scratch_directory  # noqa: F401 - a fixture that pytest finds here
-from disturbed_runs import REPEATED_AT_DELAY, pytest_runtest_protocol  # noqa: F401 - a hook that pytest finds here
+from disturbed_runs import print_first_failures, pytest_runtest_protocol  # noqa: F401 - a hook that pytest finds here
 from fake_qecs_v15 import FakeQecsV15
 from hypothesis.internal.conjecture import providers
 from hypothesis.internal.entropy import deterministic_PRNG
@@ -387,10 +387,7 @@ def pytest_terminal_summary(terminalreporter):
                 hours[name] += value
             elif name == "planted":
                 terminalreporter.write_line(f"planted bug found: {value}")
-            elif name == REPEATED_AT_DELAY:
-                terminalreporter.write_line(
-                    f"passed only when repeated, after a delay of {value:.2f} s: {report.nodeid}"
-                )
+    print_first_failures(terminalreporter)
     for name, value in hours.items():
         if value:
             terminalreporter.write_line(f"{name.replace('_', ' ')}: {value:,.0f}")

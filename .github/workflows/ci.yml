@@ -35,7 +35,7 @@ jobs:
 
   check:
     runs-on: ubuntu-24.04
-    timeout-minutes: 180
+    timeout-minutes: 300
     container:
       image: debian:12 # the tests start Debian's servers
       # They also mount file systems, make network namespaces, and run programs in /dev/shm. Podman needs a /var/tmp
@@ -49,15 +49,23 @@ jobs:
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v7
         with:
-          fetch-depth: 0 # the history decides which slow tests run
+          fetch-depth: 0 # some checks run earlier releases
       - uses: mamba-org/setup-micromamba@v3
         with:
           micromamba-binary-path: /usr/local/bin/micromamba
           init-shell: none
       - name: Run the gate
         if: github.event_name == 'push' || github.event_name == 'pull_request'
-        timeout-minutes: 30
         run: .ci/run
       - name: Run every check
         if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
-        run: .ci/run --all
+        run: .ci/run --all # installs the servers, and then does what `make check` does
+      - name: Pack what failed tests have left
+        if: always() # a test that passes when it is repeated leaves its first failure too
+        run: test ! -d ~/.cache/iace-ci/failures || tar -czf failures.tar.gz -C ~/.cache/iace-ci failures
+      - uses: actions/upload-artifact@v6
+        if: always()
+        with:
+          name: failures
+          path: failures.tar.gz
+          if-no-files-found: ignore

@@ -1,7 +1,7 @@
 """Repeats a test with real servers once if it fails while the machine delays it. tests/conftest.py imports this.
 
 Servers that wait for a processor are slow, and IACE is right to say so. The second run must pass like any other, and
-the summary lists each repetition.
+the summary shows the first failure.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ DELAY_MAX_S = 0.02  # as long as a healthy web server of the tests takes for an 
 PROBE_EVERY_S = 0.05
 IS_REPEATED = pytest.StashKey[bool]()
 DELAYS_S = pytest.StashKey[list[float]]()
-REPEATED_AT_DELAY = "repeated_at_delay_s"
+FIRST_FAILURE = "first_failure"
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -32,14 +32,23 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
     delays_s = (item.parent if is_punctual(item) else item).stash.setdefault(DELAYS_S, [0.0])
     with measuring(delays_s):
         reports = runtestprotocol(item, log=False, nextitem=nextitem)
-    if max(delays_s) > DELAY_MAX_S and [report.when for report in reports if report.failed] == ["call"]:
+    failures = [report for report in reports if report.failed]
+    if max(delays_s) > DELAY_MAX_S and [report.when for report in failures] == ["call"]:
         item.stash[IS_REPEATED] = True
-        item.user_properties.append((REPEATED_AT_DELAY, max(delays_s)))
+        item.user_properties.append((FIRST_FAILURE, _described(failures[0], max(delays_s))))
         reports = runtestprotocol(item, log=False, nextitem=nextitem)
     for report in reports:
         item.ihook.pytest_runtest_logreport(report=report)
     item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
     return True
+
+
+def print_first_failures(terminalreporter: pytest.TerminalReporter) -> None:
+    """Print why each repeated test failed at first, however its second run has ended."""
+    for outcome in ("passed", "failed", "error"):
+        for report in terminalreporter.getreports(outcome):
+            if text := dict(getattr(report, "user_properties", ())).get(FIRST_FAILURE):
+                terminalreporter.write_line(text)
 
 
 @contextmanager
@@ -60,3 +69,9 @@ def measuring(delays_s: list[float]) -> Iterator[None]:
     finally:
         ended.set()
         thread.join()
+
+
+def _described(failure: pytest.TestReport, delay_s: float) -> str:
+    heading = f"{failure.nodeid} failed during a delay of {delay_s:.2f} s, and was repeated"
+    captured = [f"{title}:\n{content}" for title, content in failure.sections]
+    return "\n".join([heading, failure.longreprtext, *captured])
