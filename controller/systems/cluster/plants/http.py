@@ -22,7 +22,14 @@ from controller.system.endpoint import Headers, Token
 from controller.system.http_client import ANSWER_MAX_BYTES
 from controller.systems.cluster.plants import wire
 from controller.systems.cluster.plants.client import Client, PermissionRefusedError
-from metrics.errors import BadDataError, NotPermittedError, PlantRefusedError, PlantUnavailableError, UnsupportedError
+from metrics.errors import (
+    BadDataError,
+    NotPermittedError,
+    PlantError,
+    PlantRefusedError,
+    PlantUnavailableError,
+    UnsupportedError,
+)
 from metrics.kpi import CATALOGUE
 from metrics.observation import (
     SIGNAL_NAMES,
@@ -185,7 +192,7 @@ class HttpPlant(Plant):
             feed: NodeFeed | FigureFeed = NodeFeed(self._client, self._monotonic_s)
         else:
             capabilities.discard(Capability.ISOLATE)
-            feed = FigureFeed(self._client, self._monotonic_s)
+            feed = FigureFeed(self._client, self._monotonic_s, has_parameters=Capability.PARAMETERS in capabilities)
         interval_s = listed.finite("interval_s", 0.0, _TICK_S_MAX)
         is_same_tick = feed.connect(ends_s) == self._position
         # A new connection starts with the latest tick, which would make an old one look current.
@@ -424,13 +431,15 @@ class FigureFeed:
     Args:
         client: sends requests to the server.
         monotonic_s: the controller's monotonic clock, s.
+        has_parameters: whether the server offers `GET /parameters`, which is then read with each tick.
     """
 
     topology = None
 
-    def __init__(self, client: Client, monotonic_s: Callable[[], float]) -> None:
+    def __init__(self, client: Client, monotonic_s: Callable[[], float], *, has_parameters: bool = False) -> None:
         self._client = client
         self._monotonic_s = monotonic_s
+        self._has_parameters = has_parameters
         self._clock = Count()
         self._tick = -1
         self._plant_time_s = 0.0
@@ -459,6 +468,7 @@ class FigureFeed:
         if not (self._clock.is_set_back(clock_s) or clock_s > self._clock.last):
             return ()
         kpis = _kpis(curvature, self._client.ask("GET", STATUS, ends_s))
+        parameters = self._read_parameters(ends_s)
         if self._tick >= 0:
             self._plant_time_s += max(0.0, clock_s - self._clock.last)
         self._tick, self._clock = self._tick + 1, Count(clock_s)
@@ -468,9 +478,19 @@ class FigureFeed:
                 plant_time_s=self._plant_time_s,
                 received_s=self._monotonic_s(),
                 kpis=kpis,
+                parameters=parameters,
                 safe_mode=curvature.flag("safe_mode") if "safe_mode" in curvature.values else None,
             ),
         )
+
+    def _read_parameters(self, ends_s: float) -> Parameters | None:
+        """The server's parameters; None if they cannot be read, which stops only healing."""
+        if not self._has_parameters:
+            return None
+        try:
+            return _parameters(self._client.ask("GET", "/parameters", ends_s))
+        except PlantError:
+            return None
 
 
 def _timestamp_s(curvature: wire.Fields) -> float:
