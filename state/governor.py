@@ -21,6 +21,7 @@ from state.journal.records import STATE_VERSION, DurableState
 from state.journal.repair_records import AFTER_PROGRAM_BEGAN
 from state.journal.replay import RETRIED, SELF_ENDING
 from state.machine.event import BEFORE_GOVERNING, EventKind, Phase
+from state.machine.return_causes import ReturnCause
 from state.machine.state_machine import EXCURSIONS, PhaseMachine
 from state.nodes.actions.intents import restore
 from state.nodes.evidence.start_watch import StartWatch
@@ -28,7 +29,6 @@ from state.nodes.guards.guards import SAFETY_GUARDS, AllowedActions, Conditions,
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
 from state.nodes.node_governance import NodeGovernance
 from state.nodes.repair.programs import program_ended
-from state.nodes.return_causes import ReturnCause
 from state.nodes.statuses import with_service_name
 from state.operator_commands import OperatorCommands, ProposalGovernance
 from state.status import Status

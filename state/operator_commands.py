@@ -27,13 +27,13 @@ from state.journal.records import POLICY, DurableState, NodeStatus, ProposalReco
 from state.journal.repair_records import UNDER_WAY, RepairStage
 from state.journal.replay import SELF_ENDING
 from state.machine.event import EventKind, Phase
+from state.machine.return_causes import ReturnCause
 from state.machine.state_machine import PAUSABLE
 from state.nodes.actions import bad_hosts, zones
 from state.nodes.actions.intents import restore
 from state.nodes.guards.candidate import IsolationOrder
 from state.nodes.guards.guards import SAFETY_GUARDS, AllowedActions, Guard
 from state.nodes.node_governance import NodeGovernance
-from state.nodes.return_causes import ReturnCause
 
 VERIFIED_AFTER_S = 600.0  # without SAFE_MODE or a pause, after which changed settings count as verified
 WATCHING = frozenset({Phase.GOVERNING, Phase.ISOLATING, Phase.HEALING})

@@ -30,7 +30,7 @@ from qecs.faults import RULES, FaultKind
 from qecs.scenario import load_scenario, shipped
 from state.exit_codes import PRECEDENCE, ExitCode
 from state.machine import server_machine
-from state.nodes.return_causes import ReturnCause
+from state.machine.return_causes import ReturnCause
 
 TOOLS = Path(__file__).resolve().parent
 TESTS = TOOLS.parent / "tests"

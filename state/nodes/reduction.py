@@ -20,12 +20,12 @@ from metrics.kpi import ERROR_RATIO
 from metrics.observation import Bools, NodeId, RequestCounts
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import NodeRecord, ZoneShift
+from state.machine.return_causes import ReturnCause
 from state.nodes import isolation
 from state.nodes.effect.baseline import all_requests, part_of_requests
 from state.nodes.effect.chance import LIKELY_NATS_MIN, beyond_chance
 from state.nodes.evidence.evidence import Evidence
 from state.nodes.isolation import LAG_TICKS, BudgetState, IsolationPolicy
-from state.nodes.return_causes import ReturnCause
 
 SHARE_MAX = 0.5  # of its requests; a node that would have to keep more is left as it is
 REQUESTS_MIN = 5.0  # that show a node's health: it keeps so many in the middle window

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from state.machine.event import Event, EventKind
-from state.nodes.return_causes import ReturnCause
+from state.machine.return_causes import ReturnCause
 from testbed.audit.situations import RESTART_S, Change, Situation
 from testbed.scoreboard.cases import fault_of
 from testbed.scoreboard.runs import Refused

@@ -12,10 +12,10 @@ from state.action import IsolateNode, Reply, RestoreNode
 from state.governor_inputs import Draft, known
 from state.journal.records import POLICY
 from state.machine.event import EventKind as E, Phase
+from state.machine.return_causes import ReturnCause
 from state.machine.server_machine import TABLE, Stage, Trigger
 from state.nodes.actions import intents
 from state.nodes.isolation import IsolationPolicy
-from state.nodes.return_causes import ReturnCause
 
 SERVER = "n9"  # the last one, so that a smaller fleet lacks it
 LIMIT_S = 900.0

@@ -11,10 +11,10 @@ from state.action import IsolateNode, RestoreNode
 from state.governor_inputs import Draft, known
 from state.journal.records import POLICY, Actor
 from state.machine.event import EventKind
+from state.machine.return_causes import ReturnCause
 from state.nodes import isolation, reduction
 from state.nodes.effect.watch import EffectWatch
 from state.nodes.guards.candidate import Candidate, Origin
-from state.nodes.return_causes import ReturnCause
 
 APPROVAL_MAX_S = 3600.0  # a request for approval expires after this time, and is made again if the fault lasts
 

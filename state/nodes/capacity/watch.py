@@ -11,6 +11,7 @@ import numpy as np
 from metrics.observation import Bools, NodeId
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY, NodeStatus
+from state.machine.return_causes import ReturnCause
 from state.nodes.capacity import share_choice
 from state.nodes.capacity.bad_server import FAULT_HORIZON_S, BadServer
 from state.nodes.capacity.peers import HORIZON_S, RETRIED
@@ -22,7 +23,6 @@ from state.nodes.evidence.evidence import Evidence
 from state.nodes.evidence.workload import IDLE_MAX, MAY_QUEUE
 from state.nodes.isolation import IsolationPolicy
 from state.nodes.reduction import SHARE_MAX
-from state.nodes.return_causes import ReturnCause
 
 
 class Choice(NamedTuple):

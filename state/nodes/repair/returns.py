@@ -6,9 +6,9 @@ from metrics.observation import NodeId
 from state.governor_inputs import Draft, NodeView
 from state.journal.records import POLICY
 from state.journal.repair_records import OUT_OF_SERVICE, RepairStage
+from state.machine.return_causes import ReturnCause
 from state.nodes.evidence.evidence import Evidence
 from state.nodes.evidence.start import STOP_WAIT_S
-from state.nodes.return_causes import ReturnCause
 
 
 def must_stay_out(draft: Draft, node: NodeId, evidence: Evidence) -> bool:

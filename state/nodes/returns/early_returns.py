@@ -11,11 +11,11 @@ from metrics.observation import NodeId
 from state.governor_inputs import Draft, ServicePart, known
 from state.journal.records import POLICY
 from state.machine.event import EventKind
+from state.machine.return_causes import ReturnCause
 from state.machine.server_machine import Stage
 from state.nodes.actions import zones
 from state.nodes.actions.intents import restore
 from state.nodes.evidence.evidence import Evidence
-from state.nodes.return_causes import ReturnCause
 from state.nodes.returns import return_obstacles
 
 

@@ -20,11 +20,11 @@ from state.governor_inputs import Draft, NodeView, parts
 from state.journal.records import DurableState, IntentKind, NodeRecord, NodeStatus
 from state.journal.repair_records import RepairStage
 from state.machine.event import EventKind, Phase
+from state.machine.return_causes import ReturnCause
 from state.nodes import isolation
 from state.nodes.guards import guards
 from state.nodes.isolation import PROBATION_TICKS, TICK_MAX_S, IsolationPolicy, ServicePolicies
 from state.nodes.repair import returns as repair_returns
-from state.nodes.return_causes import ReturnCause
 
 PROBATIONS_MAX = 2.0  # longest time on partial load, as a multiple of the shortest probation
 EARNED_SHARES = {ProbationResult.RARELY_BAD: 0.5, ProbationResult.MOSTLY_GOOD: 0.5, ProbationResult.PASSED: 1.0}

@@ -24,6 +24,7 @@ from state.action import IsolateNode, Refusal
 from state.governor_inputs import Draft, NodeView, ServicePart, known
 from state.journal.records import POLICY, Actor, IntentKind, NodeRecord, NodeStatus
 from state.machine.event import EventKind
+from state.machine.return_causes import ReturnCause, first_cause
 from state.machine.server_machine import ISOLATED, Stage
 from state.nodes import isolation, reduction
 from state.nodes.actions import replacements
@@ -38,7 +39,6 @@ from state.nodes.guards.candidate import ReturnCandidate, Turn
 from state.nodes.guards.guards import AllowedActions, Guard
 from state.nodes.isolation import RENEW_BEFORE_S, TICK_MAX_S, IsolationPolicy
 from state.nodes.repair import returns as repair_returns
-from state.nodes.return_causes import ReturnCause, first_cause
 from state.nodes.returns import return_obstacles
 from state.nodes.returns.early_returns import EarlyReturn
 from state.nodes.returns.probation import PROBATIONS_MAX, Probation, is_unproven

@@ -8,9 +8,9 @@ from controller.fleet.balancers.kind import Weight, WeightTable
 from controller.fleet.balancers.plan import planned_weights
 from state.action import Approve, Exempt, ExemptionKind, Pause, Restore, Resume, StartDeployment
 from state.machine.event import EventKind as E
+from state.machine.return_causes import ReturnCause
 from state.nodes.guards.guards import Guard
 from state.nodes.isolation import Mode
-from state.nodes.return_causes import ReturnCause
 from testbed.simulated.idle_service import BROKEN, FAILING, LEARNED_S, SLOW, WeightedStage
 
 pytestmark = pytest.mark.proof

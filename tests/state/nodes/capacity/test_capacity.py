@@ -12,11 +12,11 @@ from controller.views.report.timeline import timeline, undone_isolations
 from metrics.fleet.activity import ActivityEvidence
 from state.journal.journal import restored
 from state.machine.event import EventKind
+from state.machine.return_causes import ReturnCause
 from state.nodes.capacity.room import Limit
 from state.nodes.capacity.tracking import CAUTION_S
 from state.nodes.capacity.watch import CapacityWatch, Choice
 from state.nodes.guards.guards import Guard
-from state.nodes.return_causes import ReturnCause
 from testbed.harm import tolerated_s
 from testbed.scoreboard.cases import draw_cases
 from testbed.scoreboard.references import chance_of

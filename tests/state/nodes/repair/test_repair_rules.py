@@ -9,13 +9,13 @@ from state.journal.journal import restored
 from state.journal.records import PauseRecord, ServiceRecord
 from state.journal.repair_records import RepairStage
 from state.machine.event import EventKind as E
+from state.machine.return_causes import ReturnCause, first_cause
 from state.nodes.evidence.start import Start
 from state.nodes.evidence.start_watch import Downtime
 from state.nodes.guards.guards import Guard
 from state.nodes.repair import returns
 from state.nodes.repair.probes import wanted_probes
 from state.nodes.repair.programs import checksum, program_ended
-from state.nodes.return_causes import ReturnCause, first_cause
 
 PAUSED = ServiceRecord(pause=PauseRecord("ada", "", 0.0, NOW_S + 60))
 

@@ -8,9 +8,9 @@ from controller.views.telemetry.counters import fault_label
 from state.action import EndDeployment, Readiness, StartDeployment
 from state.governor_inputs import Draft, ServicePart, view_nodes
 from state.machine.event import EventKind as E
+from state.machine.return_causes import ReturnCause, first_cause
 from state.machine.server_machine import Stage
 from state.nodes.guards.guards import Guard
-from state.nodes.return_causes import ReturnCause, first_cause
 from state.nodes.returns.early_returns import EarlyReturn, is_possible
 
 
