@@ -23,7 +23,6 @@ from state.journal.records import (
     IneffectiveIsolation,
     Intent,
     NodeRecord,
-    NodeStatus,
     ServiceRecord,
     operator,
 )
@@ -472,7 +471,7 @@ class ServicePart:
 
     def settled_isolations(self, state: DurableState) -> dict[NodeId, NodeRecord]:
         """The records of its nodes that the tick shows, if their isolation is verified and no action is in flight."""
-        isolated = [node for node, record in self.nodes(state).items() if record.status is NodeStatus.ISOLATED]
+        isolated = [node for node in self.nodes(state) if state.is_isolated(node)]
         busy = state.in_flight() if isolated else ()
         return {node: state.nodes[node] for node in isolated if node not in busy and self.has(node)}
 

@@ -23,7 +23,7 @@ from state.action import Refusal
 from state.governor_inputs import Answer, Assessed, Commanded, Draft, SettingsBrought, known
 from state.healing import Change, Trials
 from state.journal import records
-from state.journal.records import POLICY, DurableState, NodeStatus, ProposalRecord, ProposalStatus
+from state.journal.records import POLICY, DurableState, ProposalRecord, ProposalStatus
 from state.journal.repair_records import UNDER_WAY, RepairStage
 from state.journal.replay import SELF_ENDING
 from state.machine.event import EventKind, Phase
@@ -356,12 +356,12 @@ class OperatorCommands:
         return _accepted(f"{node} will be isolated for {lasts}, or until it is restored", overruled)
 
     def _approve(self, draft: Draft, command: cmd.Approve, commanded: Commanded, allowed: AllowedActions) -> Answer:
-        node, record = command.node, draft.state.nodes.get(command.node)
+        node = command.node
         repair = draft.state.repairs.get(node)
         if node not in draft.state.requests and repair is not None and repair.stage is RepairStage.REQUESTED:
             return self._repair(draft, cmd.Repair(node), commanded, allowed)
         if node not in draft.state.requests:
-            _check(record is None or record.status not in records.OUT, f"{node} is isolated already")
+            _check(not draft.state.is_out(node), f"{node} is isolated already")
             raise _RefusedError(f"no isolation of {node} waits for approval; iace approve lists those that do")
         if draft.state.requests[node].to_cordon:
             _check_allowed(draft, "isolate", node, allowed)
@@ -420,7 +420,7 @@ class OperatorCommands:
         _check(
             node not in state.in_flight(), f"an action on {node} is in flight; try again in a moment", Guard.IN_FLIGHT
         )
-        if node not in state.nodes or state.nodes[node].status is not NodeStatus.ISOLATED:
+        if not state.is_isolated(node):
             _check(not self._nodes.drained_by_others(node), _drained_by_others_text(node), Guard.MAINTENANCE)
             exempt = state.exemptions.get(node)
             why = f" ({exempt.reason})" if exempt and exempt.owner == records.POLICY else ""

@@ -31,8 +31,9 @@ from metrics.shell_text import harmless
 from metrics.time_text import date_time_and_age
 from state.exit_codes import ExitCode, code_of
 from state.journal.journal import Entry, recover
-from state.journal.records import OUT, POLICY, NodeRecord, NodeStatus
+from state.journal.records import POLICY, DurableState
 from state.machine.event import EventKind
+from state.machine.state_machine import PhaseMachine
 
 LATEST_EVENTS = 200  # of a journal that has ended
 # How the names of events end that may explain how a run has ended.
@@ -51,10 +52,10 @@ def release(options: argparse.Namespace) -> int:
         data_dir = data_dir or DATA_DIR
         balancers, deadline_s, is_shared = _configured_balancer(options.config, data_dir)
     now_s, code, isolated, released = time.time(), ExitCode.COHERENT_LOCK, 0, False
-    nodes: Mapping[str, NodeRecord] = {}
+    state = DurableState(PhaseMachine(daemon=True))
     try:
         if data_dir is not None:
-            nodes = _journaled(journal_path(data_dir, DAEMON))
+            state = _journaled(journal_path(data_dir, DAEMON))
     except IaceError as error:  # the marks at the balancer are enough
         sys.stderr.write(harmless(f"iace: {error}\n"))
         code = code_of(error)
@@ -62,8 +63,8 @@ def release(options: argparse.Namespace) -> int:
     for balancer in balancers:
         if options.take_over and not options.dry_run and not _take_over(balancer, deadline_s):
             return int(code)
-        on_probation = frozenset(name for name, record in nodes.items() if record.status is NodeStatus.PROBATION)
-        at_balancer = partial(release_at_each, balancer, _marks(nodes), now_s=now_s, deadline_s=deadline_s)
+        on_probation = frozenset(filter(state.is_on_probation, state.nodes))
+        at_balancer = partial(release_at_each, balancer, _marks(state), now_s=now_s, deadline_s=deadline_s)
         at_balancer = partial(at_balancer, on_probation=on_probation, data_dir=data_dir or DATA_DIR)
         for result in _release_at(balancer, at_balancer, None if is_shared else lock, deadline_s, options):
             if isinstance(result, PlantError):  # continue with the other balancers
@@ -232,7 +233,7 @@ def daemon_end(data_dir: Path) -> list[str]:
         lines.append(f"the journal records no stop: IACE was killed, {other}")
     meanwhile = by_name()["IaceControllerAbsent"].does_not
     with suppress(IaceError):
-        if not any(record.status in OUT for record in _journaled(journal_path(data_dir, DAEMON)).values()):
+        if not _journaled(journal_path(data_dir, DAEMON)).out_of_service():
             meanwhile = "it isolates no server; according to its journal, it has left none drained"
     lines += [f"meanwhile: {meanwhile}", *_to_do(events[-1], daemon=True)]
     return [*lines, f"to do: start IACE again: `{command}`; it continues from its journal"]
@@ -283,39 +284,40 @@ def still_drained(data_dir: Path, deadline_s: float = _STATUS_S) -> list[str]:
         left = read_document(file, FILE_VERSION)
         latest_s = file.stat().st_mtime + left["patience_s"]
         balancer = _balancer_in(left)
-        nodes = _journaled(journal_path(data_dir, DAEMON))
+        state = _journaled(journal_path(data_dir, DAEMON))
     except NewerFormatError as error:
         return [f"it is unknown which servers are still drained: {error}"]
     except (OSError, ValueError, LookupError, IaceError):
         return []
     if is_governed(file):
         return []
-    marks = _marks(nodes)
+    marks = _marks(state)
     look = partial(release_at_each, now_s=0.0, grace_s=0.0, data_dir=data_dir, dry_run=True)
     results, waiting = list(look(balancer, marks, deadline_s=deadline_s)), (Outcome.WAITING, Outcome.REDUCED)
     drained = {r.node: r.mark for r in results if isinstance(r, Release) and r.outcome in waiting}
     if any(isinstance(result, PlantError) for result in results):
         drained = {**marks, **drained}
     returns = {
-        node: mark.until_s if node in marks and nodes[node].by != POLICY else min(mark.until_s, latest_s)
+        node: mark.until_s if node in marks and state.nodes[node].by != POLICY else min(mark.until_s, latest_s)
         for node, mark in drained.items()
         if mark.until_s is not None
     }
-    return describe_returns(returns, left["command"], [node for node, record in nodes.items() if record.is_reduced])
+    return describe_returns(returns, left["command"], sorted(state.reduced()))
 
 
-def _journaled(path: Path) -> Mapping[str, NodeRecord]:
-    """The servers in a journal; none if it does not exist."""
+def _journaled(path: Path) -> DurableState:
+    """The state in a journal; an empty one if it does not exist."""
+    is_daemon = path.parent.name == DAEMON
     if not has_journal(path):
-        return {}
+        return DurableState(PhaseMachine(daemon=is_daemon))
     with closing(open_stored(path)) as journal:
-        return recover(journal, daemon=path.parent.name == DAEMON).state.nodes
+        return recover(journal, daemon=is_daemon).state
 
 
-def _marks(nodes: Mapping[str, NodeRecord]) -> dict[str, Mark]:
+def _marks(state: DurableState) -> dict[str, Mark]:
     """The marks of the drained servers."""
-    drained = {name: record for name, record in nodes.items() if record.status in OUT and not record.is_reduced}
-    return {name: Mark(DAEMON, 0, record.until_s) for name, record in drained.items()}
+    drained = state.out_of_service() - state.reduced()
+    return {name: Mark(DAEMON, 0, record.until_s) for name, record in state.nodes.items() if name in drained}
 
 
 def _sentence(release: Release, now_s: float, *, dry_run: bool) -> str:

@@ -130,7 +130,7 @@ class Loop:
         if self.programs is not None:
             self.programs.probe(self._hints.added_to(self.governor.repair_probes(), self.plant, self.deadline_s))
         state = self.governor.state
-        if any(state.nodes[node].is_needed for node in state.in_flight() & state.nodes.keys()):
+        if any(map(state.is_needed, state.in_flight())):
             # Its peers are overloaded, so it must not wait on probation until the next tick.
             self.plant.share_work(self._nodes_with_partial_load(), self.deadline_s / 2)
 

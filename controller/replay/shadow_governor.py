@@ -26,7 +26,6 @@ from metrics.observation import NO_SERVERS, Capability, NodeId, Parameters
 from state.action import Action, ApplyParameters, IsolateNode, Refusal, RestoreNode
 from state.governor import Governor
 from state.governor_inputs import Assessed, Decision, Replied, Started
-from state.journal.records import NodeStatus
 from state.machine.event import Event, EventKind
 from state.nodes.isolation import ROUNDING, Mode
 
@@ -178,9 +177,8 @@ class ShadowGovernor:
         """Note the bad servers that the daemon would only report, each with the reason."""
         earlier, self._watched = self._watched, {}
         findings, index = assessment.findings, moment.topology.index
-        records = self._governor.state.nodes
         for node in sorted(self._bad & index.keys()):
-            has_returned = node in records and records[node].status is not NodeStatus.HEALTHY
+            has_returned = self._governor.state.is_withheld(node)
             if findings is None or not (reason := _excuse_text(findings, index[node], has_returned=has_returned)):
                 continue
             period = earlier.get(node)

@@ -22,7 +22,7 @@ from metrics.sensor_limits import DISAGREEMENT_MAX
 from state.governor import Governor
 from state.healing import HealingPolicy, Limits
 from state.journal.journal import restored
-from state.journal.records import MODELLED, OUT, POLICY, RETURN, DurableState
+from state.journal.records import MODELLED, POLICY, RETURN, DurableState
 from state.journal.replay import apply
 from state.machine.event import Event, EventKind, Phase
 from state.machine.state_machine import PhaseMachine
@@ -583,7 +583,7 @@ class Oracle:
         permanently_bad = self._core.permanently_bad()
         rests = (Phase.GOVERNING, Phase.ISOLATING) if permanently_bad else (Phase.GOVERNING,)
         nodes = {node: record for node, record in state.nodes.items() if node not in permanently_bad}
-        isolated = {node: record.status for node, record in nodes.items() if record.status in OUT}
+        isolated = {node: state.stage_of(node) for node in nodes if state.is_out(node)}
         checks = {
             "not governing": state.phase not in rests and state.phase,
             "intents open": sorted(key for key, intent in state.intents.items() if intent.node not in permanently_bad),

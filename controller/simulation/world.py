@@ -26,7 +26,7 @@ from metrics.kpi import KpiStatus, KpiVerdict
 from metrics.observation import Capability, Floats, NodeId, Observation, Parameters, Topology
 from state import action as cmd
 from state.action import ExemptionKind
-from state.journal.records import DurableState, NodeStatus
+from state.journal.records import DurableState
 from state.journal.replay import SELF_ENDING
 from state.machine.event import Phase
 
@@ -412,5 +412,5 @@ def routine_commands(state: DurableState) -> Iterator[cmd.Command]:
     elif state.phase is Phase.SAFE_MODE and state.safe_mode_cause not in SELF_ENDING:
         yield cmd.ClearSafeMode()
     for node, record in sorted(state.nodes.items()):
-        if record.flapping and record.status is NodeStatus.ISOLATED:
+        if record.flapping and state.is_isolated(node):
             yield cmd.Restore(node)

@@ -23,7 +23,7 @@ from metrics.observation import Parameters
 from state.action import Refusal
 from state.governor_inputs import Assessed
 from state.healing import SMOOTHING_TICKS, TUNABLE_KPIS, HealingPolicy
-from state.journal.records import DurableState, NodeStatus
+from state.journal.records import DurableState
 from state.nodes.evidence.bad_nodes import DRIFT_SPREAD
 from state.nodes.guards.guards import Guard
 
@@ -32,7 +32,6 @@ COLLAPSE_VIOLATION = 0.1  # predicted; from this on healing does not wait for `t
 # These guards delay an isolation that is otherwise allowed.
 DELAYING_GUARDS = frozenset({Guard.TRIAL_OPEN, Guard.LOOK_AGAIN, Guard.RATE, Guard.MINUTE_RATE})
 SUSPECT_SHARE = 0.75  # of the critical gravity, from which a node may be the cause before it is confirmed
-SWITCHED = frozenset({NodeStatus.ISOLATED, NodeStatus.PROBATION})
 DISTURBING_SHARE = 0.01  # of the nodes, if they left or returned; fewer move the mean KPIs by less than the noise
 DRIFT_S = 60.0  # how long a drift of the environment is remembered, because the spread of the nodes fluctuates
 PLANT_SAFE_MIN = {"gas": 0.90, "rsi": 0.65}  # below either, a QECS cluster reports its own safe mode
@@ -196,7 +195,11 @@ class TrialGate:
     def _quiet_s(self, state: DurableState, assessment: Assessment) -> float:
         """Time since the last disturbance; nodes that left or returned count only if there are enough of them."""
         nodes = 1 if assessment.topology is None else len(assessment.topology.nodes)
-        switched = [record.since_s for record in state.nodes.values() if record.status in SWITCHED]
+        switched = [
+            record.since_s
+            for node, record in state.nodes.items()
+            if state.is_isolated(node) or state.is_on_probation(node)
+        ]
         recent = [at_s for at_s in switched if self._now_s - at_s < self._policy.holdoff_s]
         disturbed = bool(recent) and len(recent) >= DISTURBING_SHARE * nodes
         return self._now_s - max(state.last_disturbance_s, max(recent) if disturbed else 0.0)

@@ -169,8 +169,8 @@ class NodeRecord:
 
     @property
     def is_reduced(self) -> bool:
-        """Whether it is isolated by a lower weight, and so still gets some requests."""
-        return self.weight_share is not None and self.status in OUT
+        """Whether its latest step is a lower weight, which leaves it some requests. That step may have ended."""
+        return self.weight_share is not None
 
     @property
     def reduction(self) -> dict[str, float]:
@@ -734,6 +734,34 @@ class DurableState:
             return StageRecord(stage, record.trigger.value, record.by)
         return StageRecord(Stage.PRECAUTION, Trigger.FIRST_SIGN.value, POLICY) if node in self.precautions else None
 
+    def has_pending_step(self, node: str) -> bool:
+        """Whether a drain or a lower weight of a node is intended, and has been neither verified nor given up."""
+        return any(intent.node == node and intent.kind is IntentKind.ISOLATE for intent in self.intents.values())
+
+    def is_isolated(self, node: str) -> bool:
+        """Whether a node is in a stage of an isolation, and no further step is under way."""
+        return self.stage_of(node) in ISOLATED and not self.has_pending_step(node)
+
+    def is_out(self, node: str) -> bool:
+        """Whether a node is isolated, or may be: a step can take effect before an observation shows it."""
+        return self.stage_of(node) in ISOLATED or self.has_pending_step(node)
+
+    def is_on_probation(self, node: str) -> bool:
+        """Whether a node is on probation, and is not being isolated again."""
+        return self.stage_of(node) is Stage.PROBATION and not self.has_pending_step(node)
+
+    def is_withheld(self, node: str) -> bool:
+        """Whether a node is out or on probation."""
+        return self.stage_of(node) is Stage.PROBATION or self.is_out(node)
+
+    def is_needed(self, node: str) -> bool:
+        """Whether a node returns, or is on probation, for a cause that gives it all of its requests at once."""
+        return node in self.nodes and bool(self.nodes[node].is_needed)
+
+    def status_of(self, node: str) -> NodeStatus:
+        """The name of a node's stage in snapshots."""
+        return NodeStatus.ISOLATING if self.has_pending_step(node) else status_in(self.stage_of(node))
+
     def tokens_of(self, service: str) -> tuple[float | None, float]:
         """The isolation tokens of a service after its latest isolation, and the plant time of that isolation."""
         if not service:
@@ -743,7 +771,7 @@ class DurableState:
 
     def out_of_service(self) -> set[str]:
         """Nodes that are isolated, being isolated, or in an unknown state, including those with a reduced weight."""
-        out = {name for name, record in self.nodes.items() if record.status in OUT}
+        out = {node for node in self.nodes if self.stage_of(node) in ISOLATED}
         return out | {intent.node for intent in self.intents.values() if intent.kind is not IntentKind.RESTORE}
 
     def in_flight(self) -> set[str]:
@@ -753,7 +781,7 @@ class DurableState:
     def settled_isolations(self) -> dict[str, NodeRecord]:
         """The records of the nodes whose isolation is verified, and that have no action in flight."""
         busy = self.in_flight()
-        return {name: own for name, own in self.nodes.items() if own.status is NodeStatus.ISOLATED and name not in busy}
+        return {node: record for node, record in self.nodes.items() if node not in busy and self.is_isolated(node)}
 
     def repair_of(self, node: str) -> RepairRecord | None:
         """The repair under way that reaches a node, or else its latest one, also under its name in another service."""
@@ -775,7 +803,7 @@ class DurableState:
 
     def reduced(self) -> set[str]:
         """Nodes that are isolated by a lower weight; the budgets of drains do not count them."""
-        return {name for name, record in self.nodes.items() if record.is_reduced}
+        return {name for name, record in self.nodes.items() if record.is_reduced and self.is_out(name)}
 
 
 def from_event(kind: type[Record], event: Event, /, **values: Any) -> Record:  # noqa: ANN401 - of any field

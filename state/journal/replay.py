@@ -14,7 +14,6 @@ from state.journal import records, repair_records, server_events
 from state.journal.records import (
     POLICY,
     DurableState,
-    NodeStatus,
     ProposalStatus,
     Trial,
     from_event,
@@ -187,7 +186,7 @@ def _probation_advanced(state: DurableState, event: Event) -> None:
 def _forgiven(state: DurableState, event: Event) -> None:
     record = state.nodes[event.data["node"]]
     record.offences -= 1
-    if record.offences <= 0 and record.status is NodeStatus.HEALTHY:
+    if record.offences <= 0 and not state.is_withheld(event.data["node"]):
         del state.nodes[event.data["node"]]
 
 

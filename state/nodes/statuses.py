@@ -14,7 +14,7 @@ from metrics.findings import Finding, Verdict
 from metrics.observation import NodeId, ServiceId, ServiceNaming
 from state.action import MOVE_SESSIONS, Refusal
 from state.governor_inputs import Draft, NodeView
-from state.journal.records import OUT, POLICY, DurableState, NodeRecord, NodeStatus
+from state.journal.records import POLICY, DurableState, NodeRecord
 from state.journal.repair_records import UNDER_WAY, FailedProgram, RepairRecord, RepairStage
 from state.nodes.actions.intents import APPROVAL_MAX_S
 from state.nodes.evidence.evidence import Evidence
@@ -104,16 +104,16 @@ class StatusKeeper:
         state = draft.state
         servers = {} if view is None else self._servers(draft, view, foresee)
         for server, record in state.nodes.items():
-            if record.status in OUT and server not in servers:
+            if state.is_out(server) and server not in servers:
                 finding = Finding(verdict=Verdict.NO_DATA)
                 missing = ServerStatus(
                     server=server,
                     service=record.service or "",
-                    state=_held(record),
+                    state=_isolated_state(state, server),
                     finding=finding,
                     repair=_open_repair(state, server),
                 )
-                servers[server] = _with_record(missing, record)
+                servers[server] = _with_record(missing, state)
         return Status(
             servers=servers,
             services={} if view is None else self._services(draft, view, allowed, errors_max),
@@ -156,8 +156,8 @@ class StatusKeeper:
         else:
             finding = self._detector.finding(index)
         server = topology.nodes[index]
-        record, state = draft.state.nodes.get(server), _state(draft, view, index, finding)
-        if record is not None and record.status in OUT:
+        state = _state(draft, view, index, finding)
+        if draft.state.is_out(server):
             refusal = None if server in draft.state.in_flight() else self._of_returns.get(server)
         elif state in _MAY_BE_ISOLATED or server in draft.state.requests:
             refusal = self._refusal_to_isolate(server, foresee)
@@ -180,7 +180,7 @@ class StatusKeeper:
             has_stuck_sessions=session_refusal is not None and session_refusal.guard != Guard.SESSION_PRICE,
             is_partly_out=state is ServerState.OUT_ELSEWHERE and view.is_partly_out(index),
         )
-        return status if record is None else _with_record(status, record)
+        return _with_record(status, draft.state) if server in draft.state.nodes else status
 
     def _refusal_to_isolate(self, server: NodeId, foresee: Foresight) -> Refusal | None:
         kept = self._of_isolations.get(server)
@@ -278,12 +278,11 @@ def _quiet_service(service: ServiceId, mode: Mode, *, has_too_few: bool) -> Serv
 
 def _state(draft: Draft, view: NodeView, index: int, finding: Finding) -> ServerState:
     server = view.topology.nodes[index]
-    record = draft.state.nodes.get(server)
-    if record is not None and record.status in OUT:
-        return _held(record)
+    if draft.state.is_out(server):
+        return _isolated_state(draft.state, server)
     if not view.active[index]:
         return ServerState.OUT_ELSEWHERE
-    if record is not None and record.status is NodeStatus.PROBATION:
+    if draft.state.is_on_probation(server):
         return ServerState.PROBATION
     group = view.topology.clusters[view.topology.cluster_of[index]]
     if server in draft.state.wells or (server in view.servers.has_backup and group in draft.state.wells):
@@ -308,29 +307,33 @@ def _only_watched(view: NodeView) -> set[int]:
     }
 
 
-def _held(isolation: NodeRecord) -> ServerState:
-    return ServerState.REDUCED if isolation.is_reduced else ServerState(isolation.status.value)
+def _isolated_state(state: DurableState, server: NodeId) -> ServerState:
+    if state.nodes[server].is_reduced:
+        return ServerState.REDUCED
+    return ServerState.ISOLATING if state.has_pending_step(server) else ServerState.ISOLATED
 
 
-def _with_record(status: ServerStatus, record: NodeRecord) -> ServerStatus:
+def _with_record(status: ServerStatus, state: DurableState) -> ServerStatus:
     """A server's status with what the journal has about its isolations."""
+    server = status.server
+    record = state.nodes[server]
     status = replace(
         status,
         since_s=record.since_s,
         by=record.by,
         offences=record.offences,
         is_flapping=record.flapping,
-        for_repair_of=None if record.status is NodeStatus.HEALTHY else record.for_repair_of,
+        for_repair_of=record.for_repair_of if state.is_withheld(server) else None,
         has_backup=status.has_backup or bool(record.to_backup),
-        was_reduced=record.status is NodeStatus.PROBATION and record.weight_share is not None,
+        was_reduced=state.is_on_probation(server) and record.is_reduced,
     )
-    if record.status not in OUT:
+    if not state.is_out(server):
         return status
     return replace(
         status,
         isolated_s=record.isolated_s,
         earliest_return_s=_earliest_return_s(record),
-        until_s=record.until_s if record.status is NodeStatus.ISOLATED else None,
+        until_s=record.until_s if state.is_isolated(server) else None,
         until_clock_s=record.until_clock_s,
         weight_share=record.weight_share,
         zone=record.zone,

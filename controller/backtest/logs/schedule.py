@@ -15,7 +15,7 @@ from metrics.excuses import Excuse
 from metrics.fleet.detector.warm_ups import AGE_STEP_S
 from metrics.fleet.requests.faults import FaultKind
 from metrics.fleet.windows import USUAL_WINDOWS_S
-from state.journal.records import DurableState, NodeStatus
+from state.journal.records import DurableState
 from state.nodes.evidence.workload import HISTORY_TICKS, MEMORY_MAX_S
 
 WINDOW_S = USUAL_WINDOWS_S[0]
@@ -124,7 +124,7 @@ class Schedule:
 def is_settled(state: DurableState) -> bool:
     """Whether the governor knows of no bad server, and all have their usual requests."""
     is_busy = state.wells or state.intents or state.precautions
-    return not is_busy and all(record.status is NodeStatus.HEALTHY for record in state.nodes.values())
+    return not is_busy and not any(map(state.is_withheld, state.nodes))
 
 
 def _period(server: str, verdict: Verdict) -> _Period:
@@ -143,8 +143,8 @@ def _steps_for_governor(now_s: float, state: DurableState) -> Iterator[float]:
     """Yield the time until each thing that the governor does without new evidence."""
     if state.intents or state.precautions:
         yield 1.0
-    for record in state.nodes.values():
-        if record.status is NodeStatus.ISOLATED and (back_s := record.isolated_s + record.backoff_s) > now_s:
+    for node, record in state.nodes.items():
+        if state.is_isolated(node) and (back_s := record.isolated_s + record.backoff_s) > now_s:
             yield math.ceil(back_s - now_s)
-        elif record.status is NodeStatus.PROBATION:
+        elif state.is_on_probation(node):
             yield max(USUAL_WINDOWS_S[1], UNSETTLED_PART * (now_s - record.since_s))

@@ -34,7 +34,7 @@ from metrics.observation import NodeId, Parameters
 from metrics.time_text import date_time_and_age
 from state.action import ApplyParameters
 from state.journal.journal import Journal
-from state.journal.records import OUT, POLICY, DurableState, NodeStatus, Trial
+from state.journal.records import POLICY, DurableState, Trial
 from state.journal.replay import replay
 from state.machine.state_machine import PhaseMachine
 
@@ -64,7 +64,7 @@ class Cleanup:
     def undo_run(self, state: DurableState) -> Self:
         """Undo all changes of a run, and report the nodes that it has isolated or had an action in flight for."""
         self.undo_tests(state)
-        isolated = {node for node, record in state.nodes.items() if record.status is NodeStatus.ISOLATED}
+        isolated = set(filter(state.is_isolated, state.nodes))
         nodes = sorted(isolated | {intent.node for intent in state.intents.values()})
         if nodes:
             try:
@@ -135,7 +135,7 @@ def leftovers(data_dir: Path) -> list[Leftover]:
                 events = [entry.event for entry in journal.entries()]
         state = replay(DurableState(PhaseMachine(daemon=False)), events)
         started = events[0].data if events else {}
-        is_isolating = not state.phase.final and any(r.status is NodeStatus.ISOLATED for r in state.nodes.values())
+        is_isolating = not state.phase.final and any(map(state.is_isolated, state.nodes))
         is_open = state.probes or state.intents or state.trial or is_isolating
         if not is_open or not started.get("real_time"):  # a virtual plant has ended with its run
             settle_run(data_dir, number)
@@ -209,11 +209,11 @@ class ReadmissionProcess:
         `now_s` is the governor's time, in which `state` has the time limits.
         """
         ahead_s = time.time() - now_s
-        drained = {node: record for node, record in state.nodes.items() if record.status in OUT}
+        drained = {node: record for node, record in state.nodes.items() if state.is_out(node)}
         limits_s = {node: precaution.until_s for node, precaution in state.precautions.items()}
         limits_s |= {node: record.until_s for node, record in drained.items() if record.by == POLICY}
         by_operators = {node: record for node, record in drained.items() if record.by != POLICY}
-        on_probation = [node for node, record in state.nodes.items() if record.status is NodeStatus.PROBATION]
+        on_probation = [node for node in state.nodes if state.is_on_probation(node)]
         with self._calls:
             self._left |= {
                 "epoch": state.epoch,

@@ -17,7 +17,6 @@ import numpy as np
 
 from state.action import IsolateNode, Reply
 from state.governor_inputs import Draft, NodeView, known
-from state.journal.records import NodeStatus
 from state.machine.event import EventKind
 from state.nodes.capacity.room import WORSE
 from state.nodes.evidence.workload import FEWER, IDLE_MAX, MAY_QUEUE, Workload
@@ -90,7 +89,7 @@ class Precautions:
     def _is_due(self, situation: Situation) -> bool:
         """Whether all nodes of the service have their usual weights, and no recent precaution was in vain."""
         state, (node, taken_s) = situation.draft.state, self._latest
-        if any(record.status is not NodeStatus.HEALTHY for record in situation.part.nodes(state).values()):
+        if any(map(state.is_withheld, situation.part.nodes(state))):
             return False
         was_isolated = node in state.nodes and state.nodes[node].isolated_s >= taken_s
         return was_isolated or situation.draft.now_s - taken_s >= PAUSE_S

@@ -20,7 +20,7 @@ from metrics.fleet.model import nats_against
 from metrics.observation import Bools, NodeId
 from state.action import MOVE_SESSIONS, IsolateNode, Refusal
 from state.governor_inputs import Draft, NodeView, ServicePart
-from state.journal.records import POLICY, NodeRecord, NodeStatus
+from state.journal.records import POLICY, NodeRecord
 from state.machine.event import EventKind
 from state.nodes.evidence.added_errors import PROOF_NATS
 from state.nodes.evidence.own_faults import OwnFaults
@@ -62,7 +62,7 @@ class SessionWatch:
         view = part.view
         state = draft.state
         records = part.nodes(state)
-        withheld = {node for node, record in records.items() if record.status is not NodeStatus.HEALTHY}
+        withheld = set(filter(state.is_withheld, records))
         returned = {node for node in self._progress.keys() - withheld if node in state.wells or node in state.spared}
         bad = returned | {node for node in withheld if _is_for_own_fault(records[node])}
         with_sessions = (node for node in bad if view.keeps_clients(node) or node in view.servers.with_sessions)
@@ -163,7 +163,7 @@ def _staying(drain: Candidate, progress: _Progress) -> Sessions | None:
     if not view.active[drain.index]:
         can_move = _can_close(drain)
         progress.have_stayed |= can_move and view.findings.remaining_requests(drain.index) is not None
-    elif record is not None and record.is_reduced:
+    elif record is not None and drain.server in drain.state.reduced():
         progress.have_stayed = can_move = progress.have_stayed or _ignore_weight(drain, record, peers)
     else:
         can_move = progress.have_stayed and bool(evidence.detector.confirmed()[drain.index])
@@ -173,7 +173,7 @@ def _staying(drain: Candidate, progress: _Progress) -> Sessions | None:
 def _can_close(drain: Candidate) -> bool:
     """Whether a server is drained, is not about to return, and can be put into maintenance."""
     record = drain.state.nodes.get(drain.server)
-    if record is None or record.status is not NodeStatus.ISOLATED:
+    if record is None or not drain.state.is_isolated(drain.server):
         return False
     spared = drain.state.spared.get(drain.server)
     is_returning = drain.now_s >= record.until_s or (spared is not None and spared.since_s >= record.isolated_s)

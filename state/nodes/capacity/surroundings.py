@@ -11,7 +11,7 @@ from metrics.fleet.account import PATIENCE_S
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import Bools, Floats, NodeId, RequestCounts
 from state.governor_inputs import Draft, NodeView
-from state.journal.records import NodeRecord, NodeStatus
+from state.journal.records import NodeRecord
 from state.nodes.capacity import room
 from state.nodes.capacity.forecast import WINDOWS_MIN
 from state.nodes.capacity.peers import Group
@@ -55,8 +55,8 @@ class Surroundings:
     @property
     def isolation(self) -> NodeRecord | None:
         """The record of its isolation or probation; None without one."""
-        record = self.draft.state.nodes.get(self.node)
-        return None if record is None or record.status is NodeStatus.HEALTHY else record
+        state = self.draft.state
+        return state.nodes[self.node] if state.is_withheld(self.node) else None
 
     @cached_property
     def share(self) -> float:
@@ -220,7 +220,7 @@ class Surroundings:
         """The work of the group in consecutive windows. After a restart, the baseline stands in for the first ones."""
         workload, members = self.evidence.workload, self._members
         past = workload.windows(members)
-        started, _, _, is_open = past
+        started, _, _, open_requests = past
         column = int(np.count_nonzero(members[: self.index]))
         if self.work and (counted := workload.of(self.index)) and self.work.started > counted.started:
             started[:, column] = np.maximum(started[:, column], self.work.started)
@@ -229,7 +229,7 @@ class Surroundings:
         if (by_log | is_odd).any() and self.usual is not None:
             # A slow client's requests are open, but nobody waits behind them. An earlier queue of many clients counts.
             is_client = is_odd | (by_log & workload.were_prompt(members))
-            is_open[is_client] = self.usual.duration_s * started[is_client]
+            open_requests[is_client] = self.usual.duration_s * started[is_client]
         baseline = self.isolation and self.isolation.baseline
         if workload.is_complete or not baseline or (peer := baseline.peers) is None or peer.open is None:
             return past
@@ -268,7 +268,7 @@ class Surroundings:
         record = state.nodes.get(node)
         if not view.active[index] or (self.leaving is not None and self.leaving[index] and index != self.index):
             return 0.0
-        if record is not None and record.status in (NodeStatus.ISOLATING, NodeStatus.ISOLATED):
+        if record is not None and state.is_out(node):
             return record.weight_share or 0.0
         if node in state.precautions:
             return state.precautions[node].weight_share

@@ -10,8 +10,9 @@ import numpy as np
 
 from metrics.observation import Bools, NodeId
 from state.governor_inputs import Draft, NodeView, ServicePart
-from state.journal.records import POLICY, NodeStatus
+from state.journal.records import POLICY
 from state.machine.return_causes import ReturnCause
+from state.machine.server_machine import Stage
 from state.nodes.capacity import share_choice
 from state.nodes.capacity.bad_server import FAULT_HORIZON_S, BadServer
 from state.nodes.capacity.peers import HORIZON_S, RETRIED
@@ -117,7 +118,7 @@ class CapacityWatch:
         view = part.view
         fixed = draft.state.in_flight() | draft.state.held_for_repair() | view.servers.disposable
         for node, record in sorted(part.nodes(draft.state).items()):
-            is_ours = record.by == POLICY and record.status is not NodeStatus.HEALTHY and not record.to_backup
+            is_ours = record.by == POLICY and draft.state.is_withheld(node) and not record.to_backup
             if not is_ours or not part.has(node) or node in fixed or view.is_held_by_others(node):
                 continue
             server = Surroundings(draft, view, self._evidence, view.topology.index[node])
@@ -130,7 +131,7 @@ class CapacityWatch:
         if not self.applies or not self._evidence.added_errors.may_be_added(node):
             return False
         record = draft.state.nodes.get(node)
-        if record is not None and record.offences and record.status is not NodeStatus.ISOLATED:
+        if record is not None and record.offences and not draft.state.is_isolated(node):
             return not self._evidence.own_faults.is_proven(node)
         return IDLE_MAX < Surroundings(draft, view, self._evidence, index).open_with(0.0) < np.inf
 
@@ -175,8 +176,9 @@ class CapacityWatch:
         if share <= server.share or not (is_burden or outlook.room.limit is Limit.NEARLY_FULL):
             return None
         is_due = is_urgent or share_choice.is_worth_undoing(outlook, share)
-        record, tracked = server.isolation, self._tracked[server.node]
-        if share < 1.0 and record is not None and record.is_reduced and not record.zone:
+        state = server.draft.state
+        tracked = self._tracked[server.node]
+        if share < 1.0 and state.stage_of(server.node) is Stage.REDUCED and not state.nodes[server.node].zone:
             # A step would only delay the return of a server that is recovering, unless its peers are short of room.
             if not (server.shows_fault or outlook.room.unnoticed > server.share):
                 return None

@@ -10,7 +10,7 @@ import numpy as np
 from metrics.observation import NodeId, ServiceId
 from state.governor_inputs import Draft, ServicePart, known
 from state.journal.baseline_records import Baseline, Symptom
-from state.journal.records import POLICY, NodeRecord, NodeStatus
+from state.journal.records import POLICY, NodeRecord
 from state.machine.event import EventKind
 from state.nodes.effect import measured
 from state.nodes.effect.baseline import measure_baseline, measure_symptom
@@ -181,9 +181,7 @@ class EffectWatch:
         since_s = min(since_s, draft.now_s - (self._started_s or 0.0))
         if since_s > measured.window_s(view, signal):
             return []
-        known_bad = [
-            name for name, record in part.nodes(draft.state).items() if record.status is not NodeStatus.HEALTHY
-        ]
+        known_bad = [name for name in part.nodes(draft.state) if draft.state.is_withheld(name)]
         is_new = part.of(self._evidence.detector.confirmed() & view.active)
         is_new &= ~view.among([*known_bad, *draft.state.spared])
         alike = (index for index in np.flatnonzero(is_new).tolist() if self._signals(part, index)[:1] == [signal])
@@ -235,7 +233,7 @@ def _open_baselines(draft: Draft, part: ServicePart) -> dict[NodeId, Baseline]:
         node: record.baseline
         for node, record in part.nodes(draft.state).items()
         if record.baseline and record.baseline.symptom
-        if record.status is NodeStatus.ISOLATED and record.by == POLICY and part.has(node)
+        if draft.state.is_isolated(node) and record.by == POLICY and part.has(node)
     }
     return dict(sorted(baselines.items(), key=lambda item: (item[1].at_s, item[0])))
 

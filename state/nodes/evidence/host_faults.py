@@ -15,7 +15,7 @@ import numpy as np
 from metrics.fleet.common_causes import SERVERS_MIN, Attribute, common_causes
 from metrics.observation import NodeId
 from state.governor_inputs import NodeView
-from state.journal.records import OUT, POLICY, DurableState, IntentKind, NodeRecord, NodeStatus
+from state.journal.records import POLICY, DurableState, IntentKind, NodeRecord
 
 
 class HostFaults:
@@ -57,7 +57,7 @@ class HostTrial:
         Each drain on the host starts the server's `backoff_s` again. The servers take turns, because one may have a
         fault of its own. A probation that decides nothing within `probation_s` no longer delays the next one.
         """
-        drained = [record for record in self._records.values() if record.status in OUT]
+        drained = [record for name, record in self._records.items() if self._state.is_out(name)]
         if server not in self._records or len(drained) < SERVERS_MIN:
             return False
         failed_at = max(record.isolated_s for record in drained)
@@ -70,13 +70,13 @@ class HostTrial:
     def _has_passed(self, server: NodeId) -> bool:
         record = self._records[server]
         index = self._view.topology.index.get(server)
-        is_trusted = record.status is NodeStatus.HEALTHY or record.earned_share == 1.0
+        is_trusted = not self._state.is_withheld(server) or record.earned_share == 1.0
         return is_trusted and index is not None and bool(self._view.active[index]) and server not in self._state.wells
 
     def _has_probation_since(self, start_time: float) -> bool:
         returning = {intent.node for intent in self._state.intents.values() if intent.kind is IntentKind.RESTORE}
         return any(
-            server in returning or (record.status is NodeStatus.PROBATION and record.since_s > start_time)
+            server in returning or (self._state.is_on_probation(server) and record.since_s > start_time)
             for server, record in self._records.items()
         )
 
@@ -84,7 +84,7 @@ class HostTrial:
 def _proven_bad(view: NodeView, state: DurableState) -> frozenset[str]:
     """Return the hosts that explain the confirmed faults."""
     topology = view.topology
-    treated = [name for name, item in state.nodes.items() if _is_for_fault(item) and item.status != NodeStatus.HEALTHY]
+    treated = [name for name, item in state.nodes.items() if _is_for_fault(item) and state.is_withheld(name)]
     is_bad = view.among([*treated, *state.wells])
     if np.count_nonzero(is_bad) < SERVERS_MIN:
         return frozenset()

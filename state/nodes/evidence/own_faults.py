@@ -25,7 +25,6 @@ from metrics.fleet.model import nats_against
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import Bools, NodeId
 from state.governor_inputs import Draft, NodeView
-from state.journal.records import NodeStatus
 from state.nodes.evidence.added_errors import PROOF_NATS, AddedErrors
 from state.nodes.evidence.session_price import DEVIATIONS
 from state.nodes.evidence.start_watch import StartWatch
@@ -72,7 +71,7 @@ class OwnFaults:
     def update(self, draft: Draft, view: NodeView, looks_bad: Bools, critical: float) -> None:
         """Take in a tick, in which some servers look bad by exceeding the `critical` score."""
         records = draft.state.nodes
-        withheld = {node for node, record in records.items() if record.status is not NodeStatus.HEALTHY}
+        withheld = set(filter(draft.state.is_withheld, records))
         suspects = {view.topology.nodes[index] for index in np.flatnonzero(looks_bad).tolist()}
         suspects |= {node for node in withheld if records[node].for_repair_of is None} | draft.state.wells
         suspects = {node for node in suspects - view.replaced if node in view.topology.index}

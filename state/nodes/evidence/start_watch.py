@@ -12,7 +12,6 @@ import numpy as np
 from metrics.observation import NodeId
 from state.action import Readiness
 from state.governor_inputs import Draft, NodeView
-from state.journal.records import NodeStatus
 from state.journal.repair_records import AFTER_PROGRAM_BEGAN, RepairRecord, RepairStage
 from state.nodes.evidence.bad_nodes import BadNodeDetector
 from state.nodes.evidence.start import Start
@@ -146,7 +145,7 @@ class StartWatch:
     def _resume(self, draft: Draft, view: NodeView, policies: ServicePolicies) -> None:
         """Take over the starts that an earlier controller has seen."""
         for node, record in draft.state.nodes.items():
-            is_open = record.was_starting and record.status is not NodeStatus.HEALTHY and node in view.topology.index
+            is_open = record.was_starting and draft.state.is_withheld(node) and node in view.topology.index
             if is_open and (repair := repair_policy(policies, view, node)):
                 self.begin(node, record.isolated_s, repair.start_timeout_s)
 
@@ -206,7 +205,7 @@ class StartWatch:
         if up_s is None:
             return set()
         young = {view.topology.nodes[index] for index in np.flatnonzero(view.active & (up_s <= young_s)).tolist()}
-        returning = {node for node, record in draft.state.nodes.items() if record.status is not NodeStatus.HEALTHY}
+        returning = set(filter(draft.state.is_withheld, draft.state.nodes))
         return young - returning - self._hung_s.keys()
 
     def _follow(self, view: NodeView, node: NodeId, probes: set[Readiness], now_s: float, *, is_repaired: bool) -> None:

@@ -25,7 +25,7 @@ def safe_step(candidate: Candidate) -> Candidate | None:
     if choice.share <= target:
         return candidate
     record = candidate.state.nodes.get(candidate.server)
-    if record is not None and record.is_reduced:
+    if record is not None and candidate.server in candidate.state.reduced():
         fault = reduction.fault_of(record) if choice.share < (record.weight_share or 0.0) else None
     else:
         fault = reduction.worst_fault(candidate.view, candidate.index) if choice.share < 1.0 else None

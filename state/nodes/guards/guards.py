@@ -21,7 +21,7 @@ from metrics.fleet.detector.signals import problems_of
 from metrics.observation import NodeId
 from metrics.time_text import MINUTE_S
 from state.action import ExemptionKind, Refusal
-from state.journal.records import POLICY, DurableState, IntentKind, NodeStatus
+from state.journal.records import POLICY, DurableState, IntentKind
 from state.machine.event import Phase
 from state.nodes import isolation, reduction
 from state.nodes.capacity.room import Limit
@@ -256,7 +256,7 @@ def _needs_approval(candidate: Candidate) -> Objection:
     earlier = candidate.state.nodes.get(candidate.server)
     if candidate.origin is Origin.BACKUP and earlier is not None and earlier.to_backup and earlier.by == POLICY:
         # The approval of a switch to the backup lasts until the server has passed its probation.
-        return candidate.mode is Mode.APPROVE and earlier.status is not NodeStatus.PROBATION
+        return candidate.mode is Mode.APPROVE and not candidate.state.is_on_probation(candidate.server)
     return candidate.mode is Mode.APPROVE
 
 
@@ -264,8 +264,7 @@ def _exceeds_minute_rate(candidate: Candidate) -> Objection:
     """More than 5 % of the servers of all services, and more than 10, would be isolated within a minute."""
     view = candidate.view
     state = candidate.state
-    earlier = state.nodes.get(candidate.server)
-    if len(view.topology.services) == 1 or (earlier is not None and earlier.status is NodeStatus.PROBATION):
+    if len(view.topology.services) == 1 or state.is_on_probation(candidate.server):
         return None
     start_time = candidate.now_s - MINUTE_S
     recent = {name for name, record in state.nodes.items() if record.by == POLICY and record.isolated_s > start_time}

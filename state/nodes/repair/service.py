@@ -16,7 +16,7 @@ import numpy as np
 from metrics.observation import NodeId
 from state.action import Refusal
 from state.governor_inputs import Draft, ServicePart, known
-from state.journal.records import POLICY, Actor, NodeRecord, NodeStatus
+from state.journal.records import POLICY, Actor, NodeRecord
 from state.journal.repair_records import UNDER_WAY, RepairStage
 from state.machine.event import EventKind
 from state.nodes.actions.intents import APPROVAL_MAX_S
@@ -83,7 +83,7 @@ class ServiceRepairs:
     ) -> Refusal | None:
         """Start a repair that an operator has ordered or approved; returns the refusal if a guard forbids it."""
         record = candidate.state.nodes.get(candidate.server)
-        is_drained = record is not None and record.status is NodeStatus.ISOLATED and not record.is_reduced
+        is_drained = record is not None and candidate.state.is_isolated(candidate.server) and not record.is_reduced
         origin = Origin.APPROVAL if is_approval else Origin.OPERATOR
         candidate = replace(candidate, origin=origin, has_own_drain=not is_drained)
         order = IsolationOrder(reason=FOR_REPAIR, approver=actor) if is_approval else IsolationOrder(actor, reason)
@@ -192,7 +192,7 @@ class ServiceRepairs:
     def _has_fault(self, draft: Draft, node: NodeId) -> bool:
         """Whether a server is down, is confirmed to be bad, or has not passed its probation after a fault."""
         record = draft.state.nodes.get(node)
-        is_isolated = record is not None and _is_for_fault(record) and record.status is not NodeStatus.HEALTHY
+        is_isolated = record is not None and _is_for_fault(record) and draft.state.is_withheld(node)
         return is_isolated or node in draft.state.wells or not self._evidence.starts.is_ready(node)
 
 
@@ -216,7 +216,7 @@ def _bad_servers(draft: Draft, part: ServicePart) -> tuple[list[NodeId], list[No
     returned = {
         node
         for node, record in records
-        if record.is_needed and _is_for_fault(record) and record.status is NodeStatus.PROBATION
+        if state.is_on_probation(node) and state.is_needed(node) and _is_for_fault(record)
     }
     in_service = {node for node in blocked | returned if part.has(node)} - state.out_of_service() - state.in_flight()
     needed = in_service | {node for node in isolated if isolated[node].is_reduced}

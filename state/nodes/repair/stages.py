@@ -14,7 +14,7 @@ from metrics.observation import NodeId
 from metrics.time_text import duration
 from state.action import Refusal
 from state.governor_inputs import Draft, ServicePart, known
-from state.journal.records import POLICY, NodeStatus
+from state.journal.records import POLICY
 from state.journal.repair_records import WITH_PROGRAM, Purpose, RepairRecord, RepairStage
 from state.machine.event import EventKind
 from state.nodes.evidence.evidence import Evidence
@@ -73,7 +73,7 @@ class RepairStages:
             return
         if draft.state.in_flight().intersection(record.unit(node)):
             return
-        if isolation is None or isolation.status is not NodeStatus.ISOLATED or isolation.is_reduced:
+        if isolation is None or not draft.state.is_isolated(node) or isolation.is_reduced:
             abandon(draft, node, "IACE no longer has it drained")
             return
         if record.by == POLICY and candidate.view.has_restarted(candidate.index):

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from metrics.findings import ProbationResult
 from metrics.observation import NodeId
 from state.governor_inputs import Draft, NodeView, parts
-from state.journal.records import DurableState, IntentKind, NodeRecord, NodeStatus
+from state.journal.records import DurableState, IntentKind
 from state.journal.repair_records import RepairStage
 from state.machine.event import EventKind, Phase
 from state.machine.return_causes import ReturnCause
@@ -90,8 +90,8 @@ def nodes_with_partial_load(
         tick_s: length of a tick in plant time.
     """
     coming = {intent.node for intent in state.intents.values() if intent.kind is IntentKind.RESTORE}
-    coming -= {node for node, record in state.nodes.items() if record.is_needed}
-    back = {node: record.since_s for node, record in state.nodes.items() if is_unproven(record)}
+    coming -= set(filter(state.is_needed, coming))
+    back = {node: record.since_s for node, record in state.nodes.items() if is_unproven(state, node)}
     if not back or view is None or state.phase in (Phase.PAUSED, Phase.SAFE_MODE):  # in which nothing is changed
         return frozenset(coming | back.keys())
     for part in parts(view, back):
@@ -115,14 +115,19 @@ def nodes_with_partial_load(
 
 def earned_shares(state: DurableState, with_partial_load: Iterable[NodeId]) -> dict[NodeId, float]:
     """The share of its usual load of each of these nodes that gets more than it did at first."""
-    records = {node: state.nodes[node] for node in with_partial_load if node in state.nodes}
-    return {node: own.earned_share for node, own in records.items() if own.earned_share and is_unproven(own)}
+    shares = {}
+    for node in with_partial_load:
+        if is_unproven(state, node) and (share := state.nodes[node].earned_share):
+            shares[node] = share
+    return shares
 
 
-def is_unproven(record: NodeRecord) -> bool:
+def is_unproven(state: DurableState, node: NodeId) -> bool:
     """Whether a node is on probation after a drain, can be spared, and has not shown its health; a reduced node has."""
-    lacks_proof = record.weight_share is None and record.earned_share != 1.0
-    return record.status is NodeStatus.PROBATION and lacks_proof and not record.is_needed
+    if not state.is_on_probation(node) or state.is_needed(node):
+        return False
+    record = state.nodes[node]
+    return not record.is_reduced and record.earned_share != 1.0
 
 
 def _is_in_doubt(state: DurableState, view: NodeView, node: NodeId) -> bool:

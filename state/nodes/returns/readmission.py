@@ -22,7 +22,7 @@ import numpy as np
 from metrics.observation import Prevented
 from state.action import IsolateNode, Refusal
 from state.governor_inputs import Draft, NodeView, ServicePart, known
-from state.journal.records import POLICY, Actor, IntentKind, NodeRecord, NodeStatus
+from state.journal.records import POLICY, Actor, IntentKind, NodeRecord
 from state.machine.event import EventKind
 from state.machine.return_causes import ReturnCause, first_cause
 from state.machine.server_machine import ISOLATED, Stage
@@ -274,7 +274,7 @@ class Readmission:
             return replace(candidate, untried_host=host)
         part = ServicePart(view, int(view.topology.service_of[view.topology.index[node]]))
         tokens = isolation.budget_state(self.policy, state, part, assessed=0, at_s=draft.now_s).tokens
-        on_probation = sum(is_unproven(record) and part.has(name) for name, record in state.nodes.items())
+        on_probation = sum(is_unproven(state, name) and part.has(name) for name in state.nodes)
         obstacles = (item for item in view.servers.obstacles if item.prevents is Prevented.PROBATION)
         drain_obstacle = next((item.text for item in obstacles if node in item.nodes), "")
         return replace(candidate, drain_obstacle=drain_obstacle, spare_tokens=tokens - on_probation)
@@ -350,14 +350,14 @@ class Readmission:
             replacements.finish(draft, node)
             return
         away_s = draft.now_s - self._missed_since_s.setdefault(node, draft.now_s)
-        if away_s >= self.policy.backoff_max_s and record.status in (NodeStatus.HEALTHY, NodeStatus.PROBATION):
+        if away_s >= self.policy.backoff_max_s and not draft.state.is_out(node):
             draft.record(EventKind.NODE_FORGOTTEN, node=node)
             for memory in (self._missed_since_s, self._forgiven_s, self._renewed_at):
                 memory.pop(node, None)
 
     def _forgive(self, draft: Draft, node: str, record: NodeRecord, calm: int) -> None:
         """Forgive an offence after enough healthy evidence; time without evidence does not count."""
-        if record.status is not NodeStatus.HEALTHY or record.offences == 0:
+        if draft.state.is_withheld(node) or record.offences == 0:
             self._forgiven_s.pop(node, None)
             return
         calm_s, forgiven_s = calm * self._evidence.tick_s, self._forgiven_s.get(node, 0.0)
@@ -377,8 +377,8 @@ def _is_ordered(record: NodeRecord) -> bool:
 def _latest_return_s(draft: Draft, part: ServicePart) -> float | None:
     """Plant time at which the latest node was restored that is still in flight or on probation."""
     on_the_way = [intent.at_s for intent in part.intents(draft.state) if intent.kind is IntentKind.RESTORE]
-    records = part.nodes(draft.state).values()
-    on_probation = [record.since_s for record in records if record.status is NodeStatus.PROBATION]
+    records = part.nodes(draft.state)
+    on_probation = [record.since_s for node, record in records.items() if draft.state.is_on_probation(node)]
     return max(on_the_way + on_probation, default=None)
 
 
@@ -399,7 +399,7 @@ def returns_in_outage(draft: Draft, part: ServicePart) -> list[EarlyReturn]:
         for node, record in state.settled_isolations().items()
         if part.has(node) and not _is_ordered(record) and not view.is_held_by_others(node)
     )
-    others_follow = returning or any(record.status is NodeStatus.PROBATION for record in records.values())
+    others_follow = returning or any(map(state.is_on_probation, records))
     return [EarlyReturn(node, ReturnCause.OUTAGE) for *_, node in (isolated if others_follow else isolated[:1])]
 
 

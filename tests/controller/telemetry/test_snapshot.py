@@ -27,7 +27,15 @@ from metrics.observation import NodeSignals, Observation, Parameters, Topology
 from metrics.store.writer import StoreAccounts
 from state.exit_codes import CheckResult, CheckStatus, ExitCode, Outcome, PhaseResult
 from state.governor_inputs import view_nodes
-from state.journal.records import DurableState, NodeRecord, NodeStatus, ProposalRecord, ProposalStatus
+from state.journal.records import (
+    DurableState,
+    Intent,
+    IntentKind,
+    NodeRecord,
+    NodeStatus,
+    ProposalRecord,
+    ProposalStatus,
+)
 from state.machine.event import Event, EventKind, Phase
 from state.machine.state_machine import PhaseMachine
 from state.nodes.guards.guards import SAFETY_GUARDS
@@ -205,6 +213,7 @@ def test_nodes_are_counted_by_status(meter):
         "n5": NodeRecord(NodeStatus.HEALTHY, 0.0, offences=1),
         "gone": NodeRecord(NodeStatus.ISOLATED, 0.0),
     }
+    state.intents["key"] = Intent("key", IntentKind.ISOLATE, "n1", 0.0, 9.0)
     value = taken(meter, state=state, assessment=assessment)
     counts = {"healthy": 2, "suspect": 1, "isolating": 1, "isolated": 1, "probation": 1}
     assert value.nodes == {**counts, "reduced": 0, "unseen": 0}

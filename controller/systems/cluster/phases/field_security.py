@@ -21,7 +21,7 @@ from metrics.kpi import KpiStatus
 from metrics.observation import NodeId
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor_inputs import ProbeEnded, ProbeIntended, ProbeUndone
-from state.journal.records import OUT, NodeStatus
+from state.journal.records import DurableState
 from state.machine.event import Phase
 
 WINDOW_TICKS = 60
@@ -120,7 +120,7 @@ def _gating(session: Session, *, unhealthy: bool = False) -> Ticking[CheckResult
         session.loop.submit(ProbeEnded(PROBE, {"error": str(error)}))
         return CheckResult(GATING, CheckStatus.ERROR, f"the dissonance could not be injected: {error}")
     isolated_after = yield from until(
-        session, lambda: _status(session, node) is NodeStatus.ISOLATED or _has_left(session, node), DETECT_TICKS
+        session, lambda: _state(session).is_isolated(node) or _has_left(session, node), DETECT_TICKS
     )
     undone = yield from _undo(session, node)
     recovered_after = (yield from _until_healthy()) if undone else None
@@ -152,11 +152,11 @@ def _undo(session: Session, node: NodeId) -> Ticking[bool]:
         return False
     # A pending isolation must arrive before it can be undone, and the field's averages must no longer include the
     # dissonance, or the node would be isolated again immediately.
-    yield from until(session, lambda: _status(session, node) is not NodeStatus.ISOLATING, RESTORE_TICKS)
+    yield from until(session, lambda: not _state(session).has_pending_step(node), RESTORE_TICKS)
     yield from until(session, lambda: _is_clean(session, node) or _has_left(session, node), CLEAN_TICKS)
     session.loop.submit(ProbeUndone(PROBE))
     back = yield from until(
-        session, lambda: _status(session, node) not in OUT or _has_left(session, node), RESTORE_TICKS
+        session, lambda: not _state(session).is_out(node) or _has_left(session, node), RESTORE_TICKS
     )
     return back is not None
 
@@ -191,9 +191,8 @@ def _has_left(session: Session, node: NodeId) -> bool:
     return topology is not None and node not in topology.index
 
 
-def _status(session: Session, node: NodeId) -> NodeStatus:
-    record = session.loop.governor.state.nodes.get(node)
-    return NodeStatus.HEALTHY if record is None else record.status
+def _state(session: Session) -> DurableState:
+    return session.loop.governor.state
 
 
 def _judge(
