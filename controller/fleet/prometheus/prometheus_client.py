@@ -72,6 +72,19 @@ class Table:
     labels: Sequence[Mapping[str, str]]  # the labels of each series
     values: NDArray[np.float64]  # float64[times, series], NaN for a missing sample
 
+    @classmethod
+    def joined(cls, tables: Sequence["Table"]) -> "Table":
+        """Join the answers to one query for consecutive times."""
+        values: dict[tuple[tuple[str, str], ...], NDArray[np.float64]] = {}  # by the labels of each series
+        rows = sum(len(table.values) for table in tables)
+        first_row = 0
+        for table in tables:
+            for labels, column in zip(table.labels, table.values.T, strict=True):
+                series = values.setdefault(tuple(sorted(labels.items())), np.full(rows, np.nan))
+                series[first_row : first_row + len(column)] = column
+            first_row += len(table.values)
+        return cls([dict(labels) for labels in values], np.reshape([*values.values()], (len(values), rows)).T)
+
 
 FORMAT_ERRORS = (LookupError, TypeError, ValueError, AttributeError, OverflowError)  # of data that has another form
 
@@ -214,7 +227,7 @@ def _excerpt(text: str) -> str:
 CONNECTIONS = 4  # Prometheus works on one query with one core
 _SHOWN_CHARACTERS = 200
 # Only VictoriaMetrics has these parameters: without them it hides the latest 30 s, and changes the times of a query.
-# Version 1.79 ignores the second in range queries, so ticks after a gap need its flag -search.latencyOffset=1ms.
+# Version 1.79 ignores the second in range queries, see `Prometheus._true_points`.
 _UNCACHED = {"nocache": "1", "latency_offset": "1ms"}
 
 _T = TypeVar("_T")
@@ -249,12 +262,15 @@ class Prometheus:
             self._idle.put(transport)
         self._pool = ThreadPoolExecutor(CONNECTIONS, thread_name_prefix="iace-prometheus")
         self._background = ThreadPoolExecutor(1, thread_name_prefix="iace-prometheus")
+        self._may_repeat_points = False
 
     def now_s(self, ends_s: float) -> float:
         """The server's time of day, s."""
 
         def read(data: Any) -> float:  # noqa: ANN401 - as free as JSON
-            return float(data["result"][1] if data["resultType"] == "scalar" else _values_in(data)[0])
+            is_scalar = data["resultType"] == "scalar"
+            self._may_repeat_points = not is_scalar  # VictoriaMetrics has no scalars
+            return float(data["result"][1] if is_scalar else _values_in(data)[0])
 
         return self._query({"query": "time()"}, read, ends_s)
 
@@ -269,11 +285,8 @@ class Prometheus:
 
     def send(self, query: str, span: Span, ends_s: float, *, is_urgent: bool = True) -> Future[Table]:
         """Send a query without waiting for its answer. Those that are not urgent are sent one at a time."""
-        times = {"time": _time(span.start_s)}
-        if span.count > 1:
-            times = {"start": _time(span.start_s), "end": _time(span.end_s), "step": str(span.step_s)}
         pool = self._pool if is_urgent else self._background
-        return pool.submit(self._query, {"query": query, **times}, lambda data: read_table(data, span), ends_s)
+        return pool.submit(self._read_span, query, span, ends_s)
 
     def sample_times(self, query: str, at_s: float, ends_s: float) -> list[NDArray[np.float64]]:
         """When the samples of a range were taken (time of day, s), for each series."""
@@ -290,6 +303,32 @@ class Prometheus:
             pool.shutdown(cancel_futures=True)
         for transport in self._transports:
             transport.close()
+
+    def _read_span(self, query: str, span: Span, ends_s: float) -> Table:
+        """Read the span as a range, as far as the server gives true values for one, and the rest time by time."""
+        count = self._true_points(span, ends_s)
+        if count == span.count:
+            return self._read_table(query, span, ends_s)
+        parts = [Span(span.start_s, span.step_s, count)] if count else []
+        parts += [Span(span.start_s + row * span.step_s, span.step_s) for row in range(count, span.count)]
+        return Table.joined([self._read_table(query, part, ends_s) for part in parts])
+
+    def _true_points(self, span: Span, ends_s: float) -> int:
+        """How many points at the start of a range the server really computes.
+
+        VictoriaMetrics may fill the latest 30 s with the value before them, which turns a single error into thirty.
+        It does that to `time()` as well, so that query shows where the repetition begins.
+        """
+        if span.count == 1 or not self._may_repeat_points:
+            return span.count
+        times_s = self._read_table("time()", span, ends_s).values
+        return len(np.unique(times_s[np.isfinite(times_s)]))
+
+    def _read_table(self, query: str, span: Span, ends_s: float) -> Table:
+        times = {"time": _time(span.start_s)}
+        if span.count > 1:
+            times = {"start": _time(span.start_s), "end": _time(span.end_s), "step": str(span.step_s)}
+        return self._query({"query": query, **times}, lambda data: read_table(data, span), ends_s)
 
     def _query(self, form: Mapping[str, str], read: Callable[[Any], _T], ends_s: float) -> _T:
         """Send a query; `read` converts the data of its answer."""
