@@ -9,9 +9,10 @@ ENV PIP_CONSTRAINT=/src/constraints.txt \
 WORKDIR /src
 COPY constraints.txt pyproject.toml README.md LICENSE ./
 COPY controller controller
-COPY deploy/package_version.py deploy/package_version.py
+COPY deploy/iace-release.service deploy/iace-release.timer deploy/iace.service deploy/package_version.py deploy/
 COPY docs/glossary.md docs/glossary.md
 COPY docs/runbooks docs/runbooks
+COPY grafana grafana
 COPY metrics metrics
 COPY prometheus/rules prometheus/rules
 COPY qecs qecs

@@ -1,4 +1,4 @@
-"""`python -m controller.dashboards` gives the Grafana dashboards of a checkout another address of the runbooks."""
+"""`python -m controller.dashboards` gives the Grafana dashboards another address of the runbooks."""
 
 import argparse
 import json
@@ -6,9 +6,20 @@ import re
 import sys
 from pathlib import Path
 
-SOURCE = Path(__file__).resolve().parents[1] / "grafana" / "dashboards"
+from controller.system import shipped_files
+from metrics.errors import IaceError
+
+_FOLDER = "grafana/dashboards"
+SOURCE = shipped_files.ROOT / _FOLDER
 RUNBOOKS = "/public/runbooks"  # docs/runbooks, mounted where Grafana serves its own files
 _CONSTANT = re.compile(r'("name": "runbooks",\s+"query": )"(?:[^"\\]|\\.)*"')
+
+
+def dashboard_texts(runbooks: str = "") -> dict[str, str]:
+    """The dashboards by their file names, with links to the runbooks at this address, or else in Grafana."""
+    address = json.dumps((runbooks or RUNBOOKS).rstrip("/"))
+    dashboards = shipped_files.read_files(_FOLDER, "*.json")
+    return {name: _CONSTANT.sub(lambda constant: constant[1] + address, text) for name, text in dashboards.items()}
 
 
 def main() -> int:
@@ -18,22 +29,17 @@ def main() -> int:
     parser.add_argument("--directory", type=Path, default=SOURCE, help="where to write them (default: in place)")
     parser.add_argument("--check", action="store_true", help="write nothing, and exit with 1 if a file would change")
     options = parser.parse_args()
-    if not SOURCE.is_dir():
-        parser.error("the dashboards are not installed with IACE: run this in a checkout")
-    address = json.dumps(options.runbooks.rstrip("/"))
     has_changes = False
     try:
-        for source in sorted(SOURCE.glob("*.json")):
-            text = _CONSTANT.sub(lambda constant: constant[1] + address, source.read_text(encoding="utf-8"))
-            target = options.directory / source.name
+        for name, text in dashboard_texts(options.runbooks).items():
+            target = options.directory / name
             if target.exists() and target.read_text(encoding="utf-8") == text:
                 continue
             has_changes = True
             if not options.check:
-                options.directory.mkdir(parents=True, exist_ok=True)
-                target.write_text(text, encoding="utf-8")
-            sys.stdout.write(f"{'not current' if options.check else 'written'}: {source.name}\n")
-    except OSError as error:
+                shipped_files.write_files(options.directory, {name: text})
+            sys.stdout.write(f"{'not current' if options.check else 'written'}: {name}\n")
+    except (OSError, IaceError) as error:
         parser.exit(1, f"{parser.prog}: {error}\n")
     return int(options.check and has_changes)
 

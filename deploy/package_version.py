@@ -14,7 +14,7 @@ from pathlib import Path
 SERIES = "2.4"  # has a section in CHANGELOG.md
 VARIABLE = "BUILD_IACE_VERSION"  # sets the version, for a build that sees no repository
 ROOT = Path(__file__).resolve().parents[1]
-SOURCES = ("controller", "metrics", "qecs", "state", "prometheus/rules", "docs/runbooks")
+SOURCES = ("controller", "metrics", "qecs", "state", "prometheus/rules", "docs/runbooks", "grafana")
 ARCHIVED = "$Format:%ct %H$"  # `git archive` fills this in; see .gitattributes
 HASH_DIGITS = 8
 

@@ -1,7 +1,7 @@
 """Builds the MCP server from its tools, resources and prompts, and serves it over standard input and output.
 
 Tools that act are registered only with permission, so agents see only tools that they may use. Unknown arguments
-are refused. Agents can also read how to work with IACE, a glossary and, in a source checkout, the docs.
+are refused. Agents can also read how to work with IACE, a glossary, the runbooks and, in a checkout, all docs.
 """
 
 import inspect
@@ -20,12 +20,13 @@ from mcp.types import ToolAnnotations
 from pydantic import ConfigDict
 
 from controller.agents.tools import ActingTools, BacktestSource, Tools, readable_errors
+from controller.system import shipped_files
 from controller.views.api.client import ApiClient
 from metrics.kpi import CATALOGUE, FLEET_CATALOGUE
 from state.machine.event import Phase
 
 HERE = Path(__file__).resolve().parent
-DOCS = HERE.parents[1] / "docs"
+DOCS = shipped_files.ROOT / "docs"
 
 
 def glossary() -> str:
@@ -35,7 +36,7 @@ def glossary() -> str:
         f"- `{kpi.name}` ({kpi.unit}): {kpi.help}" + ("" if kpi.limit is None else f" Healthy {kpi.limit}.")
         for kpi in (*CATALOGUE.values(), *(kpi for kpi in FLEET_CATALOGUE.values() if kpi.name not in CATALOGUE))
     ]
-    terms = (HERE / "glossary.md").read_text(encoding="utf-8")
+    terms = shipped_files.read_file("docs", "glossary.md")
     return "\n".join([terms, "## States", "", *states, "", "## KPIs, with their default limits", "", *kpis, ""])
 
 
@@ -125,7 +126,7 @@ def _add_resources(server: MCPServer[Any]) -> None:
             text=glossary(),
         )
     )
-    for path in sorted([*DOCS.rglob("*.md"), *DOCS.glob("*.schema.json")]):  # none if only the packages are installed
+    for path in sorted([*DOCS.rglob("*.md"), *DOCS.glob("*.schema.json")]):  # the wheel has only some of them
         name, text = path.relative_to(DOCS).as_posix(), path.read_text(encoding="utf-8")
         server.add_resource(
             FileResource(

@@ -17,7 +17,7 @@ from testbed.repository import ROOT, unpack
 from testbed.scoreboard.cache import digest
 
 PACKAGES = ("controller", "metrics", "qecs", "state")
-LINKED = ("docs", "prometheus")  # the packages have links to files in these
+SHIPPED = ("docs", "prometheus")  # the daemon reads files in these
 # Modules that the test bed imports, each with its path in earlier products.
 MOVED = {"controller/systems/fleet/plant.py": "controller/loop/plants/fleet_plant.py"}
 
@@ -28,11 +28,11 @@ def product_of(commit: str | None) -> Iterator[Path]:
     with tempfile.TemporaryDirectory(prefix="iace-product-") as name:
         folder = Path(name)
         if commit is None:
-            for package in PACKAGES:
-                copytree(ROOT / package, folder / package)
+            for part in (*PACKAGES, *SHIPPED):
+                copytree(ROOT / part, folder / part)
         else:
             archive = folder / "product.tar"
-            subprocess.run(["git", "archive", "-o", archive, commit, *PACKAGES, *LINKED], cwd=ROOT, check=True)
+            subprocess.run(["git", "archive", "-o", archive, commit, *PACKAGES, *SHIPPED], cwd=ROOT, check=True)
             unpack(archive, folder)
             _adapt(folder)
         yield folder

@@ -114,11 +114,10 @@ def test_the_page_names_the_variables_that_are_used():
 def repository(tmp_path_factory):
     """A Git repository of this tree as the wheel needs it, with the tag `TAG`."""
     directory = tmp_path_factory.mktemp("repository")
-    for name in ("constraints.txt", "pyproject.toml", "README.md", "LICENSE", "controller", "metrics", "qecs", "state"):
+    for name in re.findall(r"^!(.+)$", (ROOT / ".dockerignore").read_text(encoding="utf-8"), re.MULTILINE):
+        (directory / name).parent.mkdir(exist_ok=True)
         copy = shutil.copytree if (ROOT / name).is_dir() else shutil.copy
         copy(ROOT / name, directory / name)
-    (directory / "deploy").mkdir()
-    shutil.copy(ROOT / "deploy" / "package_version.py", directory / "deploy")
     who = ("-c", "user.name=test", "-c", "user.email=test@localhost", "-c", "commit.gpgsign=false")
     for command in (("init", "--quiet"), ("add", "."), (*who, "commit", "--quiet", "-m", "x"), ("tag", TAG)):
         subprocess.run(["git", *command], cwd=directory, check=True, timeout=60)

@@ -15,16 +15,41 @@ import pytest
 from testbed.repository import ROOT, SERIES
 
 PACKAGES = ("controller", "metrics", "qecs", "state")
+WRITE_ALL = """
+import os, sys
+from controller.agents.server import glossary
+from controller.cli import main
+from controller.system.shipped_files import ROOT
+from controller.views.alerting.alerts import runbook
+assert ROOT.is_relative_to(os.environ["PYTHONPATH"])
+assert glossary().startswith("# Glossary") and runbook("IaceStorm").startswith("# IaceStorm")
+for kind in ("rules", "dashboards", "provisioning", "runbooks", "units"):
+    assert main(["alert-rules", sys.argv[1], "--files", kind]) == 0
+"""
 
 
 @pytest.fixture(scope="module")
-def wheel_names(tmp_path_factory):
-    """Names of the files in a freshly built wheel."""
-    directory = tmp_path_factory.mktemp("wheel")
-    build = [sys.executable, "-m", "build", "--wheel", "--no-isolation", "--outdir", str(directory), str(ROOT)]
+def wheel(tmp_path_factory):
+    """A freshly built wheel."""
+    return build_wheel(tmp_path_factory.mktemp("wheel"), "--wheel")
+
+
+@pytest.fixture(scope="module")
+def wheel_names(wheel):
+    """Names of the files in that wheel."""
+    return names_in(wheel)
+
+
+def build_wheel(directory, *flags):
+    build = [sys.executable, "-m", "build", *flags, "--no-isolation", "--outdir", str(directory), str(ROOT)]
     subprocess.run(build, check=True, capture_output=True)
     (wheel,) = directory.glob("iace-*.whl")
-    return {PurePosixPath(name) for name in zipfile.ZipFile(wheel).namelist()}
+    return wheel
+
+
+def names_in(wheel):
+    with zipfile.ZipFile(wheel) as archive:
+        return {PurePosixPath(name) for name in archive.namelist()}
 
 
 def test_the_packages_stand_side_by_side():
@@ -75,11 +100,35 @@ def test_the_wheel_holds_every_module_and_every_shipped_file(wheel_names):
     assert expected <= wheel_names
     assert {PurePosixPath(package, "py.typed") for package in PACKAGES} <= wheel_names
     assert PurePosixPath("qecs/scenarios/byzantine-node.toml") in wheel_names
-    assert PurePosixPath("controller/views/alerting/rules/alerts.yml") in wheel_names
+
+
+@pytest.mark.proof
+def test_the_wheel_alone_has_all_that_a_checkout_offers(wheel, tmp_path):
+    """It writes the same files as the checkout, and has the runbooks of the API and the glossary of agents."""
+    with zipfile.ZipFile(wheel) as archive:
+        archive.extractall(tmp_path / "site")
+    names = {}
+    for name, source in (("wheel", tmp_path / "site"), ("checkout", ROOT)):
+        environment = {**os.environ, "PYTHONPATH": str(source)}
+        subprocess.run([sys.executable, "-c", WRITE_ALL, name], cwd=tmp_path, env=environment, check=True)
+        names[name] = {path.relative_to(tmp_path / name) for path in (tmp_path / name).rglob("*")}
+    assert names["wheel"] == names["checkout"]
+
+
+@pytest.mark.proof
+def test_the_source_distribution_builds_the_same_wheel(wheel_names, tmp_path):
+    """No file is lost on the way through the archive."""
+    assert names_in(build_wheel(tmp_path)) == wheel_names
+
+
+def test_no_source_is_a_symbolic_link():
+    """Git for Windows would write it as a small text file."""
+    folders = (*PACKAGES, "deploy", "docs", "grafana", "prometheus")
+    assert [path for folder in folders for path in (ROOT / folder).rglob("*") if path.is_symlink()] == []
 
 
 def test_the_wheel_holds_nothing_else(wheel_names):
-    """The wheel contains no tests, benchmarks or documents."""
+    """The wheel contains only the packages and its metadata."""
     (metadata,) = {name.parts[0] for name in wheel_names}.difference(PACKAGES)
     assert re.fullmatch(rf"iace-{SERIES}\.\d{{14}}\S+\.dist-info", metadata)
     assert PurePosixPath(metadata, "licenses", "LICENSE") in wheel_names

@@ -130,7 +130,7 @@ def test_changed_code_gets_another_key_and_changed_text_does_not(tmp_path):
 @pytest.mark.proof
 def test_the_processes_run_the_product_of_the_commit(tmp_path, monkeypatch):
     """The working tree has other code, and so another key."""
-    for folder in (*products.PACKAGES, *products.LINKED):
+    for folder in (*products.PACKAGES, *products.SHIPPED):
         (tmp_path / folder).mkdir()
         (tmp_path / folder / "__init__.py").write_text("ORIGIN = 'commit'")
     for arguments in (["init"], ["add", "."], ["commit", "-m", "First"]):

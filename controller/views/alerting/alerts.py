@@ -21,6 +21,7 @@ from functools import cache, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
+from controller.system import shipped_files
 from controller.views.report.event_text import LIKELY_CAUSE, failed_program_text, named, refused_action, times
 from metrics.kpi import CATALOGUE, EVERY_KPI, Kpi, KpiStatus, Limit, Side
 from metrics.number_text import percent, quantity
@@ -209,7 +210,7 @@ def by_name() -> Mapping[str, Alert]:
 
 def runbook(name: str) -> str:
     """The page of an alert in docs/runbooks, which is part of the package."""
-    return (Path(__file__).parent / "runbooks" / f"{by_name()[name].name}.md").read_text(encoding="utf-8")
+    return shipped_files.read_file("docs/runbooks", f"{by_name()[name].name}.md")
 
 
 def _kpi_alerts(advice: Mapping[str, Mapping[str, str]]) -> Iterator[Alert]:

@@ -3,9 +3,8 @@
 import re
 from pathlib import Path
 
-from metrics.errors import NotPermittedError, StoreFailedError
+from controller.system import shipped_files
 
-RULES = Path(__file__).with_name("rules")  # in a checkout a link to prometheus/rules
 _RUNBOOK_FOLDER = re.compile(r"(?<=runbook_url: ').*(?=/Iace)")
 
 
@@ -17,18 +16,15 @@ def write_rules(directory: Path, runbooks: str = "") -> list[Path]:
         runbooks: the address of a copy of `docs/runbooks`; "" keeps the links to the controller's API.
 
     Raises:
+        BadDataError: the installation has no rules.
         NotPermittedError: the operating system forbids it.
         StoreFailedError: the files cannot be written for another reason.
     """
+    return shipped_files.write_files(directory, rule_texts(runbooks))
+
+
+def rule_texts(runbooks: str = "") -> dict[str, str]:
+    """The rule files by their names, with links to the runbooks at this address, if one is given."""
     address = runbooks.rstrip("/").replace("'", "''")  # it stands between YAML's single quotes
-    paths = []
-    try:
-        directory.mkdir(parents=True, exist_ok=True)
-        for file in sorted(RULES.glob("*.yml")):
-            text = _RUNBOOK_FOLDER.sub(lambda default: address or default[0], file.read_text(encoding="utf-8"))
-            paths.append(directory / file.name)
-            paths[-1].write_text(text, encoding="utf-8")
-    except OSError as error:
-        kind = NotPermittedError if isinstance(error, PermissionError) else StoreFailedError
-        raise kind(f"the rules cannot be written to {directory}: {error.strerror}; choose another directory") from error
-    return paths
+    rules = shipped_files.read_files("prometheus/rules", "*.yml")
+    return {name: _RUNBOOK_FOLDER.sub(lambda default: address or default[0], text) for name, text in rules.items()}
