@@ -394,3 +394,11 @@ def test_the_panels_follow_grafanas_rules(board, panel):
             assert labels <= {matcher.name for matcher in selector.matchers.matchers}
         if board["title"] != WITHOUT_INSTANCE:
             assert not re.search(r"\w+_total\b", re.sub(rf"({of_counters})\((\w+)\{{[^}}]*\}}\[", "", query))
+
+
+def test_every_panel_keeps_its_id():
+    """Users' links name panels by id. Add a new panel to the file, and never give an id to another panel."""
+    pinned = json.loads((ROOT / "tests" / "data" / "panel-ids.json").read_text(encoding="utf-8"))
+    assert {
+        board["uid"]: {str(panel["id"]): panel["title"] for panel in panels_of(board)} for board in BOARDS
+    } == pinned
