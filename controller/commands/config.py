@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import os
 import sys
 
 from controller.commands import parser as cli
@@ -20,6 +21,7 @@ def add_commands(commands: cli.Commands) -> None:
 
 def _check_config(options: argparse.Namespace) -> int:
     """Validate the configuration and list every problem."""
+    from controller.config.repair_warnings import repair_warnings
     from controller.config.response_times import WITHOUT_RESPONSE_TIMES, lacks_response_times
     from controller.views.alerting.delivery import check_url
 
@@ -27,6 +29,8 @@ def _check_config(options: argparse.Namespace) -> int:
     check_url(config.notify)
     if lacks_response_times(config):
         sys.stderr.write(f"warning: {WITHOUT_RESPONSE_TIMES}\n")
+    for warning in repair_warnings(config, os.environ):
+        sys.stderr.write(f"warning: {warning}\n")
     return cli.output("the configuration is valid\n")
 
 

@@ -7,6 +7,7 @@ from controller.config.repair_settings import RepairSettings
 
 JOURNAL_PASSWORD = "PGPASSWORD"  # noqa: S105 - the name of a variable
 SECRET_VARIABLES = ("IACE_TOKEN", "IACE_NOTIFY__URL", "IACE_PLANT__HEADERS", JOURNAL_PASSWORD)
+_SECRET_NAME = re.compile(r"TOKEN|SECRET|PASSW|CREDENTIAL|_KEY|WEBHOOK", re.IGNORECASE)
 _URL_WITH_PASSWORD = re.compile(r"://[^/@\s:]*:[^/@\s]*@")
 
 
@@ -18,6 +19,16 @@ def passed_variables(repair: RepairSettings, *, has_shared_journal: bool) -> tup
 def withheld_variables(environment: Mapping[str, str], passed: Collection[str]) -> list[str]:
     """The names of IACE's secrets in an environment, except those that are `passed` on."""
     return [name for name, value in environment.items() if name not in passed and _is_secret(name, value)]
+
+
+def foreign_secrets(environment: Mapping[str, str], passed: Collection[str]) -> list[str]:
+    """The names of the variables that a program gets, although they look like secrets."""
+    withheld = withheld_variables(environment, passed)
+    return [
+        name
+        for name, value in environment.items()
+        if name not in withheld and (_SECRET_NAME.search(name) or _URL_WITH_PASSWORD.search(value))
+    ]
 
 
 def _is_secret(name: str, value: str) -> bool:

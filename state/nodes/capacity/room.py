@@ -94,6 +94,14 @@ def with_unknown_load(peers: int, missing: float, failed: float | None, *, has_w
     return Room(Limit.UNKNOWN_LOAD, for_good if has_weight else needed(more), for_good, needed(least))
 
 
+def allows_restart_with_unknown_load(peers: int, missing: float) -> bool:
+    """Whether so many peers may do the work of one more server while it restarts, beside that of `missing` others.
+
+    They get the highest rise, because it is brief, and the alternative is to leave a bad server without its repair.
+    """
+    return 1.0 + missing <= max(UNKNOWN_MORE.values()) * peers + ROUNDING
+
+
 def _with_queues(needed: float, needed_for_good: float, unnoticed: float) -> Room:
     return Room(Limit.NEARLY_FULL if needed == 1.0 else Limit.QUEUES, needed, needed_for_good, unnoticed)
 

@@ -184,14 +184,21 @@ class Surroundings:
         )
 
     def room_with_unknown_load(self, *, has_weight: bool) -> Room:
-        """Return the room by the number of servers. Another bad one counts as lost, as its users try again."""
-        missing = sum(1.0 - share if share < 1.0 else 1.0 for share in map(self._share_of, self._others))
-        missing += self.lost_peers(MEMORY_MAX_S)
+        """Return the room by the number of servers."""
         failed = 1.0 if self.hangs else max(self.judged_error_share, self.recorded_error_share)
         parts = self.view.findings.parts(self.index)
         is_only_slow = bool(parts) and max(parts, key=parts.__getitem__) not in self._failure_signals
         peers = int(np.count_nonzero(self.peers))
-        return room.with_unknown_load(peers, missing, None if is_only_slow else failed, has_weight=has_weight)
+        return room.with_unknown_load(peers, self._missing(), None if is_only_slow else failed, has_weight=has_weight)
+
+    def may_restart_with_unknown_load(self) -> bool:
+        """Whether it has so many peers that it may leave for the time of a restart."""
+        return room.allows_restart_with_unknown_load(int(np.count_nonzero(self.peers)), self._missing())
+
+    def _missing(self) -> float:
+        """How many other servers its peers stand in for. A bad one counts as lost, as its users try again."""
+        withheld = sum(1.0 - share if share < 1.0 else 1.0 for share in map(self._share_of, self._others))
+        return withheld + self.lost_peers(MEMORY_MAX_S)
 
     def group(self, with_slow_clients: Collection[NodeId] = ()) -> Group:
         """Return the recent work of its group. Long requests at these peers are a client's, and show no queue."""

@@ -9,6 +9,7 @@ from state.action import Refusal
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import POLICY
 from state.nodes.capacity.room import Limit
+from state.nodes.capacity.surroundings import Surroundings
 from state.nodes.guards import guards
 from state.nodes.guards.candidate import Candidate, IsolationOrder, Origin, Situation
 from state.nodes.guards.guards import BUDGET_GUARDS, Guard
@@ -103,6 +104,7 @@ def _refusal_if_needed(drain: Candidate) -> Refusal | None:
     if not drain.view.active[drain.index]:
         return None
     room = situation.capacity.room(situation.draft, drain.view, drain.index, situation.budget.out)
-    if room.allows(0.0, is_reversible=False):
-        return None
-    return guards.refusal_by(Guard.CAPACITY_UNKNOWN if room.limit is Limit.UNKNOWN_LOAD else Guard.CAPACITY, drain)
+    if room.limit is Limit.UNKNOWN_LOAD:
+        server = Surroundings(situation.draft, drain.view, situation.evidence, drain.index, situation.budget.out)
+        return None if server.may_restart_with_unknown_load() else guards.refusal_by(Guard.CAPACITY_UNKNOWN, drain)
+    return None if room.allows(0.0, is_reversible=False) else guards.refusal_by(Guard.CAPACITY, drain)

@@ -193,3 +193,11 @@ def test_unknown_load_allows_a_little_more(peers, missing, failed, has_weight, m
     """The peers get 5 to 20 % more, and servers that are already missing use that up."""
     result = room.with_unknown_load(peers, missing, failed, has_weight=has_weight)
     assert (result.limit, result.allows(0.0, is_reversible=True)) == (Limit.UNKNOWN_LOAD, may_drain)
+
+
+@pytest.mark.parametrize(
+    ("peers", "missing", "may_restart"), [(5, 0, True), (4, 0, False), (9, 1, False), (10, 1, True)]
+)
+def test_one_server_in_six_may_restart_with_unknown_load(peers, missing, may_restart):
+    """Servers that are out already count towards that."""
+    assert room.allows_restart_with_unknown_load(peers, missing) is may_restart
