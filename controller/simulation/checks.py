@@ -79,7 +79,7 @@ class JournalChecks:
             self._facts.epoch = epoch
             self._time(event)
             self._check(event)
-            if event.kind is EventKind.ISOLATION_FAILED or (event.kind in UNDONE and event.data.get("failed")):
+            if event.kind is EventKind.ISOLATION_FAILED:
                 self._failed(event)
             self._facts.note(event)
             self._on_event(event)

@@ -47,6 +47,8 @@ def apply(state: DurableState, event: Event) -> None:
     Raises:
         BadDataError: the fact contradicts the state.
     """
+    if event.is_echo:
+        return
     if event.kind in TRIGGERS:
         facts = Facts(
             coherent=event.data.get("exit_code") == 0,

@@ -126,6 +126,14 @@ class Event:
     at_s: float
     data: Mapping[str, Any] = field(default_factory=dict)
 
+    @property
+    def is_echo(self) -> bool:
+        """Whether it only repeats the event before it under another kind, for programs that wait for that kind.
+
+        An action that has failed and will be retried gives `ACTION_ABANDONED`, and then such an `ISOLATION_FAILED`.
+        """
+        return self.kind is EventKind.ISOLATION_FAILED and bool(self.data.get("is_retried"))
+
     def canonical(self) -> bytes:
         """The one byte form that is hashed: sorted keys, no spaces, UTF-8, shortest floats.
 

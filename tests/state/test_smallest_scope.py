@@ -47,6 +47,18 @@ def test_a_refused_drain_is_retried_and_stops_no_other(services):
     assert (stage.plant.isolated(), stage.state.phase, stage.state.blocked) == ({"s1", "s2"}, Phase.GOVERNING, {})
 
 
+@pytest.mark.parametrize("method", ["isolate", "restore"])
+@pytest.mark.parametrize("services", [None, ["shop", "api"]])
+def test_a_refusal_is_journaled_under_both_kinds(services, method):
+    """Programs wait for either of them. The daemon goes on governing."""
+    stage = FleetStage(6, services=services, faults=failing("s1", last_s=8), policy=QUICK)
+    refuse(stage.plant, method, "s1", times=1)
+    failed = stage.until(E.ISOLATION_FAILED)
+    (abandoned,) = stage.of(E.ACTION_ABANDONED)
+    assert failed.data == {"is_retried": True} | {name: abandoned.data[name] for name in ("key", "node", "reason")}
+    assert (abandoned.data["failed"], stage.state.safe_mode) == (True, None)
+
+
 def test_a_refused_readmission_is_retried():
     """Meanwhile the server counts as isolated, and the status says why."""
     stage = FleetStage(6, faults=failing("s1", last_s=8), policy=QUICK)

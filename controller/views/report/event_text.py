@@ -159,6 +159,8 @@ def changes(old: Mapping[str, float], new: Mapping[str, float]) -> str:
 
 def shown_kind(event: Event) -> EventKind:
     """The kind by which views select an event. An action that has failed is a failure, even if it is tried again."""
+    if event.is_echo:
+        return EventKind.ACTION_ABANDONED  # no view selects this kind, so each shows the failure once
     has_failed = event.kind is EventKind.ACTION_ABANDONED and event.data.get("failed")
     return EventKind.ISOLATION_FAILED if has_failed else event.kind
 

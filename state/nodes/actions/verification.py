@@ -162,6 +162,7 @@ class ActionVerification:
         if is_retried and intent.kind is not IntentKind.RENEW:
             self._failures.add(intent, reason, draft.now_s)
             self._abandon(draft, intent, reason, failed=True)
+            draft.record(EventKind.ISOLATION_FAILED, key=intent.key, node=intent.node, reason=reason, is_retried=True)
             return
         # After a failed renewal the old time limit holds, and the renewal is retried.
         kind = EventKind.RENEWAL_FAILED if intent.kind is IntentKind.RENEW else EventKind.ISOLATION_FAILED
