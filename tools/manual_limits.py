@@ -15,7 +15,19 @@ from controller.fleet.balancers.haproxy import runtime_api, variables
 from controller.fleet.balancers.kubernetes import pod_logs
 from controller.fleet.balancers.nginx import shared_folder
 from controller.fleet.live_log import files as live_files, follower, lines, syslog
-from controller.fleet.logs import files, formats, layouts, masking, parser, recognition, routes, servers, streams, tries
+from controller.fleet.logs import (
+    files,
+    formats,
+    holes,
+    layouts,
+    masking,
+    parser,
+    recognition,
+    routes,
+    servers,
+    streams,
+    tries,
+)
 from controller.incidents import incident
 from controller.leadership import journal_access
 from controller.proposals import builder
@@ -118,6 +130,11 @@ def log_limits() -> str:
     rows = (
         ("what", "at most", "beyond it"),
         ("a line", line, "the line counts as unread"),
+        (
+            "zero bytes of a truncated log",
+            f"{holes.STORED_BYTES_MAX >> 30} GiB; any number in a sparse file",
+            "refused",
+        ),
         ("servers, services", names, "refused; in a live log, lines with further ones count as unread"),
         ("routes", paths, "further ones are one route, `(other)`"),
         ("tries of one request", retries, "further ones are left out"),

@@ -22,6 +22,7 @@ from controller.fleet.live_log.follower import (
     NewLines,
     whole_lines,
 )
+from controller.fleet.logs.holes import end_of_hole
 
 FILES_MAX = 256  # the most recently written ones are followed
 RENAMED_S = 300.0  # without a line, after which a file that has lost its name is closed
@@ -57,10 +58,16 @@ class _File:
         size = os.fstat(self.descriptor).st_size
         end = os.pread(self.descriptor, len(self.end), self.position - len(self.end))
         if end != self.end:
-            # A writer that does not append keeps its position, and leaves zeros before it.
-            has_hole = size >= self.position and not end.strip(b"\0")
-            self.seek(self.position if has_hole else 0)
+            self.seek(0)
         return max(0, size - self.position)
+
+    def skip_hole(self, size: int) -> int:
+        """Move past the zeros with which the next `size` bytes begin, and return how many bytes remain."""
+        end = self.position + size
+        start = end_of_hole(self.descriptor, self.position, end)
+        if start > self.position:
+            self.seek(start)
+        return end - start
 
     def read(self, size: int) -> bytes:
         """The whole lines in the next `size` bytes."""
@@ -74,7 +81,8 @@ class _File:
 
     def first_line(self) -> int | None:
         """The hash of its first line; None until that is complete."""
-        head = os.pread(self.descriptor, LINE_BYTES_MAX, 0)
+        start = end_of_hole(self.descriptor, 0, os.fstat(self.descriptor).st_size)
+        head = os.pread(self.descriptor, LINE_BYTES_MAX, start)
         line, line_end, _ = head.partition(b"\n")
         return hash(line) if line_end or len(head) == LINE_BYTES_MAX else None
 
@@ -199,7 +207,7 @@ class FollowedFiles(Follower):
         if size and file.is_copy:
             file.seek(file.position + size)
             return 0
-        return size
+        return file.skip_hole(size) if size else 0
 
     def _read_end(self, file: _File, size: int, kept: int) -> bytes:
         """The lines in the last `kept` of a file's `size` new bytes."""

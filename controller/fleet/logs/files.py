@@ -22,7 +22,7 @@ from typing import IO
 
 import numpy as np
 
-from controller.fleet.logs import json_documents
+from controller.fleet.logs import holes, json_documents
 from controller.fleet.logs.formats import TABLE, LogOptions, new_log_beside
 from controller.fleet.logs.masking import printable
 from controller.fleet.logs.parser import LogParser
@@ -68,6 +68,7 @@ class _File:
     doubt: str = ""  # what to do about a log in an unknown format, whose lines count as unread
     is_other: bool = False  # it is no log, and only happens to be in the folder
     is_empty: bool = False
+    is_behind_hole: bool = False  # a pipe that has shown only zeros so far, as a truncated log does
     names_servers: bool = False
 
 
@@ -100,8 +101,8 @@ class LogFiles:
 
     @property
     def has_requests(self) -> bool:
-        """Whether any file has requests near its beginning. A table with a row for each interval has none."""
-        return any(file.first_s < math.inf for file in self._files)
+        """Whether any file begins like a log of requests. A table with a row for each interval does not."""
+        return any(file.first_s < math.inf or file.is_behind_hole for file in self._files)
 
     @property
     def is_empty(self) -> bool:
@@ -179,6 +180,11 @@ class LogFiles:
         with _opened(path) as stored:
             size_bytes = os.fstat(stored.fileno()).st_size if stored.seekable() else None
             start = stored.peek(pipes.HEAD_BYTES)
+            if _begins_with_hole(start):
+                if stored.seekable():
+                    start = _head_after_hole(stored)
+                elif len(start) >= pipes.HEAD_BYTES and not path.is_char_device():
+                    return _File(path, size_bytes, is_behind_hole=True)
         for mark, command in _OTHER_PACKERS.items():
             if start.startswith(mark):
                 return _File(path, size_bytes, problem=f"is not text: try `{command} FILE | iace backtest --from -`")
@@ -219,6 +225,24 @@ class LogFiles:
         last_s = scout.feed(b"".join([head, *ends])).end_s.max(initial=file.first_s)
         last_s = scout.finish().end_s.max(initial=last_s)
         return replace(file, last_s=float(last_s), names_servers=_lines_with_servers(scout) > with_servers)
+
+
+def _begins_with_hole(start: bytes) -> bool:
+    """Whether the content of a file with these first stored bytes begins with zeros."""
+    with suppress(*_DAMAGE, OSError):
+        pieces = _all_unpacked(BufferedReader(BytesIO(start)), lambda: len(holes.HOLE))
+        return next(pieces, b"").startswith(holes.HOLE)
+    return False
+
+
+def _head_after_hole(stored: BufferedReader) -> bytes:
+    head = b""
+    with suppress(*_DAMAGE):
+        for piece in _unpacked(stored, lambda: pipes.HEAD_BYTES):
+            head += piece
+            if len(head) >= pipes.HEAD_BYTES:
+                break
+    return head
 
 
 def _is_unknown_log(text: str, *, is_named: bool) -> bool:
@@ -299,7 +323,7 @@ def _lines(stored: BufferedReader, encoding: str | None, size: Callable[[], int]
     pieces = chain([head[mark:]], pieces)
     if encoding != "utf-8":
         pieces = (text.encode(errors="replace") for text in codecs.iterdecode(pieces, encoding, "replace"))
-    head = next((piece for piece in pieces if piece.strip(b"\0")), b"")
+    head = next(filter(None, pieces), b"")
     if _LOKI_ANSWER.match(head):
         return _loki_lines(chain([head], pieces))
     if document := json_documents.DOCUMENT.match(head):
@@ -310,12 +334,26 @@ def _lines(stored: BufferedReader, encoding: str | None, size: Callable[[], int]
 
 
 def _unpacked(stored: BufferedReader, size: Callable[[], int]) -> Iterator[bytes]:
+    """The content without holes, which do not count towards the limit of compression."""
+    if stored.peek(len(holes.HOLE)).startswith(holes.HOLE):
+        holes.seek_data(stored)
+    total_bytes = 0
+    for piece in holes.without_holes(_all_unpacked(stored, size)):
+        total_bytes += len(piece)
+        if total_bytes > max(UNPACKED_FREE_BYTES, UNPACKED_TIMES_MAX * stored.tell()):
+            raise OSError(
+                f"it unpacks to more than {UNPACKED_TIMES_MAX} times its size; if that is right, unpack it first"
+            )
+        yield piece
+
+
+def _all_unpacked(stored: BufferedReader, size: Callable[[], int]) -> Iterator[bytes]:
     start = stored.peek(8)
     unpack = next((unpack for mark, unpack in _UNPACKERS.items() if start.startswith(mark)), None)
     if unpack is None:
         yield from iter(lambda: stored.read(size()), b"")
         return
-    file, total_bytes = unpack(stored), 0
+    file = unpack(stored)
     while True:
         piece = bytearray()
         try:
@@ -326,11 +364,6 @@ def _unpacked(stored: BufferedReader, size: Callable[[], int]) -> Iterator[bytes
             raise
         except MemoryError:  # xz declares the size of its dictionary
             raise _TooLargeError from None
-        total_bytes += len(piece)
-        if total_bytes > max(UNPACKED_FREE_BYTES, UNPACKED_TIMES_MAX * stored.tell()):
-            raise OSError(
-                f"it unpacks to more than {UNPACKED_TIMES_MAX} times its size; if that is right, unpack it first"
-            )
         if not piece:
             return
         yield bytes(piece)

@@ -102,6 +102,27 @@ def test_a_writer_that_does_not_append_leaves_a_hole(log, followed):
         assert lines_of(followed) == ["b"]
 
 
+@pytest.mark.parametrize("is_seen_empty", [False, True])
+def test_gigabytes_of_zeros_are_no_lost_lines(log, followed, is_seen_empty):
+    """That also holds for a follower that starts afterwards. The copies of such a file are recognised."""
+
+    def write_after_hole(path, position, line):
+        with path.open("wb") as writer:
+            writer.seek(position)
+            writer.write(line)
+
+    for rotation in (1, 2):
+        log.write_bytes(b"")
+        if is_seen_empty:
+            assert lines_of(followed) == []
+        line = b"rotation %d\n" % rotation
+        write_after_hole(log, rotation << 32, line)
+        with closing(FollowedFiles(str(log), earlier_bytes=1 << 26)) as later:
+            assert followed.read() == later.read() == follower.NewLines({str(log): line})
+        write_after_hole(Path(f"{log}.{rotation}"), rotation << 32, line)
+        assert followed.read() == follower.NewLines()
+
+
 def test_a_missing_file_is_reported_until_it_is_back(log, followed):
     """Its successor is read from the start."""
     log.unlink()

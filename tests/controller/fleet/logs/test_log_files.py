@@ -306,3 +306,26 @@ def test_a_damaged_record_does_not_hide_the_rest_of_its_list(tmp_path):
     records[5] = records[5][:30]
     rows, logs = read(saved(tmp_path, f"[{','.join(records)}]"))
     assert (rows, logs.counts.unread) == (EXPECTED[:5] + EXPECTED[6:], 1)
+
+
+@pytest.mark.parametrize("is_pipe", [False, True])
+@pytest.mark.parametrize("pack", [bytes, gzip.compress, bz2.compress, lambda data: lzma.compress(data, preset=0)])
+@pytest.mark.parametrize("name", ["haproxy", "table"])
+def test_a_long_hole_is_skipped(tmp_path, monkeypatch, name, pack, is_pipe):
+    """Its zeros do not count towards the limit of compression. It ends just before the end of a block."""
+    content = pack(bytes(1 << 20)) * 20 + pack(bytes((1 << 20) - 3) + log_text(name, REQUESTS).encode())
+    as_input(monkeypatch, content)
+    assert read(STANDARD_INPUT if is_pipe else saved(tmp_path, content))[0] == EXPECTED
+
+
+def test_a_hole_of_the_file_system_is_not_read(tmp_path, monkeypatch):
+    """Only stored zeros have a limit, and only a file without any text is empty."""
+    monkeypatch.setattr("controller.fleet.logs.holes.STORED_BYTES_MAX", 4 << 20)
+    with (tmp_path / "access.log").open("ab", buffering=0) as log:
+        log.truncate(5 << 30)
+        with pytest.raises(BadDataError, match="is empty"):
+            read(tmp_path)
+        log.write(log_text("haproxy", REQUESTS).encode())
+    assert read(tmp_path)[0] == EXPECTED
+    with pytest.raises(BadDataError, match="zero bytes"):
+        read(saved(tmp_path, gzip.compress(bytes(5 << 20))))
