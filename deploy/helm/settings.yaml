@@ -33,6 +33,7 @@ ActuatorSettings:
   "sockets": {"type": "array", "items": {"type": "string"}}
   "backend": {"type": "string", "minLength": 1}
   "backends": {"type": "array", "items": {"type": "string"}}
+  "haproxy_cfg": {"type": "array", "items": {"type": "string"}}
   "namespace": {"type": "string", "minLength": 1}
   "selector": {"type": "string", "minLength": 1}
   "services": {"type": "string", "enum": ["labelled"]}

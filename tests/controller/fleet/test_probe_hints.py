@@ -39,6 +39,8 @@ def member(name, address=None, service="", *, serving=True):
         ("http-check send meth GET uri /up hdr Host shop.test hdr A b", "", False, ProbeHint(HTTP, SHOP)),
         (r"option httpchk GET /up HTTP/1.1\r\nHost:\ shop.test", "", False, ProbeHint(HTTP, SHOP)),
         ('http-request set-header Host "shop.test"', "ssl", False, ProbeHint(HTTPS, SHOP)),
+        ("option httpchk GET /up HTTP/1.1 shop.test", "", False, ProbeHint(HTTP, SHOP)),
+        (r"option httpchk GET /up HTTP/1.1\r\nAccept:\ text", "", False, ProbeHint(HTTP)),
         ("default-server ssl", "", False, ProbeHint(HTTPS)),
         ("default-server ssl", "no-ssl", False, ProbeHint(HTTP)),
         ("server web0 a:1 ssl", "", False, ProbeHint(HTTP)),

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from pydantic import Field
 
 from controller.fleet.balancers.backends import ALL, EVERY_BACKEND, GovernedBackends, Texts, group_by_backend
-from controller.fleet.balancers.haproxy.config_file import state_file_warning
+from controller.fleet.balancers.haproxy.config_file import STATE_FILE_TRAP, loads_state_file
 from controller.fleet.balancers.kind import (
     Actuator,
     Backend,
@@ -47,6 +47,12 @@ class HAProxyKind(BalancerKind):
         description='All backends that are governed, each as a separate service: `"all"`, or a list of names and '
         'patterns such as `["shop-*", "api", "!shop-test"]`, where `!` excludes some.',
     )
+    haproxy_cfg: Texts = Field(
+        default=(),
+        strict=False,
+        description="HAProxy's configuration or a copy of it, as files and folders in the order of `-f`. Not set: IACE "
+        "asks HAProxy, which works on the same machine.",
+    )
     readmit_share: float = readmit_share_setting()
 
     counters: bool = Field(
@@ -79,7 +85,7 @@ class HAProxyKind(BalancerKind):
     def make_actuator(self) -> Actuator:
         from controller.fleet.balancers.haproxy.drain import HAProxy
 
-        return HAProxy(self.sockets, self.governed, self.readmit_share)
+        return HAProxy(self.sockets, self.governed, self.readmit_share, self.haproxy_cfg)
 
     def make_counters(self) -> ServerCounters:
         from controller.fleet.balancers.haproxy.stats import HAProxyCounters
@@ -114,11 +120,12 @@ class HAProxyKind(BalancerKind):
         )
         with remedy(to_do, PlantError):
             for address in self.sockets:
-                balancer, socket = HAProxy([address], self.governed, self.readmit_share), StatsSocket(address)
+                balancer = HAProxy([address], self.governed, self.readmit_share, self.haproxy_cfg)
+                socket = StatsSocket(address)
                 require(balancer.nodes(frozenset(), deadline_s), f"{address}: no server in {self.governed}", to_do)
                 servers += balancer.servers
                 too_light += balancer.too_light() if self.readmit_share < 1 else []
-                notes |= dict.fromkeys(balancer.notes())
+                notes |= dict.fromkeys(balancer.notes(deadline_s))
                 ends_s = time.monotonic() + deadline_s
                 unweighted.update(ignoring_weights(socket, ends_s))
                 missing = socket.missing_level(ends_s)
@@ -128,21 +135,22 @@ class HAProxyKind(BalancerKind):
         return "\n".join([access, *_advice(servers, too_light, unweighted), *notes])
 
     def check_reload(self, deadline_s: float) -> str:
+        from controller.fleet.balancers.haproxy.loaded import LoadedConfig
         from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 
         lines = ["if a reload forgets a drain, IACE repeats it at its next measurement"]
         with remedy("check that HAProxy runs, and that this user may open its `stats socket`", PlantError):
             for address in self.sockets:
-                info = StatsSocket(address).info(time.monotonic() + deadline_s)
-                if warning := state_file_warning(info.get("Pid", "unknown")):
-                    lines.append(f"{address}: {warning}")
+                config = LoadedConfig(StatsSocket(address), self.haproxy_cfg)
+                if loads_state_file(config.lines(time.monotonic() + deadline_s) or ()):
+                    lines.append(f"{address}: {STATE_FILE_TRAP}")
         return "\n".join(lines)
 
     def read_tuning(self, deadline_s: float) -> Tuning:
         from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
         from controller.fleet.balancers.haproxy.tuning import read_tuning
 
-        return read_tuning(StatsSocket(self.sockets[0]), self.governed, time.monotonic() + deadline_s)
+        return read_tuning(StatsSocket(self.sockets[0]), self.governed, time.monotonic() + deadline_s, self.haproxy_cfg)
 
     def place(self, signal: Signal, series: Sequence[Labels], members: Sequence[Member]) -> Placed:
         del members

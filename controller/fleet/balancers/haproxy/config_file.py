@@ -1,28 +1,34 @@
-"""Reads the configuration of a running HAProxy, such as whether it loads a state file.
-
-HAProxy does not report its settings, so the files are read that the process's command line names. That works
-on the balancer's own machine, for a user who may read the file.
-"""
+"""Parses HAProxy's configuration, and compares it with what a running HAProxy shows."""
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
-from itertools import pairwise
-from pathlib import Path
+import re
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from fnmatch import fnmatchcase
+from typing import NamedTuple
 
-_PROXIES = frozenset({"defaults", "backend", "listen", "frontend"})  # sections of a configuration
-_STATE_FILE_TRAP = (
+STATE_FILE_TRAP = (
     "HAProxy takes the servers' ports from its state file, and silently ignores new ones in its configuration. Before "
     "a reload that changes a port, empty that file. IACE does not need `load-server-state-from-file`"
 )
+_PROXIES = frozenset({"defaults", "backend", "listen", "frontend"})  # sections of a configuration
+_OTHER_SECTIONS = frozenset(
+    {"global", "peers", "resolvers", "userlist", "mailers", "program", "http-errors", "ring", "cache", "fcgi-app"}
+    | {"log-forward", "log-profile", "crt-store", "traces", "acme", "healthcheck"}
+)
+_DEFAULT_ALGORITHMS = ("roundrobin", "random")  # depending on the version
+_UNNAMED_ALGORITHMS = ("", "none", "unknown")
+_VARIABLE = re.compile(r"\$(?:\{[^}]*\}|\w+)")
+
+Lines = Sequence[tuple[str, ...]]  # the words of each line
 
 
-def state_file_warning(pid: str) -> str:
-    """Warn of the state file of process `pid`; "" if it loads none, or if its configuration cannot be read."""
-    try:
-        return _STATE_FILE_TRAP if loads_state_file(read_config(pid)) else ""
-    except (OSError, ValueError):
-        return ""
+class RunningSetup(NamedTuple):
+    """What the socket shows of a configuration."""
+
+    algorithms: Mapping[str, str]  # of all backends
+    servers: Mapping[str, Sequence[str]]  # by backend
+    socket_paths: Collection[str]
 
 
 def loads_state_file(config: Iterable[str]) -> bool:
@@ -34,32 +40,61 @@ def loads_state_file(config: Iterable[str]) -> bool:
 def backend_settings(config: Iterable[str]) -> dict[str, list[tuple[str, ...]]]:
     """The words of each line of each backend, after those of its `defaults`, by all lines of the configuration."""
     sections: dict[tuple[str, str], list[tuple[str, ...]]] = {}  # by their kind and name
-    defaults, lines = ("defaults", ""), list[tuple[str, ...]]()
-    for line in config:
-        keyword, *words = line.partition("#")[0].replace('"', "").split() or [""]
+    defaults = ("defaults", "")
+    lines: list[tuple[str, ...]] = []
+    for keyword, *words in _split(config):
         if keyword in _PROXIES:
             name = "" if words[:1] in ([], ["from"]) else words[0]
             inherits = ("defaults", words[-1]) if words[-2:-1] == ["from"] else defaults
             is_new_default = keyword == "defaults" and "from" not in words
             lines = sections[keyword, name] = [] if is_new_default else [*sections.get(inherits, ())]
             defaults = (keyword, name) if keyword == "defaults" else defaults
-        elif keyword:
+        elif keyword in _OTHER_SECTIONS:
+            lines = []
+        else:
             lines.append((keyword, *words))
     return {name: own for (kind, name), own in sections.items() if kind in ("backend", "listen")}
 
 
-def read_config(pid: str) -> list[str]:
-    """The lines of the configuration of a HAProxy on this machine; raises `OSError` or `ValueError` without them."""
-    return [line for path in _config_files(pid) for line in path.read_text(errors="replace").splitlines()]
+def differences(config: Sequence[str], running: RunningSetup) -> Iterator[str]:
+    """What shows that a running HAProxy has another configuration than these lines."""
+    all_lines = _split(config)
+    socket_lists = ["".join(line[2:3]) for line in all_lines if line[:2] == ("stats", "socket")]
+    sockets = [address.removeprefix("unix@") for addresses in socket_lists for address in addresses.split(",")]
+    prefix = "*" if any(line[0] == "unix-bind" for line in all_lines) else ""
+    for path in running.socket_paths:
+        if not _is_among(path, (prefix + address for address in sockets)):
+            yield f"it has no `stats socket` {path}"
+    backends = backend_settings(config)
+    for name, algorithm in running.algorithms.items():
+        if name in backends:
+            yield from _backend_differences(name, backends[name], algorithm, running.servers.get(name, ()))
+        elif not _is_among(name, backends):
+            yield f"it has no backend {name}"
+    has_conditions = any(line[0] == ".if" for line in all_lines)
+    for name, lines in backends.items():
+        may_be_missing = has_conditions or "$" in name or ("disabled",) in lines
+        if name not in running.algorithms and not may_be_missing:
+            yield f"HAProxy has no backend {name}"
 
 
-def _config_files(pid: str) -> Iterator[Path]:
-    """The files that the process was started with, in the order in which it reads them."""
-    process = Path("/proc") / pid
-    arguments = (process / "cmdline").read_bytes().decode(errors="replace").split("\0")
-    files = [after for word, after in pairwise(arguments) if word == "-f"]
-    if "haproxy" not in arguments[0] or not files:
-        raise ValueError(f"process {pid} of this machine is not HAProxy, or names no configuration")
-    for name in files:
-        path = (process / "cwd").readlink() / name
-        yield from sorted(path.glob("*.cfg")) if path.is_dir() else [path]
+def _backend_differences(name: str, lines: Lines, algorithm: str, servers: Sequence[str]) -> Iterator[str]:
+    methods = [line[1].partition("(")[0] for line in lines if line[0] == "balance" and line[1:]]
+    if algorithm not in _UNNAMED_ALGORITHMS and not _is_among(algorithm, methods or _DEFAULT_ALGORITHMS):
+        yield f"{name} runs with `balance {algorithm}`"
+    written = [line[1] for line in lines if line[0] == "server" and line[1:]]
+    written += [f"{line[1]}*" for line in lines if line[0] == "server-template" and line[1:]]
+    # Servers can be added and deleted over the socket, so one in common is enough.
+    if written and servers and not any(_is_among(server, written) for server in servers):
+        yield f"{name} has other servers"
+
+
+def _is_among(value: str, words: Iterable[str]) -> bool:
+    """Whether one of these words can mean the value. An environment variable may stand for any text."""
+    return any(value == word or fnmatchcase(value, _VARIABLE.sub("*", word)) for word in words)
+
+
+def _split(config: Iterable[str]) -> Lines:
+    """The words of each line that has some, without comments and quotes."""
+    lines = (line.partition("#")[0].replace('"', "").replace("'", "").split() for line in config)
+    return [tuple(words) for words in lines if words]

@@ -48,20 +48,28 @@ class HAProxy(Actuator):
     """The servers of some backends, at one HAProxy or at several that share the work.
 
     `sockets` need `level admin`, see `StatsSocket` for their forms. `backends` may be the name of a single one.
-    `readmit_share` serves to recognise the probations of earlier releases. Raises `ConfigInvalidError` for an invalid
-    address or backend.
+    `readmit_share` serves to recognise the probations of earlier releases. `files` are HAProxy's configuration, if the
+    user names it. Raises `ConfigInvalidError` for an invalid address or backend.
     """
 
     has_cheap_weights = True
     reports_open_requests = True
 
-    def __init__(self, sockets: Sequence[str], backends: GovernedBackends | str, readmit_share: float = 1.0) -> None:
+    def __init__(
+        self,
+        sockets: Sequence[str],
+        backends: GovernedBackends | str,
+        readmit_share: float = 1.0,
+        files: Sequence[str] = (),
+    ) -> None:
         if not sockets:
             raise ConfigInvalidError("fleet.actuator.sockets", ["expected the path of at least one `stats socket`"])
         self._backends = GovernedBackends(backends) if isinstance(backends, str) else backends
         for setting, problem in self._backends.problems():
             raise ConfigInvalidError(f"fleet.actuator.{setting}", [problem])
-        self._balancers = tuple(Balancer(address, self._backends, readmit_share) for address in dict.fromkeys(sockets))
+        self._balancers = tuple(
+            Balancer(address, self._backends, readmit_share, files) for address in dict.fromkeys(sockets)
+        )
         self._ours: frozenset[str] = frozenset()
         self._isolated: dict[str, Mark] = {}  # the nodes that this object has isolated
         self._fan_out = FanOut[Balancer](lambda balancer, deadline: balancer.socket.info(deadline))
@@ -80,17 +88,26 @@ class HAProxy(Actuator):
             if balancer.is_too_light(server)
         ]
 
-    def notes(self) -> Iterator[str]:
+    def notes(self, deadline_s: float = 10.0) -> Iterator[str]:
         """What operators should know of how IACE treats some servers, as of the latest `nodes`."""
         for balancer in self._balancers:
             for note in dict.fromkeys(balancer.down_by_design.values()):
                 names = [name for name, own in balancer.down_by_design.items() if own is note]
                 yield f"IACE does not report {listed(names)}, which it takes for {note.text}"
+            is_known = balancer.config.lines(time.monotonic() + deadline_s) is not None
+            if not is_known:
+                yield (
+                    f"IACE cannot read the configuration of {balancer.socket.address}, so it knows neither hash types "
+                    f"nor the `Host` and TLS for probes: {balancer.config.problem}"
+                )
+            elif balancer.config.problem:
+                yield f"IACE reads the files that {balancer.socket.address} names, because {balancer.config.problem}"
             governed = {server.backend for server in balancer.servers.values()}
             if remapping := sorted(governed & balancer.routing.remapping):
+                to_do = "Set `hash-type consistent`" if is_known else "Let IACE read whether its hash is consistent"
                 yield (
                     f"{listed(remapping)}: a drain may move the clients of healthy servers, so IACE only drains "
-                    "servers that fail. Set `hash-type consistent`, and let IACE read HAProxy's configuration"
+                    f"servers that fail. {to_do}"
                 )
 
     def probe_hint(self, node: str, ends_s: float) -> ProbeHint:

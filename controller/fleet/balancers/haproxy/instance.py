@@ -14,6 +14,7 @@ from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.driver import READING_MAX_S, Order
 from controller.fleet.balancers.haproxy import servers as answers
 from controller.fleet.balancers.haproxy.ejections import Ejections
+from controller.fleet.balancers.haproxy.loaded import LoadedConfig
 from controller.fleet.balancers.haproxy.maintenance import Maintenance
 from controller.fleet.balancers.haproxy.probe_hints import ConfiguredHints
 from controller.fleet.balancers.haproxy.routing import BY_RULES, Routing
@@ -67,7 +68,9 @@ class _Batch:
 class Balancer:
     """One HAProxy and its governed servers; `readmit_share` as for `HAProxy`."""
 
-    def __init__(self, address: str, backends: GovernedBackends, readmit_share: float) -> None:
+    def __init__(
+        self, address: str, backends: GovernedBackends, readmit_share: float, files: Sequence[str] = ()
+    ) -> None:
         self.socket = StatsSocket(address)
         self.saved = SavedNotes()
         self.weights = ServerWeights(self.socket, backends, self.saved)
@@ -100,8 +103,9 @@ class Balancer:
         self._request_limits: Mapping[str, int] = {}  # by node
         self._served_elsewhere: Mapping[str, Sequence[str]] = {}  # by address, the servers in other backends
         self._unweighted: Collection[str] = ()  # the backends that ignore weights
-        self.routing = Routing(self.socket)
-        self._hints = ConfiguredHints(self.socket)
+        self.config = LoadedConfig(self.socket, files)
+        self.routing = Routing(self.socket, self.config)
+        self._hints = ConfiguredHints(self.config)
         self._standbys, self._idle_backends = Standbys(backends), IdleBackends(self.socket, backends)
         self.down_by_design: Mapping[str, BalancerNote] = {}
         self.missing_level = ""  # why its socket accepts no changes

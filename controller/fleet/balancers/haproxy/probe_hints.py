@@ -2,35 +2,32 @@
 
 import re
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Mapping
 
-from controller.fleet.balancers.haproxy.config_file import backend_settings, read_config
-from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
+from controller.fleet.balancers.haproxy.config_file import Lines, backend_settings
+from controller.fleet.balancers.haproxy.loaded import LoadedConfig
 from metrics.probe_hint import ProbeHint, ProbeProtocol
 
 CONFIG_VALID_S = 10.0
 _HOSTS = re.compile(
-    r"^(?:http-check send\b.* hdr host |option httpchk .*\\nhost:[\\ ]*|http-request set-header host )'?([^\s\\']+)",
+    r"^(?:http-check send\b.* hdr host |option httpchk .*\\nhost:[\\ ]*|option httpchk \S+ \S+ HTTP/[\d.]+ "
+    r"|http-request set-header host )([^\s\\]+)",
     re.IGNORECASE | re.MULTILINE,
 )
-
-Lines = Sequence[tuple[str, ...]]  # the words of each line of a backend
 
 
 class ConfiguredHints:
     """The hints of one HAProxy. If its configuration cannot be read, only the mode of a backend is known."""
 
-    def __init__(self, socket: StatsSocket) -> None:
-        self._socket = socket
+    def __init__(self, config: LoadedConfig) -> None:
+        self._config = config
         self._backends: Mapping[str, Lines] = {}
         self._valid_until_s = 0.0  # monotonic time
 
     def of(self, path: str, ends_s: float, *, in_tcp_mode: bool) -> ProbeHint:
         """The hint for a server such as "shop/web1"; errors as for `StatsSocket.ask`."""
         if time.monotonic() >= self._valid_until_s:
-            with suppress(OSError, ValueError):
-                self._backends = backend_settings(read_config(self._socket.info(ends_s).get("Pid", "")))
+            self._backends = backend_settings(self._config.lines(ends_s) or ())
             self._valid_until_s = time.monotonic() + CONFIG_VALID_S
         backend, _, server = path.partition("/")
         return probe_hint(self._backends.get(backend, ()), server, in_tcp_mode=in_tcp_mode)

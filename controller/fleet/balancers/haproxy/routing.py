@@ -6,9 +6,9 @@ healthy servers.
 """
 
 from collections.abc import Collection, Iterable, Mapping, Set as AbstractSet
-from contextlib import suppress
 
-from controller.fleet.balancers.haproxy.config_file import backend_settings, read_config
+from controller.fleet.balancers.haproxy.config_file import backend_settings
+from controller.fleet.balancers.haproxy.loaded import LoadedConfig
 from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 from controller.fleet.balancers.haproxy.servers import BackendStatistics, ServerStatistics
 
@@ -26,11 +26,12 @@ class Routing:
         remapping: those of them whose hash is not known to be consistent.
     """
 
-    def __init__(self, socket: StatsSocket) -> None:
+    def __init__(self, socket: StatsSocket, config: LoadedConfig) -> None:
         self.by_rules: AbstractSet[str] = frozenset()
         self.hashed: AbstractSet[str] = frozenset()
         self.remapping: AbstractSet[str] = frozenset()
         self._socket = socket
+        self._config = config
         self._drained: Mapping[str, int] = {}  # the requests of each drained server at the beginning of its drain
 
     def update(
@@ -69,9 +70,7 @@ class Routing:
 
     def _consistent(self, ends_s: float) -> set[str]:
         """The backends with a consistent hash. Only the configuration shows it, which may be on another machine."""
-        with suppress(OSError, ValueError):
-            return consistent_backends(read_config(self._socket.info(ends_s).get("Pid", "")))
-        return set()
+        return consistent_backends(self._config.lines(ends_s) or ())
 
 
 def consistent_backends(config: Iterable[str]) -> set[str]:

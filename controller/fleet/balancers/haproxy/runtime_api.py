@@ -1,7 +1,9 @@
 """Sends commands to HAProxy's `stats socket`, its runtime API."""
 
 import socket
+import struct
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 from controller.fleet.balancers.backends import GovernedBackends
@@ -10,6 +12,7 @@ from metrics.errors import ConfigInvalidError, PlantRefusedError, PlantUnavailab
 
 ANSWER_MAX_BYTES = 16 * 1024 * 1024  # a hundred thousand servers
 _CHUNK_BYTES = 65536
+_CREDENTIALS = struct.Struct("iII")  # of Linux: process, user and group
 
 
 class StatsSocket:
@@ -69,6 +72,24 @@ class StatsSocket:
     def info(self, ends_s: float) -> Mapping[str, str]:
         """HAProxy's data on its process, such as "Pid"; errors as for `ask`."""
         return dict(line.partition(": ")[::2] for line in self.ask("show info", ends_s).splitlines())
+
+    def variable(self, name: str, ends_s: float) -> str:
+        """An environment variable of HAProxy, or "" if it shows none of that name; errors as for `ask`."""
+        shown_name, _, value = self.ask(f"show env {name}", ends_s).partition("=")
+        return value if shown_name == name else ""
+
+    def answering_pid(self, ends_s: float) -> int:
+        """The id, as this process sees it, of the one that answers at a Unix socket; 0 if Linux does not tell."""
+        if self._host:
+            return 0
+        with suppress(OSError, ValueError, AttributeError, struct.error), self._connect(ends_s) as connection:
+            connection.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+            connection.sendall(b"show cli level\n")
+            _, messages, *_ = connection.recvmsg(_CHUNK_BYTES, socket.CMSG_SPACE(_CREDENTIALS.size))
+            for _, kind, data in messages:
+                if kind == socket.SCM_CREDENTIALS:
+                    return int(_CREDENTIALS.unpack(data)[0])
+        return 0
 
     def uptime_s(self, ends_s: float) -> int:
         """Whole seconds since HAProxy was started or reloaded; errors as for `ask`."""

@@ -8,7 +8,8 @@ from collections.abc import Iterable, Mapping, Sequence
 from itertools import pairwise
 
 from controller.fleet.balancers.backends import GovernedBackends
-from controller.fleet.balancers.haproxy.config_file import backend_settings, read_config
+from controller.fleet.balancers.haproxy.config_file import backend_settings
+from controller.fleet.balancers.haproxy.loaded import LoadedConfig
 from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 from controller.fleet.balancers.haproxy.servers import read_backends, read_statistics
 from controller.fleet.balancers.tuning import Defence, Tuning
@@ -25,18 +26,13 @@ _FOLLOWS_LOAD = {"roundrobin": False, "static-rr": False, "leastconn": True, "ra
 _UNPROCESSED = frozenset({"none", "conn-failure", "0rtt-rejected"})  # for `retry-on`: no server has acted on it
 
 
-def read_tuning(socket: StatsSocket, governed: GovernedBackends, ends_s: float) -> Tuning:
+def read_tuning(socket: StatsSocket, governed: GovernedBackends, ends_s: float, files: Sequence[str] = ()) -> Tuning:
     """The defences of the governed backends that have several servers; errors as for `StatsSocket.ask`."""
     servers = [path.partition("/")[0] for path in read_statistics(socket, ends_s)]
     several = {name for name, following in pairwise(servers) if name == following}
     backends = read_backends(socket, ends_s)
     algorithms = {name: own.algorithm for name, own in backends.items() if name in several and name in governed}
-    pid = socket.info(ends_s).get("Pid", "unknown")
-    try:
-        config = read_config(pid)
-    except (OSError, ValueError):
-        config = None
-    return tuning_of(algorithms, config)
+    return tuning_of(algorithms, LoadedConfig(socket, files).lines(ends_s))
 
 
 def tuning_of(algorithms: Mapping[str, str], config: Iterable[str] | None) -> Tuning:
