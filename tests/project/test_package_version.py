@@ -5,6 +5,7 @@ import re
 import shutil
 import subprocess
 import sys
+import tomllib
 from itertools import pairwise
 
 import pytest
@@ -49,6 +50,10 @@ def checkout(tmp_path):
     ):
         (directory / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(ROOT / name, directory / name)
+    build = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["tool"]["hatch"]["build"]
+    for name in build["targets"]["wheel"]["force-include"]:  # the build only needs them to exist
+        (directory / name).parent.mkdir(exist_ok=True)
+        (directory / name).touch()
     # This tree may itself come from an archive.
     script = directory / SCRIPT
     script.write_text(re.sub(r'(?m)^ARCHIVED = ".*?"', 'ARCHIVED = "$Format:%ct %H$"', script.read_text()))
