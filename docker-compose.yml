@@ -1,14 +1,23 @@
 # The whole stack: `make stack`, docs/operation.md. The controller governs a reference cluster (qecs), and tells Prometheus and
 # InfluxDB; Alertmanager and Grafana tell people. Secrets come from .env (see .env.example). Ports are published on
-# loopback only. To govern a cluster of yours, change plant.url in deploy/compose/iace.toml and leave qecs out.
+# loopback only. To govern a cluster of yours, change plant.url in deploy/compose/iace.toml.
+# The mount option `z` lets containers read a file under SELinux. CPU_LIMIT=0 in .env removes the limits on CPUs.
 
 x-iace: &iace
   image: iace:2.4.0  # built by the service `tokens` alone, which the others wait for
+  pull_policy: never
+
+# Compose gives every container the proxy of ~/.docker/config.json, but the services must reach each other directly.
+# These variables replace that file's `noProxy`, so `make stack` copies it to DOCKER_NO_PROXY in .env.
+x-direct: &direct
+  NO_PROXY: &hosts localhost,127.0.0.1,controller,controller-2,postgresql,qecs,prometheus,alertmanager,influxdb,grafana,${DOCKER_NO_PROXY:-}
+  no_proxy: *hosts
 
 # What every container has in common: nothing to write to but its volumes and a small /tmp, nothing to gain.
 x-hardened: &hardened
   restart: unless-stopped
   init: true
+  environment: *direct
   read_only: true
   tmpfs: ["/tmp:size=64m,mode=1777,nosuid,nodev,noexec"]
   cap_drop: [ALL]
@@ -28,26 +37,31 @@ services:
     entrypoint: ["python", "/etc/iace/tokens.py"]
     command: ["/run/iace/influxdb.token", "/run/iace-prometheus/iace.token"]
     environment:
+      <<: *direct
       INFLUXDB_TOKEN: ${INFLUXDB_TOKEN:?is missing, see .env.example}
     healthcheck: {disable: true}
     volumes:
-      - ./deploy/compose/tokens.py:/etc/iace/tokens.py:ro
+      - ./deploy/compose/tokens.py:/etc/iace/tokens.py:ro,z
       - controller-data:/var/lib/iace
       - controller-token:/run/iace
       - prometheus-token:/run/iace-prometheus
     network_mode: none
-    cpus: 1.0
+    cpus: ${CPU_LIMIT:-1.0}
     mem_limit: 256m
 
   controller: &controller
     <<: [*hardened, *iace]
     user: "10001:10001"
+    entrypoint: ["python", "/etc/iace/govern.py"]
     command: ["govern", "--config", "/etc/iace/iace.toml"]
     environment:
+      <<: *direct
+      OPENBLAS_NUM_THREADS: "1"  # `iace` sets this too, but govern.py imports numpy before that
       IACE_JOURNAL__URL: ${JOURNAL_URL:-}
     ports: ["127.0.0.1:8470:8470"]
     volumes:
-      - ./deploy/compose/iace.toml:/etc/iace/iace.toml:ro
+      - ./deploy/compose/govern.py:/etc/iace/govern.py:ro,z
+      - ./deploy/compose/iace.toml:/etc/iace/iace.toml:ro,z
       - controller-data:/var/lib/iace
       - controller-token:/run/iace:ro
     networks: [plant, metrics, telemetry, journal]
@@ -62,7 +76,7 @@ services:
       retries: 3
       start_period: 30s
     stop_grace_period: 30s
-    cpus: 1.0
+    cpus: ${CPU_LIMIT:-1.0}
     mem_limit: 1g
 
   # Readmits the servers of a load balancer that a stopped controller has left drained.
@@ -72,10 +86,11 @@ services:
     entrypoint: ["python", "/etc/iace/release.py"]
     command: ["/etc/iace/iace.toml", "/tmp/alive"]
     environment:
+      <<: *direct
       IACE_JOURNAL__URL: ${JOURNAL_URL:-}
     volumes:
-      - ./deploy/compose/release.py:/etc/iace/release.py:ro
-      - ./deploy/compose/iace.toml:/etc/iace/iace.toml:ro
+      - ./deploy/compose/release.py:/etc/iace/release.py:ro,z
+      - ./deploy/compose/iace.toml:/etc/iace/iace.toml:ro,z
       - controller-data:/var/lib/iace
       - controller-token:/run/iace:ro
     networks: [balancer]
@@ -87,7 +102,7 @@ services:
       timeout: 5s
       retries: 3
       start_period: 30s
-    cpus: 0.5
+    cpus: ${CPU_LIMIT:-0.5}
     mem_limit: 256m
 
   # With the profile `pair` and JOURNAL_URL: a second controller, which takes over when the first is gone, and the
@@ -97,7 +112,8 @@ services:
     profiles: [pair]
     ports: ["127.0.0.1:8471:8470"]
     volumes:
-      - ./deploy/compose/iace.toml:/etc/iace/iace.toml:ro
+      - ./deploy/compose/govern.py:/etc/iace/govern.py:ro,z
+      - ./deploy/compose/iace.toml:/etc/iace/iace.toml:ro,z
       - controller-2-data:/var/lib/iace
       - controller-token:/run/iace:ro
 
@@ -110,6 +126,7 @@ services:
       - /tmp:size=64m,mode=1777,nosuid,nodev,noexec
       - /run/postgresql:size=1m,mode=1777,nosuid,nodev,noexec
     environment:
+      <<: *direct
       POSTGRES_USER: iace
       POSTGRES_HOST_AUTH_METHOD: trust
     volumes:
@@ -122,7 +139,7 @@ services:
       retries: 3
       start_period: 60s
     stop_grace_period: 30s
-    cpus: 1.0
+    cpus: ${CPU_LIMIT:-1.0}
     mem_limit: 512m
 
   # The reference cluster. Whoever reaches it may do anything to it, hence a network for itself and its governor.
@@ -132,6 +149,7 @@ services:
     command: ["qecs", "serve", "--host", "0.0.0.0", "--nodes", "50", "--data-dir", "/var/lib/qecs", "--allow-faults"]
     ports: ["127.0.0.1:8600:8600"]
     volumes:
+      - ./deploy/compose/fail_node.py:/etc/iace/fail_node.py:ro,z
       - qecs-data:/var/lib/qecs
     networks: [plant]
     depends_on:
@@ -142,7 +160,7 @@ services:
       timeout: 5s
       retries: 3
       start_period: 30s
-    cpus: 1.0
+    cpus: ${CPU_LIMIT:-1.0}
     mem_limit: 512m
 
   prometheus:
@@ -156,9 +174,9 @@ services:
       - --web.external-url=http://127.0.0.1:9090  # for the links in alerts
     ports: ["127.0.0.1:9090:9090"]
     volumes:
-      - ./deploy/compose/prometheus.yml:/etc/prometheus/prometheus.yml:ro
-      - ./prometheus/rules:/etc/prometheus/rules:ro
-      - ./prometheus/compose-targets:/etc/prometheus/targets:ro
+      - ./deploy/compose/prometheus.yml:/etc/prometheus/prometheus.yml:ro,z
+      - ./prometheus/rules:/etc/prometheus/rules:ro,z
+      - ./prometheus/compose-targets:/etc/prometheus/targets:ro,z
       - prometheus-token:/etc/prometheus/tokens:ro
       - prometheus-data:/prometheus
     networks: [metrics, alerts, dashboards]
@@ -171,7 +189,7 @@ services:
       timeout: 5s
       retries: 3
       start_period: 60s
-    cpus: 1.0
+    cpus: ${CPU_LIMIT:-1.0}
     mem_limit: 1g
 
   alertmanager:
@@ -185,7 +203,7 @@ services:
       - --web.external-url=http://127.0.0.1:9093
     ports: ["127.0.0.1:9093:9093"]
     volumes:
-      - ./prometheus/alertmanager.yml:/etc/alertmanager/alertmanager.yml:ro
+      - ./prometheus/alertmanager.yml:/etc/alertmanager/alertmanager.yml:ro,z
       - alertmanager-data:/alertmanager
     networks: [alerts]
     healthcheck:
@@ -194,7 +212,7 @@ services:
       timeout: 5s
       retries: 3
       start_period: 30s
-    cpus: 0.5
+    cpus: ${CPU_LIMIT:-0.5}
     mem_limit: 256m
 
   influxdb:
@@ -202,6 +220,7 @@ services:
     image: influxdb:2.7.12
     user: "1000:1000"
     environment:
+      <<: *direct
       DOCKER_INFLUXDB_INIT_MODE: setup
       DOCKER_INFLUXDB_INIT_USERNAME: iace
       DOCKER_INFLUXDB_INIT_PASSWORD: ${INFLUXDB_PASSWORD:?is missing, see .env.example}
@@ -222,7 +241,7 @@ services:
       retries: 3
       start_period: 60s
     stop_grace_period: 30s
-    cpus: 1.0
+    cpus: ${CPU_LIMIT:-1.0}
     mem_limit: 2g
 
   grafana:
@@ -230,6 +249,7 @@ services:
     image: grafana/grafana:13.2.3
     user: "472:0"
     environment:
+      <<: *direct
       PROMETHEUS_URL: http://prometheus:9090
       INFLUXDB_URL: http://influxdb:8086
       INFLUXDB_DATABASE: iace
@@ -247,21 +267,22 @@ services:
       GF_ANALYTICS_CHECK_FOR_PLUGIN_UPDATES: "false"
     ports: ["127.0.0.1:3000:3000"]
     volumes:
-      - ./grafana/provisioning:/etc/grafana/provisioning:ro
-      - ./grafana/dashboards:/var/lib/grafana/dashboards:ro
-      - ./docs/runbooks:/usr/share/grafana/public/runbooks:ro
+      - ./grafana/provisioning:/etc/grafana/provisioning:ro,z
+      - ./grafana/dashboards:/var/lib/grafana/dashboards:ro,z
+      - ./docs/runbooks:/usr/share/grafana/public/runbooks:ro,z
       - grafana-data:/var/lib/grafana
     networks: [history, dashboards]
     depends_on:
       prometheus: {condition: service_healthy}
       influxdb: {condition: service_healthy}
     healthcheck:
-      test: ["CMD", "wget", "-q", "-O", "/dev/null", "http://127.0.0.1:3000/api/health"]
+      # BusyBox's wget ignores no_proxy.
+      test: ["CMD", "wget", "-q", "-Y", "off", "-O", "/dev/null", "http://127.0.0.1:3000/api/health"]
       interval: 10s
       timeout: 5s
       retries: 3
       start_period: 60s
-    cpus: 1.0
+    cpus: ${CPU_LIMIT:-1.0}
     mem_limit: 1g
 
 # Who may reach whom: a network for each two that talk.

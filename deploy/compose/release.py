@@ -10,6 +10,7 @@ import time
 from pathlib import Path
 
 from controller.config import loader
+from metrics.errors import IaceError
 
 INTERVAL_S = 60.0
 
@@ -18,9 +19,14 @@ def main(config: str, alive: Path) -> None:
     """Run it for ever."""
     while True:
         started_s = time.monotonic()
-        if loader.load(Path(config)).plant.kind == "fleet":
-            subprocess.run(["iace", "release", "--before", "90s", "--config", config], check=False)
-        alive.touch()
+        try:
+            plant = loader.load(Path(config)).plant
+        except IaceError as error:  # the health check fails until the file is corrected
+            print(error, file=sys.stderr)
+        else:
+            if plant.kind == "fleet":
+                subprocess.run(["iace", "release", "--before", "90s", "--config", config], check=False)
+            alive.touch()
         time.sleep(max(0.0, started_s + INTERVAL_S - time.monotonic()))
 
 

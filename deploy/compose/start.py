@@ -1,9 +1,12 @@
-"""Starts docker-compose.yml, after it has written the secrets that .env lacks: `make stack`.
+"""Starts docker-compose.yml, after it has written secrets and this machine's settings to .env: `make stack`.
 
-Values that .env has already are kept, because InfluxDB and Grafana read theirs at their first start only. It needs
-only Python's standard library.
+Secrets that .env has already are kept, because InfluxDB and Grafana read theirs at their first start only. It needs
+only the standard library of Python 3.9, which macOS and RHEL 9 have.
 """
 
+from __future__ import annotations
+
+import json
 import os
 import re
 import secrets
@@ -16,30 +19,42 @@ from pathlib import Path
 ROOT = Path(__file__).resolve().parents[2]
 SECRET_BYTES = 24
 COMPOSE_COMMANDS = (("docker", "compose"), ("docker-compose",))
+# Compose does not notice that a mounted file has changed, so every container is replaced. The data is in volumes.
+UP = ("up", "--detach", "--build", "--force-recreate")
 ADDRESSES = """
 Grafana      http://127.0.0.1:3000       user admin, GRAFANA_PASSWORD in .env
 Prometheus   http://127.0.0.1:9090
-IACE's API   http://127.0.0.1:8470/docs
+IACE's API   http://127.0.0.1:8470/docs  its data needs the header Authorization: Bearer TOKEN
 InfluxDB     http://127.0.0.1:8086       user iace, INFLUXDB_PASSWORD in .env
 
 Its state:   {compose} exec controller iace status
-Stop it:     {compose} down"""
+A token:     {compose} exec controller iace token create NAME
+Stop it:     {compose} down
+"""
+DEMO = """
+The dashboards Fleet and CI runs stay empty, because the demo has no load balancer and no pipeline.
+Fail a node: {compose} exec qecs python /etc/iace/fail_node.py
+Watch it:    http://127.0.0.1:3000/d/iace-nodes  (the dashboard Nodes)
+"""
+FAILED = "The stack has not started; see docs/operation.md#containers. The controller's last messages, if any:\n"
 SNAP = """Docker's snap refuses the option no-new-privileges, so no container would start. Install Docker from apt
 instead (apt install docker.io docker-compose-v2), or delete the line with that option from docker-compose.yml
 """
 _NO_VALUE = re.compile(r"""(?:""|'')?(?:\s+#.*)?\s*""")
+_DEMO_URL = re.compile(rb"""^\s*url\s*=\s*["']http://qecs:8600/?["']""", re.MULTILINE)
 
 
 def main() -> int:
     """Start the stack; returns the exit code of Compose, or 1 if it cannot be started."""
     try:
-        written = write_secrets(ROOT / ".env", ROOT / ".env.example")
+        written = update_env_file(ROOT / ".env", ROOT / ".env.example")
     except (OSError, UnicodeError) as error:
         sys.stderr.write(f"cannot write the secrets to {ROOT / '.env'}: {error}\n")
         return 1
     if written:
-        sys.stdout.write(f"wrote {', '.join(written)} to .env\n")
-        sys.stdout.flush()
+        print(f"wrote {', '.join(written)} to .env", flush=True)
+    if "CPU_LIMIT" in written:
+        print("this Docker cannot limit CPUs, so the containers run without that limit", flush=True)
     compose = find_compose()
     if compose is None:
         sys.stderr.write("the stack needs Docker with Compose (Debian: apt install docker.io docker-compose)\n")
@@ -53,34 +68,62 @@ def main() -> int:
     except OSError as error:
         sys.stderr.write(f"the containers' users may not read {error.filename}: run chmod a+rX on it as its owner\n")
         return 1
-    code = subprocess.run([*compose, "up", "--detach", "--build"], cwd=ROOT, check=False).returncode
-    if code == 0:
-        sys.stdout.write(ADDRESSES.format(compose=" ".join(compose)) + "\n")
-    return code
+    code = subprocess.run([*compose, *UP], cwd=ROOT, check=False).returncode
+    if code != 0:
+        sys.stderr.write(FAILED)
+        subprocess.run([*compose, "logs", "--tail", "20", "controller"], cwd=ROOT, check=False)
+        return code
+    advice = ADDRESSES if governs_another_system() else ADDRESSES + DEMO
+    sys.stdout.write(advice.format(compose=" ".join(compose)))
+    return 0
 
 
-def write_secrets(file: Path, example: Path) -> list[str]:
-    """Give each variable of `example` that `file` lacks or leaves empty a random value; returns their names."""
+def update_env_file(file: Path, example: Path) -> list[str]:
+    """Write the missing secrets of `example`, and what this Docker needs; returns the names of those variables.
+
+    They go into the file so that a later `docker compose up` has them too.
+    """
     template = example.read_text(encoding="utf-8")
-    text, written = file.read_text(encoding="utf-8-sig") if file.exists() else template, []
-    for name in re.findall(r"^(\w+)=", template, re.MULTILINE):
-        lines = list(re.finditer(rf"^[ \t]*(?:export[ \t]+)?{name}[ \t]*=(.*)$", text, re.MULTILINE))
-        if lines and not _NO_VALUE.fullmatch(lines[-1][1]):  # the last one counts
-            continue
-        line = f"{name}={secrets.token_hex(SECRET_BYTES)}"
-        if lines:
-            text = text[: lines[-1].start()] + line + text[lines[-1].end() :]
-        else:
-            text = "\n".join([*text.splitlines(), line, ""])
-        written.append(name)
-    if written:
-        target = file.resolve()  # it may be a link
-        draft = target.with_name(f"{target.name}.new")
-        draft.unlink(missing_ok=True)
-        with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as stream:
-            stream.write(text)
-        draft.replace(target)
-    return written
+    text = file.read_text(encoding="utf-8-sig") if file.exists() else template
+    names = re.findall(r"^(\w+)=", template, re.MULTILINE)
+    changes = {name: secrets.token_hex(SECRET_BYTES) for name in names if not _value(text, name)}
+    if not _value(text, "CPU_LIMIT") and lacks_cpu_limits():
+        changes["CPU_LIMIT"] = "0"
+    hosts = hosts_without_proxy()
+    if hosts != _value(text, "DOCKER_NO_PROXY"):
+        changes["DOCKER_NO_PROXY"] = hosts
+    for name, value in changes.items():
+        text = _with_value(text, name, value)
+    if changes:
+        _write_privately(file, text)
+    return list(changes)
+
+
+def lacks_cpu_limits() -> bool:
+    """Whether Docker says that it cannot limit CPUs, as a rootless one before systemd 252. It then refuses `cpus`."""
+    try:
+        result = subprocess.run(["docker", "info", "--format", "{{json .}}"], capture_output=True, check=True)
+        info = json.loads(result.stdout)
+    except (OSError, subprocess.CalledProcessError, ValueError):
+        return False
+    return info.get("CpuCfsQuota") is False and not info.get("ServerErrors")  # without a daemon, all is false
+
+
+def hosts_without_proxy() -> str:
+    """The setting `noProxy` of Docker's client, or "" if it has none."""
+    folder = Path(os.environ.get("DOCKER_CONFIG") or Path.home() / ".docker")
+    try:
+        proxies = json.loads((folder / "config.json").read_bytes())["proxies"]
+        proxy = proxies.get(os.environ.get("DOCKER_HOST")) or proxies["default"]
+        return ",".join(proxy["noProxy"].replace(",", " ").split())
+    except (OSError, ValueError, KeyError, TypeError, AttributeError):  # Docker reports a damaged file itself
+        return ""
+
+
+def governs_another_system() -> bool:
+    """Whether the controller's configuration no longer names the demo's cluster."""
+    config = ROOT / "deploy" / "compose" / "iace.toml"
+    return config.is_file() and not _DEMO_URL.search(config.read_bytes())
 
 
 def share_mounted_files(services: str) -> None:
@@ -105,6 +148,32 @@ def find_compose() -> tuple[str, ...] | None:
         if is_installed and subprocess.run([*command, "version"], capture_output=True, check=False).returncode == 0:
             return command
     return None
+
+
+def _assignment(text: str, name: str) -> re.Match[str] | None:
+    """The line of .env that sets a variable; of several, the last one counts."""
+    lines = list(re.finditer(rf"^[ \t]*(?:export[ \t]+)?{name}[ \t]*=(.*)$", text, re.MULTILINE))
+    return lines[-1] if lines else None
+
+
+def _value(text: str, name: str) -> str:
+    line = _assignment(text, name)
+    return "" if line is None or _NO_VALUE.fullmatch(line[1]) else line[1]
+
+
+def _with_value(text: str, name: str, value: str) -> str:
+    if line := _assignment(text, name):
+        return f"{text[: line.start()]}{name}={value}{text[line.end() :]}"
+    return "\n".join([*text.splitlines(), f"{name}={value}", ""])
+
+
+def _write_privately(file: Path, text: str) -> None:
+    target = file.resolve()  # it may be a link
+    draft = target.with_name(f"{target.name}.new")
+    draft.unlink(missing_ok=True)
+    with os.fdopen(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "w", encoding="utf-8") as stream:
+        stream.write(text)
+    draft.replace(target)
 
 
 if __name__ == "__main__":

@@ -82,7 +82,7 @@ class Stack:
             self.token, influx_token, prometheus_token = self.tokens()
             port = real_servers.free_port()
             self.api = f"http://127.0.0.1:{port}"
-            ((_, config),) = mounted("controller", "/etc/iace")
+            ((_, config),) = mounted("controller", "/etc/iace/iace.toml")
             self.controller = self.start_iace(
                 *("govern", "--config", config),
                 cwd=self.controller_directory,

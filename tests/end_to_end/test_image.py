@@ -49,6 +49,12 @@ def test_the_controller_has_no_privileges(stack):
         stack.podman("exec", "controller", "touch", "/opt/iace/changed")
 
 
+def test_the_offered_command_makes_a_node_fail(stack):
+    """The controller isolates that node, and Prometheus has that for the dashboards."""
+    assert "node-0007 fails" in stack.podman("exec", "qecs", "python", "/etc/iace/fail_node.py")
+    wait_for_series(stack, 'ALERTS{alertname="IaceNodeIsolated",node="node-0007"}')
+
+
 def test_a_new_container_continues_the_journal(stack):
     """The old one ends cleanly within its grace period, although InfluxDB is away, and the token stays valid."""
     wait_for_series(stack, "iace_epoch > 0")
@@ -58,3 +64,13 @@ def test_a_new_container_continues_the_journal(stack):
     wait_for_series(stack, f"iace_epoch > {epoch}")
     journal = stack.podman("exec", "controller", "iace", "journal", "show")
     assert "(exit code 143)" in journal
+
+
+def test_the_stack_turns_from_the_demo_to_another_cluster(stack):
+    """The controller governs at the new address, the demo's history is kept, and Prometheus' token stays valid."""
+    wait_for_series(stack, "iace_epoch > 0")
+    epoch = status(stack)["epoch"]
+    stack.down("controller")
+    stack.up("controller", "--env=IACE_PLANT__URL=http://127.0.0.1:8600")
+    wait_for_series(stack, f"iace_epoch > {epoch} and on () iace_plant_up == 1")
+    assert "govern-until-" in stack.podman("exec", "controller", "ls", ".iace")

@@ -19,12 +19,13 @@ import pytest
 import yaml
 
 from controller.config import loader as configuration
+from controller.system.endpoint import proxy_for
 from controller.views.api.tokens import Role, TokenFile, TokenStatus
 from metrics.time_text import duration_s
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind
 from state.nodes.isolation import RENEW_BEFORE_S
-from testbed.real.downloads import stack_prometheus
+from testbed.real import downloads
 from testbed.repository import ROOT, SERIES
 
 COMPOSE = yaml.safe_load((ROOT / "docker-compose.yml").read_text(encoding="utf-8"))
@@ -117,7 +118,7 @@ def test_the_example_of_secrets_names_them_all_and_gives_none_away():
     variables = [line for line in lines if line and not line.startswith("#")]
     used = set(re.findall(r"\$\{(\w+)", (ROOT / "docker-compose.yml").read_text(encoding="utf-8")))
     assert variables == [f"{name}=" for name in SECRETS]
-    assert used == {*SECRETS, "JOURNAL_URL"}  # which is no secret, and set for a pair alone
+    assert used == {*SECRETS, "JOURNAL_URL", "CPU_LIMIT", "DOCKER_NO_PROXY"}  # which are optional, and no secrets
     assert ".env" in (ROOT / ".gitignore").read_text(encoding="utf-8").splitlines()
 
 
@@ -131,7 +132,7 @@ def make(tmp_path):
 
     def run(*arguments):
         command = [shutil.which("make"), f"PYTHON={sys.executable}", *arguments]
-        environment = {"PATH": str(tmp_path / "bin")}
+        environment = {"PATH": str(tmp_path / "bin"), "DOCKER_CONFIG": str(tmp_path)}
         return subprocess.run(
             command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=120, check=False
         )
@@ -144,14 +145,13 @@ def make(tmp_path):
 )
 def test_make_stack_writes_the_missing_secrets_and_starts_compose(make, tmp_path, before):
     """Existing values stay, the others are random, and only the owner may read the file."""
-    docker, file = tmp_path / "bin" / "docker", tmp_path / ".env"
-    docker.write_text(f"#!{sys.executable}\nimport sys; print('docker', *sys.argv[1:])\n")
-    docker.chmod(0o755)
+    mock_docker(tmp_path)
+    file = tmp_path / ".env"
     if before is not None:
         file.write_text(before)
     result = make("stack")
     assert result.returncode == 0, result.stderr
-    assert "docker compose up --detach --build" in result.stdout
+    assert "docker compose up --detach --build --force-recreate" in result.stdout
     text = file.read_text()
     secrets = dict(re.findall(r"^(\w+)=([0-9a-f]{48})$", text, re.MULTILINE))
     assert secrets.keys() == SECRETS.keys() - ({"INFLUXDB_TOKEN"} if before else set())
@@ -161,6 +161,84 @@ def test_make_stack_writes_the_missing_secrets_and_starts_compose(make, tmp_path
     assert mode(file) == 0o600
     assert make("stack").returncode == 0
     assert file.read_text() == text
+
+
+def mock_docker(folder, info=None, exit_code=0):
+    """Install a `docker` that answers `info`, ends `up` with this code, and otherwise prints its arguments."""
+    script = f"print({json.dumps(info or {})!r} if 'info' in sys.argv else ' '.join(sys.argv))"
+    docker = folder / "bin" / "docker"
+    docker.write_text(f"#!{sys.executable} -S\nimport sys\n{script}\nsys.exit({exit_code} if 'up' in sys.argv else 0)")
+    docker.chmod(0o755)
+
+
+@pytest.mark.parametrize(
+    ("info", "is_unlimited"),
+    [
+        ({"CpuCfsQuota": True}, False),
+        ({"CpuCfsQuota": False}, True),
+        ({"CpuCfsQuota": False, "ServerErrors": ["Cannot connect to the Docker daemon"]}, False),
+    ],
+)
+def test_make_stack_limits_cpus_only_where_docker_can(make, tmp_path, info, is_unlimited):
+    """A daemon that does not answer is no reason to remove the limits."""
+    mock_docker(tmp_path, info)
+    assert ("cannot limit CPUs" in make("stack").stdout) is is_unlimited
+    assert ("CPU_LIMIT=0" in (tmp_path / ".env").read_text().splitlines()) is is_unlimited
+
+
+def test_make_stack_keeps_the_exceptions_of_dockers_proxy(make, tmp_path):
+    """Each start copies the current ones."""
+    mock_docker(tmp_path)
+    for hosts, expected in ((".example.com, 10.0.0.0/8", ".example.com,10.0.0.0/8"), (None, "")):
+        (tmp_path / "config.json").write_text(json.dumps({"proxies": {"default": {"noProxy": hosts}}}))
+        assert make("stack").returncode == 0
+        assert re.findall(r"DOCKER_NO_PROXY=(.*)", (tmp_path / ".env").read_text()) == [expected]
+
+
+def test_compose_applies_the_settings_of_the_machine(need_programs, tmp_path, monkeypatch):
+    """No service has a limit on CPUs, and only requests that leave the stack and the company use the proxy."""
+    need_programs("docker-compose")
+    result = compose_config(tmp_path, **SECRETS, CPU_LIMIT=0, DOCKER_NO_PROXY=".example.com")
+    monkeypatch.setenv("http_proxy", "http://proxy.example:3128")
+    hosts = {*(name for pair in TALKING for name in pair), "qecs.example.com", "chat.example.org"}
+    for service in yaml.safe_load(result.stdout)["services"].values():
+        assert not service.get("cpus")
+        assert service["environment"]["NO_PROXY"] == service["environment"]["no_proxy"]
+        monkeypatch.setenv("no_proxy", service["environment"]["no_proxy"])
+        assert [host for host in hosts if proxy_for("http", host, 80)] == ["chat.example.org"]
+
+
+def test_make_stack_ends_with_a_fault_to_try_and_its_dashboard(make, tmp_path):
+    """Both exist, and are offered only while the demo's cluster is governed."""
+    mock_docker(tmp_path)
+    config = Path(shutil.copy(ROOT / "deploy/compose/iace.toml", tmp_path / "deploy/compose"))
+    *_, fault, dashboard = make("stack").stdout.splitlines()
+    assert fault.partition("docker compose exec qecs python ")[2] in {str(target) for _, target, _ in mounts("qecs")}
+    assert f"/d/{json.loads((ROOT / 'grafana/dashboards/nodes.json').read_bytes())['uid']} " in dashboard
+    config.write_text(config.read_text().replace("//qecs:", "//qecs.example.com:"))
+    output = make("stack").stdout
+    assert "exec controller iace token create" in output
+    assert fault not in output
+
+
+def test_a_failed_start_shows_the_controllers_log(make, tmp_path):
+    """Compose itself says only that the controller is unhealthy."""
+    mock_docker(tmp_path, exit_code=1)
+    result = make("stack")
+    assert result.returncode != 0
+    assert result.stdout.endswith("compose logs --tail 20 controller\n")
+
+
+def test_make_stack_runs_with_the_python_of_macos(make, tmp_path, need_programs):
+    """That is Python 3.9."""
+    need_programs("micromamba")
+    create = ("micromamba", "create", "--yes", "--quiet", "--override-channels", "--channel=conda-forge", "python=3.9")
+    home = downloads.cached(
+        "python-of-macos", "3.9", lambda folder: downloads.run(*create, "--prefix", folder / "python")
+    )
+    mock_docker(tmp_path, {"CpuCfsQuota": False})
+    result = make("stack", f"PYTHON={home}/python/bin/python3.9")
+    assert result.returncode == 0, result.stderr
 
 
 def test_make_stack_survives_a_strict_umask(make, tmp_path):
@@ -223,7 +301,7 @@ def test_every_service_can_do_little_harm(name):
     assert service["read_only"] is True
     assert (service["cap_drop"], service["security_opt"]) == (["ALL"], ["no-new-privileges:true"])
     assert not {"privileged", "cap_add", "devices", "pid", "ipc"} & service.keys()
-    assert 0 < service["cpus"] <= 1
+    assert service["cpus"] in ("${CPU_LIMIT:-1.0}", "${CPU_LIMIT:-0.5}")
     assert re.fullmatch(r"\d+[mg]", service["mem_limit"])
     assert service["pids_limit"] <= 512
     assert service["logging"]["options"] == {"max-size": "10m", "max-file": "5"}
@@ -251,6 +329,7 @@ def test_an_image_is_built_once_and_before_it_is_used():
     image = SERVICES[builder]["image"]
     for name, service in SERVICES.items():
         if service["image"] == image and name != builder:
+            assert service["pull_policy"] == "never"
             assert service["depends_on"][builder] == {"condition": "service_completed_successfully"}
 
 
@@ -281,11 +360,11 @@ def test_every_mounted_file_is_there(name):
     for source, target, mode in mounts(name):
         if source.startswith("./"):
             assert (ROOT / source).exists(), source
-            assert mode == ["ro"]
+            assert mode == ["ro,z"]  # SELinux needs the label
         else:
             assert source in COMPOSE["volumes"]
+            assert mode in ([], ["ro"])
         assert target.is_absolute()
-        assert mode in ([], ["ro"])
 
 
 def test_every_volume_is_written_by_somebody():
@@ -372,7 +451,7 @@ def test_prometheus_accepts_what_is_mounted(tmp_path):
     config = tmp_path / "etc/prometheus/prometheus.yml"
     assert f"--config.file=/{config.relative_to(tmp_path)}" in SERVICES["prometheus"]["command"]
     result = subprocess.run(
-        [stack_prometheus("promtool"), "check", "config", config], capture_output=True, text=True, check=False
+        [downloads.stack_prometheus("promtool"), "check", "config", config], capture_output=True, text=True, check=False
     )
     assert result.returncode == 0, result.stderr
     assert "2 rule files found" in result.stdout

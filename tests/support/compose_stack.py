@@ -61,6 +61,7 @@ _FLAGS = {
 _APPLIED_BY_CODE = {
     "image",
     "build",
+    "pull_policy",
     "entrypoint",
     "command",
     "environment",
@@ -99,8 +100,11 @@ class Stack:
         (self._folder / "hosts").write_text(f"127.0.0.1 localhost {' '.join(SERVICES)}\n")
         self.podman(*_RUN, "--detach", "--name=network", "--network=none", BASE, "sleep", "3600")
 
-    def up(self, name):
-        """Start a service after its dependencies, and wait until it is healthy or has done its job."""
+    def up(self, name, *flags):
+        """Start a service after its dependencies, and wait until it is healthy or has done its job.
+
+        `flags` are further flags of `podman run`.
+        """
         service = SERVICES[name]
         has_image = service["image"] == SERVICES["tokens"]["image"] or name in DEBIAN_PROGRAMS
         if name in self._started or not has_image:
@@ -108,7 +112,7 @@ class Stack:
         self._started.add(name)
         for dependency in service.get("depends_on", ()):
             self.up(dependency)
-        arguments = ["--no-hosts", f"--volume={self._folder / 'hosts'}:/etc/hosts:ro", *_arguments(name)]
+        arguments = ["--no-hosts", f"--volume={self._folder / 'hosts'}:/etc/hosts:ro", *flags, *_arguments(name)]
         if service["healthcheck"].get("disable"):
             self.podman(*_RUN, *arguments)
         else:
@@ -166,10 +170,9 @@ def _arguments(name):
     arguments += ["--read-only-tmpfs=false", "--http-proxy=false", "--no-healthcheck", "--log-driver=k8s-file"]
     for setting, flag in _FLAGS.items():
         values = service[setting] if isinstance(service[setting], list) else [service[setting]]
-        arguments += [f"{flag}={value}".removesuffix(":true") for value in values]
+        arguments += [_interpolated(f"{flag}={value}").removesuffix(":true") for value in values]
     for variable, value in service.get("environment", {}).items():
-        filled = re.sub(r"\$\{(\w+)[^}]*\}", lambda match: SECRETS.get(match[1], ""), value)
-        arguments.append(f"--env={variable}={filled}")
+        arguments.append(f"--env={variable}={_interpolated(value)}")
     if "entrypoint" in service:
         arguments.append(f"--entrypoint={json.dumps(service['entrypoint'])}")
     if programs := DEBIAN_PROGRAMS.get(name):
@@ -178,6 +181,11 @@ def _arguments(name):
         mounts.append("--volume=/usr/share/prometheus:/usr/share/prometheus:ro")
         return [*arguments, *mounts, BASE, programs[0], *service["command"]]
     return [*arguments, service["image"], *service["command"]]
+
+
+def _interpolated(text):
+    """Return the text with the secrets, and with the defaults of other variables."""
+    return re.sub(r"\$\{(\w+):[-?]([^}]*)\}", lambda match: SECRETS.get(match[1], match[2]), text)
 
 
 def _wheels(python):
