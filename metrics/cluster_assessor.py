@@ -22,6 +22,7 @@ from metrics.gravity.bad_sensors import BadSensors
 from metrics.gravity.common_drift import CommonDrift
 from metrics.gravity.corrected_kpis import CorrectedKpis
 from metrics.gravity.node_comparison import FieldReading
+from metrics.gravity.reported_signals import ReportedSignals
 from metrics.gravity.sensor_check import SensorCrossCheck
 from metrics.haru.autoregression import KpiAhead
 from metrics.haru.environment import EnvironmentIdentifier
@@ -84,6 +85,7 @@ class _Run:
         self._detector = detector
         self._gravity_critical = gravity_critical
         self._persistence = {name: Persistence(kpi, persistence_ticks) for name, kpi in catalogue.items()}
+        self._reported = ReportedSignals()
         self._sensors = SensorCrossCheck()
         self._bad_sensors = BadSensors()
         self._corrected = CorrectedKpis(catalogue, persistence_ticks)
@@ -100,8 +102,11 @@ class _Run:
 
     def assess_nodes(self, observation: Observation) -> Assessment:
         """The gravity field, and whether its sensors are reliable."""
+        self._reported.update(observation)
+        observation = self._reported.for_comparison(observation)
         self._bad_sensors.update(observation)
-        reading = self._field.update(self._bad_sensors.with_plausible_phases(observation))
+        plausible = self._bad_sensors.with_plausible_phases(observation)
+        reading = self._field.update(plausible, has_phases=self._reported.has_phases)
         disagreement = self._sensors.update(observation, reading, self._bad_sensors.is_bad)
         drifting = self._drift.update(observation, reading, self._bad_sensors.is_bad)
         return Assessment(
@@ -201,6 +206,8 @@ class _Run:
         if not np.count_nonzero(assessed):
             return math.nan, math.nan
         wells = np.count_nonzero(assessed & (reading.gravity > self._gravity_critical))
+        if not self._reported.has_phases:
+            return float(wells), math.nan
         in_order = (self._orders >= STABLE_ORDER_MIN) & ~np.isnan(orders)
         stable = np.count_nonzero(in_order & (reading.cluster_gravity < self._gravity_critical))
         return float(wells), float(stable)

@@ -58,6 +58,7 @@ class CommonDrift:
             return None
         self._count_retries(signals)
         counted = signals.active & reading.trusted & (reading.gravity <= self._gravity_critical)
+        counted &= np.isfinite(signals.phase)
         if bad_sensors is not None:
             counted &= ~bad_sensors
         count = int(np.count_nonzero(counted))

@@ -14,6 +14,9 @@ an allowance and its own usual difference, is summed over the ticks (a CUSUM); t
 are larger. Service is measured by commits, so bad phase sensors do not affect it. While the environment drifts, only
 lasting deviations and earlier wells count.
 
+A cluster without phases has only k. Its single ticks cannot be judged, since nothing explains a late commit there. So k
+is scaled to be critical when the average is behind the peers by the same allowance, and by more than chance explains.
+
 Assumptions: reported phases and amplitudes are true (`sensor_check.py` verifies that), and most of a node's peers are
 healthy. Left out: what is done about a well, which the governor decides.
 
@@ -59,6 +62,7 @@ SHORTFALL_ALLOWED = 0.3  # of a tick's work: healthy nodes fall that far behind 
 # and then off by a radian for some ticks. A lasting offset shows in q and h.
 RETRY_CREDIT = 1.0 / 3.0
 SHORTFALL_MAX = 3.0  # cap of the CUSUM, so that it falls soon after a node has recovered
+CHANCE_DEVIATIONS = 4.0  # standard deviations of k by which a node without a phase must be behind its peers
 _TINY = float(np.finfo(np.float64).tiny)  # keeps 0/0 at 0 where a node has no peers
 
 COMPONENTS = ("h", "q", "k")
@@ -176,33 +180,29 @@ class GravityField:
         self._clusters: Floats = np.zeros((2, 0))  # h and q of each cluster within the system
         self._sums = _ClusterSums(np.zeros(0, dtype=np.intp), 0)
 
-    def update(self, observation: Observation) -> FieldReading | None:
+    def update(self, observation: Observation, *, has_phases: bool = True) -> FieldReading | None:
         """Compute the field of one observation; None for a plant without nodes.
 
         After a gap of k ticks the averages move as far as k ticks with these signals would have moved them. A repeated
         tick is no new evidence: the averages stay, and no node is trusted. An earlier tick means that the plant was
         restarted, which resets the field. Nodes that join start without evidence, nodes that remain keep theirs.
+        Without `has_phases`, nodes are compared by their service alone.
         """
         topology, signals, tick = observation.topology, observation.signals, observation.tick
         if topology is None or signals is None:
             return None
         self._follow(topology, tick)
         h, q, commits, arrivals, shortfall, usual, stood_out, samples, seen_tick = rows = _NodeRows(*self._nodes)
-        usable = np.isfinite(signals.phase) & np.isfinite(signals.participation)
-        for counts in (signals.arrivals, signals.commits):
-            usable &= (counts >= 0.0) & (counts <= COUNT_MAX)  # NaN fails every comparison
+        usable, vectors = _usable_vectors(signals, has_phases=has_phases)
         included = signals.active & usable
-        amplitude, phase = clipped(signals.participation, 0.0, 1.0), signals.phase
-        if np.count_nonzero(usable) < len(usable):
-            amplitude, phase = np.where(usable, amplitude, 0.0), np.where(usable, phase, 0.0)
-        vectors = amplitude * np.exp(1j * phase)
         totals, (peers, others_re, others_im) = self._sums(included, included, vectors.real, vectors.imag)
         (count, re, im), (all_count, all_re, all_im) = totals, np.add.reduce(totals, axis=1)
 
         gap = self._new_ticks(rows, usable & (peers > 0.0), tick)
         new_h, new_q = _leave_one_out(vectors, others_re + 1j * others_im, peers)
         _move(self._nodes[_AVERAGES], np.array([new_h, new_q, signals.commits, signals.arrivals]), gap, TAU_TICKS)
-        self._learn_shortfall(rows, signals, included, gap)
+        if has_phases:
+            self._learn_shortfall(rows, signals, included, gap)
 
         present = count > 0.0
         fields: Vectors = np.divide(re + 1j * im, np.maximum(count, 1.0))
@@ -223,6 +223,8 @@ class GravityField:
         measured, counted = _spread(q, included if np.count_nonzero(new) == len(new) else included & ~new, failing)
         spread = math.sqrt((counted * measured**2 + PRIOR_NODES * PRIOR_SPREAD**2) / (counted + PRIOR_NODES))
         unit = self._g0 * max(1.0, spread / REFERENCE_SPREAD)
+        if not has_phases:
+            deficit *= GRAVITY_CRITICAL * GRAVITY_UNIT / _critical_deficit(arrivals)
         components = np.array([np.maximum(h, 0.0), q * _coupling_factor(observation, measured), deficit]) / unit
         if np.count_nonzero(is_better):
             components[:, is_better] /= np.maximum(_lengths(components[:, is_better]) / BETTER_GRAVITY_MAX, 1.0)
@@ -241,8 +243,8 @@ class GravityField:
             samples=samples.astype(np.int32),
             trusted=(gap > 0) & ~new,
             cluster_gravity=_lengths(cluster_components) / unit,
-            cluster_order=np.where(present, np.abs(fields), math.nan),
-            mean_field=complex(all_re, all_im) / all_count if all_count else complex(math.nan, math.nan),
+            cluster_order=np.where(present & has_phases, np.abs(fields), math.nan),
+            mean_field=complex(all_re, all_im) / all_count if all_count and has_phases else complex(math.nan, math.nan),
             unit=unit,
             spread=unit / self._g0,
             silent=new | (tick - seen_tick > SILENT_TICKS),
@@ -319,6 +321,28 @@ class _ClusterSums:
         own, bins = np.array(figures, dtype=np.float64) * included, self._bins[: len(figures)]
         totals = np.bincount(bins.ravel(), own.ravel(), len(figures) * self._clusters).astype(np.float64, copy=False)
         return totals.reshape(len(figures), self._clusters), totals[bins] - own
+
+
+def _usable_vectors(signals: NodeSignals, *, has_phases: bool) -> tuple[Bools, Vectors]:
+    """The nodes with usable signals, and a·e^{iθ} of each node; that is 0 where it is unknown."""
+    usable = np.ones_like(signals.active)
+    for counts in (signals.arrivals, signals.commits):
+        usable &= (counts >= 0.0) & (counts <= COUNT_MAX)  # NaN fails every comparison
+    if not has_phases:
+        return usable, np.zeros(len(usable), np.complex128)
+    usable &= np.isfinite(signals.phase) & np.isfinite(signals.participation)
+    amplitude = clipped(signals.participation, 0.0, 1.0)
+    phase = signals.phase
+    if np.count_nonzero(usable) < len(usable):
+        amplitude = np.where(usable, amplitude, 0.0)
+        phase = np.where(usable, phase, 0.0)
+    return usable, amplitude * np.exp(1j * phase)
+
+
+def _critical_deficit(arrivals: Floats) -> Floats:
+    """The k from which a node without a phase is a well; `arrivals` is its average in a tick."""
+    by_chance = CHANCE_DEVIATIONS / np.sqrt(TAU_TICKS * np.maximum(arrivals, ARRIVALS_MIN))
+    return np.asarray(np.maximum(by_chance, SHORTFALL_ALLOWED))
 
 
 def _lengths(columns: Floats) -> Floats:
