@@ -285,7 +285,7 @@ PARSERS = {
     "traefik file": Parser(of_file("shop.yml", lambda path: ServiceFile(path, "shop")), (ValueError,), (SERVICES,)),
     "nginx file": Parser(of_file("nginx.conf", nginx), (ValueError, OSError), (NGINX,)),
     "prometheus": Parser(of_text(prometheus), (PlantError, *FORMAT_ERRORS), (RANGE_TEXT, INSTANT_TEXT)),
-    "qecs": Parser(of_text(lambda text: wire.parse_fields(text.encode(), "a server")), (PlantError,), ('{"a": NaN}',)),
+    "qecs": Parser(of_text(lambda text: wire.parse_object(text.encode(), "a server")), (PlantError,), ('{"a": NaN}',)),
     "scenarios": Parser(of_file("own.toml", lambda path: load_scenario(str(path))), (BadDataError,), (SCENARIO,)),
     "configuration": Parser(
         of_file("iace.toml", lambda path: loader.load(path, environ={})), (ConfigInvalidError,), (CONFIGURATION,)

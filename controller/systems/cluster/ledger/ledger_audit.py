@@ -143,7 +143,7 @@ class LedgerAuditor:
         damaged_bodies = set(self._damaged_bodies)
 
         def feed(block: Block) -> None:
-            if _is_tick(block):
+            if _is_checkpoint(block):
                 checkpoints.append(audit.checkpoint())
             _feed(audit, block, self._tip, damaged_bodies)
 
@@ -220,9 +220,10 @@ def _read(
             feed(block)
 
 
-def _is_tick(block: Block) -> bool:
+def _is_checkpoint(block: Block) -> bool:
+    """Whether a round may start at this block: a tick, or any block of a chain that has no ticks."""
     header = block.get("header")
-    return isinstance(header, Mapping) and header.get("kind") == "tick"
+    return isinstance(header, Mapping) and (header.get("kind") == "tick" or header.get("tick") == 0)
 
 
 def _feed(audit: ChainAudit, block: Block, audited: LedgerTip | None, damaged_bodies: set[int]) -> None:

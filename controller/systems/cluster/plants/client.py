@@ -5,11 +5,13 @@ import time
 from collections.abc import Mapping
 from http import HTTPStatus
 from typing import Any
+from urllib.parse import quote, urlencode
 
 from controller.plant import CommitAnswer
 from controller.system.endpoint import Headers, Token, parse_endpoint
 from controller.system.http_client import Answer, Transport
-from controller.systems.cluster.plants.wire import Fields, excerpt, parse_fields
+from controller.systems.cluster.plants import contract, wire
+from controller.systems.cluster.plants.wire import excerpt, parse_object
 from metrics.errors import PlantError, PlantRefusedError, PlantUnavailableError, UnsupportedError
 
 _PERMISSION = frozenset({HTTPStatus.UNAUTHORIZED, HTTPStatus.FORBIDDEN})
@@ -30,65 +32,68 @@ class Client:
 
     | answer | meaning |
     |---|---|
-    | 2xx with a JSON object | the value |
+    | 2xx that keeps the contract | the value |
     | 404, 405 or 501 if only the route itself can be missing | `UnsupportedError` |
-    | 408, 429, 1xx, 3xx, other 5xx, anything but a JSON object | `PlantUnavailableError`: the effect is unknown |
+    | 408, 429, 1xx, 3xx, other 5xx, any other 2xx | `PlantUnavailableError`: the effect is unknown |
     | any other 4xx | `PlantRefusedError` with the server's message |
 
-    The routes are defined in `http.py`.
+    The routes are defined in `contract.py`.
 
     Args:
         url: the server's URL.
         token, headers: see `Transport`.
+        is_thorough: see `contract.THOROUGH`.
 
     Attributes:
         url, name: the server's address in its plain form, and with one spelling for this machine.
         transport: sends the requests.
     """
 
-    def __init__(self, url: str, token: Token | None, headers: Headers) -> None:
+    def __init__(self, url: str, token: Token | None, headers: Headers, *, is_thorough: bool = False) -> None:
+        self._is_thorough = is_thorough
         endpoint = parse_endpoint(url)
         self.url, self.name = endpoint.url, endpoint.name
         self.transport = Transport(endpoint, token=token, headers=headers)
 
     def ask(
         self,
-        method: str,
-        route: str,
+        route: contract.Route[wire.Answer],
         ends_s: float,
         body: Mapping[str, object] | None = None,
-        *,
-        offers: str | None = None,
-    ) -> Fields:
-        """Send a request that may be repeated, and return the JSON object of the answer.
+        arguments: Mapping[str, object] | None = None,
+    ) -> wire.Answer:
+        """Send a request that may be repeated, and return its answer.
 
         Args:
-            method: of HTTP.
-            route: path and query, percent-encoded.
+            route: says what the answer must have.
             ends_s: the call's deadline.
             body: JSON values; a write has an idempotency key.
-            offers: the capability that the route provides; None if 404 may also mean that the requested object is
-            missing.
+            arguments: of the route's path or query.
 
         Raises:
             PlantUnavailableError: no intelligible answer in time.
             PlantRefusedError: the server refused the request.
             UnsupportedError: the route is missing.
         """
-        answer = self._send(method, route, ends_s, body, repeatable=True)
-        return self._value(answer, f"{method} {route}", offers)
+        target = _target(route, arguments or {})
+        answer = self._send(route.method, target, ends_s, body, repeatable=True)
+        return self._value(route, answer, f"{route.method} {target}")
 
-    def find(self, route: str, ends_s: float) -> Fields | None:
+    def find(self, route: contract.Route[wire.Answer], ends_s: float) -> wire.Answer | None:
         """Read an optional route: None if it is missing."""
-        answer = self._send("GET", route, ends_s, None, repeatable=True)
-        return None if answer.status in _MISSING else self._value(answer, f"GET {route}", None)
+        answer = self._send(route.method, route.path, ends_s, None, repeatable=True)
+        return None if answer.status in _MISSING else self._value(route, answer, str(route))
+
+    def invalid(self, route: contract.Route[contract.Message], problem: str) -> wire.InvalidAnswerError:
+        """The error for an answer that contradicts its request, or another answer."""
+        return wire.InvalidAnswerError(f"{route} at {self.url}", [problem])
 
     def epoch_seen(self, ends_s: float) -> int:
         """The highest epoch that the server has seen, 0 if it does not report it."""
-        capabilities = self.find("/capabilities", ends_s)
-        return capabilities.whole("epoch") if capabilities is not None and "epoch" in capabilities.values else 0
+        capabilities = self.find(contract.CAPABILITIES, ends_s)
+        return 0 if capabilities is None else capabilities.epoch
 
-    def commit(self, route: str, transaction: Mapping[str, object], ends_s: float) -> CommitAnswer:
+    def commit(self, transaction: Mapping[str, object], ends_s: float) -> CommitAnswer:
         """Submit a transaction once only: probes test whether a server executes a repetition.
 
         A refusal of the transaction is an answer; a refusal to process it is an error.
@@ -98,11 +103,14 @@ class Client:
             PlantRefusedError: the server does not allow us to submit transactions.
             UnsupportedError: the route is missing.
         """
-        answer = self._send("POST", route, ends_s, transaction, repeatable=False)
+        route = contract.COMMIT
+        answer = self._send(route.method, route.path, ends_s, transaction, repeatable=False)
         if answer.status in _REFUSALS - _PERMISSION - _MISSING:
             values = self._error_values(answer) or {"status": "REJECTED", "reason": excerpt(_text(answer))}
+        elif answer.status in _SUCCESSES:  # the probes judge its fields
+            values = parse_object(answer.body, f"{route} at {self.url}")
         else:
-            values = self._value(answer, f"POST {route}", "commit").values
+            raise self._error(answer, str(route), route.capability)
         status = values.get("status")
         return CommitAnswer(answer.status, status if isinstance(status, str) else "", values)
 
@@ -116,10 +124,15 @@ class Client:
         left_s = max(0.0, ends_s - time.monotonic())
         return self.transport.request(method, route, deadline_s=left_s, body=content, repeatable=repeatable)
 
-    def _value(self, answer: Answer, request: str, offers: str | None) -> Fields:
-        if answer.status in _SUCCESSES:
-            return parse_fields(answer.body, f"{request} at {self.url}")
-        raise self._error(answer, request, offers)
+    def _value(self, route: contract.Route[wire.Answer], answer: Answer, request: str) -> wire.Answer:
+        if answer.status not in _SUCCESSES:
+            may_lack_subject = route in (contract.ACCOUNT, contract.FAULTS)  # such as the node of a fault
+            capability = "leases" if route is contract.HOLD else route.capability
+            raise self._error(answer, request, None if may_lack_subject else capability)
+        source = f"{request} at {self.url}"
+        is_bare_success = route.answer is contract.Message and not answer.body
+        values = {} if is_bare_success else parse_object(answer.body, source)
+        return wire.read(route.answer, values, source, is_thorough=self._is_thorough)
 
     def _error(self, answer: Answer, request: str, offers: str | None) -> PlantError:
         status = answer.status
@@ -142,9 +155,16 @@ class Client:
     def _error_values(self, answer: Answer) -> Mapping[str, Any]:
         """The JSON object in an error's body; empty without one."""
         try:
-            return parse_fields(answer.body, self.url).values
+            return parse_object(answer.body, self.url)
         except PlantUnavailableError:
             return {}
+
+
+def _target(route: contract.Route[contract.Message], arguments: Mapping[str, object]) -> str:
+    """The path and the query of a request, percent-encoded."""
+    if route.query:
+        return f"{route.path}?{urlencode(arguments)}"
+    return route.path.format_map({name: quote(str(value), safe="") for name, value in arguments.items()})
 
 
 def _text(answer: Answer) -> str:

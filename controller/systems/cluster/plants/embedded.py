@@ -19,7 +19,8 @@ from controller.leadership.plant_lease import Claim, LeaseKeeper, PlantHeldError
 from controller.plant import CommitAnswer, LedgerState, Plant, PlantInfo
 from controller.system.clock import VirtualClock
 from controller.system.toml_text import toml_text
-from controller.systems.cluster.plants.wire import as_fields, read_ledger, require_ours
+from controller.systems.cluster.plants.contract import Lease, Tips
+from controller.systems.cluster.plants.wire import read_ledger, require_ours
 from metrics.errors import BadDataError, ConfigInvalidError, PlantRefusedError, PlantUnavailableError
 from metrics.observation import Capability, ClusterId, NodeId, NodeSignals, Observation, Parameters, Topology
 from qecs import parameters as qecs_parameters, scenario
@@ -50,7 +51,7 @@ class EmbeddedLeaseKeeper(LeaseKeeper):
                 self._host.hold({**asdict(claim), "take_over": take_over})
             except (HeldError, StaleEpochError) as refused:
                 if (holder := self._host.gate.holder()["controller"]) is not None:
-                    require_ours(as_fields(holder, "the embedded plant"), claim)
+                    require_ours(Lease.model_validate(holder), claim)
                 raise PlantHeldError(str(refused)) from refused
 
     def close(self) -> None:
@@ -190,7 +191,7 @@ class EmbeddedPlant(Plant):
     def ledger(self) -> LedgerState:
         """The ledger's latest block, the supply, and each node's latest block."""
         with self.host.lock:
-            return read_ledger(as_fields(self.host.ledger_tips(), "the embedded plant"))
+            return read_ledger(Tips.model_validate(self.host.ledger_tips()))
 
     def blocks(self, start: int, limit: int) -> Sequence[Mapping[str, object]]:
         """Up to `limit` blocks from height `start` on, in the format of `GET /ledger/blocks`."""

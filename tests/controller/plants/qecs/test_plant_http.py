@@ -158,7 +158,7 @@ def test_only_a_later_time_is_a_new_observation(start_fake_qecs, connected):
     server.turn()
     assert [item.tick for item in plant.observe(PATIENCE_S)] == [1]
     server.turn("no_time")
-    with pytest.raises(PlantUnavailableError, match="expected timestamp to be a time, in seconds or ISO 8601"):
+    with pytest.raises(PlantUnavailableError, match="timestamp is missing"):
         plant.observe(PATIENCE_S)
     server.turn("backward_time")
     assert [*plant.observe(PATIENCE_S), *plant.observe(PATIENCE_S), *plant.observe(PATIENCE_S)] == []
@@ -490,7 +490,7 @@ def test_a_signal_of_another_length_is_refused(canned, signal, values, connected
     """Columns are never cut or extended, and the active nodes are never guessed."""
     canned.answers["/observations"]["observations"][0]["signals"][signal] = values
     plant = connected(canned)
-    with pytest.raises(PlantUnavailableError, match=f"expected {signal} to be a list"):
+    with pytest.raises(PlantUnavailableError, match=rf"signals\.{signal}\S* should "):
         plant.observe(PATIENCE_S)
 
 
@@ -666,7 +666,7 @@ def test_node_tips_without_a_ledger_are_refused(canned, connected):
     """Node tips can only be compared with a ledger of the same tick, so an answer without it is an error."""
     canned.answers["/ledger/tips"] = {"tips": [], "nodes": [], "tip_of": []}
     plant = connected(canned)
-    with pytest.raises(PlantUnavailableError, match="ledger: expected a JSON object"):
+    with pytest.raises(PlantUnavailableError, match="ledger is missing"):
         plant.ledger()
 
 

@@ -1,0 +1,563 @@
+"""Declares the routes and the JSON that IACE needs from a QECS cluster.
+
+The adapter and `iace doctor` check answers with these models. `docs/qecs/openapi.json` is generated from them.
+Unknown fields are ignored, and no type is converted: "0.97" and true are not numbers.
+"""
+
+import math
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from datetime import UTC, datetime
+from enum import StrEnum
+from typing import Annotated, Any, Generic, Literal, Self, TypeVar
+
+from pydantic import (
+    AfterValidator,
+    BaseModel,
+    ConfigDict,
+    Field,
+    PlainValidator,
+    ValidationInfo,
+    ValidatorFunctionWrapHandler,
+    WrapValidator,
+    model_validator,
+)
+
+from metrics.kpi import CATALOGUE
+from metrics.observation import PARAMETER_BOUNDS, Capability
+
+WHOLE_MAX = 2**63 - 1
+NODES_MAX = 1_000_000
+TICK_MAX = 2**53  # every tick up to here is exact as a float
+TIME_MAX_S = 9e9  # larger plant times do not fit into 64-bit nanoseconds, in which they are stored
+TIMESTAMP_MAX_S = 1e11
+PAGE_TICKS = 512
+KPIS_MAX = 1000
+TRIALS = "trials"  # the capability of ending a trial of parameters with the controller's lease
+ONLY_CLUSTER = "cluster"  # the name of the cluster if a server names none
+# A context of validation. It also rejects what governing would take as an unknown value, or as damage to the ledger.
+THOROUGH = "thorough"
+_KPI_NAMES = {key: name for name, kpi in CATALOGUE.items() for key in (name, *kpi.aliases)}
+
+
+class MemberError(ValueError):
+    """A rule of a whole object is broken; the message starts with the name of the wrong member."""
+
+
+def as_number(value: object) -> float:
+    """A finite number as a float; NaN for anything else."""
+    if isinstance(value, bool) or not isinstance(value, int | float):
+        return math.nan
+    try:
+        number = float(value)
+    except OverflowError:
+        return math.nan
+    return number if math.isfinite(number) else math.nan
+
+
+def _is_reading(value: object) -> bool:
+    return value is None or not math.isnan(as_number(value))
+
+
+def _readings(values: object, info: ValidationInfo) -> list[float]:
+    if not isinstance(values, list) or (info.context == THOROUGH and not all(map(_is_reading, values))):
+        raise ValueError("should be a list with a number or null for each node")
+    return [as_number(value) for value in values]
+
+
+def _unix_time(value: object) -> float:
+    time_s = as_number(value)
+    if isinstance(value, str):
+        with suppress(ValueError):
+            stamp = datetime.fromisoformat(value)
+            time_s = (stamp if stamp.tzinfo else stamp.replace(tzinfo=UTC)).timestamp()
+    if not 0.0 <= time_s <= TIMESTAMP_MAX_S:
+        raise ValueError("should be a time, in seconds or ISO 8601")
+    return time_s
+
+
+def _distinct(names: list[str]) -> list[str]:
+    if len(set(names)) < len(names):
+        raise ValueError("should have each name only once")
+    return names
+
+
+def _unchanged_block(block: object, validate: ValidatorFunctionWrapHandler, info: ValidationInfo) -> object:
+    """The audit hashes a block exactly as it was sent, and counts an unreadable one as damage."""
+    if info.context == THOROUGH or not isinstance(block, dict):
+        validate(block)
+    return block
+
+
+def _require_indices(name: str, indices: list[int], count: int, limit: int) -> None:
+    if len(indices) != count or max(indices, default=-1) >= limit:
+        raise MemberError(f"{name} should have an index below {limit} for each of the {count} nodes")
+
+
+def _bounds_of(parameter: str) -> Any:  # noqa: ANN401 - as pydantic's `Field`
+    low, high = PARAMETER_BOUNDS[parameter]
+    return Field(ge=low, le=high)
+
+
+def _describe_kpis(schema: dict[str, Any]) -> None:
+    for key, name in _KPI_NAMES.items():
+        schema["properties"][key] = {"type": ["number", "null"], "description": CATALOGUE[name].help}
+
+
+Whole = Annotated[int, Field(ge=0, le=WHOLE_MAX)]
+Tokens = Annotated[int, Field(ge=-WHOLE_MAX, le=WHOLE_MAX)]  # a negative amount is a finding of the audit
+Wholes = Annotated[list[Whole], Field(fail_fast=True)]
+Names = Annotated[list[str], Field(max_length=NODES_MAX, fail_fast=True), AfterValidator(_distinct)]
+Readings = Annotated[list[float], PlainValidator(_readings, json_schema_input_type=list[float | None])]
+
+
+class Message(BaseModel):
+    """A JSON object."""
+
+    model_config = ConfigDict(strict=True, frozen=True, use_attribute_docstrings=True, defer_build=True)
+
+
+class Figures(Message):
+    """KPIs by name. A KPI is null while its value is unknown."""
+
+    model_config = ConfigDict(extra="allow", json_schema_extra=_describe_kpis)
+
+    def by_name(self) -> dict[str, float]:
+        """All figures, with the catalogue's names in place of aliases; NaN for what is not a number."""
+        figures: dict[str, float] = {}
+        for key, value in (self.model_extra or {}).items():
+            name = _KPI_NAMES.get(key, key)
+            number = as_number(value)
+            if math.isnan(figures.get(name, math.nan)) or (key == name and not math.isnan(number)):
+                figures[name] = number
+        return figures
+
+    @model_validator(mode="after")
+    def _check_numbers(self, info: ValidationInfo) -> Self:
+        if info.context == THOROUGH:
+            for key, value in (self.model_extra or {}).items():
+                if key in _KPI_NAMES and not _is_reading(value):
+                    raise MemberError(f"{key} should be a number or null, got {value!r}")
+        return self
+
+
+class Curvature(Figures):
+    """The latest KPIs. This answer or the system's status must have at least one."""
+
+    timestamp: Annotated[float, PlainValidator(_unix_time, json_schema_input_type=float | str)]
+    """The time of the measurement, in Unix seconds or ISO 8601. Each new one is a tick."""
+    safe_mode: bool | None = None
+    """Whether the cluster is in its own safe mode."""
+
+
+class SystemStatus(Figures):
+    """Further KPIs, if there are any."""
+
+    system_metrics: Annotated[Figures | Any, Field(union_mode="left_to_right")] = None
+    """KPIs may also be nested here."""
+
+
+class Capabilities(Message):
+    """What the cluster offers."""
+
+    capabilities: Annotated[Names, Field(max_length=100)]
+    """Any of commit, parameters, trials, nodes, isolate, ledger and faults."""
+    system: str = "qecs"
+    """The name of the software, for reports."""
+    version: str = "1.5"
+    """Its version, for reports."""
+    interval_s: float = Field(default=0.0, ge=0.0, le=86_400.0)
+    """Real seconds between two ticks. IACE checks this rate, unless it is 0."""
+    nodes: int = Field(default=1, ge=1, le=NODES_MAX)
+    """The number of nodes. It is needed only if an answer can exceed 64 MiB."""
+    seed: int | None = Field(default=None, ge=0, le=2**64 - 1)
+    """The seed of a simulated cluster."""
+    epoch: Whole = 0
+    """The highest epoch of any write so far. A server that refuses lower epochs must report it."""
+
+    @model_validator(mode="before")
+    @classmethod
+    def _drop_unused_count(cls, values: object) -> object:
+        """A cluster that shows no nodes may report any number of them."""
+        if isinstance(values, dict) and isinstance(names := values.get("capabilities"), list) and "nodes" not in names:
+            return {name: value for name, value in values.items() if name != "nodes"}
+        return values
+
+
+class ParameterValues(Message):
+    """Exactly these four parameters, since a write replaces all of them."""
+
+    model_config = ConfigDict(extra="forbid")
+
+    lambda1: float = _bounds_of("lambda1")
+    """HARU λ1, the coupling within a cluster."""
+    lambda2: float = _bounds_of("lambda2")
+    """HARU λ2, the coupling of all nodes."""
+    alpha: float = _bounds_of("alpha")
+    """CAF α, the gain of the emission."""
+    action_cost_limit: float = _bounds_of("action_cost_limit")
+    """I_lim, the limit on the effort for synchronisation. A cluster without one reports 0.05."""
+
+
+class CurrentParameters(Message):
+    """The parameters that are in effect."""
+
+    parameters: ParameterValues
+
+
+class Membership(Message):
+    """The nodes and their clusters, which may change between answers."""
+
+    nodes: Names
+    """The names of the nodes, in the order of every list that has a value for each node."""
+    clusters: Names = [ONLY_CLUSTER]
+    """The names of the clusters. A node is compared with the others of its cluster."""
+    cluster_of: Wholes = []
+    """For each node, the index of its cluster. It is required together with `clusters`."""
+
+    @model_validator(mode="after")
+    def _check_membership(self) -> Self:
+        if not self.nodes or "" in self.nodes:
+            raise MemberError("nodes should have at least one name, and no empty one")
+        if self.model_fields_set & {"clusters", "cluster_of"}:
+            _require_indices("cluster_of", self.cluster_of, len(self.nodes), len(self.clusters))
+        return self
+
+
+class Nodes(Membership):
+    """The nodes at the latest tick."""
+
+    tick: int = Field(ge=1, le=TICK_MAX)
+    """The number of the latest tick."""
+
+
+class Signals(Message):
+    """For each signal, a list with one entry for each node. Counts are for this tick alone, and null is unknown."""
+
+    active: list[bool] = Field(fail_fast=True)
+    """False while the node is isolated."""
+    arrivals: Readings
+    """Transactions that arrived."""
+    commits: Readings
+    """Transactions that were committed."""
+    retries: Readings | None = None
+    """Attempts that failed, and stay in the queue."""
+    phase: Readings | None = None
+    """The phase θ in radians. An attempt must succeed with a probability of about ((1 + cos θ) / 2)³."""
+    participation: Readings | None = None
+    """The amplitude of the oscillation, from 0 to 1."""
+    invalid: Readings | None = None
+    """Transactions that were refused as invalid."""
+    shed: Readings | None = None
+    """Transactions that were dropped because the queue was full."""
+    queue: Readings | None = None
+    """Transactions that wait at the end of the tick."""
+    balance: Readings | None = None
+    """The node's tokens."""
+
+
+class Tick(Message):
+    """One measurement of the whole cluster."""
+
+    tick: int = Field(ge=0, le=TICK_MAX)
+    """Its number. It rises by one, and may start again when the cluster restarts."""
+    plant_time_s: float = Field(ge=0.0, le=TIME_MAX_S)
+    """The cluster's clock in seconds, such as Unix time."""
+    kpis: Figures
+    signals: Signals
+    parameters: ParameterValues | None = None
+    """The parameters during this tick. Without them, IACE asks `GET /parameters`."""
+    safe_mode: bool | None = None
+    """Whether the cluster is in its own safe mode."""
+
+    @model_validator(mode="after")
+    def _check_size(self) -> Self:
+        if len(self.kpis.model_extra or ()) > KPIS_MAX:
+            raise MemberError(f"kpis should have at most {KPIS_MAX} figures")
+        return self
+
+
+class Observations(Membership):
+    """A page of ticks."""
+
+    latest_tick: int = Field(ge=0, le=TICK_MAX)
+    """The number of the latest tick, even if it is not on this page."""
+    observations: list[Tick] = Field(max_length=PAGE_TICKS, fail_fast=True)
+    """The ticks with a number above `after`, oldest first."""
+
+
+class Isolations(Message):
+    """The nodes that are isolated now."""
+
+    isolations: dict[str, Any]
+    """A key for each isolated node. IACE ignores the values."""
+
+
+class NodeState(Message):
+    """A node after the request."""
+
+    isolated: bool
+
+
+class Tip(Message):
+    """The latest block of a chain."""
+
+    height: Whole
+    hash: str
+
+
+class LedgerSummary(Message):
+    """The end of the chain, and the tokens."""
+
+    tip: Tip
+    supply: Tokens
+    """All tokens, according to the latest block."""
+    supply_genesis: Tokens
+    """All tokens, according to the first block."""
+    supply_nodes: Tokens
+    """The sum of the nodes' balances."""
+    supply_guests: Tokens
+    """The sum of all other balances."""
+    last_tick: Whole | None = None
+    """The tick of the latest block. If it falls, the cluster has restarted. Without it, the height counts."""
+
+
+class Tips(Message):
+    """The ledger and each node's latest block, all from the same moment."""
+
+    ledger: LedgerSummary
+    nodes: Names
+    tips: list[Tip] = Field(max_length=NODES_MAX, fail_fast=True)
+    """The distinct latest blocks. There is only one, unless the chain has forked."""
+    tip_of: Wholes
+    """For each node, an index into `tips`."""
+
+    @model_validator(mode="after")
+    def _check_indices(self) -> Self:
+        _require_indices("tip_of", self.tip_of, len(self.nodes), len(self.tips))
+        return self
+
+
+class Header(Message):
+    """The hashed part of a block. A tick block also needs the five inputs of its emission, as hexadecimal floats."""
+
+    height: Whole
+    kind: Literal["genesis", "commit", "tick"]
+    tick: Whole
+    """The number of the latest tick block up to here; 0 if there is none."""
+    previous_hash: str
+    """The hash of the block before; 64 zeros in the first block."""
+    root: str
+    """The Merkle root of the body, as in RFC 6962. For a single leaf that is SHA-256(0x00 ‖ leaf)."""
+    supply: Tokens
+    """All tokens after this block."""
+    emission: Tokens
+    burn: Tokens
+    coherence_30: str | None = None
+    gas_target: str | None = None
+    supply_genesis: str | None = None
+    alpha: str | None = None
+    carry: str | None = None
+
+
+class Body(Message):
+    """What a block records. A tick block has the five lists from `committed` on, with one entry for each node."""
+
+    balances: Wholes | None = None
+    """In the genesis block, the tokens of each node. Each cluster is a leaf of little-endian int64."""
+    cluster_bounds: Wholes | None = None
+    """In the genesis block, the index of each cluster's first node, and then the number of nodes."""
+    entry: str | None = None
+    """In a commit block, the only leaf. It is a JSON text with `amount`, `fee`, `burned` and `credited`."""
+    committed: Wholes | None = None
+    paid: Wholes | None = None
+    received: Wholes | None = None
+    emitted: Wholes | None = None
+    burned: Wholes | None = None
+
+
+class Block(Message):
+    """One block of the chain."""
+
+    header: Header
+    hash: str
+    """SHA-256 of the byte 0x02 and the header's JSON, with sorted keys and no white space."""
+    body: Body | None = None
+    """Null once it is pruned."""
+
+
+class Blocks(Message):
+    """A page of the chain."""
+
+    blocks: list[Annotated[Block, WrapValidator(_unchanged_block)]] = Field(fail_fast=True)
+    """Up to `limit` blocks from the height `from` on. The list is empty only beyond the tip."""
+
+
+class Account(Message):
+    """An account. An unknown one has no tokens."""
+
+    balance: Tokens
+
+
+class Transaction(Message):
+    """A payment. It also has the fields of the setting `plant.probe_fields`."""
+
+    id: str
+    """The ledger must not execute the same id twice."""
+    sender: str
+    receiver: str
+    amount: int = Field(ge=1)
+
+
+class Receipt(Message):
+    """The ledger's decision. Any answer with HTTP 400, 409 or 422 is a refusal too."""
+
+    status: Literal["APPROVED", "REJECTED"]
+    tx_id: str | None = None
+    """Required in an approval."""
+    reason: str | None = None
+    """Why the transaction was refused."""
+
+
+class Write(Message):
+    """A request that changes the cluster. IACE may send it twice."""
+
+    idempotency_key: str
+    """The same in a repeated request."""
+    epoch: Whole
+    """Rises with each new controller. Answer 409 to a lower one, to keep a former controller out."""
+
+
+class ParameterWrite(Write):
+    """New parameters."""
+
+    parameters: ParameterValues
+    trial: bool = False
+    """Sent only with the capability `trials`: undo this write if the controller's lease ends before it is kept."""
+
+
+class IsolationWrite(Write):
+    """An isolation, or a new time limit for one."""
+
+    ttl_s: float
+    """Seconds of the cluster's clock, after which the cluster must readmit the node by itself."""
+
+
+class FaultWrite(Write):
+    """The start or the end of a test fault."""
+
+    fault: dict[str, Any] | None = None
+    """The fault to start. Phase III sends {"id": "dissonance", "kind": "byzantine", "nodes": [NODE]}."""
+    clear: str | None = None
+    """The id of the fault to end."""
+
+
+class LeaseHolder(Message):
+    """A controller."""
+
+    holder: str
+    """The unique name of its process."""
+    name: str
+    """Its name for people."""
+    epoch: Whole
+
+
+class LeaseWrite(LeaseHolder):
+    """A request for the lease. Answer 409 while another controller has it."""
+
+    ttl_s: float
+    """The length of the lease in real seconds; 0 ends it."""
+    take_over: bool = False
+    """Whether to end another controller's lease."""
+
+
+class Lease(LeaseHolder):
+    """The latest lease."""
+
+    holds: bool
+    """False once it has ended."""
+    silent_s: float = Field(ge=0.0, le=1e9)
+    """Seconds since its last renewal."""
+
+
+class Controller(Message):
+    """The controller that has the lease, or had it last."""
+
+    controller: Lease | None = None
+
+
+class Step(StrEnum):
+    """What a group of routes lets IACE do."""
+
+    WATCH = "watch"
+    HEAL = "heal"
+    ISOLATE = "isolate"
+    AUDIT = "audit"
+    OPTIONAL = "optional"
+
+
+Answer_co = TypeVar("Answer_co", bound=Message, covariant=True)
+
+
+@dataclass(frozen=True)
+class Route(Generic[Answer_co]):
+    """One route of a cluster."""
+
+    method: str
+    path: str  # with its arguments in braces
+    step: Step
+    capability: str | None  # announces it in `GET /capabilities`
+    summary: str
+    answer: type[Answer_co]  # `Message` itself if IACE reads only the HTTP status
+    request: type[Message] | None = None
+    query: Mapping[str, str] = field(default_factory=dict)  # the meaning of each argument, which is a whole number
+
+    def __str__(self) -> str:
+        return f"{self.method} {self.path}"
+
+
+CURVATURE = Route("GET", "/field/curvature_metrics", Step.WATCH, None, "Read the KPIs", Curvature)
+STATUS = Route("GET", "/system/status", Step.WATCH, None, "Read further KPIs", SystemStatus)
+COMMIT = Route("POST", "/ledger/commit", Step.WATCH, Capability.COMMIT, "Send a transaction", Receipt, Transaction)
+PARAMETERS = Route("GET", "/parameters", Step.HEAL, Capability.PARAMETERS, "Read the parameters", CurrentParameters)
+APPLY = Route("PUT", "/parameters", Step.HEAL, Capability.PARAMETERS, "Set the parameters", Message, ParameterWrite)
+CAPABILITIES = Route("GET", "/capabilities", Step.ISOLATE, None, "List the capabilities", Capabilities)
+NODES = Route("GET", "/nodes", Step.ISOLATE, Capability.NODES, "List the nodes", Nodes)
+OBSERVATIONS = Route(
+    "GET",
+    "/observations",
+    Step.ISOLATE,
+    Capability.NODES,
+    "Read the new ticks",
+    Observations,
+    query={"after": "The last tick that IACE has.", "limit": "The most ticks to return."},
+)
+ISOLATIONS = Route("GET", "/isolations", Step.ISOLATE, Capability.ISOLATE, "List the isolated nodes", Isolations)
+ISOLATE = Route(
+    "POST", "/nodes/{node}/isolate", Step.ISOLATE, Capability.ISOLATE, "Isolate a node", NodeState, IsolationWrite
+)
+RESTORE = Route("POST", "/nodes/{node}/restore", Step.ISOLATE, Capability.ISOLATE, "Readmit a node", NodeState, Write)
+TIPS = Route("GET", "/ledger/tips", Step.AUDIT, Capability.LEDGER, "Read the end of the chain", Tips)
+BLOCKS = Route(
+    "GET",
+    "/ledger/blocks",
+    Step.AUDIT,
+    Capability.LEDGER,
+    "Read blocks",
+    Blocks,
+    query={"from": "The height of the first block.", "limit": "The most blocks to return."},
+)
+ACCOUNT = Route("GET", "/ledger/accounts/{account}", Step.AUDIT, Capability.LEDGER, "Read a balance", Account)
+HOLD = Route("PUT", "/controller", Step.OPTIONAL, None, "Take, renew or end the lease", Message, LeaseWrite)
+CONTROLLER = Route("GET", "/controller", Step.OPTIONAL, None, "Read the lease", Controller)
+KEEP = Route("POST", "/parameters/keep", Step.OPTIONAL, TRIALS, "Keep the parameters on trial", Message, Write)
+FAULTS = Route("POST", "/faults", Step.OPTIONAL, Capability.FAULTS, "Start or end a test fault", Message, FaultWrite)
+
+ROUTES: tuple[Route[Message], ...] = (
+    *(CURVATURE, STATUS, COMMIT),
+    *(PARAMETERS, APPLY),
+    *(CAPABILITIES, NODES, OBSERVATIONS, ISOLATIONS, ISOLATE, RESTORE),
+    *(TIPS, BLOCKS, ACCOUNT),
+    *(HOLD, CONTROLLER, KEEP, FAULTS),
+)
