@@ -39,8 +39,8 @@ jobs:
     container:
       image: debian:12 # the tests start Debian's servers
       # They also mount file systems, make network namespaces, and run programs in /dev/shm. Podman needs a /var/tmp
-      # that is no overlay.
-      options: --privileged --init --tmpfs /dev/shm:rw,exec,size=6g --volume /var/tmp
+      # that is no overlay. With cgroup v2 it can set limits only if the variable `container` tells it where it runs.
+      options: --privileged --init --tmpfs /dev/shm:rw,exec,size=6g --volume /var/tmp --env container=docker
     steps:
       - name: Install the basic tools
         run: |
