@@ -103,6 +103,7 @@ class Access:
                 return ANONYMOUS
             whose, role = ("an operator's", " --role operator") if rule is Rule.CONTROL else ("a", "")
             text = f"this needs {whose} bearer token: iace token create NAME{role} makes one"
+            text += ", on the daemon's machine or in its container"
             path = self.tokens.owner_path if _from_here(environ) else None
             fields: ErrorDetails = {} if path is None else {"owner_token_file": str(path)}
             raise ApiError(401, text, reason="no token", headers=_CHALLENGE, fields=fields)
