@@ -7,11 +7,8 @@ that `iace --help` answers immediately. Each command's function returns its exit
 
 import argparse
 import atexit
-import codecs
 import errno
 import gc
-import io
-import json
 import os
 import sys
 from collections.abc import Sequence
@@ -20,6 +17,7 @@ from pathlib import Path
 
 from controller.commands.overview import overview
 from controller.commands.parser import Parser, without_garbage_collection
+from controller.system.output_encoding import show_every_character
 from metrics.errors import IaceError, RequestRefusedError
 from metrics.shell_text import harmless
 from state.exit_codes import ExitCode, code_of
@@ -80,7 +78,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         atexit.register(gc.freeze)
     with without_garbage_collection():
         options = _parser(arguments_[0] if arguments_ else None).parse_args(arguments_)
-    _show_every_character(is_text=getattr(options, "format", None) == "text")
+    show_every_character(is_text=getattr(options, "format", None) == "text")
     try:
         code = int(options.command(options))
         sys.stdout.flush()
@@ -159,22 +157,6 @@ def _give_closed_streams_a_sink() -> None:
         sys.stdout = open(os.devnull, "w", encoding="utf-8")  # noqa: SIM115, PTH123 - stays open until the exit
     if sys.stderr is None:
         sys.stderr = open(os.devnull, "w", encoding="utf-8")  # noqa: SIM115, PTH123 - as above
-
-
-def _show_every_character(*, is_text: bool) -> None:
-    r"""Escape characters that standard output cannot display, instead of failing.
-
-    Programs get `\u00fc`, which JSON and TOML understand.
-    """
-    codecs.register_error("iace.numbered", _numbered)
-    if isinstance(sys.stdout, io.TextIOWrapper) and sys.stdout.errors in {"strict", "surrogateescape"}:
-        sys.stdout.reconfigure(errors="backslashreplace" if is_text else "iace.numbered")
-
-
-def _numbered(error: UnicodeError) -> tuple[str, int]:
-    if not isinstance(error, UnicodeEncodeError):
-        raise error
-    return json.dumps(error.object[error.start : error.end])[1:-1], error.end
 
 
 def _discard_output() -> None:

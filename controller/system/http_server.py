@@ -111,6 +111,14 @@ class StrictServer(TcpWSGIServer):  # type: ignore[misc] # waitress ships no typ
             self.socket.close()
             raise
 
+    def set_reuse_addr(self) -> None:
+        """Prepare the socket; waitress calls it. On Windows, SO_REUSEADDR would let two processes bind one port."""
+        exclusive = getattr(socket, "SO_EXCLUSIVEADDRUSE", None)
+        if exclusive is None:
+            super().set_reuse_addr()
+        else:
+            self.socket.setsockopt(socket.SOL_SOCKET, exclusive, 1)
+
     def bind_server_socket(self) -> None:
         """Bind the socket; waitress calls it. `::` means all addresses, those of IPv4 as well."""
         if self.sockinfo[3][0] == "::":

@@ -4,13 +4,17 @@ The workflow runs this file on macOS and Windows too, without conftest.py, so it
 Linux, IACE's process loses what Windows lacks.
 """
 
+import errno
 import json
+import socket
 import subprocess
 import sys
 import time
 from contextlib import contextmanager
 
 import pytest
+
+from controller.system.http_server import StrictServer
 
 WITHOUT_POSIX = """
 import os, select, signal, socket, subprocess, sys
@@ -72,3 +76,18 @@ def test_a_balancer_is_refused_with_the_reason(tmp_path):
     result = iace("run", "--haproxy", str(tmp_path / "admin.sock"))
     expected = (69, False) if sys.platform == "darwin" else (78, True)
     assert (result.returncode, "needs Linux" in result.stderr) == expected, result.stderr
+
+
+def test_a_port_has_only_one_server(monkeypatch):
+    """On Windows that needs a socket without SO_REUSEADDR. Elsewhere, a harmless option stands in for Windows' own."""
+    exclusive = getattr(socket, "SO_EXCLUSIVEADDRUSE", socket.SO_KEEPALIVE)
+    monkeypatch.setattr(socket, "SO_EXCLUSIVEADDRUSE", exclusive, raising=False)
+    server = StrictServer(None, address="127.0.0.1", port=0)
+    try:
+        assert server.socket.getsockopt(socket.SOL_SOCKET, exclusive)
+        assert not server.socket.getsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR)
+        with pytest.raises(OSError, match=str(errno.EADDRINUSE)):
+            StrictServer(None, address="127.0.0.1", port=server.port)
+    finally:
+        server.stop()
+        server.run()  # closes it
