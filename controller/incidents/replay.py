@@ -20,11 +20,12 @@ from controller.fleet.prometheus.prometheus_client import Span
 from controller.fleet.services import GroupsOfNodes, Services
 from controller.incidents.incident import Incident, Outcome, Tick, outcome_in
 from controller.incidents.settings import config_of
-from controller.replay.governor_replay import GovernorReplay
+from controller.loop.controller import Connection, Controller
+from controller.loop.outputs import Callbacks
+from controller.loop.plant_time import PlantTime
+from controller.replay.past import PastClock, PastPlant
 from metrics.errors import BadDataError
-from metrics.observation import Activity, Capability, Fleet, Observation, Servers, fleet_of
-from state.governor import Governor
-from state.governor_inputs import Assessed, Started
+from metrics.observation import Activity, Fleet, Observation, Servers, fleet_of
 from state.machine.event import Event
 
 
@@ -36,20 +37,26 @@ def replay(incident: Incident) -> Outcome:
 def replayed_events(incident: Incident) -> list[Event]:
     """Every event that the governor records for the ticks of an incident."""
     config = config_of(incident.settings)
-    governor = Governor(governor_settings(config, dry_run=incident.dry_run, daemon=True))
-    detector = assessor(config)
     events: list[Event] = []
-    governor_replay = GovernorReplay(governor, lambda decision: events.extend(decision.events))
+    outputs = Callbacks(events.extend)
+    clock = PastClock()
+    plant = PastPlant(clock)
+    settings = governor_settings(config, dry_run=incident.dry_run, daemon=True)
+    time = PlantTime(clock=lambda: clock.unix_time_s)
+    controller = Controller(settings, journal=outputs, publisher=outputs, clock=clock, time=time)
+    connection = Connection(plant=plant, info=plant.info, clock=clock, assessor=assessor(config), name="incident")
+    loop = controller.connect(connection)
+    controller.governor.state.nodes.update(copy.deepcopy(dict(incident.records)))
+    controller.governor.state.spared.update(copy.deepcopy(dict(incident.left_in)))
     for number, (tick, fleet) in enumerate(_fleets(incident.ticks, config)):
         now_s = tick.at_s + tick.ahead_s
-        if number == 0:
-            governor_replay.step(Started(1, frozenset({Capability.NODES, Capability.ISOLATE}), {}), now_s, tick.at_s)
-            governor.state.nodes.update(copy.deepcopy(dict(incident.records)))
-            governor.state.spared.update(copy.deepcopy(dict(incident.left_in)))
+        clock.now_s = now_s
+        clock.unix_time_s = tick.at_s
+        loop.now_s = now_s
         if not tick.is_starting:
-            governor_replay.pass_checks(now_s, tick.at_s)
+            controller.skip_checks()
         observation = Observation(number, now_s, now_s, {}, tick.topology, fleet=fleet)
-        governor_replay.step(Assessed(detector.assess(observation), None), now_s, tick.at_s)
+        loop.replay(loop.assessor.assess(observation), None, now_s)
     return events
 
 

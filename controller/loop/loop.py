@@ -8,14 +8,13 @@ to the plant before the decision is durable.
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
-from controller.incidents.recorder import IncidentRecorder
 from controller.loop.executor import ActionExecutor
+from controller.loop.outputs import Audience, EventLog, Recorder
 from controller.loop.plant_time import PlantTime
-from controller.loop.publisher import Publisher
+from controller.loop.programs import Programs
 from controller.plant import Plant
 from controller.system.clock import Clock
 from controller.systems.fleet.repair.hints import ProbeHints
-from controller.systems.fleet.repair.programs import RepairPrograms
 from controller.views.report.run_record import Recorded
 from metrics.assessment import Assessment, PlantAssessor
 from metrics.former_names import former_method
@@ -26,7 +25,7 @@ from state.action import Action, ApplyParameters, Refusal, Reply, RunProgram
 from state.governor import EVIDENCE_MAX_S, Governor, GovernorSettings
 from state.governor_inputs import Assessed, Decision, NodesAssessed, ProgramEnded, Replied, Stimulus, view_nodes
 from state.healing import HealingPolicy
-from state.journal.journal import Entry, Journal
+from state.journal.journal import Entry
 from state.journal.records import DurableState, IntentKind
 from state.machine.event import Event, EventKind, Phase
 from state.nodes.actions.bad_hosts import placement
@@ -44,22 +43,22 @@ class ProcessedTick:
 
 @dataclass(slots=True, kw_only=True)
 class Loop:
-    """The loop over one plant."""
+    """The loop over one connection to a plant; `Controller` creates it."""
 
     plant: Plant
     clock: Clock  # the controller's
     assessor: PlantAssessor
     governor: Governor
-    journal: Journal
+    journal: EventLog
     effector: ActionExecutor
-    publisher: Publisher  # publishes telemetry, without delaying the loop
+    publisher: Audience  # publishes telemetry, without delaying the loop
     policy: IsolationPolicy  # for the evidence in the history
     deadline_s: float  # how long an observation may take
     time: PlantTime = field(default_factory=PlantTime)  # the governor's time, which a daemon continues after restarts
     # Called with the durable state and the governor's time after each decision, before it is executed.
     decided: Callable[[DurableState, float], None] | None = None
-    recorder: IncidentRecorder | None = None  # keeps the counts behind decisions; None for a QECS cluster
-    programs: RepairPrograms | None = None  # runs the programs of repairs; None if nothing may be changed
+    recorder: Recorder | None = None  # keeps the measurements behind decisions
+    programs: Programs | None = None  # runs the programs of repairs; None if nothing may be changed
     waits_for_programs: bool = False  # virtual time would otherwise run ahead of them
     # assessment, parameters, topology: of the latest tick
     assessment: Assessment | None = None
@@ -95,7 +94,8 @@ class Loop:
         if not observations:
             return
         last = observations[-1]
-        self.now_s, self.topology = self.time.at(last.tick, last.plant_time_s), last.topology
+        self.now_s = self.time.at(last.tick, last.plant_time_s)
+        self.topology = last.topology
         ahead_s = self.now_s - last.plant_time_s
         judge: Governor | None = None  # judges the evidence, which the governor itself has not processed
         for past in observations:
@@ -133,6 +133,12 @@ class Loop:
         if any(map(state.is_needed, state.in_flight())):
             # Its peers are overloaded, so it must not wait on probation until the next tick.
             self.plant.share_work(self._nodes_with_partial_load(), self.deadline_s / 2)
+
+    def replay(self, assessment: Assessment, parameters: Parameters | None, now_s: float) -> None:
+        """Decide and act on a tick of a past, which the caller has assessed; errors as for `tick`."""
+        self.now_s = now_s
+        self.topology = assessment.topology
+        self.submit(Assessed(assessment, parameters))
 
     def observe_only(self) -> None:
         """Assess and publish the plant's ticks since the last call, without decisions.
@@ -317,7 +323,7 @@ def _doubted(observation: Observation, governor: Governor) -> Observation:
 def write_events(
     events: Sequence[Event],
     *,
-    journal: Journal,
+    journal: EventLog,
     governor: Governor,
     topology: Topology | None,
     wall_time: str,

@@ -31,7 +31,7 @@ class PlantTime:
     """
 
     def __init__(
-        self, resumed_s: float | None = None, *, live: bool = True, clock: Callable[[], float] | None = None
+        self, resumed_s: float | None = None, *, live: bool = True, clock: Callable[[], float | None] | None = None
     ) -> None:
         self._clock = clock
         self._now_s = resumed_s

@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from controller.replay.outcome import Outcome
+from controller.replay.past import OF_NODES
 from controller.replay.settings import ReplaySettings
 from controller.replay.shadow_governor import (
     GAP_STEPS_MAX,
     NO_DATA,
-    OF_NODES,
     ShadowGovernor,
     recorded_unix_time_s,
 )
@@ -51,19 +51,21 @@ def replay_nodes(
     from controller.config.policies import assessor  # noqa: PLC0415 - the replay of a log does without it
     from metrics.gravity.node_comparison import FieldReading  # noqa: PLC0415 - the replay of a fleet does without it
 
-    assess = assessor(config).assess
+    cluster_assessor = assessor(config)
     governor = ShadowGovernor(ReplaySettings.of(config), capabilities_of(recording), unix_time_s=unix_time_s)
+    governor.connect(cluster_assessor)
+    past = governor.past
     gravity, samples = evidence.gravity, evidence.samples
     for row, moment in enumerate(evidence.moments()):
         now_s, topology = moment.at_s, moment.topology
-        governor.isolated = {node: end_s for node, end_s in governor.isolated.items() if end_s > now_s}
-        parameters = recording.parameters_at(row)
-        parameters = parameters and (governor.parameters or parameters)
+        past.expire(now_s)
+        past.recorded = recording.parameters_at(row)
+        parameters = None if past.recorded is None else past.parameters()
         observation = Observation(row, now_s, now_s, recording.kpis_at(row), parameters=parameters)
-        assessment = replace(assess(observation), sensors_doubted=False)
+        assessment = replace(cluster_assessor.assess(observation), sensors_doubted=False)
         if recording.nodes:
             active = np.ones(len(topology.nodes), np.bool_)
-            active[[topology.index[node] for node in governor.isolated]] = False
+            active[[topology.index[node] for node in past.out_until_s]] = False
             nothing = np.zeros(len(topology.nodes))
             reading = FieldReading(
                 tick=row,

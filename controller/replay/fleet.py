@@ -216,6 +216,8 @@ class _Candidate:
         self.governor = ShadowGovernor(
             ReplaySettings.of(config), new_suspects=partial(Suspects, 1, config.gravity.critical)
         )
+        self.governor.connect(self._assessor)
+        self._past = self.governor.past
         self._bad_g, self._clean_g = config.gravity.critical, config.isolation.readmit_gravity
         self._last_s, self._tick_s = -math.inf, math.inf
         self._quiet: tuple[object, Assessment] | None = None  # the latest assessment with its `_quiet_state`, if any
@@ -249,7 +251,7 @@ class _Candidate:
             return None
         group = topology.cluster_of.astype(np.intp)
         limits = np.full(len(group), self._bad_g / SHOWN_CRITICAL)
-        readmitted = [topology.index[node] for node in self.governor.readmitted_s if node in topology.index]
+        readmitted = [topology.index[node] for node in self._past.readmitted_s if node in topology.index]
         limits[readmitted] = np.minimum(limits[readmitted], self._clean_g / SHOWN_CRITICAL)
         over, known = list(_over_limits(fleet, limits)), [np.isfinite(gauge.value) for gauge in fleet.counts.gauges]
         known += [
@@ -270,12 +272,12 @@ class _Candidate:
         They are the same object if no node is out, or came back within the longest window.
         """
         window_s = max((counts.windows_s[-1] for counts in fleet.counts.requests), default=math.inf)
-        back = {node: at_s + EVIDENCE_LAG_TICKS * self._tick_s for node, at_s in self.governor.readmitted_s.items()}
+        back = {node: at_s + EVIDENCE_LAG_TICKS * self._tick_s for node, at_s in self._past.readmitted_s.items()}
         returned = {node: at_s for node, at_s in back.items() if now_s - at_s < window_s}
-        if not self.governor.isolated and not returned:
+        if not self._past.out_until_s and not returned:
             return fleet
-        kept, shares = np.ones(len(topology.nodes)), self.governor.shares
-        for node in self.governor.isolated.keys() & topology.index.keys():
+        kept, shares = np.ones(len(topology.nodes)), self._past.shares
+        for node in self._past.out_until_s.keys() & topology.index.keys():
             kept[topology.index[node]] = shares.get(node, 0.0)
         is_in = kept > 0.0
         if shares:  # so that the lower weights show their effect
@@ -286,8 +288,8 @@ class _Candidate:
             fleet = fleet.with_counts(requests=tuple(fewer)).with_servers(reduced=frozenset(shares))
         if self._tick_s > TICK_MAX_S:
             served_s = np.where(is_in, math.inf, 0.0)
-            for node in (returned.keys() - self.governor.isolated.keys()) & topology.index.keys():
-                served_s[topology.index[node]] = now_s - self.governor.readmitted_s[node]
+            for node in (returned.keys() - self._past.out_until_s.keys()) & topology.index.keys():
+                served_s[topology.index[node]] = now_s - self._past.readmitted_s[node]
             served_s -= ACTION_LAG_TICKS * self._tick_s
             fleet = fleet.with_counts(requests=tuple(_since_return(own, served_s) for own in fleet.counts.requests))
         evidence_s = fleet.counts.evidence_s.copy()

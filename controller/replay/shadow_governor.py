@@ -11,28 +11,29 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from controller.replay.governor_replay import GovernorReplay, applied
+from controller.loop.controller import Connection, Controller
+from controller.loop.outputs import Callbacks
+from controller.loop.plant_time import PlantTime
+from controller.plant import Plant
 from controller.replay.moments import Incidents, LastEvidence, Moment, Suspects
 from controller.replay.outcome import DatedAnomalies, DecisionFields, Outcome, Tolerated, Withheld
+from controller.replay.past import OF_NODES, PastClock, PastPlant
 from controller.replay.settings import ReplaySettings
 from controller.views.report.event_text import texts
 from controller.views.report.isolation_history import IsolationHistory
-from metrics.assessment import Anomaly, Assessment
+from metrics.assessment import Anomaly, Assessment, PlantAssessor
 from metrics.excuses import EXCUSED, Excuse
 from metrics.findings import SHOWN_CRITICAL, Findings
 from metrics.kpi import ERROR_RATIO
 from metrics.number_text import UNIX_FROM_S
 from metrics.observation import NO_SERVERS, Capability, NodeId, Parameters
-from state.action import Action, ApplyParameters, IsolateNode, Refusal, RestoreNode
-from state.governor import Governor
-from state.governor_inputs import Assessed, Decision, Replied, Started
+from state.action import Refusal
 from state.machine.event import Event, EventKind
 from state.nodes.isolation import ROUNDING, Mode
 
 GAP_STEPS_MAX = 10  # a longer gap in a recording counts as so many of its usual steps
 SUSPECT_SCORE = 0.25  # a single interval of errors gives a server more, and a proof takes 1
 NO_DATA = "no data at the end"  # why there is no verdict on a node
-OF_NODES = frozenset({Capability.NODES, Capability.ISOLATE})
 
 
 class OutPeriod(NamedTuple):
@@ -53,7 +54,7 @@ class ShadowGovernor:
 
     The governor starts in GOVERNING. Its actions always succeed, but the past does not react: this shows what a policy
     would have decided, never how the plant would have reacted. `unix_time_s` converts the past's times for the guards.
-    A subclass sets `reacts` if its `carry_out` changes the requests that follow.
+    A subclass sets `reacts` if it connects a plant whose requests change with the actions.
     """
 
     def __init__(
@@ -68,11 +69,15 @@ class ShadowGovernor:
         self._unix_time_s = unix_time_s
         self._settings = settings
         # Only a past that reacts can show whether an isolation has helped. No operator approves any.
-        self._governor = Governor(settings.governor.with_isolation(judges_benefit=reacts, mode=Mode.ACT))
-        self.isolated: dict[NodeId, float] = {}  # the time limit of each isolation
-        self.shares: dict[NodeId, float] = {}  # of their requests, for those of them that only have a lower weight
-        self.readmitted_s: dict[NodeId, float] = {}  # when a node was readmitted
-        self.parameters: Parameters | None = None  # the applied ones
+        governor_settings = settings.governor.with_isolation(judges_benefit=reacts, mode=Mode.ACT)
+        outputs = Callbacks(self._note_events, self._note_refusals)
+        self._clock = PastClock()
+        time = PlantTime(live=False, clock=lambda: self._clock.unix_time_s)
+        self._controller = Controller(
+            governor_settings, journal=outputs, publisher=outputs, clock=self._clock, time=time
+        )
+        self._governor = self._controller.governor
+        self.past = PastPlant(self._clock, capabilities)  # has the effects of the actions
         self._decisions: list[DecisionFields] = []  # what it would have done, in order, as JSON values
         self._withheld: Counter[Refusal] = Counter()  # the ticks of each refusal, whose values are those of the first
         self._refusals: list[Refusal] = []  # at the latest tick
@@ -86,9 +91,20 @@ class ShadowGovernor:
         self._incidents, self._last_evidence = Incidents(settings.gravity_critical, new_suspects), LastEvidence()
         # For each tick its time, and the number of bad nodes in service and of others that are out.
         self._times_s, self._bad_in_service, self._healthy_out = array("d"), array("L"), array("L")
-        self._replay = GovernorReplay(self._governor, self._record, self.carry_out)
-        self._replay.step(Started(1, capabilities, {}), 0.0, None)
-        self._replay.pass_checks(0.0, None)
+
+    def connect(self, assessor: PlantAssessor, plant: Plant | None = None, deadline_s: float = math.inf) -> None:
+        """Start to govern a connected plant, by default `past`."""
+        connection = Connection(
+            plant=plant or self.past,
+            info=self.past.info,
+            clock=self._clock,
+            assessor=assessor,
+            name="backtest",
+            deadline_s=deadline_s,
+            claims=False,
+        )
+        self._loop = self._controller.connect(connection)
+        self._controller.skip_checks()
 
     def judge(
         self, assessment: Assessment, parameters: Parameters | None, moment: Moment, bad: AbstractSet[NodeId]
@@ -97,7 +113,19 @@ class ShadowGovernor:
 
         `moment` is the evidence without the effect of isolations, from which incidents follow.
         """
-        out = self.isolated.keys() & moment.topology.index.keys()
+        self._move_to(moment.at_s)
+        self._note_tick(assessment, moment, bad)
+        earlier = len(self._decisions)
+        self._loop.replay(assessment, parameters, moment.at_s)
+        return self._decisions[earlier:]
+
+    def _move_to(self, now_s: float) -> None:
+        self._clock.now_s = now_s
+        self._clock.unix_time_s = self._unix_time_s(now_s)
+
+    def _note_tick(self, assessment: Assessment, moment: Moment, bad: AbstractSet[NodeId]) -> None:
+        """Add a tick to the sums and the incidents, before the governor decides on it."""
+        out = self.past.out_until_s.keys() & moment.topology.index.keys()
         self._bad, index = bad, moment.topology.index
         self._gone_bad = {node for node in self._last_bad if node not in index}
         self._last_bad = {node for node in self._last_bad if node not in index or not moment.trusted[index[node]]}
@@ -112,28 +140,11 @@ class ShadowGovernor:
         self._anomalies.extend(assessment.anomalies)
         self._note_watched(assessment, moment)
         self._refusals = []
-        earlier = len(self._decisions)
-        self._replay.step(Assessed(assessment, parameters), moment.at_s, self._unix_time_s(moment.at_s))
-        return self._decisions[earlier:]
 
     def skip(self, ticks: int) -> None:
         """Count further ticks like the latest one, without deciding."""
         self._withheld.update(dict.fromkeys(self._refusals, ticks))
         self._governor.skip(ticks)
-
-    def carry_out(self, action: Action, now_s: float) -> Replied:
-        """Simulate an action."""
-        match action:
-            case IsolateNode(node=node, ttl_s=ttl_s, weight_share=share):
-                self.isolated[node] = now_s + ttl_s
-                self.shares = {name: kept for name, kept in {**self.shares, node: share}.items() if kept}
-            case RestoreNode(node=node):
-                self.isolated.pop(node, None)
-                self.shares.pop(node, None)
-                self.readmitted_s[node] = now_s
-            case ApplyParameters(parameters=parameters):
-                self.parameters = parameters
-        return applied(action, now_s)
 
     def outcome(self) -> Outcome:
         """The result as JSON values. Each tick lasts until the next one, except before a long gap."""
@@ -190,15 +201,17 @@ class ShadowGovernor:
             self._watched[node] = period
             self._reported.add(node)
 
-    def _record(self, decision: Decision) -> None:
-        for event in decision.events:
+    def _note_events(self, events: Sequence[Event]) -> None:
+        for event in events:
             if event.kind.value in texts()["decisions"]:
                 subject = str(event.data.get("node") or event.data.get("subject") or "")
                 self._decisions.append(
                     {"at_s": event.at_s, "kind": event.kind.value, "subject": subject, "data": dict(event.data)}
                 )
-        self._withheld.update(decision.refusals)
-        self._refusals += decision.refusals
+
+    def _note_refusals(self, refusals: Sequence[Refusal]) -> None:
+        self._withheld.update(refusals)
+        self._refusals += refusals
 
 
 def _excuse_text(findings: Findings, node: int, *, has_returned: bool) -> str:

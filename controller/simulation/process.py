@@ -1,20 +1,18 @@
 """Simulates one run of the controller's process, from its start to its crash, like the daemon but without threads.
 
-Governor, policy, loop, effector, recovery and the journal are the real ones. Parts without influence on decisions are
-left out: stores, streams, the API's transport and the checks of the phases, whose verdicts the simulation supplies.
+The controller, its recovery and the journal are the real ones. Parts without influence on decisions are left out:
+stores, streams, the API's transport and the checks of the phases, whose verdicts the simulation supplies.
 """
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
-from controller.loop.executor import ActionExecutor
-from controller.loop.loop import Loop, write_events
+from controller.loop.controller import Connection, Controller
+from controller.loop.outputs import Callbacks
 from controller.loop.plant_time import PlantTime
-from controller.loop.publisher import Publisher
+from controller.loop.snapshots import Snapshots
 from controller.plant import Plant
 from controller.simulation.checks import Oracle
 from controller.simulation.evidence import TickView
@@ -23,11 +21,11 @@ from controller.simulation.world import LightObservation
 from controller.system.clock import Clock
 from metrics.assessment import Assessment
 from metrics.cluster_assessor import Assessor
-from metrics.errors import PlantRefusedError, PlantUnavailableError, StoreFailedError
+from metrics.errors import PlantUnavailableError, StoreFailedError
 from metrics.observation import Observation
 from state import action as cmd, governor_inputs as inputs
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
-from state.governor import Governor, GovernorSettings
+from state.governor import GovernorSettings
 from state.governor_inputs import Decision
 from state.healing import HealingPolicy
 from state.journal.journal import Journal, recover
@@ -73,7 +71,6 @@ class SimulatedJournal(Journal):
 RUN_NAME = "sim"
 KEY_PREFIX = f"{RUN_NAME}/"
 CONNECT_S, DEADLINE_S, UNAVAILABLE_S = 2.0, 2.0, 120.0
-CONNECT_BACKOFF_S = (1.0, 2.0, 5.0, 10.0, 30.0)
 SNAPSHOT_EVENTS = 40
 SNAPSHOTS_KEPT = 2
 CHECKED = (Phase.PHASE_I, Phase.PHASE_II, Phase.PHASE_III)
@@ -126,10 +123,6 @@ class _ObservedAssessor(Assessor):
         return assessment
 
 
-def _ignore(*_: object) -> None:
-    """Publish and record nothing: the oracle reads the disk instead."""
-
-
 class Process:
     """A controller that has just been started.
 
@@ -144,23 +137,27 @@ class Process:
     """
 
     def __init__(self, site: Site, policy: IsolationPolicy, last_recorded_s: float | None) -> None:
-        self._site, self._policy = site, policy
-        self._journal = site.journal
-        self._journal.reopen()
-        recovered = recover(self._journal, daemon=True)
+        self._site = site
+        site.journal.reopen()
+        recovered = recover(site.journal, daemon=True)
         site.oracle.started(recovered.state)
         last_times_s = [at_s for at_s in (recovered.at_s, last_recorded_s) if at_s is not None]
-        self._time = PlantTime(max(last_times_s, default=None), clock=site.clock.monotonic_s)
-        self._snapshots = list(recovered.snapshots)
-        self.governor = Governor(self._settings(), recovered.state)
-        self._loop: Loop | None = None
+        self._controller = Controller(
+            _settings(policy),
+            journal=site.journal,
+            publisher=Callbacks(),  # the oracle reads the disk instead
+            clock=site.clock,
+            time=PlantTime(max(last_times_s, default=None), clock=site.clock.monotonic_s),
+            state=recovered.state,
+        )
+        self.governor = self._controller.governor
+        self._snapshots = Snapshots(site.journal, recovered.snapshots)
         self._plant: Plant | None = None
-        self._tries, self._next_try_s, self._seen_s = 0, 0.0, site.clock.monotonic_s()
 
     @property
     def now_s(self) -> float:
         """The governor's time."""
-        return self._time.now_s
+        return self._controller.time.now_s
 
     def turn(self) -> None:
         """Run one scheduled turn: observe, decide, act.
@@ -174,60 +171,34 @@ class Process:
         try:
             self._advance()
         except PlantUnavailableError as silence:
-            self._silent(silence)
-        self._snapshot_when_due()
+            self._controller.handle_silence(silence)
+        self._snapshots.take_when_due(self._controller, after_events=SNAPSHOT_EVENTS, kept_max=SNAPSHOTS_KEPT)
         self._site.oracle.after_turn(self.governor)
-
-    def submit(self, stimulus: inputs.Stimulus) -> Decision:
-        """Let the governor decide on a stimulus, with or without a connected plant."""
-        if self._loop is not None:
-            return self._loop.submit(stimulus)
-        decision = self.governor.step(stimulus, self._time.now_s, self._time.clock_s)
-        write_events(
-            decision.events,
-            journal=self._journal,
-            governor=self.governor,
-            topology=None,
-            wall_time=self._site.clock.wall(),
-        )
-        return decision
 
     def command(self, command: cmd.Command, key: str | None) -> Decision:
         """Execute an operator's command."""
-        return self.submit(inputs.Commanded(command, "ada", "simulated", key))
+        return self._controller.submit(inputs.Commanded(command, "ada", "simulated", key))
 
     def reload(self, policy: IsolationPolicy) -> None:
         """Change the isolation policy."""
-        self._policy = policy
-        self.governor.configure(self._settings())
         self._site.oracle.reconfigured(policy)
-        self.submit(inputs.ConfigReloaded("0" * 64, ("isolation",), "ada", self._site.clock.monotonic_s()))
-        if self._loop is not None:
-            self._loop.reassess(self._assessor(), self._settings().isolation)
+        reloaded = inputs.ConfigReloaded("0" * 64, ("isolation",), "ada", self._site.clock.monotonic_s())
+        self._controller.reload(_settings(policy), self._assessor(), reloaded)
 
     def stop(self) -> None:
         """Shut down cleanly."""
-        self.submit(inputs.Stopped(143, "SIGTERM"))
-
-    def _settings(self) -> GovernorSettings:
-        return GovernorSettings(self._policy, HealingPolicy(), auto_apply=True, daemon=True)
+        self._controller.submit(inputs.Stopped(143, "SIGTERM"))
 
     def _assessor(self) -> Assessor:
         return _ObservedAssessor(self._site.assessor(), self._site.oracle)
 
     def _advance(self) -> None:
-        if self._loop is None:
+        if self._controller.loop is None and self._controller.is_connection_due:
             self._connect()
-        loop = self._loop
-        if loop is None:
-            return
-        for _ in loop.tick():
-            self._seen_s = self._site.clock.monotonic_s()
-            self._check_phase(loop)
-        if self._site.clock.monotonic_s() - self._seen_s > UNAVAILABLE_S:
-            raise PlantUnavailableError("there were no new measurements for too long")
+        for _ in self._controller.tick():
+            self._check_phase()
 
-    def _check_phase(self, loop: Loop) -> None:
+    def _check_phase(self) -> None:
         """The checks of a phase take one tick, and end with the simulated verdict."""
         state = self.governor.state
         if state.pause is not None or state.phase not in CHECKED:
@@ -235,58 +206,25 @@ class Process:
         fault = self._site.faults.take(FaultKind.PHASE)
         status = VERDICTS["passed" if fault is None else fault.args["verdict"]]
         check = CheckResult("simulated", status, "as the world says")
-        loop.submit(inputs.PhaseEnded(PhaseResult(state.phase, (check,), loop.now_s, loop.now_s)))
+        self._controller.submit(inputs.PhaseEnded(PhaseResult(state.phase, (check,), self.now_s, self.now_s)))
 
     def _connect(self) -> None:
-        site, state = self._site, self.governor.state
-        if site.clock.monotonic_s() < self._next_try_s:
-            return
-        plant = self._plant = self._plant or site.link()
-        info = plant.connect(CONNECT_S)
-        epoch = max(plant.epoch_seen(DEADLINE_S), state.epoch) + 1
-        self._time.rebase()
-        loop = Loop(
-            plant=plant,
-            clock=site.clock,
+        self._plant = self._plant or self._site.link()
+        info = self._plant.connect(CONNECT_S)
+        connection = Connection(
+            plant=self._plant,
+            info=info,
+            clock=self._site.clock,
             assessor=self._assessor(),
-            governor=self.governor,
-            journal=self._journal,
-            effector=ActionExecutor(plant, site.clock, run_id=RUN_NAME, epoch=epoch),
-            publisher=cast("Publisher", SimpleNamespace(tick=_ignore, event=_ignore, refuse=_ignore)),
-            policy=self._settings().isolation,
+            name=RUN_NAME,
+            epoch=self._controller.latest_epoch(self._plant, DEADLINE_S) + 1,
+            facts={"plant": info.name},
             deadline_s=DEADLINE_S,
-            time=self._time,
+            patience_s=UNAVAILABLE_S,
         )
-        site.oracle.connected()
-        if state.phase is Phase.IDLE:
-            loop.submit(inputs.Started(epoch, info.capabilities, {"plant": info.name}))
-        else:
-            loop.submit(inputs.Restarted(epoch, info.capabilities, site.clock.monotonic_s(), {"plant": info.name}))
-        self._claim(plant, epoch)
-        self._loop, self._tries, self._seen_s = loop, 0, site.clock.monotonic_s()
+        self._site.oracle.connected()
+        self._controller.connect(connection)
 
-    def _claim(self, plant: Plant, epoch: int) -> None:
-        """Send the plant the epoch, as the daemon does, so that it refuses late requests of earlier processes."""
-        if self.governor.state.trial is not None:
-            return  # its rollback has just carried the epoch
-        with suppress(PlantRefusedError):
-            plant.apply(plant.parameters(), key=f"{KEY_PREFIX}{epoch}/claim", epoch=epoch)
 
-    def _silent(self, silence: PlantUnavailableError) -> None:
-        now_s = self._site.clock.monotonic_s()
-        if self._loop is None:
-            self._next_try_s = now_s + CONNECT_BACKOFF_S[min(self._tries, len(CONNECT_BACKOFF_S) - 1)]
-            self._tries += 1
-        elif now_s - self._seen_s > UNAVAILABLE_S:
-            self.submit(inputs.PlantLost(str(silence)))
-            self._loop, self._tries, self._next_try_s = None, 1, now_s + CONNECT_BACKOFF_S[0]
-
-    def _snapshot_when_due(self) -> None:
-        last = self._snapshots[-1] if self._snapshots else 0
-        if self._journal.tip.seq - last < SNAPSHOT_EVENTS or self.governor.state.phase is Phase.IDLE:
-            return
-        self.submit(inputs.SnapshotDue())
-        self._snapshots.append(self._journal.tip.seq)
-        if len(self._snapshots) > SNAPSHOTS_KEPT:
-            self._journal.forget_before(self._snapshots[-SNAPSHOTS_KEPT])
-            del self._snapshots[:-SNAPSHOTS_KEPT]
+def _settings(policy: IsolationPolicy) -> GovernorSettings:
+    return GovernorSettings(policy, HealingPolicy(), auto_apply=True, daemon=True)

@@ -18,8 +18,13 @@ from testbed.scoreboard.cache import digest
 
 PACKAGES = ("controller", "metrics", "qecs", "state")
 SHIPPED = ("docs", "prometheus")  # the daemon reads files in these
+# The test bed assembles a controller with these modules. They also work with the loop of a product that lacks them.
+LENT = ("controller/loop/controller.py", "controller/loop/outputs.py", "controller/loop/programs.py")
 # Modules that the test bed imports, each with its path in earlier products.
-MOVED = {"controller/systems/fleet/plant.py": "controller/loop/plants/fleet_plant.py"}
+MOVED = {
+    "controller/systems/fleet/plant.py": "controller/loop/plants/fleet_plant.py",
+    "state/machine/return_causes.py": "state/nodes/return_causes.py",
+}
 
 
 @contextmanager
@@ -59,9 +64,12 @@ def processes_with(folder: Path, jobs: int) -> Iterator[Executor]:
 
 def _adapt(folder: Path) -> None:
     """Give an earlier product the modules that today's test bed imports."""
+    for path in LENT:
+        if not (folder / path).exists():
+            copyfile(ROOT / path, folder / path)
     for path, former_path in MOVED.items():
         module = folder / path
-        if not module.exists():
+        if not module.exists() and (folder / former_path).exists():
             module.parent.mkdir(parents=True, exist_ok=True)
             copyfile(folder / former_path, module)
 

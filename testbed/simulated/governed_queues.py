@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 
 from controller.config import loader
 from controller.config.policies import assessor, governor_settings
@@ -11,8 +11,6 @@ from controller.fleet.detection.by_counters import BalancerEvidence
 from controller.fleet.evidence_source import EvidenceSource
 from controller.fleet.services import Services
 from controller.systems.fleet.plant import FleetPlant
-from metrics.assessment import PlantAssessor
-from metrics.observation import Observation
 from state.machine.event import Event, Phase
 from testbed.simulated.loop_stage import DEADLINE_S, START_PHASES, LoopStage
 from testbed.simulated.queueing_servers import QueueingServers, Service
@@ -74,12 +72,13 @@ class GovernedQueues(LoopStage):
             self.tick()
         return self
 
-    def _reconnect(self, down_s: float) -> tuple[FleetPlant, PlantAssessor, Iterable[Observation]]:
+    def _reconnect(self, down_s: float) -> FleetPlant:
         self.close()
         self.servers.advance_to(self.servers.now_s + down_s)
         self.servers.read((), self.servers.now_s, 0.0)  # a first reading of counters has no earlier requests
         plant, config = self._connect(frozenset(self.state.out_of_service()))
-        return plant, assessor(config), plant.past(config.schedule.persistence_ticks * self._tick_s, DEADLINE_S)
+        self.history_ticks = config.schedule.persistence_ticks
+        return plant
 
     def _connect(self, isolated: frozenset[str]) -> tuple[FleetPlant, Config]:
         evidence, config = self._source(self.servers)

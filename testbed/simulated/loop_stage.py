@@ -1,22 +1,21 @@
-"""Runs the daemon's loop in virtual time, with lists in place of its journal and its outputs."""
+"""Runs the daemon's controller in virtual time, with lists in place of its journal and its outputs."""
 
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 
-from controller.loop.executor import ActionExecutor
-from controller.loop.loop import Loop
+from controller.loop.controller import Connection, Controller
+from controller.loop.outputs import Callbacks
 from controller.loop.plant_time import PlantTime
 from controller.plant import Plant
 from controller.system.clock import SystemClock
 from metrics.assessment import Assessment, PlantAssessor
-from metrics.observation import Observation
 from state.action import Command, Refusal
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor import Governor, GovernorSettings
-from state.governor_inputs import Commanded, Decision, PhaseEnded, Restarted, Started, Stimulus
-from state.journal.journal import Entry, restored
+from state.governor_inputs import Commanded, Decision, PhaseEnded, Stimulus
+from state.journal.journal import restored
 from state.journal.records import DurableState
 from state.journal.replay import replay
 from state.machine.event import Event, EventKind, Phase
@@ -44,21 +43,6 @@ class SimulatedClock(SystemClock):
         return self._now_s()
 
 
-class _Outputs:
-    """Stands in for the journal and the publisher; `on_events` gets the events of each decision before its actions."""
-
-    def __init__(self, on_events: Callable[[Sequence[Event]], None], refusals: list[Refusal]) -> None:
-        self._on_events, self.refuse = on_events, refusals.extend
-
-    def append(self, events: Sequence[Event], **_) -> list[Entry]:
-        if events:
-            self._on_events(events)
-        return []
-
-    def tick(self, *_) -> None:
-        """Telemetry is not kept."""
-
-
 class LoopStage:
     """A controller of a connected plant. After each decision it checks that the journal would restore its state.
 
@@ -70,7 +54,10 @@ class LoopStage:
     Attributes:
         events, refusals: all so far.
         started_unix_s: the wall-clock time of second 0; a test may set it.
+        history_ticks: how much of the plant's past a restarted controller reads.
     """
+
+    history_ticks = 0
 
     def __init__(
         self,
@@ -86,14 +73,14 @@ class LoopStage:
         self._replayed = DurableState(PhaseMachine(daemon=True))
         self._new_assessor = new_assessor
         self._clock = SimulatedClock(monotonic_s)
-        self._loop = self._new_loop(plant, new_assessor(), Governor(settings))
-        self.submit(Started(1, plant.info.capabilities, {}))
+        self._programs = None
+        self._start(plant)
         for phase in passed:
             self.submit(PhaseEnded(PhaseResult(phase, (CheckResult("a.check", CheckStatus.PASSED, ""),))))
 
     @property
     def governor(self) -> Governor:
-        return self._loop.governor
+        return self._controller.governor
 
     @property
     def state(self) -> DurableState:
@@ -107,13 +94,13 @@ class LoopStage:
     @property
     def now_s(self) -> float:
         """The governor's time."""
-        return self._loop.now_s
+        return self._controller.time.now_s
 
     def tick(self, count: int = 1) -> None:
         """Govern for so many ticks."""
         for _ in range(count):
             self._advance()
-            list(self._loop.tick())
+            list(self._controller.tick())
 
     def observe(self, count: int) -> None:
         """Observe for so many ticks without deciding, as a standby does."""
@@ -132,7 +119,7 @@ class LoopStage:
 
     def submit(self, stimulus: Stimulus) -> Decision:
         """Let the governor decide, and carry out its actions."""
-        return self._loop.submit(stimulus)
+        return self._controller.submit(stimulus)
 
     def command(self, command: Command, by: str = "ada"):
         """Give an operator's command, and return the answer."""
@@ -140,6 +127,7 @@ class LoopStage:
 
     def use_programs(self, programs) -> None:
         """Let these `SimulatedPrograms` run the programs of repairs; without any, each is withheld."""
+        self._programs = programs
         self._loop.programs = programs
 
     def restart(self, down_s: float = DOWN_S) -> None:
@@ -147,14 +135,9 @@ class LoopStage:
 
         Repair programs go on meanwhile, and their results are kept.
         """
-        programs = self._loop.programs
-        plant, assessor, history = self._reconnect(down_s)
+        plant = self._reconnect(down_s)
         self.started_unix_s += down_s
-        governor = Governor(self.settings, restored(self.state.as_plain(), daemon=True))
-        self._loop = self._new_loop(plant, assessor, governor, self.now_s)
-        self._loop.programs = programs
-        self._loop.load_history(history)
-        self.submit(Restarted(self.state.epoch + 1, plant.info.capabilities, self._clock.monotonic_s(), {}))
+        self._start(plant, restored(self.state.as_plain(), daemon=True))
 
     def of(self, kind: EventKind) -> list[Event]:
         """The events of a kind so far."""
@@ -172,25 +155,30 @@ class LoopStage:
         """Close the plant."""
         self._loop.plant.close()
 
-    def _new_loop(
-        self, plant: Plant, assessor: PlantAssessor, governor: Governor, resumed_s: float | None = None
-    ) -> Loop:
-        clock, outputs = self._clock, _Outputs(self._record, self.refusals)
-        return Loop(
-            plant=plant,
-            clock=clock,
-            assessor=assessor,
-            governor=governor,
-            journal=outputs,
-            effector=ActionExecutor(plant, clock, run_id="test", epoch=governor.state.epoch + 1),
-            publisher=outputs,
-            policy=self.settings.isolation,
-            deadline_s=DEADLINE_S,
-            time=PlantTime(resumed_s, clock=lambda: self.started_unix_s + self.now_s),
+    def _start(self, plant: Plant, state: DurableState | None = None) -> None:
+        """Connect a new controller; `state` is that of the journal, if it is a restart."""
+        is_restart = state is not None
+        outputs = Callbacks(self._record, self.refusals.extend)
+        time = PlantTime(self.now_s if is_restart else None, clock=lambda: self.started_unix_s + self.now_s)
+        self._controller = Controller(
+            self.settings, journal=outputs, publisher=outputs, clock=self._clock, time=time, state=state
         )
+        connection = Connection(
+            plant=plant,
+            info=plant.info,
+            clock=self._clock,
+            assessor=self._new_assessor(),
+            name="test",
+            epoch=self._controller.latest_epoch(plant, DEADLINE_S) + 1,
+            deadline_s=DEADLINE_S,
+            history_ticks=self.history_ticks if is_restart else 0,
+            history_deadline_s=DEADLINE_S,
+            programs=self._programs,
+        )
+        self._loop = self._controller.connect(connection)
 
-    def _reconnect(self, down_s: float) -> tuple[Plant, PlantAssessor, Iterable[Observation]]:
-        """Let time pass, and return the plant, the assessor and the past for a new process.
+    def _reconnect(self, down_s: float) -> Plant:
+        """Let time pass, and return the connected plant for a new process.
 
         A plant that is itself the simulated system stays. Subclasses rebuild one that connects to a system.
         """
@@ -198,7 +186,7 @@ class LoopStage:
         for _ in range(round(down_s / (plant.info.interval_s or 1.0))):  # a virtual plant has a tick a second
             self._advance()
             plant.observe(DEADLINE_S)
-        return plant, self._new_assessor(), ()
+        return plant
 
     def _advance(self) -> None:
         """Let the time of a tick pass, unless the plant does that when it is observed."""

@@ -179,23 +179,23 @@ def _unlimited_settings(policy: IsolationPolicy, *others: Any, **options: Any) -
     return GovernorSettings(policy, *others, **options)
 
 
-BUGS: Mapping[str, tuple[str, Any]] = {  # the part of `controller.simulation` that each bug replaces, and by what
-    "stale_epoch_accepted": ("runner.LightWorld", _UnfencedWorld),
-    "no_budget_check": ("process.GovernorSettings", _unlimited_settings),
-    "nan_counted": ("runner.LightAssessor", _AcceptingAssessor),
-    "pause_ignored": ("process.Governor", _ResumingGovernor),
-    "durations_in_plant_time": ("process.Governor", _PlantTimedGovernor),
-    "wall_clock_timer": ("process.PlantTime", _WallTime),
-    "check_then_act": ("process.Loop", _UncheckedLoop),
-    "storms_counted": ("process.Governor", _CountingGovernor),
-    "unlimited_readmissions": ("process.Governor", _UnlimitedGovernor),
-    "operator_drains_ignored": ("runner.LightAssessor", partial(_ConfusedAssessor, _held_by_nobody)),
-    "health_check_blamed": ("runner.LightAssessor", partial(_ConfusedAssessor, _admitted_if_healthy)),
-    "operator_drains_not_counted": ("runner.LightAssessor", partial(_ConfusedAssessor, _held_but_serving)),
+BUGS: Mapping[str, tuple[str, Any]] = {  # the part of `controller` that each bug replaces, and by what
+    "stale_epoch_accepted": ("simulation.runner.LightWorld", _UnfencedWorld),
+    "no_budget_check": ("simulation.process.GovernorSettings", _unlimited_settings),
+    "nan_counted": ("simulation.runner.LightAssessor", _AcceptingAssessor),
+    "pause_ignored": ("loop.controller.Governor", _ResumingGovernor),
+    "durations_in_plant_time": ("loop.controller.Governor", _PlantTimedGovernor),
+    "wall_clock_timer": ("simulation.process.PlantTime", _WallTime),
+    "check_then_act": ("loop.controller.Loop", _UncheckedLoop),
+    "storms_counted": ("loop.controller.Governor", _CountingGovernor),
+    "unlimited_readmissions": ("loop.controller.Governor", _UnlimitedGovernor),
+    "operator_drains_ignored": ("simulation.runner.LightAssessor", partial(_ConfusedAssessor, _held_by_nobody)),
+    "health_check_blamed": ("simulation.runner.LightAssessor", partial(_ConfusedAssessor, _admitted_if_healthy)),
+    "operator_drains_not_counted": ("simulation.runner.LightAssessor", partial(_ConfusedAssessor, _held_but_serving)),
 }
 
 
 def plant_bug(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     """Replace a part of the simulation by the faulty one of this name."""
     part, faulty = BUGS[name]
-    monkeypatch.setattr(f"controller.simulation.{part}", faulty)
+    monkeypatch.setattr(f"controller.{part}", faulty)

@@ -1,11 +1,11 @@
-"""Runs the daemon on one service of a past log: its evidence, its plant, its assessor and its governor.
+"""Runs the daemon on one service of a past log: its evidence, its plant, its assessor and its controller.
 
 Nothing here judges a server. Only the balancer (`balancer.py`) and the clock (`schedule.py`) are not the live ones.
 """
 
 import logging
 import math
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
@@ -21,16 +21,14 @@ from controller.config.settings import Config
 from controller.fleet.detection.by_log import LogEvidence
 from controller.fleet.logs.requests import Requests
 from controller.fleet.services import Services
-from controller.loop.executor import ActionExecutor
 from controller.replay.moments import Moment, Suspects
 from controller.replay.settings import ReplaySettings
 from controller.replay.shadow_governor import ShadowGovernor
-from controller.system.clock import VirtualClock
 from controller.systems.fleet.plant import FleetPlant
-from metrics.assessment import Assessment
-from state.action import Action, IsolateNode, RestoreNode
-from state.governor_inputs import NodeView, Replied, view_nodes
-from state.journal.records import IntentKind
+from metrics.assessment import Assessment, PlantAssessor
+from metrics.observation import NodeId, Observation
+from state.governor_inputs import NodeView, view_nodes
+from state.machine.event import Event, EventKind
 from state.nodes.evidence.workload import MAY_QUEUE
 
 DEADLINE_S = 3600.0  # no call waits for anything, and a slow machine must not change a result
@@ -49,17 +47,15 @@ class ServiceDaemon(ShadowGovernor):
         self._balancer = RecordedBalancer(service, has_weights=has_weights)
         self._balancer.follow(servers)
         self._log = RecordedLog(self._balancer, requests)
-        self._clock = VirtualClock()
         self._move_to(math.floor(requests.end_s[0]))
         self._schedule = Schedule(self._balancer.now_s)
-        self._assessor = assessor(config)
         self._assessment: Assessment | None = None
 
         now_s = self._clock.monotonic_s
         self._evidence = LogEvidence(self._log, Services(config.fleet, config.fleet_of), now_s=now_s, wall_s=now_s)
-        self._plant = FleetPlant(self._evidence, config.fleet, self._balancer, deadline_s=DEADLINE_S, monotonic_s=now_s)
-        self._plant.connect(DEADLINE_S)
-        self._executor = ActionExecutor(self._plant, self._clock, run_id="backtest", epoch=1)
+        plant = _LoggedFleet(self._evidence, config.fleet, self._balancer, deadline_s=DEADLINE_S, monotonic_s=now_s)
+        plant.connect(DEADLINE_S)
+        self.connect(_ReportingAssessor(assessor(config), self._note_assessment), plant, DEADLINE_S)
 
     def extend(self, requests: Requests, servers: Mapping[str, Presence]) -> None:
         """Add further requests of the log, and what it has shown of the servers."""
@@ -80,15 +76,14 @@ class ServiceDaemon(ShadowGovernor):
                 if not self._may_omit_tick(until_s) or self._evidence.read_ahead():
                     self._tick()
 
-    def carry_out(self, action: Action, now_s: float) -> Replied:
-        """Send an action to the recorded balancer."""
-        intent = self._governor.state.intents.get(action.key)
-        if isinstance(action, IsolateNode | RestoreNode) and intent and intent.kind is not IntentKind.RENEW:
-            self._schedule.note_action(action.node, now_s)
-        return self._executor.carry_out(action)
+    def _note_events(self, events: Sequence[Event]) -> None:
+        super()._note_events(events)
+        for event in events:
+            if event.kind in (EventKind.ISOLATION_INTENDED, EventKind.RESTORATION_INTENDED):
+                self._schedule.note_action(event.data["node"], event.at_s)
 
     def _move_to(self, now_s: float) -> None:
-        self._clock.advance_to(float(now_s))
+        super()._move_to(float(now_s))
         self._balancer.now_s = float(now_s)
 
     def _may_omit_tick(self, until_s: float) -> bool:
@@ -105,14 +100,15 @@ class ServiceDaemon(ShadowGovernor):
         now_s = self._balancer.now_s
         if self._assessment is not None:
             self.skip(round(now_s - self._assessment.plant_time_s) - 1)
-        self._plant.remember(frozenset(self._governor.state.out_of_service()))
-        self._plant.share_work(frozenset(), DEADLINE_S)  # a server returns with all of its recorded requests
-        (observation,) = self._plant.observe(DEADLINE_S)
-        self._assessment = self._assessor.assess(replace(observation, tick=round(now_s)))
+        list(self._controller.tick())
+
+    def _note_assessment(self, assessment: Assessment) -> None:
+        now_s = self._balancer.now_s
+        self._assessment = assessment
         if (view := view_nodes(self._assessment)) is not None:
             self._schedule.may_queue = _may_queue(view)
             moment = Moment(now_s, view.topology, np.zeros(len(view.active)), view.active, lambda _node: [])
-            self.judge(self._assessment, None, moment, self._schedule.faulty(now_s))
+            self._note_tick(assessment, moment, self._schedule.faulty(now_s))
 
     def _bad_servers(self) -> set[str]:
         """Return the servers in service that look bad, and have no excuse."""
@@ -121,6 +117,41 @@ class ServiceDaemon(ShadowGovernor):
             return set()
         bad = np.flatnonzero(view.findings.above(self._settings.gravity_critical) & view.active).tolist()
         return {view.topology.nodes[index] for index in bad if not view.findings.watched_because(index)}
+
+
+class _LoggedFleet(FleetPlant):
+    """The servers of a past log. Each returns with all of its recorded requests, so none has a share on probation."""
+
+    def observe(self, deadline_s: float) -> Sequence[Observation]:
+        """The present tick, numbered by its second, because ticks may be omitted."""
+        (observation,) = super().observe(deadline_s)
+        return [replace(observation, tick=round(self._monotonic_s()))]
+
+    def share_work(self, on_probation: frozenset[NodeId], deadline_s: float) -> None:
+        """Give every server in service all of its requests."""
+        del on_probation
+        super().share_work(frozenset(), deadline_s)
+
+    def raise_shares(self, shares: Mapping[NodeId, float], deadline_s: float) -> None:
+        """Leave the full shares as they are."""
+
+
+class _ReportingAssessor(PlantAssessor):
+    """Reports the whole assessment of each tick before the governor decides on it."""
+
+    def __init__(self, fleet_assessor: PlantAssessor, report: Callable[[Assessment], None]) -> None:
+        self._assessor = fleet_assessor
+        self._report = report
+
+    def assess_nodes(self, observation: Observation) -> Assessment:
+        """Assess the whole tick, and report the result."""
+        assessment = self._assessor.assess(observation)
+        self._report(assessment)
+        return assessment
+
+    def assess(self, observation: Observation, nodes: Assessment | None = None) -> Assessment:
+        """Return the result of `assess_nodes`, which is complete."""
+        return nodes or self.assess_nodes(observation)
 
 
 def _following_a_log(config: Config) -> Config:

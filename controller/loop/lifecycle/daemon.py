@@ -29,10 +29,11 @@ from controller.config.settings import Config
 from controller.leadership.journal_access import DirectoryLease
 from controller.leadership.plant_lease import RENEW_S, PlantHeldError
 from controller.loop.lifecycle.daemon_queries import DaemonQueries, Measured
-from controller.loop.lifecycle.plant_connection import LOST, Job, PhaseRunner, PlantConnection
+from controller.loop.lifecycle.plant_connection import Job, PhaseRunner, PlantConnection
 from controller.loop.lifecycle.resumption import CLOCK_NOTE, TRIM_TICKS, resumed_record, resumed_s, steady_clock
 from controller.loop.loop import Loop
 from controller.loop.plant_time import PlantTime
+from controller.loop.snapshots import Snapshots
 from controller.proposals.builder import ProposalFailedError, write, written
 from controller.proposals.findings import GOVERN
 from controller.recordings.recording import Recording
@@ -58,7 +59,6 @@ from state.exit_codes import ExitCode
 from state.governor_inputs import Answer, Decision
 from state.journal.journal import Journal, recover
 from state.journal.snapshot import snapshot_of
-from state.machine.event import Phase
 
 if TYPE_CHECKING:
     from controller.loop.lifecycle.shared_leadership import SharedLeadership
@@ -70,7 +70,6 @@ VERIFIED_WAIT_S = 3.0  # with COMMAND_WAIT_S less than a client waits
 STOP_TIMEOUT_S = 0.5  # for calls to the plant during the shutdown
 UNDO_TIMEOUT_S = 1.5  # the same if changes of a test must be undone
 NOTIFY_NOTE = "notifications"  # the problems that were notified
-WAITS_S = (1.0, 2.0, 5.0, 10.0, 30.0)  # after each failed attempt to connect; the plant's first tick resets them
 
 _log = logging.getLogger(f"iace.{__name__}")
 
@@ -114,7 +113,7 @@ class Daemon(DaemonQueries):
         self._undecided = ""  # why nothing can be decided: the shared journal does not answer
         self._lock = threading.Lock()
         recovered = recover(journal, daemon=True)
-        self._snapshots = list(recovered.snapshots)
+        self._snapshots = Snapshots(journal, recovered.snapshots)
         store = SqliteStore(job.data_dir / DAEMON / TELEMETRY, retention(job.config), keep_log=True)
         super().__init__(resumed_record(job, journal, store), journal, job.data_dir / DAEMON)
         self._space = DiskSpace(self._directory, job.config.store.free_min_mib * BYTES_A_MIB)
@@ -131,19 +130,18 @@ class Daemon(DaemonQueries):
             time=self._time,
             space=self._space,
         )
+        self._controller = self.connection.controller
         if leadership is not None:
             self.connection.next_epoch = leadership.lease.raise_epoch
             if leadership.lease.succeeds:
                 self.connection.take_over = True
-                self.connection.interrupted = "another controller led before"
+                self._controller.interrupted = "another controller led before"
         self.connection.publisher.on_forecast = self.report_asked.set  # its proposal must not wait for minutes
         self._governor, self._clock = self.connection.governor, self.connection.clock
         self._meter, self.telemetry = self.connection.meter, self.connection.telemetry
         self._runner: PhaseRunner | None = None
         self._started_s = self._clock.monotonic_s()
-        self._ticked_s = self._started_s  # when the plant last made a tick, or was reached
         self._unreachable = ""  # the latest error that was shown, so that it is shown once
-        self._next_attempt_s, self._attempts = 0.0, 0  # to connect
         self._stopping = False
         self._refused_requests: dict[str, int] = {}
         self._refused_lock = threading.Lock()
@@ -163,7 +161,7 @@ class Daemon(DaemonQueries):
     @property
     def _loop(self) -> Loop | None:
         """The loop over the connected plant."""
-        return None if self._runner is None else self._runner.loop
+        return self._controller.loop
 
     # Commands of the port; the queries are in `DaemonQueries`.
 
@@ -207,12 +205,11 @@ class Daemon(DaemonQueries):
             self._record.new_limits()
             if any(name.startswith("log.") for name in names):
                 set_up_log(new.log.level, new.log.format)
-            self._governor.configure(self.connection.settings(new))
             now_s = self.connection.plant_clock.monotonic_s()
-            self._submit(inputs.ConfigReloaded(fingerprint(new), names, by, now_s))
+            reloaded = inputs.ConfigReloaded(fingerprint(new), names, by, now_s)
+            self._controller.reload(self.connection.settings(new), assessor(new), reloaded)
             if self._runner is not None:  # from the next tick on
                 self._runner.session = replace(self._runner.session, config=new)
-                self._runner.loop.reassess(assessor(new), self._governor.policy)
             self._settle_settings(by)
         notes = self._settings_problems(self.services())
         return Answer(accepted=True, text="; ".join((f"changed: {', '.join(names)}", *notes)))
@@ -308,7 +305,8 @@ class Daemon(DaemonQueries):
             if counts:
                 self._submit(inputs.RequestsRefused(counts))
             self._record.trim(TRIM_TICKS)
-            self._snapshot_when_due()
+            kept_max = self._config.journal.snapshots_kept
+            self._snapshots.take_when_due(self._controller, after_events=SNAPSHOT_EVENTS, kept_max=kept_max)
             if (note := self._steady.note) != self._journal.noted(CLOCK_NOTE):
                 self._journal.note(CLOCK_NOTE, note)
             if self._space.problem is None:
@@ -421,14 +419,10 @@ class Daemon(DaemonQueries):
             runner.undo_probes()
         previous_s = self._time.now_s
         start_time = self._clock.monotonic_s()
-        for tick in runner.loop.tick():
-            self._ticked_s, self._attempts = self._clock.monotonic_s(), 0
+        for tick in self._controller.tick():
             runner.advance(tick)
-            self._ticked_s = self._clock.monotonic_s()  # this time does not count as silence of the plant
             self._measured = Measured(start_time, runner.loop.plant.info.interval_s)
         self._sync_calendar(is_measured=self._time.now_s > previous_s)
-        if self._is_silent(runner):
-            raise errors.PlantUnavailableError(f"there were no new measurements for {self._patience_s(runner):g} s")
 
     def _sync_calendar(self, *, is_measured: bool = True) -> None:
         """Adjust the conversion of plant time to wall-clock time, since plant seconds may be longer or shorter."""
@@ -439,10 +433,9 @@ class Daemon(DaemonQueries):
 
     def _connect(self) -> PhaseRunner | None:
         """Try to connect to the plant, if the next attempt is due."""
-        if self._clock.monotonic_s() < self._next_attempt_s:
+        if not self._controller.is_connection_due:
             return None
         self._runner = self.connection.connect(self._config)
-        self._ticked_s = self._clock.monotonic_s()
         self._sync_calendar()
         self._settle_settings("a restart")
         return self._runner
@@ -469,8 +462,8 @@ class Daemon(DaemonQueries):
         for entry in self._journal.entries(recorded_seq + 1):  # written, but never acknowledged
             self._record.events.append(Recorded(entry.seq, entry.hash, entry.event))
         self._console.say("the journal answers again: governing continues")
-        self._undecided, self._runner = "", None
-        self.connection.interrupted = "the journal did not answer"
+        self._undecided = ""
+        self._disconnect("the journal did not answer")
         return True
 
     def _handle_silence(self, silence: errors.PlantError) -> None:
@@ -481,37 +474,30 @@ class Daemon(DaemonQueries):
             if str(silence) != self._unreachable:
                 self._unreachable = str(silence)
                 self._console.say(f"{silence}; retrying until it answers")
-        elif self._is_silent(self._runner):
+        elif self._controller.is_plant_silent:
             self._console.say(f"no measurements, so IACE judges no server: {silence}")
             self._runner.checks = None
-            self._attempt(lambda: self._submit(inputs.PlantLost(str(silence))))
-            self._runner, self._unreachable = None, str(silence)
-            self.connection.interrupted = LOST
-        else:
-            return
-        self._next_attempt_s = self._clock.monotonic_s() + WAITS_S[min(self._attempts, len(WAITS_S) - 1)]
-        self._attempts += 1
+            self._runner = None
+            self._unreachable = str(silence)
+        self._attempt(lambda: self._controller.handle_silence(silence))
 
-    def _is_silent(self, runner: PhaseRunner) -> bool:
-        return self._clock.monotonic_s() - self._ticked_s > self._patience_s(runner)
-
-    def _patience_s(self, runner: PhaseRunner) -> float:
-        return runner.session.info.patience_s(self._config.plant.unavailable_s)
+    def _disconnect(self, cause: str) -> None:
+        self._runner = None
+        self._controller.disconnect(cause)
 
     def _handle_breach(self, breach: errors.InvariantBreachError) -> None:
         """Handle a breached invariant: rebuild the state from the journal, then enter SAFE_MODE."""
         _log.error("%s", breach)
         self._console.say(f"{breach}: this is a bug, so no server is isolated or restored (SAFE_MODE)")
-        self._runner = None
-        self.connection.interrupted = "an invariant was breached"
+        self._disconnect("an invariant was breached")
         self._recover_state()
-        if not self._governor.state.phase.final and self._governor.state.phase is not Phase.IDLE:
+        if not self._governor.state.phase.final and self._controller.has_started:
             self._submit(inputs.InvariantBroken(breach.invariant, breach.detail))
 
     def _recover_state(self) -> None:
         """Continue from the end of the journal."""
         self._governor.state.become(recover(self._journal, daemon=True).state)
-        self._governor.configure(self.connection.settings(self._config))
+        self._controller.configure(self.connection.settings(self._config))
 
     def _fail(self, error: BaseException) -> None:
         self.error = error
@@ -519,13 +505,7 @@ class Daemon(DaemonQueries):
 
     def _submit(self, stimulus: inputs.Stimulus) -> Decision:
         """Pass an input to the governor, with or without a connected plant."""
-        if self._loop is not None:
-            return self._loop.submit(stimulus)
-        decision = self._governor.step(stimulus, self._time.now_s, self._time.clock_s)
-        self.connection.keep(decision.events)
-        self._record.refuse(decision.refusals)
-        # Without a plant no action can be sent; after the reconnection its result is read back.
-        return decision
+        return self._controller.submit(stimulus)
 
     def _final_answer(
         self, commanded: inputs.Commanded, decision: Decision, replies: Sequence[inputs.Replied]
@@ -588,7 +568,7 @@ class Daemon(DaemonQueries):
         elif isinstance(error, PlantHeldError) and self._runner is None:
             if not self._status.held_by:
                 self._console.say(f"waiting: {error}")
-            self._next_attempt_s, self._attempts = self._clock.monotonic_s() + RENEW_S, 0
+            self._controller.postpone_connection(RENEW_S)
         elif isinstance(error, errors.JournalAwayError):
             self._suspend_decisions(error)
         else:
@@ -647,14 +627,3 @@ class Daemon(DaemonQueries):
             config_refused=self._config_refused,
             started_s=PROCESS_STARTED_S,
         )
-
-    def _snapshot_when_due(self) -> None:
-        last = self._snapshots[-1] if self._snapshots else 0
-        if self._journal.tip.seq - last < SNAPSHOT_EVENTS or self._governor.state.phase is Phase.IDLE:
-            return
-        self._submit(inputs.SnapshotDue())
-        self._snapshots.append(self._journal.tip.seq)
-        kept_max = self._config.journal.snapshots_kept
-        if len(self._snapshots) > kept_max:
-            self._journal.forget_before(self._snapshots[-kept_max])
-            del self._snapshots[:-kept_max]

@@ -3,7 +3,8 @@
 import threading
 from collections.abc import Callable
 
-from controller.loop.loop import Loop, ProcessedTick
+from controller.loop.controller import Controller
+from controller.loop.loop import ProcessedTick
 from controller.loop.phases.session import Ticking
 from controller.system.clock import Clock
 from metrics import errors
@@ -13,7 +14,7 @@ SILENT_LOOKS = 3  # fewest observations without a tick before the run ends
 
 
 class Driver:
-    """Passes the loop's ticks to a lifecycle until that returns, fails or is stopped.
+    """Passes the controller's ticks to a lifecycle until that returns, fails or is stopped.
 
     It can be stopped by a signal, by its wall-clock deadline, or by a plant that no longer answers. It checks only
     between ticks, when every call to the plant has been answered.
@@ -42,7 +43,7 @@ class Driver:
 
     def begin(
         self,
-        loop: Loop,
+        controller: Controller,
         lifecycle: Ticking[None],
         *,
         unavailable_s: float,
@@ -53,14 +54,14 @@ class Driver:
         """Begin a lifecycle.
 
         Args:
-            loop: makes the ticks.
+            controller: makes the ticks.
             lifecycle: the generator that receives them.
             unavailable_s: how long the plant may go without a new tick.
             deadline_s: wall time after which the run is stopped.
             before_tick: called before the lifecycle receives a tick.
             monitor: receives each tick before the lifecycle does.
         """
-        self._loop, self._lifecycle, self._before_tick = loop, lifecycle, before_tick
+        self._controller, self._lifecycle, self._before_tick = controller, lifecycle, before_tick
         self._monitor = monitor
         self._unavailable_s, self._silent_s = unavailable_s, 0.0  # `_silent_s` is the observed time without a tick
         self._looked_s = self._clock.monotonic_s()
@@ -97,7 +98,7 @@ class Driver:
 
     def _advance(self) -> None:
         silence = errors.PlantUnavailableError(f"there were no new measurements for {self._unavailable_s:g} s")
-        ticks = self._loop.tick()
+        ticks = self._controller.tick()
         while True:
             # Only observing is retried: an error in the lifecycle ends the run.
             try:

@@ -10,8 +10,7 @@ from __future__ import annotations
 
 import logging
 import math
-from collections.abc import Callable, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, partial
 from pathlib import Path
@@ -24,10 +23,10 @@ from controller.fleet import readmission_process
 from controller.incidents.recorder import IncidentRecorder
 from controller.leadership.plant_lease import PlantLease, describe_process, identify
 from controller.loop.broken_limits import BrokenLimits
-from controller.loop.executor import ActionExecutor
+from controller.loop.controller import LOST, Connection, Controller
 from controller.loop.lifecycle import cleanup
 from controller.loop.lifecycle.plant_identity import note_plant, require_same_plant
-from controller.loop.loop import Loop, ProcessedTick, write_events
+from controller.loop.loop import Loop, ProcessedTick
 from controller.loop.phases.checks import CHECKED_PHASES, can_go_on_unchecked, checks_of
 from controller.loop.phases.session import Session, Ticking
 from controller.loop.plant_time import PlantTime
@@ -35,37 +34,33 @@ from controller.loop.plants.factory import make_lease_keeper, make_plant
 from controller.loop.plants.wrappers import BoundedPlant, MeteredPlant, ReadOnlyPlant
 from controller.loop.publisher import Publisher
 from controller.plant import Plant, PlantInfo
-from controller.system.clock import Clock, SteadyClock, SystemClock, VirtualClock
+from controller.system.clock import Clock, SystemClock, VirtualClock
 from controller.system.data_dir import REPAIRS, settle_run
 from controller.systems.fleet.repair.programs import RepairPrograms
 from controller.views.report.progress import RunConsole
-from controller.views.report.run_record import Recorded, RunRecord
+from controller.views.report.run_record import RunRecord
 from controller.views.telemetry.counters import Meter
 from controller.views.telemetry.final_metrics import FinalMetrics
 from controller.views.telemetry.prometheus_snapshot import snapshot
 from controller.views.telemetry.sinks import Sinks, prepare
-from metrics.errors import NotPermittedError, PlantError, PlantRefusedError, PlantUnavailableError
+from metrics.errors import NotPermittedError, PlantError, PlantUnavailableError
 from metrics.export.snapshot import ExportSnapshot
-from metrics.observation import Capability
 from metrics.store.frame_stream import Telemetry
 from metrics.store.sqlite import DiskSpace, SqliteStore
-from state.action import RESTART
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
-from state.governor import Governor, GovernorSettings
-from state.governor_inputs import PhaseEnded, ProbeEnded, Restarted, Started
+from state.governor import GovernorSettings
+from state.governor_inputs import PhaseEnded, ProbeEnded
 from state.journal.journal import Journal
 from state.journal.records import DurableState
-from state.machine.event import Event, Phase
+from state.machine.event import Phase
 from state.status import Status
 
 if TYPE_CHECKING:
     from controller.systems.cluster.phases.monitoring import ClusterMonitor
     from controller.systems.cluster.plants.embedded import EmbeddedPlant, Scenario
 
-HISTORY_VALUES_MAX = 50_000  # nodes times ticks, which a daemon reads before it begins to observe
 BODIES_MAX = 3600  # an hour of an embedded plant's transactions
 AUDIT_NOTE = "ledger_audit"
-LOST = "the plant was lost"
 CHECK_TURN_S = 0.5  # a longer check is interrupted for a tick and for commands
 
 _log = logging.getLogger(f"iace.{__name__}")
@@ -115,7 +110,7 @@ class PlantConnection:
         dry_run: assess and report, act on nothing.
         telemetry, publisher: the outputs.
         clock, plant_clock: the machine's clock, and that of the plant, which may be virtual.
-        interrupted: why governing was interrupted.
+        controller: governs the plant.
         readmission: readmits drained servers after the end of this process; None if it drains none.
         recorder: keeps the counts behind a fleet's decisions; None for other plants.
         monitor: repeats the checks of a QECS cluster; None for other plants.
@@ -137,7 +132,6 @@ class PlantConnection:
     ) -> None:
         self.job, self.journal, self.store, self.record, self.console = job, journal, store, record, console
         self.dry_run, self.take_over = job.dry_run, job.take_over
-        self.time = time or PlantTime()
         self.clock = SystemClock()
         self.virtual = VirtualClock()
         self.plant_clock: Clock = self.clock
@@ -145,14 +139,21 @@ class PlantConnection:
         self.telemetry = Telemetry()
         self.publisher = Publisher(None, console, record, self.meter, limits=None if time is None else BrokenLimits())
         self.readmission: cleanup.ReadmissionProcess | None = None
-        self.interrupted = RESTART
         self.next_epoch: Callable[[int], int] = lambda latest_epoch: latest_epoch + 1
         self._directory = directory
         self._programs = RepairPrograms(directory / REPAIRS)  # they outlast a connection
         self._is_daemon = time is not None
         self._space = space
         self._bounded: BoundedPlant | None = None
-        self.governor = Governor(self.settings(job.config), state)
+        self.controller = Controller(
+            self.settings(job.config),
+            journal=journal,
+            publisher=self.publisher,
+            clock=self.clock,
+            time=time or PlantTime(),
+            state=state,
+        )
+        self.governor = self.controller.governor
         self.recorder: IncidentRecorder | None = None
         if job.config.plant.kind == "fleet":
             self.recorder = IncidentRecorder(directory, job.config, lambda: self.plant.service_settings())  # noqa: PLW0108 - there is no adapter yet
@@ -250,23 +251,18 @@ class PlantConnection:
         # After a refusal, ask for the lease first: surveying the plant at every attempt would be expensive.
         epoch = self._lead(config) if self.lease.refused_by else None
         info = self._reach(config.plant.connect_s, again=again)
-        if state.phase is not Phase.IDLE:
+        if self.controller.has_started:
             require_same_plant(self.journal, info, config.fleet.actuator.balancer, self.job.data_dir)
         note_plant(self.journal, info, config.fleet.actuator.balancer)
         epoch = epoch or self._lead(config)
-        self.time.rebase()
         if self.monitor is not None:
             self.monitor.interrupt()
-        runner = PhaseRunner(self.session(config, info, epoch), monitor=self.monitor)
-        cause, self.interrupted = "start" if state.phase is Phase.IDLE else self.interrupted, RESTART
-        facts = {**start_facts(runner.session), "reason": "the plant is back" if cause == LOST else cause}
+        self.record.plant = info.name
         if not again:
             self.clear_up(cleanup.leftovers(self.job.data_dir), epoch, "govern")
-        if state.phase is Phase.IDLE:
-            runner.loop.submit(Started(epoch, info.capabilities, facts))
-        else:
-            runner.loop.submit(Restarted(epoch, info.capabilities, self.plant_clock.monotonic_s(), facts, cause))
-        self._claim(info, epoch)
+        cause = self.controller.interrupted if self.controller.has_started else "start"
+        facts = {"reason": "the plant is back" if cause == LOST else cause}
+        runner = PhaseRunner(self.start(config, info, epoch, facts), monitor=self.monitor)
         runner.undo_probes()
         details = f"governing {info.name} ({info.system}), epoch {epoch}, {state.phase}"
         self.console.say(f"connected to {info.name}" if info.system == "fleet" else details)
@@ -274,31 +270,20 @@ class PlantConnection:
             self.console.phase_started(state.phase)
         return runner
 
-    def session(self, config: Config, info: PlantInfo, epoch: int, *, recovering: bool = False) -> Session:
-        """The session on the plant, which acts with this fencing epoch.
+    def start(
+        self, config: Config, info: PlantInfo, epoch: int, facts: Mapping[str, object], *, recovering: bool = False
+    ) -> Session:
+        """Connect the controller to the plant with this fencing epoch; `facts` are journaled with the start.
 
         `recovering` says that changes of an earlier run were just undone at the plant.
         """
-        job, record, is_daemon = self.job, self.record, self._is_daemon
-        record.plant, record.system = info.name, info.system
-        real_time = is_daemon or info.real_time
-        name = record.run_id if real_time else "run"
+        job = self.job
+        record = self.record
+        is_daemon = self._is_daemon
+        record.system = info.system
+        name = record.run_id if is_daemon or info.real_time else "run"
         if self.publisher.sinks is None:
-            self.publisher.sinks = Sinks(
-                config,
-                self.store,
-                job.data_dir,
-                plant=info.name,
-                # Virtual runs that end at the present may overlap, so each needs its own name.
-                run=record.run_id if config.influxdb.base_time is None else name,
-                real_time=real_time,
-                state=self.governor.state,
-                status=self.governor.status,
-                calendar=record.calendar if is_daemon else None,
-                telemetry=self.telemetry,
-                space=self._space,
-                in_background=is_daemon,
-            )
+            self.publisher.sinks = self._new_sinks(config, info, name)
         drains = config.plant.kind == "fleet" and config.fleet.actuator.balancer is not None and not self.dry_run
         if drains and self.readmission is None:
             _warn_of_unused_repairs(config)
@@ -310,30 +295,25 @@ class PlantConnection:
                 data_dir=job.data_dir,
             )
         plant = ReadOnlyPlant(self.plant) if self.dry_run else self.plant
-        loop = Loop(
+        connection = Connection(
             plant=plant,
+            info=info,
             clock=self.plant_clock,
             assessor=assessor(config),
-            governor=self.governor,
-            journal=self.journal,
-            effector=ActionExecutor(plant, self.plant_clock, run_id=name, epoch=epoch, lease=self.lease),
-            publisher=self.publisher,
-            policy=self.governor.policy,
+            name=name,
+            epoch=epoch,
+            facts={**start_facts(config, info, dry_run=self.dry_run), **facts},
             deadline_s=info.observe_s(config.plant.deadline_s),
-            time=self.time if is_daemon else PlantTime(live=info.real_time, clock=SteadyClock().now_s),
-            decided=None if self.readmission is None else self.readmission.update,
-            recorder=self.recorder,
+            patience_s=info.patience_s(config.plant.unavailable_s) if is_daemon else math.inf,  # `Driver` ends a run
+            history_ticks=config.schedule.persistence_ticks,
+            history_deadline_s=config.plant.connect_s,
+            claims=is_daemon,
+            lease=self.lease,
             programs=None if self.dry_run else self._programs,
-            waits_for_programs=not real_time,
+            recorder=self.recorder,
+            decided=None if self.readmission is None else self.readmission.update,
         )
-        # The plant's history initialises averages and persistent verdicts; most plants have none. A daemon can govern
-        # before they are complete, and reads no long history for them.
-        ticks = config.schedule.persistence_ticks
-        if not is_daemon or info.nodes * ticks <= HISTORY_VALUES_MAX:
-            try:
-                loop.load_history(plant.past(ticks * info.interval_s, config.plant.connect_s))
-            except PlantUnavailableError as error:
-                _log.warning("averages start empty, because the history could not be read: %s", error)
+        loop = self.controller.connect(connection)
         return Session(
             config,
             plant,
@@ -349,6 +329,23 @@ class PlantConnection:
             daemon=is_daemon,
             turn_s=CHECK_TURN_S if is_daemon else math.inf,
             auditor=None if self.monitor is None else self.monitor.auditor,
+        )
+
+    def _new_sinks(self, config: Config, info: PlantInfo, name: str) -> Sinks:
+        return Sinks(
+            config,
+            self.store,
+            self.job.data_dir,
+            plant=info.name,
+            # Virtual runs that end at the present may overlap, so each needs its own name.
+            run=self.record.run_id if config.influxdb.base_time is None else name,
+            real_time=self._is_daemon or info.real_time,
+            state=self.governor.state,
+            status=self.governor.status,
+            calendar=self.record.calendar if self._is_daemon else None,
+            telemetry=self.telemetry,
+            space=self._space,
+            in_background=self._is_daemon,
         )
 
     def clear_up(self, runs: Iterable[cleanup.Leftover], epoch: int, name: str) -> bool:
@@ -372,7 +369,7 @@ class PlantConnection:
 
     def _lead(self, config: Config) -> int:
         """Take the lease on the plant, and return its epoch; errors as for `connect`."""
-        epoch = self.next_epoch(max(self.plant.epoch_seen(config.plant.deadline_s), self.governor.state.epoch))
+        epoch = self.next_epoch(self.controller.latest_epoch(self.plant, config.plant.deadline_s))
         self.lease.take(epoch)
         return epoch
 
@@ -384,28 +381,6 @@ class PlantConnection:
             if not again:
                 raise
             raise PlantUnavailableError(str(error)) from error
-
-    def _claim(self, info: PlantInfo, epoch: int) -> None:
-        """Send this controller's epoch to the plant, so that it refuses late requests of an earlier controller.
-
-        This sets the current parameters again, which changes nothing else. It is not done during a trial: its rollback
-        has already sent the epoch, and setting the parameters again could undo it.
-        """
-        if self.dry_run or Capability.PARAMETERS not in info.capabilities or self.governor.state.trial is not None:
-            return
-        with suppress(PlantRefusedError):  # another leader is detected at the first action
-            self.plant.apply(self.plant.parameters(), key=f"{self.record.run_id}/{epoch}/claim", epoch=epoch)
-
-    def keep(self, events: Sequence[Event]) -> None:
-        """Journal and publish events while no plant is connected.
-
-        Raises `StoreFailedError` if the journal cannot be written; `InvariantBreachError` is a bug, and nothing was
-        written.
-        """
-        for entry in write_events(
-            events, journal=self.journal, governor=self.governor, topology=None, wall_time=self.clock.wall()
-        ):
-            self.publisher.event(Recorded(entry.seq, entry.hash, entry.event, entry.wall_time))
 
     def metrics(
         self,
@@ -482,14 +457,14 @@ def _warn_of_unused_repairs(config: Config) -> None:
         _log.warning("%s", note)
 
 
-def start_facts(session: Session) -> dict[str, object]:
+def start_facts(config: Config, info: PlantInfo, *, dry_run: bool) -> dict[str, object]:
     """The data with which the journal records the start of governing."""
     return {
-        "plant": session.info.name,
-        "system": session.info.system,
-        "real_time": session.info.real_time,
-        "config_sha256": fingerprint(session.config),
-        "dry_run": session.dry_run,
+        "plant": info.name,
+        "system": info.system,
+        "real_time": info.real_time,
+        "config_sha256": fingerprint(config),
+        "dry_run": dry_run,
     }
 
 

@@ -19,13 +19,15 @@ from controller.leadership.journal_access import DirectoryLease
 from controller.leadership.plant_lease import LEASE_S, RENEW_S, PlantHeldError
 from controller.loop.lifecycle.cleanup import Leftover, leftovers
 from controller.loop.lifecycle.driver import Driver
-from controller.loop.lifecycle.plant_connection import Job, PlantConnection, new_record, start_facts
+from controller.loop.lifecycle.plant_connection import Job, PlantConnection, new_record
 from controller.loop.loop import Loop
 from controller.loop.phases.checks import checks_of
 from controller.loop.phases.session import Session, Ticking, settled
+from controller.loop.plant_time import PlantTime
 from controller.plant import PlantInfo
 from controller.proposals.builder import clear
 from controller.system import crash_report, signals
+from controller.system.clock import SteadyClock
 from controller.system.data_dir import JOURNAL, PROPOSALS, TELEMETRY, new_run, remove_old_runs, run_directory
 from controller.system.suggestions import joined
 from controller.systems.cluster.scenario_faults import ScenarioFaults
@@ -41,7 +43,7 @@ from metrics.export.snapshot import ExportSnapshot
 from metrics.observation import Capability
 from metrics.store.sqlite import BYTES_A_MIB, SqliteStore
 from state.exit_codes import ExitCode, Facts, Outcome, PhaseResult, PhaseVerdict, decide
-from state.governor_inputs import Ended, PhaseEnded, Started, WindowClosing, WindowEnded
+from state.governor_inputs import Ended, PhaseEnded, WindowClosing, WindowEnded
 from state.journal.journal import Journal
 from state.machine.event import Phase
 
@@ -135,7 +137,7 @@ class _Run:
         if not info.real_time:
             connection.plant_clock = connection.virtual
         self._require_scenario_possible(info)
-        epoch = plant.epoch_seen(config.plant.deadline_s) + 1
+        epoch = connection.controller.latest_epoch(plant, config.plant.deadline_s) + 1
         self._lead(epoch)
         session = self._session(info, epoch)
         if info.no_verdict:
@@ -147,7 +149,7 @@ class _Run:
         faults = ScenarioFaults(session, self._job.scenario, connection.plant)
         driver = self._driver
         driver.begin(
-            session.loop,
+            connection.controller,
             self._lifecycle(session, faults),
             unavailable_s=info.patience_s(config.plant.unavailable_s),
             deadline_s=self._deadline_s,
@@ -213,7 +215,7 @@ class _Run:
                 self._console.say(f"only observing: {error}")
                 connection.dry_run = self._record.dry_run = True
                 self._record.held_by = error.by
-                connection.governor.configure(connection.settings(self._config))
+                connection.controller.configure(connection.settings(self._config))
             return
 
     def _session(self, info: PlantInfo, epoch: int) -> Session:
@@ -223,10 +225,10 @@ class _Run:
         self._journal.note("run_name", record.run_id if info.real_time else "run")
         record.plant = info.name
         recovering = connection.clear_up(self._left, epoch, record.run_id)
-        session = connection.session(self._config, info, epoch, recovering=recovering)
+        connection.controller.time = PlantTime(live=info.real_time, clock=SteadyClock().now_s)
+        facts = {"seed": record.seed, "scenario": record.scenario, "ticks": record.ticks}
+        session = connection.start(self._config, info, epoch, facts, recovering=recovering)
         self._loop = session.loop
-        facts = {**start_facts(session), "seed": record.seed, "scenario": record.scenario, "ticks": record.ticks}
-        session.loop.submit(Started(epoch, info.capabilities, facts))
         return session
 
     def _require_scenario_possible(self, info: PlantInfo) -> None:

@@ -10,12 +10,12 @@ import pytest
 from controller.backtest import backtest
 from controller.cli import main
 from controller.config import loader
+from controller.loop.executor import ActionExecutor
 from controller.recordings.plant import load
 from controller.recordings.recording import Recording
 from controller.replay.cluster import capabilities_of, replay_nodes
 from controller.replay.evidence import Evidence
-from controller.replay.settings import ReplaySettings
-from controller.replay.shadow_governor import ShadowGovernor
+from controller.replay.past import PastClock, PastPlant
 from metrics.errors import BadDataError
 from metrics.observation import Capability, Parameters
 from metrics.store.rollups import Point
@@ -306,14 +306,17 @@ def test_a_store_gives_gravity_kpis_and_parameters(tmp_path):
 
 def test_simulated_actions_succeed():
     """An isolated node is out until it is restored, and applied parameters are shown as applied."""
-    governor = ShadowGovernor(ReplaySettings.of(loader.load(None)), frozenset())
-    assert governor.carry_out(IsolateNode("k1", "a", 25.0), 10.0).reply is Reply.APPLIED
-    governor.carry_out(IsolateNode("k2", "b", 900.0), 10.0)
-    assert governor.isolated == {"a": 35.0, "b": 910.0}
-    governor.carry_out(RestoreNode("k3", "b"), 20.0)
-    assert (governor.isolated, governor.readmitted_s) == ({"a": 35.0}, {"b": 20.0})
-    governor.carry_out(ApplyParameters("k4", Parameters(lambda1=0.4)), 20.0)
-    assert governor.parameters == Parameters(lambda1=0.4)
+    clock = PastClock(10.0)
+    past = PastPlant(clock)
+    executor = ActionExecutor(past, clock, run_id="test", epoch=1)
+    assert executor.carry_out(IsolateNode("k1", "a", 25.0)).reply is Reply.APPLIED
+    executor.carry_out(IsolateNode("k2", "b", 900.0))
+    assert past.out_until_s == {"a": 35.0, "b": 910.0}
+    clock.now_s = 20.0
+    executor.carry_out(RestoreNode("k3", "b"))
+    assert (past.out_until_s, past.readmitted_s) == ({"a": 35.0}, {"b": 20.0})
+    executor.carry_out(ApplyParameters("k4", Parameters(lambda1=0.4)))
+    assert past.parameters() == Parameters(lambda1=0.4)
 
 
 def test_parameters_can_be_changed_if_all_were_recorded(tmp_path):

@@ -19,6 +19,7 @@ from controller.backtest.logs.schedule import Schedule
 from controller.cli import main
 from controller.config import loader
 from controller.fleet.logs.files import LogFiles
+from controller.loop.controller import Controller
 from controller.replay.settings import ServiceLimits
 from metrics.fleet.requests.model import RequestModel
 from testbed.repository import ROOT
@@ -353,8 +354,8 @@ def test_skipped_ticks_change_no_decision(iace, monkeypatch):
 
 def test_a_sparse_week_takes_few_ticks(iace, monkeypatch):
     """The work grows with the faults and not with the time, also for a fault that lasts for days."""
-    ticks, judge = [], ServiceDaemon.judge
-    monkeypatch.setattr(ServiceDaemon, "judge", lambda *arguments: ticks.append(1) or judge(*arguments))
+    ticks, tick = [], Controller.tick
+    monkeypatch.setattr(Controller, "tick", lambda *arguments: ticks.append(1) or tick(*arguments))
     week = healthy(length_s=7 * 86_400, per_second=0.01)
     _, document = iace(with_fault(requests=week, from_s=ZERO_S + 5 * 86_400, until_s=np.inf), "--format", "json")
     assert {subject for subject, _ in isolations(document)} == {BAD}

@@ -198,7 +198,7 @@ def test_a_temporary_fault_of_most_nodes_violates_nothing(schedule):
 
 def test_learning_from_doubted_sensors_is_found(monkeypatch):
     """A governor that hides its doubts allows changes of the model."""
-    monkeypatch.setattr("controller.simulation.process.Governor", TrustingGovernor)
+    monkeypatch.setattr("controller.loop.controller.Governor", TrustingGovernor)
     assert run(SENSORS).violation.invariant == "doubted_evidence_is_not_learned"
 
 

@@ -1,0 +1,26 @@
+"""Keeps the journal of a long-lived controller short, by snapshots of its state."""
+
+from collections.abc import Iterable
+
+from controller.loop.controller import Controller
+from state.governor_inputs import SnapshotDue
+from state.journal.journal import Journal
+
+
+class Snapshots:
+    """The snapshots in a journal; `existing` has their sequence numbers, in ascending order."""
+
+    def __init__(self, journal: Journal, existing: Iterable[int]) -> None:
+        self._journal = journal
+        self._numbers = list(existing)
+
+    def take_when_due(self, controller: Controller, *, after_events: int, kept_max: int) -> None:
+        """Take a snapshot after so many events, and drop the events before the oldest one that is kept."""
+        last = self._numbers[-1] if self._numbers else 0
+        if self._journal.tip.seq - last < after_events or not controller.has_started:
+            return
+        controller.submit(SnapshotDue())
+        self._numbers.append(self._journal.tip.seq)
+        if len(self._numbers) > kept_max:
+            self._journal.forget_before(self._numbers[-kept_max])
+            del self._numbers[:-kept_max]
