@@ -48,7 +48,7 @@ def effects(manifest):
 def test_helm_stops_if_it_cannot_know_what_values_have_meant(helm, values):
     """Each choice gives the settings of one of the released charts."""
     upgrade = ("template", "iace", CHART, "--is-upgrade", f"--set={values}")
-    with pytest.raises(RuntimeError, match=r"(?s)defaults=prometheus.*defaults=gateway"):
+    with pytest.raises(RuntimeError, match=r"(?s)--dry-run=server.*defaults=prometheus.*defaults=gateway"):
         helm(*upgrade)
     for release, defaults in DEFAULTS.items():
         settings, _ = effects(helm("template", "iace", RELEASED / release / "chart.tgz", f"--set={values}"))

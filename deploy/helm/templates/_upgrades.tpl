@@ -10,7 +10,8 @@
   {{- $isSame := eq (include "iace.settingsWith" (list . "gateway")) (include "iace.settingsWith" (list . "prometheus")) }}
   {{- if not (or $defaults $hasNewerValues $isSame) }}
     {{- fail (print
-      "These values mean other evidence since chart 2.2, and the installed release cannot be read. Add one to your values:\n"
+      "Helm cannot read the installed release, as in a dry run, helm diff or helmfile, so the chart cannot keep its evidence.\n"
+      "Use --dry-run=server, or add one to your values. A release that began with chart 2.2 or later has `gateway`:\n"
       "  --set defaults=prometheus  as before 2.2: read Prometheus, and ingress-nginx's log in ingress.namespace\n"
       "  --set defaults=gateway     follow the gateway's log; without ingress.namespace, IACE may read all pods' logs") }}
   {{- end }}

@@ -10,6 +10,7 @@ from controller.fleet.balancers.kubernetes.pods import ROLLOUT_HASH, TEMPLATE_HA
 from metrics.errors import PlantRefusedError
 
 # A Deployment writes these at its ReplicaSets. They are equal with the strategy `Recreate`, and with `maxSurge: 0`.
+# It renews them only in a rollout or a scaling, but reading the Deployment itself would need another right.
 DESIRED_REPLICAS = "deployment.kubernetes.io/desired-replicas"
 MAX_REPLICAS = "deployment.kubernetes.io/max-replicas"
 
@@ -67,7 +68,10 @@ class Siblings:
     def obstacle(self) -> str:
         """Why no replacement can start while the bad pod exists; "" if there is no sign of that."""
         if self.replica_set.deployment is None:
-            return "only a Deployment whose strategy allows an extra pod can start the replacement first"
+            return (
+                "only a Deployment whose strategy allows an extra pod can start the replacement first, and a new "
+                "strategy counts from the next rollout"
+            )
         if self.replica_set.cannot_create and self.missing > 0:
             return "its ReplicaSet cannot create another pod, as with a full quota"
         if any(pod.is_unschedulable for pod in self.counted):
