@@ -199,7 +199,7 @@ class KubernetesServer(ServedHttp):
 
     Attributes:
         namespace: the only namespace.
-        pods, services, replica_sets, budgets, leases, nodes: by name, as the API has them.
+        pods, services, replica_sets, stateful_sets, budgets, leases, nodes: by name, as the API has them.
         ports: those in all EndpointSlices.
         allows_evictions: whether disruption budgets do.
         events: all that were created.
@@ -214,6 +214,7 @@ class KubernetesServer(ServedHttp):
         self.pods: dict[str, Document] = {}
         self.services: dict[str, Document] = {}
         self.replica_sets: dict[str, Document] = {}
+        self.stateful_sets: dict[str, Document] = {}
         self.budgets: dict[str, Document] = {}
         self.leases: dict[str, Document] = {}
         self.rights: dict[str, Rights] = {"admin": EVERYTHING}
@@ -310,6 +311,7 @@ class KubernetesServer(ServedHttp):
         if verb == "delete":
             return 200, {"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success"}
         kinds = {"services": self.services, "replicasets": self.replica_sets, "leases": self.leases}
+        kinds["statefulsets"] = self.stateful_sets
         kinds["poddisruptionbudgets"] = self.budgets
         objects = {"pods": self.pods, "nodes": self.nodes, **kinds}.get(resource, {})
         if verb == "patch":

@@ -280,6 +280,37 @@ def test_drain_keeps_the_cordon(plane, is_drained):
         assert is_cordoned_with(Placement()) is is_drained
 
 
+@pytest.mark.parametrize("kind", ["Deployment", "StatefulSet"])
+def test_rollout_ends_the_cordon_and_a_later_drain_stays(plane, kind):
+    """The new pods start on another node."""
+    name = plane.namespace(f"rollout-{kind}".lower())
+    plane.call("POST", "/api/v1/nodes", {"metadata": {"name": name}})
+    pod = {"nodeName": name, "containers": [{"name": "web", "image": "web:1"}]}
+    labels = {"app": "web"}
+    spec = {
+        "replicas": 3,
+        "selector": {"matchLabels": labels},
+        "template": {"metadata": {"labels": labels}, "spec": pod},
+    }
+    path = f"/apis/apps/v1/namespaces/{name}/{kind.lower()}s"
+    plane.call("POST", path, {"metadata": {"name": "web"}, "spec": spec})
+    until(lambda: plane.call("GET", f"{path}/web")["status"].get("readyReplicas") == 3)
+    with closing(KubernetesKind(services="labelled", kubeconfig=plane.kubeconfig).make_actuator()) as actuator:
+
+        def is_cordoned():
+            actuator.complete(NO_NODES, DEADLINE_S)
+            return plane.call("GET", f"/api/v1/nodes/{name}")["spec"].get("unschedulable", False)
+
+        actuator.note_placement(Placement(frozenset({name}), {name: 3600.0}))
+        until(is_cordoned)
+        release = {"spec": {"template": {"spec": {"nodeName": None}}}}
+        plane.call("PATCH", f"{path}/web", release, kind="application/merge-patch+json")
+        until(lambda: not is_cordoned(), actuator.cordons)
+        plane.kubectl("drain", name)
+        actuator.note_placement(Placement())
+        assert is_cordoned()
+
+
 def test_doctor_tries_a_replacement_without_any_change(new_shop):
     """That includes the eviction by which it asks the disruption budget."""
     shop = new_shop()

@@ -11,7 +11,7 @@ from itertools import product
 import pytest
 
 from controller.fleet.balancers.kind import DrainsBlockedError, Mark
-from controller.fleet.balancers.kubernetes import budgets, cordons, lease, pods as kubernetes, replica_sets
+from controller.fleet.balancers.kubernetes import budgets, cordons, lease, pods as kubernetes, replica_sets, witnesses
 from controller.fleet.balancers.kubernetes.cordons import CORDONED
 from controller.fleet.balancers.kubernetes.pod_logs import PodLogs
 from controller.fleet.release import Outcome, release_overdue
@@ -396,6 +396,79 @@ def test_drained_node_stays_cordoned(shop, removal, end):
     assert shop.node["metadata"]["annotations"] == {}
 
 
+@pytest.mark.parametrize("end", ["decision", "release", "none"])
+def test_rollout_ends_the_cordon_with_the_last_pod(shop, end):
+    """A later drain could not be seen. A restart of IACE during the rollout changes nothing."""
+    shop.pods["good"]["spec"]["nodeName"] = "node-a"
+    shop.tick(CORDON)
+    shop.replica_set["spec"]["replicas"] = 1
+    del shop.pods["bad"]
+    shop.restart()
+    shop.tick(CORDON)
+    assert shop.iace.cordons() == {"node-a": Cordon.OURS}
+    shop.replica_set["spec"]["replicas"] = 0
+    shop.pods["good"]["metadata"]["deletionTimestamp"] = "2030-01-01T00:00:00Z"
+    if end == "release":
+        assert shop.release() == [Outcome.UNCORDONED]
+    for _ in range(2):
+        shop.tick(CORDON if end == "none" else None)
+        assert not shop.node["spec"]["unschedulable"]
+    shop.tick()
+    assert shop.node["metadata"]["annotations"] == {}
+
+
+@pytest.mark.parametrize("doubt", ["evicted", "made up for", "shrunk before", "left before", "unwatched", "only uids"])
+def test_rollout_does_not_hide_a_drain(shop, doubt):
+    """The cordon stays unless the ReplicaSet accounts for every pod that has left."""
+    if doubt == "left before":
+        shop.pods["good"]["spec"]["nodeName"] = "node-a"
+    shop.tick(CORDON)
+    annotations = shop.node["metadata"]["annotations"]
+    if doubt == "left before":
+        del shop.pods["good"]
+        shop.tick(CORDON)
+    shop.replica_set["spec"]["replicas"] = 0 if doubt == "left before" else 1
+    if doubt == "shrunk before":
+        shop.tick(CORDON)
+    shop.start("new")
+    year = 2100 if doubt == "made up for" else 2020
+    shop.pods["new"]["metadata"]["creationTimestamp"] = f"{year}-01-01T00:00:00Z"
+    if doubt == "unwatched":
+        stored = json.loads(annotations[cordons.WITNESSES])
+        annotations[cordons.WITNESSES] = json.dumps({**stored, "checked_at": stored["checked_at"] - 600})
+    elif doubt == "only uids":
+        annotations[cordons.WITNESSES] = shop.bad["uid"]
+    elif doubt == "evicted":
+        shop.pods["bad"]["status"]["conditions"] += [{"type": "DisruptionTarget", "reason": "EvictionByEvictionAPI"}]
+    shop.bad["deletionTimestamp"] = "2030-01-01T00:00:00Z"
+    shop.tick()
+    assert (shop.node["spec"]["unschedulable"], shop.node["metadata"]["annotations"]) == (True, {})
+
+
+@pytest.mark.parametrize(
+    ("spec", "status", "is_drain"),
+    [
+        ({}, {}, False),
+        ({"replicas": 1}, {"updateRevision": "old"}, False),
+        ({}, {"updateRevision": "old"}, True),
+        ({}, {"updatedReplicas": 0}, True),
+        ({}, {"readyReplicas": 1}, True),
+        ({"updateStrategy": {"type": "OnDelete"}}, {}, True),
+        ({"updateStrategy": {"rollingUpdate": {"partition": 2}}}, {}, True),
+    ],
+)
+def test_stateful_set_accounts_only_for_the_pods_that_its_update_has_reached(shop, spec, status, is_drain):
+    """The second of its three pods leaves the node."""
+    shop.bad.update(name="db-1", ownerReferences=[{**REPLICA_SET, "kind": "StatefulSet", "name": "db"}])
+    shop.bad["labels"] = {"controller-revision-hash": "old"}
+    shop.tick(CORDON)
+    status = {"updateRevision": "new", "updatedReplicas": 1, "readyReplicas": 2, **status}
+    shop.server.stateful_sets["db"] = {"metadata": {}, "spec": {"replicas": 3, **spec}, "status": status}
+    del shop.pods["bad"]
+    shop.tick()
+    assert bool(shop.node["spec"]["unschedulable"]) is is_drain
+
+
 # What the API requires, or the server always sets. IACE's own annotations are no fields.
 REQUIRED = {"metadata", "name", "resourceVersion", "type", "containerPort"}
 
@@ -432,7 +505,7 @@ def test_optional_fields_may_be_missing(shop):
         (lease.read_leases, [*shop.server.leases.values()]),
         (replica_sets.read_replica_sets, [shop.replica_set]),
         (budgets.read_budgets, [shop.add_budget(minAvailable=1)]),
-        (cordons._read_residents, [pod]),
+        (witnesses.read_residents, [pod]),
         (cordons._read_nodes, [shop.node]),
     ):
         assert sum(len(list(read(items))) for items in without_a_field(documents))

@@ -4,8 +4,8 @@ A cordon is IACE's while the node has IACE's label and mark, and no other client
 has the time limit, after which any IACE ends the cordon. A node that an operator has uncordoned still has the mark,
 which keeps IACE from cordoning it again.
 
-`kubectl drain` writes nothing to a node that is cordoned already, so a drain shows only in its pods. IACE notes some of
-them with its cordon, as *witnesses*. If others evict one of these, or all are gone, the cordon is theirs.
+If its pods show that somebody drains the node, the cordon is theirs. If a rollout takes the last of them away, IACE
+ends its cordon early: a later drain would leave no trace, and IACE would undo it.
 """
 
 import logging
@@ -17,14 +17,13 @@ from typing import NamedTuple
 
 from controller.fleet.balancers.kind import Mark
 from controller.fleet.balancers.kubernetes.api import MANAGER, ConflictError, Document, KubernetesApi
-from controller.fleet.balancers.kubernetes.pods import REPLACEMENT
+from controller.fleet.balancers.kubernetes.witnesses import Finding, Witnesses, check_witnesses
 from metrics.errors import PlantError, PlantRefusedError
 from metrics.observation import Cordon, Placement
 from metrics.shell_text import shell_command
 
 CORDONED = "iace.dev/cordoned"  # a label for finding the nodes, and an annotation with the mark
-WITNESSES = "iace.dev/cordoned-pods"  # an annotation with their uids
-WITNESSES_MAX = 50
+WITNESSES = "iace.dev/cordoned-pods"  # an annotation
 CHECK_EVERY_S = 60.0  # for the permission, and for cordons that another IACE has left
 
 _log = logging.getLogger(f"iace.{__name__}")
@@ -35,16 +34,7 @@ class _Node(NamedTuple):
     version: str
     state: Cordon
     mark: Mark | None
-    witnesses: frozenset[str]
-
-
-class _Resident(NamedTuple):
-    """A pod that a drain would remove."""
-
-    uid: str
-    is_replaced: bool  # by IACE
-    is_terminating: bool
-    is_evicted: bool
+    witnesses: Witnesses
 
 
 class Cordons:
@@ -91,7 +81,7 @@ class Cordons:
             checked = self._checked_for_drain(node, ends_s)
             if not dry_run:
                 self._write(checked, None, ends_s)
-            if checked.state is Cordon.OURS:
+            if node.state is Cordon.OURS and checked.state is not Cordon.BY_OTHERS:
                 ended[node.name] = node.mark
         return ended
 
@@ -107,44 +97,48 @@ class Cordons:
                 return Cordon.LIFTED
             has_ended = remaining_s is None and node.mark and (host in self._ours or state is Cordon.LIFTED)
             if remaining_s is not None and state is Cordon.POSSIBLE:
-                uids = [pod.uid for pod in self._residents(host, ends_s) if not (pod.is_replaced or pod.is_terminating)]
-                node = node._replace(witnesses=frozenset(uids[:WITNESSES_MAX]))
+                _, witnesses = check_witnesses(self._pods_api, host, Witnesses(), ends_s)
+                node = node._replace(witnesses=witnesses)
                 self._write(node, Mark("cordon", 0, time.time() + remaining_s), ends_s)
-            elif has_ended or state is not listed.state:
+            elif has_ended or (listed.state, state) == (Cordon.OURS, Cordon.BY_OTHERS):
                 self._write(node, None, ends_s)
-            elif node.witnesses != listed.witnesses:
+            elif node != listed:
                 self._write(node, node.mark, ends_s)
         if remaining_s is None:
             self._ours.discard(host)
         return state
 
     def _checked_for_drain(self, node: _Node, ends_s: float) -> _Node:
-        """The node without the witnesses that IACE replaces itself, or as others' if they drain it."""
+        """The node with its current witnesses, and with the state that its cordon should have by them."""
         if node.state is not Cordon.OURS:
             return node
-        pods = self._residents(node.name, ends_s)
-        witnesses = node.witnesses - {pod.uid for pod in pods if pod.is_replaced}
-        is_emptied = bool(witnesses) and witnesses.isdisjoint(pod.uid for pod in pods if not pod.is_terminating)
-        if is_emptied or any(pod.is_evicted and pod.uid in witnesses for pod in pods):
+        finding, witnesses = check_witnesses(self._pods_api, node.name, node.witnesses, ends_s)
+        if finding is Finding.EMPTIED_BY_OWNERS:
+            _log.warning(
+                "a rollout or scaling has emptied %s. IACE could not see a drain any more, so it ends its cordon. To "
+                "keep new pods away: %s",
+                node.name,
+                shell_command("kubectl", "cordon", node.name),
+            )
+            return node._replace(state=Cordon.LIFTED, witnesses=witnesses)
+        if finding is Finding.DRAINED:
             uncordon = shell_command("kubectl", "uncordon", node.name)
             _log.warning("%s seems to be drained, so IACE leaves it cordoned. To end that: %s", node.name, uncordon)
             return node._replace(state=Cordon.BY_OTHERS)
         return node._replace(witnesses=witnesses)
 
-    def _residents(self, host: str, ends_s: float) -> Sequence[_Resident]:
-        return self._pods_api.list("pods", _read_residents, ends_s, fieldSelector=f"spec.nodeName={host}")[0]
-
     def _write(self, node: _Node, mark: Mark | None, ends_s: float) -> None:
-        """Cordon a node, or without a mark remove what IACE has set."""
+        """Cordon a node, or without a mark remove what IACE has set. A lifted cordon keeps only the mark."""
+        is_cordoned = mark is not None and node.state is not Cordon.LIFTED
         metadata = {
             "resourceVersion": node.version,
-            "labels": {CORDONED: "yes" if mark else None},
+            "labels": {CORDONED: "yes" if is_cordoned else None},
             "annotations": {
                 CORDONED: mark.text if mark else None,
-                WITNESSES: ",".join(sorted(node.witnesses)) if mark and node.witnesses else None,
+                WITNESSES: node.witnesses.model_dump_json() if mark and node.witnesses.pods else None,
             },
         }
-        spec = {} if node.state is Cordon.BY_OTHERS else {"unschedulable": True if mark else None}
+        spec = {} if node.state is Cordon.BY_OTHERS else {"unschedulable": is_cordoned or None}
         try:
             self._api.patch("nodes", node.name, {"metadata": metadata, "spec": spec}, ends_s)
         except PlantRefusedError as error:
@@ -158,7 +152,7 @@ def _read_nodes(items: Sequence[Document]) -> Iterator[_Node]:
         metadata = item["metadata"]
         annotations = metadata.get("annotations") or {}
         mark = Mark.read(annotations.get(CORDONED) or "")
-        witnesses = frozenset(filter(None, annotations.get(WITNESSES, "").split(",")))
+        witnesses = Witnesses.read(annotations.get(WITNESSES) or "")
         managers = {
             entry.get("manager")
             for entry in metadata.get("managedFields") or ()
@@ -170,20 +164,3 @@ def _read_nodes(items: Sequence[Document]) -> Iterator[_Node]:
         else:
             state = Cordon.POSSIBLE if mark is None else Cordon.LIFTED
         yield _Node(metadata["name"], metadata["resourceVersion"], state, mark, witnesses)
-
-
-def _read_residents(items: Sequence[Document]) -> Iterator[_Resident]:
-    """The pods of a list, without those that a drain leaves and those that end by themselves."""
-    for item in items:
-        metadata = item["metadata"]
-        status = item.get("status") or {}
-        owners = {owner.get("kind") for owner in metadata.get("ownerReferences") or ()}
-        if owners.isdisjoint({"DaemonSet", "Node", "Job"}) and status.get("phase") not in ("Succeeded", "Failed"):
-            yield _Resident(
-                uid=metadata.get("uid", ""),
-                is_replaced=REPLACEMENT in (metadata.get("annotations") or {}),
-                is_terminating=bool(metadata.get("deletionTimestamp")),
-                is_evicted=any(
-                    entry.get("reason") == "EvictionByEvictionAPI" for entry in status.get("conditions") or ()
-                ),
-            )
