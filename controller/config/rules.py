@@ -2,8 +2,9 @@
 
 import operator
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
+from controller.config.check_names import ACCEPTABLE_CHECKS, checks_named_by
 from controller.config.settings import Config, IsolationSettings, merged
 from controller.fleet.settings import fleet_problems
 from controller.system.clock import utc_ns
@@ -39,6 +40,22 @@ def rule_problems(config: Config) -> Problems:
     """All violated rules of a configuration whose individual fields are valid."""
     for rule in (_plant, _journal, _order, _addresses, _notify, _repairs, _kpis, _fleet, _services):
         yield from rule(config)
+
+
+def size_problem(sizes: Sequence[int], config: Config) -> str:
+    """Why clusters with these numbers of nodes are too small for isolation; "" if they are not."""
+    needed = config.isolation.evidence_nodes_min
+    smallest = min(filter(None, sizes))
+    if sum(sizes) >= needed and smallest >= CLUSTER_NODES_MIN:
+        return ""
+    return f"{sum(sizes)} nodes, {smallest} in the smallest cluster: it takes {needed}, and {CLUSTER_NODES_MIN} in each"
+
+
+def _accepted_checks(patterns: Sequence[str]) -> Iterator[tuple[str, str]]:
+    for pattern in patterns:
+        if not checks_named_by([pattern]):
+            choices = f"use a pattern such as 'ledger.probe.*', or any of {', '.join(ACCEPTABLE_CHECKS)}"
+            yield "plant.accept_unchecked", f"{pattern!r} names no check that can stay without a result: {choices}"
 
 
 def _order(config: Config) -> Problems:
@@ -87,6 +104,7 @@ def _plant(config: Config) -> Problems:
         yield "plant.headers", problem
     if reserved := sorted(plant.probe_fields.keys() & {"id", "sender", "receiver", "amount"}):
         yield "plant.probe_fields", f"remove {', '.join(reserved)}, which each probe sets; see plant.probe_sender"
+    yield from _accepted_checks(plant.accept_unchecked)
     if plant.kind == "replay" and plant.recording is None:
         yield "plant.recording", 'is needed with plant.kind = "replay"; set it with --from'
     if plant.kind != "embedded":

@@ -275,6 +275,9 @@ class PlantSettings(Section):
     probe_fields: dict[str, JsonValue] = Field(default_factory=dict)
     """Further fields of each probe transaction, for a ledger that requires them. They may be nested:
     `{cost_centre = "ops", memo = {kind = "test"}}`."""
+    accept_unchecked: tuple[str, ...] = Field(default=(), strict=False)
+    """[Checks of a QECS cluster](qecs/governing.md#checks-without-a-result) that may stay without a result, such as
+    `["ledger.probe.*"]`. They are then skipped, and a run can end with 0. A failure or an error still counts."""
     token_file: Path | None = Field(default=None, strict=False)
     """File that holds the bearer token for the server. The configuration never holds the token itself."""
     user: str | None = Field(default=None, pattern=r"^[^:\x00-\x1f]+$")

@@ -185,6 +185,7 @@ PlantSettings:
   "unavailable_s": {"type": "number", "exclusiveMinimum": 0}
   "probe_sender": {"type": "string", "minLength": 1}
   "probe_fields": {"type": "object", "items": {}}
+  "accept_unchecked": {"type": "array", "items": {"type": "string"}}
   "token_file": {"type": "string"}
   "user": {"type": "string"}
   "password_file": {"type": "string"}

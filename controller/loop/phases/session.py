@@ -10,7 +10,8 @@ from dataclasses import dataclass, replace
 from itertools import pairwise
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from controller.config.rules import CLUSTER_NODES_MIN
+from controller.config.check_names import ACCEPTABLE_CHECKS, checks_named_by
+from controller.config.rules import size_problem
 from controller.config.settings import Config
 from controller.loop.loop import Loop, ProcessedTick
 from controller.plant import Plant, PlantInfo
@@ -74,6 +75,18 @@ class Session:
     def may_recover(self, check: CheckResult) -> CheckResult:
         """A problem that governing may solve: it fails a run, but a daemon only reports it and starts to govern."""
         return replace(check, only_reported=True) if self.daemon and check.status is CheckStatus.FAILED else check
+
+    def apply_acceptance(self, check: CheckResult) -> CheckResult:
+        """Skip a check without a result if `plant.accept_unchecked` names it. An error is never accepted."""
+        if check.status not in (CheckStatus.SKIPPED, CheckStatus.INCONCLUSIVE) or check.name not in ACCEPTABLE_CHECKS:
+            return check
+        if check.name in checks_named_by(self.config.plant.accept_unchecked):
+            message = f"{check.message} (accepted by plant.accept_unchecked)"
+            return replace(check, status=CheckStatus.SKIPPED, message=message, required=False)
+        ends_run = check.required and not check.only_reported and not self.daemon
+        if ends_run and check.status is CheckStatus.SKIPPED:
+            return replace(check, message=f"{check.message}. To do without, name the check in plant.accept_unchecked")
+        return check
 
 
 def judged(name: str, failed: object, text: str, *values: Any, **fields: Any) -> CheckResult:  # noqa: ANN401 - its fields
@@ -181,18 +194,15 @@ def initialization(session: Session) -> Ticking[PhaseResult]:
     observed += yield from settle(session, observed)
     checks = connection_checks(session, observed, JUDGED_KPIS)
     checks += [session.may_recover(within_limits(session, observed[-1], name)) for name in JUDGED_KPIS]
-    return PhaseResult(Phase.PHASE_I, tuple(checks), started_s, session.loop.now_s)
+    return PhaseResult(Phase.PHASE_I, tuple(map(session.apply_acceptance, checks)), started_s, session.loop.now_s)
 
 
 def _require_size(session: Session) -> None:
     """Check the plant's size; only for an embedded plant is it known from the configuration."""
-    topology, needed = session.loop.topology, session.config.isolation.evidence_nodes_min
+    topology = session.loop.topology
     if topology is None or not session.offers(Capability.ISOLATE):
         return
-    nodes, smallest = len(topology.nodes), int(topology.sizes[topology.sizes > 0].min())
-    if nodes < needed or smallest < CLUSTER_NODES_MIN:
-        least = f"it takes {needed}, and {CLUSTER_NODES_MIN} in each"
-        problem = f"{nodes} nodes, {smallest} in the smallest cluster: {least}"
+    if problem := size_problem(topology.sizes.tolist(), session.config):
         raise ConfigInvalidError(session.info.name, [problem])
 
 

@@ -59,6 +59,9 @@ class Loop:
         self.governor = SimpleNamespace(
             state=SimpleNamespace(nodes=nodes, out_of_service=lambda: set(out), phase=phase, intents={}, trial=None)
         )
+        state = self.governor.state
+        state.is_isolated = state.is_out = lambda node: node in out
+        state.has_pending_step = lambda _: False
 
 
 def session_of(*, capabilities=EVERYTHING, real_time=False, interval_s=0.0, plant=None, loop=None, **changes):
@@ -246,6 +249,12 @@ def modules(capabilities):
         (lambda: steady(*[0.96, 0.95] * 30), PASSED, ""),
         (lambda: steady(*[0.96] * 31 + [0.89] * 29), FAILED, ""),  # 0.89 is not far, but the spread is too large
         (lambda: steady(*[0.89] * 60), FAILED, ""),
+        (lambda: steady(*np.linspace(0.91, 0.995, 60)), PASSED, ""),
+        (lambda: steady(*np.linspace(0.88, 0.99, 60)), PASSED, ""),
+        (lambda: steady(*[0.99] * 30 + [0.93] * 30), PASSED, ""),
+        (lambda: steady(*[0.99, 0.93] * 30), PASSED, ""),
+        (lambda: steady(*[0.99, 0.96, 0.86] * 20), FAILED, "fell from 0.990 to 0.860"),
+        (lambda: steady(*np.linspace(0.995, 0.91, 60)), FAILED, "keeps falling"),
         (lambda: steady(*[math.nan] * 31 + [0.96] * 29), INCONCLUSIVE, ""),
         # The gravity field has a low median and hardly any well.
         (lambda: gravity(*[0.2] * 50), PASSED, ""),

@@ -12,6 +12,7 @@ import numpy as np
 
 from controller.loop.loop import ProcessedTick
 from controller.loop.phases.session import Session, Ticking, caught_up, judged, ticks, until
+from controller.systems.cluster.phases.steadiness import threat_to_limit
 from controller.systems.cluster.phases.unchecked import unavailable
 from controller.systems.cluster.support import DISTRIBUTION, GATING
 from controller.views.report.event_text import plain_reason
@@ -25,7 +26,6 @@ from state.journal.records import DurableState
 from state.machine.event import Phase
 
 WINDOW_TICKS = 60
-COHERENCE_SD_MAX = 0.02  # three times what a healthy cluster of five shows
 GRAVITY_MEDIAN_MAX = 0.45  # healthy medians are 0.18 to 0.20
 WELL_SHARE_MAX = 0.01
 PROBE = "dissonance"
@@ -45,11 +45,11 @@ def field(session: Session) -> Ticking[PhaseResult]:
     checks = [session.may_recover(check) for check in checks]
     checks.append((yield from _gating(session, unhealthy=unhealthy)))
     yield from until(session, lambda: not session.loop.governor.state.intents, RESTORE_TICKS)
-    return PhaseResult(Phase.PHASE_III, tuple(checks), started_s, session.loop.now_s)
+    return PhaseResult(Phase.PHASE_III, tuple(map(session.apply_acceptance, checks)), started_s, session.loop.now_s)
 
 
 def _stability(session: Session, observed: Sequence[ProcessedTick]) -> CheckResult:
-    """Coherence must be stable, and within its limit except for single ticks."""
+    """Coherence must not threaten its limit."""
     name = "field.coherence_stability"
     limit = session.record.catalogue["coherence"].limit
     values = [item.assessment.kpis["coherence"].value for item in observed if "coherence" in item.assessment.kpis]
@@ -69,8 +69,8 @@ def _stability(session: Session, observed: Sequence[ProcessedTick]) -> CheckResu
         f"coherence {evidence['mean']:.3f} ± {spread:.4f}, below {limit.healthy:g} in {below_limit} of "
         f"{len(values_known)} ticks"
     )
-    steady = spread <= COHERENCE_SD_MAX and 2 * below_limit <= len(values_known)
-    return judged(name, not steady, text, spread, COHERENCE_SD_MAX, "1", evidence)
+    threat = threat_to_limit(values_known, limit.healthy)
+    return judged(name, threat, f"{text}: {threat}" if threat else text, spread, None, "1", evidence)
 
 
 def _distribution(session: Session, observed: Sequence[ProcessedTick]) -> CheckResult:

@@ -33,7 +33,7 @@ def transactions(session: Session) -> Ticking[PhaseResult]:
     checks += yield from _audits(session)
     checks.append(session.may_recover(_entropy(session, observed)))
     checks.append(_action_cost(session, observed))
-    return PhaseResult(Phase.PHASE_II, tuple(checks), started_s, session.loop.now_s)
+    return PhaseResult(Phase.PHASE_II, tuple(map(session.apply_acceptance, checks)), started_s, session.loop.now_s)
 
 
 def _live_ledger(session: Session) -> Ticking[list[CheckResult]]:
