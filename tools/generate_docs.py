@@ -12,6 +12,7 @@ from functools import partial
 from pathlib import Path
 
 import chart_settings
+import cluster_openapi
 import document_schemas
 import manual_figures
 import manual_reference
@@ -28,6 +29,7 @@ BLOCK = re.compile(r"^<!-- (figures|generated): (\S+) -->\n.*?^<!-- end -->$", r
 PAGE_GENERATORS: Mapping[str, Callable[[str], str]] = {
     "docs/configuration.md": lambda _: reference.reference(),
     chart_settings.FILE: lambda _: chart_settings.text(),
+    cluster_openapi.FILE: lambda _: cluster_openapi.text(),
     "docs/reference/guards.md": with_guards,
     "docs/runbooks/README.md": lambda text: with_table(text, by_name().values()),
     **{f"docs/balancers/{kind}.md": partial(reference.with_settings, kind=kind) for kind in KINDS},
@@ -37,7 +39,8 @@ PAGE_GENERATORS: Mapping[str, Callable[[str], str]] = {
 
 def pages(root: Path) -> list[Path]:
     """All pages of the manual, and the schemas with generated parts."""
-    schemas = (path for file in (*document_schemas.RECORDS, chart_settings.FILE) for path in root.glob(file))
+    files = (*document_schemas.RECORDS, chart_settings.FILE, cluster_openapi.FILE)
+    schemas = (path for file in files for path in root.glob(file))
     return sorted([*schemas, *root.glob("*.md"), *(root / "docs").rglob("*.md")])
 
 

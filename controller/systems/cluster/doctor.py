@@ -1,47 +1,59 @@
-"""Checks that a QECS cluster answers, and lists what IACE can do with it."""
+"""Checks a QECS cluster's answers, and lists what IACE can do with it."""
 
-from collections.abc import Collection, Iterator
-from contextlib import closing
+from collections.abc import Iterator
 
-from controller.loop.plants.factory import make_plant
-from controller.system.clock import VirtualClock
-from controller.system.doctor_findings import NotApplicableError, remedy
-from controller.systems.cluster.support import BASIC_FEATURES, features_within_reach
+from controller.config.settings import Config
+from controller.system.doctor_findings import NotApplicableError, remedy, require
+from controller.systems.cluster.answer_checks import Survey, survey_cluster
+from controller.systems.cluster.plants.wire import InvalidAnswerError
+from controller.systems.cluster.support import BASIC_FEATURES, SIGNAL_FEATURES, features_within_reach
 from controller.systems.fleet.doctor.readings import Doctor
-from metrics.errors import IaceError
+from metrics.errors import IaceError, UnsupportedError
 from metrics.observation import Capability
+
+_START = "start the cluster, or correct plant.url and plant.token_file"
+_CORRECT = "correct the cluster's answers; docs/qecs/connecting.md shows the smallest one for each route"
 
 
 def check_plant(doctor: Doctor) -> str:
-    """Check that the governed cluster answers; further lines say which route would add what."""
+    """Check each answer of the governed cluster; further lines say which route would add what."""
     config = doctor.config
     if config.plant.kind == "fleet":
         raise NotApplicableError("covered by the fleet checks below")
     if config.plant.kind != "http":
         return f"{config.plant.kind}: needs no server"
-    mend = "start the cluster, or correct plant.url and plant.token_file"
-    with closing(make_plant(config, VirtualClock())) as plant, remedy(mend, IaceError):
-        info = plant.connect(config.plant.connect_s)
-        observations = plant.observe(config.plant.connect_s)
-    limited = [name for name, kpi in config.catalogue().items() if kpi.limit is not None]
-    unpublished = [name for name in limited if observations and name not in observations[-1].kpis]
+    with remedy(_START, IaceError), remedy(_CORRECT, InvalidAnswerError, UnsupportedError):
+        survey = survey_cluster(config)
+    require(not survey.problems, ". ".join(survey.problems), _CORRECT)
+    info = survey.info
     features = features_within_reach(info.capabilities)
     working = [feature.name for capability, feature in features.items() if capability in info.capabilities]
     text = f"{info.name} ({info.system}) offers enough for {', '.join([BASIC_FEATURES, *working])}"
-    return "\n".join([text, *_additions(info.capabilities, unpublished)])
+    return "\n".join([text, *_further_routes(survey), *_further_fields(survey, config)])
 
 
-def _additions(capabilities: Collection[Capability], unpublished: Collection[str]) -> Iterator[str]:
+def _further_routes(survey: Survey) -> Iterator[str]:
     """What the cluster would have to offer for each missing feature that it could add next."""
-    features = features_within_reach(capabilities)
-    missing = [capability for capability in features if capability not in capabilities]
-    if missing:
-        yield "Further routes are optional"
+    for route in survey.unannounced:
+        yield f'{route} answers, but IACE uses it only if GET /capabilities lists "{route.capability}"'
+    features = features_within_reach(survey.info.capabilities)
+    missing = [capability for capability in features if capability not in survey.info.capabilities]
+    if not missing:
+        return
+    yield "Further routes are optional, and docs/qecs/connecting.md shows their answers"
     for capability in missing:
         reason = "The cluster shows no nodes: " if capability is Capability.NODES else ""
         yield f"{reason}{features[capability].routes} would add {features[capability].name}"
-    if missing:
-        yield f"GET /capabilities must announce these routes as {', '.join(missing)}"
+    yield f"GET /capabilities announces these routes as {', '.join(missing)}"
+
+
+def _further_fields(survey: Survey, config: Config) -> Iterator[str]:
+    """What further KPIs and signals would add."""
+    published = {} if survey.latest is None else survey.latest.kpis
+    unpublished = [name for name, kpi in config.catalogue().items() if kpi.limit is not None and name not in published]
     if unpublished:
-        route = "/observations" if Capability.NODES in capabilities else "/system/status"
+        route = "/observations" if Capability.NODES in survey.info.capabilities else "/system/status"
         yield f"IACE would also judge {' and '.join(unpublished)} if GET {route} had these KPIs"
+    for feature, signals in SIGNAL_FEATURES.items():
+        if missing := [name for name in survey.missing_signals() if name in signals]:
+            yield f"With {', '.join(missing)} among the signals, IACE would also {feature}"

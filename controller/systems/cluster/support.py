@@ -5,6 +5,7 @@ from typing import NamedTuple
 
 from controller.config.settings import PlantSettings
 from controller.systems.cluster.ledger.ledger_audit import LEDGER_CHECKS
+from metrics.gravity.reported_signals import PHASE_SIGNALS
 from metrics.observation import Capability
 
 PROBES = ("good", "overdraft", "replay", "conflict", "malformed")  # later ones use the answers to earlier ones
@@ -24,17 +25,21 @@ class Feature(NamedTuple):
 BASIC_FEATURES = "KPIs and their limits, anomalies, forecasts, alerts, history, proposals"
 FEATURES: Mapping[Capability, Feature] = {
     Capability.COMMIT: Feature("probes of the ledger (with --allow-probes)", "POST /ledger/commit"),
+    Capability.PARAMETERS: Feature("healing", "GET and PUT /parameters"),
     Capability.NODES: Feature("the search for bad nodes", "GET /nodes and /observations"),
     Capability.ISOLATE: Feature(
         "isolation", "GET /isolations, POST /nodes/NODE/isolate and /nodes/NODE/restore", frozenset({Capability.NODES})
     ),
-    Capability.PARAMETERS: Feature("healing", "GET and PUT /parameters"),
     Capability.LEDGER: Feature("the audit of the ledger", "GET /ledger/tips, /ledger/blocks and /ledger/accounts/NAME"),
     Capability.FAULTS: Feature(
         "the test of isolation (with --allow-fault-injection)",
         "POST /faults",
         frozenset({Capability.NODES, Capability.ISOLATE}),
     ),
+}
+SIGNAL_FEATURES: Mapping[str, tuple[str, ...]] = {  # the optional signals that each one needs
+    "find nodes that are out of phase": PHASE_SIGNALS,
+    "find wash trades": ("invalid", "shed", "queue"),
 }
 
 

@@ -172,8 +172,7 @@ def test_the_doctor_says_which_route_would_add_what(start_fake_qecs, capsys, tmp
 def test_the_doctor_speaks_only_of_features_within_reach(offered, advised, monkeypatch, capsys, tmp_path):
     """It neither advises nor promises isolation for a cluster that shows no nodes."""
     info = SimpleNamespace(name="cluster", system="qecs", capabilities=frozenset(map(Capability, offered)))
-    plant = SimpleNamespace(connect=lambda _: info, observe=lambda _: [], close=lambda: None)
-    monkeypatch.setattr(cluster_check, "make_plant", lambda *_: plant)
+    monkeypatch.setattr(cluster_check, "survey_cluster", lambda _: cluster_check.Survey(info))
     flags = ["--url", "http://127.0.0.1:1", "--skip", "api", "--skip", "clock"]
     result = examined(capsys, tmp_path, *flags)[1]["plant"]
     assert [route for route in ("GET /nodes", "/isolations", "/faults") if route in result["mend"]] == advised

@@ -15,6 +15,7 @@ from typing import Annotated, Any, Generic, Literal, Self, TypeVar
 from pydantic import (
     AfterValidator,
     BaseModel,
+    BeforeValidator,
     ConfigDict,
     Field,
     PlainValidator,
@@ -38,6 +39,12 @@ TRIALS = "trials"  # the capability of ending a trial of parameters with the con
 ONLY_CLUSTER = "cluster"  # the name of the cluster if a server names none
 # A context of validation. It also rejects what governing would take as an unknown value, or as damage to the ledger.
 THOROUGH = "thorough"
+_BODY_FIELDS = {  # by the kind of block
+    "genesis": ("balances", "cluster_bounds"),
+    "commit": ("entry",),
+    "tick": ("committed", "paid", "received", "emitted", "burned"),
+}
+_EMISSION_INPUTS = ("coherence_30", "gas_target", "supply_genesis", "alpha", "carry")
 _KPI_NAMES = {key: name for name, kpi in CATALOGUE.items() for key in (name, *kpi.aliases)}
 
 
@@ -75,6 +82,10 @@ def _unix_time(value: object) -> float:
     if not 0.0 <= time_s <= TIMESTAMP_MAX_S:
         raise ValueError("should be a time, in seconds or ISO 8601")
     return time_s
+
+
+def _object_or_none(value: object) -> object:
+    return value if isinstance(value, dict) else None
 
 
 def _distinct(names: list[str]) -> list[str]:
@@ -154,7 +165,7 @@ class Curvature(Figures):
 class SystemStatus(Figures):
     """Further KPIs, if there are any."""
 
-    system_metrics: Annotated[Figures | Any, Field(union_mode="left_to_right")] = None
+    system_metrics: Annotated[Figures | None, BeforeValidator(_object_or_none)] = None
     """KPIs may also be nested here."""
 
 
@@ -385,6 +396,17 @@ class Block(Message):
     """SHA-256 of the byte 0x02 and the header's JSON, with sorted keys and no white space."""
     body: Body | None = None
     """Null once it is pruned."""
+
+    @model_validator(mode="after")
+    def _check_fields_of_kind(self) -> Self:
+        kind = self.header.kind
+        for name in _BODY_FIELDS[kind]:
+            if self.body is not None and getattr(self.body, name) is None:
+                raise MemberError(f"body.{name} is missing")
+        for name in _EMISSION_INPUTS:
+            if kind == "tick" and getattr(self.header, name) is None:
+                raise MemberError(f"header.{name} is missing")
+        return self
 
 
 class Blocks(Message):

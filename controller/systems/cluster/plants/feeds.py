@@ -177,7 +177,7 @@ class FigureFeed:
         """The catalogue's KPIs, each from the first object that has a value for it; at least one is required."""
         kpis: dict[str, float] = {}
         for figures in (curvature, status, status.system_metrics):
-            if isinstance(figures, contract.Figures):
+            if figures is not None:
                 for name, value in figures.by_name().items():
                     if name in CATALOGUE and math.isnan(kpis.get(name, math.nan)):
                         kpis[name] = value
