@@ -90,7 +90,7 @@ from numpy.typing import NDArray
 
 from metrics.errors import InvariantBreachError
 from metrics.observation import PARAMETER_BOUNDS, Topology
-from state.journal.records import POLICY, DurableState, IntentKind, NodeStatus
+from state.journal.records import POLICY, DurableState
 from state.machine.event import Phase
 from state.nodes.isolation import ROUNDING, IsolationPolicy, ServicePolicies
 
@@ -127,13 +127,13 @@ def quorum_holds(
 
 
 def intents_match_nodes(state: DurableState) -> str | None:
-    """3: at most one action is in flight for a node, which is being isolated exactly if that is an isolation."""
+    """3: at most one action is in flight for a node, and each node that is out or on probation has its record."""
     nodes = Counter(intent.node for intent in state.intents.values())
     if nodes and max(nodes.values()) > 1:
         return f"several actions in flight for {nodes.most_common(1)[0][0]}"
-    isolating = {name for name, record in state.nodes.items() if record.status is NodeStatus.ISOLATING}
-    intended = {intent.node for intent in state.intents.values() if intent.kind is IntentKind.ISOLATE}
-    return None if isolating == intended else f"isolating {sorted(isolating)}, intended {sorted(intended)}"
+    withheld = set(filter(state.is_withheld, (*state.stages, *nodes)))
+    missing = sorted(withheld - state.nodes.keys())
+    return f"no record of {missing}" if missing else None
 
 
 def parameters_within_bounds(state: DurableState) -> str | None:

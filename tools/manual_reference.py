@@ -223,10 +223,12 @@ def stage_transitions() -> str:
 
 def return_causes() -> str:
     """The causes of a return, in their order."""
-    rows = [
-        [f"`{cause}`", cause.row.meaning or cause.row.text, "yes" if cause.row.waits else "no"] for cause in ReturnCause
-    ]
-    return markdown([("cause", "when", "waits for its turn"), *rows])
+    answers = {True: "yes", False: "no"}
+    rows = [("cause", "when", "waits for its turn", "full weight at once")]
+    for cause in ReturnCause:
+        row = cause.row
+        rows.append((f"`{cause}`", row.meaning or row.text, answers[row.waits], answers[row.is_needed]))
+    return markdown(rows)
 
 
 BLOCKS: Mapping[str, Callable[[], str]] = {

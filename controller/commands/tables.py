@@ -303,7 +303,9 @@ def _action_line(item: IsolationFields) -> str:
     weight_share = item.get("weight_share")
     share = f" got {percent(weight_share)} of its requests" if weight_share else ""
     helped = {True: "; that helped", False: "; that did not help", None: ""}[item.get("helped")]
-    if "harm" in item:
+    if "harm" in item and item.get("helped"):
+        helped += f", until IACE undid it for an overload at {when(item, 'undone_at')}: {item['harm']}"
+    elif "harm" in item:
         helped = f"; users fared worse, so IACE undid it at {when(item, 'undone_at')}: {item['harm']}"
     return f"  {item['node']}{share} from {when(item, 'at')}{by_hand(item['by'])}: {item['reason']}{helped}"
 
@@ -317,7 +319,7 @@ def _benefit_lines(document: ShownReport) -> Iterator[str]:
         yield f"This spared clients about {total} ({servers}), assuming that these servers had stayed bad"
     elif document.get("isolated") and not any(item.get("helped") for item in (*document["isolated"], *repairs)):
         yield "The service as a whole has shown no benefit of that so far"
-    if harmful := [item for item in document.get("isolated", ()) if "harm" in item]:
+    if harmful := [item for item in document.get("isolated", ()) if "harm" in item and not item.get("helped")]:
         yield f"Users fared worse after {len(harmful)} of {counted(len(document['isolated']), 'isolation')}"
     if (undone := document.get("undone")) and undone["of"]:
         share = f"{undone['times']} of {counted(undone['of'], 'isolation')}"

@@ -17,7 +17,7 @@ from metrics.errors import BadDataError
 from metrics.observation import Servers, Topology, columns_of
 from metrics.store.activity_store import ActivityStore
 from metrics.time_text import date_time
-from state.journal.records import POLICY, Actor
+from state.journal.records import OTHERS, POLICY, Actor
 from state.machine.event import EventKind
 
 OPERATOR = Actor("operator")  # in place of a person's name
@@ -129,5 +129,9 @@ def completed(
                 if name in names and name not in state.in_flight()
             }
             spared = {name: record for name, record in state.spared.items() if name in names}
-            incident = replace(incident, records=records, left_in=spared)
+            stages = {}
+            for name in filter(state.is_withheld, records):
+                stage = state.stages[name]
+                stages[name] = stage if stage.owner in (POLICY, OTHERS) else replace(stage, owner=OPERATOR)
+            incident = replace(incident, records=records, left_in=spared, stages=stages)
     return incident

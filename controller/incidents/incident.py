@@ -22,10 +22,11 @@ from controller.views.past.episodes import Decision, decision_in
 from metrics.errors import BadDataError
 from metrics.excuses import Excused
 from metrics.observation import CounterTraits, Counts, Floats, NodeId, PerNode, Servers, Topology
-from state.journal.records import POLICY, IneffectiveIsolation, NodeRecord
+from state.journal.earlier_releases import with_stages
+from state.journal.records import POLICY, IneffectiveIsolation, NodeRecord, StageRecord
 from state.machine.event import Event
 
-VERSION = 2  # version 1 lacks optional fields of the observations, which get their defaults
+VERSION = 3  # version 2 lacks the stages, and version 1 also optional fields of the observations
 TOLERANCE_S = 1.0  # readings within a second are stored as their sum, so a replay may decide a second apart
 
 
@@ -97,7 +98,7 @@ class Incident:
         expected: what a replay should decide.
         dry_run: whether IACE only reported.
         settings: those that decide about this service, as tables of the configuration; see `settings.py`.
-        records, left_in: `DurableState.nodes` and `DurableState.spared` at the first tick.
+        records, left_in, stages: `nodes`, `spared` and `stages` of the `DurableState` at the first tick.
         ticks: oldest first.
     """
 
@@ -109,6 +110,7 @@ class Incident:
     records: Mapping[NodeId, NodeRecord] = field(default_factory=dict)
     left_in: Mapping[NodeId, IneffectiveIsolation] = field(default_factory=dict)
     ticks: Sequence[Tick] = ()
+    stages: Mapping[NodeId, StageRecord] = field(default_factory=dict)
 
 
 def outcome_in(events: Iterable[Event], server: str, near_s: float | None) -> Outcome:
@@ -143,6 +145,7 @@ def read_incident(path: Path) -> Incident:
         document = load_json(content)
         check_version(path, document, VERSION)
         ticks = tuple(_whole_ticks(document.pop("ticks")))
+        document.setdefault("stages", with_stages({"nodes": document.get("records", {})})["stages"])
         incident: Incident = replace(from_plain(Incident, document), ticks=ticks)
     except (AttributeError, KeyError, OSError, OverflowError, TypeError, ValueError, zlib.error) as error:
         raise BadDataError(f"{path}: expected an incident as `iace explain --save` writes it: {error}") from error

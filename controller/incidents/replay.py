@@ -47,6 +47,7 @@ def replayed_events(incident: Incident) -> list[Event]:
     connection = Connection(plant=plant, info=plant.info, clock=clock, assessor=assessor(config), name="incident")
     loop = controller.connect(connection)
     controller.governor.state.nodes.update(copy.deepcopy(dict(incident.records)))
+    controller.governor.state.stages.update(copy.deepcopy(dict(incident.stages)))
     controller.governor.state.spared.update(copy.deepcopy(dict(incident.left_in)))
     for number, (tick, fleet) in enumerate(_fleets(incident.ticks, config)):
         now_s = tick.at_s + tick.ahead_s

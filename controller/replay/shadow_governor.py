@@ -6,7 +6,7 @@ import math
 import statistics
 from array import array
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence, Set as AbstractSet
+from collections.abc import Callable, Iterator, Mapping, Sequence, Set as AbstractSet
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -239,17 +239,29 @@ def periods_out(
     decisions: Sequence[DecisionFields], end: EventKind = EventKind.RESTORATION_INTENDED
 ) -> dict[NodeId, list[OutPeriod]]:
     """When each node would have been out: until its return is decided, or with `end` NODE_READMITTED, its probation."""
-    events = (Event(EventKind(item["kind"]), item["at_s"], item["data"]) for item in decisions)
     periods: dict[NodeId, list[OutPeriod]] = {}
-    for isolation in IsolationHistory.of(events).isolations:
-        back_s = isolation.readmitted_at_s if end is EventKind.NODE_READMITTED else isolation.return_decided_at_s
-        until_s = min((at_s for at_s in (back_s, isolation.ended_at_s) if at_s is not None), default=math.inf)
+    for isolation in IsolationHistory.of(_with_verifications(decisions)).isolations:
+        last = isolation.end
+        if end is EventKind.NODE_READMITTED and isolation.return_decided_at_s is not None:
+            last = isolation.probation_end
+        until_s = math.inf if last is None else last.at_s
         ends_s = [*(step.intended_at_s for step in isolation.steps[1:]), until_s]
         periods.setdefault(isolation.node, []).extend(
             OutPeriod(step.intended_at_s, end_s, step.intent)
             for step, end_s in zip(isolation.steps, ends_s, strict=True)
         )
     return periods
+
+
+def _with_verifications(decisions: Sequence[DecisionFields]) -> Iterator[Event]:
+    """The events of a backtest's decisions. Its actions succeed immediately, so it lists no verifications."""
+    for decision in decisions:
+        event = Event(EventKind(decision["kind"]), decision["at_s"], decision["data"])
+        yield event
+        if event.kind is EventKind.ISOLATION_INTENDED:
+            yield Event(EventKind.ISOLATION_VERIFIED, event.at_s, event.data)
+        elif event.kind is EventKind.RESTORATION_INTENDED:
+            yield Event(EventKind.RESTORATION_VERIFIED, event.at_s, event.data)
 
 
 def cost_node_s(outcome: Outcome) -> float:

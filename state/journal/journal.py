@@ -24,6 +24,7 @@ from urllib.parse import quote
 from metrics import errors
 from metrics.errors import BadDataError
 from metrics.write_ahead_log import close_and_keep_log
+from state.journal.earlier_releases import with_stages
 from state.journal.records import STATE_VERSION, DurableState
 from state.journal.replay import apply
 from state.journal.typed_values import from_json, types_of
@@ -41,14 +42,16 @@ def restored(plain: Mapping[str, Any], *, daemon: bool) -> DurableState:
     Raises:
         BadDataError: `plain` does not have the form of `DurableState.as_plain` in this version.
     """
-    values = dict(plain)
+    if missing := REQUIRED.difference(plain):
+        raise BadDataError(f"a snapshot in the journal cannot be read: it lacks {', '.join(sorted(missing))}")
     try:
+        values = with_stages(plain)
         phase, came_from = Phase(values.pop("phase")), Phase(values.pop("came_from"))
         values["commands"] = {raw["key"]: {k: v for k, v in raw.items() if k != "key"} for raw in values["commands"]}
         values["proposals"] = {raw["id"]: raw for raw in values["proposals"]}
         values["spared"] = values.pop("left_in", {})
         types = types_of(DurableState)
-        typed = {name: from_json(types[name], values[name]) for name in REQUIRED | values.keys()}
+        typed = {name: from_json(types[name], value) for name, value in values.items()}
         return DurableState(PhaseMachine(daemon=daemon, phase=phase, came_from=came_from), **typed)
     except (KeyError, TypeError, ValueError, AttributeError) as error:
         raise BadDataError(f"a snapshot in the journal cannot be read: {error!r}") from error

@@ -15,7 +15,8 @@ from state.action import ExemptionKind, Reply
 from state.journal.baseline_records import Baseline
 from state.journal.repair_records import OUT_OF_SERVICE, UNDER_WAY, FailedProgram, RepairRecord
 from state.machine.event import Event, EventKind, Phase
-from state.machine.server_machine import ISOLATED, Stage, Trigger, next_stage
+from state.machine.return_causes import NEEDED_CAUSES
+from state.machine.server_machine import ISOLATED, Stage, Trigger
 from state.machine.state_machine import PhaseMachine
 
 Actor = NewType("Actor", str)  # who acted, as journaled; use `operator` for persons, whose names may equal these
@@ -48,9 +49,9 @@ def left_s(until_s: float, until_clock_s: float | None, now_s: float, clock_s: f
 
 
 class NodeStatus(StrEnum):
-    """A node's stage in the API's coarser terms, or ISOLATING while a step is under way.
+    """The name of a node's stage in the API, the metrics and snapshots. It is computed, and no decision reads it.
 
-    SUSPECT and UNSEEN are volatile and never stored.
+    ISOLATING says that a step is under way. SUSPECT and UNSEEN describe the evidence about a node that serves.
     """
 
     HEALTHY = "healthy"
@@ -61,10 +62,7 @@ class NodeStatus(StrEnum):
     UNSEEN = "unseen"
 
 
-OUT = (
-    NodeStatus.ISOLATING,
-    NodeStatus.ISOLATED,
-)  # ISOLATING: the node may be isolated before an observation confirms it
+OUT = (NodeStatus.ISOLATING, NodeStatus.ISOLATED)  # a step can take effect before an observation shows it
 
 
 def status_in(stage: Stage) -> NodeStatus:
@@ -74,9 +72,9 @@ def status_in(stage: Stage) -> NodeStatus:
     return NodeStatus.PROBATION if stage is Stage.PROBATION else NodeStatus.HEALTHY
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class StageRecord:
-    """The stage of a node that is not simply serving.
+    """The stage of a node that is not simply serving. Only the machine changes it.
 
     Attributes:
         stage: see `server_machine.py`.
@@ -87,6 +85,11 @@ class StageRecord:
     stage: Stage
     cause: str
     owner: Actor
+
+    def on_entry(self, *, cause: str, owner: str) -> None:
+        """Note why the node has entered its stage."""
+        self.cause = cause
+        self.owner = Actor(owner)
 
 
 class IntentKind(StrEnum):
@@ -99,11 +102,10 @@ class IntentKind(StrEnum):
 
 @dataclass(slots=True)
 class NodeRecord:
-    """A node that is isolated, on probation or has offences.
+    """The figures of a node that is isolated, on probation or has offences. `StageRecord` says which of these holds.
 
     Attributes:
-        status: its status.
-        since_s: plant time at which it took that status.
+        since_s: plant time of its latest step, its return, or the end of its probation.
         isolated_s: plant time of its latest isolation.
         until_s: time limit of that isolation.
         offences: isolations by the policy; they lengthen the back-off and are forgiven on healthy evidence.
@@ -124,7 +126,6 @@ class NodeRecord:
         target_share: the share that it is to get once its peers have room; None if their room does not limit it.
         zone: the zone with which it was reduced; None if the fault is its own.
         to_backup: True if it served alone, and was drained in favour of a backup; else None.
-        is_needed: True if it has returned because the others were overloaded, and so gets all of its requests at once.
         earned_share: the share of its usual requests that it has earned on probation; None before the first step.
         for_repair_of: the other server whose repair it was drained for; None if it was isolated for itself.
         was_starting: True if a start may have caused this isolation; else None.
@@ -133,7 +134,6 @@ class NodeRecord:
         baseline: the figures from before the first step, until its probation ends; None unless the policy judges them.
     """
 
-    status: NodeStatus
     since_s: float
     isolated_s: float = 0.0
     until_s: float = 0.0
@@ -154,7 +154,6 @@ class NodeRecord:
     target_share: float | None = None
     zone: str | None = None
     to_backup: bool | None = None
-    is_needed: bool | None = None
     earned_share: float | None = None
     for_repair_of: str | None = None
     was_starting: bool | None = None
@@ -176,13 +175,6 @@ class NodeRecord:
     def reduction(self) -> dict[str, float]:
         """What marks an event as being about a reduction; empty for a drain."""
         return {} if self.weight_share is None else {"weight_share": self.weight_share}
-
-    @property
-    def trigger(self) -> Trigger:
-        """The trigger that its latest step is once it is verified."""
-        if self.weight_share is not None:
-            return Trigger.WEIGHT_SET
-        return Trigger.DRAIN_VERIFIED if self.replaces_first is None else Trigger.REPLACEMENT_BEGUN
 
     def forget_figures(self) -> None:
         """Note that the result of its latest isolation can no longer be judged."""
@@ -239,7 +231,7 @@ class Intent:
     """An action on a node whose effect has not been read back yet.
 
     Attributes:
-        cause, owner: those of the stage that it leads to, see `StageRecord`; None for a renewal.
+        trigger, cause, owner: those of the move that its verification is; None for a renewal.
         previous_record, previous_precaution: what a step has replaced; they hold again if it fails.
     """
 
@@ -253,6 +245,7 @@ class Intent:
     owner: Actor | None = None
     previous_record: NodeRecord | None = None
     previous_precaution: Precaution | None = None
+    trigger: Trigger | None = None
 
 
 @dataclass(slots=True)
@@ -562,6 +555,7 @@ ADDED = (  # to records since version 4
     "owner",
     "previous_record",
     "previous_precaution",
+    "trigger",
 )
 
 
@@ -573,7 +567,7 @@ class TunedParameter:
     healed: float  # the value that healing has left it at
 
 
-STATE_VERSION = 9  # of the fields and the effect of events; snapshots of other versions cannot be compared
+STATE_VERSION = 10  # of the fields and the effect of events; snapshots of other versions cannot be compared
 
 
 @dataclass(slots=True)
@@ -690,6 +684,8 @@ class DurableState:
         """The state as JSON values; `restored` is the way back."""
         values = {item.name: plain(getattr(self, item.name)) for item in fields(self)[1:]}
         values["left_in"] = values.pop("spared")  # its name in stored data
+        for node, record in values["nodes"].items():
+            record["status"] = self.status_of(node)
         for name in (
             "left_in",
             "services",
@@ -717,22 +713,12 @@ class DurableState:
 
     def stage_of(self, node: str) -> Stage:
         """The stage of a node. A step that is under way has not changed it yet."""
-        record = self.stage_record(node)
+        record = self.stages.get(node)
         return Stage.SERVING if record is None else record.stage
 
     def stage_record(self, node: str) -> StageRecord | None:
         """The stage of a node with its cause and owner; None if it is simply serving."""
-        return self.stages.get(node) or self._implied_stage(node)
-
-    def _implied_stage(self, node: str) -> StageRecord | None:
-        """The stage of a node from an incident or from an earlier release's snapshot, which store none."""
-        record = self.nodes.get(node)
-        if record is not None and record.status is NodeStatus.PROBATION:
-            return StageRecord(Stage.PROBATION, Trigger.RETURN_VERIFIED.value, POLICY)
-        if record is not None and record.status is NodeStatus.ISOLATED:
-            stage = next_stage(Stage.SERVING, record.trigger) or Stage.SERVING
-            return StageRecord(stage, record.trigger.value, record.by)
-        return StageRecord(Stage.PRECAUTION, Trigger.FIRST_SIGN.value, POLICY) if node in self.precautions else None
+        return self.stages.get(node)
 
     def has_pending_step(self, node: str) -> bool:
         """Whether a drain or a lower weight of a node is intended, and has been neither verified nor given up."""
@@ -756,7 +742,10 @@ class DurableState:
 
     def is_needed(self, node: str) -> bool:
         """Whether a node returns, or is on probation, for a cause that gives it all of its requests at once."""
-        return node in self.nodes and bool(self.nodes[node].is_needed)
+        for intent in self.intents.values():
+            if intent.node == node:
+                return intent.cause in NEEDED_CAUSES
+        return node in self.stages and self.stages[node].cause in NEEDED_CAUSES
 
     def status_of(self, node: str) -> NodeStatus:
         """The name of a node's stage in snapshots."""

@@ -5,12 +5,13 @@ action that was never intended, a transition that is not in the table) means tha
 and raises an error. Texts composed here are part of the state: changing one needs a new `STATE_VERSION`.
 """
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 
 from metrics.errors import BadDataError
 from state.action import ExemptionKind, Reply
 from state.journal import records, repair_records, server_events
+from state.journal.moves import Move
 from state.journal.records import (
     POLICY,
     DurableState,
@@ -28,7 +29,6 @@ DOUBTS: frozenset[E | None] = frozenset({E.STORM_DETECTED, E.SENSORS_DOUBTED})
 SELF_ENDING: frozenset[E | None] = frozenset({None, *DOUBTS})
 RETRIED: frozenset[E | None] = frozenset({E.PHASE_FAILED, E.PHASE_UNDECIDED})
 _EFFECTS: dict[E, Effect] = {
-    **server_events.EFFECTS,
     E.CONFIG_RELOADED: lambda state, _: state.blocked.clear(),
     E.GRAVITY_WELL_CONFIRMED: lambda state, event: state.wells.add(event.data["subject"]),
     E.ISOLATION_BLOCKED: lambda state, event: state.blocked.update({event.data["subject"]: str(event.data["guard"])}),
@@ -41,14 +41,14 @@ _EFFECTS: dict[E, Effect] = {
 COMMANDS_KEPT = 256  # a repeated command is recognised among the latest of them; clients retry within minutes
 
 
-def apply(state: DurableState, event: Event) -> None:
-    """Apply one event.
+def apply(state: DurableState, event: Event) -> Sequence[Move]:
+    """Apply one event, and return the moves of servers that it records.
 
     Raises:
         BadDataError: the fact contradicts the state.
     """
     if event.is_echo:
-        return
+        return ()
     if event.kind in TRIGGERS:
         facts = Facts(
             coherent=event.data.get("exit_code") == 0,
@@ -64,8 +64,10 @@ def apply(state: DurableState, event: Event) -> None:
     try:
         if event.kind in _EFFECTS:  # others only change the phase, or are informational
             _EFFECTS[event.kind](state, event)
+        move = server_events.apply(state, event) if event.kind in server_events.KINDS else None
     except (KeyError, TypeError) as missing:
         raise BadDataError(f"{event.kind} at {event.at_s} s lacks data: {missing}") from None
+    return () if move is None else (move,)
 
 
 def replay(state: DurableState, events: Iterable[Event]) -> DurableState:
@@ -156,7 +158,6 @@ def _replied(state: DurableState, event: Event) -> None:
 @_on(E.ISOLATION_FAILED)
 def _isolation_failed(state: DurableState, event: Event) -> None:
     intent = state.intents[event.data["key"]]
-    server_events.action_failed(state, event)
     _hold(state, event, f"{intent.kind} of {intent.node} failed: {event.data['reason']}")
 
 
@@ -177,11 +178,6 @@ def _isolation_judged(state: DurableState, event: Event) -> None:
         source = node if name == data.get("moved_to") else None
         left = from_event(records.IneffectiveIsolation, event, signals=signals, since_s=event.at_s, moved_from=source)
         state.spared[name] = left
-
-
-@_on(E.PROBATION_ADVANCED)
-def _probation_advanced(state: DurableState, event: Event) -> None:
-    state.nodes[event.data["node"]].earned_share = event.data["earned_share"]
 
 
 @_on(E.OFFENCE_FORGIVEN)
@@ -453,9 +449,6 @@ def _proposal_decided(state: DurableState, event: Event) -> None:
 
 @_on(E.PROBE_ENDED)
 def _probe_ended(state: DurableState, event: Event) -> None:
-    node = state.probes.pop(event.data["probe"]).get("node")
-    if node is not None:
-        server_events.forget_probed(state, node, event)
     state.last_disturbance_s = event.at_s
 
 

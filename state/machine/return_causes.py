@@ -19,6 +19,7 @@ class Row:
         text: the reason for people, with fields of the journaled figures.
         is_urgent: whether it also applies while IACE doubts its evidence.
         is_withdrawn: whether the isolation does not count against the server.
+        is_needed: whether the server gets all of its requests at once, although its probation goes on.
         ends_zone_shift: whether the other servers of its zone return too.
         waits: whether the return waits for the guards; `is_urgent` and the like then do not apply.
         meaning: when it applies, for the manual; empty if `text` says that.
@@ -31,6 +32,7 @@ class Row:
     ends_zone_shift: bool = True
     waits: bool = False
     meaning: str = ""
+    is_needed: bool = False
 
 
 def _waiting(code: str, text: str, meaning: str = "") -> Row:
@@ -45,7 +47,8 @@ class ReturnCause(StrEnum):
     def __new__(cls, row: Row) -> Self:
         """Make the member for a row."""
         cause = str.__new__(cls, row.code)
-        cause._value_, cause.row = row.code, row
+        cause._value_ = row.code
+        cause.row = row
         return cause
 
     # It is ordered.
@@ -58,14 +61,16 @@ class ReturnCause(StrEnum):
         "overload",
         "the other servers are too busy",
         is_withdrawn=True,
+        is_needed=True,
         meaning="requests at the other servers have become clearly slower, or fail",
     )
     PEER_LOST = Row(
         "peer_lost",
         "a peer has left, and the other servers may not have enough capacity",
         is_withdrawn=True,
+        is_needed=True,
     )
-    NEEDED = Row("needed", "the other servers are about to become too busy", is_withdrawn=True)
+    NEEDED = Row("needed", "the other servers are about to become too busy", is_withdrawn=True, is_needed=True)
     OTHERS_BAD = Row("others_bad", "too few of the other servers are healthy")
     LOAD = Row(
         "load", "the other servers are too busy", meaning="the load gauge of the other servers is over its limit"
@@ -114,6 +119,9 @@ class ReturnCause(StrEnum):
     def rank(self) -> int:
         """Its place in the table, from 0."""
         return list(ReturnCause).index(self)
+
+
+NEEDED_CAUSES = frozenset(cause.value for cause in ReturnCause if cause.row.is_needed)
 
 
 def first_cause(causes: Iterable[ReturnCause]) -> ReturnCause | None:

@@ -4,17 +4,20 @@ A stage is what the governed system has confirmed. A step that is under way wait
 changes nothing. Only a precaution is not read back, because it ends by itself. That a server looks bad is evidence and
 no stage, and a repair has stages of its own.
 
-The guards decide whether a step starts, and `return_causes.py` whether a server returns. `server_events.py` turns their
-events into triggers. It refuses an event that has no row here, before the action is carried out.
+The guards decide whether a step starts, and `return_causes.py` whether a server returns. `journal/moves.py` turns their
+events into triggers. An event that has no row here is refused before its action is carried out.
 """
 
 from collections import defaultdict
+from collections.abc import Mapping
 from enum import StrEnum
 from functools import cache
-from types import SimpleNamespace
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol
 
 from metrics.errors import BadDataError
+
+if TYPE_CHECKING:
+    from transitions import Machine
 
 
 class Stage(StrEnum):
@@ -49,6 +52,7 @@ class Trigger(StrEnum):
     STEP_FAILED = "step_failed"  # an isolation, a renewal or a return was refused, had no effect, or was given up
     RETURN_VERIFIED = "return_verified"
     ENDED_ELSEWHERE = "ended_elsewhere"  # by a person, or by the time limit that the governed system enforces
+    NEEDED = "needed"  # it gets all of its requests before it has proved its health
     PROBATION_ENDED = "probation_ended"
     TAKEN_OVER = "taken_over"
     HANDED_BACK = "handed_back"
@@ -70,6 +74,16 @@ MAY_RETURN = (Stage.REDUCED, Stage.DRAINED, Stage.MAINTENANCE, *LEAVING)
 ISOLATED = (*MAY_RETURN, Stage.EVICTED)
 EXISTING = tuple(stage for stage in Stage if stage is not Stage.GONE)
 
+STEPS = (Trigger.WEIGHT_SET, Trigger.DRAIN_VERIFIED, Trigger.REPLACEMENT_BEGUN)
+BY_OTHERS = (
+    Trigger.SESSIONS_ADMITTED,
+    Trigger.ENDED_ELSEWHERE,
+    Trigger.TAKEN_OVER,
+    Trigger.HANDED_BACK,
+    Trigger.LEFT_ALONE,
+    Trigger.VANISHED,
+)
+
 TABLE = (
     # The way out.
     Row((Stage.SERVING,), Trigger.FIRST_SIGN, Stage.PRECAUTION),
@@ -88,6 +102,7 @@ TABLE = (
     Row((Stage.EVICTED,), Trigger.ENDED_ELSEWHERE, Stage.GONE),
     # The way back.
     Row(MAY_RETURN, Trigger.RETURN_VERIFIED, Stage.PROBATION),
+    Row((Stage.PROBATION,), Trigger.NEEDED, Stage.PROBATION),
     Row((Stage.PROBATION,), Trigger.PROBATION_ENDED, Stage.SERVING),
     # What others do.
     Row((Stage.MAINTENANCE,), Trigger.SESSIONS_ADMITTED, Stage.DRAINED),
@@ -98,52 +113,81 @@ TABLE = (
     Row(EXISTING, Trigger.VANISHED, Stage.GONE),
 )
 
-_ROWS = {(source, row.trigger): row for row in TABLE for source in row.sources}
+
+class Server(Protocol):
+    """The model of the machine, which sets its `stage`."""
+
+    stage: Stage
+
+    def on_entry(self, *, cause: str, owner: str) -> None:
+        """Note why it has entered its stage. A row that leaves the stage unchanged does not call this."""
 
 
-def allows(stage: Stage, trigger: Trigger) -> bool:
-    """Whether the table has a row for this trigger in this stage."""
-    return (stage, trigger) in _ROWS
-
-
-def next_stage(stage: Stage, trigger: Trigger) -> Stage | None:
-    """The stage that a server enters, which may be the same one again; None if its stage is left unchanged.
+def fire(server: Server, trigger: Trigger, *, cause: str, owner: str) -> None:
+    """Let the machine move a server.
 
     Raises:
         BadDataError: the table has no such row.
     """
-    if not allows(stage, trigger):
-        expected = ", ".join(other for other in Trigger if allows(stage, other))
-        raise BadDataError(f"expected one of {expected} for a server in the stage {stage}, got {trigger}")
-    server = SimpleNamespace(state=stage.value)
-    _engine().events[trigger.value].trigger(server)
-    return None if _ROWS[stage, trigger].destination is None else Stage(server.state)
+    from transitions import MachineError  # noqa: PLC0415 - as in `_machine`
+
+    try:
+        _machine().events[trigger].trigger(server, cause=cause, owner=owner)
+    except MachineError:
+        raise _refusal(server.stage, trigger) from None
+
+
+def allows(stage: Stage, trigger: Trigger) -> bool:
+    """Whether the machine would accept this trigger in this stage."""
+    return trigger in _machine().get_triggers(stage.name)
+
+
+def next_stage(stage: Stage, trigger: Trigger) -> Stage | None:
+    """The stage that a server would enter, which may be the same one again; None if its stage would be left unchanged.
+
+    Raises:
+        BadDataError: the table has no such row.
+    """
+    transitions = _machine().get_transitions(trigger, source=stage.name)
+    if not transitions:
+        raise _refusal(stage, trigger)
+    destination = transitions[0].dest
+    return None if destination is None else Stage[str(destination)]
+
+
+def trigger_of_step(step: Mapping[str, Any]) -> Trigger:
+    """The trigger that a step is once it is verified, from the data of its ISOLATION_INTENDED."""
+    if step.get("weight_share") is not None:
+        return Trigger.WEIGHT_SET
+    return Trigger.DRAIN_VERIFIED if step.get("replaces_first") is None else Trigger.REPLACEMENT_BEGUN
 
 
 def mermaid() -> str:
     """The diagram as Mermaid text, without the rows that apply to every stage or change nothing."""
     labels: dict[tuple[Stage, Stage], list[str]] = defaultdict(list)
-    for (source, trigger), row in _ROWS.items():
-        if row.destination is not None and row.sources != EXISTING:
-            labels[source, row.destination].append(trigger.replace("_", " "))
-    arrows = [
-        f"    {source} --> {destination}: {'<br/>'.join(texts)}" for (source, destination), texts in labels.items()
-    ]
-    return "\n".join(["stateDiagram-v2", f"    [*] --> {Stage.SERVING}", *arrows]) + "\n"
+    for row in TABLE:
+        if row.destination is None or row.sources == EXISTING:
+            continue
+        for source in row.sources:
+            labels[source, row.destination].append(row.trigger.replace("_", " "))
+    lines = ["stateDiagram-v2", f"    [*] --> {Stage.SERVING}"]
+    for (source, destination), texts in labels.items():
+        lines.append(f"    {source} --> {destination}: {'<br/>'.join(texts)}")
+    return "\n".join(lines) + "\n"
+
+
+def _refusal(stage: Stage, trigger: Trigger) -> BadDataError:
+    expected = ", ".join(_machine().get_triggers(stage.name))
+    return BadDataError(f"expected one of {expected} for a server in the stage {stage}, got {trigger}")
 
 
 @cache
-def _engine() -> Any:  # noqa: ANN401 - the library's `Machine`
-    """The one engine for all servers. It holds no server, so healthy ones cost nothing."""
+def _machine() -> "Machine":
+    """The one machine for all servers. None is registered with it, so healthy ones cost nothing."""
     from transitions import Machine  # noqa: PLC0415 - every command imports this module, and few move a server
 
-    return Machine(
-        model=None,
-        states=[stage.value for stage in Stage],
-        initial=Stage.SERVING.value,
-        transitions=[
-            [trigger.value, source.value, None if row.destination is None else row.destination.value]
-            for (source, trigger), row in _ROWS.items()
-        ],
-        auto_transitions=False,
-    )
+    machine = Machine(model=None, states=Stage, initial=Stage.SERVING, model_attribute="stage", auto_transitions=False)
+    for row in TABLE:
+        after = None if row.destination is None else "on_entry"
+        machine.add_transition(row.trigger.value, list(row.sources), row.destination, after=after)
+    return machine

@@ -159,7 +159,7 @@ def test_a_journal_gets_the_new_number_with_its_first_new_event(stored, release)
 def test_a_fleets_daemon_knows_its_isolations_and_exemptions(stored, release, isolated, exempt):
     """The same servers are out, for the same actors, and the operator's veto holds."""
     state = state_of(stored, release)
-    assert {node: own.by for node, own in state.nodes.items() if own.status is NodeStatus.ISOLATED} == isolated
+    assert {node: own.by for node, own in state.nodes.items() if state.is_isolated(node)} == isolated
     assert (state.exemptions[exempt].kind, state.exemptions[exempt].owner) == ("veto", "ops")
 
 
@@ -170,12 +170,12 @@ def test_a_daemon_goes_on_with_what_its_operators_had_decided(stored):
     assert first.pause is not None
     assert third.services["api"].deployment.by == fourth.services["api"].deployment.by == "ops"
     assert fourth.nodes["pair/two"].weight_share == 0.04
-    assert fourth.nodes["web/web6"].status is NodeStatus.PROBATION
+    assert fourth.status_of("web/web6") is NodeStatus.PROBATION
     assert list(fourth.requests) == ["api/app4"]
     at_nginx, at_haproxy = state_of(stored, NGINX), state_of(stored, HAPROXY)
     assert at_nginx.nodes[LOWERED].weight_share == 0.12
     assert list(at_nginx.requests) == ["api/127.0.0.1:44227"]
-    assert at_haproxy.nodes["web/web6"].status is NodeStatus.PROBATION
+    assert at_haproxy.status_of("web/web6") is NodeStatus.PROBATION
 
 
 @pytest.mark.parametrize(

@@ -45,7 +45,7 @@ def test_isolates_in_the_third_bad_tick():
     assert [event.kind for event in stage.tick()] == [E.GRAVITY_WELL_CONFIRMED, E.ISOLATION_INTENDED, E.ACTION_APPLIED]
     assert stage.phase is Phase.ISOLATING
     assert [event.kind for event in stage.tick()] == [E.ISOLATION_VERIFIED, E.ACTIONS_SETTLED]
-    assert (stage.phase, stage.state.nodes["n2"].status) == (Phase.GOVERNING, NodeStatus.ISOLATED)
+    assert (stage.phase, stage.state.status_of("n2")) == (Phase.GOVERNING, NodeStatus.ISOLATED)
     assert stage.actions == [IsolateNode("isolate-1", "n2", 900.0)]
     assert stage.of(E.ISOLATION_INTENDED)[0].data == {
         "cause": "detector",
@@ -340,9 +340,9 @@ def test_readmission_needs_clean_ticks_and_back_off():
     assert stage.until(E.RESTORATION_INTENDED) == 60
     assert stage.actions[-1] == RestoreNode("restore-2", "n0")
     assert stage.until(E.RESTORATION_VERIFIED) == 1
-    assert stage.state.nodes["n0"].status is NodeStatus.PROBATION
+    assert stage.state.status_of("n0") is NodeStatus.PROBATION
     assert stage.until(E.NODE_READMITTED) == 60
-    assert stage.state.nodes["n0"].status is NodeStatus.HEALTHY
+    assert stage.state.status_of("n0") is NodeStatus.HEALTHY
 
 
 def test_back_off_grows_with_relapses_and_is_capped():
@@ -376,7 +376,7 @@ def test_time_limit_is_renewed_on_evidence():
     stage.trusted[0] = False
     stage.until(E.ISOLATION_EXPIRED, 1000)
     assert len(stage.of(E.RENEWAL_INTENDED)) == renewals
-    assert stage.state.nodes["n0"].status is NodeStatus.PROBATION
+    assert stage.state.status_of("n0") is NodeStatus.PROBATION
 
 
 @pytest.mark.parametrize("reply", [Reply.UNKNOWN, Reply.REFUSED])
@@ -386,7 +386,7 @@ def test_a_renewal_that_fails_is_retried(reply):
     until_s = stage.state.nodes["n0"].until_s
     stage.plant.replies = [reply]
     stage.until(E.RENEWAL_FAILED, 200)
-    assert stage.state.nodes["n0"].status is NodeStatus.ISOLATED
+    assert stage.state.status_of("n0") is NodeStatus.ISOLATED
     assert stage.state.nodes["n0"].until_s == until_s
     assert stage.until(E.RENEWAL_VERIFIED) == (1 if reply is Reply.UNKNOWN else 10)
     assert (stage.phase, stage.actions[-1].key) == (Phase.GOVERNING, "renew-3")

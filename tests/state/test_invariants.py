@@ -2,12 +2,14 @@
 
 import pytest
 from governor_stage import topology_of
+from server_records import in_stage
 
 from metrics.errors import InvariantBreachError
 from metrics.observation import Parameters
 from state import invariants
-from state.journal.records import DurableState, Intent, IntentKind, NodeRecord, NodeStatus, PauseRecord, Trial
+from state.journal.records import DurableState, Intent, IntentKind, NodeRecord, PauseRecord, Trial
 from state.machine.event import Phase
+from state.machine.server_machine import Stage
 from state.machine.state_machine import PhaseMachine
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
 
@@ -21,8 +23,9 @@ ISOLATE, RENEW, RESTORE = IntentKind
 def state(*out, phase=Phase.GOVERNING, intents=(), others=None, **fields):
     """A state with isolated nodes, and actions in flight as pairs of their kind and node."""
     state_ = DurableState(PhaseMachine(daemon=False, phase=phase), **fields)
-    for node, status in {**dict.fromkeys(out, NodeStatus.ISOLATED), **(others or {})}.items():
-        state_.nodes[node] = NodeRecord(status, 0.0)
+    for node, stage in {**dict.fromkeys(out, Stage.DRAINED), **(others or {})}.items():
+        state_.nodes[node] = NodeRecord(0.0)
+        state_.stages[node] = in_stage(stage)
     for number, (kind, node) in enumerate(intents):
         state_.intents[str(number)] = Intent(str(number), kind, node, 0.0, 0.0)
     return state_
@@ -42,7 +45,7 @@ def pause(*, acknowledged):
     [
         *((state(phase=phase), {}, None) for phase in Phase if phase not in (P.HEALING, P.SAFE_MODE, P.PAUSED)),
         # Budgets: missing nodes and those on probation do not count.
-        (state("n8", "n9", "gone", others={"n10": NodeStatus.PROBATION, "n11": NodeStatus.HEALTHY}), {}, None),
+        (state("n8", "n9", "gone", others={"n10": Stage.PROBATION, "n11": Stage.SERVING}), {}, None),
         (state("n8", "n9", "n10"), {}, ("budgets_hold", "3 of 7 nodes of c1 out")),
         (state(*FIFTY.nodes[:15]), WIDE, None),
         (state(*FIFTY.nodes[:16]), WIDE, ("budgets_hold", "16 of 50 nodes out, allowed 0.30")),
@@ -52,15 +55,15 @@ def pause(*, acknowledged):
         (state("n8", "n9"), {"quorum": 6}, ("quorum_holds", "c1 keeps 5 nodes, quorum 6")),
         # A node counts from the intended isolation until its verified restoration.
         (
-            state("n8", "n9", others={"n10": NodeStatus.ISOLATING}, intents=[(ISOLATE, "n10")]),
+            state("n8", "n9", others={"n10": Stage.SERVING}, intents=[(ISOLATE, "n10")]),
             {},
             ("budgets_hold", "3 of 7 nodes of c1 out"),
         ),
         (state("n8", "n9", "n10", intents=[(RESTORE, "n10")]), {}, ("budgets_hold", "3 of 7 nodes of c1 out")),
         # Actions in flight.
         (state("n0", intents=[(RENEW, "n0"), (RESTORE, "n0")]), {}, SEVERAL),
-        (state(others={"n0": NodeStatus.ISOLATING}), {}, ("intents_match_nodes", "isolating ['n0'], intended []")),
-        (state(intents=[(ISOLATE, "n0")]), {}, ("intents_match_nodes", "isolating [], intended ['n0']")),
+        (state(stages={"n0": in_stage(Stage.DRAINED)}), {}, ("intents_match_nodes", "no record of ['n0']")),
+        (state(intents=[(ISOLATE, "n0")]), {}, ("intents_match_nodes", "no record of ['n0']")),
         # Trials.
         (state(phase=P.HEALING, trial=trial(lambda1=1.0)), {}, None),
         (

@@ -17,7 +17,7 @@ from state.action import ExemptionKind
 from state.governor_inputs import InvariantBroken, ProbeIntended, ProposalWritten, SnapshotDue
 from state.healing import HealingPolicy
 from state.journal.journal import GENESIS, Journal, Tip, chained, recover, restored
-from state.journal.records import DurableState, NodeRecord, NodeStatus
+from state.journal.records import DurableState, NodeRecord
 from state.journal.replay import apply, replay
 from state.machine.event import Event, EventKind as E, Phase
 from state.machine.state_machine import PhaseMachine
@@ -529,7 +529,7 @@ def test_isolation_that_is_judged_twice_keeps_its_signal():
     state = DurableState(PhaseMachine(daemon=False))
     judged = {"node": "s1", "cluster": "shop", "signal": "slow", "before": 0.1, "after": 0.1}
     later = {"helped": False, "others": ["s2"], "until_s": 900.0, "well_below": 0.05, "moved_to": "s2"}
-    state.nodes["s1"] = NodeRecord(NodeStatus.ISOLATED, 0.0, signals=["slow"])
+    state.nodes["s1"] = NodeRecord(0.0, signals=["slow"])
     replay(state, [Event(E.ISOLATION_JUDGED, 20.0, {**judged, "helped": True})])
     replay(state, [Event(E.ISOLATION_JUDGED, 30.0, {**judged, **later})])
     assert {node: left.signals for node, left in state.spared.items()} == {"s1": ["slow"], "s2": ["slow"]}

@@ -206,7 +206,7 @@ def test_a_pause_waits_for_actions_in_flight():
     assert stage.isolated() == ["n0"]
     stage.submit(inputs.Replied("isolate-1", Reply.UNKNOWN, "lost", stage.now_s))
     stage.tick()
-    assert (stage.phase, stage.state.nodes["n0"].status) == (Phase.PAUSED, NodeStatus.ISOLATED)
+    assert (stage.phase, stage.state.status_of("n0")) == (Phase.PAUSED, NodeStatus.ISOLATED)
 
 
 @pytest.mark.parametrize("obeys", [False, True])
@@ -474,7 +474,7 @@ def test_a_manual_restoration_does_not_wait_for_the_back_off():
     assert stage.command(cmd.Restore("n0")).text == "n0 will return to service, on probation"
     assert stage.actions[-1] == RestoreNode("restore-2", "n0")
     stage.tick()
-    assert stage.state.nodes["n0"].status is NodeStatus.PROBATION
+    assert stage.state.status_of("n0") is NodeStatus.PROBATION
 
 
 def test_a_manually_restored_node_is_exempt():
@@ -528,10 +528,10 @@ def test_an_operator_overrules_doubted_evidence(doubt, guard):
     assert stage.of(E.COMMANDED)[-1].data["overruled"] == [guard]
     stage.tick()
     assert stage.command(cmd.Isolate("n40", 300.0), by="ada", key="k1").text == answer.text
-    assert stage.state.nodes["n40"].status is NodeStatus.ISOLATED
+    assert stage.state.status_of("n40") is NodeStatus.ISOLATED
     assert stage.command(cmd.Restore("n0")).text.endswith(f"; overruled: {guard}")
     stage.tick()
-    assert stage.state.nodes["n0"].status is NodeStatus.PROBATION
+    assert stage.state.status_of("n0") is NodeStatus.PROBATION
     assert (stage.phase, stage.state.intents) == (Phase.SAFE_MODE, {})
     assert [event.data["node"] for event in stage.of(E.ISOLATION_INTENDED)] == ["n0", "n40"]
     # The cause still counts as overruled when the evidence is clear again.

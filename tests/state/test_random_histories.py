@@ -21,7 +21,7 @@ from state.action import ApplyParameters, ExemptionKind, Reply
 from state.exit_codes import CheckStatus
 from state.governor import DOUBTS
 from state.healing import HealingPolicy
-from state.journal.records import POLICY, NodeStatus
+from state.journal.records import POLICY
 from state.machine.event import EventKind as E, Phase
 from state.nodes.guards.guards import Guard
 from state.nodes.isolation import IsolationPolicy
@@ -300,7 +300,7 @@ class Histories(stateful.RuleBasedStateMachine):
             stage.command(cmd.Resume())
             stage.command(cmd.ClearSafeMode())
             for node, record in list(stage.state.nodes.items()):
-                if record.status is NodeStatus.ISOLATED and (record.flapping or record.by != POLICY):
+                if stage.state.is_isolated(node) and (record.flapping or record.by != POLICY):
                     stage.command(cmd.Restore(node))
             if stage.phase is Phase.PHASE_III:
                 stage.end_phase(Phase.PHASE_III)

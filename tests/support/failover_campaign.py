@@ -295,7 +295,7 @@ def check_repairs(entries, directory):
     for entry in entries:
         node = entry.event.data.get("node")
         if entry.event.kind is E.REPAIR_PROGRAM_INTENDED:
-            assert state.nodes[node].status is NodeStatus.ISOLATED
+            assert state.status_of(node) is NodeStatus.ISOLATED
             assert (state.under_repair(), state.repairs[node].failed_steps) == ({node}, 0)
             intended[node] += 1
         elif entry.event.kind is E.RESTORATION_INTENDED:
@@ -417,7 +417,7 @@ def check_effects(entries, plant):
         apply(state, entry.event)
     assert plant.out() <= state.out_of_service()
     in_flight = {intent.node for intent in state.intents.values()}
-    isolated = {node for node, record in state.nodes.items() if record.status is NodeStatus.ISOLATED}
+    isolated = {node for node, record in state.nodes.items() if state.is_isolated(node)}
     assert isolated - in_flight <= plant.out()
 
 

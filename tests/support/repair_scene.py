@@ -5,12 +5,13 @@ from types import SimpleNamespace
 
 import numpy as np
 from governor_stage import topology_of
+from server_records import with_isolations
 
 from controller.simulation.world import SimulatedServers, reading_of
 from metrics.figures import Account
 from metrics.observation import NO_COUNTS, NO_SERVERS
 from state.governor_inputs import Draft, NodeView, ServicePart
-from state.journal.records import DurableState, NodeRecord, NodeStatus
+from state.journal.records import DurableState, NodeRecord
 from state.journal.repair_records import RepairRecord, RepairStage
 from state.machine.event import Phase
 from state.machine.state_machine import PhaseMachine
@@ -30,7 +31,7 @@ STEPS = (("restart", "{{host}}"), ("reboot", "{{host}}"))
 
 def drained(for_s=60.0, **fields):
     """The record of a server that the policy has drained."""
-    return NodeRecord(NodeStatus.ISOLATED, NOW_S - for_s, **{"isolated_s": NOW_S - for_s, "offences": 1, **fields})
+    return NodeRecord(NOW_S - for_s, **{"isolated_s": NOW_S - for_s, "offences": 1, **fields})
 
 
 def repair(stage=RepairStage.HELPED, for_s=60.0, ran_ago_s=(), **fields):
@@ -80,7 +81,7 @@ def scene(
     reading = reading_of(1, np.full(count, 0.2), np.ones(count, bool), 2)
     findings = Findings(**{name: getattr(reading, name) for name in reading.__match_args__})
     machine = PhaseMachine(daemon=True, phase=Phase.GOVERNING)
-    draft = Draft(DurableState(machine, **{"nodes": {"n0": drained()}, **(state or {})}), NOW_S)
+    draft = Draft(with_isolations(DurableState(machine, **{"nodes": {"n0": drained()}, **(state or {})})), NOW_S)
     is_held = np.isin(topology.nodes, held)
     admitted = ~np.isin(topology.nodes, list(draft.state.out_of_service())) & ~is_held
     addresses = {node: f"host{index}:80" for index, node in enumerate(topology.nodes)} | (addresses or {})

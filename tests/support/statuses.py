@@ -1,5 +1,7 @@
 """Makes the governor's status from a state that a test has written, without the ticks that would lead to it."""
 
+from server_records import with_isolations
+
 from state.governor_inputs import view_nodes
 from state.journal.records import DurableState
 from state.machine.state_machine import PhaseMachine
@@ -9,7 +11,7 @@ from state.nodes.statuses import observed_status
 
 def durable_state(**fields):
     """The state of a daemon with these fields."""
-    return DurableState(PhaseMachine(daemon=True), **fields)
+    return with_isolations(DurableState(PhaseMachine(daemon=True), **fields))
 
 
 def status_of(state=None, assessment=None):

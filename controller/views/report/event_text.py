@@ -18,9 +18,10 @@ from metrics.kpi import ERROR_RATIO, KPI_LABELS, REPORTED_ERRORS, SLOW_RATIO, SL
 from metrics.number_text import counted, moment, percent, quantity
 from metrics.time_text import date_time, duration
 from state.healing import TUNABLE_KPIS
+from state.journal.moves import GONE, cause_of
 from state.journal.records import POLICY
 from state.machine.event import Event, EventKind, Phase
-from state.nodes.actions.verification import GONE
+from state.machine.return_causes import ReturnCause
 
 if TYPE_CHECKING:
     from controller.views.answers.services import ServiceFields
@@ -168,11 +169,11 @@ def shown_kind(event: Event) -> EventKind:
 def journaled_verdict(event: Event) -> tuple[bool | None, str] | None:
     """Whether an isolation has helped, and the text for that; None if the event has no verdict.
 
-    The rule for capacity journals its verdict with the return that undoes the isolation.
+    An undo for an overload stands in for the verdict of an isolation that has none yet.
     """
     if event.kind is EventKind.ISOLATION_JUDGED:
         return event.data["helped"], benefit(event.data)
-    if event.kind is EventKind.RESTORATION_INTENDED and "harm_after_s" in event.data:
+    if event.kind is EventKind.RESTORATION_INTENDED and cause_of(event) == ReturnCause.OVERLOAD:
         return False, f"made users fare worse ({harm(event.data)})"
     return None
 

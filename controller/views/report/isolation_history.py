@@ -1,7 +1,8 @@
 """Rebuilds the isolations from the journal's events, for reports, explanations, backtests and counters.
 
-The history depends only on the events, so it is the same live, in a report and from an old journal. Events must be in
-the journal's order. One that fits no isolation, such as the answer to an unknown key, is ignored.
+An isolation is a server's moves from entering the isolated stages to leaving them, and its ending is a name for the
+last one. `state/journal/moves.py` supplies the moves, so the history is the same live, in a report and from an old
+journal. Events must be in the journal's order. One that fits no isolation, as in a part of a journal, is ignored.
 """
 
 from collections.abc import Iterable, Mapping
@@ -10,11 +11,12 @@ from enum import StrEnum
 from typing import Any, Self
 
 from controller.views.report.documents import StepFields
-from controller.views.report.event_text import harm, journaled_verdict, shown_kind
-from state.journal.records import EXPIRY, POLICY, NodeStatus
+from controller.views.report.event_text import harm, journaled_verdict
+from state.journal.moves import ABANDONED, FAILED, Move, ServerStages, cause_of
+from state.journal.records import POLICY, Intent, IntentKind
 from state.machine.event import Event, EventKind
-from state.machine.server_machine import ISOLATED
-from state.nodes.actions.verification import GONE
+from state.machine.return_causes import NEEDED_CAUSES, ReturnCause
+from state.machine.server_machine import ISOLATED, STEPS, Stage, Trigger
 
 SUPERSEDED = "a later isolation has replaced it"  # the `return_reason` of a lower weight that was not enough
 
@@ -24,7 +26,8 @@ class Ending(StrEnum):
 
     BY_IACE = "by_iace"  # the policy readmitted the server
     INEFFECTIVE = "ineffective"  # the policy readmitted it, as the isolation had not helped
-    HARMFUL = "harmful"  # the policy undid it, as users fared worse
+    HARMFUL = "harmful"  # the policy undid it, as users fared worse, and no verdict says that it had helped
+    NEEDED = "needed"  # the policy ended it, as the service needed the server's capacity
     BY_OPERATOR = "by_operator"  # `iace restore`
     AT_BALANCER = "at_balancer"  # a person or a reload put the server back before the time limit
     TIME_LIMIT = "time_limit"
@@ -33,6 +36,19 @@ class Ending(StrEnum):
     REPLACED = "replaced"  # by a new isolation of the same server
     FAILED = "failed"  # the balancer did not carry out the latest step
     ABANDONED = "abandoned"  # IACE gave up the latest step
+
+
+# The ending that the cause of an isolation's last move is, whatever its verdict.
+_ENDINGS: Mapping[str, Ending] = {
+    ReturnCause.OPERATOR: Ending.BY_OPERATOR,
+    ReturnCause.TIME_LIMIT: Ending.TIME_LIMIT,
+    Trigger.TAKEN_OVER: Ending.TAKEN_OVER,
+    Trigger.LEFT_ALONE: Ending.TAKEN_OVER,
+    Trigger.VANISHED: Ending.SERVER_GONE,
+    Trigger.GIVEN_BACK: Ending.ABANDONED,
+    ABANDONED: Ending.ABANDONED,
+    FAILED: Ending.FAILED,
+}
 
 
 @dataclass(slots=True)
@@ -115,11 +131,31 @@ class Isolation:
 
     steps: list[Step]
     return_decided_at_s: float | None = None  # when its restoration was first decided
-    ended_at_s: float | None = None
-    ending: Ending | None = None
-    readmitted_at_s: float | None = None  # the end of the probation after it
-    harm: str | None = None  # the figures by which users fared worse, so that it was undone
+    end: Move | None = None  # by which the node left the isolated stages, or began another isolation
+    probation_end: Move | None = None  # by which the node left the probation after it
+    harm: str | None = None  # the figures of the overload for which it was undone
     undone_at_s: float | None = None  # when that was decided
+
+    @property
+    def ended_at_s(self) -> float | None:
+        """When it ended."""
+        return None if self.end is None else self.end.at_s
+
+    @property
+    def ending(self) -> Ending | None:
+        """How it ended."""
+        end = self.end
+        if end is None:
+            return None
+        if end.trigger in STEPS:
+            return Ending.REPLACED
+        if end.cause in _ENDINGS:
+            return _ENDINGS[end.cause]
+        if end.trigger is Trigger.ENDED_ELSEWHERE:
+            return Ending.AT_BALANCER if end.at_s < self.steps[-1].until_s else Ending.TIME_LIMIT
+        if self.helped is False:
+            return Ending.HARMFUL if end.cause == ReturnCause.OVERLOAD else Ending.INEFFECTIVE
+        return Ending.NEEDED if end.cause in NEEDED_CAUSES else Ending.BY_IACE
 
     @property
     def node(self) -> str:
@@ -178,11 +214,9 @@ class IsolationHistory:
         self.steps: list[Step] = []
         self._keeps_past = keeps_past
         self._is_empty = True
-        self._latest: dict[str, Isolation] = {}  # by node
-        self._in_flight: dict[str, Isolation] = {}  # by the key of a step that is not verified yet
-        self._earlier: dict[str, Isolation] = {}  # by the same key, what continues if that step fails
-        self._renewals: dict[str, float] = {}  # by node, the time limit that a renewal asks for
-        self._returns: dict[str, Ending] = {}  # by node, the ending that a restoration will have
+        self._servers = ServerStages({}, {})
+        self._verified: dict[str, Isolation] = {}  # by node, the latest isolation with a verified step
+        self._pending: dict[str, Isolation] = {}  # by node, the isolation whose last step is under way
         self._probes: dict[str, str] = {}  # by node, the open probe that makes it fail
 
     @classmethod
@@ -195,157 +229,138 @@ class IsolationHistory:
 
     def current(self, node: str) -> Isolation | None:
         """The isolation of a node that has not ended; None without one."""
-        isolation = self._latest.get(node)
-        return isolation if isolation is not None and isolation.ending is None else None
+        isolation = self._pending.get(node) or self._verified.get(node)
+        return isolation if isolation is not None and isolation.end is None else None
 
     def apply(self, event: Event) -> Isolation | None:
         """Add the next event; returns the isolation that it is about, or None."""
-        data = event.data
-        is_first = self._is_empty
-        self._is_empty = False
-        isolation = None
+        self._note_context(event)
+        intent = self._servers.intents.get(event.data.get("key", ""))
+        move = self._servers.follow(event)
         if event.kind is EventKind.ISOLATION_INTENDED:
-            isolation = self._begin_step(event)
-        elif event.kind in _ANSWERS:
-            # The key of a renewal or a restoration is not that of a step: if these fail, the node stays isolated.
-            isolation = self._answer(event) if data.get("key") in self._in_flight else None
-        elif event.kind is EventKind.PROBE_INTENDED:
+            return self._add_step(event)
+        node = event.data.get("node", "") if intent is None else intent.node
+        isolation = self._pending.get(node) or self._verified.get(node)
+        if isolation is None:
+            return None
+        if isolation.end is None:
+            _note_details(isolation, event, intent)
+        if move is not None and node in self._pending:
+            self._settle_step(move, event)
+        elif move is not None:
+            _note_move(isolation, move, event)
+        current = self.current(node)
+        if current is None and not self._keeps_past:
+            self._verified.pop(node, None)
+        return current or isolation
+
+    def _note_context(self, event: Event) -> None:
+        data = event.data
+        if event.kind is EventKind.PROBE_INTENDED:
             self._probes[data.get("node", "")] = data["probe"]
         elif event.kind is EventKind.PROBE_ENDED:
             self._probes = {node: probe for node, probe in self._probes.items() if probe != data["probe"]}
-        elif event.kind is EventKind.SNAPSHOT and is_first:
+        elif event.kind is EventKind.SNAPSHOT and self._is_empty:
             self._adopt(data.get("state", {}))
-        elif (isolation := self._latest.get(data.get("node", ""))) is not None:
-            self._continue(isolation, event)
-        if isolation is not None and isolation.ending is not None and not self._keeps_past:
-            self._latest.pop(isolation.node, None)
-        return isolation
+        self._is_empty = False
 
-    def _begin_step(self, event: Event) -> Isolation:
+    def _add_step(self, event: Event) -> Isolation:
         step = _step_of(event.data, event.at_s, self._probes.get(event.data.get("node", "")))
-        isolation = self._latest.get(step.node)
-        if isolation is not None:
-            self._earlier[step.key] = isolation
-            previous = isolation.steps[-1]
-            if previous.out and previous.weight_share is not None:
-                previous.restored_at_s = event.at_s
-                previous.return_reason = SUPERSEDED
-            if isolation.ending is None and not step.is_next_step:
-                self._end(isolation, Ending.REPLACED, event.at_s)
+        isolation = self.current(step.node)
         if isolation is not None and step.is_next_step:
             isolation.steps.append(step)
-            isolation.ending = None
-            isolation.ended_at_s = None
         else:
             isolation = Isolation([step])
             if self._keeps_past:
                 self.isolations.append(isolation)
         if self._keeps_past:
             self.steps.append(step)
-        self._latest[step.node] = isolation
-        self._in_flight[step.key] = isolation
+        self._pending[step.node] = isolation
         return isolation
 
-    def _answer(self, event: Event) -> Isolation:
-        """Note what became of a step."""
-        key = event.data["key"]
-        isolation = self._in_flight[key]
-        step = next(step for step in reversed(isolation.steps) if step.key == key)
-        if event.kind is EventKind.ACTION_APPLIED:
-            step.applied_at_s = event.at_s
-            return isolation
-        del self._in_flight[key]
-        earlier = self._earlier.pop(key, None)
-        if event.kind is EventKind.ISOLATION_VERIFIED:
-            step.verified_at_s = event.at_s
-            return isolation
-        if shown_kind(event) is EventKind.ISOLATION_FAILED:
-            step.failure = event.data["reason"]
-        else:
-            step.is_abandoned = True
-        self._end(isolation, Ending.ABANDONED if step.is_abandoned else Ending.FAILED, event.at_s)
-        if earlier is not None and event.data.get("stage") in ISOLATED:
-            step.failure = event.data.get("reason", "")
-            return self._resume(earlier, step)
-        return isolation
-
-    def _resume(self, isolation: Isolation, failed: Step) -> Isolation:
-        """Continue an isolation with the step that `failed` was to replace; only `self.steps` keeps the failed one."""
-        isolation.steps = [step for step in isolation.steps if step is not failed]
-        isolation.steps[-1].restored_at_s = None
-        isolation.steps[-1].return_reason = None
-        isolation.ending = None
-        isolation.ended_at_s = None
-        self._latest[isolation.node] = isolation
-        return isolation
-
-    def _continue(self, isolation: Isolation, event: Event) -> None:
-        """Apply an event that names the node of an isolation."""
-        data = event.data
+    def _settle_step(self, move: Move, event: Event) -> None:
+        """Note the move that ends a pending step. Until then, that step has changed nothing about earlier ones."""
+        isolation = self._pending.pop(move.server)
         step = isolation.steps[-1]
-        if event.kind is EventKind.NODE_READMITTED and isolation.readmitted_at_s is None:
-            isolation.readmitted_at_s = event.at_s
-        if not step.out:
+        earlier = self._verified.get(move.server)
+        is_verified = move.trigger in STEPS
+        keeps_earlier_step = not is_verified and move.stage in ISOLATED
+        if earlier is not None and move.trigger is not Trigger.STEP_FAILED:
+            _supersede(earlier, step, move)
+        if is_verified:
+            step.verified_at_s = move.at_s
+            self._verified[move.server] = isolation
             return
-        if verdict := journaled_verdict(event):
-            step.helped, step.benefit = verdict
-        match event.kind:
-            case EventKind.RENEWAL_INTENDED:
-                self._renewals[step.node] = data["until_s"]
-            case EventKind.RENEWAL_VERIFIED:
-                step.until_s = self._renewals.pop(step.node, step.until_s)
-                step.renewals += 1
-            case EventKind.RESTORATION_INTENDED:
-                self._decide_return(isolation, event)
-            case EventKind.RESTORATION_VERIFIED:
-                step.restored_at_s = event.at_s
-                self._end(isolation, self._returns.get(step.node, Ending.BY_IACE), event.at_s)
-            case EventKind.ISOLATION_EXPIRED | EventKind.NODE_TAKEN_OVER:
-                step.return_reason = data["reason"]
-                step.restored_at_s = event.at_s
-                self._end(isolation, _outside_ending(event, step), event.at_s)
-            case EventKind.NODE_FORGOTTEN if isolation.ending is None:
-                self._end(isolation, Ending.SERVER_GONE, event.at_s)
-
-    def _decide_return(self, isolation: Isolation, event: Event) -> None:
-        data = event.data
-        step = isolation.steps[-1]
-        step.return_reason = data["reason"]
-        if isolation.return_decided_at_s is None:
-            isolation.return_decided_at_s = event.at_s
-        actor = data.get("by", POLICY)
-        if "harm_after_s" in data:
-            isolation.harm = harm(data)
-            isolation.undone_at_s = event.at_s
-            ending = Ending.HARMFUL
-        elif actor == POLICY:
-            ending = Ending.INEFFECTIVE if isolation.helped is False else Ending.BY_IACE
+        step.is_abandoned = move.cause == ABANDONED
+        if keeps_earlier_step or not step.is_abandoned:
+            step.failure = event.data.get("reason", "")
+        if keeps_earlier_step and isolation is earlier:
+            isolation.steps.pop()  # only `self.steps` lists it
         else:
-            ending = Ending.TIME_LIMIT if actor == EXPIRY else Ending.BY_OPERATOR
-        self._returns[step.node] = ending
-
-    def _end(self, isolation: Isolation, ending: Ending, at_s: float) -> None:
-        isolation.ending = ending
-        isolation.ended_at_s = at_s
-        self._returns.pop(isolation.node, None)
-        self._renewals.pop(isolation.node, None)
+            isolation.end = move
 
     def _adopt(self, state: Mapping[str, Any]) -> None:
         """Continue the isolations of a snapshot, before which the events were dropped; they are not listed."""
-        keys = {intent["node"]: intent["key"] for intent in state.get("intents", {}).values()}
-        for node, record in state.get("nodes", {}).items():
-            if record["status"] not in (NodeStatus.ISOLATING, NodeStatus.ISOLATED):
-                continue
-            step = _step_of({**record, "node": node}, record.get("isolated_s", 0.0), None)
-            self._latest[node] = Isolation([step])
-            if record["status"] == NodeStatus.ISOLATING and node in keys:
-                step.key = keys[node]
-                self._in_flight[step.key] = self._latest[node]
+        self._servers.load(state)
+        records = dict(state.get("nodes", {}))
+        for key, intent in self._servers.intents.items():
+            if intent.kind is IntentKind.ISOLATE:
+                self._pending[intent.node] = _recorded_isolation(intent.node, records[intent.node])
+                records[intent.node] = state["intents"][key].get("previous_record", {})
+        for node, record in self._servers.stages.items():
+            if record.stage in ISOLATED:
+                self._verified[node] = _recorded_isolation(node, records[node])
 
 
-_ANSWERS = frozenset(
-    {EventKind.ACTION_APPLIED, EventKind.ACTION_ABANDONED, EventKind.ISOLATION_VERIFIED, EventKind.ISOLATION_FAILED}
-)
+def _note_move(isolation: Isolation, move: Move, event: Event) -> None:
+    """Keep a move if it ends the isolation, or the probation after it."""
+    if move.source in ISOLATED and move.stage not in ISOLATED:
+        isolation.end = move
+        if move.trigger is not Trigger.VANISHED:
+            step = isolation.steps[-1]
+            step.restored_at_s = move.at_s
+            step.return_reason = event.data.get("reason", step.return_reason)
+    elif move.source is Stage.PROBATION and move.stage is not Stage.PROBATION:
+        isolation.probation_end = move
+
+
+def _supersede(earlier: Isolation, step: Step, move: Move) -> None:
+    """End the lower weight, the isolation or the probation that `step` has replaced, as of its decision."""
+    move = move._replace(at_s=step.intended_at_s)
+    is_same_isolation = earlier.steps[-1] is step
+    previous = earlier.steps[-2] if is_same_isolation else earlier.steps[-1]
+    if previous.out and previous.weight_share is not None:
+        previous.restored_at_s = move.at_s
+        previous.return_reason = SUPERSEDED
+    if move.source is Stage.PROBATION:
+        earlier.probation_end = move
+    elif earlier.end is None and not is_same_isolation:
+        earlier.end = move
+
+
+def _note_details(isolation: Isolation, event: Event, intent: Intent | None) -> None:
+    """Keep the times, reasons and verdicts that are no moves. `intent` is the action that the event answers."""
+    step = isolation.steps[-1]
+    verdict = journaled_verdict(event)
+    if verdict is not None and (event.kind is EventKind.ISOLATION_JUDGED or isolation.helped is None):
+        step.helped, step.benefit = verdict
+    match event.kind:
+        case EventKind.ACTION_APPLIED if intent is not None and intent.kind is IntentKind.ISOLATE:
+            step.applied_at_s = event.at_s
+        case EventKind.RENEWAL_VERIFIED if intent is not None:
+            step.until_s = intent.until_s
+            step.renewals += 1
+        case EventKind.RESTORATION_INTENDED:
+            step.return_reason = event.data["reason"]
+            if isolation.return_decided_at_s is None:
+                isolation.return_decided_at_s = event.at_s
+            if cause_of(event) == ReturnCause.OVERLOAD:
+                isolation.harm = harm(event.data)
+                isolation.undone_at_s = event.at_s
+
+
+def _recorded_isolation(node: str, record: Mapping[str, Any]) -> Isolation:
+    return Isolation([_step_of({**record, "node": node}, record.get("isolated_s", 0.0), None)])
 
 
 def _step_of(intent: Mapping[str, Any], at_s: float, probe: str | None) -> Step:
@@ -365,12 +380,3 @@ def _step_of(intent: Mapping[str, Any], at_s: float, probe: str | None) -> Step:
         is_next_step=bool(intent.get("is_next_step")),
         intent=intent,
     )
-
-
-def _outside_ending(event: Event, step: Step) -> Ending:
-    """The ending of an isolation that IACE has not ended itself."""
-    if event.kind is EventKind.NODE_TAKEN_OVER:
-        return Ending.TAKEN_OVER
-    if event.data["reason"] == GONE:  # the journal stores this reason as a code
-        return Ending.SERVER_GONE
-    return Ending.AT_BALANCER if event.at_s < step.until_s else Ending.TIME_LIMIT

@@ -35,7 +35,7 @@ def service_report(
     isolations = [isolation for isolation in history.isolations if isolation.had_effect]
     # Only the service as a whole shows a benefit, and none is claimed for a server whose isolation has done harm.
     helped = {isolation.node for isolation in isolations if isolation.helped}
-    helped -= {isolation.node for isolation in isolations if isolation.harm is not None}
+    helped -= {isolation.node for isolation in isolations if isolation.harm is not None and not isolation.helped}
     avoided = {
         node: _total(samples)
         for node, samples in _samples_by_server(status, service, store, AVOIDED_END, from_s)

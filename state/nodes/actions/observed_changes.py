@@ -6,11 +6,12 @@ missing from the plant ends with its time limit, because it may only be restarti
 
 from metrics.observation import NodeId
 from state.governor_inputs import Draft, NodeView
+from state.journal.moves import GONE
 from state.journal.records import NodeRecord
 from state.machine.event import EventKind
 from state.machine.server_machine import LEAVING, Stage
 from state.nodes.actions import zones
-from state.nodes.actions.verification import BACK_IN_SERVICE, DRAINED_BY_OTHERS, GONE, REWEIGHTED
+from state.nodes.actions.verification import BACK_IN_SERVICE, DRAINED_BY_OTHERS, REWEIGHTED
 
 GIVEN_BACK = "it could not be evicted, so its replacement was given up"
 

@@ -12,6 +12,7 @@ service enters SAFE_MODE instead, because its exit code reports the failure.
 
 from state.action import RESTART, Reply
 from state.governor_inputs import Draft, NodeView, known
+from state.journal.moves import GONE
 from state.journal.records import Intent, IntentKind, NodeRecord
 from state.machine.event import EventKind
 from state.machine.server_machine import Stage
@@ -31,7 +32,7 @@ _VERIFIED = {
     IntentKind.RESTORE: EventKind.RESTORATION_VERIFIED,
 }
 # The journal stores these reasons as codes, so they never change; `[stored_reasons]` in texts.toml words them.
-GONE, BACK_IN_SERVICE = "the node no longer exists", "the plant shows it in service"
+BACK_IN_SERVICE = "the plant shows it in service"
 DRAINED_BY_OTHERS = "the node was drained by others"
 REWEIGHTED = "an operator has changed the weights"
 RESTORED_BY_OTHERS = "the node was isolated, and others have restored it"

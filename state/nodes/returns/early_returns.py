@@ -37,15 +37,18 @@ def is_possible(draft: Draft, part: ServicePart, evidence: Evidence, early: Earl
 
 
 def carry_out(draft: Draft, returns: Iterable[EarlyReturn]) -> None:
-    """Start these returns, each for its first cause."""
+    """Start these returns, each for its first cause. A server on probation gets its full weight, and stays on it."""
     done = set[NodeId]()
     for server, cause, facts in sorted(returns, key=lambda early: early.cause.rank):
         if server in done:
             continue
         done.add(server)
-        record, reason = draft.state.nodes[server], cause.row.text.format_map(facts)
+        record = draft.state.nodes[server]
+        reason = cause.row.text.format_map(facts)
         if draft.state.stage_of(server) is Stage.PROBATION:
-            draft.record(EventKind.NODE_READMITTED, node=server, reason=reason, cause=cause.value, **facts)
+            if not draft.state.is_needed(server):
+                details = {"earned_share": 1.0, "reason": reason, "cause": cause.value, **facts}
+                draft.record(EventKind.PROBATION_ADVANCED, node=server, **details)
             continue
         if cause.row.ends_zone_shift and record.zone in draft.state.zones:
             zones.end(draft, record.zone, reason, left_alone_by=POLICY)

@@ -3,7 +3,7 @@
 It gets only a part of its usual load, where the balancer supports weights, and more as its requests prove good: see
 `metrics/fleet/probations.py`. Until it has all of them it counts as isolated for the budgets, and gets its full load
 where they would not allow one more isolated node. It also gets its full load if it stays undecided for long, but not
-while anything speaks against it. The probation continues either way.
+while anything speaks against it. So does a node that its service needs. The probation continues in all these cases.
 
 A long tick holds many requests, so with such ticks a probation ends once the node is clean with its full load.
 

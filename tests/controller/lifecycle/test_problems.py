@@ -23,7 +23,7 @@ from metrics.store.writer import StoreAccounts
 from state import action as cmd
 from state.action import ExemptionKind
 from state.exit_codes import ExitCode
-from state.journal.records import IsolationRequest, NodeRecord, NodeStatus
+from state.journal.records import IsolationRequest, NodeRecord
 from state.journal.repair_records import FailedProgram, RepairRecord, RepairStage
 from state.machine.event import Phase
 from state.nodes.guards.guards import Guard
@@ -153,11 +153,11 @@ def test_a_problem_is_reported_while_it_exists(alert):
     request = IsolationRequest("errors", 5.0, 65.0, "", "shop")
     state = {"blocked": {"c1": "budget_cluster"}} if alert == "IaceIsolationBlocked" else {}
     state |= {"requests": {"web-1": request}} if alert == "IaceApprovalWaiting" else {}
-    reduced = NodeRecord(NodeStatus.ISOLATED, 5.0, weight_share=0.1)
+    reduced = NodeRecord(5.0, weight_share=0.1)
     state |= {"nodes": {"web-1": reduced}} if alert == "IaceTrafficReduced" else {}
     if alert == "IaceRepairFailed":
         repair = RepairRecord("", RepairStage.NOT_HELPED, 5.0, failed_steps=1)
-        state = {"nodes": {"web-1": NodeRecord(NodeStatus.ISOLATED, 5.0)}, "repairs": {"web-1": repair}}
+        state = {"nodes": {"web-1": NodeRecord(5.0)}, "repairs": {"web-1": repair}}
     if alert == "IaceRepairProgramFailed":
         state = {"failed_programs": {"1/": FailedProgram("", 1, "web-1", "it ended with exit code 1", "", 5.0)}}
     causes = [{"value": "a", "text": "All 3 bad servers are in the zone a"}] if alert == "IaceCommonCause" else []

@@ -9,11 +9,12 @@ import time
 from pathlib import Path
 
 import pytest
+from server_records import with_isolations
 
 from controller.config import loader as configuration
 from controller.fleet.readmission_process import RELEASED, return_times
 from controller.loop.lifecycle.cleanup import ReadmissionProcess
-from state.journal.records import DurableState, NodeRecord, NodeStatus
+from state.journal.records import DurableState, NodeRecord
 from state.machine.state_machine import PhaseMachine
 from testbed.real.child_process import end, find
 from testbed.real.waiting import until
@@ -68,7 +69,8 @@ def configured(directory):
 def drained(limit_s):
     """The state of a controller that has isolated web1."""
     state = DurableState(PhaseMachine(daemon=True))
-    state.nodes["web1"] = NodeRecord(NodeStatus.ISOLATED, 0.0, until_s=limit_s)
+    state.nodes["web1"] = NodeRecord(0.0, until_s=limit_s)
+    with_isolations(state)
     return state
 
 

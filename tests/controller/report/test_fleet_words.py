@@ -7,6 +7,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 from rich.console import Console
+from server_records import with_isolations
 from statuses import durable_state, status_of
 from virtual_fleet import VirtualFleet
 
@@ -35,7 +36,8 @@ from metrics.fleet.assessor import FleetAssessor
 from metrics.kpi import FLEET_CATALOGUE
 from metrics.observation import BalancerNote
 from state.action import ExemptionKind, Refusal
-from state.journal.records import DurableState, Exemption, IsolationRequest, NodeRecord, NodeStatus, ZoneShift
+from state.journal.journal import restored
+from state.journal.records import DurableState, Exemption, IsolationRequest, NodeRecord, ZoneShift
 from state.machine.event import Event, EventKind, Phase
 from state.machine.state_machine import PhaseMachine
 from state.nodes.guards.guards import Guard
@@ -75,8 +77,8 @@ def assessment_after(ticks, **fleet):
 
 def state_of(assessment, nodes=None, wells=(), **fields):
     """The state after a turn of the daemon; `nodes` has the fields of their records."""
-    records = {name: NodeRecord(**own | {"status": NodeStatus(own["status"])}) for name, own in (nodes or {}).items()}
-    state = durable_state(nodes=records, wells=set(wells), **fields)
+    stored = restored(durable_state().as_plain() | {"nodes": nodes or {}}, daemon=True)
+    state = durable_state(nodes=stored.nodes, stages=stored.stages, wells=set(wells), **fields)
     durable = replace(state, machine=PhaseMachine(daemon=True, phase=Phase.GOVERNING))
     record = RunRecord(
         "run", "fleet", "fleet", 8, 1, 0, "none", 0, dry_run=False, catalogue=FLEET_CATALOGUE, wall_started=""
@@ -256,7 +258,8 @@ def test_a_scrape_has_the_cause_of_each_drain(config):
         "run", "fleet", "fleet", 8, 1, 0, "none", 0, dry_run=False, catalogue=FLEET_CATALOGUE, wall_started=""
     )
     state = DurableState(PhaseMachine(daemon=True))
-    state.nodes = {"s7": NodeRecord(NodeStatus.ISOLATED, 1.0), "s8": NodeRecord(NodeStatus.ISOLATED, 1.0, by="ada")}
+    state.nodes = {"s7": NodeRecord(1.0), "s8": NodeRecord(1.0, by="ada")}
+    with_isolations(state)
     for number, (node, by) in enumerate([("s7", "policy"), ("s8", "ada")]):
         data = {"node": node, "by": by, "components": {"errors": 0.1, "slow": 8.0}}
         record.events.append(Recorded(number, "", Event(EventKind.ISOLATION_INTENDED, 1.0, data)))

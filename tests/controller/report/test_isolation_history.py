@@ -12,9 +12,10 @@ from controller.replay.fleet import BadNodes, FleetReplay
 from controller.replay.shadow_governor import periods_out
 from controller.views.report.event_text import shown_kind, texts
 from controller.views.report.isolation_history import Ending, IsolationHistory
+from state.journal.moves import GONE
 from state.journal.records import EXPIRY
 from state.machine.event import Event, EventKind as E
-from state.nodes.actions.verification import BACK_IN_SERVICE, GONE
+from state.nodes.actions.verification import BACK_IN_SERVICE
 from state.nodes.guards import guards
 
 
@@ -40,6 +41,7 @@ ENDINGS = {
     Ending.BY_IACE: restored(),
     Ending.INEFFECTIVE: [NO_HELP, *restored()],
     Ending.HARMFUL: restored(harm_before_s=0.1, harm_after_s=2.0),
+    Ending.NEEDED: restored(cause="peer_lost"),
     Ending.BY_OPERATOR: restored(by="ann"),
     Ending.TIME_LIMIT: restored(by=EXPIRY),
     Ending.AT_BALANCER: [event(E.ISOLATION_EXPIRED, 200.0, reason=BACK_IN_SERVICE)],
@@ -56,6 +58,24 @@ def test_steps_are_one_isolation_whose_end_is_a_code(ending):
     assert [step.weight_share for step in isolation.steps] == [0.6, 0.3, None]
     assert (isolation.started_at_s, isolation.weight_share) == (100.0, None)
     assert (isolation.ending, isolation.ended_at_s) == (ending, ending and 200.0)
+
+
+@pytest.mark.parametrize(("verdict", "helped", "ending"), [(True, True, Ending.NEEDED), (None, False, Ending.HARMFUL)])
+def test_an_undo_stands_in_only_for_a_missing_verdict(verdict, helped, ending):
+    """The figures of the overload are kept either way."""
+    judged = replace(NO_HELP, data={**NO_HELP.data, "helped": verdict})
+    (isolation,) = IsolationHistory.of([*IN_STEPS, judged, *ENDINGS[Ending.HARMFUL]]).isolations
+    assert (isolation.helped, isolation.ending, isolation.undone_at_s) == (helped, ending, 199.0)
+
+
+def test_no_operator_is_blamed_for_a_time_limit_or_a_pod_that_was_given_back():
+    """The cause says how an isolation ended, whoever had ordered it."""
+    ordered = [*step(100.0), *restored(by="ann", cause="time_limit")]
+    intent, verified = step(300.0)
+    given_back = event(E.ISOLATION_EXPIRED, 400.0, reason="any", is_given_back=True)
+    pod = [replace(intent, data={**intent.data, "replaces_first": True}), verified, given_back]
+    isolations = IsolationHistory.of([*ordered, *pod]).isolations
+    assert [isolation.ending for isolation in isolations] == [Ending.TIME_LIMIT, Ending.ABANDONED]
 
 
 def test_every_ending_has_a_text():

@@ -13,19 +13,24 @@ from state.machine.event import Event, EventKind as E
 
 def isolated(by="policy"):
     data = {"key": "i", "node": "web1", "cluster": "all", "gravity": 3.0, "reason": "errors", "offence": 1}
-    return [Event(E.ISOLATION_INTENDED, 100.0, {**data, "components": {}, "until_s": 400.0, "by": by})]
+    return [
+        Event(E.ISOLATION_INTENDED, 100.0, {**data, "components": {}, "until_s": 400.0, "by": by}),
+        Event(E.ISOLATION_VERIFIED, 100.0, data),
+    ]
 
 
 def in_steps(*shares):
-    (first,) = isolated()
-    steps = [
-        {"key": f"i{number}", "weight_share": share, "is_next_step": number > 0} for number, share in enumerate(shares)
-    ]
-    return [Event(first.kind, first.at_s + number, {**first.data, **step}) for number, step in enumerate(steps)]
+    events = []
+    for number, share in enumerate(shares):
+        step = {"key": f"i{number}", "weight_share": share, "is_next_step": number > 0}
+        events += [Event(event.kind, event.at_s + number, {**event.data, **step}) for event in isolated()]
+    return events
 
 
-def abandoned(key):
-    return [Event(E.ACTION_ABANDONED, 110.0, {"key": key, "node": "web1", "reason": "nginx cannot be reloaded"})]
+def abandoned(events, **facts):
+    """These events, with the last step given up instead of verified."""
+    data = {"key": events[-1].data["key"], "node": "web1", "reason": "nginx cannot be reloaded", **facts}
+    return [*events[:-1], Event(E.ACTION_ABANDONED, 110.0, data)]
 
 
 def restored(at_s, by):
@@ -48,8 +53,10 @@ def found_in_service(at_s):
         pytest.param(isolated("bob") + restored(200.0, "ann"), 0, [], id="isolated by an operator"),
         pytest.param(in_steps(0.5, 0.1, None), 1, [], id="in three steps"),
         pytest.param(in_steps(0.5, None) + restored(200.0, "ann"), 1, ["a load test"], id="in steps, by an operator"),
-        pytest.param(in_steps(0.5, None) + abandoned("i1") + restored(200.0, "ann"), 1, ["a load test"], id="one step"),
-        pytest.param(isolated() + abandoned("i"), 0, [], id="never carried out"),
+        pytest.param(
+            abandoned(in_steps(0.5, None), stage="reduced") + restored(200.0, "ann"), 1, ["a load test"], id="one step"
+        ),
+        pytest.param(abandoned(isolated()), 0, [], id="never carried out"),
         pytest.param(restored(200.0, "ann"), 0, [], id="isolated before the report begins"),
     ],
 )
@@ -100,6 +107,19 @@ def test_the_report_names_harm_and_claims_no_benefit_then():
     assert "spared" not in text
 
 
+def test_the_report_shows_an_undo_beside_the_verdict():
+    """An isolation that had helped does not count as one that made users fare worse."""
+    at = "2026-01-31T12:00:00+00:00"
+    undo = {"harm": harm({"harm_before_s": 0.2, "harm_after_s": 3.1}), "undone_at": at}
+    isolation = {"node": "web1", "at": at, "by": "policy", "reason": "slow", "helped": True, **undo}
+    document = {"service": "shop", "mode": "act", "since": None, "isolated": [isolation], "would_isolate": []}
+    console = Console(file=io.StringIO(), width=300)
+    console.print(tables.reports([document], 1))
+    text = console.file.getvalue()
+    assert "that helped, until IACE undid it for an overload" in text
+    assert "fared worse" not in text
+
+
 @pytest.mark.parametrize("only_observes", [False, True])
 def test_only_a_report_on_an_observed_service_speaks_of_permission(only_observes):
     """A server that had to wait while IACE could act was not part of a dry run."""
@@ -113,6 +133,6 @@ def test_only_a_report_on_an_observed_service_speaks_of_permission(only_observes
 
 def test_a_lower_weight_in_place_of_a_drain_counts_as_kept_in_service():
     """The report names the limit that forbade the drain."""
-    (event,) = isolated()
+    event, _ = isolated()
     lowered = Event(event.kind, event.at_s, {**event.data, "weight_share": 0.1, "instead_of": "quorum"})
     assert [(item["node"], item["guard"]) for item in kept_in_service([event, lowered], str)] == [("web1", "quorum")]

@@ -9,6 +9,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 from prometheus_client.parser import text_string_to_metric_families as parse
+from server_records import in_stage, with_isolations
 from statuses import durable_state, status_of
 
 from controller.config.loader import load
@@ -32,11 +33,11 @@ from state.journal.records import (
     Intent,
     IntentKind,
     NodeRecord,
-    NodeStatus,
     ProposalRecord,
     ProposalStatus,
 )
 from state.machine.event import Event, EventKind, Phase
+from state.machine.server_machine import Stage
 from state.machine.state_machine import PhaseMachine
 from state.nodes.guards.guards import SAFETY_GUARDS
 from testbed.real.fleet_nodes import errors, seen
@@ -163,7 +164,8 @@ def test_the_first_blocked_wells_are_named(meter):
 def test_the_time_out_of_service_starts_with_the_isolation(meter):
     """Without an isolation by IACE it starts when the drain was first observed."""
     state = DurableState(PhaseMachine(daemon=False))
-    state.nodes = {"n1": NodeRecord(NodeStatus.ISOLATED, 2.0, isolated_s=2.0)}
+    state.nodes = {"n1": NodeRecord(2.0, isolated_s=2.0)}
+    with_isolations(state)
     isolated = np.array([True, False, False, True, True, True])
     for tick, active in (
         (10, isolated),
@@ -207,12 +209,8 @@ def test_nodes_are_counted_by_status(meter):
     active = np.array([True, True, True, False, True, True])
     assessment = assessed(observe(active=active), [0.1, 2.0, 2.0, 0.1, 0.1, 1.5])
     state = DurableState(PhaseMachine(daemon=False))
-    state.nodes = {
-        "n1": NodeRecord(NodeStatus.ISOLATING, 0.0),
-        "n4": NodeRecord(NodeStatus.PROBATION, 0.0),
-        "n5": NodeRecord(NodeStatus.HEALTHY, 0.0, offences=1),
-        "gone": NodeRecord(NodeStatus.ISOLATED, 0.0),
-    }
+    state.nodes = {node: NodeRecord(0.0, offences=1) for node in ("n1", "n4", "n5", "gone")}
+    state.stages = {"n4": in_stage(Stage.PROBATION), "gone": in_stage(Stage.DRAINED)}
     state.intents["key"] = Intent("key", IntentKind.ISOLATE, "n1", 0.0, 9.0)
     value = taken(meter, state=state, assessment=assessment)
     counts = {"healthy": 2, "suspect": 1, "isolating": 1, "isolated": 1, "probation": 1}
@@ -252,12 +250,12 @@ def test_tokens_and_transactions_are_summed_over_ticks(meter):
 def test_verified_isolations_are_counted_by_component(meter):
     """Each counts for the component with the largest share, and a failed one does not count."""
 
-    def intend(key, **components):
-        meter.event(Event(E.ISOLATION_INTENDED, 1.0, {"key": key, "components": components}))
+    def intend(key, node, **components):
+        meter.event(Event(E.ISOLATION_INTENDED, 1.0, {"key": key, "node": node, "components": components}))
 
-    intend("a", h=0.5, q=-3.0, k=0.1)
-    intend("b", h=2.0, q=0.3, k=0.1)
-    intend("c", h=0.0, q=0.3, k=1.6)
+    intend("a", "n1", h=0.5, q=-3.0, k=0.1)
+    intend("b", "n4", h=2.0, q=0.3, k=0.1)
+    intend("c", "n2", h=0.0, q=0.3, k=1.6)
     assert sum(meter.isolations.values()) == 0
     meter.event(Event(E.ISOLATION_VERIFIED, 2.0, {"key": "a", "node": "n1"}))
     meter.event(Event(E.ISOLATION_FAILED, 2.0, {"key": "b", "reason": "refused"}))

@@ -152,7 +152,7 @@ def test_a_drained_node_returns_after_its_back_off_without_evidence(stage, down)
     """It gets no requests, so it is judged on probation; a failing health check is no failure of the restoration."""
     stage.down |= {"n3"} if down else set()
     assert 58 <= stage.until(E.RESTORATION_VERIFIED) <= 61
-    assert stage.state.nodes["n3"].status is NodeStatus.PROBATION
+    assert stage.state.status_of("n3") is NodeStatus.PROBATION
     assert stage.of(E.RESTORATION_INTENDED)[0].data["reason"].startswith("was out for 60")
     stage.tick(60)
     assert_no_failure(stage)
@@ -278,7 +278,7 @@ def test_maintenance_interrupts_probation(stage, bad):
     stage.held.add("n3")
     stage.trusted[3] = False
     stage.tick(100)
-    assert (stage.state.nodes["n3"].status, stage.of(E.NODE_READMITTED)) == (NodeStatus.PROBATION, [])
+    assert (stage.state.status_of("n3"), stage.of(E.NODE_READMITTED)) == (NodeStatus.PROBATION, [])
     stage.held.clear()
     stage.trusted[3] = True
     if bad:
@@ -380,7 +380,7 @@ def test_an_isolated_server_returns_if_no_other_is_left(how):
     stage.tick()
     assert [event.data["node"] for event in stage.of(E.RESTORATION_INTENDED)] == ["n1"]
     stage.tick()
-    assert stage.state.nodes["n1"].status is NodeStatus.PROBATION
+    assert stage.state.status_of("n1") is NodeStatus.PROBATION
     if how == "down":  # it is still slow, so it is isolated again once others serve
         stage.trusted[1] = True
         stage.down.clear()

@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 from fleet_stage import FleetStage
 from night import at_night
+from server_records import with_isolations
 from virtual_fleet import ServerFault, SharedWork
 
 from metrics.errors import InvariantBreachError
@@ -14,7 +15,7 @@ from metrics.fleet.assessor import FleetAssessor
 from state import invariants
 from state.action import Isolate, Pause, Resume
 from state.governor_inputs import ServicePart, view_nodes
-from state.journal.records import IneffectiveIsolation, NodeRecord, NodeStatus
+from state.journal.records import IneffectiveIsolation, NodeRecord
 from state.machine.event import EventKind as E
 from state.nodes.effect.measured import healthy_share
 from state.nodes.guards.guards import Guard
@@ -249,7 +250,8 @@ def test_the_invariant_detects_a_repeated_ineffective_isolation():
     stage = FleetStage(10)
     stage.tick()
     stage.state.spared["s1"] = IneffectiveIsolation("shop", ["slow"], 0.0, 1e9, 0.1, 0.1, 0.05)
-    stage.state.nodes["s1"] = NodeRecord(NodeStatus.ISOLATED, 10.0, isolated_s=10.0, signals=["slow"])
+    stage.state.nodes["s1"] = NodeRecord(10.0, isolated_s=10.0, signals=["slow"])
+    with_isolations(stage.state)
     with pytest.raises(InvariantBreachError, match="ineffective_isolations_end"):
         invariants.check(stage.state, stage.governor.policies, stage.latest.topology, isolated=())
     stage.state.nodes["s1"].signals = ["errors", "slow"]

@@ -68,7 +68,7 @@ def test_a_failed_isolation_is_no_offence():
     stage.plant.replies = [Reply.REFUSED]
     stage.make_bad("n0")
     stage.until(E.ACTION_ABANDONED)
-    assert (stage.state.nodes["n0"].offences, stage.state.nodes["n0"].status) == (2, NodeStatus.PROBATION)
+    assert (stage.state.nodes["n0"].offences, stage.state.status_of("n0")) == (2, NodeStatus.PROBATION)
     assert stage.of(E.NODE_FLAPPING) == []
 
 
@@ -309,7 +309,7 @@ def test_an_isolated_node_that_reappears_keeps_its_record(restored, status):
     if restored:
         stage.plant.out.clear()
     stage.tick()
-    assert (stage.state.nodes["n11"].status, stage.state.nodes["n11"].offences) == (status, 1)
+    assert (stage.state.status_of("n11"), stage.state.nodes["n11"].offences) == (status, 1)
 
 
 def test_a_plant_that_shrinks_may_exceed_its_budget():
@@ -356,7 +356,7 @@ def test_an_action_that_is_not_sent_is_decided_again():
     assert stage.state.out_of_service() == {"n0"}
     stage.plant.obeys = True
     stage.until(E.RESTORATION_VERIFIED)
-    assert stage.state.nodes["n0"].status is NodeStatus.PROBATION
+    assert stage.state.status_of("n0") is NodeStatus.PROBATION
 
 
 @pytest.mark.parametrize("reply", [None, Reply.UNKNOWN, Reply.APPLIED])

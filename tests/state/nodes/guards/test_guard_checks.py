@@ -11,6 +11,7 @@ import numpy as np
 import pytest
 from cookie_site import FAULT_S, cookie_site, session_guard
 from governor_stage import topology_of
+from server_records import in_stage, with_isolations
 
 from controller.simulation.world import SimulatedServers, reading_of
 from metrics.figures import Account
@@ -24,11 +25,11 @@ from state.journal.records import (
     Intent,
     IntentKind,
     NodeRecord,
-    NodeStatus,
     PauseRecord,
     ServiceRecord,
 )
 from state.machine.event import Phase
+from state.machine.server_machine import Stage
 from state.machine.state_machine import PhaseMachine
 from state.nodes.capacity.room import Limit
 from state.nodes.capacity.watch import Choice
@@ -117,7 +118,7 @@ def isolation(
         best_share=lambda *_: Choice(0.0 if has_room else 1.0, limit, is_waiting=is_settling),
         may_serve_a_broken_client=lambda *_: may_be_client,
     )
-    draft = Draft(DurableState(PhaseMachine(daemon=True), **(state or {})), NOW_S)
+    draft = Draft(with_isolations(DurableState(PhaseMachine(daemon=True), **(state or {}))), NOW_S)
     budget = budget_state(policy, draft.state, part, assessed=servers, at_s=NOW_S)
     situation = Situation(policy, draft, part, evidence, capacity, budget, stopped_by)
     refusal = guards.forbid(Candidate(situation, 0, origin, follows_peer=follows_peer, replaces_first=replaces_first))
@@ -134,7 +135,7 @@ def flooded(for_s):
 
 def readmission(*, record=None, stopped_by=None, **facts):
     """The guard that refuses to readmit a server that has been out for a minute; None if all agree."""
-    record = NodeRecord(NodeStatus.ISOLATED, NOW_S - 60, isolated_s=NOW_S - 60, **(record or {}))
+    record = NodeRecord(NOW_S - 60, isolated_s=NOW_S - 60, **(record or {}))
     refusal = guards.forbid_return(ReturnCandidate("n0", record, IsolationPolicy(), NOW_S, stopped_by, **facts))
     return refusal and refusal.guard
 
@@ -167,12 +168,17 @@ def confirmation(*, bad_ticks, is_drifting=True, is_out_of_lock=False):
 
 
 def drained(count, *, first=1, ago_s=59.0):
-    record = NodeRecord(NodeStatus.ISOLATED, NOW_S - ago_s, isolated_s=NOW_S - ago_s)
+    record = NodeRecord(NOW_S - ago_s, isolated_s=NOW_S - ago_s)
     return {"state": {"nodes": {f"n{first + number}": record for number in range(count)}}}
 
 
 def on_probation(others):
-    return {"state": {"nodes": {**others["state"]["nodes"], "n0": NodeRecord(NodeStatus.PROBATION, NOW_S)}}}
+    return {
+        "state": {
+            "nodes": {**others["state"]["nodes"], "n0": NodeRecord(NOW_S)},
+            "stages": {"n0": in_stage(Stage.PROBATION)},
+        }
+    }
 
 
 def in_flight(node):
