@@ -348,7 +348,8 @@ class NodeView:
 
     def among(self, nodes: Iterable[NodeId]) -> NDArray[np.bool_]:
         """bool[N], the nodes with these names."""
-        index, mask = self.topology.index, np.zeros(len(self.topology.nodes), dtype=np.bool_)
+        index = self.topology.index
+        mask = np.zeros(len(self.topology.nodes), dtype=np.bool_)
         mask[[index[node] for node in nodes if node in index]] = True
         return mask
 

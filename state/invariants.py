@@ -120,7 +120,8 @@ def quorum_holds(
 ) -> str | None:
     """2: every cluster with isolated nodes keeps its quorum."""
     for cluster, count in _counted(_ours(state, topology), topology.cluster_of, topology, isolated).items():
-        left, quorum = int(topology.sizes[cluster]) - count, _policy_of_cluster(policies, topology, cluster).quorum
+        left = int(topology.sizes[cluster]) - count
+        quorum = _policy_of_cluster(policies, topology, cluster).quorum
         if left < quorum:
             return f"{topology.clusters[cluster]} keeps {left} nodes, quorum {quorum}"
     return None

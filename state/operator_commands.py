@@ -62,7 +62,8 @@ class ProposalGovernance:
 
     def advance(self, draft: Draft, tick: Assessed) -> None:
         """End proposals that are overdue or based on outdated parameters; verify settings after some time."""
-        state, self._latest = draft.state, tick
+        state = draft.state
+        self._latest = tick
         for record in list(state.proposals.values()):
             if record.open and record.overdue(draft.now_s):
                 _decide(draft, record, ProposalStatus.EXPIRED, records.EXPIRY, "its time limit has passed")
@@ -128,7 +129,8 @@ def _outdated(record: ProposalRecord, tick: Assessed) -> str | None:
 
 def _useless(record: ProposalRecord, tick: Assessed) -> str | None:
     """Why the model no longer expects its own proposal to help in the present environment, or None."""
-    environment, parameters = tick.assessment.environment, tick.parameters
+    environment = tick.assessment.environment
+    parameters = tick.parameters
     if record.direction != records.GRAY_BOX or environment is None or parameters is None:
         return None
     from metrics.haru.tuning import outlook  # noqa: PLC0415 - fleets do not load the model
@@ -195,7 +197,8 @@ class OperatorCommands:
 
     def take(self, draft: Draft, commanded: Commanded, allowed: AllowedActions) -> None:
         """Accept or refuse one command; the answer becomes part of the decision."""
-        command, key = cmd.described(commanded.command), commanded.key
+        command = cmd.described(commanded.command)
+        key = commanded.key
         previous = None if key is None or commanded.failed is not None else draft.state.commands.get(key)
         if previous is not None:
             if previous["asked"] == command:
@@ -265,7 +268,8 @@ class OperatorCommands:
         self._nodes.restart()
 
     def _pause(self, draft: Draft, command: cmd.Pause, commanded: Commanded, _allowed: AllowedActions) -> Answer:
-        state, lasts = draft.state, duration(command.for_s)
+        state = draft.state
+        lasts = duration(command.for_s)
         if command.service is not None:
             self._check_service(command.service)
             _check_duration(command.for_s, PAUSE_MAX_S, "a pause")
@@ -343,7 +347,9 @@ class OperatorCommands:
         return _accepted("SAFE_MODE has ended")
 
     def _isolate(self, draft: Draft, command: cmd.Isolate, commanded: Commanded, allowed: AllowedActions) -> Answer:
-        node, for_s, shortest_s = command.node, command.for_s, self._nodes.shortest_s
+        node = command.node
+        for_s = command.for_s
+        shortest_s = self._nodes.shortest_s
         self._check_node(node)
         _check(not self._nodes.drained_by_others(node), _drained_by_others_text(node), Guard.MAINTENANCE)
         if for_s is not None and not shortest_s <= for_s <= ISOLATION_MAX_S:
@@ -409,7 +415,8 @@ class OperatorCommands:
         return _accepted(f"{node} will be {first}repaired by {program}; it then {then}{others}")
 
     def _restore(self, draft: Draft, command: cmd.Restore, commanded: Commanded, allowed: AllowedActions) -> Answer:
-        node, state = command.node, draft.state
+        node = command.node
+        state = draft.state
         if node in state.hosts:
             bad_hosts.clear(draft, node, commanded.reason, left_alone_by=commanded.actor)
             return _accepted(f"{node} may get new pods again")
@@ -449,7 +456,8 @@ class OperatorCommands:
         evidence = self._nodes.unhealthy_reason(node)
         if evidence is None:
             return ""
-        record, previous = draft.state.nodes[node], draft.state.exemptions.get(node)
+        record = draft.state.nodes[node]
+        previous = draft.state.exemptions.get(node)
         if self._nodes.looks_bad(node) and record.by == POLICY and record.offences > 0:
             # The operator overrules the isolation, so it does not count as an offence.
             draft.record(EventKind.OFFENCE_FORGIVEN, node=node, offences=record.offences - 1, by=commanded.actor)
@@ -494,7 +502,8 @@ class OperatorCommands:
     def _decide_proposal(
         self, draft: Draft, command: cmd.DecideProposal, commanded: Commanded, _allowed: AllowedActions
     ) -> Answer:
-        subject, record = f"proposal {command.proposal}", draft.state.proposals.get(command.proposal)
+        subject = f"proposal {command.proposal}"
+        record = draft.state.proposals.get(command.proposal)
         if record is None or not record.awaits_decision(draft.now_s):
             status = "there is no proposal with that id" if record is None else f"it is {record.status_at(draft.now_s)}"
             raise _RefusedError(f"{subject} cannot be decided: {status}")
@@ -532,7 +541,8 @@ def _check_guards(refusal: Refusal | None, state: DurableState) -> None:
     """Refuse the command if a guard refuses its action."""
     if refusal is None:
         return
-    text, advice = f"guard {refusal.guard} forbids it", _advice(state, refusal)
+    text = f"guard {refusal.guard} forbids it"
+    advice = _advice(state, refusal)
     if refusal.guard == Guard.STATE and state.phase is not Phase.SAFE_MODE:
         text = advice
     elif advice:

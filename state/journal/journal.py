@@ -46,7 +46,8 @@ def restored(plain: Mapping[str, Any], *, daemon: bool) -> DurableState:
         raise BadDataError(f"a snapshot in the journal cannot be read: it lacks {', '.join(sorted(missing))}")
     try:
         values = with_stages(plain)
-        phase, came_from = Phase(values.pop("phase")), Phase(values.pop("came_from"))
+        phase = Phase(values.pop("phase"))
+        came_from = Phase(values.pop("came_from"))
         values["commands"] = {raw["key"]: {k: v for k, v in raw.items() if k != "key"} for raw in values["commands"]}
         values["proposals"] = {raw["id"]: raw for raw in values["proposals"]}
         values["spared"] = values.pop("left_in", {})
@@ -151,7 +152,8 @@ class Journal:
         self.path = path
         self.failures = 0
         self._has_reserve = False
-        self._tip, self._epoch = Tip(0, GENESIS), 0
+        self._tip = Tip(0, GENESIS)
+        self._epoch = 0
         if read_only and not path.exists():
             raise BadDataError(f"no journal at {path}: name the run with --run, or the data directory with --data-dir")
         if not read_only:
@@ -181,7 +183,9 @@ class Journal:
         """
         if epoch < self._epoch:
             raise errors.InvariantBreachError("epochs_never_decrease", f"epoch {epoch} after epoch {self._epoch}")
-        entries, rows, tip = [], [], self._tip
+        entries = []
+        rows = []
+        tip = self._tip
         for event in events:
             body = event.canonical()
             seq = tip.seq + 1
@@ -198,7 +202,8 @@ class Journal:
             except errors.IaceError:
                 self.failures += 1
                 raise
-            self._tip, self._epoch = tip, epoch
+            self._tip = tip
+            self._epoch = epoch
         return entries
 
     def entries(self, start: int = 1) -> Iterator[Entry]:
@@ -210,7 +215,8 @@ class Journal:
         base, previous = self._base()
         if start > self._tip.seq:
             return
-        expected, epoch = max(start, base + 1), 0
+        expected = max(start, base + 1)
+        epoch = 0
         if expected > base + 1:
             previous = self._hash_of(expected - 1)
         while rows := self._rows(expected):
@@ -265,7 +271,9 @@ class Journal:
         start = source._base()[0] + 1
         while rows := source._rows(start):
             self._write(rows)
-            start, self._tip, self._epoch = rows[-1][0] + 1, Tip(rows[-1][0], rows[-1][4]), rows[-1][1]
+            start = rows[-1][0] + 1
+            self._tip = Tip(rows[-1][0], rows[-1][4])
+            self._epoch = rows[-1][1]
         return count
 
     # Storage: a journal that is not kept in SQLite overrides these methods, `note`, `noted` and `notes`.
@@ -450,7 +458,9 @@ def recover(journal: Journal, *, daemon: bool) -> Recovered:
     Raises:
         BadDataError: it is broken, contradicts itself, or begins in the middle without a snapshot.
     """
-    state, at_s, snapshots = DurableState(PhaseMachine(daemon=daemon)), None, []
+    state = DurableState(PhaseMachine(daemon=daemon))
+    at_s = None
+    snapshots = []
     for entry in journal.entries():
         event = entry.event
         if event.kind is EventKind.SNAPSHOT:

@@ -489,7 +489,10 @@ class ProposalRecord:
 
     def move(self, status: ProposalStatus, at_s: float, *, actor: str, reason: str) -> None:
         """Set its status, or update the reason for the present one."""
-        self.status, self.since_s, self.by, self.reason = status, at_s, actor, reason
+        self.status = status
+        self.since_s = at_s
+        self.by = actor
+        self.reason = reason
         if status is ProposalStatus.APPROVED:
             self.approved_by = actor
 

@@ -49,7 +49,8 @@ _BY_VERDICT = {
 
 def observed_status(state: DurableState, view: NodeView | None, policies: ServicePolicies, errors_max: float) -> Status:
     """The status at a tick that the governor has not decided on, and so without refusals of servers."""
-    keeper, allowed = StatusKeeper(policies, None), AllowedActions(armed=False)
+    keeper = StatusKeeper(policies, None)
+    allowed = AllowedActions(armed=False)
     return keeper.status(Draft(state, 0.0), view, allowed, errors_max, foresee=lambda _server: None)
 
 
@@ -82,7 +83,9 @@ class StatusKeeper:
 
     def keep(self, draft: Draft) -> None:
         """Keep the first refusal of each server and group in a tick's decision."""
-        self._of_isolations, self._of_returns, self._is_outdated = {}, {}, False
+        self._of_isolations = {}
+        self._of_returns = {}
+        self._is_outdated = False
         self._of_repairs = {}
         self._of_sessions = {refusal.subject: refusal for refusal in draft.noted if refusal.rule == MOVE_SESSIONS}
         for refusal in (*draft.refusals, *draft.noted):
@@ -137,7 +140,9 @@ class StatusKeeper:
 
     def _servers(self, draft: Draft, view: NodeView, foresee: Foresight) -> dict[NodeId, ServerStatus]:
         """The servers of the tick that are neither simply healthy nor simply without data, as thousands may be."""
-        state, score, failing = draft.state, view.findings.shown_scores(), view.findings.failing_nodes()
+        state = draft.state
+        score = view.findings.shown_scores()
+        failing = view.findings.failing_nodes()
         recorded = [*state.nodes, *state.wells, *state.blocked, *state.exemptions, *state.requests]
         recorded += [node for node, repair in state.repairs.items() if repair.stage in UNDER_WAY]
         is_notable = view.among([*recorded, *self._of_isolations, *self._of_sessions])
@@ -199,7 +204,8 @@ class StatusKeeper:
         topology = view.topology
         outages = {fault.service: fault for fault in view.findings.outages(errors_max)}
         releases = {fault.service: fault for fault in view.findings.releases()}
-        bad_groups, storms = self._bad_groups(draft, view), self._storms(view)
+        bad_groups = self._bad_groups(draft, view)
+        storms = self._storms(view)
         problems: dict[ServiceState, Mapping[ServiceId, object]] = {
             ServiceState.OUTAGE: outages,
             ServiceState.RELEASE_FAILING: releases,
@@ -253,7 +259,8 @@ class StatusKeeper:
         return frozenset(view.topology.clusters[number] for number in numbers.tolist())
 
     def _bad_groups(self, draft: Draft, view: NodeView) -> dict[ServiceId, dict[str, Refusal | None]]:
-        topology, by_service = view.topology, dict[ServiceId, dict[str, Refusal | None]]()
+        topology = view.topology
+        by_service = dict[ServiceId, dict[str, Refusal | None]]()
         at_fault = {*draft.state.wells, *draft.state.blocked}
         for number, group in enumerate(topology.clusters if at_fault else ()):
             if group in at_fault:
@@ -264,7 +271,8 @@ class StatusKeeper:
     def _storms(self, view: NodeView) -> dict[ServiceId, list[NodeId]]:
         if self._detector is None:
             return {}
-        topology, by_service = view.topology, dict[ServiceId, list[NodeId]]()
+        topology = view.topology
+        by_service = dict[ServiceId, list[NodeId]]()
         in_storm = np.flatnonzero(self._detector.looking_bad & self._detector.in_storm)
         for index in worst_first(in_storm, view.findings.score):
             by_service.setdefault(topology.services[topology.service_of[index]], []).append(topology.nodes[index])

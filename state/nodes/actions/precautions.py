@@ -41,10 +41,13 @@ class Precautions:
 
     def propose(self, situation: Situation) -> None:
         """Take a precaution if a single node shows a sign, and the guards would allow its drain."""
-        draft, part, view = situation.draft, situation.part, situation.part.view
+        draft = situation.draft
+        part = situation.part
+        view = situation.part.view
         if not situation.policy.takes_precautions or not self._is_due(situation):
             return
-        signs, detector = view.findings.counts.early_signs, situation.evidence.detector
+        signs = view.findings.counts.early_signs
+        detector = situation.evidence.detector
         suspects = np.flatnonzero(part.of(view.among(signs) | detector.looking_bad)).tolist()
         if len(suspects) != 1 or not detector.assessed_nodes[suspects[0]]:
             return
@@ -60,7 +63,9 @@ class Precautions:
 
     def test_queues(self, situation: Situation) -> None:
         """Halve the weight of the worst slow node whose queue may be chance, if its peers can take the requests."""
-        draft, view, detector = situation.draft, situation.part.view, situation.evidence.detector
+        draft = situation.draft
+        view = situation.part.view
+        detector = situation.evidence.detector
         suspects = np.flatnonzero(situation.part.of(detector.maybe_queued() & view.among(view.servers.adjustable)))
         if not situation.policy.takes_precautions or not suspects.size:
             return
@@ -88,7 +93,8 @@ class Precautions:
 
     def _is_due(self, situation: Situation) -> bool:
         """Whether all nodes of the service have their usual weights, and no recent precaution was in vain."""
-        state, (node, taken_s) = situation.draft.state, self._latest
+        state = situation.draft.state
+        (node, taken_s) = self._latest
         if any(map(state.is_withheld, situation.part.nodes(state))):
             return False
         was_isolated = node in state.nodes and state.nodes[node].isolated_s >= taken_s
@@ -116,7 +122,8 @@ def end_in_surge(draft: Draft, view: NodeView, workload: Workload) -> None:
             continue
         group = view.group_of(view.topology.index[node])
         peers = group & view.active & ~view.among([node])
-        latest, usual = workload.typical(peers), workload.usual(peers)
+        latest = workload.typical(peers)
+        usual = workload.usual(peers)
         if latest is None or usual is None or not workload.is_surging(group):
             continue
         if latest.open > IDLE_MAX and latest.duration_s > WORSE * usual.duration_s:
@@ -133,7 +140,8 @@ def replied(draft: Draft, key: str, reply: Reply, reason: str) -> None:
 
 def _share(drain: Candidate) -> float | None:
     """The share of its requests that a node keeps; None if it would be so large that nothing is gained."""
-    situation, view = drain.situation, drain.view
+    situation = drain.situation
+    view = drain.view
     usual = situation.evidence.workload.usual(view.among([drain.server]))
     if drain.server not in view.servers.adjustable or usual is None or not usual.started:
         return None

@@ -14,7 +14,7 @@ from metrics.observation import NodeId
 from state.governor_inputs import Draft, NodeView
 from state.journal.records import DurableState
 from state.machine.event import EventKind
-from state.nodes.capacity.room import UNKNOWN_MORE, Limit
+from state.nodes.capacity.room import RISE_MIN, Limit
 from state.nodes.evidence.workload import USELESS_ERRORS
 from state.nodes.guards import guards
 from state.nodes.guards.candidate import Candidate
@@ -57,4 +57,4 @@ def _have_room(drain: Candidate) -> bool:
     situation = drain.situation
     room = situation.capacity.room(situation.draft, drain.view, drain.index, situation.budget.out)
     peers = int((drain.view.active & drain.view.group_of(drain.index) & ~situation.budget.out).sum()) - 1
-    return room.limit is Limit.NONE or (room.unnoticed == 0.0 and peers * min(UNKNOWN_MORE.values()) >= 1.0)
+    return room.limit is Limit.NONE or (room.unnoticed == 0.0 and peers * RISE_MIN >= 1.0)

@@ -79,7 +79,8 @@ class SessionWatch:
         drain = Candidate(replace(situation, policy=situation.policy.if_weights_fail), index, Origin.SESSIONS)
         if node in draft.state.in_flight():
             return None
-        decided, progress.decided = progress.decided, None
+        decided = progress.decided
+        progress.decided = None
         if decided and _can_close(drain):
             self._move(draft, node, decided)
         elif draft.now_s - progress.tried_at >= RETRY_S and (sessions := _staying(drain, progress)):

@@ -104,11 +104,14 @@ class ActionVerification:
 
     def _has_ended(self, draft: Draft, view: NodeView, intent: Intent) -> bool:
         """Complete an action if its effect is visible or overdue; returns whether it has ended."""
-        key, admitted, isolates = intent.key, view.is_admitted(intent.node), intent.kind is IntentKind.ISOLATE
+        key = intent.key
+        admitted = view.is_admitted(intent.node)
+        isolates = intent.kind is IntentKind.ISOLATE
         observed_for_s = self._replies.observed_for_s(key, draft.now_s, view.received_s)
         if observed_for_s is None:
             return False
-        record, is_restoration = draft.state.nodes[intent.node], intent.kind is IntentKind.RESTORE
+        record = draft.state.nodes[intent.node]
+        is_restoration = intent.kind is IntentKind.RESTORE
         is_further_step = isolates and draft.state.stage_of(intent.node) is Stage.REDUCED
         is_shown = _is_shown(view, intent, record, is_further_step=is_further_step)
         self._defer_if_blocked(view, intent)

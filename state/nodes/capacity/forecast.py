@@ -50,8 +50,9 @@ class Past(NamedTuple):
 
         No queue explains that. The requests are lighter now, as in a scan for missing pages.
         """
-        rate, is_open = self.rate[-WINDOWS_MIN:].mean(), self.open[-WINDOWS_MIN:].mean()
-        is_other = (HARM_TIMES * self.rate < rate) & (self.open / self.rate > HARM_TIMES * is_open / rate)
+        rate = self.rate[-WINDOWS_MIN:].mean()
+        open_requests = self.open[-WINDOWS_MIN:].mean()
+        is_other = (HARM_TIMES * self.rate < rate) & (self.open / self.rate > HARM_TIMES * open_requests / rate)
         is_other[-WINDOWS_MIN:] = False
         return Past(self.rate[~is_other], self.open[~is_other], self.servers[~is_other], self.window_s)
 
@@ -117,7 +118,9 @@ def fit(past: Past, usual_rate: float, request_limit: float | None = None) -> Gu
     With a `request_limit`, the balancer sends a server only so many requests at a time, and queues the others itself.
     """
     before = past.open[:-1]
-    rate, seen, servers = past.rate[1:], past.open[1:], past.servers[1:]
+    rate = past.rate[1:]
+    seen = past.open[1:]
+    servers = past.servers[1:]
     durations_s = np.sort(seen / rate)
     is_shared = np.equal(_UNEVEN, min(UNEVENNESS)) & bool(request_limit)  # short queues may then be one queue
     guesses = Guesses(

@@ -69,8 +69,8 @@ class Group(NamedTuple):
 
     def demand(self, repeated: float) -> float:
         """Return the requests a second of users, without the second tries for a `repeated` share of errors."""
-        started, _, errors, is_open = self._recent[:, ::-1]
-        is_given_up = is_open > PATIENCE_S * started
+        started, _, errors, open_requests = self._recent[:, ::-1]
+        is_given_up = open_requests > PATIENCE_S * started
         second_tries = np.where(is_given_up, RETRIED * started, repeated * np.minimum(errors, started))
         rates = np.nansum(started - second_tries * ~self.is_peer, axis=1)
         rates = rates[rates > 0.0] if rates.any() else np.array([1e-3])
@@ -93,13 +93,15 @@ class Group(NamedTuple):
         servers = is_known.sum(axis=1)
         if np.count_nonzero(servers) < WINDOWS_MIN or not rates.any():
             return None
-        rate, ended, errors, is_open = self.past.sum(axis=2, where=is_known)[:, servers > 0] / servers[servers > 0]
-        past = Past(rate, is_open, servers[servers > 0], self.window_s).comparable()
+        rate, ended, errors, open_requests = (
+            self.past.sum(axis=2, where=is_known)[:, servers > 0] / servers[servers > 0]
+        )
+        past = Past(rate, open_requests, servers[servers > 0], self.window_s).comparable()
         return Peers(
             guesses=forecast.fit(past, demand / self.size, self.request_limit),
             part=float(rates[fills_first].mean() / rates.sum()),
-            open_now=float(is_open[-1]),
-            cost_now_s=Work(rate[-1], ended[-1], errors[-1], is_open[-1]).harm_s,
+            open_now=float(open_requests[-1]),
+            cost_now_s=Work(rate[-1], ended[-1], errors[-1], open_requests[-1]).harm_s,
             failed=float(errors[-WINDOWS_MIN:].sum() / rate[-WINDOWS_MIN:].sum()),
             horizon_s=HORIZON_S + 2.0 * self.tick_s,
             is_seen_promptly=self.is_seen_promptly,

@@ -19,8 +19,11 @@ BUSY_SAFE = 0.85  # the same if IACE would see an overload late, or could not un
 DOUBT = 0.25  # the probability with which their capacity may be lower than IACE assumes for that
 MANY_OPEN = 32.0  # requests of a server, from which it shows no queue until it is full
 WORSE = 1.25  # the ratio of two costs that users notice
-# With unknown load, the part by which the peers' requests may rise, by the share that fails at the bad server.
-UNKNOWN_MORE = {0.0: 0.05, 0.5: 0.12, 0.9: 0.2}
+# With unknown load, the part by which the peers' requests may rise.
+RISE_MIN = 0.05
+RISE_USUAL = 0.12
+RISE_MAX = 0.2
+RISE_BY_FAILED_SHARE = {0.0: RISE_MIN, 0.5: RISE_USUAL, 0.9: RISE_MAX}  # of the bad server's requests
 
 SHARES = np.append(np.linspace(0.0, 0.8, 17).round(2), 1.0)  # a smaller step is lost in the noise
 
@@ -64,8 +67,8 @@ def by_forecast(peers: Peers, rates: Floats, costs_s: Floats, present_rate: floa
     for_good = _lowest_share(busy <= BUSY_SAFE)
     needed = _lowest_share(busy <= BUSY_MAX) if peers.is_seen_promptly else for_good
     if peers.open_now > MANY_OPEN and peers.capacity(1.0 - DOUBT) > WORSE * peers.capacity(DOUBT):
-        _, more, _ = UNKNOWN_MORE.values()  # their load is as good as unknown, and only a step can show it
-        needed = min(needed, _lowest_share(rates <= (1.0 + more) * present_rate))
+        # Their load is as good as unknown, and only a step can show it.
+        needed = min(needed, _lowest_share(rates <= (1.0 + RISE_USUAL) * present_rate))
     unnoticed = max(for_good, _lowest_share(costs_s <= WORSE * costs_s[-1]))
     return _with_queues(needed, for_good, unnoticed)
 
@@ -83,15 +86,16 @@ def with_unknown_load(peers: int, missing: float, failed: float | None, *, has_w
     this one; that is None if it is only slow, or healthy. The highest rise is only for a server without a weight,
     where the alternative is to do nothing.
     """
-    least, usual, _ = UNKNOWN_MORE.values()
-    more = usual if failed is None else float(np.interp(failed, list(UNKNOWN_MORE), list(UNKNOWN_MORE.values())))
+    rise = RISE_USUAL
+    if failed is not None:
+        rise = float(np.interp(failed, list(RISE_BY_FAILED_SHARE), list(RISE_BY_FAILED_SHARE.values())))
 
-    def needed(more: float) -> float:
-        share = (1.0 + missing - more * peers) / (1.0 - RETRIED * (failed or 0.0))
+    def needed(rise: float) -> float:
+        share = (1.0 + missing - rise * peers) / (1.0 - RETRIED * (failed or 0.0))
         return float(np.clip(math.ceil(100.0 * share - ROUNDING) / 100.0, 0.0, 1.0))
 
-    for_good = needed(min(more, usual))
-    return Room(Limit.UNKNOWN_LOAD, for_good if has_weight else needed(more), for_good, needed(least))
+    for_good = needed(min(rise, RISE_USUAL))
+    return Room(Limit.UNKNOWN_LOAD, for_good if has_weight else needed(rise), for_good, needed(RISE_MIN))
 
 
 def allows_restart_with_unknown_load(peers: int, missing: float) -> bool:
@@ -99,7 +103,7 @@ def allows_restart_with_unknown_load(peers: int, missing: float) -> bool:
 
     They get the highest rise, because it is brief, and the alternative is to leave a bad server without its repair.
     """
-    return 1.0 + missing <= max(UNKNOWN_MORE.values()) * peers + ROUNDING
+    return 1.0 + missing <= RISE_MAX * peers + ROUNDING
 
 
 def _with_queues(needed: float, needed_for_good: float, unnoticed: float) -> Room:

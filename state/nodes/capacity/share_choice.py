@@ -11,17 +11,20 @@ from typing import NamedTuple
 
 import numpy as np
 
-from metrics.observation import Floats
+from metrics.observation import Bools, Floats
 from state.nodes.capacity.bad_server import BadServer
 from state.nodes.capacity.peers import HORIZON_S, RETRIED, Group, Peers
-from state.nodes.capacity.room import SHARES, UNKNOWN_MORE, WORSE, Limit, Room, by_forecast
+from state.nodes.capacity.room import RISE_USUAL, SHARES, WORSE, Limit, Room, by_forecast
 from state.nodes.evidence.workload import HARM_TIMES
 
 RISK = 0.5  # up to this share of their response time, a longer wait at the peers counts twice
 # The prices of a change and of a withheld server, as shares of the cost of one server's requests.
 CHANGE_PRICE = 0.1
 WITHHELD_PRICE = 0.15
-FULL = -2  # the place of the full share in the arrays of an `Outlook`
+# Places in the arrays of an `Outlook`.
+DRAIN = 0
+LOWEST_WEIGHT = 1
+FULL = -2
 PRESENT = -1
 
 
@@ -108,28 +111,20 @@ def best_share(outlook: Outlook, lowest: float, *, has_weight: bool, is_cautious
     is clearly better than the lowest weight, which can be corrected and shows its recovery. If the peers have room for
     good, a drain takes the place of the lowest weight.
     """
-    shares, costs_s = outlook.shares, outlook.costs_s
-    present = float(shares[PRESENT])
     if outlook.peers_s[FULL] > outlook.peers.guesses.patience_s / 2.0:  # so many users give up that nothing is gained
         return 1.0
-    has_capacity = outlook.peers_rates <= outlook.peers.capacity(doubt=0.5)
-    is_possible = (shares >= min(outlook.room.needed, present)) & (has_capacity | (not has_weight))
-    is_far_better = HARM_TIMES * costs_s < costs_s[FULL]
-    if is_cautious:
-        is_possible &= is_far_better | (shares >= present)
-    elif outlook.room.limit is not Limit.NEARLY_FULL:
-        _, more, _ = UNKNOWN_MORE.values()
-        is_small_step = outlook.peers_rates <= (1.0 + more) * outlook.peers_rates[PRESENT]
-        is_better = has_capacity & ((1.0 + CHANGE_PRICE) * costs_s < costs_s[PRESENT])
-        is_possible |= is_small_step & (is_better | is_far_better) if has_weight else is_better
-    is_possible &= (shares >= min(lowest, present)) & (has_weight | (shares % 1.0 == 0.0))
-    if has_weight and not outlook.room.allows(0.0, is_reversible=False):
-        is_possible[0] &= is_far_better[0] or costs_s[1] > WORSE * costs_s[0]
-    elif is_possible[0]:
-        is_possible[1] = False
-    is_possible[FULL] = True
-    price_s = CHANGE_PRICE / outlook.size * costs_s[PRESENT] * (shares != present)
-    return float(shares[np.argmin(np.where(is_possible, costs_s + price_s, np.inf))])
+    shares = outlook.shares
+    present = float(shares[PRESENT])
+    is_allowed = shares >= min(lowest, present)
+    can_be_set = has_weight | (shares == 0.0) | (shares == 1.0)
+    is_bearable = _is_bearable(outlook, has_weight=has_weight, is_cautious=is_cautious)
+    is_possible = is_allowed & can_be_set & is_bearable
+    is_outranked = _is_outranked(outlook, has_weight=has_weight, may_drain=bool(is_possible[DRAIN]))
+    is_candidate = is_possible & ~is_outranked
+    is_candidate[FULL] = True
+    change_price_s = CHANGE_PRICE / outlook.size * outlook.costs_s[PRESENT] * (shares != present)
+    costs_s = np.where(is_candidate, outlook.costs_s + change_price_s, np.inf)
+    return float(shares[np.argmin(costs_s)])
 
 
 def is_worth_undoing(outlook: Outlook, share: float) -> bool:
@@ -138,7 +133,8 @@ def is_worth_undoing(outlook: Outlook, share: float) -> bool:
     A queue by chance looks like the beginning of an overload. So a request at the fullest peers must already cost as
     much as it would with the full share, or a quarter of the users' patience.
     """
-    peers, costs_s = outlook.peers, outlook.costs_s
+    peers = outlook.peers
+    costs_s = outlook.costs_s
     has_begun = peers.cost_now_s >= min(costs_s[FULL], peers.guesses.patience_s / 4.0)
     return bool(has_begun and costs_s[PRESENT] >= (1.0 + CHANGE_PRICE) * outlook.cost_s(share))
 
@@ -171,6 +167,43 @@ def is_worth_moving(outlook: Outlook, rate: float, saved_s: float) -> bool:
     peers_s = outlook.peers.cost_s(rates)
     before_s, after_s = _with_risk(peers_s, peers_s[0])
     return outlook.room.allows(0.0, is_reversible=False) and bool(rate * saved_s > rates[1] * (after_s - before_s))
+
+
+def _is_bearable(outlook: Outlook, *, has_weight: bool, is_cautious: bool) -> Bools:
+    """For each share, whether the users' gain justifies the peers' load; see the table of `best_share`."""
+    shares = outlook.shares
+    has_capacity = outlook.peers_rates <= outlook.peers.capacity(doubt=0.5)
+    keeps_needed_share = shares >= min(outlook.room.needed, shares[PRESENT])
+    has_room = keeps_needed_share & has_capacity if has_weight else keeps_needed_share
+    is_far_better = _is_far_better(outlook)
+    if is_cautious:
+        is_lower = shares < shares[PRESENT]
+        return np.asarray(has_room & (is_far_better | ~is_lower))
+    if outlook.room.limit is Limit.NEARLY_FULL:
+        return np.asarray(has_room)
+    is_better = (1.0 + CHANGE_PRICE) * outlook.costs_s < outlook.costs_s[PRESENT]
+    gains_within_capacity = is_better & has_capacity
+    if not has_weight:
+        return np.asarray(has_room | gains_within_capacity)
+    is_small_step = outlook.peers_rates <= (1.0 + RISE_USUAL) * outlook.peers_rates[PRESENT]
+    is_worth_a_step = is_small_step & (gains_within_capacity | is_far_better)
+    return np.asarray(has_room | is_worth_a_step)
+
+
+def _is_outranked(outlook: Outlook, *, has_weight: bool, may_drain: bool) -> Bools:
+    """For each share, whether it is a drain that gives way to the lowest weight, or the reverse."""
+    is_outranked = np.zeros(len(outlook.shares), np.bool_)
+    has_busy_peers = not outlook.room.allows(0.0, is_reversible=False)
+    if has_weight and has_busy_peers:
+        beats_lowest_weight = outlook.costs_s[LOWEST_WEIGHT] > WORSE * outlook.costs_s[DRAIN]
+        is_outranked[DRAIN] = not (beats_lowest_weight or _is_far_better(outlook)[DRAIN])
+    else:
+        is_outranked[LOWEST_WEIGHT] = may_drain
+    return is_outranked
+
+
+def _is_far_better(outlook: Outlook) -> Bools:
+    return np.asarray(HARM_TIMES * outlook.costs_s < outlook.costs_s[FULL])
 
 
 def _with_risk(peers_s: Floats, usual_s: float) -> Floats:

@@ -70,7 +70,9 @@ class Surroundings:
         A suspect that gives as many good answers as the others still counts, because that is how an overload begins.
         Where clients stay with their server, so does a confirmed one: its slowness may be a client's.
         """
-        view, detector, workload = self.view, self.evidence.detector, self.evidence.workload
+        view = self.view
+        detector = self.evidence.detector
+        workload = self.evidence.workload
         peers = self._members & view.active & ~view.reduced
         peers[self.index] = False
         for other in np.flatnonzero(peers).tolist():
@@ -138,7 +140,8 @@ class Surroundings:
         `leastconn` and `least_time` do that. A client with many failing requests only adds these. So the peers must
         also have lost requests, or the server must lack good answers.
         """
-        work, peer = self.work, self.evidence.workload.typical(self.peers)
+        work = self.work
+        peer = self.evidence.workload.typical(self.peers)
         if work is None or peer is None or self.usual is None or self.view.keeps_clients(self.node):
             return False
         is_no_client = peer.started < FEWER * self.usual.started or work.good_rate < FEWER * peer.good_rate
@@ -202,7 +205,8 @@ class Surroundings:
 
     def group(self, with_slow_clients: Collection[NodeId] = ()) -> Group:
         """Return the recent work of its group. Long requests at these peers are a client's, and show no queue."""
-        workload, members = self.evidence.workload, self._members
+        workload = self.evidence.workload
+        members = self._members
         even_rate = workload.demand(members) / self._size
         elsewhere = sum(
             min(self._share_of(other) * even_rate, work.started)
@@ -225,7 +229,8 @@ class Surroundings:
 
     def _past(self, with_slow_clients: Collection[NodeId]) -> Floats:
         """The work of the group in consecutive windows. After a restart, the baseline stands in for the first ones."""
-        workload, members = self.evidence.workload, self._members
+        workload = self.evidence.workload
+        members = self._members
         past = workload.windows(members)
         started, _, _, open_requests = past
         column = int(np.count_nonzero(members[: self.index]))
@@ -270,7 +275,8 @@ class Surroundings:
         return [counts for counts in self._failure_signals.values() if not counts.is_waiting]
 
     def _share_of(self, index: int) -> float:
-        state, view = self.draft.state, self.view
+        state = self.draft.state
+        view = self.view
         node = view.topology.nodes[index]
         record = state.nodes.get(node)
         if not view.active[index] or (self.leaving is not None and self.leaving[index] and index != self.index):

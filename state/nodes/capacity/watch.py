@@ -1,9 +1,22 @@
 """Answers all questions about the capacity of one service: by `room.py` what fits, by `share_choice.py` what is best.
 
+The first of five cases that applies decides a bad server's share, and `CapacityWatch._case` names it:
+
+| case | when | the server gets |
+|---|---|---|
+| idle peers | they would hardly queue with all requests, or capacity is not checked | the lowest share |
+| gauge | `load_max` is set, so the guard `load` reads a gauge | the lowest share |
+| short queue | it loses requests, and even single workers would keep up | the lowest share |
+| unknown load | the peers' work is not known well enough for a forecast | what adds only a little to their load |
+| forecast | otherwise | what costs all users least |
+
+A gauge and a short queue do not apply while a change in the server's group has yet to show its effect.
+
 Source: docs/capacity.md.
 """
 
 from collections.abc import Iterator
+from enum import Enum, auto
 from typing import NamedTuple
 
 import numpy as np
@@ -24,6 +37,18 @@ from state.nodes.evidence.evidence import Evidence
 from state.nodes.evidence.workload import IDLE_MAX, MAY_QUEUE
 from state.nodes.isolation import IsolationPolicy
 from state.nodes.reduction import SHARE_MAX
+
+STEP_MIN = float(SHARES[1])  # the smallest change of a share
+
+
+class Case(Enum):
+    """What decides a bad server's share; see the table above."""
+
+    IDLE_PEERS = auto()
+    GAUGE = auto()
+    SHORT_QUEUE = auto()
+    UNKNOWN_LOAD = auto()
+    FORECAST = auto()
 
 
 class Choice(NamedTuple):
@@ -77,30 +102,12 @@ class CapacityWatch:
     def best_share(self, draft: Draft, view: NodeView, index: int, lowest: float = 0.0) -> Choice:
         """Return the share that a bad server should have now, if the limits allow any from `lowest` on."""
         server = Surroundings(draft, view, self._evidence, index)
-        if self._has_no_limit(server) or (self.policy.load_max is not None and not self._is_on_hold(server)):
-            return Choice(lowest, Limit.NONE)  # the guard `load` reads a gauge, which says more than a forecast
-        if self._needs_no_forecast(server, lowest) and not self._is_on_hold(server):
-            return Choice(lowest, Limit.NONE)
-        has_weight = self._has_weight(server)
-        outlook = self._outlook(server)
-        if outlook is None:
-            room = self._room_without_forecast(server)
-            if room.needed < lowest + SHARES[1]:
-                return Choice(lowest, Limit.NONE)
-            is_step = has_weight and room.needed < 1.0 - SHARES[1] and abs(room.needed - server.share) > SHARES[1]
-            return Choice(room.needed if is_step else server.share, room.limit, is_waiting=server.usual is not None)
-        tracked = self._tracked[server.node]
-        outlook = tracked.steady(outlook)
-        limit = outlook.room.limit
-        share = share_choice.best_share(outlook, lowest, has_weight=has_weight)
-        if share < server.share and tracked.was_undone(draft.now_s):
-            share = share_choice.best_share(outlook, lowest, has_weight=has_weight, is_cautious=True)
-            limit = Limit.RECENT_UNDO if limit is Limit.QUEUES else limit
-        if lowest < share < min(server.share, lowest + SHARES[1]):
-            share = lowest
-        is_waiting = share < server.share and self._is_on_hold(server)
-        share = server.share if is_waiting else share
-        return Choice(share, limit, outlook.added_rate(share), is_waiting)
+        case, outlook = self._case(server, lowest)
+        if outlook is not None:
+            return self._share_by_forecast(server, outlook, lowest)
+        if case is Case.UNKNOWN_LOAD:
+            return self._share_with_unknown_load(server, lowest)
+        return Choice(lowest, Limit.NONE)
 
     def is_worth_moving(self, draft: Draft, view: NodeView, index: int, rate: float, saved_s: float) -> bool:
         """Whether users gain if the last `rate` requests a second leave a server, and each of them saves `saved_s`."""
@@ -135,11 +142,50 @@ class CapacityWatch:
             return not self._evidence.own_faults.is_proven(node)
         return IDLE_MAX < Surroundings(draft, view, self._evidence, index).open_with(0.0) < np.inf
 
+    def _case(self, server: Surroundings, lowest: float) -> tuple[Case, Outlook | None]:
+        """The case that decides the server's share, and the forecast if that is the case."""
+        if self._has_no_limit(server):
+            return Case.IDLE_PEERS, None
+        if not self._is_on_hold(server):
+            if self.policy.load_max is not None:
+                return Case.GAUGE, None
+            if self._needs_no_forecast(server, lowest):
+                return Case.SHORT_QUEUE, None
+        outlook = self._outlook(server)
+        if outlook is None:
+            return Case.UNKNOWN_LOAD, None
+        return Case.FORECAST, outlook
+
+    def _share_with_unknown_load(self, server: Surroundings, lowest: float) -> Choice:
+        room = self._room_without_forecast(server)
+        if room.needed < lowest + STEP_MIN:
+            return Choice(lowest, Limit.NONE)
+        is_below_full = room.needed < 1.0 - STEP_MIN
+        is_change = abs(room.needed - server.share) > STEP_MIN
+        is_step = self._has_weight(server) and is_below_full and is_change
+        return Choice(room.needed if is_step else server.share, room.limit, is_waiting=server.usual is not None)
+
+    def _share_by_forecast(self, server: Surroundings, latest: Outlook, lowest: float) -> Choice:
+        has_weight = self._has_weight(server)
+        tracked = self._tracked[server.node]
+        outlook = tracked.steady(latest)
+        limit = outlook.room.limit
+        share = share_choice.best_share(outlook, lowest, has_weight=has_weight)
+        if share < server.share and tracked.was_undone(server.draft.now_s):
+            share = share_choice.best_share(outlook, lowest, has_weight=has_weight, is_cautious=True)
+            limit = Limit.RECENT_UNDO if limit is Limit.QUEUES else limit
+        if lowest < share < min(server.share, lowest + STEP_MIN):
+            share = lowest
+        is_waiting = share < server.share and self._is_on_hold(server)
+        if is_waiting:
+            share = server.share
+        return Choice(share, limit, outlook.added_rate(share), is_waiting)
+
     def _shortage(self, server: Surroundings) -> Shortage | None:
         has_lost_peer = server.lost_peers(HORIZON_S) > 0
         outlook = self._outlook(server)
         if outlook is None:
-            if has_lost_peer and self._room_without_forecast(server).needed > server.share + SHARES[1]:
+            if has_lost_peer and self._room_without_forecast(server).needed > server.share + STEP_MIN:
                 return Shortage(server.node, Choice(1.0, Limit.UNKNOWN_LOAD), ReturnCause.PEER_LOST, {})
             return None
         tracked = self._tracked[server.node]

@@ -21,7 +21,8 @@ def choice_for(candidate: Candidate) -> Choice:
 
 def safe_step(candidate: Candidate) -> Candidate | None:
     """The candidate itself if that is best for users, else a step towards it; None if no step is."""
-    choice, target = choice_for(candidate), _proposed_share(candidate)
+    choice = choice_for(candidate)
+    target = _proposed_share(candidate)
     if choice.share <= target:
         return candidate
     record = candidate.state.nodes.get(candidate.server)

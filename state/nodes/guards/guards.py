@@ -108,7 +108,8 @@ def _is_not_bad(candidate: Candidate) -> Objection:
     """An operator approves an isolation, but the server is already out of service or no longer looks bad."""
     if candidate.origin is not Origin.APPROVAL:
         return None
-    evidence, index = candidate.situation.evidence, candidate.index
+    evidence = candidate.situation.evidence
+    index = candidate.index
     is_bad_alone = candidate.has_backup and evidence.in_bad_cluster(candidate.view)[index]
     is_bad = evidence.detector.confirmed()[index] or is_bad_alone
     return not is_bad or _is_out(candidate) or candidate.server in candidate.state.in_flight()
@@ -135,7 +136,8 @@ def _is_in_maintenance(candidate: Candidate) -> Objection:
 
 
 def _exemption(candidate: Candidate) -> ExemptionKind | None:
-    exemption, draft = candidate.state.exemptions.get(candidate.server), candidate.situation.draft
+    exemption = candidate.state.exemptions.get(candidate.server)
+    draft = candidate.situation.draft
     return exemption.kind if exemption is not None and exemption.holds(draft.now_s, draft.clock_s) else None
 
 
@@ -177,7 +179,8 @@ def _may_stand_in_for(candidate: Candidate, node: NodeId) -> bool:
     Isolating that peer did not help. Its bad requests reach other servers while it is out, and remain in their
     measurements for a while after it has returned.
     """
-    earlier, evidence = candidate.state.spared[node], candidate.situation.evidence
+    earlier = candidate.state.spared[node]
+    evidence = candidate.situation.evidence
     if earlier.cluster != candidate.view.topology.clusters[candidate.group]:
         return False
     if earlier.back_s is None:  # a later isolation, such as an operator's, is not the one that was judged
@@ -203,7 +206,8 @@ def _is_load_unknown(candidate: Candidate) -> Objection:
 
 def _overloads_others(candidate: Candidate) -> Objection:
     """The other servers would be [too busy](#load) after a drain."""
-    load, limit = candidate.view.findings.load(), candidate.policy.load_max
+    load = candidate.view.findings.load()
+    limit = candidate.policy.load_max
     if load is None or limit is None or not candidate.leaves_fewer:
         return None
     remaining = isolation.remaining_load(load, candidate.view.active, candidate.situation.budget, candidate.index)
@@ -307,13 +311,15 @@ def _lacks_capacity(candidate: Candidate) -> Objection:
 
 def _exceeds_group_budget(removal: Removal) -> Objection:
     """More than a third of a group would be drained."""
-    limit, size = removal.policy.cluster_fraction_max, removal.group_size
+    limit = removal.policy.cluster_fraction_max
+    size = removal.group_size
     return removal.group_out > limit * size + ROUNDING and Figures(removal.group_out / max(size, 1), limit, size)
 
 
 def _exceeds_service_budget(removal: Removal) -> Objection:
     """More than 30 % of a service would be drained. A service of three servers may still lose one."""
-    limit, size = removal.policy.fraction_max, removal.service_size
+    limit = removal.policy.fraction_max
+    size = removal.service_size
     return removal.service_out > limit * size + ROUNDING and Figures(removal.service_out / max(size, 1), limit, size)
 
 
@@ -488,7 +494,8 @@ class Guard(StrEnum):
     def __new__(cls, row: Row) -> Self:
         """Make the member for a row."""
         guard = str.__new__(cls, row.name)
-        guard._value_, guard.row = row.name, row
+        guard._value_ = row.name
+        guard.row = row
         return guard
 
     # The server itself.
@@ -708,7 +715,8 @@ def refusal_by(guard: Guard, candidate: Candidate, objection: Objection = None) 
 
     If the check gave no figures, the refusal carries the server's score and the critical score.
     """
-    server, now_s = candidate.server, candidate.now_s
+    server = candidate.server
+    now_s = candidate.now_s
     if not isinstance(objection, Figures):
         objection = Figures(candidate.score, candidate.policy.gravity_critical)
     if guard in WATCHING_GUARDS and candidate.reduction is not None:

@@ -93,7 +93,8 @@ class Readmission:
         problem_count += int(np.count_nonzero(part.of(self._evidence.detector.looking_bad)))
         latest_s = _latest_return_s(draft, part)
         if latest_s != self._returned_s:
-            self._returned_s, self._problem_count = latest_s, problem_count
+            self._returned_s = latest_s
+            self._problem_count = problem_count
         per_second, _ = self.policy.rate(int(np.count_nonzero(part.of(~part.view.not_serving()))))
         since_s = math.inf if self._returned_s is None else draft.now_s - self._returned_s
         is_due = since_s * per_second >= 1.0 - isolation.ROUNDING
@@ -118,7 +119,8 @@ class Readmission:
 
     def _candidates(self, draft: Draft, part: ServicePart, allowed: AllowedActions) -> Iterator[ReadmissionCandidate]:
         """The nodes that may return as soon as the rate allows it."""
-        detector, in_flight = self._evidence.detector, draft.state.in_flight()
+        detector = self._evidence.detector
+        in_flight = draft.state.in_flight()
         for node, record in sorted(part.nodes(draft.state).items()):
             index = part.view.topology.index.get(node)
             if index is None:
@@ -133,7 +135,8 @@ class Readmission:
                     guard = allowed.suspected_by or Guard.STORM
                     self._postpone(draft, Refusal("restore", guard, node, 0.0, 0.0, draft.now_s), allowed)
                 continue
-            calm, waited_s = int(detector.nodes.calm[index]), draft.now_s - record.since_s
+            calm = int(detector.nodes.calm[index])
+            waited_s = draft.now_s - record.since_s
             clean = self._clean_ticks(index, waited_s)
             if node in part.view.servers.has_backup:  # it serves alone, and is judged as its group
                 calm = int(detector.clusters.calm[part.view.topology.cluster_of[index]])
@@ -339,7 +342,8 @@ class Readmission:
         if guard is not None:
             draft.refuse(Refusal("renew", guard, node, draft.now_s, record.until_s, draft.now_s))
             return
-        key, ttl_s = f"renew-{draft.state.actions + 1}", self.policy.time_limit_s(record.backoff_s)
+        key = f"renew-{draft.state.actions + 1}"
+        ttl_s = self.policy.time_limit_s(record.backoff_s)
         details = known(until_clock_s=record.until_clock_s, weight_share=record.weight_share)
         draft.record(EventKind.RENEWAL_INTENDED, key=key, node=node, until_s=draft.now_s + ttl_s, **details)
         draft.act(IsolateNode(key, node, ttl_s, weight_share=record.weight_share))
@@ -360,7 +364,8 @@ class Readmission:
         if draft.state.is_withheld(node) or record.offences == 0:
             self._forgiven_s.pop(node, None)
             return
-        calm_s, forgiven_s = calm * self._evidence.tick_s, self._forgiven_s.get(node, 0.0)
+        calm_s = calm * self._evidence.tick_s
+        forgiven_s = self._forgiven_s.get(node, 0.0)
         if calm_s < forgiven_s:  # it has looked bad since
             forgiven_s = 0.0
         if calm_s - forgiven_s >= self.policy.forgive_s:
@@ -389,7 +394,9 @@ def returns_in_outage(draft: Draft, part: ServicePart) -> list[EarlyReturn]:
     returns immediately. It may be down, so if there is still no node in service at the next tick, all others follow.
     Nodes isolated by an operator stay isolated.
     """
-    state, view, index = draft.state, part.view, part.view.topology.index
+    state = draft.state
+    view = part.view
+    index = part.view.topology.index
     records = part.nodes(state)
     returning = [intent for intent in part.intents(state) if intent.kind is IntentKind.RESTORE]
     if any(intent.reply is None for intent in returning):
