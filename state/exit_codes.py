@@ -66,6 +66,7 @@ class PhaseVerdict(StrEnum):
     """The verdict on a phase."""
 
     PASSED = "passed"
+    SKIPPED = "skipped"
     UNDECIDED = "undecided"
     FAILED = "failed"
 
@@ -76,13 +77,14 @@ class PhaseResult:
 
     A phase has the worst status of its checks, passed < skipped < inconclusive < error < failed. A dry-run check is
     reported and never counts. A *required* check must pass: if it is skipped, inconclusive or in error, the phase is
-    undecided, which never counts as passed.
+    undecided, which never counts as passed. A phase that needs no check and has passed none is skipped.
     """
 
     phase: Phase
     checks: tuple[CheckResult, ...]
     started_s: float = 0.0
     ended_s: float = 0.0
+    needs_operator: bool = False  # repeating the failed phase would do harm, so only a person may ask for it
 
     @property
     def status(self) -> CheckStatus:
@@ -92,7 +94,7 @@ class PhaseResult:
 
     @property
     def verdict(self) -> PhaseVerdict:
-        """FAILED if any check failed, UNDECIDED if a required one has not passed, else PASSED."""
+        """FAILED if any check failed, UNDECIDED if a required one has not passed, else PASSED or SKIPPED."""
         if self.status is CheckStatus.FAILED:
             return PhaseVerdict.FAILED
         if self.undecided():
@@ -129,8 +131,8 @@ class ExitCode(IntEnum):
     COHERENT_LOCK = 0
     """Success. For `iace canary`, the new version is as good as the old one.
 
-    In a run, every phase passed, and no KPI stayed outside its limits. A run can name a bad server and still end so,
-    unless you add `--fail-on-isolation`."""
+    In a run, every phase passed or was skipped, and no KPI stayed outside its limits. A run can name a bad server and
+    still end so, unless you add `--fail-on-isolation`."""
     FINDING = 1
     """`iace doctor`, `backtest`, `canary` or `simulate` found a problem, or the daemon refused a command or does not
     know its subject. `iace run` and `iace govern` never end so."""
@@ -291,7 +293,9 @@ def decide(facts: Facts) -> Outcome:
     if not causes and not any(result.phase is Phase.PHASE_IV for result in facts.phases):
         return Outcome(ExitCode.INCONCLUSIVE, ("the run ended before Phase IV",))
     if not causes:
-        return Outcome(ExitCode.COHERENT_LOCK, ("every phase passed, and no KPI stayed outside its limits",))
+        has_skipped = any(result.verdict is PhaseVerdict.SKIPPED for result in facts.phases)
+        phases = "no phase failed" if has_skipped else "every phase passed"
+        return Outcome(ExitCode.COHERENT_LOCK, (f"{phases}, and no KPI stayed outside its limits",))
     texts = [cause.text for cause in causes]
     if facts.likely_cause and causes[0].code in VERDICTS and any(cause.is_of_health for cause in causes):
         texts.append(f"likely cause: {facts.likely_cause}")

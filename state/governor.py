@@ -15,6 +15,7 @@ from metrics.assessment import Assessment
 from metrics.observation import Capability, ServiceId
 from state import governor_inputs as inputs
 from state.action import RELOAD, ExemptionKind, Isolate, ProbeServer, Refusal, Restore
+from state.exit_codes import PhaseVerdict
 from state.governor_inputs import EVIDENCE_MAX_S, Decision, Draft, known
 from state.healing import HealingPolicy, Trials
 from state.journal.records import STATE_VERSION, DurableState
@@ -450,14 +451,23 @@ def _trials(settings: GovernorSettings) -> Trials:
     return TrialGovernance(settings.healing, settings.isolation.gravity_critical, dry_run=settings.dry_run)
 
 
+def _record_phase(draft: Draft, ended: inputs.PhaseEnded) -> None:
+    """Journal the end of a phase. PHASE_PASSED leads to the next one, and names the verdict if that is another."""
+    result = ended.result
+    checks = {check.name: check.ending for check in result.checks}
+    if ended.goes_on_unchecked or result.verdict is PhaseVerdict.SKIPPED:
+        draft.record(EventKind.PHASE_PASSED, phase=result.phase, checks=checks, verdict=result.verdict.value)
+    elif result.needs_operator:
+        draft.record(EventKind.PHASE_FAILED, phase=result.phase, checks=checks, needs_operator=True)
+    else:
+        draft.record(EventKind[f"PHASE_{result.verdict.name}"], phase=result.phase, checks=checks)
+
+
 def _record_fact(draft: Draft, stimulus: inputs.Stimulus) -> None:
     """Journal a stimulus that needs no decision."""
     match stimulus:
-        case inputs.PhaseEnded(result, goes_on_unchecked):
-            checks = {check.name: check.ending for check in result.checks}
-            kind = EventKind.PHASE_PASSED if goes_on_unchecked else EventKind[f"PHASE_{result.verdict.name}"]
-            verdict = result.verdict.value if goes_on_unchecked else None
-            draft.record(kind, phase=result.phase, checks=checks, **known(verdict=verdict))
+        case inputs.PhaseEnded():
+            _record_phase(draft, stimulus)
         case inputs.ProbeIntended(probe, undo, node):
             draft.record(EventKind.PROBE_INTENDED, probe=probe, undo=dict(undo), **known(node=node))
         case inputs.ProbeEnded(probe, figures):

@@ -187,7 +187,7 @@ class ExportSnapshot:
 
     Attributes:
         state, states: the controller's state, and all possible states.
-        phase_results: phase to 1 (passed), 0 (failed) or -1 (undecided); absent before it has ended.
+        phase_results: phase to 1 (passed), 0 (failed) or -1 (undecided); absent before its end, or if skipped.
         phase_durations_s: phase to plant time, s.
         kpis: KPI to value, by catalogue name.
         kpi_limits: KPI and level ("healthy", "critical") to bound.
@@ -225,6 +225,7 @@ class ExportSnapshot:
         sources_missing: how many sources of evidence do not answer while others do.
         storm: so many nodes look bad at the same time that the sensors are suspected instead.
         safe_mode: the controller is in SAFE_MODE.
+        phase_failed: a failed phase is the reason for that.
         leader: this controller may act; `epoch` is its fencing epoch.
         journal_shared: several controllers may keep their journal in one place, so that one of them can stand by.
         plant_up: the plant answered the last call; None before the first.
@@ -307,8 +308,14 @@ class ExportSnapshot:
     kpi_settling: Mapping[str, bool] = field(default_factory=dict)
     plant: str = ""  # its name in the stores; its kind before the first connection
     forecasts: tuple[LimitForecast, ...] | None = None
+    phase_failed: bool = False
 
     # Metrics that are no field of their own, by their labels.
+
+    @property
+    def safe_mode_by_check(self) -> bool:
+        """Whether SAFE_MODE is due to a failed check, which has its own alert."""
+        return self.phase_failed and bool(self.checks.failures)
 
     @property
     def state_flags(self) -> Mapping[str, float]:

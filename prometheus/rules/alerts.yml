@@ -153,7 +153,7 @@ groups:
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceTicksMissed.md'
       - alert: IaceSafeMode
         expr: |-
-          iace_safe_mode{job="iace"} == 1
+          iace_safe_mode{job="iace"} == 1 unless iace_safe_mode_by_check{job="iace"} == 1
         for: 10s
         keep_firing_for: 1m
         labels:
@@ -244,7 +244,7 @@ groups:
           scope: 'ledger'
         annotations:
           summary: 'The ledger is damaged, so its balances cannot be trusted.'
-          description: 'The audit of {{ $labels.instance }} has found a fork, a changed block, wrong sums or wash trades.'
+          description: '{{ $labels.instance }} has found a fork, a changed block, wrong sums, wash trades, or a wrong answer to a probe.'
           command: 'iace explain IaceLedgerDamaged'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceLedgerDamaged.md'
       - alert: IaceClusterCheckFailed
@@ -256,8 +256,8 @@ groups:
           severity: 'critical'
           scope: 'plant'
         annotations:
-          summary: 'A module of the cluster is offline, or its stream of ticks is broken.'
-          description: 'The cluster of {{ $labels.instance }} has failed the check {{ $labels.check }} three times in a row.'
+          summary: 'The cluster has failed a check of its modules, its ticks or its isolation.'
+          description: 'The cluster of {{ $labels.instance }} has failed the check {{ $labels.check }}.'
           command: 'iace explain IaceClusterCheckFailed'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceClusterCheckFailed.md'
       - alert: IaceLimitForecast

@@ -352,7 +352,10 @@ def _limits_recovered(state: DurableState, _event: Event) -> None:
 def _phase_ended(state: DurableState, event: Event) -> None:
     state.phase_failures = 0 if event.kind is E.PHASE_PASSED else state.phase_failures + 1
     if state.phase_failures and state.phase is Phase.SAFE_MODE:
-        _hold(state, event, f"{event.data.get('phase')} has not passed")
+        if event.data.get("needs_operator"):  # the cause is then the probe, which is not among the retried ones
+            _hold(state, replace(event, kind=E.PROBE_ENDED), "the ledger has not refused a forbidden transaction")
+        else:
+            _hold(state, event, f"{event.data.get('phase')} has not passed")
 
 
 @_on(E.STORM_DETECTED, E.SENSORS_DOUBTED, E.INVARIANT_BREACHED)

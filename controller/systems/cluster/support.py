@@ -10,6 +10,7 @@ from metrics.observation import Capability
 
 PROBES = ("good", "overdraft", "replay", "conflict", "malformed")  # later ones use the answers to earlier ones
 PROBE_CHECKS = tuple(f"ledger.probe.{name}" for name in PROBES)
+FORBIDDEN_PROBES = PROBE_CHECKS[1:]  # they send transactions that the ledger must not execute
 DISTRIBUTION = "field.gravity_distribution"
 GATING = "field.gating"
 

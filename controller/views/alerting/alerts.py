@@ -71,7 +71,14 @@ _SAFE_MODE_EXITS: Mapping[str, str] = {
     "with the service for isolation.storm_cooldown_s",
     "PHASE_FAILED": _RETRIED,
     "PHASE_UNDECIDED": _RETRIED,
+    "PROBE_ENDED": "Repair the ledger, and check the balances of the accounts probe/*. IACE repeats the forbidden "
+    f"transactions only when you ask: {_CLEAR}",
 }
+_PHASE_CHECKS = ("ledger.probe.", "ledger.stress", "field.", "telemetry.")  # governing does not repeat these
+_RUN_AGAIN = (
+    "Remove the cause. Then stop the daemon, and let `iace run` pass this check, with the same data directory and "
+    "--allow-probes or --allow-fault-injection"
+)
 
 
 class Severity(StrEnum):
@@ -334,7 +341,8 @@ def _missed_ticks(now: LiveStatus) -> Matches:
 
 
 def _safe_mode(now: LiveStatus) -> Matches:
-    if now.safe_mode is not None and now.metrics.safe_mode and not now.metrics.storm:
+    has_own_alert = now.metrics.storm or now.metrics.safe_mode_by_check
+    if now.safe_mode is not None and now.metrics.safe_mode and not has_own_alert:
         reason, cause, since_s = now.safe_mode
         yield {"why": reason, "since_s": now.unix_s(since_s), "to_do": safe_mode_exit(cause)}
 
@@ -553,13 +561,26 @@ def _storm(now: LiveStatus) -> Matches:
 
 def _damaged_ledger(now: LiveStatus) -> Matches:
     failures = now.metrics.checks.ledger_failures
-    return when(failures, what="; ".join(f"{text} ({name})" for name, text in failures.items()))
+    what = "; ".join(f"{text} ({name})" for name, text in failures.items())
+    return when(failures, what=what, to_do=_how_to_check_again(now, failures))
 
 
 def _failed_checks(now: LiveStatus) -> Matches:
     checks = now.metrics.checks
     names = checks.failures.keys() - checks.ledger_failures.keys()
-    return [{"subject": name, "what": checks.failures[name]} for name in sorted(names)]
+    return [
+        {"subject": name, "what": checks.failures[name], "to_do": _how_to_check_again(now, [name])}
+        for name in sorted(names)
+    ]
+
+
+def _how_to_check_again(now: LiveStatus, names: Iterable[str]) -> str:
+    """How a person gets these failed checks repeated; "" if the alert's own advice is enough."""
+    if not any(name.startswith(_PHASE_CHECKS) for name in names):
+        return ""
+    if now.safe_mode is not None and now.metrics.phase_failed:
+        return safe_mode_exit(now.safe_mode.cause)
+    return "Wait for the end of the phase, which is being repeated" if now.phase in BEFORE_GOVERNING else _RUN_AGAIN
 
 
 # By alert.

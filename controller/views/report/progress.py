@@ -230,6 +230,7 @@ _KPI_STYLES: Mapping[KpiStatus, str] = {
 }
 _VERDICT_STYLES: Mapping[PhaseVerdict, tuple[str, str]] = {
     PhaseVerdict.PASSED: ("✔", "green"),
+    PhaseVerdict.SKIPPED: ("-", "dim"),
     PhaseVerdict.UNDECIDED: ("?", "yellow"),
     PhaseVerdict.FAILED: ("✘", "bold red"),
 }
@@ -334,7 +335,7 @@ def checks_text(result: PhaseResult) -> str:
     counts = result.counts()
     total = len(result.checks) - counts["skipped"]
     skipped = f", {counts['skipped']} skipped" if counts["skipped"] else ""
-    return f"{counts['passed']} of {total} checks passed{skipped}" if total else "nothing to check"
+    return f"{counts['passed']} of {total} checks passed{skipped}" if total else "no check ran"
 
 
 def _stages(status: RunStatus) -> Iterator[tuple[str, str]]:

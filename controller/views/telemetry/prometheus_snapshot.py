@@ -156,6 +156,7 @@ def snapshot(
             "healing_exhausted": any(at_s < state.exhausted_until_s for at_s in record.history.plant_time_s[-1:]),
             "storm": state.safe_mode_cause is EventKind.STORM_DETECTED,
             "safe_mode": state.safe_mode is not None,
+            "phase_failed": state.safe_mode_cause in (EventKind.PHASE_FAILED, EventKind.PROBE_ENDED),
             "epoch": state.epoch,
         }
     if assessment is not None:
@@ -196,7 +197,7 @@ def snapshot(
     return ExportSnapshot(
         **{"state": Phase.IDLE.value, **values},
         states=tuple(phase.value for phase in Phase),
-        phase_results={result.phase.value: _RESULTS[result.verdict] for result in record.phases},
+        phase_results=_phase_results(record),
         phase_durations_s={result.phase.value: result.ended_s - result.started_s for result in record.phases},
         kpi_limits=limits,
         parameters={} if parameters is None else parameters.as_dict(),
@@ -236,3 +237,9 @@ def _judged(node_view: NodeView | None, state: DurableState | None) -> int | Non
 @cache
 def _build() -> Mapping[str, str]:
     return {"version": version("iace"), "python": platform.python_version()}
+
+
+def _phase_results(record: RunRecord) -> dict[str, int]:
+    """The latest result of each phase; a skipped one has none."""
+    verdicts = {result.phase.value: result.verdict for result in record.phases}
+    return {phase: _RESULTS[verdict] for phase, verdict in verdicts.items() if verdict in _RESULTS}

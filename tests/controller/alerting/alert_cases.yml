@@ -202,6 +202,11 @@ IaceSafeMode:
     at: [40s]
     labels: {}
     text: 'one:8470 is in SAFE_MODE.'
+  - situation: the-failed-check-has-paged
+    series:
+      iace_safe_mode: '0x10 1x30'
+      iace_safe_mode_by_check: '0x10 1x30'
+    at: [40s]
   - situation: left-at-once
     series:
       iace_safe_mode: '0x10 1x3 0x30'
@@ -390,7 +395,7 @@ IaceLedgerDamaged:
       iace_ledger_damaged: '0x30 1x30'
     at: [1m10s]
     labels: {}
-    text: 'The audit of one:8470 has found a fork, a changed block, wrong sums or wash trades.'
+    text: 'one:8470 has found a fork, a changed block, wrong sums, wash trades, or a wrong answer to a probe.'
   - situation: not-audited
     series:
       iace_ledger_damaged: '0x10 stale _x60'
@@ -402,7 +407,7 @@ IaceClusterCheckFailed:
       'iace_check_failed{check="plant.modules"}': '0x30 1x30'
     at: [1m10s]
     labels: {check: plant.modules}
-    text: 'The cluster of one:8470 has failed the check plant.modules three times in a row.'
+    text: 'The cluster of one:8470 has failed the check plant.modules.'
   - situation: ledger
     series:
       'iace_check_failed{check="plant.modules"}': '0x60'
