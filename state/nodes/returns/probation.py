@@ -90,7 +90,7 @@ def nodes_with_partial_load(
         tick_s: length of a tick in plant time.
     """
     coming = {intent.node for intent in state.intents.values() if intent.kind is IntentKind.RESTORE}
-    coming -= set(filter(state.is_needed, coming))
+    coming = {node for node in coming if not state.is_needed(node)}
     back = {node: record.since_s for node, record in state.nodes.items() if is_unproven(state, node)}
     if not back or view is None or state.phase in (Phase.PAUSED, Phase.SAFE_MODE):  # in which nothing is changed
         return frozenset(coming | back.keys())
