@@ -54,6 +54,14 @@ class PlantRefusedError(PlantError):
         super().__init__(f"{by} refused {request}: {reason}")
 
 
+class NodeHeldError(PlantRefusedError):
+    """Others have taken the node out of service, so leave it as it is. This is no failure of the plant."""
+
+
+class ActionBlockedError(PlantRefusedError):
+    """The plant allows no such action for now, so try it later. This is no failure of the plant."""
+
+
 class UnsupportedError(PlantError):
     """The plant lacks the requested capability: skip the step, and report that."""
 

@@ -10,8 +10,8 @@ import io
 import math
 import sys
 import time
-from collections.abc import Generator, Iterator, Mapping, Sequence
-from contextlib import closing, contextmanager, redirect_stderr, redirect_stdout, suppress
+from collections.abc import Generator, Mapping, Sequence
+from contextlib import closing, redirect_stderr, redirect_stdout, suppress
 from dataclasses import replace
 from functools import partial
 from itertools import islice
@@ -34,7 +34,6 @@ from controller.recordings.samples import Intake
 from controller.replay.cluster import replay_nodes
 from controller.replay.moments import RequestedSuspects
 from controller.replay.shadow_governor import is_worse, recorded_unix_time_s
-from controller.system.clock import VirtualClock
 from controller.system.data_dir import JOURNAL, TELEMETRY, has_journal
 from controller.system.documents import DocumentError, load_toml
 from controller.system.files import json_bytes, jsonable, write_atomically
@@ -43,7 +42,7 @@ from controller.system.text import NotTextError
 from controller.system.toml_text import toml_text
 from controller.views.report.event_text import named, visible
 from controller.views.report.plant_calendar import PlantCalendar, calendar_of
-from metrics.errors import BadDataError, ConfigInvalidError, unwritable
+from metrics.errors import BadDataError, unwritable
 from metrics.number_text import UNIX_FROM_S, moment
 from metrics.observation import Observation
 from metrics.time_text import duration_s, is_time_of_day, unix_time, without_age
@@ -308,6 +307,7 @@ def _of_fleet(
         PlantError: Prometheus or the balancer does not answer, or not as expected.
     """
     from controller.replay.fleet import BadNodes, FleetReplay, select_service
+    from controller.systems.fleet.factory import connected
 
     alike: dict[str, list[str]] = {}  # the names of configurations that observe the same fleet in the same way
     for name, config in configs.items():
@@ -353,22 +353,6 @@ def _read_ahead(plant: FleetPlant, from_s: float, to_s: float) -> Generator[Obse
                 yield from observations
         finally:
             pool.submit(pasts.clear)  # a store must be closed by the thread that opened it
-
-
-@contextmanager
-def connected(config: Config, data_dir: Path | None = None) -> Iterator[FleetPlant]:
-    """Connect to the configured fleet, for reading only; `ConfigInvalidError` without one, or `PlantError`."""
-    from controller.loop.plants.factory import make_plant
-    from controller.systems.fleet.plant import FleetPlant
-
-    plant = make_plant(config, VirtualClock(), data_dir=data_dir) if config.plant.kind == "fleet" else None
-    if not isinstance(plant, FleetPlant):
-        problem = f'plant.kind: expected "fleet", got "{config.plant.kind}"'
-        remedy = "name a balancer with --haproxy SOCKET, or let `iace init --prometheus URL` propose a configuration"
-        raise ConfigInvalidError("configuration", [f"{problem}; {remedy}"])
-    with closing(plant):
-        plant.connect(config.plant.connect_s)
-        yield plant
 
 
 def _of_recording(

@@ -19,9 +19,9 @@ from controller.fleet.readmission_process import FILE, FILE_VERSION, RELEASED, i
 from controller.fleet.release import Outcome, Release, leased, release_at_each
 from controller.leadership.journal_access import open_stored
 from controller.leadership.plant_lease import LEASE_S, RENEW_S, Claim, PlantHeldError, describe_process
-from controller.loop.lifecycle.cleanup import describe_returns
 from controller.system.data_dir import DAEMON, DATA_DIR, JOURNAL, has_journal, journal_path, run_directory, run_numbers
 from controller.system.format_version import NewerFormatError, read_document
+from controller.systems.fleet.readmission import describe_returns
 from controller.views.alerting.alerts import by_name
 from controller.views.report.event_text import printable
 from controller.views.report.plant_calendar import PlantCalendar

@@ -117,6 +117,7 @@ def _run(options: argparse.Namespace) -> int:
     gc.set_threshold(cli.GARBAGE_OBJECTS)
     from controller.loop.lifecycle.plant_connection import Job
     from controller.loop.lifecycle.run import execute
+    from controller.loop.system_kind import system_of
     from controller.views.report.progress import RunConsole
     from controller.views.report.report_files import remove_old
     from controller.views.telemetry.final_metrics import FinalMetrics
@@ -129,7 +130,7 @@ def _run(options: argparse.Namespace) -> int:
         from controller.systems.cluster.plants.embedded import load_scenario
 
         scenario = load_scenario(options.scenario)
-    kind = config.plant.kind
+    real_time = not system_of(config).is_virtual
     job = Job(
         config,
         scenario,
@@ -141,7 +142,7 @@ def _run(options: argparse.Namespace) -> int:
         options.take_over,
         release_command(options),
     )
-    with RunConsole(config.catalogue(), system=kind, real_time=kind in ("http", "fleet")) as console:
+    with RunConsole(config.catalogue(), system=config.plant.kind, real_time=real_time) as console:
         finished = execute(job, console, fail_on_isolation=options.fail_on_isolation)
     options.code = finished.outcome.code
     if options.format == "json":

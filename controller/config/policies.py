@@ -8,6 +8,7 @@ from controller.config.secret_variables import passed_variables
 from controller.config.service_texts import annotated
 from controller.config.settings import Config
 from controller.config.sizes import may_leave_one
+from controller.config.system_kinds import declared_system
 from metrics.assessment import PlantAssessor
 from metrics.kpi import critical_errors
 from metrics.observation import ServiceId
@@ -30,10 +31,10 @@ def governor_settings(
 
     `repairs` is False for callers that cannot run programs, such as backtests.
     """
-    is_fleet = config.plant.kind == "fleet"
+    system = declared_system(config)
     common = IsolationPolicy(
         gravity_critical=config.gravity.critical,
-        judges_benefit=is_fleet,
+        judges_benefit=system.judges_benefit,
         load_max=config.fleet.load.limit if config.fleet.load.gauge is not None else None,
         repair=_repair_policy(config, "") if repairs else None,
         **config.isolation.model_dump(),
@@ -61,8 +62,8 @@ def governor_settings(
         auto_apply=config.auto_apply,
         dry_run=dry_run,
         daemon=daemon,
-        has_parameters=not is_fleet,
-        own_isolation=own_isolation if is_fleet else None,
+        has_parameters=system.has_parameters,
+        own_isolation=own_isolation if system.has_services else None,
         errors_max=critical_errors(config.catalogue()),
         service_name=config.only_service,
     )
@@ -80,23 +81,7 @@ def _repair_policy(config: Config, service: ServiceId) -> RepairPolicy | None:
 
 def assessor(config: Config) -> PlantAssessor:
     """Create an assessor without history."""
-    if config.plant.kind == "fleet":
-        from metrics.fleet.assessor import FleetAssessor  # noqa: PLC0415 - only fleets need it
-
-        return FleetAssessor(
-            config.catalogue(),
-            gravity_critical=config.gravity.critical,
-            persistence_ticks=config.schedule.persistence_ticks,
-        )
-    from metrics.cluster_assessor import Assessor  # noqa: PLC0415 - only QECS clusters need it
-
-    return Assessor(
-        config.catalogue(),
-        gravity_critical=config.gravity.critical,
-        g0=config.gravity.unit,
-        evidence_ticks=config.gravity.evidence_ticks,
-        persistence_ticks=config.schedule.persistence_ticks,
-    )
+    return declared_system(config).make_assessor()
 
 
 def retention(config: Config) -> Retention:

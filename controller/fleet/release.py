@@ -260,7 +260,7 @@ def readmit_due(left: Mapping[str, Any], returns: Mapping[str, float]) -> Mappin
     """Readmit the servers of a controller that has ended, as far as they are due.
 
     Args:
-        left: the controller's last message, see `controller.loop.lifecycle.cleanup.ReadmissionProcess`.
+        left: the controller's last message, see `controller.systems.fleet.readmission.ReadmissionProcess`.
         returns: when each server is due, time of day in s.
 
     Returns:

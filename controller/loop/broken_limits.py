@@ -55,7 +55,7 @@ class BrokenLimits:
         reported = self._breaks.get(verdict.name)
         if reported is None:
             return False
-        # While the cluster settles, bad values are excused, which is no recovery.
+        # While the plant settles, bad values are excused, which is no recovery.
         is_excused = verdict.is_settling and verdict.status is not KpiStatus.HEALTHY
         if verdict.persistent is not KpiStatus.HEALTHY or is_excused:
             reported.healthy_since = None

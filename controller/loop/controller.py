@@ -21,7 +21,7 @@ from controller.plant import Plant, PlantInfo
 from controller.system.clock import Clock
 from controller.views.report.run_record import Recorded
 from metrics.assessment import PlantAssessor
-from metrics.errors import PlantError, PlantRefusedError, PlantUnavailableError
+from metrics.errors import PlantError, PlantRefusedError, PlantUnavailableError, UnsupportedError
 from metrics.observation import Capability
 from state.action import RESTART
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
@@ -255,5 +255,6 @@ class Controller:
         if not connection.claims or not may_set_parameters or self.governor.state.trial is not None:
             return
         key = f"{connection.name}/{connection.epoch}/claim"
-        with suppress(PlantRefusedError):  # another leader is detected at the first action
+        # Another leader is detected at the first action, and parameters may be read-only.
+        with suppress(PlantRefusedError, UnsupportedError):
             connection.plant.apply(connection.plant.parameters(), key=key, epoch=connection.epoch)

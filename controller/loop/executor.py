@@ -11,11 +11,17 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import KW_ONLY, dataclass
 
-from controller.fleet.balancers.kind import DrainsBlockedError, HeldByOthersError
 from controller.leadership.plant_lease import PlantHeldError, PlantLease
 from controller.plant import Plant
 from controller.system.clock import Clock
-from metrics.errors import PlantError, PlantRefusedError, PlantUnavailableError, UnsupportedError
+from metrics.errors import (
+    ActionBlockedError,
+    NodeHeldError,
+    PlantError,
+    PlantRefusedError,
+    PlantUnavailableError,
+    UnsupportedError,
+)
 from metrics.observation import NodeId
 from state.action import Action, ApplyParameters, IsolateNode, Reply, RestoreNode
 from state.governor_inputs import Replied
@@ -111,10 +117,10 @@ class ActionExecutor:
         match error:
             case None:
                 return self._reply(action, Reply.APPLIED, "")
-            case DrainsBlockedError() if isinstance(action, RestoreNode):
+            case ActionBlockedError() if isinstance(action, RestoreNode):
                 # A guard keeps a drain from being decided again at every tick. A return stays in flight instead.
                 return self._reply(action, Reply.DEFERRED, error.reason)
-            case HeldByOthersError() | DrainsBlockedError():
+            case NodeHeldError() | ActionBlockedError():
                 return self._reply(action, Reply.VOID, error.reason)  # no action and no failure
             case PlantRefusedError() | UnsupportedError():
                 if not self._has_checked_leadership:

@@ -14,7 +14,6 @@ from controller.loop.plant_time import PlantTime
 from controller.loop.programs import Programs
 from controller.plant import Plant
 from controller.system.clock import Clock
-from controller.systems.fleet.repair.hints import ProbeHints
 from controller.views.report.run_record import Recorded
 from metrics.assessment import Assessment, PlantAssessor
 from metrics.former_names import former_method
@@ -66,7 +65,6 @@ class Loop:
     topology: Topology | None = None
     now_s: float = field(init=False)
     backlog: int = 0  # ticks that were received and not processed yet; several after a delay
-    _hints: ProbeHints = field(default_factory=ProbeHints)
     _last_tick: int = -1
     _received_s: float | None = None  # arrival of the latest evidence, by the controller's monotonic clock
     _settled_at: dict[OwnChange, int] = field(default_factory=dict)  # the tick at which each has passed
@@ -128,7 +126,7 @@ class Loop:
             for observation, lag_s in self._new_ticks():
                 yield self._process_tick(observation, lag_s)
         if self.programs is not None:
-            self.programs.probe(self._hints.added_to(self.governor.repair_probes(), self.plant, self.deadline_s))
+            self.programs.probe(self.governor.repair_probes())
         state = self.governor.state
         if any(map(state.is_needed, state.in_flight())):
             # Its peers are overloaded, so it must not wait on probation until the next tick.
@@ -230,7 +228,7 @@ class Loop:
         """Start a program of a repair, unless another controller may be acting."""
         doubt = None if self.effector.lease is None else self.effector.lease.in_doubt()
         if self.programs is not None and not doubt:
-            self.programs.probe(self._hints.added_to(self.governor.repair_probes(), self.plant, self.deadline_s))
+            self.programs.probe(self.governor.repair_probes())
             self.programs.start(program, wait=self.waits_for_programs)
             return
         problem = f"it was not started: {doubt or 'this controller runs no programs'}"

@@ -17,6 +17,7 @@ from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 from typing import Any
 
+from controller.loop.proposal_terms import TRIAL, ProposalFailedError
 from controller.proposals import findings, repairs
 from controller.proposals.documents import ObservedFields, OptimisationFields, RehearsalFields
 from controller.proposals.expected_effects import (
@@ -26,7 +27,7 @@ from controller.proposals.expected_effects import (
     not_estimated,
     replayed,
 )
-from controller.proposals.findings import TRIAL, Finding, Situation
+from controller.proposals.findings import Finding, Situation
 from controller.proposals.forecasts import forecast_findings
 from controller.proposals.ledger import ledger_findings
 from controller.proposals.recurring_repairs import recurring_findings
@@ -39,7 +40,7 @@ from controller.views.report.report_files import writing
 from controller.views.report.run_record import RunRecord
 from controller.views.report.run_summary import grouped, would_isolate
 from controller.views.report.timeline import Timeline
-from metrics.errors import BadDataError, IaceError
+from metrics.errors import BadDataError
 from state.governor_inputs import ProposalWritten
 from state.journal.journal import Journal
 from state.machine.event import EventKind
@@ -50,10 +51,6 @@ TRIAL_LIFETIME_S = 24 * 3600.0  # an environment that was identified a day ago i
 LIFETIME_S = 7 * 24 * 3600.0
 _ID_CHARACTERS = 12
 _FILE = re.compile(rf"p-[0-9a-f]{{{_ID_CHARACTERS}}}\.json")
-
-
-class ProposalFailedError(IaceError):
-    """The proposals could not be written: Phase IV has failed; free space or give permission, then run again."""
 
 
 def propose(

@@ -17,6 +17,7 @@ import numpy as np
 from controller.config.files import DEFAULT_FILE
 from controller.config.policies import healing_policy
 from controller.config.settings import Config
+from controller.loop.proposal_terms import MANUAL, RELOAD, TRIAL
 from controller.proposals.documents import EvidenceFields, TrendFields
 from controller.proposals.expected_effects import Confidence, Estimate, SettingsReplay, not_estimated
 from controller.proposals.model_error import Deviation, deviations
@@ -167,7 +168,6 @@ def span(values: Sequence[float]) -> str:
     return quantity(low) if low == high else f"{quantity(low)} to {quantity(high)}"
 
 
-TRIAL, RELOAD, MANUAL = "trial", "reload", "people"
 ID = "{id}"  # placeholder for the proposal's id, which depends on the rest of its content
 GOVERN = "iace govern"
 APPROVE = f'iace proposals approve {ID} --reason "as proposed"'

@@ -14,11 +14,13 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from controller.config.settings import Config
+from controller.loop.lifecycle.cleanup import still_isolated
 from controller.loop.loop import Loop
 from controller.loop.phases.session import Session, Ticking
-from controller.proposals.builder import ProposalFailedError, propose, write, written
+from controller.loop.proposal_terms import RELOAD, TRIAL, ProposalFailedError
+from controller.proposals.builder import propose, write, written
 from controller.proposals.expected_effects import SettingsReplay, tick_s
-from controller.proposals.findings import RELOAD, TRIAL, Finding, Situation
+from controller.proposals.findings import Finding, Situation
 from controller.views.report.event_text import named, vocabulary
 from controller.views.report.likely_cause import likely_cause
 from controller.views.report.run_record import RunRecord
@@ -269,11 +271,6 @@ def frozen(record: RunRecord, governor: Governor, config: Config, loop: Loop | N
         weak=() if loop is None or loop.assessment is None else loop.assessment.weak,
         still_isolated=still_isolated(state),
     )
-
-
-def still_isolated(state: DurableState) -> tuple[tuple[str, float], ...]:
-    """The nodes that are out of service, with their time limits."""
-    return tuple((node, state.nodes[node].until_s) for node in sorted(state.out_of_service()) if node in state.nodes)
 
 
 def brought(state: DurableState, config: Config, author: str) -> list[SettingsBrought]:

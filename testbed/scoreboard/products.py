@@ -20,10 +20,11 @@ PACKAGES = ("controller", "metrics", "qecs", "state")
 SHIPPED = ("docs", "prometheus")  # the daemon reads files in these
 # The test bed assembles a controller with these modules. They also work with the loop of a product that lacks them.
 LENT = ("controller/loop/controller.py", "controller/loop/outputs.py", "controller/loop/programs.py")
-# Modules that the test bed imports, each with its path in earlier products.
+# Modules that the test bed imports, each with its name in earlier products.
 MOVED = {
-    "controller/systems/fleet/plant.py": "controller/loop/plants/fleet_plant.py",
-    "state/machine/return_causes.py": "state/nodes/return_causes.py",
+    "controller/systems/fleet/plant.py": "controller.loop.plants.fleet_plant",
+    "controller/systems/fleet/readmission.py": "controller.loop.lifecycle.cleanup",
+    "state/machine/return_causes.py": "state.nodes.return_causes",
 }
 
 
@@ -67,11 +68,11 @@ def _adapt(folder: Path) -> None:
     for path in LENT:
         if not (folder / path).exists():
             copyfile(ROOT / path, folder / path)
-    for path, former_path in MOVED.items():
+    for path, former_name in MOVED.items():
         module = folder / path
-        if not module.exists() and (folder / former_path).exists():
+        if not module.exists():
             module.parent.mkdir(parents=True, exist_ok=True)
-            copyfile(folder / former_path, module)
+            module.write_text(f"from {former_name} import *\n", encoding="utf-8")
 
 
 def _prepare(folder: Path) -> None:

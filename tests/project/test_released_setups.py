@@ -20,9 +20,9 @@ from controller.config.policies import assessor, governor_settings
 from controller.fleet.detection import by_log, combined
 from controller.fleet.live_log.follower import Follower
 from controller.fleet.live_log.lines import LiveLog, LiveLogs
-from controller.loop.plants.factory import make_evidence
 from controller.system.clock import SteadyClock, VirtualClock
 from controller.systems.cluster.plants.embedded import EmbeddedPlant
+from controller.systems.fleet.factory import make_evidence
 from state.action import Readiness
 from state.governor_inputs import ProgramEnded
 from state.machine.event import EventKind

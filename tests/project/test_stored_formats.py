@@ -12,9 +12,9 @@ from controller.config.loader import load
 from controller.fleet.balancers.haproxy.variables import SavedNotes
 from controller.fleet.readmission_process import RELEASED, overwrite
 from controller.leadership.journal_access import note_place, shared_place
-from controller.loop.lifecycle.cleanup import ReadmissionProcess
 from controller.proposals import builder
 from controller.system.format_version import NewerFormatError
+from controller.systems.fleet.readmission import ReadmissionProcess
 from controller.views.api.tokens import OWNER_FILE, Role, TokenFile, owner_token
 from metrics.errors import IaceError
 from metrics.observation import Activity, Count

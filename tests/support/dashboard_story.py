@@ -192,7 +192,7 @@ class FleetStory(Story):
         services = {name: SimulatedHAProxy(replace(quiet, servers=size)) for name, size in sizes.items()}
         self._servers = _Servers(services, has_cheap_weights=True)
         patch.setattr(plant_connection, "make_plant", self._make_plant)
-        patch.setattr(plant_connection.cleanup, "ReadmissionProcess", lambda *_, **__: None)
+        patch.setattr("controller.systems.fleet.readmission.ReadmissionProcess", lambda *_, **__: None)
 
     def load(self):
         # The program ends when the story has cured the server.

@@ -26,7 +26,7 @@ from controller.commands.screens.explanation import explanation as explanation_s
 from controller.commands.screens.status import status as status_screen
 from controller.config import loader
 from controller.leadership import plant_lease
-from controller.loop.lifecycle import cleanup, daemon, plant_connection
+from controller.loop.lifecycle import daemon, plant_connection
 from controller.system.clock import SystemClock
 from controller.systems.fleet.plant import FleetPlant
 from metrics.time_text import iso_time
@@ -70,7 +70,7 @@ class ScenarioRun(Governing):
             plant = self._fleet()
             monkeypatch.setattr(plant_connection, "make_plant", lambda *_, **__: plant)
             monkeypatch.setattr(plant_connection, "make_lease_keeper", lambda *_: None)
-            monkeypatch.setattr(cleanup, "ReadmissionProcess", Mock())
+            monkeypatch.setattr("controller.systems.fleet.readmission.ReadmissionProcess", Mock())
         super().__init__(directory)
 
     def load(self):

@@ -12,11 +12,12 @@ from controller.commands.client import client_of, show
 from controller.commands.doctor import own_checks
 from controller.commands.doctor.own_checks import fetch, shared_journal
 from controller.commands.plant_options import balancer_overrides
+from controller.commands.progress import progress_bar
 from controller.config import loader as configuration
 from controller.fleet.balancers.kind import MissingLogError
 from controller.fleet.live_log.settings import NAME_PREFIX
+from controller.loop.system_kind import system_of
 from controller.system.doctor_findings import CheckFailedError, NotApplicableError
-from controller.systems.cluster.doctor import check_plant
 from controller.systems.fleet.doctor import fleet_checks
 from controller.systems.fleet.doctor.log_check import check_log
 from controller.systems.fleet.doctor.readings import Doctor
@@ -39,7 +40,7 @@ def examine(options: argparse.Namespace) -> int:
     if config.plant.kind == "embedded" and (governed := governed_plant(client)):
         config = configuration.load(options.config, governed)
     configuration.check_plant_kind(config, str(configuration.chosen(options.config) or "configuration"))
-    with Doctor(config, client, options) as doctor:
+    with Doctor(config, client, options, progress_bar) as doctor:
         results = run_checks(doctor)
     irrelevant = _irrelevant_checks(doctor)
     show(options, results, "tables.findings", [item for item in results if item["name"] not in irrelevant])
@@ -118,7 +119,7 @@ CHECKS: Mapping[str, tuple[Callable[[Doctor], str], *tuple[str, ...]]] = {
     "permissions": (own_checks.check_permissions,),
     "stores": (own_checks.check_stores,),
     "journal": (lambda doctor: shared_journal(doctor.config),),
-    "plant": (check_plant,),
+    "plant": (lambda doctor: system_of(doctor.config).check_plant(),),
     "api": (own_checks.check_api,),
     "tokens": (own_checks.check_tokens,),
     "notify": (own_checks.check_notify,),

@@ -21,7 +21,7 @@ from pydantic import ConfigDict
 
 from controller.system.doctor_findings import NotApplicableError
 from controller.system.settings_section import Section, number
-from metrics.errors import ConfigInvalidError, PlantError, PlantRefusedError
+from metrics.errors import ActionBlockedError, ConfigInvalidError, NodeHeldError, PlantError, PlantRefusedError
 from metrics.probe_hint import NO_HINT, ProbeHint
 
 if TYPE_CHECKING:
@@ -199,11 +199,11 @@ class BalancerRefusedError(PlantRefusedError):
         super().__init__(request, reason, "the load balancer")
 
 
-class HeldByOthersError(BalancerRefusedError):
+class HeldByOthersError(BalancerRefusedError, NodeHeldError):
     """The node was drained by others, so it must not be changed. This is no failure of the balancer."""
 
 
-class DrainsBlockedError(BalancerRefusedError):
+class DrainsBlockedError(BalancerRefusedError, ActionBlockedError):
     """No server may get fewer requests for now, as `Member.drain_problem` says. This is no failure of the balancer."""
 
 

@@ -29,18 +29,16 @@ from controller.config.settings import Config
 from controller.leadership.journal_access import DirectoryLease
 from controller.leadership.plant_lease import RENEW_S, PlantHeldError
 from controller.loop.lifecycle.daemon_queries import DaemonQueries, Measured
-from controller.loop.lifecycle.plant_connection import Job, PhaseRunner, PlantConnection
+from controller.loop.lifecycle.phase_runner import PhaseRunner
+from controller.loop.lifecycle.plant_connection import Job, PlantConnection
 from controller.loop.lifecycle.resumption import CLOCK_NOTE, TRIM_TICKS, resumed_record, resumed_s, steady_clock
 from controller.loop.loop import Loop
 from controller.loop.plant_time import PlantTime
+from controller.loop.proposal_terms import ProposalFailedError
 from controller.loop.snapshots import Snapshots
-from controller.proposals.builder import ProposalFailedError, write, written
-from controller.proposals.findings import GOVERN
-from controller.recordings.recording import Recording
 from controller.system.clock import PROCESS_STARTED_S
 from controller.system.data_dir import DAEMON, PROPOSALS, TELEMETRY
 from controller.system.log import set_up_log
-from controller.systems import improvement
 from controller.views.alerting.notifications import Notifier
 from controller.views.api.port import COMMAND_WAIT_S, BusyError, Commanded, FailedError, RequestError
 from controller.views.report import report_files
@@ -62,6 +60,7 @@ from state.journal.snapshot import snapshot_of
 
 if TYPE_CHECKING:
     from controller.loop.lifecycle.shared_leadership import SharedLeadership
+    from controller.recordings.recording import Recording
     from state.status import Status
 
 SNAPSHOT_EVENTS = 10_000
@@ -199,8 +198,7 @@ class Daemon(DaemonQueries):
                 self._settle_settings(by)  # a proposal may have been approved after its settings were loaded
                 return Answer(accepted=True, text="nothing has changed")
             self._config = new
-            if self.connection.recorder is not None:
-                self.connection.recorder.config = new
+            self.connection.follower.reconfigure(new)
             self._record.catalogue = new.catalogue()
             self._record.new_limits()
             if any(name.startswith("log.") for name in names):
@@ -262,8 +260,8 @@ class Daemon(DaemonQueries):
 
     def check_lease(self) -> None:
         """Renew the lease on the plant; stop if another controller has it, or holds the data directory."""
-        if self.connection.readmission is not None and not self.ended.is_set():
-            self.connection.readmission.ensure_running()
+        if not self.ended.is_set():
+            self.connection.follower.keep_alive()
         lost: errors.NotLeaderError | None = None
         if not self._lease.held():  # two of them would destroy the journal
             text = f"the lock of {self._job.data_dir} is gone: another controller may be using it"
@@ -318,28 +316,24 @@ class Daemon(DaemonQueries):
         A daemon that has ended makes no proposals, because it could not journal them.
         """
         with self._lock:
-            loop = self._loop
-            record = improvement.frozen(self._record, self._governor, self._config, loop)
-            record.wall_s = self._clock.monotonic_s() - self._started_s
             tip = (self._journal.tip.seq, self._journal.tip.hash)
-            situation = improvement.current_situation(
-                record,
-                self._governor,
+            review = self.connection.common_parts.review(
+                self._record,
+                self._controller,
                 self._config,
-                loop,
                 self._replayed,
-                command=GOVERN,
-                now_s=self._time.now_s,
                 journal_tip=tip,
                 settable=self._runner is not None and self._runner.session.offers(Capability.PARAMETERS),
                 config_file=str(self._job.config_file),
             )
+        record = review.record
+        record.wall_s = self._clock.monotonic_s() - self._started_s
         self.flush()
         proposals_dir = self._directory / PROPOSALS
         try:
             # Proposed settings are tested on recorded telemetry, which takes a while, so the lock is not held.
             if not self.ended.is_set():
-                self._store_proposals(improvement.new_proposals(record, situation, self._each_proposal()))
+                self._store_proposals(review.new_proposals(self._each_proposal()))
             each = self._each_proposal()
             record.proposals = [dict(item) for item in each if item["status"] == "proposed" and item["intact"]]
             report_files.write(
@@ -370,17 +364,17 @@ class Daemon(DaemonQueries):
         # Files are written and journaled under one lock, so that a shutdown leaves no file without its event.
         with suppress(RequestError), self._locked():
             try:
-                write(new, self._directory / PROPOSALS)
+                written = self.connection.common_parts.write_proposals(new, self._directory / PROPOSALS)
             except ProposalFailedError as error:
                 failed = error  # a bug in the report must not stop governing
             else:
-                for proposal in new:
-                    self._submit(written(proposal))
+                for proposal in written:
+                    self._submit(proposal)
         if failed is not None:
             raise failed
 
     def _settle_settings(self, by: str) -> None:
-        for brought in improvement.brought(self._governor.state, self._config, by):
+        for brought in self.connection.common_parts.settings_brought(self._governor.state, self._config, by):
             self._submit(brought)
 
     def abort_plant_calls(self) -> None:

@@ -23,6 +23,7 @@ from controller.loop.lifecycle.late_api import LateApi, serve_api
 from controller.loop.lifecycle.shared_leadership import SharedLeadership
 from controller.loop.lifecycle.standby import stand_by
 from controller.loop.lifecycle.tick_schedule import TickSchedule
+from controller.loop.system_kind import system_of
 from controller.system import crash_report, restart, signals
 from controller.system.data_dir import DAEMON, JOURNAL, TELEMETRY
 from controller.system.scheduler import Job, JobScheduler
@@ -41,10 +42,8 @@ LAST_SCRAPE_S = 4.0  # time for a last scrape after an error, so that its alert 
 
 def govern(job: GovernJob, console: RunConsole) -> ExitCode:
     """Govern until a signal or an error; returns the exit code. Raises `IaceError` only before there is a journal."""
-    if job.config.plant.kind == "replay":
-        raise errors.ConfigInvalidError(
-            "plant.kind", ["a recording cannot be governed by the daemon; use iace run or iace backtest"]
-        )
+    if problem := system_of(job.config).no_daemon:
+        raise errors.ConfigInvalidError("plant.kind", [problem])
     if job.config.journal.url:
         require_driver()
     with ExitStack() as stack:
@@ -126,7 +125,7 @@ def _live(
         finally:
             code = stopped[0] if stopped else ExitCode.NOT_LEADER if daemon.stepping_down else ExitCode.INTERNAL_ERROR
             daemon.stop(code, daemon.stepping_down or code.name)
-    for line in () if daemon.is_replaced else connection.describe_drained():
+    for line in () if daemon.is_replaced else connection.follower.describe_isolated():
         console.say(line)
     if daemon.error is None:
         if not daemon.stepping_down:  # else the next leader writes the report

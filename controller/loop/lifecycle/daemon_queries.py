@@ -20,7 +20,7 @@ from typing import NamedTuple
 
 from controller.config.service_texts import annotation_problem
 from controller.config.settings import Config, unused
-from controller.proposals.findings import MANUAL, RELOAD, TRIAL
+from controller.loop.proposal_terms import MANUAL, RELOAD, TRIAL
 from controller.system.clock import SystemClock
 from controller.system.data_dir import PROPOSALS, TELEMETRY
 from controller.views.alerting.alerts import by_name
@@ -142,7 +142,7 @@ class DaemonQueries(ABC):
         """Whether the daemon is ticking, even if the plant does not answer."""
 
     def is_ledger_damaged(self) -> bool:
-        """Whether the audit of a cluster's ledger has found damage."""
+        """Whether the audit of the ledger has found damage."""
         return self._status.record.is_ledger_damaged
 
     def outdated(self) -> str | None:
@@ -242,7 +242,7 @@ class DaemonQueries(ABC):
         return list(map(outdated.cluster, clusters)) if self.outdated() else clusters
 
     def services(self) -> Sequence[ServiceFields]:
-        """Each service of a fleet, those with a problem first."""
+        """Each service, those with a problem first."""
         status, described = self._status, self._described
         if described is None or not status.has_same_services(described[0]):
             causes = self._causes = shared_causes.causes(status)
@@ -274,7 +274,7 @@ class DaemonQueries(ABC):
             first = bisect_left(numbers, from_s, key=lambda seq: next(iter(journal.entries(seq))).event.at_s)
             events = (entry.event for entry in journal.entries(first + 1))
             actions = service_report(status, service, store, events, from_s)
-        since = max(status.calendar.iso(at_s) or "" for at_s in (from_s, first_s))  # a fleet's first event has no time
+        since = max(status.calendar.iso(at_s) or "" for at_s in (from_s, first_s))  # the first event may have no time
         return {
             "service": present["service"],
             "mode": present["mode"],
@@ -294,8 +294,8 @@ class DaemonQueries(ABC):
         topology = None if self._status.view is None else self._status.view.topology
         node_names = () if topology is None else (*topology.services, *topology.clusters, *topology.nodes)
         proposals = self._status.durable.proposals
-        qecs_terms = () if self.system == "fleet" else terms.terms()
-        return [*node_names, *self.catalogue, *by_name(), *proposals, *qecs_terms]
+        field_terms = terms.terms() if vocabulary(self.system).gravity else ()
+        return [*node_names, *self.catalogue, *by_name(), *proposals, *field_terms]
 
     def _detect_problems(self) -> None:
         """Update the current problems."""
@@ -318,8 +318,8 @@ class DaemonQueries(ABC):
         return servers.nodes(self._status, out_max=sys.maxsize)
 
     def bad_now(self) -> list[str]:
-        """The servers in service that are bad at the latest tick, and the bad clusters of a QECS system."""
-        clusters = () if self.system == "fleet" else self.clusters()  # in a fleet they are problems of their services
+        """The servers in service that are bad at the latest tick, and the groups that are gravity wells."""
+        clusters = self.clusters() if vocabulary(self.system).gravity else ()  # other groups count with their services
         return servers.bad_nodes(self._status) + [group["cluster"] for group in clusters if group["at_fault"]]
 
     def unproven(self) -> set[str]:
@@ -330,7 +330,7 @@ class DaemonQueries(ABC):
         return {*returned, *unseen, *blind}
 
     def explain(self, subject: str) -> ExplanationFields | None:
-        """Explain the status of a node, cluster, KPI, proposal or service, an alert, a term of QECS, or an event."""
+        """Explain the status of a node, cluster, KPI, proposal or service, an alert, a term, or an event."""
         status = self._status
         service = self.service(subject)
         if service is None:

@@ -68,7 +68,7 @@ def serve_api(
 ) -> ApiServer:
     """Start the API of a daemon or a standby, `at` another port than the configured one.
 
-    `host` is an embedded plant, whose cluster is served as well.
+    `host` is a simulated plant, which is served as well.
     """
     from controller.views.api.server import ApiServer  # noqa: PLC0415 - Flask and spectree, only where they serve
 

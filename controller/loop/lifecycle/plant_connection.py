@@ -1,69 +1,57 @@
-"""Connects a controller to its plant, and runs the daemon's phases over the connection.
+"""Surrounds the controller of a run or a daemon with what a real process needs.
 
-`PlantConnection` has what `iace run` and `iace govern` need around a plant: its adapter, the lease on it, the governor,
-the stores for telemetry, and the clean-up after earlier runs. `connect` is for the daemon, also after the plant was
-lost: each connection has a higher epoch than the previous one and continues where the journal ends, as after a crash.
-`PhaseRunner` runs the daemon's phases over one connection.
+`PlantConnection` has the plant's adapter, the lease on it, the stores for telemetry, and the clean-up after earlier
+runs. All that depends on the kind of system comes from its `SystemKind`.
 """
 
 from __future__ import annotations
 
-import logging
 import math
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from functools import cached_property, partial
+from functools import cached_property
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from controller.config.loader import fingerprint
 from controller.config.policies import assessor, governor_settings
 from controller.config.settings import Config
-from controller.fleet import readmission_process
-from controller.incidents.recorder import IncidentRecorder
 from controller.leadership.plant_lease import PlantLease, describe_process, identify
 from controller.loop.broken_limits import BrokenLimits
 from controller.loop.controller import LOST, Connection, Controller
 from controller.loop.lifecycle import cleanup
+from controller.loop.lifecycle.phase_runner import PhaseRunner
 from controller.loop.lifecycle.plant_identity import note_plant, require_same_plant
-from controller.loop.loop import Loop, ProcessedTick
-from controller.loop.phases.checks import CHECKED_PHASES, can_go_on_unchecked, checks_of
-from controller.loop.phases.session import Session, Ticking
+from controller.loop.loop import Loop
+from controller.loop.phases.checks import CHECKED_PHASES
+from controller.loop.phases.common_parts import load_common_parts
+from controller.loop.phases.follower import Surroundings
+from controller.loop.phases.session import Session
 from controller.loop.plant_time import PlantTime
 from controller.loop.plants.factory import make_lease_keeper, make_plant
 from controller.loop.plants.wrappers import BoundedPlant, MeteredPlant, ReadOnlyPlant
 from controller.loop.publisher import Publisher
+from controller.loop.scenario import Scenario
+from controller.loop.system_kind import ServedPlant, system_of
 from controller.plant import Plant, PlantInfo
 from controller.system.clock import Clock, SystemClock, VirtualClock
-from controller.system.data_dir import REPAIRS, settle_run
-from controller.systems.fleet.repair.programs import RepairPrograms
+from controller.system.data_dir import settle_run
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import RunRecord
 from controller.views.telemetry.counters import Meter
 from controller.views.telemetry.final_metrics import FinalMetrics
 from controller.views.telemetry.prometheus_snapshot import snapshot
 from controller.views.telemetry.sinks import Sinks, prepare
-from metrics.errors import NotPermittedError, PlantError, PlantUnavailableError
+from metrics.errors import NotPermittedError, PlantUnavailableError
 from metrics.export.snapshot import ExportSnapshot
 from metrics.store.frame_stream import Telemetry
 from metrics.store.sqlite import DiskSpace, SqliteStore
-from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor import GovernorSettings
-from state.governor_inputs import PhaseEnded, ProbeEnded
 from state.journal.journal import Journal
 from state.journal.records import DurableState
-from state.machine.event import Phase
 from state.status import Status
 
-if TYPE_CHECKING:
-    from controller.systems.cluster.phases.monitoring import ClusterMonitor
-    from controller.systems.cluster.plants.embedded import EmbeddedPlant, Scenario
-
 BODIES_MAX = 3600  # an hour of an embedded plant's transactions
-AUDIT_NOTE = "ledger_audit"
 CHECK_TURN_S = 0.5  # a longer check is interrupted for a tick and for commands
-
-_log = logging.getLogger(f"iace.{__name__}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,9 +99,7 @@ class PlantConnection:
         telemetry, publisher: the outputs.
         clock, plant_clock: the machine's clock, and that of the plant, which may be virtual.
         controller: governs the plant.
-        readmission: readmits drained servers after the end of this process; None if it drains none.
-        recorder: keeps the counts behind a fleet's decisions; None for other plants.
-        monitor: repeats the checks of a QECS cluster; None for other plants.
+        system, follower, common_parts: the kind of system, its work beside the loop, and what all kinds get.
         next_epoch: returns a fencing epoch above the given one.
     """
 
@@ -138,10 +124,7 @@ class PlantConnection:
         self.meter = Meter(job.config)
         self.telemetry = Telemetry()
         self.publisher = Publisher(None, console, record, self.meter, limits=None if time is None else BrokenLimits())
-        self.readmission: cleanup.ReadmissionProcess | None = None
         self.next_epoch: Callable[[int], int] = lambda latest_epoch: latest_epoch + 1
-        self._directory = directory
-        self._programs = RepairPrograms(directory / REPAIRS)  # they outlast a connection
         self._is_daemon = time is not None
         self._space = space
         self._bounded: BoundedPlant | None = None
@@ -154,21 +137,19 @@ class PlantConnection:
             state=state,
         )
         self.governor = self.controller.governor
-        self.recorder: IncidentRecorder | None = None
-        if job.config.plant.kind == "fleet":
-            self.recorder = IncidentRecorder(directory, job.config, lambda: self.plant.service_settings())  # noqa: PLW0108 - there is no adapter yet
-        self.monitor = self._new_monitor() if job.config.plant.kind in ("embedded", "http") else None
-
-    def _new_monitor(self) -> ClusterMonitor:
-        from controller.systems.cluster.phases.monitoring import ClusterMonitor  # noqa: PLC0415 - fleets do not load it
-
-        def unmetered() -> Plant:
-            return self._bounded or self._adapter
-
-        if not self._is_daemon:
-            return ClusterMonitor(unmetered, self.record, self.console)
-        store = partial(self.journal.note, AUDIT_NOTE)
-        return ClusterMonitor(unmetered, self.record, self.console, self.journal.noted(AUDIT_NOTE), store)
+        self.system = system_of(job.config)
+        self.common_parts = load_common_parts(directory)
+        surroundings = Surroundings(
+            plant=lambda: self._bounded or self._adapter,
+            journal=journal,
+            record=record,
+            console=console,
+            directory=directory,
+            data_dir=job.data_dir,
+            release_command=job.release_command,
+            is_daemon=self._is_daemon,
+        )
+        self.follower = self.system.make_follower(surroundings)
 
     @cached_property
     def _adapter(self) -> Plant:
@@ -181,27 +162,24 @@ class PlantConnection:
     def plant(self) -> Plant:
         """The plant's adapter; `ConfigInvalidError` if the settings are invalid."""
         plant = self._adapter
-        if self._is_daemon and self.job.config.plant.kind == "embedded":
+        if self._is_daemon and self.system.is_virtual:
             self.plant_clock = self.virtual
         elif self._is_daemon:
             plant = self._bounded = BoundedPlant(plant, self.job.config.plant.deadline_s)
         return MeteredPlant(plant, self.meter, self.clock)
 
     @property
-    def served_plant(self) -> EmbeddedPlant | None:
-        """The cluster behind the embedded plant of a daemon, which other controllers can reach; else None."""
-        if not self._is_daemon or self.job.config.plant.kind != "embedded":
-            return None
-        from controller.systems.cluster.plants.embedded import EmbeddedPlant  # noqa: PLC0415 - it loads the reference cluster
-
-        return self._adapter if isinstance(self._adapter, EmbeddedPlant) else None
+    def served_plant(self) -> ServedPlant | None:
+        """The simulated plant of a daemon, which other controllers can reach; else None."""
+        return self.system.served_plant(self._adapter) if self._is_daemon else None
 
     @cached_property
     def lease(self) -> PlantLease:
         """This controller's lease on the plant; `ConfigInvalidError` if the settings are invalid."""
         config = self.job.config
+        served = self.served_plant
         return PlantLease(
-            None if self.dry_run else make_lease_keeper(config, self.served_plant and self.served_plant.host),
+            None if self.dry_run else make_lease_keeper(config, None if served is None else served.host),
             identity=identify(self.job.data_dir),
             name=describe_process("iace govern" if self._is_daemon else "iace run"),
             monotonic_s=self.clock.monotonic_s,
@@ -210,7 +188,7 @@ class PlantConnection:
         )
 
     def settings(self, config: Config) -> GovernorSettings:
-        """The governor's settings, also those of services at the balancer."""
+        """The governor's settings, also those that the plant stores for its services."""
         return governor_settings(
             config,
             dry_run=self.dry_run,
@@ -252,20 +230,18 @@ class PlantConnection:
         epoch = self._lead(config) if self.lease.refused_by else None
         info = self._reach(config.plant.connect_s, again=again)
         if self.controller.has_started:
-            require_same_plant(self.journal, info, config.fleet.actuator.balancer, self.job.data_dir)
-        note_plant(self.journal, info, config.fleet.actuator.balancer)
+            require_same_plant(self.journal, info, self.system, self.job.data_dir)
+        note_plant(self.journal, info, self.system)
         epoch = epoch or self._lead(config)
-        if self.monitor is not None:
-            self.monitor.interrupt()
+        self.follower.interrupt()
         self.record.plant = info.name
         if not again:
             self.clear_up(cleanup.leftovers(self.job.data_dir), epoch, "govern")
         cause = self.controller.interrupted if self.controller.has_started else "start"
         facts = {"reason": "the plant is back" if cause == LOST else cause}
-        runner = PhaseRunner(self.start(config, info, epoch, facts), monitor=self.monitor)
+        runner = PhaseRunner(self.start(config, info, epoch, facts), self.system, self.follower)
         runner.undo_probes()
-        details = f"governing {info.name} ({info.system}), epoch {epoch}, {state.phase}"
-        self.console.say(f"connected to {info.name}" if info.system == "fleet" else details)
+        self.console.say(self.system.connected_text(info, epoch, state.phase))
         if state.phase not in CHECKED_PHASES:
             self.console.phase_started(state.phase)
         return runner
@@ -277,23 +253,15 @@ class PlantConnection:
 
         `recovering` says that changes of an earlier run were just undone at the plant.
         """
-        job = self.job
         record = self.record
         is_daemon = self._is_daemon
         record.system = info.system
         name = record.run_id if is_daemon or info.real_time else "run"
         if self.publisher.sinks is None:
             self.publisher.sinks = self._new_sinks(config, info, name)
-        drains = config.plant.kind == "fleet" and config.fleet.actuator.balancer is not None and not self.dry_run
-        if drains and self.readmission is None:
-            _warn_of_unused_repairs(config)
-            self.readmission = cleanup.ReadmissionProcess(
-                config,
-                self._directory / readmission_process.FILE,
-                command=job.release_command,
-                holder=identify(job.data_dir).name,
-                data_dir=job.data_dir,
-            )
+        self.follower.connecting(dry_run=self.dry_run)
+        deadline_s = info.observe_s(config.plant.deadline_s)
+        may_repair = not self.dry_run and (is_daemon or config.repair_steps > 0)  # a reload may add a program
         plant = ReadOnlyPlant(self.plant) if self.dry_run else self.plant
         connection = Connection(
             plant=plant,
@@ -303,15 +271,15 @@ class PlantConnection:
             name=name,
             epoch=epoch,
             facts={**start_facts(config, info, dry_run=self.dry_run), **facts},
-            deadline_s=info.observe_s(config.plant.deadline_s),
+            deadline_s=deadline_s,
             patience_s=info.patience_s(config.plant.unavailable_s) if is_daemon else math.inf,  # `Driver` ends a run
             history_ticks=config.schedule.persistence_ticks,
             history_deadline_s=config.plant.connect_s,
             claims=is_daemon,
             lease=self.lease,
-            programs=None if self.dry_run else self._programs,
-            recorder=self.recorder,
-            decided=None if self.readmission is None else self.readmission.update,
+            programs=self.common_parts.programs(plant, deadline_s) if may_repair else None,
+            recorder=self.follower.recorder,
+            decided=self.follower.decided,
         )
         loop = self.controller.connect(connection)
         return Session(
@@ -328,7 +296,6 @@ class PlantConnection:
             recovering=recovering,
             daemon=is_daemon,
             turn_s=CHECK_TURN_S if is_daemon else math.inf,
-            auditor=None if self.monitor is None else self.monitor.auditor,
         )
 
     def _new_sinks(self, config: Config, info: PlantInfo, name: str) -> Sinks:
@@ -415,8 +382,7 @@ class PlantConnection:
             leader=leader,
             earlier=earlier,
         )
-        if self.monitor is not None:
-            checks = self.monitor.checks()
+        if (checks := self.follower.checks()) is not None:
             is_current = loop is not None and leader and values.plant_up is not False
             values = replace(values, checks=checks if is_current else replace(checks, passed=()))
         if self._is_daemon and self.plant_clock is self.virtual and values.received_s is not None:
@@ -434,27 +400,10 @@ class PlantConnection:
         finally:
             if "plant" in vars(self):  # it was needed
                 self.plant.close()
-            if self.recorder is not None:
-                self.recorder.close()
+            self.follower.flush()
             if "lease" in vars(self):
                 self.lease.give_up()
-            if self.readmission is not None:
-                self.readmission.close(all_requests=all_requests)
-
-    def describe_drained(self) -> Sequence[str]:
-        """Say which servers are drained after this process, when they return, and how to readmit them now."""
-        if self.readmission is None:
-            return []
-        return cleanup.describe_returns(
-            self.readmission.returns(), self.job.release_command, self.readmission.reduced()
-        )
-
-
-def _warn_of_unused_repairs(config: Config) -> None:
-    balancer = config.fleet.actuator.balancer
-    has_repairs = any(settings.steps for settings in (config.repair, *map(config.repair_of, config.services)))
-    if has_repairs and balancer is not None and (note := balancer.repair_note()):
-        _log.warning("%s", note)
+            self.follower.close(all_requests=all_requests)
 
 
 def start_facts(config: Config, info: PlantInfo, *, dry_run: bool) -> dict[str, object]:
@@ -466,96 +415,3 @@ def start_facts(config: Config, info: PlantInfo, *, dry_run: bool) -> dict[str, 
         "config_sha256": fingerprint(config),
         "dry_run": dry_run,
     }
-
-
-@dataclass(slots=True)
-class PhaseRunner:
-    """The phases and governing over one connection, until the plant is lost or the daemon stops.
-
-    The assessor, the loop and the checks in progress belong to the connection; the durable state and the stores do not.
-    """
-
-    session: Session  # shared by the phases
-    checks: Ticking[None] | None = None  # the checks in progress; None while none may run
-    monitor: ClusterMonitor | None = None  # repeats checks after their phase
-
-    @property
-    def loop(self) -> Loop:
-        """The loop of the connection."""
-        return self.session.loop
-
-    def advance(self, tick: ProcessedTick) -> None:
-        """Continue the checks after a tick; an operator's pause aborts those of a phase."""
-        if self.monitor is not None:
-            self.monitor.advance(self.session, tick)
-        if self.loop.governor.state.pause is not None:
-            self.abandon()
-            return
-        if self.checks is None:
-            self.checks = self._lifecycle()
-            next(self.checks)
-        phase = self.loop.governor.state.phase
-        try:
-            self.checks.send(tick)
-        except PlantError as error:
-            # The plant answers ticks but not this check, so only the phase has failed.
-            self.abandon()
-            if phase in CHECKED_PHASES:
-                check = CheckResult("plant.answers", CheckStatus.ERROR, str(error))
-                self._ended(PhaseResult(phase, (check,), self.loop.now_s, self.loop.now_s))
-
-    def abandon(self) -> None:
-        """Abort the checks in progress, and undo their changes; they are repeated from the start later."""
-        if self.checks is not None:
-            self.checks.close()
-            self.checks = None
-        self.undo_probes()
-
-    def undo_tests(self) -> None:
-        """Undo the changes of tests before a shutdown; a dry run undoes nothing.
-
-        The end of a trial is not journaled here: the next start repeats the rollback, and verifies it.
-        """
-        self.abandon()
-        session, state = self.session, self.loop.governor.state
-        if state.trial is not None and not session.dry_run:
-            name = f"{session.run_id}/stop-{state.trial.number}"
-            for text in cleanup.Cleanup(session.plant, state.epoch, name).undo_tests(state).messages:
-                session.console.say(text)
-
-    def undo_probes(self) -> None:
-        """Undo open probes; a failed step is repeated at the next tick. A dry run undoes nothing."""
-        session, state = self.session, self.loop.governor.state
-        if session.dry_run or not state.probes:
-            return
-        undone = cleanup.Cleanup(session.plant, state.epoch, f"{session.run_id}/undo").undo_probes(state)
-        for text in undone.messages:
-            session.console.say(text)
-        if undone.complete:
-            for probe in list(state.probes):
-                self.loop.submit(ProbeEnded(probe, {"undone": list(undone.messages)}))
-
-    def _lifecycle(self) -> Ticking[None]:
-        """The checks of the current phase; there are none while governing."""
-        while True:
-            phase = self.loop.governor.state.phase
-            checks = checks_of(self.session.config).get(phase)
-            if checks is None:
-                yield
-                continue
-            self.session.console.phase_started(phase)
-            # Each attempt has its own keys, so that the plant does not mistake it for a repetition of the previous one.
-            attempt = replace(self.session, run_id=f"{self.session.run_id}/{self.loop.journal_tip[0]}")
-            self._ended((yield from checks(attempt)))
-
-    def _ended(self, result: PhaseResult) -> None:
-        self.session.record.phases.append(result)
-        self.session.console.phase_ended(result)
-        goes_on_unchecked = can_go_on_unchecked(result, self.session.config)
-        if goes_on_unchecked:
-            self.session.console.say("IACE goes on without these checks; `iace status` shows what is still missing")
-        self.loop.submit(PhaseEnded(result, goes_on_unchecked))
-        phase = self.loop.governor.state.phase
-        if phase is Phase.GOVERNING:
-            self.session.console.phase_started(phase)
-        _log.info("%s has ended: %s", result.phase, result.verdict)

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from controller.loop.lifecycle.plant_connection import Job, new_record
+from controller.loop.system_kind import system_of
 from controller.system.clock import SteadyClock
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.run_record import Recorded, RunRecord
@@ -28,7 +29,7 @@ def resumed_record(job: Job, journal: Journal, store: SqliteStore) -> RunRecord:
         job.config,
         journal.noted("run_name") or "govern",
         dry_run=job.dry_run,
-        system="fleet" if job.config.plant.kind == "fleet" else "unknown",
+        system=system_of(job.config).name,
         events=events,
         calendar=PlantCalendar(((item.event, item.wall_time) for item in dated), times),
     )

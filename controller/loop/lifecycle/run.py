@@ -17,21 +17,18 @@ from pathlib import Path
 from controller.config.policies import retention
 from controller.leadership.journal_access import DirectoryLease
 from controller.leadership.plant_lease import LEASE_S, RENEW_S, PlantHeldError
-from controller.loop.lifecycle.cleanup import Leftover, leftovers
+from controller.loop.lifecycle.cleanup import Leftover, leftovers, still_isolated
 from controller.loop.lifecycle.driver import Driver
 from controller.loop.lifecycle.plant_connection import Job, PlantConnection, new_record
 from controller.loop.loop import Loop
-from controller.loop.phases.checks import checks_of
 from controller.loop.phases.session import Session, Ticking, settled
 from controller.loop.plant_time import PlantTime
+from controller.loop.scenario import PlannedFaults
 from controller.plant import PlantInfo
-from controller.proposals.builder import clear
 from controller.system import crash_report, signals
 from controller.system.clock import SteadyClock
 from controller.system.data_dir import JOURNAL, PROPOSALS, TELEMETRY, new_run, remove_old_runs, run_directory
 from controller.system.suggestions import joined
-from controller.systems.cluster.scenario_faults import ScenarioFaults
-from controller.systems.improvement import final_facts, improvement, still_isolated
 from controller.views.report import report_files
 from controller.views.report.likely_cause import likely_cause
 from controller.views.report.progress import RunConsole
@@ -48,7 +45,7 @@ from state.journal.journal import Journal
 from state.machine.event import Phase
 
 WINDOWS_MAX = 2.0  # deadline of a run on a slow plant, as a multiple of the governing window
-LEASE_ROUNDING_S = 1.5  # some balancers report the age of a lease in whole seconds
+LEASE_ROUNDING_S = 1.5  # some plants report the age of a lease in whole seconds
 WAKE_S = 0.2  # interval at which signals and the deadline are checked
 
 
@@ -90,6 +87,9 @@ class _Run:
         self._connection = PlantConnection(
             job, run_directory(job.data_dir, number), journal, store, self._record, console
         )
+        self._system = self._connection.system
+        self._follower = self._connection.follower
+        self._common_parts = self._connection.common_parts
         self._job, self._config, self._console = job, job.config, console
         self._number, self._left, self._journal = number, left, journal
         self._started_s = self._connection.clock.monotonic_s()
@@ -115,7 +115,7 @@ class _Run:
                 connection.plant.share_work(frozenset(), self._config.plant.deadline_s)
             with suppress(errors.IaceError):  # a failed store has been reported by now
                 connection.close(all_requests=True)
-            for line in connection.describe_drained():
+            for line in self._follower.describe_isolated():
                 self._console.say(line)
             return self._write_down(failures)
 
@@ -146,7 +146,7 @@ class _Run:
         if "deadline_s" not in config.schedule.model_fields_set:  # a plant may tick slowly
             window_s = config.schedule.ticks * info.interval_s
             self._deadline_s = max(self._deadline_s, WINDOWS_MAX * window_s)
-        faults = ScenarioFaults(session, self._job.scenario, connection.plant)
+        faults = self._system.planned_faults(session, self._job.scenario, connection.plant)
         driver = self._driver
         driver.begin(
             connection.controller,
@@ -154,7 +154,7 @@ class _Run:
             unavailable_s=info.patience_s(config.plant.unavailable_s),
             deadline_s=self._deadline_s,
             before_tick=faults.tick,
-            monitor=(lambda _: None) if connection.monitor is None else partial(connection.monitor.advance, session),
+            monitor=partial(self._follower.advance, session),
         )
         if info.real_time:
             self._drive_in_real_time(driver)
@@ -169,8 +169,7 @@ class _Run:
 
         def renew_lease() -> None:
             try:
-                if self._connection.readmission is not None:
-                    self._connection.readmission.ensure_running()
+                self._follower.keep_alive()
                 self._connection.lease.renew()
             except PlantHeldError as lost:
                 driver.error = lost
@@ -246,9 +245,9 @@ class _Run:
             return
         raise errors.ConfigInvalidError("--scenario", [problem])
 
-    def _lifecycle(self, session: Session, faults: ScenarioFaults) -> Ticking[None]:
+    def _lifecycle(self, session: Session, faults: PlannedFaults) -> Ticking[None]:
         """Phases I to III, the governing window, Phase IV; ends early if a phase does not pass."""
-        for phase, checks in checks_of(self._config).items():
+        for phase, checks in self._system.phases(self._follower).items():
             self._console.phase_started(phase)
             faults.begin(phase)
             try:
@@ -261,37 +260,28 @@ class _Run:
                 self._record.nodes, self._record.clusters = len(topology.nodes), len(topology.clusters)
             self._ended(result)
             session.loop.submit(PhaseEnded(result))
-            if result.verdict is not PhaseVerdict.PASSED:
+            if result.verdict in (PhaseVerdict.FAILED, PhaseVerdict.UNDECIDED):
                 if phase is Phase.PHASE_III:
-                    yield from self._check_again(session)
+                    yield from self._follower.finish(session)
                 loop = session.loop
                 self._final = Facts(
                     likely_cause=likely_cause(loop.assessment, loop.parameters, loop.governor.policy.gravity_critical)
                 )
                 faults.end()
                 return
-        if self._config.plant.kind == "replay":
-            # The recording is processed to its end nevertheless, but a verdict needs the ledger.
-            self._undecided.append("a recording shows no ledger: its required checks were skipped")
+        if self._system.no_verdict:  # it is governed to the end nevertheless
+            self._undecided.append(self._system.no_verdict)
         self._console.phase_started(Phase.GOVERNING, self._config.schedule.ticks)
         crash_report.fail_if_asked()
         faults.begin(Phase.GOVERNING)
         yield from self._govern(session)
-        if not self._is_ledger_damaged:
+        if not self._follower.has_found_damage:
             self._console.phase_started(Phase.PHASE_IV)
-            self._ended((yield from improvement(session, self._job.report_dir / PROPOSALS, self._job.command)))
-        yield from self._check_again(session)
-        self._final = final_facts(self._record, session.loop.governor, self._config, session.loop)
+            result = yield from self._common_parts.improve(session, self._job.report_dir / PROPOSALS, self._job.command)
+            self._ended(result)
+        yield from self._follower.finish(session)
+        self._final = self._common_parts.final_facts(session)
         faults.end()
-
-    @property
-    def _is_ledger_damaged(self) -> bool:
-        return self._connection.monitor is not None and self._connection.monitor.is_ledger_damaged
-
-    def _check_again(self, session: Session) -> Ticking[None]:
-        """Repeat the checks of phases I and II, so that the verdict includes the last tick."""
-        if self._connection.monitor is not None:
-            yield from self._connection.monitor.finish(session)
 
     def _ended(self, result: PhaseResult) -> None:
         self._record.phases.append(result)
@@ -300,11 +290,11 @@ class _Run:
     def _govern(self, session: Session) -> Ticking[None]:
         """The governing window, and the time after it in which actions in flight are completed.
 
-        A damaged ledger closes the window early.
+        Damage to the system closes the window early.
         """
         try:
             for _ in range(self._config.schedule.ticks):
-                if self._is_ledger_damaged:
+                if self._follower.has_found_damage:
                     break
                 yield
         except errors.RecordingEndedError as ended:
@@ -316,7 +306,7 @@ class _Run:
                 break
             yield
         self._undecided += [f"{intent.kind} of {intent.node} never verified" for intent in state.intents.values()]
-        if state.trial is None and not self._is_ledger_damaged:
+        if state.trial is None and not self._follower.has_found_damage:
             yield from settled(session)
         session.loop.submit(WindowEnded())
         while state.trial is not None:
@@ -370,7 +360,9 @@ class _Run:
         with _kept(failures):
             self._write_textfile()  # before the report, which contains a failure of this
         with _kept(failures):
-            clear(self._job.report_dir / PROPOSALS, but={str(proposal["id"]) for proposal in proposals})
+            self._common_parts.clear_proposals(
+                self._job.report_dir / PROPOSALS, but={str(proposal["id"]) for proposal in proposals}
+            )
         reported = record.outcome = self._outcome(failures)
         with _kept(failures):
             paths = report_files.write(

@@ -1,4 +1,4 @@
-"""Defines the common data of a run's phases, lets a check wait for the plant, and has the checks of Phase I.
+"""Defines the common data of a run's phases, lets a check wait for the plant, and has the checks of a connection.
 
 A phase is a generator: it yields whenever it needs the plant's next tick and receives the observation. So the phases do
 not depend on what drives the loop, the virtual clock or the scheduler.
@@ -8,25 +8,20 @@ import math
 from collections.abc import Callable, Generator, Sequence
 from dataclasses import dataclass, replace
 from itertools import pairwise
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import Any, TypeVar
 
 from controller.config.check_names import ACCEPTABLE_CHECKS, checks_named_by
-from controller.config.rules import size_problem
 from controller.config.settings import Config
 from controller.loop.loop import Loop, ProcessedTick
 from controller.plant import Plant, PlantInfo
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import RunRecord
-from metrics.errors import ConfigInvalidError, IaceError, PlantError
+from metrics.errors import IaceError, PlantError
 from metrics.kpi import SETTLING_TICKS, KpiStatus
 from metrics.observation import Capability, NodeId
 from metrics.store.rollups import Store
 from metrics.store.writer import NS_PER_S, StoreWriter
-from state.exit_codes import CheckResult, CheckStatus, PhaseResult
-from state.machine.event import Phase
-
-if TYPE_CHECKING:  # fleets have no ledger
-    from controller.systems.cluster.ledger.ledger_audit import LedgerAuditor
+from state.exit_codes import CheckResult, CheckStatus
 
 Result = TypeVar("Result")
 Ticking = Generator[None, ProcessedTick, Result]
@@ -54,7 +49,6 @@ class Session:
     daemon: bool = False  # True under `iace govern`
     # real time that a check may take before it must let a tick pass: a daemon has waiting commands
     turn_s: float = math.inf
-    auditor: "LedgerAuditor | None" = None  # continues the audit of Phase II afterwards
 
     def offers(self, capability: Capability) -> bool:
         """Whether the plant has a capability."""
@@ -180,30 +174,7 @@ def settle(session: Session, observed: Sequence[ProcessedTick]) -> Ticking[list[
     return further
 
 
-STREAM_TICKS = 5
 CLOCK_SETS_MAX = 1  # a clock may be set back once during the check; a clock that stops or runs backwards fails it
-JUDGED_KPIS = ("coherence", "gas", "rsi")
-
-
-def initialization(session: Session) -> Ticking[PhaseResult]:
-    """Run the phase. Raises ConfigInvalidError if the plant is too small for any isolation."""
-    started_s = session.loop.now_s
-    observed = yield from ticks(STREAM_TICKS)
-    _require_size(session)
-    observed += yield from warm_up(session, observed, JUDGED_KPIS)
-    observed += yield from settle(session, observed)
-    checks = connection_checks(session, observed, JUDGED_KPIS)
-    checks += [session.may_recover(within_limits(session, observed[-1], name)) for name in JUDGED_KPIS]
-    return PhaseResult(Phase.PHASE_I, tuple(map(session.apply_acceptance, checks)), started_s, session.loop.now_s)
-
-
-def _require_size(session: Session) -> None:
-    """Check the plant's size; only for an embedded plant is it known from the configuration."""
-    topology = session.loop.topology
-    if topology is None or not session.offers(Capability.ISOLATE):
-        return
-    if problem := size_problem(topology.sizes.tolist(), session.config):
-        raise ConfigInvalidError(session.info.name, [problem])
 
 
 def warm_up(session: Session, first: Sequence[ProcessedTick], limited: Sequence[str]) -> Ticking[list[ProcessedTick]]:

@@ -3,11 +3,10 @@
 from collections.abc import Iterator
 
 from controller.config.settings import Config
-from controller.system.doctor_findings import NotApplicableError, remedy, require
+from controller.system.doctor_findings import remedy, require
 from controller.systems.cluster.answer_checks import Survey, survey_cluster
 from controller.systems.cluster.plants.wire import InvalidAnswerError
 from controller.systems.cluster.support import BASIC_FEATURES, SIGNAL_FEATURES, features_within_reach
-from controller.systems.fleet.doctor.readings import Doctor
 from metrics.errors import IaceError, UnsupportedError
 from metrics.observation import Capability
 
@@ -15,13 +14,8 @@ _START = "start the cluster, or correct plant.url and plant.token_file"
 _CORRECT = "correct the cluster's answers; docs/qecs/connecting.md shows the smallest one for each route"
 
 
-def check_plant(doctor: Doctor) -> str:
+def check_plant(config: Config) -> str:
     """Check each answer of the governed cluster; further lines say which route would add what."""
-    config = doctor.config
-    if config.plant.kind == "fleet":
-        raise NotApplicableError("covered by the fleet checks below")
-    if config.plant.kind != "http":
-        return f"{config.plant.kind}: needs no server"
     with remedy(_START, IaceError), remedy(_CORRECT, InvalidAnswerError, UnsupportedError):
         survey = survey_cluster(config)
     require(not survey.problems, ". ".join(survey.problems), _CORRECT)

@@ -1,14 +1,15 @@
 """Injects the faults of a scenario into a run."""
 
 from controller.loop.phases.session import Session
+from controller.loop.scenario import PlannedFaults, Scenario
 from controller.plant import Plant
-from controller.systems.cluster.plants.embedded import PlannedFault, Scenario
+from controller.systems.cluster.plants.embedded import PlannedFault
 from metrics import errors
 from state.governor_inputs import ProbeEnded, ProbeIntended
 from state.machine.event import Phase
 
 
-class ScenarioFaults:
+class ScenarioFaults(PlannedFaults):
     """The faults of one scenario, injected at the planned ticks of each phase; without a scenario it does nothing.
 
     They are injected into `plant` directly, also in a dry run: faults of a virtual plant are not actions of the

@@ -31,9 +31,9 @@ def govern(scenario, directory):
             if (step := scenario.steps.get(run.second)) is not None:
                 run.take_step(step)
             run.ticks(1)
-        if run.daemon.connection.recorder is not None:
+        if run.daemon.connection.follower.recorder is not None:
             monkeypatch.setattr(recorder, "CLOSE_S", 120.0)
-            run.daemon.connection.recorder.close()
+            run.daemon.connection.follower.recorder.close()
     return directory
 
 

@@ -11,8 +11,8 @@ from controller.cli import main
 from controller.commands.release import still_drained
 from controller.config import loader as configuration
 from controller.fleet.balancers.kind import Mark
-from controller.loop.lifecycle.cleanup import ReadmissionProcess
 from controller.system.data_dir import DAEMON, journal_path
+from controller.systems.fleet.readmission import ReadmissionProcess
 from metrics.time_text import date_time
 from state.exit_codes import ExitCode
 from state.journal.journal import Journal

@@ -29,7 +29,7 @@ from controller.config.loader import load
 from controller.fleet.balancers.kind import Member
 from controller.fleet.admission import all_admitted
 from controller.fleet.prometheus.prometheus_client import Span
-from controller.loop.plants.factory import make_evidence
+from controller.systems.fleet.factory import make_evidence
 from metrics.fleet.peers import PeerComparison
 
 evidence = make_evidence(load(Path(sys.argv[1], "iace.toml"), environ={}), None)
@@ -77,7 +77,7 @@ from controller.fleet import sources
 sources.__path__.append(sys.argv[1])
 
 from controller.config.loader import load
-from controller.loop.plants.factory import make_evidence
+from controller.systems.fleet.factory import make_evidence
 
 plant = {"kind": "fleet", "url": "http://metrics.invalid:9090"}
 signals = {"errors": {"bad": "failed_total", "of": "requests_total"}}

@@ -15,7 +15,8 @@ from recorded_metrics import BUCKETS, RecordedFleet, Work, isolated, proposed
 from controller.cli import main
 from controller.config.loader import load
 from controller.fleet.balancers.kind import Mark
-from controller.loop.plants.factory import make_actuator, make_plant
+from controller.loop.plants.factory import make_plant
+from controller.systems.fleet.factory import make_actuator
 from testbed.real.control_plane import GROUP, shared_plane
 from testbed.real.kubernetes_stage import RealPlane
 from testbed.real.real_servers import need

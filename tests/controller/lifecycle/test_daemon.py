@@ -15,7 +15,7 @@ from controller.leadership import plant_lease
 from controller.leadership.plant_lease import Identity, PlantLease
 from controller.loop.lifecycle import daemon as daemon_module
 from controller.loop.lifecycle.cleanup import leftovers
-from controller.loop.lifecycle.plant_connection import PhaseRunner
+from controller.loop.lifecycle.phase_runner import PhaseRunner
 from controller.system import clock as system_clock
 from controller.system.clock import SystemClock
 from controller.system.data_dir import new_run
@@ -741,8 +741,8 @@ def test_a_proposal_that_cannot_be_journaled_ends_the_daemon(governed, monkeypat
     """The exit code is 74, because the live state has the proposal and the journal does not."""
     governed.governing()
     monkeypatch.setattr(improvement, "new_proposals", lambda *_: [{"id": "p-1"}])
-    monkeypatch.setattr(daemon_module, "write", lambda *_: None)
-    monkeypatch.setattr(daemon_module, "written", lambda _: ProposalWritten("p-1", "00" * 32, None))
+    monkeypatch.setattr("controller.proposals.builder.write", lambda *_: None)
+    monkeypatch.setattr("controller.proposals.builder.written", lambda _: ProposalWritten("p-1", "00" * 32, None))
     monkeypatch.setattr(governed.journal, "append", raising(errors.StoreFailedError("the disk is full")))
     governed.daemon.write_report(tmp_path / "reports")
     assert code_of(governed.daemon.error) is ExitCode.STORE_FAILED

@@ -1,6 +1,7 @@
 """Which systems may use a data directory."""
 
 from contextlib import closing, nullcontext
+from types import SimpleNamespace
 
 import pytest
 
@@ -9,6 +10,8 @@ from controller.fleet.balancers.kubernetes import KubernetesKind
 from controller.fleet.balancers.nginx import NginxKind
 from controller.loop.lifecycle.plant_identity import PLANT_NOTE, note_plant, require_same_plant
 from controller.plant import PlantInfo
+from controller.systems.cluster.system import HttpCluster
+from controller.systems.fleet.system import FleetSystem
 from metrics.errors import ConfigInvalidError
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind
@@ -19,7 +22,9 @@ HAPROXY = HAProxyKind(sockets=("/a.sock",))
 
 
 def plant(name, balancer, system="fleet"):
-    return PlantInfo(name, system, frozenset(), None, real_time=True, interval_s=1.0), balancer
+    kind = FleetSystem if system == "fleet" else HttpCluster
+    config = SimpleNamespace(fleet=SimpleNamespace(actuator=SimpleNamespace(balancer=balancer)))
+    return PlantInfo(name, system, frozenset(), None, real_time=True, interval_s=1.0), kind(config)
 
 
 @pytest.mark.parametrize("is_of_earlier_release", [False, True])

@@ -13,7 +13,7 @@ from server_records import with_isolations
 
 from controller.config import loader as configuration
 from controller.fleet.readmission_process import RELEASED, return_times
-from controller.loop.lifecycle.cleanup import ReadmissionProcess
+from controller.systems.fleet.readmission import ReadmissionProcess
 from state.journal.records import DurableState, NodeRecord
 from state.machine.state_machine import PhaseMachine
 from testbed.real.child_process import end, find

@@ -16,6 +16,7 @@ from controller.config.settings import Config
 from controller.loop.phases import session as initialization
 from controller.loop.phases.checks import can_go_on_unchecked
 from controller.loop.phases.session import Session, caught_up, settle, until
+from controller.loop.system_kind import system_of
 from controller.plant import CommitAnswer, LedgerState, LedgerTip, PlantInfo
 from controller.simulation.world import reading_of
 from controller.system.clock import VirtualClock
@@ -23,6 +24,7 @@ from controller.systems import improvement
 from controller.systems.cluster.ledger import ledger_audit
 from controller.systems.cluster.ledger.chain_audit import ChainAudit, Claim
 from controller.systems.cluster.phases import field_security as field, transaction_security as transactions
+from controller.systems.cluster.phases.initialization import JUDGED_KPIS, _require_size
 from controller.systems.cluster.plants.embedded import EmbeddedPlant
 from controller.systems.fleet import phases as fleet
 from metrics.errors import ConfigInvalidError, PlantUnavailableError, StoreFailedError
@@ -121,8 +123,8 @@ def test_a_plant_too_small_to_isolate_anybody_is_refused(sizes, refused):
     loop, nodes = Loop(), tuple(f"n{i}" for i in range(sum(sizes)))
     loop.topology = Topology(nodes, ("c0", "c1")[: len(sizes)], np.repeat(range(len(sizes)), sizes))
     with pytest.raises(ConfigInvalidError, match="in the smallest cluster") if refused else nullcontext():
-        initialization._require_size(session_of(loop=loop))
-    initialization._require_size(session_of(loop=loop, capabilities=frozenset({Capability.NODES})))
+        _require_size(session_of(loop=loop))
+    _require_size(session_of(loop=loop, capabilities=frozenset({Capability.NODES})))
 
 
 class Store:
@@ -168,7 +170,7 @@ def round_trip(error=None, **stored):
     """The check of what the store gives back for three KPIs, the last of which was unknown."""
     session = session_of(store=Store({f"kpi.{name}": value for name, value in stored.items()}), writer=writer(error))
     last = seen(5, {"coherence": 0.96, "gas": 0.97, "rsi": math.nan})
-    return initialization.round_trip(session, last, initialization.JUDGED_KPIS)
+    return initialization.round_trip(session, last, JUDGED_KPIS)
 
 
 def gas(persistent):
@@ -650,7 +652,9 @@ def test_two_servers_are_enough(requests, of_run):
     assessment = FleetAssessor().assess_nodes(seen_fleet(errors([0, 0], [9, requests]), groups=[0, 0]))
     result = PhaseResult(Phase.PHASE_I, (fleet._evidence(session_of(), assessment),))
     assert result.verdict is of_run
-    assert can_go_on_unchecked(result, config_of("fleet")) is (of_run is PhaseVerdict.UNDECIDED)
+    assert can_go_on_unchecked(result, system_of(config_of("fleet")).essential_checks) is (
+        of_run is PhaseVerdict.UNDECIDED
+    )
 
 
 def config_of(kind):
@@ -734,7 +738,7 @@ def test_a_daemon_only_reports_the_checks_of_a_fleet(ticks_until, monkeypatch, s
 def test_only_a_failure_or_an_essential_check_stops_a_daemon(kind, check, status, goes_on):
     """A fleet has no essential check."""
     result = PhaseResult(Phase.PHASE_I, (CheckResult(check, status, ""),))
-    assert can_go_on_unchecked(result, config_of(kind)) is goes_on
+    assert can_go_on_unchecked(result, system_of(config_of(kind)).essential_checks) is goes_on
 
 
 @pytest.mark.parametrize(("nodes", "is_read"), [(1_000, True), (10_000, False)])

@@ -18,10 +18,10 @@ from controller.commands.screens.status import status as status_screen
 from controller.config.loader import load
 from controller.config.settings import PrometheusSettings
 from controller.loop.lifecycle import plant_connection
-from controller.loop.lifecycle.cleanup import describe_returns
 from controller.loop.lifecycle.run import Job, execute
 from controller.proposals.expected_effects import NotReplayedError, SettingsReplay
 from controller.system.clock import VirtualClock
+from controller.systems.fleet.readmission import describe_returns
 from controller.views.report.event_text import plain_reason, vocabulary
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import Recorded, RunRecord

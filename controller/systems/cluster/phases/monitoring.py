@@ -12,6 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 
 from controller.loop.loop import ProcessedTick
+from controller.loop.phases.follower import Follower
 from controller.loop.phases.session import Session, Ticking, modules, stream
 from controller.plant import Plant
 from controller.systems.cluster.ledger.ledger_audit import LEDGER_CHECKS, LedgerAuditor
@@ -40,7 +41,7 @@ WASH_TRADES = "ledger.wash_trades"
 _PHASE_OF = {MODULES: Phase.PHASE_I, STREAM: Phase.PHASE_I}  # the others belong to Phase II
 
 
-class ClusterMonitor:
+class ClusterMonitor(Follower):
     """The repeated checks of one run or daemon.
 
     Args:
@@ -80,7 +81,7 @@ class ClusterMonitor:
         self._update_failures()
 
     @property
-    def is_ledger_damaged(self) -> bool:
+    def has_found_damage(self) -> bool:
         """Whether a check of the ledger has failed."""
         return any(name not in _PHASE_OF for name in self._failures)
 
@@ -108,7 +109,7 @@ class ClusterMonitor:
         """Take a tick into account, and start or continue a round if one is due."""
         self._note_wash_trades(tick)
         self._record.forked = self.auditor.forked
-        self._record.is_ledger_damaged = self.is_ledger_damaged or bool(self.auditor.damage)
+        self._record.is_ledger_damaged = self.has_found_damage or bool(self.auditor.damage)
         if self.auditor.replacement is not None:
             session.loop.submit(self.auditor.replacement)
             self.auditor.replacement = None

@@ -25,12 +25,12 @@ STRESS_AMOUNT = 20
 STRESS_PER_TICK = 100
 
 
-def transactions(session: Session) -> Ticking[PhaseResult]:
+def transactions(session: Session, auditor: LedgerAuditor | None = None) -> Ticking[PhaseResult]:
     """Run the phase: observe entropy and cost, test and load the live ledger, then audit all of it."""
     started_s = session.loop.now_s
     observed = yield from ticks(WINDOW_TICKS)
     checks = yield from _live_ledger(session)
-    checks += yield from _audits(session)
+    checks += yield from _audits(session, auditor)
     checks.append(session.may_recover(_entropy(session, observed)))
     checks.append(_action_cost(session, observed))
     return PhaseResult(Phase.PHASE_II, tuple(map(session.apply_acceptance, checks)), started_s, session.loop.now_s)
@@ -105,11 +105,11 @@ def _one_of_each_cluster(session: Session) -> list[NodeId]:
     return [node_by_cluster[cluster] for cluster in sorted(node_by_cluster)]
 
 
-def _audits(session: Session) -> Ticking[list[CheckResult]]:
+def _audits(session: Session, auditor: LedgerAuditor | None = None) -> Ticking[list[CheckResult]]:
     """Audit the whole ledger, up to its tip at the start of the audit; a long chain takes several ticks."""
     if reason := unavailable(session).get(LEDGER_CHECKS[0]):
         return [_skipped(name, reason) for name in LEDGER_CHECKS]
-    auditor = session.auditor or LedgerAuditor()
+    auditor = auditor or LedgerAuditor()
     began_s = time.monotonic()
     try:
         for _ in auditor.audit_all(session.plant):

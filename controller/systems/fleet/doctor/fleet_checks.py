@@ -10,7 +10,6 @@ from itertools import chain
 
 import numpy as np
 
-from controller.commands.progress import progress_bar
 from controller.config.response_times import WITHOUT_RESPONSE_TIMES, needs_response_times
 from controller.config.settings import IsolationSettings, unused
 from controller.config.sizes import PAIR
@@ -275,7 +274,7 @@ def check_quiet(doctor: Doctor) -> str:
     past, recent_s = None, min(span_s, _QUIET_TICKS * interval_s)
     step = max(1, math.ceil((span_s - recent_s) / interval_s / _QUIET_TICKS))
     older = doctor.plant.history(to_s - span_s, to_s - recent_s - interval_s, step)
-    with progress_bar(((span_s - recent_s) / step + recent_s) / interval_s) as progress, suppress(BadDataError):
+    with doctor.progress_bar(((span_s - recent_s) / step + recent_s) / interval_s) as progress, suppress(BadDataError):
         past = judge_past(chain(older, doctor.plant.history(to_s - recent_s, to_s)), config, progress)
     if past is None or not past.nodes:
         raise NotApplicableError("there is no history of these servers yet")

@@ -2,11 +2,10 @@
 
 import argparse
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, closing
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack, closing
 from functools import cached_property
 
-from controller.commands.backtest import connected
 from controller.config.secrets import plant_headers
 from controller.config.settings import Config
 from controller.fleet.balancers.kind import BalancerKind, Member
@@ -15,8 +14,8 @@ from controller.fleet.prometheus import promql
 from controller.fleet.prometheus.prometheus_client import Moment, Prometheus
 from controller.fleet.services import Services
 from controller.fleet.setup.survey import Survey, survey
-from controller.loop.plants.factory import make_actuator
 from controller.system.doctor_findings import NotApplicableError, remedy
+from controller.systems.fleet.factory import connected, make_actuator
 from controller.systems.fleet.plant import FleetPlant
 from controller.views.api.client import ApiClient
 from metrics.errors import PlantError
@@ -27,15 +26,18 @@ SKEW_MAX_S = 5.0
 _NEW_POD_SCRAPES = 12  # until a pod is found by Prometheus, and has had enough requests
 SYNCHRONISE = "synchronise both by NTP, e.g. chrony"
 
+ProgressBar = Callable[[float], AbstractContextManager[Callable[[float], None]]]  # takes the total, then each step
+
 
 class Doctor(ExitStack):
     """Caches what several checks read; a context manager that closes the connections."""
 
-    def __init__(self, config: Config, api: ApiClient, options: argparse.Namespace) -> None:
+    def __init__(self, config: Config, api: ApiClient, options: argparse.Namespace, progress_bar: ProgressBar) -> None:
         super().__init__()
         self.config = config  # the current configuration
         self.api = api  # asks the daemon
         self.options = options  # the data directory, and further servers to check
+        self.progress_bar = progress_bar
 
     @property
     def end_time(self) -> float:

@@ -2,17 +2,41 @@
 
 import math
 import time
-from collections.abc import Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
 
+from controller.loop.programs import Programs
 from controller.plant import Plant
 from metrics.errors import PlantError
 from metrics.observation import NodeId
 from metrics.probe_hint import NO_HINT, ProbeHint
-from state.action import ProbeServer
+from state.action import ProbeServer, RunProgram
+from state.governor_inputs import Stimulus
 
 VALID_S = 30.0
+
+
+class HintedPrograms(Programs):
+    """Passes all calls on to `programs`, and gives each probe its hint from `plant`."""
+
+    def __init__(self, programs: Programs, plant: Plant, timeout_s: float) -> None:
+        self._programs = programs
+        self._plant = plant
+        self._timeout_s = timeout_s
+        self._hints = ProbeHints()
+
+    def start(self, program: RunProgram, *, wait: bool = False) -> None:
+        """Start a program."""
+        self._programs.start(program, wait=wait)
+
+    def probe(self, wanted: Mapping[NodeId, ProbeServer]) -> None:
+        """Probe these servers with their hints."""
+        self._programs.probe(self._hints.added_to(wanted, self._plant, self._timeout_s))
+
+    def reports(self, awaited: Collection[str] = ()) -> Iterable[Stimulus]:
+        """The results since the last call."""
+        return self._programs.reports(awaited)
 
 
 class ProbeHints:
