@@ -92,7 +92,8 @@ class _RecordedCounters(ServerCounters):
 
     def __init__(self, first: Tick, config: Config) -> None:
         traits = first.context.traits
-        self.took_error_ms, self.sees_clients_leave = traits.took_error_ms, traits.sees_clients_leave
+        self.took_error_ms = traits.took_error_ms
+        self.sees_clients_leave = traits.sees_clients_leave
         self.counts_open_requests = traits.counts_open_requests
         self._tick = first
         self._groups = _RecordedGroups(config.fleet, config.fleet_of)
@@ -117,9 +118,11 @@ class _RecordedCounters(ServerCounters):
 
     def detect(self, tick: Tick) -> Fleet:
         """What the detector makes of the next tick."""
-        context, count = tick.context, len(tick.topology.nodes)
+        context = tick.context
+        count = len(tick.topology.nodes)
         servers = tick.servers or Servers.all_serving(count)
-        self._tick, self._groups.current = tick, (tick.topology, context.wider)
+        self._tick = tick
+        self._groups.current = (tick.topology, context.wider)
         (observation,) = self._evidence.latest(Span(tick.at_s, 1.0), _admission(tick, servers), math.inf)
         fleet = replace(fleet_of(observation)[0], servers=servers)
         return fleet if context.warm_up_s is None else fleet.with_counts(warm_up_s=context.warm_up_s)
@@ -127,7 +130,8 @@ class _RecordedCounters(ServerCounters):
 
 def _admission(tick: Tick, servers: Servers) -> Admission:
     """Which servers were in service, and since when."""
-    names, context = tick.topology.nodes, tick.context
+    names = tick.topology.nodes
+    context = tick.context
     partly = np.zeros(len(names), np.bool_) if servers.partly is None else servers.partly
     states = zip(names, servers.admitted.tolist(), servers.serving.tolist(), servers.held.tolist(), strict=True)
     members = [

@@ -108,7 +108,8 @@ class Loop:
 
     def reassess(self, assessor: PlantAssessor, policy: IsolationPolicy) -> None:
         """Use another configuration from the next tick on."""
-        self.assessor, self.policy = assessor, policy
+        self.assessor = assessor
+        self.policy = policy
 
     def tick(self) -> Iterator[ProcessedTick]:
         """Process the plant's ticks since the last call, oldest first.
@@ -244,7 +245,8 @@ class Loop:
 
     def _publish_decisions(self) -> None:
         """Publish the decisions, after the actions, which output must not delay."""
-        decisions, self._unpublished = self._unpublished, []
+        decisions = self._unpublished
+        self._unpublished = []
         for entries, refusals in decisions:
             for entry in entries:
                 self.publisher.event(Recorded(entry.seq, entry.hash, entry.event, entry.wall_time))
@@ -287,7 +289,8 @@ class Loop:
             self.recorder.observed(observation, self.now_s, self.governor.state.phase)
         if self.now_s != observation.plant_time_s:
             observation = replace(observation, plant_time_s=self.now_s)
-        self.topology, self._received_s = observation.topology, observation.received_s
+        self.topology = observation.topology
+        self._received_s = observation.received_s
         return observation
 
     def _assess(self, observation: Observation, phase: Phase, nodes: Assessment | None = None) -> Assessment:
@@ -299,7 +302,8 @@ class Loop:
             self.publisher.tick(observation, assessment, phase)
         finally:
             self._publish_decisions()
-        self.assessment, self.parameters = assessment, observation.parameters
+        self.assessment = assessment
+        self.parameters = observation.parameters
         return assessment
 
 

@@ -55,9 +55,11 @@ def replay_nodes(
     governor = ShadowGovernor(ReplaySettings.of(config), capabilities_of(recording), unix_time_s=unix_time_s)
     governor.connect(cluster_assessor)
     past = governor.past
-    gravity, samples = evidence.gravity, evidence.samples
+    gravity = evidence.gravity
+    samples = evidence.samples
     for row, moment in enumerate(evidence.moments()):
-        now_s, topology = moment.at_s, moment.topology
+        now_s = moment.at_s
+        topology = moment.topology
         past.expire(now_s)
         past.recorded = recording.parameters_at(row)
         parameters = None if past.recorded is None else past.parameters()

@@ -167,7 +167,8 @@ class FleetReplay:
 
     def _without_isolations(self, observation: Observation, known: PeerFindings | None) -> PeerFindings:
         """How the nodes compare if none is out, unless that is `known`."""
-        (fleet, topology), now_s = fleet_of(observation), observation.plant_time_s
+        fleet, topology = fleet_of(observation)
+        now_s = observation.plant_time_s
         if known is None and self._skips_quiet and self._unaffected is not None:
             at_s, latest = self._unaffected
             if now_s - at_s < QUIET_MAX_S and topology.same_as(latest.topology):
@@ -212,21 +213,26 @@ class _Candidate:
     """Replays the past under one configuration."""
 
     def __init__(self, config: Config, *, skips_quiet: bool) -> None:
-        self._assessor, self._skips_quiet = assessor(config), skips_quiet
+        self._assessor = assessor(config)
+        self._skips_quiet = skips_quiet
         self.governor = ShadowGovernor(
             ReplaySettings.of(config), new_suspects=partial(Suspects, 1, config.gravity.critical)
         )
         self.governor.connect(self._assessor)
         self._past = self.governor.past
-        self._bad_g, self._clean_g = config.gravity.critical, config.isolation.readmit_gravity
-        self._last_s, self._tick_s = -math.inf, math.inf
+        self._bad_g = config.gravity.critical
+        self._clean_g = config.isolation.readmit_gravity
+        self._last_s = -math.inf
+        self._tick_s = math.inf
         self._quiet: tuple[object, Assessment] | None = None  # the latest assessment with its `_quiet_state`, if any
         self._skipped: Observation | None = None  # the previous tick, if it was not assessed while a node was out
 
     def assess(self, observation: Observation) -> tuple[Assessment, PeerFindings | None]:
         """Compare the nodes of a tick; BadDataError without fleet signals. No reading if our isolations affect it."""
-        (fleet, topology), now_s = fleet_of(observation), observation.plant_time_s
-        self._last_s, self._tick_s = now_s, min(self._tick_s, now_s - self._last_s)
+        fleet, topology = fleet_of(observation)
+        now_s = observation.plant_time_s
+        self._tick_s = min(self._tick_s, now_s - self._last_s)
+        self._last_s = now_s
         drained = self._drained(topology, fleet, now_s)
         state = self._quiet_state(topology, drained) if self._skips_quiet else None
         # The receipt time is the recorded time; otherwise the assessor would never see an action take effect.
@@ -238,7 +244,8 @@ class _Candidate:
         else:
             if self._skipped is not None:  # the probation of a returning node begins at its last tick out of service
                 self._assessor.assess(self._skipped)
-            assessment, self._skipped = self._assessor.assess(observation), None
+            assessment = self._assessor.assess(observation)
+            self._skipped = None
             probations = cast("PeerFindings", assessment.findings).probations.values()
             is_quiet = state and all(probation.result is ProbationResult.PASSED for probation in probations)
             self._quiet = (state, assessment) if is_quiet else None
@@ -253,7 +260,8 @@ class _Candidate:
         limits = np.full(len(group), self._bad_g / SHOWN_CRITICAL)
         readmitted = [topology.index[node] for node in self._past.readmitted_s if node in topology.index]
         limits[readmitted] = np.minimum(limits[readmitted], self._clean_g / SHOWN_CRITICAL)
-        over, known = list(_over_limits(fleet, limits)), [np.isfinite(gauge.value) for gauge in fleet.counts.gauges]
+        over = list(_over_limits(fleet, limits))
+        known = [np.isfinite(gauge.value) for gauge in fleet.counts.gauges]
         known += [
             (counts.of > 0.0) & (fleet.counts.evidence_s >= np.array(counts.windows_s)[:, None])
             for counts in fleet.counts.requests
@@ -276,7 +284,8 @@ class _Candidate:
         returned = {node: at_s for node, at_s in back.items() if now_s - at_s < window_s}
         if not self._past.out_until_s and not returned:
             return fleet
-        kept, shares = np.ones(len(topology.nodes)), self._past.shares
+        kept = np.ones(len(topology.nodes))
+        shares = self._past.shares
         for node in self._past.out_until_s.keys() & topology.index.keys():
             kept[topology.index[node]] = shares.get(node, 0.0)
         is_in = kept > 0.0
@@ -318,7 +327,8 @@ def select_service(observation: Observation, service: str | None) -> Observation
     Raises:
         BadDataError: there is no such service.
     """
-    topology, fleet = observation.topology, observation.fleet
+    topology = observation.topology
+    fleet = observation.fleet
     if service is None or topology is None or fleet is None or topology.services == (service,):
         return observation
     if service not in topology.services:

@@ -88,9 +88,12 @@ class ShadowGovernor:
         self._bad: AbstractSet[NodeId] = frozenset()  # at the latest tick
         self._last_bad: set[NodeId] = set()  # at their latest evidence, which may be long ago
         self._gone_bad: set[NodeId] = set()  # those of them that are no nodes any more
-        self._incidents, self._last_evidence = Incidents(settings.gravity_critical, new_suspects), LastEvidence()
+        self._incidents = Incidents(settings.gravity_critical, new_suspects)
+        self._last_evidence = LastEvidence()
         # For each tick its time, and the number of bad nodes in service and of others that are out.
-        self._times_s, self._bad_in_service, self._healthy_out = array("d"), array("L"), array("L")
+        self._times_s = array("d")
+        self._bad_in_service = array("L")
+        self._healthy_out = array("L")
 
     def connect(self, assessor: PlantAssessor, plant: Plant | None = None, deadline_s: float = math.inf) -> None:
         """Start to govern a connected plant, by default `past`."""
@@ -126,7 +129,8 @@ class ShadowGovernor:
     def _note_tick(self, assessment: Assessment, moment: Moment, bad: AbstractSet[NodeId]) -> None:
         """Add a tick to the sums and the incidents, before the governor decides on it."""
         out = self.past.out_until_s.keys() & moment.topology.index.keys()
-        self._bad, index = bad, moment.topology.index
+        self._bad = bad
+        index = moment.topology.index
         self._gone_bad = {node for node in self._last_bad if node not in index}
         self._last_bad = {node for node in self._last_bad if node not in index or not moment.trusted[index[node]]}
         self._last_bad.update(bad, _begin_to_fail(assessment))
@@ -186,8 +190,10 @@ class ShadowGovernor:
 
     def _note_watched(self, assessment: Assessment, moment: Moment) -> None:
         """Note the bad servers that the daemon would only report, each with the reason."""
-        earlier, self._watched = self._watched, {}
-        findings, index = assessment.findings, moment.topology.index
+        earlier = self._watched
+        self._watched = {}
+        findings = assessment.findings
+        index = moment.topology.index
         for node in sorted(self._bad & index.keys()):
             has_returned = self._governor.state.is_withheld(node)
             if findings is None or not (reason := _excuse_text(findings, index[node], has_returned=has_returned)):
@@ -288,7 +294,8 @@ def _with_beginnings(anomalies: Sequence[Anomaly]) -> list[DatedAnomalies]:
 
 def _begin_to_fail(assessment: Assessment) -> list[NodeId]:
     """The servers whose latest errors speak for a fault, although there has been no time to prove it."""
-    findings, topology = assessment.findings, assessment.topology
+    findings = assessment.findings
+    topology = assessment.topology
     if findings is None or topology is None:
         return []
     return [

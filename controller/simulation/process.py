@@ -70,7 +70,9 @@ class SimulatedJournal(Journal):
 
 RUN_NAME = "sim"
 KEY_PREFIX = f"{RUN_NAME}/"
-CONNECT_S, DEADLINE_S, UNAVAILABLE_S = 2.0, 2.0, 120.0
+CONNECT_S = 2.0
+DEADLINE_S = 2.0
+UNAVAILABLE_S = 120.0
 SNAPSHOT_EVENTS = 40
 SNAPSHOTS_KEPT = 2
 CHECKED = (Phase.PHASE_I, Phase.PHASE_II, Phase.PHASE_III)
@@ -93,12 +95,14 @@ class _ObservedAssessor(Assessor):
     """Assesses like `assessor`, and first gives the oracle the evidence for the next decision."""
 
     def __init__(self, assessor: Assessor, oracle: Oracle) -> None:
-        self._assessor, self._oracle = assessor, oracle
+        self._assessor = assessor
+        self._oracle = oracle
 
     def assess_nodes(self, observation: Observation) -> Assessment:
         """Assess the nodes of a tick, about which the governor will decide."""
         nodes = self._assessor.assess_nodes(observation)
-        topology, received_s = observation.topology, observation.received_s
+        topology = observation.topology
+        received_s = observation.received_s
         # The light world's own values are used, not the assessor's.
         nodes_shown = observation if isinstance(observation, LightObservation) else nodes
         findings = observation.reading if isinstance(observation, LightObservation) else nodes.findings

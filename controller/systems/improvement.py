@@ -62,7 +62,8 @@ def _corrections(session: Session, unhealthy: tuple[str, ...]) -> Ticking[CheckR
     if not unhealthy:
         return CheckResult(name, CheckStatus.PASSED, "no KPI is outside its limits: nothing to correct", 0, None)
     state = session.loop.governor.state
-    first_event, trials_before = len(session.record.events), state.trials
+    first_event = len(session.record.events)
+    trials_before = state.trials
     session.loop.submit(CorrectionsOpened())
     for _ in range(CORRECTION_TICKS_MAX):
         observed = yield
@@ -104,7 +105,8 @@ def _why_not(session: Session, unhealthy: tuple[str, ...]) -> str | None:
 
 
 def _proposals(session: Session, directory: Path, command: str) -> CheckResult:
-    name, loop = "improvement.proposal", session.loop
+    name = "improvement.proposal"
+    loop = session.loop
 
     def replayed(last_s: float) -> Recording:
         from controller.recordings.plant import recorded  # noqa: PLC0415 - most runs replay nothing
@@ -192,10 +194,12 @@ def _contradiction(assessment: Assessment | None, parameters: Parameters | None)
 
 def unjudged(assessment: Assessment | None, *, is_fleet: bool = False) -> str | None:
     """Why there is no verdict on the nodes: more than half of some cluster have no evidence; else None."""
-    view, nodes = None if assessment is None else view_nodes(assessment), unseen_nodes(assessment)
+    view = None if assessment is None else view_nodes(assessment)
+    nodes = unseen_nodes(assessment)
     if view is None or not nodes:
         return None
-    topology, clusters = view.topology, len(view.topology.clusters)
+    topology = view.topology
+    clusters = len(view.topology.clusters)
     unseen = np.bincount(topology.cluster_of[[topology.index[node] for node in nodes]], minlength=clusters)
     serving = np.bincount(topology.cluster_of[view.active], minlength=clusters)
     if not (2 * unseen > serving).any():
@@ -221,7 +225,8 @@ def final_facts(record: RunRecord, governor: Governor, config: Config, loop: Loo
     ]
     if nodes := unjudged(loop.assessment, is_fleet=is_fleet):
         undecided.append(nodes)
-    unhealthy, guards = loop.unhealthy(), governor.blocking_guards()
+    unhealthy = loop.unhealthy()
+    guards = governor.blocking_guards()
     if is_fleet and governor.state.wells and loop.assessment is not None:  # with a bad server, one value is no chance
         outside = (kpi.name for kpi in loop.assessment.kpis.values() if kpi.status in _OUTSIDE)
         unhealthy = tuple(dict.fromkeys((*unhealthy, *outside)))
@@ -243,7 +248,8 @@ def frozen(record: RunRecord, governor: Governor, config: Config, loop: Loop | N
     A daemon never reaches Phase IV; proposals are written with each report instead. Only the latest result of each
     phase counts for the verdict.
     """
-    latest, state = {result.phase: result for result in record.phases}, governor.state
+    latest = {result.phase: result for result in record.phases}
+    state = governor.state
     open_phases = [state.phase] if state.phase in BEFORE_GOVERNING else []
     now_s = record.history.plant_time_s[-1] if record.history.plant_time_s else 0.0
     proposals = CheckResult("improvement.proposal", CheckStatus.PASSED, "proposals are written with each report")
@@ -284,7 +290,8 @@ def brought(state: DurableState, config: Config, author: str) -> list[SettingsBr
 
 def _lacking(settings: Mapping[str, object], config: Config) -> str:
     """The settings that differ from the proposal, e.g. "isolation.quorum is 3 and not 4"."""
-    current, texts = config.model_dump(), []
+    current = config.model_dump()
+    texts = []
     for path, proposed in settings.items():
         section, _, name = path.partition(".")
         value = current.get(section, {}).get(name)
@@ -315,7 +322,9 @@ def new_proposals(
         for item in record.events
         if item.event.kind is EventKind.PROPOSAL_DECIDED and item.event.data["status"] == ProposalStatus.APPLIED
     }
-    already_proposed, since_s, trial_open = set[tuple[str, str]](), dict[tuple[str, str], float](), False
+    already_proposed = set[tuple[str, str]]()
+    since_s = dict[tuple[str, str], float]()
+    trial_open = False
     for item in earlier:
         keys = [(str(item["kind"]), str(name)) for name in item.get("subjects", ())]
         if item.get("carried_out_by") == RELOAD and item["status"] in (ProposalStatus.APPLIED, ProposalStatus.VERIFIED):

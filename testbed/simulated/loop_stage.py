@@ -67,7 +67,8 @@ class LoopStage:
         monotonic_s: Callable[[], float],
         passed: Sequence[Phase] = START_PHASES,
     ) -> None:
-        self.settings, self.started_unix_s = settings, WEDNESDAY_NOON_S
+        self.settings = settings
+        self.started_unix_s = WEDNESDAY_NOON_S
         self.events: list[Event] = []
         self.refusals: list[Refusal] = []
         self._replayed = DurableState(PhaseMachine(daemon=True))

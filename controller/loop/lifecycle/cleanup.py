@@ -100,7 +100,8 @@ class Cleanup:
         except PlantRefusedError as refused:
             text = f"not needed or refused: {text} ({refused.reason})"
         except PlantError as error:
-            text, self.complete = f"failed: {text} ({error})", False
+            text = f"failed: {text} ({error})"
+            self.complete = False
         self.messages.append(text)
 
 

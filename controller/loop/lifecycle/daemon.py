@@ -106,8 +106,11 @@ class Daemon(DaemonQueries):
         self.stepping_down = ""  # who requested that another controller leads, and why; "" without a request
         self.ended = threading.Event()  # set when it has ended
         self.report_asked = threading.Event()  # set when a report is requested
-        self._job, self._config, self._lease = job, job.config, lease
-        self._console, self._leadership = console, leadership
+        self._job = job
+        self._config = job.config
+        self._lease = lease
+        self._console = console
+        self._leadership = leadership
         self._config_refused = ""  # why the latest reload was refused
         self._undecided = ""  # why nothing can be decided: the shared journal does not answer
         self._lock = threading.Lock()
@@ -136,8 +139,10 @@ class Daemon(DaemonQueries):
                 self.connection.take_over = True
                 self._controller.interrupted = "another controller led before"
         self.connection.publisher.on_forecast = self.report_asked.set  # its proposal must not wait for minutes
-        self._governor, self._clock = self.connection.governor, self.connection.clock
-        self._meter, self.telemetry = self.connection.meter, self.connection.telemetry
+        self._governor = self.connection.governor
+        self._clock = self.connection.clock
+        self._meter = self.connection.meter
+        self.telemetry = self.connection.telemetry
         self._runner: PhaseRunner | None = None
         self._started_s = self._clock.monotonic_s()
         self._unreachable = ""  # the latest error that was shown, so that it is shown once
@@ -298,7 +303,8 @@ class Daemon(DaemonQueries):
         if self._config_refused:
             self._changed_config()  # it may be valid again
         with self._refused_lock:
-            counts, self._refused_requests = self._refused_requests, {}
+            counts = self._refused_requests
+            self._refused_requests = {}
         with suppress(RequestError), self._locked(is_routine=True):
             if counts:
                 self._submit(inputs.RequestsRefused(counts))
@@ -571,7 +577,8 @@ class Daemon(DaemonQueries):
     # The status for queries.
 
     def _publish_status(self, *, at_once: bool = False, is_routine: bool = False) -> None:
-        last, self._status = self._status, self._new_status(self._status, is_routine=is_routine)
+        last = self._status
+        self._status = self._new_status(self._status, is_routine=is_routine)
         now_s = self._clock.monotonic_s()
         if is_due := now_s - self._metrics_s >= METRICS_EVERY_S:
             self._metrics_s = now_s
@@ -612,7 +619,8 @@ class Daemon(DaemonQueries):
         was_deposed = isinstance(self.error, errors.NotLeaderError) or self.connection.lease.refused_by != ""
         is_leader = not (was_deposed or self._undecided)
         decided = self._status.decided
-        earlier, self._metrics_of = self._metrics if decided is self._metrics_of else None, decided
+        earlier = self._metrics if decided is self._metrics_of else None
+        self._metrics_of = decided
         return replace(
             self.connection.metrics(self._config, self._loop, leader=is_leader, status=decided, earlier=earlier),
             disk_free_bytes=self._space.free_bytes,

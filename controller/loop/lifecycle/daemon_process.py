@@ -83,7 +83,9 @@ def govern(job: GovernJob, console: RunConsole) -> ExitCode:
 def _live(
     job: GovernJob, daemon: Daemon, console: RunConsole, failures: ThreadFailures, api_port: int | None
 ) -> ExitCode:
-    schedule, meter, connection = job.config.schedule, daemon.connection.meter, daemon.connection
+    schedule = job.config.schedule
+    meter = daemon.connection.meter
+    connection = daemon.connection
     ticks = TickSchedule(daemon.tick, schedule.interval_s, connection.next_measurements_in_s, meter, connection.clock)
     jobs = [
         ticks.job,

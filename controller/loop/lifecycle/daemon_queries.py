@@ -129,7 +129,8 @@ class DaemonQueries(ABC):
 
     def metrics(self) -> ExportSnapshot:
         """The values for /metrics, all from the same moment."""
-        metrics, reported = self._metrics, self.notifier.reported
+        metrics = self._metrics
+        reported = self.notifier.reported
         return replace(metrics, problems=reported, problems_open=len(reported)) if metrics.leader else metrics
 
     @property
@@ -243,7 +244,8 @@ class DaemonQueries(ABC):
 
     def services(self) -> Sequence[ServiceFields]:
         """Each service, those with a problem first."""
-        status, described = self._status, self._described
+        status = self._status
+        described = self._described
         if described is None or not status.has_same_services(described[0]):
             causes = self._causes = shared_causes.causes(status)
             all_services = [shared_causes.with_cause(service, causes) for service in services.services(status)]
@@ -325,7 +327,8 @@ class DaemonQueries(ABC):
     def unproven(self) -> set[str]:
         """The servers and services that may still be bad: on probation, or without measurements."""
         status = self._status
-        returned, unseen = status.decided.in_state(ServerState.PROBATION), unseen_nodes(status.assessment)
+        returned = status.decided.in_state(ServerState.PROBATION)
+        unseen = unseen_nodes(status.assessment)
         blind = [sample.service for sample in self._metrics.services if 2 * sample.unmeasured > sample.servers]
         return {*returned, *unseen, *blind}
 

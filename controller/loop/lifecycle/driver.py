@@ -35,7 +35,8 @@ class Driver:
         self.error: BaseException | None = None
         self.signal: ExitCode | None = None
         self.overdue = False
-        self._clock, self._ticked = clock, ticked
+        self._clock = clock
+        self._ticked = ticked
 
     def stop(self, signal: ExitCode) -> None:
         """End the run at the next tick, or before the first one."""
@@ -61,9 +62,12 @@ class Driver:
             before_tick: called before the lifecycle receives a tick.
             monitor: receives each tick before the lifecycle does.
         """
-        self._controller, self._lifecycle, self._before_tick = controller, lifecycle, before_tick
+        self._controller = controller
+        self._lifecycle = lifecycle
+        self._before_tick = before_tick
         self._monitor = monitor
-        self._unavailable_s, self._silent_s = unavailable_s, 0.0  # `_silent_s` is the observed time without a tick
+        self._unavailable_s = unavailable_s
+        self._silent_s = 0.0  # the observed time without a tick
         self._looked_s = self._clock.monotonic_s()
         self._ends_s = self._looked_s + deadline_s
         next(lifecycle)
@@ -104,7 +108,8 @@ class Driver:
             try:
                 tick = next(ticks, None)
             except errors.PlantUnavailableError as error:
-                silence, tick = error, None
+                silence = error
+                tick = None
             except errors.RecordingEndedError as ended:
                 self._lifecycle.throw(ended)
                 return
@@ -113,7 +118,8 @@ class Driver:
             self._before_tick()
             self._monitor(tick)
             self._lifecycle.send(tick)
-            self._silent_s, self._looked_s = 0.0, self._clock.monotonic_s()  # this time does not count as silence
+            self._silent_s = 0.0
+            self._looked_s = self._clock.monotonic_s()  # this time does not count as silence
         # End the run after several observations without a tick; a suspension of this machine counts only once.
         now_s = self._clock.monotonic_s()
         self._silent_s += min(now_s - self._looked_s, self._unavailable_s / SILENT_LOOKS)

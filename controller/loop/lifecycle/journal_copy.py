@@ -59,7 +59,8 @@ def _database(config: Config, data_dir: Path, stack: ExitStack) -> Database:
 
 def _led(config: Config, database: Database, data_dir: Path, stack: ExitStack) -> SharedJournal:
     """The shared journal, with its lease held so that no controller writes to it meanwhile."""
-    plant, lease_s = config.journal_name(), config.journal.lease_s
+    plant = config.journal_name()
+    lease_s = config.journal.lease_s
     name = describe_process("iace journal copy")
     lease = SharedLease(database, plant, identity=identify(data_dir), name=name, lease_s=lease_s)
     ends_s = time.monotonic() + 2 * lease_s

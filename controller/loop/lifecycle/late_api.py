@@ -31,7 +31,9 @@ class LateApi:
     """
 
     def __init__(self, serve: Callable[[], ApiServer], say: Callable[[str], None], name: str = "the API") -> None:
-        self._serve, self._say, self._name = serve, say, name
+        self._serve = serve
+        self._say = say
+        self._name = name
         self._server: ApiServer | None = None
         self._next_s = 0.0  # monotonic time of the next attempt
 

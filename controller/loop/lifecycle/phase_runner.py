@@ -66,7 +66,8 @@ class PhaseRunner:
         The end of a trial is not journaled here: the next start repeats the rollback, and verifies it.
         """
         self.abandon()
-        session, state = self.session, self.loop.governor.state
+        session = self.session
+        state = self.loop.governor.state
         if state.trial is not None and not session.dry_run:
             name = f"{session.run_id}/stop-{state.trial.number}"
             for text in cleanup.Cleanup(session.plant, state.epoch, name).undo_tests(state).messages:
@@ -74,7 +75,8 @@ class PhaseRunner:
 
     def undo_probes(self) -> None:
         """Undo open probes; a failed step is repeated at the next tick. A dry run undoes nothing."""
-        session, state = self.session, self.loop.governor.state
+        session = self.session
+        state = self.loop.governor.state
         if session.dry_run or not state.probes:
             return
         undone = cleanup.Cleanup(session.plant, state.epoch, f"{session.run_id}/undo").undo_probes(state)

@@ -116,8 +116,13 @@ class PlantConnection:
         time: PlantTime | None = None,
         space: DiskSpace | None = None,
     ) -> None:
-        self.job, self.journal, self.store, self.record, self.console = job, journal, store, record, console
-        self.dry_run, self.take_over = job.dry_run, job.take_over
+        self.job = job
+        self.journal = journal
+        self.store = store
+        self.record = record
+        self.console = console
+        self.dry_run = job.dry_run
+        self.take_over = job.take_over
         self.clock = SystemClock()
         self.virtual = VirtualClock()
         self.plant_clock: Clock = self.clock
@@ -153,7 +158,8 @@ class PlantConnection:
 
     @cached_property
     def _adapter(self) -> Plant:
-        config, bodies_max = self.job.config, BODIES_MAX if self._is_daemon else None
+        config = self.job.config
+        bodies_max = BODIES_MAX if self._is_daemon else None
         return make_plant(
             config, self.virtual, bodies_max=bodies_max, data_dir=self.job.data_dir, is_daemon=self._is_daemon
         )
@@ -223,7 +229,8 @@ class PlantConnection:
             PlantHeldError: another controller acts there; nothing was done.
             ConfigInvalidError: a file that the sinks need cannot be used, or the journal belongs to another plant.
         """
-        again, state = self.sinks is not None, self.governor.state
+        again = self.sinks is not None
+        state = self.governor.state
         if not again:  # the sinks are reused, and need no file any more
             prepare(config)
         # After a refusal, ask for the lease first: surveying the plant at every attempt would be expensive.

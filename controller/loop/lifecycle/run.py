@@ -82,7 +82,8 @@ class _Run:
     def __init__(
         self, job: Job, console: RunConsole, number: int, journal: Journal, store: SqliteStore, left: Sequence[Leftover]
     ) -> None:
-        scenario, ticks = job.scenario.name if job.scenario else "none", job.config.schedule.ticks
+        scenario = job.scenario.name if job.scenario else "none"
+        ticks = job.config.schedule.ticks
         self._record = new_record(job.config, str(uuid.uuid4()), dry_run=job.dry_run, scenario=scenario, ticks=ticks)
         self._connection = PlantConnection(
             job, run_directory(job.data_dir, number), journal, store, self._record, console
@@ -90,8 +91,12 @@ class _Run:
         self._system = self._connection.system
         self._follower = self._connection.follower
         self._common_parts = self._connection.common_parts
-        self._job, self._config, self._console = job, job.config, console
-        self._number, self._left, self._journal = number, left, journal
+        self._job = job
+        self._config = job.config
+        self._console = console
+        self._number = number
+        self._left = left
+        self._journal = journal
         self._started_s = self._connection.clock.monotonic_s()
         self._deadline_s = job.config.schedule.deadline_s
         self._loop: Loop | None = None
@@ -121,7 +126,8 @@ class _Run:
 
     def _undo(self, loop: Loop, failures: Sequence[BaseException]) -> None:
         """Undo the faults and the trial of a stopped run, since there may be no later run."""
-        state, is_virtual = loop.governor.state, self._connection.plant_clock is self._connection.virtual
+        state = loop.governor.state
+        is_virtual = self._connection.plant_clock is self._connection.virtual
         if is_virtual or any(isinstance(error, errors.NotLeaderError) for error in failures):
             return
         if state.probes or state.trial is not None:
@@ -130,7 +136,8 @@ class _Run:
 
     def _drive(self) -> None:
         """Drive the lifecycle to its end, and raise the error that ended it, if any."""
-        config, connection = self._config, self._connection
+        config = self._config
+        connection = self._connection
         plant = connection.plant
         prepare(config)
         info = plant.connect(config.plant.connect_s)
@@ -194,7 +201,8 @@ class _Run:
             PlantHeldError: another controller has it, and the scenario injects faults.
             PlantError: the holder is unknown.
         """
-        connection, waits = self._connection, False
+        connection = self._connection
+        waits = False
         first_s = connection.clock.monotonic_s()
         while True:
             try:
@@ -219,7 +227,8 @@ class _Run:
 
     def _session(self, info: PlantInfo, epoch: int) -> Session:
         """Undo what earlier runs have left at this plant, and start the run."""
-        connection, record = self._connection, self._record
+        connection = self._connection
+        record = self._record
         record.seed = self._config.plant.seed if info.seed is None else info.seed
         self._journal.note("run_name", record.run_id if info.real_time else "run")
         record.plant = info.name
@@ -257,7 +266,8 @@ class _Run:
                 return
             if session.loop.topology is not None:
                 topology = session.loop.topology
-                self._record.nodes, self._record.clusters = len(topology.nodes), len(topology.clusters)
+                self._record.nodes = len(topology.nodes)
+                self._record.clusters = len(topology.clusters)
             self._ended(result)
             session.loop.submit(PhaseEnded(result))
             if result.verdict in (PhaseVerdict.FAILED, PhaseVerdict.UNDECIDED):
@@ -316,7 +326,8 @@ class _Run:
 
     def _conclude(self, failures: list[BaseException]) -> None:
         """Close the telemetry and journal the outcome; a failure of this changes the outcome, too."""
-        record, loop = self._record, self._loop
+        record = self._record
+        loop = self._loop
         record.wall_s = self._connection.clock.monotonic_s() - self._started_s
         with _kept(failures):
             if self._connection.sinks is not None:
@@ -331,7 +342,8 @@ class _Run:
 
     def _outcome(self, failures: Sequence[BaseException]) -> Outcome:
         """The outcome with the failures so far."""
-        undecided, driver = list(self._undecided), self._driver
+        undecided = list(self._undecided)
+        driver = self._driver
         if driver.overdue:
             undecided.append(f"the deadline of {self._deadline_s:g} s has passed (--deadline)")
         final = Facts() if failures or driver.signal is not None or driver.overdue else self._final
@@ -355,7 +367,8 @@ class _Run:
     def _write_down(self, failures: list[BaseException]) -> Finished:
         """Write the report, and a crash report for a bug; a failure of this changes the outcome, too."""
         tip = (self._journal.tip.seq, self._journal.tip.hash)
-        record, proposals = self._record, self._record.proposals
+        record = self._record
+        proposals = self._record.proposals
         paths: list[Path] = []
         with _kept(failures):
             self._write_textfile()  # before the report, which contains a failure of this

@@ -49,7 +49,8 @@ class SharedLeadership:
 
     def __init__(self, config: Config, data_dir: Path, *, identity: Identity, name: str, port: int | None) -> None:
         self.plant = config.journal_name()
-        self._config, self._data_dir = config, data_dir
+        self._config = config
+        self._data_dir = data_dir
         self._proposals = data_dir / DAEMON / PROPOSALS
         self._tokens = TokenFile(data_dir / FILE)
         settings = config.journal
@@ -101,7 +102,8 @@ class SharedLeadership:
             return False
         self._journal = SharedJournal(self._queries.another(), self.plant, self.lease)
         for name in sorted(self._stored_proposals()):  # their hash shows later changes
-            path, value = self._proposals / Path(name.removeprefix(_PROPOSAL)).name, self._value(name)
+            path = self._proposals / Path(name.removeprefix(_PROPOSAL)).name
+            value = self._value(name)
             if value is not None and not path.exists():
                 write_atomically(path, value.encode())
         self.exchange_tokens()

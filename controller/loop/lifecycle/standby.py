@@ -44,14 +44,17 @@ class StandbyPort:
         self.leader: LeaseRow | None = None  # the latest lease; None while the database does not answer
         self.telemetry = Telemetry()
         self.system = ""  # a standby governs nothing
-        self._config, self._now_s, self._looked_s = config, now_s, now_s()
+        self._config = config
+        self._now_s = now_s
+        self._looked_s = now_s()
         self._meter = Meter(config)
         self._record = new_record(config, "standby", dry_run=True)
         self.catalogue = self._record.catalogue
 
     def see(self, row: LeaseRow | None) -> None:
         """Store the latest lease."""
-        self.leader, self._looked_s = row, self._now_s()
+        self.leader = row
+        self._looked_s = self._now_s()
 
     def metrics(self) -> ExportSnapshot:
         """The metrics, which show that this controller does not lead."""
@@ -94,7 +97,8 @@ def stand_by(
         IaceError: the journal's database or the API cannot be used as configured.
     """
     stopped: list[ExitCode] = []
-    config, data_dir = job.config, job.data_dir
+    config = job.config
+    data_dir = job.data_dir
     port = StandbyPort(config, SystemClock().monotonic_s)
     with ExitStack() as stack:
         stack.enter_context(signals.stopping(stopped.append))

@@ -56,7 +56,8 @@ class Session:
 
     def serving(self) -> list[NodeId]:
         """The nodes that neither the plant nor this run has isolated, in the plant's order; empty if it shows none."""
-        topology, assessment = self.loop.topology, self.loop.assessment
+        topology = self.loop.topology
+        assessment = self.loop.assessment
         if topology is None or assessment is None or assessment.active is None:
             return []
         isolated = self.loop.governor.state.out_of_service()
@@ -152,7 +153,8 @@ def cadence(observed: Sequence[ProcessedTick], interval_s: float) -> tuple[float
     longer; only the latest observations count.
     """
     arrivals = list({item.observation.received_s: item.observation.tick for item in observed}.items())[-LOOKS:]
-    elapsed_s, ticks = arrivals[-1][0] - arrivals[0][0], arrivals[-1][1] - arrivals[0][1]
+    elapsed_s = arrivals[-1][0] - arrivals[0][0]
+    ticks = arrivals[-1][1] - arrivals[0][1]
     if ticks < 1:
         return None, True
     longest_s = elapsed_s / (ticks - 1) if ticks > 1 else math.inf
@@ -200,7 +202,8 @@ def _known(observed: ProcessedTick, limited: Sequence[str]) -> bool:
 
 def connection_checks(session: Session, observed: Sequence[ProcessedTick], kpis: Sequence[str]) -> list[CheckResult]:
     """Check that the plant and its modules answer, its ticks, and that the store has the values of the last one."""
-    text, evidence = f"{session.info.name} answers as {session.info.system}", sorted(session.info.capabilities)
+    text = f"{session.info.name} answers as {session.info.system}"
+    evidence = sorted(session.info.capabilities)
     answers = CheckResult("plant.answers", CheckStatus.PASSED, text, evidence={"capabilities": evidence})
     return [answers, modules(session), stream(session, observed), round_trip(session, observed[-1], kpis)]
 
@@ -213,7 +216,9 @@ def modules(session: Session) -> CheckResult:
         Capability.PARAMETERS: plant.parameters,
         Capability.LEDGER: plant.ledger,
     }
-    states, online, offline = {}, ["field"], []
+    states = {}
+    online = ["field"]
+    offline = []
     for capability, ask in questions.items():
         states[capability] = "not offered"
         try:
@@ -254,7 +259,9 @@ def stream(session: Session, observed: Sequence[ProcessedTick]) -> CheckResult:
 
 def round_trip(session: Session, last: ProcessedTick, kpis: Sequence[str]) -> CheckResult:
     """Check that the store holds every published value."""
-    name, at_ns, different = "telemetry.round_trip", round(last.observation.plant_time_s * NS_PER_S), []
+    name = "telemetry.round_trip"
+    at_ns = round(last.observation.plant_time_s * NS_PER_S)
+    different = []
     try:
         session.writer.flush(must_succeed=True)
         accounts = session.writer.accounts()
@@ -277,7 +284,8 @@ def round_trip(session: Session, last: ProcessedTick, kpis: Sequence[str]) -> Ch
 
 def within_limits(session: Session, last: ProcessedTick, name: str) -> CheckResult:
     """A KPI must be persistently within its limit."""
-    verdict, limit = last.assessment.kpis.get(name), session.record.catalogue[name].limit
+    verdict = last.assessment.kpis.get(name)
+    limit = session.record.catalogue[name].limit
     threshold = None if limit is None else limit.healthy
     if name in last.assessment.unpublished:
         return CheckResult(f"kpi.{name}", CheckStatus.SKIPPED, NOT_PUBLISHED, threshold=threshold)

@@ -17,14 +17,17 @@ class ScenarioFaults(PlannedFaults):
     """
 
     def __init__(self, session: Session, scenario: Scenario | None, plant: Plant) -> None:
-        self._session, self._plant = session, plant
+        self._session = session
+        self._plant = plant
         self._planned = list(scenario.faults) if scenario is not None else []
         self._injected: list[str] = []
-        self._phase, self._ticks = Phase.IDLE, 0
+        self._phase = Phase.IDLE
+        self._ticks = 0
 
     def begin(self, phase: Phase) -> None:
         """Begin a phase."""
-        self._phase, self._ticks = phase, -1
+        self._phase = phase
+        self._ticks = -1
         self.tick()
 
     def tick(self) -> None:

@@ -52,10 +52,12 @@ def connected(config: Config, data_dir: Path | None = None) -> Iterator[FleetPla
 
 def make_evidence(config: Config, data_dir: Path | None, *, is_daemon: bool = False) -> EvidenceSource:
     """Create the source of the metrics of a fleet's servers; errors as for `make_fleet`."""
-    plant, fleet = config.plant, config.fleet
+    plant = config.plant
+    fleet = config.fleet
     services = Services(fleet, config.fleet_of)
     counters: EvidenceSource | None = None
-    metrics, free_min_bytes = None, config.store.free_min_mib * BYTES_A_MIB
+    metrics = None
+    free_min_bytes = config.store.free_min_mib * BYTES_A_MIB
     store = ActivityStore(data_dir / SERVERS, config.store.retention_s, free_min_bytes) if data_dir else None
     if fleet.sources and fleet.actuator.balancer is not None:
         counters = BalancerEvidence(fleet.sources[0].make_counters(fleet.actuator.balancer), services, store)

@@ -161,7 +161,8 @@ class ReadmissionProcess:
         message = json.dumps(self._left).encode() + b"\n" if is_needed else b"\n"
         if message == self._sent or self._process is None or self._process.stdin is None:
             return
-        pipe, rest = self._process.stdin.fileno(), message
+        pipe = self._process.stdin.fileno()
+        rest = message
         writable = select.poll()
         writable.register(pipe, select.POLLOUT)
         try:
@@ -191,10 +192,12 @@ def describe_returns(returns: Mapping[NodeId, float], command: str, reduced: Col
     """Say which servers are still drained or `reduced` after IACE's end, until when, and how to end that now."""
     if not returns:
         return []
-    now_s, lines = time.time(), []
+    now_s = time.time()
+    lines = []
     for node, at_s in sorted(returns.items(), key=lambda item: item[1]):
         state = "still has a lower weight" if node in reduced else "is still isolated"
-        end, at = "that ends" if node in reduced else "it returns", date_time_and_age(at_s, now_s)
+        end = "that ends" if node in reduced else "it returns"
+        at = date_time_and_age(at_s, now_s)
         if at_s > now_s - _LATE_S:
             lines.append(f"{node} {state}; {end} at {at}, unless IACE is started before")
         else:
