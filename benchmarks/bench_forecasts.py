@@ -1,99 +1,128 @@
-"""Measures how early IACE warns of slow drifts, and how often it warns of nothing, on simulated QECS clusters.
+"""Measures how early and how exactly IACE forecasts broken limits, and how often it warns of nothing.
 
-    python benchmarks/bench_forecasts.py --first-seed 1000
+    python benchmarks/bench_forecasts.py --first-seed 1000 --recordings /tmp/kpi-series
 
-Nothing governs the clusters, so their own KPIs show when a limit really breaks. In a drift, IACE gets only the KPIs.
-A healthy cluster also shows its nodes, which can only add anomalies.
+Nothing governs the simulated clusters, so their own KPIs show when a limit breaks, by IACE's rule for broken limits.
+IACE gets only the KPIs. A healthy cluster also shows its nodes, which can only add anomalies.
 """
 
 import argparse
-import statistics
 import sys
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
+from collections.abc import Iterator, Sequence
 from itertools import count, product
-from typing import NamedTuple
+from pathlib import Path
+from statistics import fmean, median
 
 import figures
 
 from controller.system.clock import VirtualClock
 from controller.systems.cluster.plants.embedded import EmbeddedPlant
 from metrics.cluster_assessor import Assessor
-from metrics.kpi import CATALOGUE, KpiStatus
-from metrics.observation import Observation
+from testbed.cluster import kpi_series
+from testbed.cluster.forecast_scores import Followed, follow
 
-# The channel of each drift, and the value at the end of its ramp.
-DRIFTS = {
-    "frequencies of nodes": {"omega": 0.16},
-    "frequencies of clusters": {"omega_cluster": 0.16},
-    "common frequency": {"w0": 0.12},
-    "coupling noise": {"sigma_m": 0.9},
-    "price": {"kappa": 5.0},
-    "demand": {"demand": 1.8},
-}
 RAMPS_TICKS = (600, 1000, 2000)
 DEFAULT_NODES = 50
 SIZES = (20, DEFAULT_NODES, DEFAULT_NODES, 200)
-CALM_TICKS = 200  # before the drift
+STEP_SIZES = (20, DEFAULT_NODES, 100, 200)
 EARLY_TICKS = 30
 HOUR_TICKS = 3600
-LIMITS = {name: CATALOGUE[name].limit for name in ("coherence", "gas", "action_cost")}
+RUN_HOURS = 2  # of a cluster without a fault
+DAY_HOURS = 24
 
-
-class Drift(NamedTuple):
-    """A drift that has broken a limit."""
-
-    kind: str
-    nodes: int
-    lead_ticks: int  # from the first forecast to the first value outside a limit; 0 without a forecast
-    time_ratios: list[float]  # for each tick with a forecast, its time divided by the true one
+Row = Sequence[object]
 
 
 def main() -> None:
-    """Run the drifts and the healthy clusters, and print the tables."""
+    """Run the drifts, the steps and the healthy clusters, and print the tables."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--first-seed", type=int, default=1000)
-    parser.add_argument("--healthy-seeds", type=int, default=12, help="healthy clusters, of two hours each")
+    parser.add_argument("--rounds", type=int, default=2, help="each has 72 drifts and 48 steps of reference clusters")
+    parser.add_argument("--healthy-seeds", type=int, default=6, help="healthy clusters, of two hours each")
+    parser.add_argument("--recordings", type=Path, help="a directory that keeps the clusters' KPIs for the next call")
     figures.add_save_option(parser)
     options = parser.parse_args()
     seeds = count(options.first_seed)
-    results = (run_drift(*case, next(seeds)) for case in product(DRIFTS, RAMPS_TICKS, SIZES))
-    drifts = [drift for drift in results if drift is not None]
-    groups = {kind: [drift for drift in drifts if drift.kind == kind] for kind in DRIFTS}
-    groups |= {f"all at {nodes} nodes": [drift for drift in drifts if drift.nodes == nodes] for nodes in SIZES}
-    header = ("drift", f"warned at least {EARLY_TICKS} ticks ahead", "median ticks ahead", "forecast time / true time")
-    rows = [header, *(_row(name, group) for name, group in (groups | {"all": drifts}).items())]
-    alerts = [alert for _ in range(options.healthy_seeds) for alert in false_alerts(next(seeds), 2 * HOUR_TICKS)]
-    healthy = [
-        ("healthy clusters", "hours", "anomalies", "forecasts"),
-        (options.healthy_seeds, 2 * options.healthy_seeds, alerts.count("anomaly"), alerts.count("forecast")),
-    ]
-    figures.publish("forecasts", {"drifts": rows, "healthy": healthy}, options.save)
+    tables = {
+        "drifts": list(drifts_table(seeds, options.rounds, options.recordings)),
+        "steps": list(steps_table(seeds, options.rounds, options.recordings)),
+        "wandering": list(wandering_table(seeds)),
+        "healthy": list(healthy_table(seeds, options.healthy_seeds)),
+    }
+    figures.publish("forecasts", tables, options.save)
 
 
-def run_drift(kind: str, ramp_ticks: int, nodes: int, seed: int) -> Drift | None:
-    """Follow a drift until it breaks a limit; None if it never does."""
-    fault = {"id": "drift", "kind": "drift", "ramp_ticks": ramp_ticks, "channels": DRIFTS[kind]}
-    assessor = Assessor()
-    forecast_ticks: dict[int, int] = {}  # by the tick in which it was made
-    for tick, observation in enumerate(_observations(nodes, seed, 2 * CALM_TICKS + ramp_ticks, fault)):
-        forecasts = assessor.assess(replace(observation, topology=None, signals=None, parameters=None)).limit_forecasts
-        if tick < CALM_TICKS:
-            continue
-        if any(limit.status(observation.kpis[name]) is not KpiStatus.HEALTHY for name, limit in LIMITS.items()):
-            lead_ticks = tick - min(forecast_ticks, default=tick)
-            print(f"seed {seed}, {kind}, {nodes} nodes: {lead_ticks} ticks ahead", file=sys.stderr)
-            return Drift(kind, nodes, lead_ticks, [ticks / (tick - at) for at, ticks in forecast_ticks.items()])
-        if forecasts:
-            forecast_ticks[tick] = forecasts[0].in_ticks
-    return None
+def drifts_table(seeds: Iterator[int], rounds: int, recordings: Path | None) -> Iterator[Row]:
+    """The warnings and ranges in drifts that break a limit."""
+    by_kind: dict[str, list[Followed]] = {}
+    by_size: dict[str, list[Followed]] = {}
+    for _, kind, ramp_ticks, nodes in product(range(rounds), kpi_series.CHANNELS, RAMPS_TICKS, SIZES):
+        seed = next(seeds)
+        run = follow(kpi_series.cluster_drift(kind, ramp_ticks, nodes, seed, recordings))
+        print(f"seed {seed}, {kind}, {nodes} nodes: {run.lead_ticks} ticks ahead", file=sys.stderr)
+        by_kind.setdefault(kind, []).append(run)
+        by_size.setdefault(f"all at {nodes} nodes", []).append(run)
+    groups = by_kind | by_size | {"**all reference clusters**": [run for runs in by_kind.values() for run in runs]}
+    for noise in kpi_series.NOISES:
+        series = (kpi_series.straight_drift(noise, ticks, next(seeds)) for ticks in RAMPS_TICKS * 2 * rounds)
+        groups[f"straight line, {noise}"] = list(map(follow, series))
+    ranges = ("ranges that hold", "first ranges that hold", "median width", "ticks in which the time rises")
+    yield "drift", f"warned {EARLY_TICKS} ticks ahead", "median ticks ahead", *ranges
+    for name, runs in groups.items():
+        yield drift_row(name, runs)
+
+
+def drift_row(name: str, runs: Sequence[Followed]) -> Row:
+    """The totals of some drifts."""
+    leads = [run.lead_ticks for run in runs if run.lead_ticks is not None]
+    ranges = [item for run in runs for item in run.ranges()]
+    return (
+        name,
+        f"{sum(lead >= EARLY_TICKS for lead in leads)} of {len(leads)}",
+        f"{median(leads):.0f}",
+        f"{100 * fmean(item.holds for item in ranges):.0f} %",
+        f"{100 * fmean(item.holds for item in ranges if item.is_first):.0f} %",
+        f"{median(item.width for item in ranges):.1f}",
+        f"{100 * fmean(item.has_risen for item in ranges):.1f} %",
+    )
+
+
+def steps_table(seeds: Iterator[int], rounds: int, recordings: Path | None) -> Iterator[Row]:
+    """The forecasts after steps that break no limit."""
+    cases = product(range(2 * rounds), kpi_series.CHANNELS, STEP_SIZES)
+    clusters = (kpi_series.cluster_step(kind, nodes, next(seeds), recordings) for _, kind, nodes in cases)
+    generated = (kpi_series.step(noise, next(seeds)) for noise in [*kpi_series.NOISES] * 10 * rounds)
+    yield "harmless steps", "number", "with a forecast"
+    for name, series in (("reference clusters", clusters), ("generated values", generated)):
+        harmless = [run for run in map(follow, series) if not run.broken_at]
+        yield name, len(harmless), sum(bool(run.forecasts) for run in harmless)
+
+
+def wandering_table(seeds: Iterator[int]) -> Iterator[Row]:
+    """The forecasts for a coherence that never leaves its limits."""
+    yield "wandering coherence", f"forecasts in {DAY_HOURS} hours"
+    for kind in kpi_series.WANDERINGS:
+        print(kind, file=sys.stderr)
+        series = (
+            kpi_series.wandering(kind, RUN_HOURS * HOUR_TICKS, next(seeds)) for _ in range(DAY_HOURS // RUN_HOURS)
+        )
+        yield kind, sum(run.announcements for run in map(follow, series))
+
+
+def healthy_table(seeds: Iterator[int], clusters: int) -> Iterator[Row]:
+    """The alerts of reference clusters without a fault."""
+    alerts = [alert for _ in range(clusters) for alert in false_alerts(next(seeds), RUN_HOURS * HOUR_TICKS)]
+    yield "healthy clusters", "hours", "anomalies", "forecasts"
+    yield clusters, RUN_HOURS * clusters, alerts.count("anomaly"), alerts.count("forecast")
 
 
 def false_alerts(seed: int, ticks: int) -> Iterator[str]:
     """Yield "anomaly" or "forecast" for each that begins in a healthy cluster."""
+    plant = EmbeddedPlant(DEFAULT_NODES, seed=seed, clock=VirtualClock(), bodies_max=5)
     assessor = Assessor()
     drifting: set[str] = set()
-    for observation in _observations(DEFAULT_NODES, seed, ticks):
+    for _ in range(ticks):
+        (observation,) = plant.observe(1.0)
         assessment = assessor.assess(observation)
         alerts = [("anomaly", anomaly.reason) for anomaly in assessment.anomalies]
         alerts += [("forecast", str(item)) for item in assessment.limit_forecasts if item.kpi not in drifting]
@@ -101,23 +130,6 @@ def false_alerts(seed: int, ticks: int) -> Iterator[str]:
         for kind, text in alerts:
             print(f"healthy seed {seed}, tick {observation.tick}: {text}", file=sys.stderr)
             yield kind
-
-
-def _observations(
-    nodes: int, seed: int, ticks: int, fault: Mapping[str, object] | None = None
-) -> Iterator[Observation]:
-    plant = EmbeddedPlant(nodes, seed=seed, clock=VirtualClock(), bodies_max=5)
-    for tick in range(ticks):
-        if fault is not None and tick == CALM_TICKS:
-            plant.inject(fault, key="drift", epoch=1)
-        yield from plant.observe(1.0)
-
-
-def _row(name: str, drifts: Sequence[Drift]) -> tuple[str, ...]:
-    leads = [drift.lead_ticks for drift in drifts]
-    ratios = [statistics.median(drift.time_ratios) for drift in drifts if drift.time_ratios]
-    early = sum(lead >= EARLY_TICKS for lead in leads)
-    return name, f"{early} of {len(leads)}", f"{statistics.median(leads):.0f}", f"{statistics.median(ratios):.1f}"
 
 
 if __name__ == "__main__":

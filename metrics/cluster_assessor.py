@@ -95,7 +95,7 @@ class _Run:
         self._watch = AnomalyWatch(catalogue)
         self._identifier = EnvironmentIdentifier()
         self._ahead = KpiAhead(catalogue)
-        self._forecaster = LimitForecaster(catalogue)
+        self._forecaster = LimitForecaster(catalogue, persistence_ticks)
         self._unpublished = frozenset(catalogue)
         self._clusters: tuple[ClusterId, ...] = ()
         self._orders: Floats = np.zeros(0)  # smoothed R_c of each cluster; NaN before the first

@@ -1,65 +1,77 @@
-"""Forecasts when a KPI will break its limit, from the KPI's own values alone.
+"""Forecasts when a KPI will break its limit, from the values of the KPIs alone.
 
-The values are averaged in blocks of a few ticks. A window of the latest blocks shows a drift if
-
-1. its last third is clearly worse than the median of all earlier blocks, compared with the noise before the window,
-2. each third is worse than the one before, and the last one is still getting worse, which a step is not, and
-3. a straight line through it, or through its second half, reaches the limit within a few lengths of the window.
-
-Short windows find quick drifts, and long ones find slow drifts. The median time of all such windows is the forecast.
-A drift that speeds up arrives earlier than that.
+A forecast begins when `kpi_drift.py` proves a drift, and lasts while the drift goes on. Its time counts down with each
+tick. New estimates speed the countdown up or slow it down, and only one beyond the forecast's range sets it back.
 """
 
 import math
 from collections import deque
 from collections.abc import Mapping
 from dataclasses import dataclass
-from itertools import accumulate
-from statistics import median_low
 
 import numpy as np
 
-from metrics.averages import median
 from metrics.kpi import KPI_LABELS, Kpi, KpiStatus, KpiVerdict, Limit, Side
+from metrics.kpi_drift import Drift, find_drift, is_same_level, since_last_step
 from metrics.number_text import counted, quantity
 from metrics.observation import Floats, Observation
 from metrics.sensor_limits import COUNT_MAX
 
 BLOCK_TICKS = 5
-WINDOWS_BLOCKS = (9, 15, 24, 36, 60, 96, 150, 240)
-HISTORY_BLOCKS = 360
-NOISE_LAGS_MIN = 7  # the noise is known after so many times the ticks that one value of the KPI depends on
-PACE_TICKS = 100  # over which the length of a tick is measured
-# A window of n blocks must be worse by DEPARTURE_MIN / n ** WINDOW_EXPONENT times the noise. Independent blocks would
-# have the exponent 0.5, but a cluster's excursions last. benchmarks/bench_forecasts.py measures both.
-DEPARTURE_MIN = 14.0
-DEPARTURE_MIN_BY_KPI = {"gas": 10.5}  # it averages over all clusters, so it lacks the rare bursts of the other KPIs
-WINDOW_EXPONENT = 0.3
-MARGIN_LOST_MIN = 0.1  # of the usual distance to the limit; a very smooth KPI departs from its noise much earlier
-RISE_SHARE_MIN = 0.15  # of the window's rise, in each of its parts
-OWN_RISE_MIN = 0.25  # of the departure; otherwise noise on top of an earlier step would look like a drift
-HORIZON_WINDOWS = 4.0
+HISTORY_BLOCKS = 1440
 HOLD_BLOCKS = 12  # a forecast outlasts its evidence by this time, so that noise does not end it and begin it again
-DISTURBED_BLOCKS = 6  # are left out before and after a disturbance
-MINUTE_S = 60.0
+DISTURBED_BLOCKS = 6  # are left out after the start, and before and after a disturbance
+DRIFT_WINDOWS_MIN = 3  # a drift lasts so many times the ticks that one value of the KPI depends on
+DOUBT_MAX = 60.0  # so that a step of one KPI cannot hide another KPI's drift for long
+STEADINESS_KPIS = ("rsi", "delta_lambda")  # a drift of the other KPIs is a step of these
+RANGE_FACTOR = 1.95  # from the estimate to each end of the range
+ERRATIC_EARLY_FACTOR = 5.0  # these apply instead where noise decides when the limit breaks
+ERRATIC_LATE_FACTOR = 3.0
+CORRECTION_SHARE = 0.04  # of the distance to the latest estimate, in each tick
+PACE_TICKS = 100  # over which the length of a tick is measured
+PACE_TOLERANCE = 0.1  # a smaller change of that length is jitter
+_UNITS_S = {"day": 86400.0, "hour": 3600.0, "minute": 60.0}
+_UNITS_MIN = 1.75  # a shorter time is given in the next smaller unit
+_ROUND_S = 10
 
 
 @dataclass(frozen=True, slots=True)
 class LimitForecast:
-    """A KPI that will break its healthy limit in so many ticks and seconds, if its trend continues."""
+    """A KPI that will break its healthy limit in about so many ticks and seconds, if its trend continues."""
 
     kpi: str
     value: float
     limit: float
     in_ticks: int
     in_s: float
+    early_factor: float = RANGE_FACTOR  # from the start of the range to the estimate
+    late_factor: float = RANGE_FACTOR  # from the estimate to the end of the range
+
+    @property
+    def earliest_s(self) -> float:
+        """The start of the range, which should hold the true time in four cases of five."""
+        return self.in_s / self.early_factor
+
+    @property
+    def latest_s(self) -> float:
+        """The end of the range."""
+        return self.in_s * self.late_factor
+
+    @property
+    def earliest_ticks(self) -> int:
+        """The start of the range in ticks."""
+        return round(self.in_ticks / self.early_factor)
+
+    @property
+    def latest_ticks(self) -> int:
+        """The end of the range in ticks."""
+        return round(self.in_ticks * self.late_factor)
 
     @property
     def headline(self) -> str:
         """The forecast in a few words."""
-        minutes = round(self.in_s / MINUTE_S)
-        when = f"in about {counted(minutes, 'minute')}" if self.in_s > MINUTE_S else "within a minute"
-        return f"{KPI_LABELS.get(self.kpi, self.kpi)} will break its limit {when}"
+        when = _range_text(self.earliest_s, self.latest_s)
+        return f"{KPI_LABELS.get(self.kpi, self.kpi)} will break its limit in {when}"
 
     def __str__(self) -> str:
         """The forecast as a sentence without a full stop."""
@@ -68,126 +80,174 @@ class LimitForecast:
 
 
 class LimitForecaster:
-    """Follows every KPI of one cluster that has a limit."""
+    """Follows every KPI of one cluster that has a limit, which breaks after half of `persistence_ticks` outside it."""
 
-    def __init__(self, catalogue: Mapping[str, Kpi]) -> None:
-        self._trends = {name: _Trend(kpi, kpi.limit) for name, kpi in catalogue.items() if kpi.limit is not None}
+    def __init__(self, catalogue: Mapping[str, Kpi], persistence_ticks: int = 30) -> None:
+        self._trends = {
+            name: _Trend(kpi, kpi.limit, persistence_ticks) for name, kpi in catalogue.items() if kpi.limit is not None
+        }
         self._received_s: deque[float] = deque(maxlen=PACE_TICKS)
+        self._tick_s = 0.0
         self._setup: object = None
 
     def update(self, observation: Observation, verdicts: Mapping[str, KpiVerdict]) -> tuple[LimitForecast, ...]:
         """Add one tick, and return the current forecasts, the earliest first."""
-        self._received_s.append(observation.received_s)
+        self._measure_pace(observation.received_s)
         # Other parameters or nodes move the KPIs to another level, which is no drift.
         setup = (observation.parameters, None if observation.signals is None else observation.signals.active.tobytes())
         is_disturbed = observation.doubted or self._setup not in (None, setup)
         self._setup = setup
-        tick_s = (self._received_s[-1] - self._received_s[0]) / max(1, len(self._received_s) - 1)
-        forecasts = []
         for name, trend in self._trends.items():
             verdict = verdicts[name]
             is_broken = verdict.persistent in (KpiStatus.WARNING, KpiStatus.CRITICAL)
             if is_disturbed or is_broken or verdict.is_settling:
-                trend.restart()
+                trend.interrupt(is_broken=is_broken)
             else:
                 trend.add(verdict.value)
-            if (in_ticks := trend.in_ticks) is not None:
-                forecasts.append(LimitForecast(name, trend.value, trend.limit.healthy, in_ticks, in_ticks * tick_s))
+        forecasts = []
+        for name, trend in self._trends.items():
+            if trend.in_ticks is None and trend.drift is not None:
+                trend.begin_if_proven(trend.drift, self._doubt(name))
+            if trend.in_ticks is not None:
+                ticks = max(1, round(trend.in_ticks))
+                in_s = ticks * self._tick_s
+                factors = (trend.early_factor, trend.late_factor)
+                forecasts.append(LimitForecast(name, trend.value, trend.limit.healthy, ticks, in_s, *factors))
         return tuple(sorted(forecasts, key=lambda forecast: forecast.in_ticks))
+
+    def _measure_pace(self, received_s: float) -> None:
+        self._received_s.append(received_s)
+        tick_s = (received_s - self._received_s[0]) / max(1, len(self._received_s) - 1)
+        is_counting = any(trend.in_ticks is not None for trend in self._trends.values())
+        if not (is_counting and math.isclose(tick_s, self._tick_s, rel_tol=PACE_TOLERANCE)):
+            self._tick_s = tick_s
+
+    def _doubt(self, kpi: str) -> float:
+        """How clearly the other KPIs show a step, which may look like a drift in a noisier KPI."""
+        advantage = 0.0
+        for name, trend in self._trends.items():
+            if trend.drift is not None and name != kpi and name not in STEADINESS_KPIS:
+                advantage += trend.drift.advantage
+        return min(max(-advantage, 0.0), DOUBT_MAX)
 
 
 class _Trend:
-    """The recent values of one KPI, each as its excess over the limit, which is negative while the limit holds.
+    """The recent values of one KPI, and the countdown of its forecast.
 
     Attributes:
         value: the mean of the latest block.
-        in_ticks: the time until the limit breaks; None without a drift.
+        drift: the ramp that fits up to the latest block, proven or not.
+        in_ticks: the time until the limit breaks; None without a forecast.
+        early_factor, late_factor: as in `LimitForecast`. Only the first may grow later, so both ends count down.
     """
 
-    def __init__(self, kpi: Kpi, limit: Limit) -> None:
+    def __init__(self, kpi: Kpi, limit: Limit, persistence_ticks: int) -> None:
         self.limit = limit
         self.value = math.nan
-        self.in_ticks: int | None = None
-        self._lag = math.ceil(kpi.window_ticks / BLOCK_TICKS)  # the blocks that one value of the KPI depends on
-        self._departure_min = DEPARTURE_MIN_BY_KPI.get(kpi.name, DEPARTURE_MIN)
+        self.drift: Drift | None = None
+        self.in_ticks: float | None = None
+        self.early_factor = RANGE_FACTOR
+        self.late_factor = RANGE_FACTOR
+        self._estimate_ticks = 0.0
+        self._blocks_min = DRIFT_WINDOWS_MIN * kpi.window_ticks // BLOCK_TICKS
+        self._ticks_to_break = persistence_ticks // 2 + 1
+        self._are_outside: deque[bool] = deque(maxlen=persistence_ticks)
+        self._previous = math.nan
+        self._resolution = 0.0  # the smallest change so far
         self._block: list[float] = []
-        self._excesses: deque[float] = deque(maxlen=HISTORY_BLOCKS)
-        self._changes: deque[float] = deque(maxlen=HISTORY_BLOCKS)  # over that lag; their spread is the noise
-        self._blocks_to_skip = 0
+        self._excesses: Floats = np.zeros(0)
+        self._blocks_to_skip = DISTURBED_BLOCKS
         self._blocks_without_drift = 0
+        self._is_interrupted = False
 
-    def restart(self) -> None:
-        """Forget the level and the forecast. The noise stays known, except for what the disturbance may have added."""
-        for _ in range(min(DISTURBED_BLOCKS, len(self._excesses), len(self._changes))):
-            self._changes.pop()
-        self._excesses.clear()
+    def interrupt(self, *, is_broken: bool) -> None:
+        """End the forecast. A calm history stays, in case the KPI comes back to the same level."""
+        if is_broken or self.in_ticks is not None:
+            self._excesses = np.zeros(0)
+        elif not self._is_interrupted:
+            self._excesses = self._excesses[:-DISTURBED_BLOCKS]
+        self._is_interrupted = True
         self._block.clear()
         self._blocks_to_skip = DISTURBED_BLOCKS
+        self.drift = None
         self.in_ticks = None
 
     def add(self, value: float) -> None:
         """Add the value of one tick, which may be unknown."""
+        change = abs(value - self._previous)
+        if 0.0 < change < (self._resolution or COUNT_MAX):
+            self._resolution = change
+        self._previous = value
         self._block.append(value)
-        if len(self._block) < BLOCK_TICKS:
-            return
+        self._are_outside.append(self._excess(value) > 0.0)
+        if len(self._block) == BLOCK_TICKS:
+            self._end_block()
+            self._review_forecast()
+        if self.in_ticks is not None:
+            self.in_ticks = self._counted_down(self.in_ticks)
+
+    def begin_if_proven(self, drift: Drift, doubt: float) -> None:
+        """Begin a forecast if the drift deserves one."""
+        if drift.is_proven(self._blocks_min, doubt):
+            self.in_ticks = self._estimate_ticks
+            self.early_factor = ERRATIC_EARLY_FACTOR if drift.is_erratic else RANGE_FACTOR
+            self.late_factor = ERRATIC_LATE_FACTOR if drift.is_erratic else RANGE_FACTOR
+
+    def _excess(self, value: float) -> float:
+        return value - self.limit.healthy if self.limit.side is Side.AT_MOST else self.limit.healthy - value
+
+    def _end_block(self) -> None:
         values = [value for value in self._block if abs(value) <= COUNT_MAX]
         self._block.clear()
-        in_blocks = None
+        self.drift = None
         if self._blocks_to_skip:
             self._blocks_to_skip -= 1
         elif values:
-            self._add_block(sum(values) / len(values))
-            in_blocks = self._blocks_to_limit()
-        self._blocks_without_drift = self._blocks_without_drift + 1 if in_blocks is None else 0
-        if in_blocks is not None:
-            self.in_ticks = round(max(1.0, in_blocks) * BLOCK_TICKS)
-        elif self._blocks_without_drift > HOLD_BLOCKS:
+            self.value = sum(values) / len(values)
+            if self._is_interrupted and not is_same_level(self._excesses, self._excess(self.value)):
+                self._excesses = np.zeros(0)
+            self._is_interrupted = False
+            self._excesses = np.append(self._excesses[1 - HISTORY_BLOCKS :], self._excess(self.value))
+            self.drift = find_drift(self._excesses)
+
+    def _review_forecast(self) -> None:
+        """Estimate the time again, or end a forecast that has lost its drift."""
+        if self.drift is not None and self.drift.goes_on:
+            self._blocks_without_drift = 0
+            # Each tick outside the limit is a part of the way to breaking it.
+            share_left = max(1, self._ticks_to_break - sum(self._are_outside)) / self._ticks_to_break
+            to_limit_ticks = self.drift.blocks_to_limit(self._resolution) * BLOCK_TICKS
+            if self.drift.lost_now > 1.0:
+                self._estimate_ticks = share_left * (to_limit_ticks + self._ticks_to_break)
+            else:
+                self._estimate_ticks = to_limit_ticks + self._ticks_to_break
+            if self.drift.is_erratic:
+                self.early_factor = ERRATIC_EARLY_FACTOR
+            return
+        self._blocks_without_drift += 1
+        if self._blocks_without_drift % HOLD_BLOCKS == 0:
             self.in_ticks = None
+            self._excesses = since_last_step(self._excesses)
 
-    def _add_block(self, value: float) -> None:
-        self.value = value
-        above = value - self.limit.healthy
-        self._excesses.append(above if self.limit.side is Side.AT_MOST else -above)
-        if len(self._excesses) > self._lag:
-            self._changes.append(self._excesses[-1] - self._excesses[-1 - self._lag])
-
-    def _blocks_to_limit(self) -> float | None:
-        """The median time at which the windows with a drift reach the limit."""
-        if len(self._changes) < NOISE_LAGS_MIN * self._lag or self._excesses[-1] > 0.0:
-            return None
-        sums = [0.0, *accumulate(reversed(self._excesses))]  # of the latest 0, 1, 2, ... blocks
-        times = []
-        for length in (length for length in WINDOWS_BLOCKS if 3 * self._lag <= length < len(sums)):
-            third = length // 3
-            last, middle, first = ((sums[end] - sums[end - third]) / third for end in (third, 2 * third, length))
-            is_rising = min(last - middle, middle - first) > RISE_SHARE_MIN * abs(last - first)
-            if is_rising and self._is_departure(last, last - first, length):
-                times.append(_crossing(np.array(self._excesses)[-length:]))
-        crossings = [time for time in times if time is not None]
-        return median_low(crossings) if crossings else None
-
-    def _is_departure(self, excess: float, rise: float, length: int) -> bool:
-        """Whether the mean `excess` of a window's last third is clearly unusual, also by the window's own `rise`."""
-        usual = median(np.array(self._excesses)[: -length // 3])
-        if excess - usual < MARGIN_LOST_MIN * abs(usual) or rise < OWN_RISE_MIN * (excess - usual):
-            return False
-        noise = np.array(self._changes)[: max(NOISE_LAGS_MIN * self._lag, len(self._changes) - length)].std()
-        # Half of the evidence is enough to keep a forecast.
-        departure_min = self._departure_min if self.in_ticks is None else self._departure_min / 2
-        return bool(excess - usual > departure_min / length**WINDOW_EXPONENT * noise)
+    def _counted_down(self, in_ticks: float) -> float:
+        if self._estimate_ticks > self.late_factor * in_ticks:
+            return self._estimate_ticks
+        passed = min(1.0, in_ticks / self._estimate_ticks) ** 2  # a countdown that is ahead slows down
+        return min(in_ticks, in_ticks - passed + CORRECTION_SHARE * (self._estimate_ticks - in_ticks))
 
 
-def _crossing(excesses: Floats) -> float | None:
-    """The blocks until the line through a window reaches the limit; None if that is far, or the rise has ended."""
-    parts = (excesses, excesses[len(excesses) // 2 :])
-    slope, recent_slope = map(_slope, parts)
-    if min(slope, recent_slope) <= 0.0 or _slope(excesses[-len(excesses) // 3 :]) / 3 < RISE_SHARE_MIN * slope:
-        return None
-    blocks = min(-float(part.mean()) / _slope(part) - (len(part) - 1) / 2 for part in parts)
-    return blocks if blocks < HORIZON_WINDOWS * len(excesses) else None
+def _range_text(earliest_s: float, latest_s: float) -> str:
+    """A range of times, such as "3 to 8 minutes" or "40 seconds to 3 minutes"."""
+    start, start_unit = _rounded(earliest_s)
+    end, end_unit = _rounded(latest_s)
+    if start_unit == end_unit:
+        return f"{start} to {counted(max(end, start + 1), end_unit)}"
+    return f"{counted(start, start_unit)} to {counted(end, end_unit)}"
 
 
-def _slope(values: Floats) -> float:
-    """The least-squares change from one value to the next."""
-    times = np.arange(len(values)) - (len(values) - 1) / 2
-    return float(times @ values / (times @ times))
+def _rounded(time_s: float) -> tuple[int, str]:
+    for unit, unit_s in _UNITS_S.items():
+        if time_s >= _UNITS_MIN * unit_s:
+            return round(time_s / unit_s), unit
+    step_s = _ROUND_S if time_s > 3 * _ROUND_S else 1
+    return step_s * round(time_s / step_s), "second"

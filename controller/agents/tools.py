@@ -171,6 +171,7 @@ class Tools:
         A single tick outside a limit is not significant: limits are judged by persistence, so check `history` first.
         `unknown` means that a window has not filled or nothing was measured; do not guess a value. While
         `outdated` says why no measurements arrive, the values are from `timestamp`, and no KPI counts as healthy.
+        `forecasts` has the limits that will break if a drift goes on, and a range of times for each.
         """
         current: Current = self._get("telemetry", "current")["data"]
         metrics: list[Metric] = self._get("telemetry", "metrics", detail=1)["metrics"]
@@ -178,6 +179,7 @@ class Tools:
         return {
             **{name: current[name] for name in ("timestamp", "tick", "phase", "system_health", "parameters")},
             "outdated": current.get("outdated"),
+            "forecasts": current.get("forecasts", []),
             "kpis": sorted(kpis, key=lambda kpi: _WORST_FIRST.index(kpi["status"])),
         }
 

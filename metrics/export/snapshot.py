@@ -328,6 +328,16 @@ class ExportSnapshot:
         return {forecast.kpi: forecast.in_s for forecast in self.forecasts or ()}
 
     @property
+    def kpi_breach_earliest_seconds(self) -> Mapping[str, float]:
+        """The start of each forecast's range."""
+        return {forecast.kpi: forecast.earliest_s for forecast in self.forecasts or ()}
+
+    @property
+    def kpi_breach_latest_seconds(self) -> Mapping[str, float]:
+        """The end of each forecast's range."""
+        return {forecast.kpi: forecast.latest_s for forecast in self.forecasts or ()}
+
+    @property
     def kpi_forecasts(self) -> int | None:
         """The number of drifting KPIs."""
         return None if self.forecasts is None else len(self.forecasts)

@@ -270,7 +270,7 @@ groups:
           scope: 'plant'
         annotations:
           summary: 'A KPI will break its limit if its trend continues.'
-          description: '{{ $labels.kpi }} at {{ $labels.instance }} will break its limit in about {{ $value | humanizeDuration }}.'
+          description: '{{ $labels.kpi }} at {{ $labels.instance }} will break its limit in {{ range printf `ceil(iace_kpi_breach_earliest_seconds{job="iace",instance=%q,kpi=%q})` $labels.instance $labels.kpi | query }}{{ .Value | humanizeDuration }} to {{ end }}{{ range printf `ceil(iace_kpi_breach_latest_seconds{job="iace",instance=%q,kpi=%q})` $labels.instance $labels.kpi | query }}{{ .Value | humanizeDuration }}{{ else }}about {{ $value | humanizeDuration }}{{ end }}.'
           command: 'iace explain IaceLimitForecast'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceLimitForecast.md'
       - alert: IaceAnomaly

@@ -8,6 +8,8 @@ import pytest
 from metrics.kpi import CATALOGUE, Persistence
 from metrics.limit_forecast import LimitForecast, LimitForecaster
 from metrics.observation import Observation, Parameters
+from testbed.cluster import kpi_series
+from testbed.cluster.forecast_scores import follow
 
 CALM = [0.975] * 300
 
@@ -68,7 +70,56 @@ def test_a_forecast_ends_with_its_evidence(rest, fields):
     assert results[-1] is None
 
 
-@pytest.mark.parametrize(("in_s", "when"), [(250.0, "in about 4 minutes"), (20.0, "within a minute")])
-def test_the_time_is_rounded(in_s, when):
-    """The estimate is too rough for seconds."""
-    assert str(LimitForecast("gas", 0.96, 0.95, 1, in_s)).startswith(f"GAS will break its limit {when}")
+@pytest.mark.parametrize("noise", kpi_series.NOISES)
+def test_a_smoothed_step_gets_no_forecast(noise):
+    """A moving average makes a step look like a quick drift at first."""
+    assert not any(follow(kpi_series.step(noise, seed)).forecasts for seed in range(5))
+
+
+@pytest.mark.parametrize("kind", ["random steps of 0.005", "returns to its mean in 60 ticks"])
+def test_a_wandering_kpi_gets_no_forecast(kind):
+    """It often heads for its limit for minutes."""
+    assert follow(kpi_series.wandering(kind, 3600, seed=1)).announcements == 0
+
+
+@pytest.mark.parametrize("noise", kpi_series.NOISES)
+def test_the_range_holds_the_tick_at_which_the_limit_breaks(noise):
+    """It does so in four ticks of five."""
+    runs = [follow(kpi_series.straight_drift(noise, 600, seed)) for seed in range(3)]
+    ranges = [item for run in runs for item in run.ranges()]
+    assert np.mean([item.holds for item in ranges]) >= 0.8
+    assert np.median([item.width for item in ranges]) <= 4.0
+
+
+def test_a_disturbance_that_leaves_the_level_keeps_the_history():
+    """A drift that begins right after it is compared with the time before."""
+    values = [*CALM, *np.linspace(0.975, 0.96, 170)]
+    assert forecasts(values, fields=lambda tick: {"doubted": tick == 270})[-1] is not None
+
+
+@pytest.mark.parametrize("field", ["in_s", "earliest_s", "latest_s"])
+def test_the_time_counts_down(field):
+    """Noise neither interrupts the forecast nor sets it back."""
+    results = forecasts([*CALM, *np.linspace(0.975, 0.95, 600)])
+    times = [getattr(forecast, field) for forecast in results[-350:]]
+    assert times == sorted(times, reverse=True)
+    assert times[-1] < times[0] / 5
+
+
+@pytest.mark.parametrize(
+    "earlier",
+    [[0.99] * 600, [0.96] * 600, [*CALM, *np.linspace(0.965, 0.975, 150)]],
+    ids=["better", "worse", "incident"],
+)
+def test_an_earlier_level_does_not_hide_a_drift(earlier):
+    """A step or an incident is not taken for wandering."""
+    assert forecasts([*earlier, *CALM, *CALM, *np.linspace(0.975, 0.95, 300)], noise=0.0003)[-30] is not None
+
+
+@pytest.mark.parametrize(
+    ("in_s", "when"),
+    [(250.0, "2 to 8 minutes"), (80.0, "40 seconds to 3 minutes"), (20.0, "10 to 40 seconds"), (18e3, "3 to 10 hours")],
+)
+def test_the_range_is_rounded(in_s, when):
+    """Each end has the unit that suits it."""
+    assert LimitForecast("gas", 0.96, 0.95, 1, in_s).headline == f"GAS will break its limit in {when}"

@@ -28,7 +28,11 @@ class ForecastFields(TypedDict):
     limit: Annotated[float, "Its healthy limit.", 0.95]
     in_s: Annotated[float, "A rough estimate of the seconds until then.", 240.0]
     in_ticks: Annotated[int, "The same estimate in ticks.", 240]
-    text: Annotated[str, "The forecast as a sentence.", "GAS will break its limit in about 4 minutes"]
+    earliest_s: NotRequired[Annotated[float, "The start of the range in which the limit will probably break.", 123.0]]
+    latest_s: NotRequired[Annotated[float, "The end of that range.", 468.0]]
+    earliest_ticks: NotRequired[Annotated[int, "`earliest_s` in ticks.", 123]]
+    latest_ticks: NotRequired[Annotated[int, "`latest_s` in ticks.", 468]]
+    text: Annotated[str, "The forecast as a sentence.", "GAS will break its limit in 2 to 8 minutes"]
 
 
 class Current(TickKpis):

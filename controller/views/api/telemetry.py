@@ -72,7 +72,17 @@ def current(
         "outdated": outdated,
         "blind_spot": blind_spot_of_kpi(catalogue),
         "forecasts": [
-            {"kpi": item.kpi, "limit": item.limit, "in_s": item.in_s, "in_ticks": item.in_ticks, "text": str(item)}
+            {
+                "kpi": item.kpi,
+                "limit": item.limit,
+                "in_s": item.in_s,
+                "in_ticks": item.in_ticks,
+                "earliest_s": item.earliest_s,
+                "latest_s": item.latest_s,
+                "earliest_ticks": item.earliest_ticks,
+                "latest_ticks": item.latest_ticks,
+                "text": str(item),
+            }
             for item in (() if outdated else frame.forecasts)
         ],
         "tick": frame.tick,

@@ -343,6 +343,14 @@ IaceLimitForecast:
   - situation: gas-drifts
     series:
       'iace_kpi_breach_forecast_seconds{kpi="gas"}': '240x30'
+      'iace_kpi_breach_earliest_seconds{kpi="gas"}': '120x30'
+      'iace_kpi_breach_latest_seconds{kpi="gas"}': '480x30'
+    at: [14s, 1m]
+    labels: {kpi: gas}
+    text: 'gas at one:8470 will break its limit in 2m 0s to 8m 0s.'
+  - situation: an-older-controller-has-no-range
+    series:
+      'iace_kpi_breach_forecast_seconds{kpi="gas"}': '240x30'
     at: [14s, 1m]
     labels: {kpi: gas}
     text: 'gas at one:8470 will break its limit in about 4m 0s.'
