@@ -1,7 +1,7 @@
 """Runs `iace` in the controller's container, with the same arguments.
 
 Before the daemon governs another system than the demo's cluster, this sets the demo's history aside. After an error
-that needs a person it waits, because Docker would restart the container for ever, whatever its exit code is.
+that needs a person it waits, because Docker would restart the container endlessly, whatever its exit code is.
 """
 
 import argparse

@@ -50,7 +50,7 @@ def test_the_controller_has_no_privileges(stack):
 
 
 def test_the_offered_command_makes_a_node_fail(stack):
-    """The controller isolates that node, and Prometheus has that for the dashboards."""
+    """It waits until the controller governs. That isolates the node, and Prometheus has the alert."""
     assert "node-0007 fails" in stack.podman("exec", "qecs", "python", "/etc/iace/fail_node.py")
     wait_for_series(stack, 'ALERTS{alertname="IaceNodeIsolated",node="node-0007"}')
 
@@ -64,6 +64,15 @@ def test_a_new_container_continues_the_journal(stack):
     wait_for_series(stack, f"iace_epoch > {epoch}")
     journal = stack.podman("exec", "controller", "iace", "journal", "show")
     assert "(exit code 143)" in journal
+
+
+def test_governing_continues_when_the_cluster_is_replaced_too(stack):
+    """A second `make stack` does that. The controller then isolates the next bad node."""
+    stack.down("controller")
+    stack.down("qecs")
+    stack.up("controller")
+    stack.podman("exec", "qecs", "python", "/etc/iace/fail_node.py", "node-0031")
+    wait_for_series(stack, 'ALERTS{alertname="IaceNodeIsolated",node="node-0031"}')
 
 
 def test_the_stack_turns_from_the_demo_to_another_cluster(stack):

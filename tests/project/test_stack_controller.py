@@ -1,13 +1,15 @@
-"""The script that runs the daemon in the stack's container."""
+"""The stack's scripts that run the daemon, and give it a bad node."""
 
 import runpy
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 
 import pytest
 
 from controller.loop.lifecycle.plant_identity import PLANT_NOTE
+from controller.system.http_server import StrictServer
 from state.exit_codes import ExitCode
 from state.journal.journal import Journal
 from testbed.repository import ROOT
@@ -46,3 +48,25 @@ def test_a_wrong_configuration_causes_no_restarts(tmp_path):
         finally:
             process.terminate()
     assert process.returncode == ExitCode.CONFIG_INVALID
+
+
+@pytest.mark.process
+def test_the_demos_fault_waits_until_the_controller_governs():
+    """A fault during the first checks would end before IACE may isolate its node."""
+    paths = []
+
+    def application(environ, start_response):
+        paths.append(environ["PATH_INFO"])
+        start_response("503 Service Unavailable" if len(paths) == 1 else "200 OK", [])
+        return [b'{"message": "still in phase I"}']
+
+    server = StrictServer(application, address="127.0.0.1", port=0)
+    url = f"http://127.0.0.1:{server.port}"
+    command = [sys.executable, SCRIPT.with_name("fail_node.py"), "--url", url, "--api", url]
+    with ThreadPoolExecutor() as pool:
+        pool.submit(server.run)
+        try:
+            assert "still in phase I" in subprocess.check_output(command, text=True, timeout=120)
+        finally:
+            server.stop()
+    assert paths == ["/readyz", "/readyz", "/faults"]
