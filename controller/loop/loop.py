@@ -213,7 +213,8 @@ class Loop:
             if replied.reply in (Reply.APPLIED, Reply.UNKNOWN):
                 self._note_change(action)
         if replies:
-            self._act_on(_joined([self.governor.step(replied, self.now_s, self.time.clock_s) for replied in replies]))
+            reactions = [self.governor.step(replied, self.now_s, self.time.clock_s) for replied in replies]
+            self._act_on(_joined(reactions))
         for program in decision.programs:
             self._start(program)
         if self.governor.state.trial is None:
@@ -322,6 +323,10 @@ def _doubted(observation: Observation, governor: Governor) -> Observation:
     return replace(observation, doubted=True) if governor.evidence_doubted else observation
 
 
+def _takes_node_out(event: Event) -> bool:
+    return event.kind is EventKind.ISOLATION_INTENDED and not event.data.get("replaces_first")
+
+
 def write_events(
     events: Sequence[Event],
     *,
@@ -347,8 +352,8 @@ def write_events(
         StoreFailedError: the journal cannot be written.
     """
     # If the plant has lost nodes, isolations may exceed a budget without any new action.
-    intended = [event.data for event in events if event.kind is EventKind.ISOLATION_INTENDED]
-    isolated = [str(data["node"]) for data in intended if not data.get("replaces_first")]
-    if not any(event.kind is EventKind.INVARIANT_BREACHED for event in events):
+    isolated = [str(event.data["node"]) for event in events if _takes_node_out(event)]
+    reports_breach = any(event.kind is EventKind.INVARIANT_BREACHED for event in events)
+    if not reports_breach:
         invariants.check(governor.state, governor.policies, topology, isolated=isolated)
     return tuple(journal.append(events, epoch=governor.state.epoch, wall_time=wall_time))

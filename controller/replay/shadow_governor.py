@@ -130,10 +130,7 @@ class ShadowGovernor:
         """Add a tick to the sums and the incidents, before the governor decides on it."""
         out = self.past.out_until_s.keys() & moment.topology.index.keys()
         self._bad = bad
-        index = moment.topology.index
-        self._gone_bad = {node for node in self._last_bad if node not in index}
-        self._last_bad = {node for node in self._last_bad if node not in index or not moment.trusted[index[node]]}
-        self._last_bad.update(bad, _begin_to_fail(assessment))
+        self._note_last_bad(assessment, moment)
         self._times_s.append(moment.at_s)
         self._bad_in_service.append(len(bad - out))
         self._healthy_out.append(len(out - bad))
@@ -144,6 +141,14 @@ class ShadowGovernor:
         self._anomalies.extend(assessment.anomalies)
         self._note_watched(assessment, moment)
         self._refusals = []
+
+    def _note_last_bad(self, assessment: Assessment, moment: Moment) -> None:
+        """Keep a node bad until it gives new evidence, even after it has left."""
+        index = moment.topology.index
+        self._gone_bad = self._last_bad.difference(index)
+        with_evidence = {node for node in self._last_bad - self._gone_bad if moment.trusted[index[node]]}
+        self._last_bad -= with_evidence
+        self._last_bad.update(self._bad, _begin_to_fail(assessment))
 
     def skip(self, ticks: int) -> None:
         """Count further ticks like the latest one, without deciding."""
