@@ -12,7 +12,8 @@ CHANGEABLE = frozenset({"isolation", "repair", "services", "healing", "gravity",
 
 def changed(old: Config, new: Config) -> tuple[str, ...]:
     """Paths of the settings that differ, sorted, such as "isolation.quorum"."""
-    before, after = (dict(settings_by_path(config.model_dump())) for config in (old, new))
+    before = dict(settings_by_path(old.with_all_settings().model_dump()))
+    after = dict(settings_by_path(new.with_all_settings().model_dump()))
     return tuple(sorted(path for path in before.keys() | after.keys() if before.get(path) != after.get(path)))
 
 

@@ -166,6 +166,10 @@ def chosen(path: Path | None = None, environ: Mapping[str, str] = os.environ) ->
 
 def values(config: Config) -> dict[str, dict[str, object]]:
     """The effective values by section and key, with derived defaults; None if there is no value."""
+    return _loaded_values(config.with_all_settings())
+
+
+def _loaded_values(config: Config) -> dict[str, dict[str, object]]:
     tables: dict[str, dict[str, object]] = config.model_dump(mode="json")
     tables["healing"] |= {"auto_apply": config.auto_apply, "preventive": config.preventive}
     return tables
@@ -197,16 +201,19 @@ def _without_qecs_defaults(config: Config, section: str, table: Mapping[str, obj
 
 def fingerprint(config: Config) -> str:
     """SHA-256 (hex) over the effective values that influence decisions."""
-    tables = {
-        section: {
-            key: value
-            for key, value in table.items()
-            if f"{section}.{key}" not in _WITHOUT_INFLUENCE and (value or f"{section}.{key}" not in _UNSET_BEFORE)
-        }
-        for section, table in values(config).items()
-        if section not in _WITHOUT_INFLUENCE and (table or section not in _UNSET_BEFORE)
-    }
+    loaded = _loaded_values(config)
+    if config.fleet.actuator.balancer is None:
+        del loaded["fleet"]["actuator"]
+    tables = {}
+    for section, table in loaded.items():
+        if _has_influence(section, table):
+            tables[section] = {key: value for key, value in table.items() if _has_influence(f"{section}.{key}", value)}
     return hashlib.sha256(json.dumps(tables, sort_keys=True, separators=(",", ":")).encode()).hexdigest()
+
+
+def _has_influence(path: str, value: object) -> bool:
+    is_unset = path in _UNSET_BEFORE and not value
+    return path not in _WITHOUT_INFLUENCE and not is_unset
 
 
 def _read(path: Path) -> Nested | None:

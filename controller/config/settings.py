@@ -642,6 +642,13 @@ class Config(Section):
         names: tuple[str, ...] = getattr(self.fleet.actuator.balancer, "backends", ())
         return names
 
+    def with_all_settings(self) -> Self:
+        """The same configuration, with the defaults of all balancers even if none is set; this loads them."""
+        model = self.fleet.actuator.complete_model()
+        if isinstance(self.fleet.actuator, model):
+            return self
+        return self.model_copy(update={"fleet": self.fleet.model_copy(update={"actuator": model()})})
+
     def journal_name(self) -> str:
         """The plant's name in a shared journal."""
         return self.journal.name or self.plant.url or self.plant.kind

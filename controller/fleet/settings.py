@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from pydantic import Field, create_model
 
-from controller.fleet.balancers.settings import ActuatorSettings, balancer_problems
+from controller.fleet.actuator_table import ActuatorField, ActuatorTable
 from controller.fleet.live_log.settings import AccessLogSettings
 from controller.fleet.signal_settings import SignalSettings, selector_problems
 from controller.fleet.sources.kind import MetricsKind, Source, SourceKind
@@ -87,7 +87,7 @@ class FleetSettings(Section):
     signals: dict[str, SignalSettings] = Field(default_factory=dict, description="A table for each signal.")
     load: LoadSettings = Field(default=LoadSettings(), description="A separate table.")
     log: AccessLogSettings = Field(default=AccessLogSettings(), description="A separate table.")
-    actuator: ActuatorSettings = Field(default=ActuatorSettings(), description="A separate table.")
+    actuator: ActuatorField = Field(default=ActuatorTable(), description="A separate table.")
 
     @property
     def slower_by_ms(self) -> float:
@@ -188,6 +188,12 @@ def fleet_problems(fleet: FleetSettings, *, needs_signal: bool) -> Iterator[tupl
     yield from _source_problems(fleet, fleet.sources)
     yield from _source_problems(fleet, fleet.metrics_sources)
     yield from balancer_problems(fleet.actuator)
+
+
+def balancer_problems(actuator: ActuatorTable) -> Iterator[tuple[str, str]]:
+    """Yield the path of each setting that the chosen balancer lacks, with the remedy."""
+    for name, problem in () if actuator.balancer is None else actuator.balancer.problems():
+        yield f"fleet.actuator.{name}", problem
 
 
 def _preferred(used: list[_Kind]) -> list[_Kind]:

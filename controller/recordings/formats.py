@@ -13,8 +13,8 @@ from itertools import chain, islice, pairwise
 from statistics import mode
 from typing import IO
 
-from controller.fleet.logs.masking import quoted
 from controller.recordings import json_reader, sections
+from controller.recordings.excerpts import quoted
 from controller.recordings.layout import NoTableError, is_time_name
 from controller.recordings.notation import FORMATS, Hints, ReadAgainError
 from controller.recordings.samples import Intake

@@ -19,8 +19,8 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from controller.fleet.logs.masking import quoted
 from controller.recordings import failed_queries
+from controller.recordings.excerpts import quoted
 from controller.recordings.layout import is_time_name
 from controller.recordings.notation import Hints, Numbers, Times, is_moment, plain_name
 from controller.recordings.samples import Intake, Series, check_series_count

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Sequence
 from itertools import chain, groupby, islice
 from operator import itemgetter
 
-from controller.fleet.logs.masking import quoted
+from controller.recordings.excerpts import quoted
 from controller.recordings.layout import UNNAMED, NoTableError, is_time_name
 from controller.recordings.notation import is_moment, is_number, plain_name, seconds_in, time_within
 from controller.recordings.series_names import NODE_LABELS, TABLE, TITLE, names_metric

@@ -12,8 +12,8 @@ from itertools import compress, islice, pairwise, repeat
 
 import numpy as np
 
-from controller.fleet.logs.masking import quoted
 from controller.recordings import notation
+from controller.recordings.excerpts import quoted
 from controller.recordings.layout import Layout, NoTableError, is_time_name
 from controller.recordings.notation import Hints, ReadAgainError, Times, factor_of, is_moment, time_within
 from controller.recordings.samples import Floats, Intake, Integers, Series, TooLargeError

@@ -11,6 +11,11 @@ class Section(BaseModel):
 
     model_config = ConfigDict(frozen=True, extra="forbid", strict=True, allow_inf_nan=False)
 
+    @classmethod
+    def complete_model(cls) -> type["Section"]:
+        """The model with all settings of this section; a subclass if they are loaded on demand."""
+        return cls
+
 
 @dataclass(frozen=True, slots=True)
 class Table:
@@ -30,8 +35,8 @@ def number(default: float | None, unit: str, description: str | None = None, **b
 
 def as_table(annotation: object) -> Table | None:
     """The table for a setting of this type; None for a plain value."""
-    if isinstance(annotation, type) and issubclass(annotation, BaseModel):
-        return Table(annotation, named=False)
+    if isinstance(annotation, type) and issubclass(annotation, Section):
+        return Table(annotation.complete_model(), named=False)
     if get_origin(annotation) is dict and as_table(get_args(annotation)[1]):
         return Table(get_args(annotation)[1], named=True)
     return None

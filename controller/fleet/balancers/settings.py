@@ -1,6 +1,6 @@
 """Finds the kinds of balancers, and combines their settings in the table `[fleet.actuator]`."""
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Mapping
 from importlib import import_module
 from pkgutil import iter_modules
 from typing import TYPE_CHECKING, Literal
@@ -9,10 +9,8 @@ from pydantic import Field, create_model
 from pydantic.fields import FieldInfo
 
 from controller.fleet import balancers
+from controller.fleet.actuator_table import NONE, ActuatorTable
 from controller.fleet.balancers.kind import BalancerKind
-from controller.system.settings_section import Section
-
-NONE = "none"
 
 for _module in iter_modules(balancers.__path__, f"{balancers.__name__}."):
     if not _module.name.endswith(".weights"):  # which is no kind, and needs numpy
@@ -22,7 +20,7 @@ KINDS: Mapping[str, type[BalancerKind]] = {
 }
 
 
-class BalancerChoice(Section):
+class BalancerChoice(ActuatorTable):
     """The balancer that isolates and restores nodes; [its page](balancers/) has the other settings."""
 
     kind: str = Field(default=NONE, description="The balancer, by the name of its page; with `none` IACE only watches.")
@@ -68,9 +66,3 @@ else:  # The table is flat, and holds settings of other kinds as well: a variabl
         kind=(Literal[(NONE, *KINDS)], BalancerChoice.model_fields["kind"]),
         **{name: (field.annotation, field) for name, field in merged_fields(KINDS.values()).items()},
     )
-
-
-def balancer_problems(actuator: ActuatorSettings) -> Iterator[tuple[str, str]]:
-    """Yield the path of each setting that the chosen balancer lacks, with the remedy."""
-    for name, problem in () if actuator.balancer is None else actuator.balancer.problems():
-        yield f"fleet.actuator.{name}", problem

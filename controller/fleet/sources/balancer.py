@@ -1,7 +1,13 @@
 """Declares the balancer's own counters as a source; the balancer's module reads them."""
 
-from controller.fleet.balancers.kind import BalancerKind, ServerCounters
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
 from controller.fleet.sources.kind import SourceKind
+
+if TYPE_CHECKING:
+    from controller.fleet.balancers.kind import BalancerKind, ServerCounters
 
 
 class BalancerCounters(SourceKind):

@@ -13,11 +13,11 @@ from typing import TYPE_CHECKING, ClassVar
 
 from pydantic import ConfigDict
 
-from controller.fleet.balancers.kind import BalancerKind, ServerCounters
 from controller.system.endpoint import Headers
 from controller.system.settings_section import Section
 
 if TYPE_CHECKING:
+    from controller.fleet.balancers.kind import BalancerKind, ServerCounters
     from controller.fleet.prometheus.prometheus_client import Prometheus
 
 
@@ -42,13 +42,13 @@ class Source(Section):
 class SourceKind(Source):
     """A source that counts the requests of a balancer's servers each second."""
 
-    def is_used(self, balancer: BalancerKind | None) -> bool:
+    def is_used(self, balancer: "BalancerKind | None") -> bool:
         """Whether the configuration asks for this source; by default, if one of its settings is changed."""
         del balancer
         return self.is_configured
 
     @abstractmethod
-    def make_counters(self, balancer: BalancerKind) -> ServerCounters:
+    def make_counters(self, balancer: "BalancerKind") -> "ServerCounters":
         """Create what counts the requests of this balancer's servers; `ConfigInvalidError` for a wrong address."""
 
 

@@ -6,8 +6,9 @@ from pathlib import Path
 
 from controller.config.secrets import plant_headers
 from controller.config.settings import Config
+from controller.fleet.actuator_table import ActuatorTable
 from controller.fleet.balancers.kind import Actuator
-from controller.fleet.balancers.settings import KINDS, ActuatorSettings
+from controller.fleet.balancers.settings import KINDS
 from controller.fleet.detection.by_counters import BalancerEvidence
 from controller.fleet.detection.by_metrics import PrometheusEvidence
 from controller.fleet.detection.combined import CombinedEvidence
@@ -78,7 +79,7 @@ def make_evidence(config: Config, data_dir: Path | None, *, is_daemon: bool = Fa
     return source
 
 
-def make_actuator(settings: ActuatorSettings) -> Actuator | None:
+def make_actuator(settings: ActuatorTable) -> Actuator | None:
     """Create the fleet's actuator; None if none is configured.
 
     Raises:
