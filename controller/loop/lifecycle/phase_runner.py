@@ -106,6 +106,7 @@ class PhaseRunner:
         if goes_on_unchecked:
             self.session.console.say("IACE goes on without these checks; `iace status` shows what is still missing")
         self.loop.submit(PhaseEnded(result, goes_on_unchecked))
+        self.follower.phase_ended(result)
         phase = self.loop.governor.state.phase
         if phase is Phase.GOVERNING:
             self.session.console.phase_started(phase)

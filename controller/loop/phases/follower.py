@@ -12,6 +12,7 @@ from controller.plant import Plant
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import RunRecord
 from metrics.export.snapshot import RepeatedChecks
+from state.exit_codes import PhaseResult
 from state.journal.journal import Journal
 from state.journal.records import DurableState
 
@@ -51,6 +52,9 @@ class Follower:
 
     def advance(self, session: Session, tick: ProcessedTick) -> None:
         """Continue after the decisions of a tick."""
+
+    def phase_ended(self, result: PhaseResult) -> None:
+        """Learn the result of a daemon's phase, once it is in the journal."""
 
     def checks(self) -> RepeatedChecks | None:
         """The present results of the checks that it repeats; None if it repeats none."""

@@ -60,21 +60,26 @@ class ClusterSystem(SystemKind):
         from controller.systems.cluster.phases.transaction_security import transactions
 
         auditor = follower.auditor if isinstance(follower, ClusterMonitor) else None
+        findings = follower.findings if isinstance(follower, ClusterMonitor) else None
         return {
             Phase.PHASE_I: initialization,
-            Phase.PHASE_II: partial(transactions, auditor=auditor),
+            Phase.PHASE_II: partial(transactions, auditor=auditor, findings=findings),
             Phase.PHASE_III: field,
         }
 
     def make_follower(self, surroundings: Surroundings) -> Follower:
-        """Create the monitor that repeats the checks. A daemon continues its audit after a restart."""
+        """Create the monitor that repeats the checks. A daemon keeps its audit and its findings across restarts."""
+        from controller.loop.lifecycle.plant_identity import PLANT_NOTE
+        from controller.systems.cluster.phases.findings import StandingFindings
         from controller.systems.cluster.phases.monitoring import ClusterMonitor
 
         if not surroundings.is_daemon:
             return ClusterMonitor(surroundings.plant, surroundings.record, surroundings.console)
+        findings = StandingFindings(surroundings.journal)
+        findings.refute_by_runs(surroundings.data_dir, surroundings.journal.noted(PLANT_NOTE))
         stored = surroundings.journal.noted(AUDIT_NOTE)
         store = partial(surroundings.journal.note, AUDIT_NOTE)
-        return ClusterMonitor(surroundings.plant, surroundings.record, surroundings.console, stored, store)
+        return ClusterMonitor(surroundings.plant, surroundings.record, surroundings.console, stored, store, findings)
 
     def planned_faults(self, session: Session, scenario: Scenario | None, plant: Plant) -> PlannedFaults:
         """Create what injects the faults of `--scenario`."""

@@ -12,6 +12,7 @@ from dataclasses import replace
 from controller.loop.phases.session import Session, judged
 from controller.plant import CommitAnswer
 from controller.systems.cluster.ledger.chain_audit import AMOUNT
+from controller.systems.cluster.phases.findings import StandingFindings
 from controller.systems.cluster.support import PROBE_CHECKS, PROBES
 from metrics.errors import PlantError, PlantRefusedError, UnsupportedError
 from metrics.observation import Capability
@@ -45,9 +46,13 @@ class LedgerProbe:
         session: the run.
         name: prefix of every account and transaction id, unique at the plant.
         required: whether the phase needs a result of the probes.
+        findings: gets each result at once; None in a run.
     """
 
-    def __init__(self, session: Session, name: str, *, required: bool) -> None:
+    def __init__(
+        self, session: Session, name: str, *, required: bool, findings: StandingFindings | None = None
+    ) -> None:
+        self._findings = findings
         self._session = session
         self._plant = session.plant
         self._name = name
@@ -62,9 +67,9 @@ class LedgerProbe:
     def run(self) -> list[CheckResult]:
         """Run all probes."""
         checks = (self._good, self._overdraft, self._replay, self._conflict, self._malformed)
-        results = {name: _attempt(check) for name, check in zip(PROBES, checks, strict=True)}
+        results = {name: self._run_probe(name, check) for name, check in zip(PROBES, checks, strict=True)}
         if results["replay"].status is CheckStatus.PASSED and not self._session.offers(Capability.LEDGER):
-            results["replay"] = _attempt(lambda: self._count_executions(results))
+            results["replay"] = self._run_probe("replay", lambda: self._count_executions(results))
         if self._first is None or self._has_stopped_approving:
             for name in PROBES[1:]:
                 if results[name].status is CheckStatus.PASSED:
@@ -83,6 +88,12 @@ class LedgerProbe:
                 self._pay(step, account, self._sender, amount)
             elif amount < 0:
                 self._pay(step, self._sender, account, -amount)
+
+    def _run_probe(self, name: str, probe: Callable[[], CheckResult]) -> CheckResult:
+        result = replace(_attempt(probe), name=PROBE_CHECKS[PROBES.index(name)])
+        if self._findings is not None:
+            self._findings.note_probe(result)
+        return result
 
     def _good(self) -> CheckResult:
         reasons = []

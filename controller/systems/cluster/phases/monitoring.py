@@ -17,6 +17,7 @@ from controller.loop.phases.session import Session, Ticking, modules, stream
 from controller.plant import Plant
 from controller.systems.cluster.ledger.ledger_audit import LEDGER_CHECKS, LedgerAuditor
 from controller.systems.cluster.ledger.wash_trades import WashTradeDetector
+from controller.systems.cluster.phases.findings import StandingFindings
 from controller.systems.cluster.phases.unchecked import unchecked
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import RunRecord
@@ -49,6 +50,7 @@ class ClusterMonitor(Follower):
         record, console: get the results that change.
         stored: the audit of an earlier process, see `LedgerAuditor`.
         store: keeps the audit for the next process; None in a run.
+        findings: keeps the other failed checks; None in a run.
 
     Attributes:
         auditor: audits the ledger, also for Phase II.
@@ -61,7 +63,9 @@ class ClusterMonitor(Follower):
         console: RunConsole,
         stored: str | None = None,
         store: Callable[[str], None] | None = None,
+        findings: StandingFindings | None = None,
     ) -> None:
+        self.findings = findings
         self.auditor = LedgerAuditor(stored)
         self._plant = plant
         self._record = record
@@ -73,12 +77,14 @@ class ClusterMonitor(Follower):
         self._ticks: list[ProcessedTick] = []  # the last one before the latest round, and those since
         self._latest: dict[str, CheckResult] = {}  # by check; empty while the cluster is out of sight
         self._failed_rounds = Counter[str]()  # in a row, by check
-        self._failures: dict[str, CheckResult] = {}
+        earlier = {} if findings is None else findings.of_rounds
+        self._failures = {name: CheckResult(name, CheckStatus.FAILED, text) for name, text in earlier.items()}
         self._unchecked: dict[str, str] = {}
         self._wash_detector = WashTradeDetector()
-        self._wash_trades: CheckResult | None = None
+        self._wash_trades = self._failures.get(WASH_TRADES)
         self._ticks_since_wash = 0
         self._update_failures()
+        self._publish_damage()
 
     @property
     def has_found_damage(self) -> bool:
@@ -88,6 +94,8 @@ class ClusterMonitor(Follower):
     def checks(self) -> RepeatedChecks:
         """The present results, for the status and the metrics."""
         failures = {result.name: result.message for result in (*self.auditor.failures(), *self._failures.values())}
+        if self.findings is not None:
+            failures = self.findings.of_phases | failures
         passed = [name for name, result in self._latest.items() if result.status is CheckStatus.PASSED]
         return RepeatedChecks(
             passed=tuple(name for name in passed if name not in failures),
@@ -109,7 +117,7 @@ class ClusterMonitor(Follower):
         """Take a tick into account, and start or continue a round if one is due."""
         self._note_wash_trades(tick)
         self._record.forked = self.auditor.forked
-        self._record.is_ledger_damaged = self.has_found_damage or bool(self.auditor.damage)
+        self._publish_damage()
         if self.auditor.replacement is not None:
             session.loop.submit(self.auditor.replacement)
             self.auditor.replacement = None
@@ -130,6 +138,12 @@ class ClusterMonitor(Follower):
                 return
         self._round = None
 
+    def phase_ended(self, result: PhaseResult) -> None:
+        """Keep the findings of a daemon's phase, and drop those that it has refuted."""
+        if self.findings is not None:
+            self.findings.note_phase(result)
+        self._publish_damage()
+
     def finish(self, session: Session) -> Ticking[None]:
         """Check once more, up to the ledger's tip, before the verdict of a run; what does not answer is retried."""
         for attempt in range(FINAL_ATTEMPTS):
@@ -142,6 +156,9 @@ class ClusterMonitor(Follower):
             if not unanswered and not self._failed_rounds[MODULES]:
                 return
         self._revise([result for result in unanswered if result.name not in self._failures])
+
+    def _publish_damage(self) -> None:
+        self._record.is_ledger_damaged = bool(self.checks().ledger_failures)
 
     def _is_due(self, session: Session, tick: ProcessedTick) -> bool:
         """Whether a round should start; it waits for up to another period while a bad node needs attention."""
@@ -223,6 +240,8 @@ class ClusterMonitor(Follower):
                 phases[index] = replace(phases[index], checks=tuple(checks.values()))
 
     def _store_when_due(self) -> None:
+        if self.findings is not None:
+            self.findings.note_round(self._failures)
         damage = self.auditor.damage
         if self._store is not None and (damage != self._stored_damage or self._rounds % STORE_ROUNDS == 0):
             self._store(self.auditor.stored())

@@ -8,9 +8,10 @@ from dataclasses import replace
 from controller.loop.loop import ProcessedTick
 from controller.loop.phases.session import NOT_PUBLISHED, Session, Ticking, judged, ticks
 from controller.systems.cluster.ledger.ledger_audit import LEDGER_CHECKS, LedgerAuditor
+from controller.systems.cluster.phases.findings import StandingFindings
 from controller.systems.cluster.phases.ledger_probes import LedgerProbe, probe_transaction
 from controller.systems.cluster.phases.unchecked import unavailable
-from controller.systems.cluster.support import PROBE_CHECKS
+from controller.systems.cluster.support import FORBIDDEN_PROBES, PROBE_CHECKS
 from metrics.errors import PlantError
 from metrics.observation import Capability, NodeId
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
@@ -25,18 +26,22 @@ STRESS_AMOUNT = 20
 STRESS_PER_TICK = 100
 
 
-def transactions(session: Session, auditor: LedgerAuditor | None = None) -> Ticking[PhaseResult]:
+def transactions(
+    session: Session, auditor: LedgerAuditor | None = None, findings: StandingFindings | None = None
+) -> Ticking[PhaseResult]:
     """Run the phase: observe entropy and cost, test and load the live ledger, then audit all of it."""
     started_s = session.loop.now_s
     observed = yield from ticks(WINDOW_TICKS)
-    checks = yield from _live_ledger(session)
+    checks = yield from _live_ledger(session, findings)
     checks += yield from _audits(session, auditor)
     checks.append(session.may_recover(_entropy(session, observed)))
     checks.append(_action_cost(session, observed))
-    return PhaseResult(Phase.PHASE_II, tuple(map(session.apply_acceptance, checks)), started_s, session.loop.now_s)
+    has_executed = any(check.status is CheckStatus.FAILED and check.name in FORBIDDEN_PROBES for check in checks)
+    results = tuple(map(session.apply_acceptance, checks))
+    return PhaseResult(Phase.PHASE_II, results, started_s, session.loop.now_s, needs_operator=has_executed)
 
 
-def _live_ledger(session: Session) -> Ticking[list[CheckResult]]:
+def _live_ledger(session: Session, findings: StandingFindings | None = None) -> Ticking[list[CheckResult]]:
     """Probes and stress test, if the plant accepts transactions and they are allowed."""
     only_commits = not session.offers(Capability.LEDGER)
     if reason := unavailable(session).get(PROBE_CHECKS[0]):
@@ -44,10 +49,12 @@ def _live_ledger(session: Session) -> Ticking[list[CheckResult]]:
         if not session.offers(Capability.COMMIT):
             return skipped
         return [replace(check, required=only_commits, only_reported=session.dry_run) for check in skipped]
+    if findings is not None and (executed := findings.unreported_executions()):
+        return executed
     prefix = f"probe/{session.run_id}"
     undo = {"do": "return the probe accounts' balances", "accounts": ["a", "b", "s", "stress"]}
     session.loop.submit(ProbeIntended("ledger", undo))
-    probe = LedgerProbe(session, prefix, required=only_commits)
+    probe = LedgerProbe(session, prefix, required=only_commits, findings=findings)
     checks = probe.run()
     if not only_commits and session.offers(Capability.NODES):
         checks.append((yield from _stress(session, f"{prefix}/stress")))
