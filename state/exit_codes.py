@@ -99,7 +99,7 @@ class PhaseResult:
             return PhaseVerdict.FAILED
         if self.undecided():
             return PhaseVerdict.UNDECIDED
-        return PhaseVerdict.PASSED
+        return PhaseVerdict.PASSED if self.counts()["passed"] else PhaseVerdict.SKIPPED
 
     def counts(self) -> dict[str, int]:
         """How many checks ended how; those that are inconclusive or met an error are both "undecided"."""

@@ -1,17 +1,21 @@
 """The daemon governs a QECS cluster with what it offers, and proposes what to do about a forecast."""
 
 import json
-from contextlib import ExitStack
+import sys
+from contextlib import ExitStack, suppress
 from types import SimpleNamespace
+from xml.etree import ElementTree as ET
 
 import pytest
 from rich.console import Console
 
 from controller.cli import main
 from controller.commands.screens.status import status
+from controller.config.check_names import ACCEPTABLE_CHECKS
 from controller.leadership import plant_lease
 from controller.loop.lifecycle.late_api import serve_api
 from controller.systems.cluster import doctor as cluster_check
+from controller.systems.cluster.phases.ledger_probes import LedgerProbe
 from controller.views.api import telemetry
 from metrics.observation import Capability
 from metrics.store.sqlite import DiskSpace
@@ -68,7 +72,13 @@ def unchecked(governed):
 
 
 def current(daemon):
-    return telemetry.current(daemon.telemetry.last, daemon.catalogue, daemon.calendar, daemon.outdated())
+    return telemetry.current(
+        daemon.telemetry.last,
+        daemon.catalogue,
+        daemon.calendar,
+        daemon.outdated(),
+        is_damaged=daemon.is_ledger_damaged(),
+    )
 
 
 def open_proposal(governed):
@@ -111,6 +121,119 @@ def test_probes_without_a_result_stop_nothing(govern, start_fake_qecs, http_stat
     assert governed.phase in (Phase.PHASE_III, Phase.GOVERNING)
     assert "no route" in unchecked(governed)["ledger.probe.good"]
     assert "ledger.probe.overdraft" in unchecked(governed)
+
+
+def restart(governed):
+    governed.daemon.connection.plant.close()
+    governed.restart()
+
+
+def assert_overdraft_stays(governed, ticks):
+    """It is the only problem in every tick, so it pages once."""
+    for _ in range(ticks):
+        governed.ticks(1)
+        (problem,) = governed.daemon.state()["problems"]
+        assert (problem["alert"], "ledger.probe.overdraft" in str(problem)) == ("IaceLedgerDamaged", True)
+        assert current(governed.daemon)["system_health"] == "CRITICAL"
+    return problem
+
+
+def test_an_executed_overdraft_is_repeated_only_on_request(govern, start_fake_qecs):
+    """It stays a problem across a restart, a pause and its repetition, until the ledger refuses it."""
+    server = start_fake_qecs("approves_overdrafts")
+    governed = govern(**at(server, allow_probes=True))
+    governed.until(lambda: governed.phase is Phase.SAFE_MODE)
+    server.requests.clear()
+    assert "iace safe-mode clear" in assert_overdraft_stays(governed, 40)["to_do"]
+    restart(governed)
+    assert_overdraft_stays(governed, 5)
+    assert governed.submit(action.Pause(60.0)).accepted
+    assert governed.submit(action.Resume()).accepted
+    assert_overdraft_stays(governed, 5)
+    assert EventKind.SAFE_MODE_LEFT not in governed.kinds()
+    assert ("POST", "/ledger/commit") not in server.requests
+    governed.live_equals_journal()
+
+    assert governed.submit(action.ClearSafeMode()).accepted
+    assert_overdraft_stays(governed, 50)
+    assert (governed.phase, ("POST", "/ledger/commit") in server.requests) == (Phase.SAFE_MODE, True)
+    server.turn()
+    assert governed.submit(action.ClearSafeMode()).accepted
+    governed.until(lambda: governed.phase is Phase.PHASE_III)
+    assert (governed.daemon.state()["problems"], current(governed.daemon)["system_health"]) == ([], "STABLE")
+
+
+@pytest.mark.proof
+def test_a_crash_after_an_overdraft_does_not_repeat_it(govern, start_fake_qecs, monkeypatch):
+    """The phase starts again, and ends with the earlier result."""
+    server = start_fake_qecs("approves_overdrafts")
+    governed = govern(**at(server, allow_probes=True))
+    with monkeypatch.context() as patch, suppress(SystemExit):
+        patch.setattr(LedgerProbe, "undo", lambda _: sys.exit())
+        governed.until(lambda: ("POST", "/ledger/commit") in server.requests)
+    assert EventKind.PHASE_FAILED not in governed.kinds()
+    restart(governed)
+    server.requests.clear()
+    assert_overdraft_stays(governed, 90)
+    assert (governed.phase, ("POST", "/ledger/commit") in server.requests) == (Phase.SAFE_MODE, False)
+
+
+@pytest.mark.proof
+def test_a_finding_stays_when_its_check_is_no_longer_allowed(govern, start_fake_qecs):
+    """The daemon governs again. Accepting the check as unchecked hides nothing."""
+    governed = govern(**at(start_fake_qecs("approves_overdrafts"), allow_probes=True))
+    governed.until(lambda: governed.phase is Phase.SAFE_MODE)
+    governed.overrides |= {"allow_probes": False, "accept_unchecked": ["ledger.*"]}
+    restart(governed)
+    governed.ticks(1)
+    assert governed.submit(action.ClearSafeMode()).accepted
+    assert "iace run" in assert_overdraft_stays(governed, 120)["to_do"]
+    assert governed.phase is Phase.GOVERNING
+
+
+def test_an_offline_module_stays_a_finding_across_a_restart(govern, start_fake_qecs):
+    """The new process reports it before its own first round."""
+    server = start_fake_qecs()
+    answers = {"/capabilities": {"capabilities": ["ledger"]}}
+    usual_answer = server.get
+    server.get = lambda path: (200, answers[path]) if path in answers else usual_answer(path)
+    governed = govern(**at(server)).governing()
+    governed.until(lambda: governed.daemon.metrics().checks.failures)
+    restart(governed)
+    governed.ticks(1)
+    assert list(governed.daemon.metrics().checks.failures) == ["plant.modules"]
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize(
+    ("accepted", "flags", "exit_code", "verdict", "tag"),
+    [
+        ([], [], 61, "undecided", "error"),
+        ([], ["--dry-run"], 0, "skipped", "skipped"),
+        (["ledger.probe.overdraft"], [], 61, "undecided", "skipped"),
+        (["ledger.probe.*"], [], 0, "skipped", "skipped"),
+        (["ledger.probe.*"], ["--allow-probes"], 20, "failed", "failure"),
+    ],
+)
+def test_a_run_may_leave_accepted_checks_unchecked(accepted, flags, exit_code, verdict, tag, start_fake_qecs, tmp_path):
+    """The cases name the verdict on Phase II, and the overdraft's element in JUnit."""
+    server = start_fake_qecs("approves_overdrafts")
+    usual_answer = server.get
+    server.get = lambda path: (200, {}) if path == "/system/status" else usual_answer(path)
+    config = tmp_path / "iace.toml"
+    config.write_text(f"[plant]\ndeadline_s = 60\nconnect_s = 60\naccept_unchecked = {json.dumps(accepted)}\n")
+    files = ["--config", str(config), "--data-dir", str(tmp_path / "data"), "--report", str(tmp_path / "report")]
+    assert main(["run", "--url", server.url, "--interval", "0.01", "--ticks", "5", *files, *flags]) == exit_code
+    report = json.loads((tmp_path / "report" / "report.json").read_text())
+    assert report["phases"][1]["verdict"] == verdict
+    junit = ET.parse(tmp_path / "report" / "junit.xml").getroot()  # noqa: S314 - our own file
+    assert junit.find(".//testcase[@name='ledger.probe.overdraft']/*").tag == tag
+    assert (junit.get("errors") == junit.get("failures") == "0") is (exit_code == 0)
+    assert {case.get("name") for case in junit.findall(".//testcase[skipped]")} <= {
+        *ACCEPTABLE_CHECKS,
+        "improvement.corrections",
+    }
+    assert (("POST", "/ledger/commit") in server.requests) is ("--allow-probes" in flags)
 
 
 def test_a_forecast_needs_only_the_kpis(govern, start_fake_qecs):

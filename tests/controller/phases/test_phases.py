@@ -12,6 +12,7 @@ import pytest
 from governed_fleet import SIZE, GoverningFleet, NamedFleet
 from virtual_fleet import ServerFault, VirtualFleet
 
+from controller.config import loader
 from controller.config.settings import Config
 from controller.loop.phases import session as initialization
 from controller.loop.phases.checks import can_go_on_unchecked
@@ -125,6 +126,30 @@ def test_a_plant_too_small_to_isolate_anybody_is_refused(sizes, refused):
     with pytest.raises(ConfigInvalidError, match="in the smallest cluster") if refused else nullcontext():
         _require_size(session_of(loop=loop))
     _require_size(session_of(loop=loop, capabilities=frozenset({Capability.NODES})))
+
+
+@pytest.mark.parametrize(
+    ("status", "verdict"),
+    [
+        ("passed", "passed"),
+        ("skipped", "skipped"),
+        ("inconclusive", "skipped"),
+        ("error", "undecided"),
+        ("failed", "failed"),
+    ],
+)
+def test_an_accepted_check_may_stay_without_a_result(status, verdict):
+    """Its failure or error still counts, and a phase without any result has not passed."""
+    session = session_of(config=loader.load(None, {"plant": {"accept_unchecked": ["ledger.*"]}}))
+    check = session.apply_acceptance(CheckResult("ledger.chain", CheckStatus(status), ""))
+    assert PhaseResult(Phase.PHASE_II, (check,)).verdict == verdict
+
+
+@pytest.mark.parametrize("name", ["ledger.probes", "plant.answers"])
+def test_only_checks_that_can_be_left_out_are_accepted(name):
+    """The error lists them."""
+    with pytest.raises(ConfigInvalidError, match=r"accept_unchecked.*ledger\.probe\.overdraft"):
+        loader.load(None, {"plant": {"accept_unchecked": [name]}})
 
 
 class Store:
