@@ -2,7 +2,7 @@
 
     python tests/support/behaviour.py tests/data/released/RELEASE/behaviour.json
 
-records the checkout's behaviour at a release. A *fact* is an action, a kind of event, an alert, the answer to a command,
+records the checkout's behaviour at a release. A *fact* is an action, a kind of event, an alert, a command's answer,
 or an exit code. Times, counts and wording are left out, so a fact only disappears if IACE no longer does that at all.
 """
 
