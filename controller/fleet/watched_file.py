@@ -7,6 +7,7 @@ systems that cannot exchange files, an edit in the last millisecond before the r
 
 import ctypes
 import os
+import stat
 from contextlib import suppress
 from pathlib import Path
 
@@ -59,7 +60,9 @@ class WatchedFile:
         status = self._path.stat()
         new = write_atomically(self._path.with_name(f".{self._path.name}.iace"), content, 0o600)
         try:
-            os.chown(new, status.st_uid, status.st_gid)  # with the same permissions, for the balancer and for operators
+            created = new.stat()
+            if (created.st_uid, created.st_gid) != (status.st_uid, status.st_gid):  # the systemd unit forbids chown
+                os.chown(new, status.st_uid, status.st_gid)
             _copy_attributes(self._path, new)
             new.chmod(status.st_mode & 0o7777)
             if not self.is_current():
@@ -99,11 +102,36 @@ def write_problem(path: Path) -> str:
     """Why this process cannot replace the file now, with the remedy; else ""."""
     try:
         may_write = os.geteuid() in (0, path.stat().st_uid) and os.access(path.resolve().parent, os.W_OK)
+        keeps_group = _can_keep_group(path)
     except OSError as error:
         return f"{path} cannot be read ({error.strerror}): restore it"
-    return disk_problem(path) or (
-        "" if may_write else f"IACE's user must own {path} and be able to write to its folder"
-    )
+    if problem := disk_problem(path):
+        return problem
+    if not may_write:
+        return f"IACE's user must own {path} and be able to write to its folder"
+    if not keeps_group:
+        return (
+            f"IACE could not keep the group of {path}: give its folder that group and `chmod g+s`, or add IACE's user "
+            "to the group, under systemd with `PrivateUsers=no` and `SystemCallFilter=@chown`"
+        )
+    return ""
+
+
+def _can_keep_group(path: Path) -> bool:
+    """Whether a new version of a file gets the same group by itself, or this process may set it."""
+    folder = path.resolve().parent.stat()
+    group = path.stat().st_gid
+    if group == (folder.st_gid if folder.st_mode & stat.S_ISGID else os.getegid()):
+        return True
+    reader, writer = os.pipe()  # unlike a file in the folder, it does not make the balancer reload
+    try:
+        os.fchown(reader, -1, group)
+    except OSError:
+        return False
+    finally:
+        os.close(reader)
+        os.close(writer)
+    return True
 
 
 def disk_problem(path: Path) -> str:

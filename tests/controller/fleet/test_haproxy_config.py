@@ -9,7 +9,7 @@ from controller.fleet.balancers.haproxy import HAProxyKind, loaded
 from controller.fleet.balancers.haproxy.config_file import RunningSetup, backend_settings, differences
 from controller.fleet.balancers.haproxy.loaded import LoadedConfig
 from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
-from testbed.real.haproxy_server import HAProxyServer
+from testbed.real.haproxy_server import HAProxyServer, NewestHAProxyServer
 from testbed.real.real_servers import free_port
 
 DEADLINE_S = 60.0
@@ -105,3 +105,31 @@ def test_container_needs_the_setting(haproxy, monkeypatch):
     with haproxy:
         assert "in a container" in advice(haproxy.socket)
         assert "cannot read" not in advice(haproxy.socket, haproxy.config)
+
+
+@pytest.mark.process
+@pytest.mark.proof
+@pytest.mark.parametrize("version", [HAProxyServer, NewestHAProxyServer])
+def test_every_method_of_balance_fits_in_master_worker_mode(tmp_path_factory, monkeypatch, version):
+    """That includes the default, a disabled backend, and a relative path."""
+    methods = [
+        "static-rr",
+        "first",
+        "leastconn",
+        "random(3)",
+        "source",
+        "uri whole",
+        "url_param a",
+        "hdr(a)",
+        "hash src",
+    ]
+    lines = ["", "disabled", *(f"balance {method}" for method in methods)]
+    haproxy = version(tmp_path_factory.mktemp("cfg"), {})
+    backends = [
+        f"backend b{number}\n{line}\nserver web1 127.0.0.1:{free_port()}\n" for number, line in enumerate(lines)
+    ]
+    haproxy.config.write_text(haproxy.config.read_text().replace("balance roundrobin", "") + "".join(backends))
+    monkeypatch.setattr(haproxy, "command", lambda: [*haproxy.program(), "-W", "-f", "haproxy.cfg"])
+    with haproxy:
+        config = LoadedConfig(StatsSocket(haproxy.socket))
+        assert lines_of(config), config.problem

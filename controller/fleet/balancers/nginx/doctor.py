@@ -154,9 +154,6 @@ def _check_files(nginx: Nginx, state: State) -> None:
     for file in map(Path, sorted(files)):
         with remedy(to_do, PlantError, OSError):
             check_writable(file)
-        groups = {os.getegid(), *os.getgroups()}
-        is_kept = os.geteuid() == 0 or file.stat().st_gid in groups
-        require(is_kept, f"IACE could not keep the group of {file}", "add IACE's user to that group, or use `chgrp`")
         is_mounted = _is_mount_point(file.resolve())
         require(not is_mounted, f"{file} is mounted by itself, so it cannot be replaced", "mount its folder instead")
 

@@ -28,11 +28,12 @@ _BUILD = re.compile(rb"configure arguments:([^\0]*)")
 _LOG_BYTES = 256_000  # at the end of the error log, which are searched
 _FAILURE = re.compile(r"\[emerg\] (\d+)#\d+: (.*)")
 _CRASH = re.compile(r"^([\d/]+ [\d:]+) \[\w+\] (\d+)#\d+: worker process \d+ exited on signal", re.MULTILINE)
+_DROP_IN = 'A service needs the lines of "Under systemd" in docs/balancers/nginx.md'
 _SHOWN = 500  # characters of nginx' messages
 
 
 class NotRunningError(PlantUnavailableError):
-    """No nginx that this process can see runs with a configuration."""
+    """No nginx runs with a configuration."""
 
 
 def uptime_s() -> float:
@@ -113,6 +114,11 @@ class Master:
         if not own:
             others = sorted({str(master.config) for master in masters if master.config != config})
             hint = f"; name the main file of a running one: {', '.join(others[:3])}" if others else ""
+            if not os.access(_PROC / "1/cmdline", os.R_OK):
+                raise PlantUnavailableError(
+                    f"IACE sees no nginx with {config}, but other users' processes are hidden from it: start nginx, "
+                    f"and run IACE as the user of its master process{hint}. {_DROP_IN}"
+                )
             raise NotRunningError(
                 f"no master process of nginx runs with {config}: start nginx, and run IACE as the same user, on the "
                 f"same machine or in the same container{hint}"
@@ -169,7 +175,7 @@ class Master:
         except PermissionError:
             return (
                 f"this user may not reload nginx (process {self.process.pid}): run IACE as the user of nginx's master "
-                "process, which is usually root"
+                f"process, which is usually root. {_DROP_IN}"
             )
         except OSError:
             return "nginx has just ended: start it"
