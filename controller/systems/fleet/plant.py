@@ -53,8 +53,8 @@ CATCH_UP_VALUES = 5000  # in each answer, as reading more would make a busy mach
 PAST_VALUES_MAX = 250_000  # in all answers to a query about the past; of a larger fleet some ticks are left out
 WORTH_MOVING = 0.1  # share of a server's requests that must fail before its drain may move the clients of others
 MOVES_CLIENTS = (
-    "a drain would move most clients of the healthy servers too, unless HAProxy has `hash-type consistent`, so IACE "
-    f"drains it only if over {percent(WORTH_MOVING)} of its requests fail"
+    "a drain would move most clients of the healthy servers too, unless IACE can read `hash-type consistent` in "
+    f"HAProxy's configuration, so IACE drains it only if over {percent(WORTH_MOVING)} of its requests fail"
 )
 
 # Most servers have none of these, so a tick looks for them in one pass instead of one pass each.
