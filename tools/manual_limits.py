@@ -34,6 +34,7 @@ from controller.proposals import builder
 from controller.recordings import json_reader, recording, samples, sections, tables
 from controller.system import documents, http_client, pipes, processes, strict_json, text
 from controller.systems.cluster.ledger import ledger_audit
+from controller.systems.cluster.phases import findings
 from controller.systems.fleet.repair import runner
 from controller.views.api import tokens
 from controller.views.report import report_files
@@ -157,6 +158,7 @@ def stored_versions() -> str:
         ("`journal.db`, and a shared journal", journal.SCHEMA_VERSION, "`schema_version` in the table `meta`"),
         ("the state in a journal's snapshots", records.STATE_VERSION, "`version` in the event `SNAPSHOT`"),
         ("the journal's note `ledger_audit`", ledger_audit.FORMAT, "`format`; with another one the audit starts again"),
+        ("the journal's note `findings`", findings.FORMAT, "`format`; with another one only failed probes are kept"),
         ("`telemetry.db`", len(sqlite._UPGRADES), in_sqlite),
         ("`servers.db`", len(activity_store._UPGRADES), in_sqlite),
         ("`queue.db`", len(spool._UPGRADES), in_sqlite),
