@@ -65,8 +65,11 @@ class ProposalGovernance:
         state = draft.state
         self._latest = tick
         for record in list(state.proposals.values()):
-            if record.open and record.overdue(draft.now_s):
-                _decide(draft, record, ProposalStatus.EXPIRED, records.EXPIRY, "its time limit has passed")
+            if record.overdue(draft.now_s):
+                _decide(draft, record, ProposalStatus.EXPIRED, records.EXPIRY, _why_overdue(record))
+            elif record.status is ProposalStatus.APPLIED and record.trial is not None and state.trial is None:
+                # A snapshot of an earlier release has no final status for a trial that proved nothing.
+                _decide(draft, record, ProposalStatus.KEPT, records.TRIAL, record.reason)
             elif record.open and state.phase is Phase.GOVERNING and state.trial is None:
                 reason = _outdated(record, tick)
                 if reason is not None:
@@ -98,6 +101,15 @@ class ProposalGovernance:
         reason = f"proposal {record.id}, approved by {record.by}"
         change = Change(record.direction, _target(record, tick.parameters), reason)
         self._trials.carry_out(draft, tick, forbidden_by, change, record.id)
+
+
+def _why_overdue(record: ProposalRecord) -> str:
+    reason = "its time limit has passed"
+    if record.status is ProposalStatus.PROPOSED or record.parameters is not None:
+        return reason
+    if record.settings is not None:
+        return f"{reason} without a reload with its settings"
+    return f"{reason}; IACE cannot see whether a person has carried it out"
 
 
 def _target(record: ProposalRecord, parameters: Parameters) -> Parameters:

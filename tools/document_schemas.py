@@ -15,6 +15,8 @@ from controller.proposals import documents as proposal
 from controller.proposals.expected_effects import Confidence, Effect
 from controller.replay.outcome import DecisionFields, Totals
 from controller.views.answers.proposals import (
+    MeasuredEffectFields,
+    OutcomeFields,
     ProposalFields,
     ProposedChangeFields,
     ProposedCommandFields,
@@ -47,6 +49,8 @@ RECORDS: Mapping[str, Mapping[str, type]] = {
         "properties/evidence": proposal.EvidenceFields,
         "properties/evidence/properties/threshold": proposal.ThresholdFields,
         "properties/evidence/properties/rehearsal": proposal.RehearsalFields,
+        "properties/outcome": OutcomeFields,
+        "properties/outcome/properties/effects/additionalProperties": MeasuredEffectFields,
         "properties/seen": proposal.ObservedFields,
         "properties/run": documents.PlantDescription,
         "properties/anchor": JournalTipFields,

@@ -281,6 +281,9 @@ class Tools:
 
         `expectation.estimated` false means that the effect was not measured. If `change.settings` is not empty, try its
         `to` values with `backtest_change`.
+
+        An approved proposal has ended once it has an `outcome`, with each KPI's measured change beside the promised
+        range. Its status is then verified, kept (without proof), rolled_back, rollback_failed or expired.
         """
         return _shortened({"proposal": self._get("proposals", proposal_id)["proposal"]})
 

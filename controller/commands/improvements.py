@@ -11,7 +11,17 @@ from controller.commands.client import client_of, show
 from controller.commands.controls import add_control, post, send
 
 # The same values as in the API's `ProposalsQuery`, which is slow to import.
-PROPOSAL_STATUSES = ("proposed", "approved", "rejected", "expired", "applied", "verified", "rolled_back")
+PROPOSAL_STATUSES = (
+    "proposed",
+    "approved",
+    "rejected",
+    "expired",
+    "applied",
+    "verified",
+    "rolled_back",
+    "kept",
+    "rollback_failed",
+)
 
 
 def add_commands(commands: cli.Commands) -> None:

@@ -267,7 +267,7 @@ def _vector(finding: Finding, how: findings.Instructions, kpis: Sequence[str]) -
 
 
 DECIDED = ("status", "by", "reason", "trial", "approved_by")  # the proposal's status in the journal
-STANDING = (*DECIDED, "intact", "written", "expires")  # fields that the API adds to the document
+STANDING = (*DECIDED, "intact", "written", "expires", "outcome")  # fields that the API adds to the document
 
 
 @dataclass(frozen=True, slots=True)

@@ -169,6 +169,7 @@ def span(values: Sequence[float]) -> str:
 
 
 ID = "{id}"  # placeholder for the proposal's id, which depends on the rest of its content
+_ENDINGS = "verified, kept, rolled_back or rollback_failed"
 GOVERN = "iace govern"
 APPROVE = f'iace proposals approve {ID} --reason "as proposed"'
 
@@ -219,7 +220,7 @@ def _trial(finding: Finding, config: Config, command: str) -> Instructions:
     if command == GOVERN:
         commands: tuple[tuple[str, str], ...] = (
             (APPROVE, "starts the trial as soon as it is allowed"),
-            (f"iace proposals show {ID}", "shows the status: applied, then verified or rolled_back"),
+            (f"iace proposals show {ID}", f"shows the status and the measured effect: applied, then {_ENDINGS}"),
         )
     else:
         enabled = "" if healing.enabled else "IACE_HEALING__ENABLED=true "

@@ -439,6 +439,8 @@ class ProposalStatus(StrEnum):
     APPLIED = "applied"
     VERIFIED = "verified"
     ROLLED_BACK = "rolled_back"
+    KEPT = "kept"
+    ROLLBACK_FAILED = "rollback_failed"
 
 
 OPEN = frozenset({ProposalStatus.PROPOSED, ProposalStatus.APPROVED})
@@ -451,9 +453,9 @@ class ProposalRecord:
         proposed -> approved | rejected | expired    an operator decides, or the time limit passes
         approved -> applied | expired                its trial starts, or a reload applies its settings
         applied  -> verified | rolled_back           its trial succeeds or fails; its settings are kept or changed back
+        applied  -> kept | rollback_failed           its values stay without proof, or cannot be taken back
 
-    A proposal without parameters and settings is carried out manually, so its last known status is approved. A proposal
-    whose trial was kept without proof of its effect stays applied.
+    A proposal without parameters and settings is carried out manually. IACE cannot see that, so the proposal expires.
 
     Attributes:
         id: its id, which also names its document.
@@ -461,7 +463,7 @@ class ProposalRecord:
         sha256: of the bytes of its document.
         since_s: plant time at which it took that status.
         written_s: plant time at which it was written.
-        expires_s: plant time after which it can neither be decided nor start its trial; None for never.
+        expires_s: plant time after which it can neither be decided nor applied; None for never.
         parameters: the parameters that its trial would change, with their new values; None if it needs no trial.
         previous: all parameters at the time of the proposal.
         direction: the rule that found the parameters, see `state.journal.records.Trial`.
@@ -470,6 +472,7 @@ class ProposalRecord:
         by: the source of its status: an operator, a reload, its trial, or the controller itself.
         reason: the reason, as text.
         approved_by: the operator who approved it.
+        kpis_before, kpis_after: the means before its trial and in it; None until the trial has measured them.
     """
 
     id: str
@@ -486,6 +489,8 @@ class ProposalRecord:
     approved_by: str = ""
     sha256: str = ""
     since_s: float = 0.0
+    kpis_before: Mapping[str, float] | None = None
+    kpis_after: Mapping[str, float] | None = None
 
     def move(self, status: ProposalStatus, at_s: float, *, actor: str, reason: str) -> None:
         """Set its status, or update the reason for the present one."""
@@ -503,9 +508,8 @@ class ProposalRecord:
 
     @property
     def over(self) -> bool:
-        """Whether its status is final, unless its trial is still open."""
-        applied_settings = self.status is ProposalStatus.APPLIED and self.settings is not None
-        return not (self.open or applied_settings)
+        """Whether its status is final."""
+        return not (self.open or self.status is ProposalStatus.APPLIED)
 
     def awaits_decision(self, now_s: float) -> bool:
         """Whether it may be approved or rejected."""
@@ -516,13 +520,14 @@ class ProposalRecord:
         return ProposalStatus.EXPIRED if self.overdue(now_s) else self.status
 
     def overdue(self, now_s: float) -> bool:
-        """Whether it has expired; once approved, only a proposal with a trial can."""
-        waits = self.status is ProposalStatus.PROPOSED or (self.open and self.parameters is not None)
-        return waits and self.expires_s is not None and now_s >= self.expires_s
+        """Whether its time limit has passed before it was applied."""
+        return self.open and self.expires_s is not None and now_s >= self.expires_s
 
 
 ADDED = (  # to records since version 4
     "clean_below",
+    "kpis_before",
+    "kpis_after",
     "from_clock_s",
     "until_clock_s",
     "signals",

@@ -261,10 +261,17 @@ def _trial_kept(state: DurableState, event: Event) -> None:
     if trial.direction in records.MODELLED and not replaced:
         state.trust = _trust_after(state.trust, kept=True)
     _note_tuned(state, trial, data.get("remaining", {}) if replaced else trial.proposed)
-    status = ProposalStatus.ROLLED_BACK if replaced else ProposalStatus.APPLIED  # replaced values no longer apply
-    if data.get("healed") or data.get("improved"):
-        status = ProposalStatus.VERIFIED
-    _carried_out(state, trial, event, status, _judged(trial, event))
+    _carried_out(state, trial, event, _status_after_keeping(event), _judged(trial, event))
+
+
+def _status_after_keeping(event: Event) -> ProposalStatus:
+    """A trial verifies its proposal if it has helped, or if the limits have held in a complete measurement."""
+    data = event.data
+    if data.get("replaced"):  # its values no longer apply
+        return ProposalStatus.ROLLED_BACK
+    limits_hold = not data.get("interrupted") and (data.get("measured") or {}).get("violation") == 0.0
+    has_helped = data.get("healed") or data.get("improved")
+    return ProposalStatus.VERIFIED if has_helped or limits_hold else ProposalStatus.KEPT
 
 
 def _note_tuned(state: DurableState, trial: Trial, values: Mapping[str, float]) -> None:
@@ -295,7 +302,7 @@ def _trial_rolled_back(state: DurableState, event: Event) -> None:
 def _rollback_failed(state: DurableState, event: Event) -> None:
     _hold(state, event, f"a rollback failed: {event.data['reason']}")
     reason = f"its rollback failed: {event.data['reason']}"
-    _carried_out(state, _open_trial(state), event, ProposalStatus.APPLIED, reason)
+    _carried_out(state, _open_trial(state), event, ProposalStatus.ROLLBACK_FAILED, reason)
     state.trial = None
 
 
@@ -306,6 +313,14 @@ def _carried_out(
     if trial.proposal is not None:
         record = state.proposals[trial.proposal]
         record.move(status, event.at_s, actor=records.TRIAL, reason=record.reason if reason is None else reason)
+        if measured := event.data.get("measured"):
+            record.kpis_before = _means(trial.baseline)
+            record.kpis_after = _means(measured)
+
+
+def _means(window: Mapping[str, float]) -> dict[str, float]:
+    """The figures of a trial's window, without its length and its standard errors."""
+    return {name: value for name, value in window.items() if name != "ticks" and not name.endswith("_se")}
 
 
 def _judged(trial: Trial, event: Event) -> str:
@@ -434,12 +449,11 @@ def _exempted(state: DurableState, event: Event) -> None:
 
 @_on(E.PROPOSAL_WRITTEN)
 def _proposal_written(state: DurableState, event: Event) -> None:
-    """Add a proposal; if there are too many, drop the oldest closed ones, except one on trial."""
+    """Add a proposal; if there are too many, drop the oldest closed ones."""
     values = {"status": ProposalStatus.PROPOSED, "written_s": event.at_s, "since_s": event.at_s}
     record = from_event(records.ProposalRecord, event, previous=event.data.get("from"), **values)
     state.proposals[record.id] = record
-    on_trial = None if state.trial is None else state.trial.proposal
-    closed = [name for name, item in state.proposals.items() if name != on_trial and item.over]
+    closed = [name for name, item in state.proposals.items() if item.over]
     for name in closed[: max(0, len(state.proposals) - records.RECORDS_KEPT)]:
         del state.proposals[name]
 

@@ -12,7 +12,7 @@ from state import action as cmd, governor_inputs as inputs
 from state.healing import HealingPolicy
 from state.journal import records as proposal_record
 from state.journal.journal import Journal, recover, restored
-from state.journal.records import GRAY_BOX, ProposalStatus
+from state.journal.records import FORECAST, GRAY_BOX, ProposalStatus
 from state.journal.replay import apply
 from state.machine.event import Event, EventKind as E, Phase
 from state.nodes.isolation import IsolationPolicy
@@ -100,19 +100,19 @@ def test_an_approved_change_is_tried_and_verified():
 
 
 def test_an_interrupted_trial_verifies_nothing():
-    """Its values are kept because a rollback would be worse, and the proposal stays applied."""
+    """Its values are kept because a rollback would be worse, so the proposal ends as kept."""
     stage = modelled()
     stage.make_bad("n0", gravity=4.0)
     stage.until(E.TRIAL_KEPT)
     assert stage.plant.parameters == Parameters(lambda1=0.42, lambda2=0.5)
     assert stage.of(E.TRIAL_KEPT)[0].data["interrupted"]
-    assert (status(stage), stage.state.failed_trials) == ("applied", 0)
+    assert (status(stage), stage.state.failed_trials) == ("kept", 0)
     decision = decided_by(stage)
     assert (decision[0], decision[2]) == ("trial", "ada")
     assert decision[1].startswith("a gravity well is to be isolated")
     stage.restart()
     stage.tick(200)
-    assert (status(stage), decided_by(stage)) == ("applied", decision)
+    assert (status(stage), decided_by(stage)) == ("kept", decision)
 
 
 def test_measurements_overrule_the_model_of_a_proposal():
@@ -145,7 +145,7 @@ def test_a_proposal_whose_values_were_replaced_is_not_verified():
     assert decided_by(stage)[1].startswith("other parameters were set at the plant during the trial")
 
 
-def test_a_failed_rollback_leaves_the_proposal_applied():
+def test_a_failed_rollback_ends_the_proposal():
     """Its values are still set at the plant, and the reason says why."""
     stage = on_trial()
     stage.kpis["action_cost"] = 0.12
@@ -154,7 +154,7 @@ def test_a_failed_rollback_leaves_the_proposal_applied():
     stage.plant.parameters = Parameters(lambda1=0.45, lambda2=0.525)
     stage.plant.obeys = False
     stage.until(E.ROLLBACK_FAILED)
-    assert status(stage) == "applied"
+    assert status(stage) == "rollback_failed"
     assert decided_by(stage) == ("trial", "its rollback failed: the last good value was not seen within 10 s", "ada")
 
 
@@ -313,7 +313,39 @@ def test_settings_are_applied_by_a_reload():
     assert (status(stage), status(stage, "p-2")) == ("applied", "proposed")
     assert stage.of(E.PROPOSAL_DECIDED)[-1].data["by"] == "ann"
     stage.tick(590)
-    assert [status(stage, name) for name in ("p-1", "p-2", "p-3")] == ["applied", "expired", "approved"]
+    assert [status(stage, name) for name in ("p-1", "p-2", "p-3")] == ["applied", "expired", "expired"]
+    assert "cannot see whether" in decided_by(stage, "p-3")[1]
+
+
+def test_approved_settings_that_are_never_loaded_expire():
+    """No approved proposal waits for ever."""
+    stage = governing()
+    stage.submit(inputs.ProposalWritten("p-1", "00" * 32, stage.now_s + 5.0, settings={"isolation.quorum": 4}))
+    decide(stage)
+    stage.tick(5)
+    assert status(stage) == "expired"
+
+
+def test_a_trial_ahead_of_a_forecast_is_verified_by_its_limits():
+    """The status and the measurements outlast a restart."""
+    stage = on_trial(direction=FORECAST)
+    before = stage.kpis["gas"]
+    stage.kpis["gas"] = 0.99
+    stage.until(E.TRIAL_KEPT)
+    stage.restart()
+    record = restored(stage.state.as_plain(), daemon=True).proposals["p-1"]
+    assert record.status == "verified"
+    assert (record.kpis_before["gas"], record.kpis_after["gas"]) == pytest.approx((before, 0.99))
+
+
+def test_a_proposal_that_an_earlier_release_left_applied_ends():
+    """Its snapshot has no open trial that could end it."""
+    stage = on_trial(direction=FORECAST)
+    stage.until(E.TRIAL_KEPT)
+    for state in (stage.state, stage.shadow):
+        state.proposals["p-1"].status = ProposalStatus.APPLIED
+    stage.tick()
+    assert status(stage) == "kept"
 
 
 def loaded(stage, name="p-1"):

@@ -21,6 +21,7 @@ from typing import NamedTuple
 from controller.config.service_texts import annotation_problem
 from controller.config.settings import Config, unused
 from controller.loop.proposal_terms import MANUAL, RELOAD, TRIAL
+from controller.proposals.outcome import outcome
 from controller.system.clock import SystemClock
 from controller.system.data_dir import PROPOSALS, TELEMETRY
 from controller.views.alerting.alerts import by_name
@@ -394,6 +395,8 @@ class DaemonQueries(ABC):
             if not only or record.id in only:
                 content, damage = _content(record, self._directory / PROPOSALS)
                 document: ProposalFields = json.loads(content) if damage is None else _journaled(record, damage)
+                if record.over and record.approved_by:
+                    document["outcome"] = outcome(record, document.get("expectation", {}))
                 yield {
                     **document,
                     "status": record.status,
@@ -436,6 +439,8 @@ def _proposal_to_do(proposal: ProposalFields) -> str:
         return f"Read it: {iace_command('proposals show', name)}. Then: {approve}, or reject"
     if proposal["status"] == ProposalStatus.APPROVED and proposal.get("carried_out_by") == MANUAL:
         return f"Carry it out: {iace_command('proposals show', name)}"
+    if proposal["status"] == ProposalStatus.ROLLBACK_FAILED:
+        return "Check the cluster's parameters, because the proposal's values may still apply"
     return "Nothing"
 
 

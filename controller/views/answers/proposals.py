@@ -6,6 +6,7 @@ from typing import Annotated, Any, NotRequired, Required, TypedDict
 from controller.views.answers.common import AT, LATER
 from controller.views.answers.status import JournalTipFields
 
+_FINAL = "verified, kept, rolled_back, rollback_failed, rejected or expired"
 _SCHEMA = "see proposal.schema.json"
 
 ValueChangeFields = TypedDict(
@@ -32,6 +33,25 @@ class ProposedCommandFields(TypedDict):
     does: Annotated[str, "What it does."]
 
 
+class MeasuredEffectFields(TypedDict):
+    """The change of one KPI beside its promised range. A value that was not measured or promised is null."""
+
+    before: Annotated[float | None, "Its mean before the trial.", 0.93]
+    after: Annotated[float | None, "Its mean in the trial.", 0.96]
+    measured: Annotated[float | None, "The measured change.", 0.03]
+    expected: Annotated[float | None, "The change that the proposal has expected.", 0.035]
+    low: Annotated[float | None, "The lower end of the promised range.", 0.02]
+    high: Annotated[float | None, "The upper end of the promised range.", 0.05]
+    is_within_range: Annotated[bool | None, "Whether the range holds the measured change.", True]
+
+
+class OutcomeFields(TypedDict):
+    """What an approved proposal has changed."""
+
+    basis: Annotated[str, "How the changes were measured, or why they were not."]
+    effects: Annotated[dict[str, MeasuredEffectFields], "The changes by KPI."]
+
+
 class ProposalFields(TypedDict, total=False):
     """An improvement proposal with its status. One that is not intact has only what the journal knows."""
 
@@ -56,12 +76,13 @@ class ProposalFields(TypedDict, total=False):
     run: Annotated[Mapping[str, Any], f"The governed system; {_SCHEMA}."]
     anchor: Annotated[JournalTipFields, "The end of the journal when it was written."]
     commands: Annotated[list[ProposedCommandFields], "What carries it out."]
-    status: Annotated[str, "proposed, approved, rejected, expired, applied, verified or rolled_back.", "proposed"]
+    status: Annotated[str, f"proposed, approved or applied, and finally {_FINAL}.", "proposed"]
+    outcome: Annotated[OutcomeFields, "Only once an approved proposal has a final status: its measured effect."]
     by: Annotated[str, "Who set its status: an operator, trial, policy or expiry; empty while it is proposed."]
     reason: Annotated[str, "Why it has its status."]
     trial: Annotated[int | None, "The number of its trial, once that has begun.", None]
     approved_by: Annotated[str, "The operator who approved it; empty if none has."]
     intact: Annotated[bool, "Whether its file is as it was journaled; if not, it cannot be approved."]
-    expires: Annotated[str | None, "From when it can neither be decided nor start its trial.", LATER]
+    expires: Annotated[str | None, "From when it can neither be decided nor applied.", LATER]
     written: Annotated[str | None, "When it was written.", AT]
     to_do: Annotated[str, "Only in /api/explain: the next step for an operator.", "Nothing"]

@@ -18,7 +18,9 @@ NodeStanding = Literal[
     "", "out", "healthy", "suspect", "isolating", "isolated", "reduced", "probation", "unseen", "out, not by us"
 ]
 AnomalySeverity = Literal["", "warning", "critical"]
-ProposalStanding = Literal["", "proposed", "approved", "rejected", "expired", "applied", "verified", "rolled_back"]
+ProposalStanding = Literal[
+    "", "proposed", "approved", "rejected", "expired", "applied", "verified", "rolled_back", "kept", "rollback_failed"
+]
 
 DURATION_MAX_S = 31_536_000.0
 EVENTS_MAX = 1000

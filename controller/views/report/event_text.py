@@ -466,7 +466,7 @@ def expected(estimate: Json) -> str:
 
 
 def lines(proposal: Json) -> Iterator[str]:
-    """Describe the change, its expected effect, its verification and its rollback."""
+    """Describe the change, its expected effect, its verification, its rollback and its outcome."""
     for entry in proposal.get("optimisation") or ():
         yield f"{entry.get('name')}: {_value(entry.get('from'))} → {_value(entry.get('to'))}"
         yield f"  expected: {expected(entry.get('estimate') or {})}"
@@ -476,6 +476,18 @@ def lines(proposal: Json) -> Iterator[str]:
         yield f"  rolled back: {entry.get('rollback')}"
     if len(proposal.get("optimisation") or ()) > 1:
         yield f"expected in total: {expected(proposal.get('expectation') or {})}"
+    if outcome := proposal.get("outcome"):
+        yield f"outcome: {outcome['basis']}"
+        for name, effect in outcome["effects"].items():
+            if effect["measured"] is not None:
+                yield f"  {name} {effect['measured']:+.3g}, {_against_promise(effect)}"
+
+
+def _against_promise(effect: Json) -> str:
+    if effect["is_within_range"] is None:
+        return "with no promised range"
+    side = "within" if effect["is_within_range"] else "outside"
+    return f"{side} the promised {effect['low']:+.3g} to {effect['high']:+.3g}"
 
 
 def status_text(proposal: Json) -> str:

@@ -14,6 +14,7 @@ from controller.cli import main
 from controller.config import loader as configuration
 from controller.proposals.findings import GOVERN
 from controller.systems import improvement
+from controller.views.report import event_text
 from metrics.observation import Parameters
 from state import action as cmd
 from state.exit_codes import ExitCode
@@ -104,6 +105,11 @@ def test_an_approved_proposal_heals_the_plant(governed, capsys):
     assert [data["proposal"] for data in governed.started()] == [document["id"]]
     verified = governed.proposal(document["id"])
     jsonschema.validate(verified, SCHEMA)
+    assert "outcome" not in document
+    gas = verified["outcome"]["effects"]["gas"]
+    assert (gas["low"], gas["high"]) == (effects["gas"]["low"], effects["gas"]["high"])
+    assert gas["before"] < 0.95 < gas["after"]
+    assert f"  gas {gas['after'] - gas['before']:+.3g}, within the promised" in "".join(event_text.lines(verified))
     assert (verified["trial"], verified["by"], verified["approved_by"], verified["intact"]) == (1, "trial", "ann", True)
     assert governed.daemon.state()["waiting"] == []
     assert governed.daemon._snapshot().proposals["verified"] == 1
@@ -147,6 +153,7 @@ def test_proposals_can_be_rolled_back_expire_or_be_rejected(governed):
     governed.until(lambda: governed.proposal("p-crash")["status"] == "rolled_back", 30)
     crashed = governed.proposal("p-crash")
     assert (crashed["by"], crashed["approved_by"]) == ("trial", "ann")
+    assert crashed["outcome"]["basis"].startswith("not measured")
     assert crashed["reason"].startswith("the controller was restarted during the trial")
     statuses = [governed.proposal(name)["status"] for name in ("p-worse", "p-late", "p-crash", document["id"])]
     assert statuses == ["rolled_back", "expired", "rolled_back", "rejected"]

@@ -122,7 +122,7 @@ def test_proposals_and_exhaustion_come_from_the_state(meter):
     record.history.plant_time_s.append(49.0)
     value = taken(meter, record, state=state)
     assert {status: count for status, count in value.proposals.items() if count} == {"proposed": 2, "verified": 1}
-    assert len(value.proposals) == 7
+    assert len(value.proposals) == 9
     assert value.healing_exhausted
     record.history.plant_time_s.append(50.0)
     assert not taken(meter, record, state=state).healing_exhausted
