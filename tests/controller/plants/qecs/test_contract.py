@@ -5,7 +5,6 @@ import re
 from functools import reduce
 from operator import getitem
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
@@ -51,7 +50,7 @@ def examine(start_fake_qecs):
             return 200, answers[path] | ({"observations": [], "blocks": []} if is_past_end else {})
 
         server.get = get
-        return check_plant(SimpleNamespace(config=config))
+        return check_plant(config)
 
     yield check
     assert {method for method, _ in server.requests} == {"GET"}
@@ -130,3 +129,10 @@ def test_the_openapi_document_is_valid():
     document = json.loads((DOCS / "openapi.json").read_text(encoding="utf-8"))
     validate(document)
     assert document["components"]["schemas"]["Signals"]["required"] == ["active", "arrivals", "commits"]
+
+
+def test_the_reference_cluster_keeps_the_contract(start_qecs):
+    """It has every route and signal, so there is no advice."""
+    config = loader.load(None, {"plant": {"kind": "http", "url": start_qecs().url, "connect_s": 60.0}})
+    (promise,) = check_plant(config).splitlines()
+    assert "the test of isolation" in promise
