@@ -8,13 +8,14 @@ from __future__ import annotations
 
 import math
 from collections.abc import Hashable, Mapping, Sequence
-from dataclasses import dataclass, field, fields, replace
+from dataclasses import dataclass, field, fields
 from enum import IntEnum, StrEnum
 from typing import Any, NamedTuple, TypeAlias, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
 
+from metrics.copies import changed
 from metrics.errors import BadDataError
 from metrics.excuses import Excused
 from metrics.kpi import OwnChange
@@ -245,7 +246,7 @@ class ResponseTimes(NamedTuple):
     peers_ms: Floats  # that of its healthy peers
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(frozen=True, eq=False)
 class RequestCounts:
     """Bad and total requests of each node, in windows that all end at the time of the observation.
 
@@ -508,7 +509,7 @@ class MissingData:
     may_be_wrong: bool = False
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(frozen=True, eq=False)
 class Servers:
     """What the balancers say of the nodes of a fleet. The governor gets it unchanged.
 
@@ -611,7 +612,7 @@ class Servers:
         return self.partly is not None and bool(self.partly[node])
 
 
-@dataclass(frozen=True, slots=True, eq=False)
+@dataclass(frozen=True, eq=False)
 class Counts:
     """What the sources have counted of the nodes of a fleet; the detector judges it.
 
@@ -682,11 +683,11 @@ class Fleet:
 
     def with_servers(self, **changes: Any) -> Fleet:  # noqa: ANN401 - fields of `Servers`
         """Return a copy with other values in `servers`."""
-        return Fleet(replace(self.servers, **changes), self.counts, self.excuses)
+        return Fleet(changed(self.servers, **changes), self.counts, self.excuses)
 
     def with_counts(self, **changes: Any) -> Fleet:  # noqa: ANN401 - fields of `Counts`
         """Return a copy with other values in `counts`."""
-        return Fleet(self.servers, replace(self.counts, **changes), self.excuses)
+        return Fleet(self.servers, changed(self.counts, **changes), self.excuses)
 
     def with_excuses(self, further: Mapping[NodeId, Excused]) -> Fleet:
         """Return a copy with further excuses, which replace those of the same servers."""

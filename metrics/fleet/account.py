@@ -11,20 +11,22 @@ Source: docs/account.md.
 """
 
 from collections.abc import Iterable
-from functools import cached_property
+from functools import cached_property, reduce
 from typing import NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
 
 from metrics.figures import FAILURES_MIN, Account, BlindSpot
+from metrics.fleet.coverage import valid_counts
 from metrics.fleet.departed_requests import Departure, departed_requests
+from metrics.fleet.detector.server_state import sums_by
 from metrics.fleet.first_remaining import FirstRequests, add_reading
 from metrics.fleet.slow_requests import Slowness, slowness
-from metrics.fleet.statistics import has_requests
 from metrics.fleet.windows import USUAL_WINDOWS_S, WINDOW_SCRAPES
 from metrics.kpi import ERROR_RATIO
-from metrics.observation import ANSWER_S, Bools, Count, Fleet, Floats, NodeId, RequestCounts, Topology
+from metrics.observation import ANSWER_S, Bools, Count, Fleet, Floats, NodeId, Topology
+from metrics.small_arrays import clipped, has_all
 
 HANGING_SHARE = 0.5  # of a server's requests; if more are overdue, they count as failed before they time out
 LATE_SHARE_MAX = 0.02  # of a service's requests; if more are late, it is unknown how many users have left
@@ -93,7 +95,7 @@ class Accounts:
         if previous is not None and self._users is None and self.windows_s and previous.windows_s == self.windows_s:
             self._departures = previous.departures(topology, at_s)
         self.first_requests: dict[NodeId, FirstRequests] = {}
-        if self.windows_s and not fleet.servers.serving.all():
+        if self.windows_s and not has_all(fleet.servers.serving):
             earlier = {} if previous is None else previous.first_requests
             self.first_requests = add_reading(earlier, fleet, topology, self.windows_s[0] + ANSWER_S)
 
@@ -215,19 +217,19 @@ class Accounts:
     @cached_property
     def _servers(self) -> _ServerCounts:
         nothing = np.zeros((len(self.windows_s), len(self._topology.nodes)))
-        bad = {counts: _valid(counts, counts.bad) for counts in self._signals}
+        bad = {counts: valid_counts(counts).bad for counts in self._signals}
         waiting = [counts for counts in self._signals if counts.is_waiting]
 
         def largest(arrays: Iterable[Floats]) -> Floats:  # several signals may count the same requests
-            return np.asarray(np.maximum.reduce([nothing, *arrays]))
+            return reduce(np.maximum, arrays, nothing)
 
         servers = _ServerCounts(
-            requests=largest(_valid(counts, counts.of) for counts in self._signals),
-            ended=largest(_valid(counts, counts.of) for counts in self._signals if not counts.is_waiting),
+            requests=largest(valid_counts(counts).total for counts in self._signals),
+            ended=largest(valid_counts(counts).total for counts in self._signals if not counts.is_waiting),
             errors=largest(bad[counts] for counts in bad if not counts.is_waiting and not counts.is_rejection),
             wrong=largest(bad[counts] for counts in bad if counts.is_rejection),
             unanswered=largest(bad[counts] for counts in waiting),
-            began=largest(_valid(counts, counts.of) for counts in waiting) if waiting and self._users else None,
+            began=largest(valid_counts(counts).total for counts in waiting) if waiting and self._users else None,
         )
         return servers._replace(wrong=servers.wrong + self._only_reported(servers)) if self._reported else servers
 
@@ -266,9 +268,9 @@ class Accounts:
         good = np.maximum(users.requests - users.failed + too_late - wrong, 0.0)
         bad = users.requests - good + self._by_service(lost)
         past = self._past(self._counted + servers.wrong + lost) + (0.0 if users.past is None else users.past)
-        past = np.clip(past - too_late, 0.0, bad)
+        past = clipped(past - too_late, 0.0, bad)
         rejected = 0.0 if users.rejected is None else users.rejected - wrong
-        return _ServiceCounts(good, bad, past, self._by_service(waits), np.clip(rejected, 0.0, good))
+        return _ServiceCounts(good, bad, past, self._by_service(waits), clipped(rejected, 0.0, good))
 
     @property
     def _counted(self) -> Floats:
@@ -279,11 +281,11 @@ class Accounts:
     def _overdue(self) -> Floats:
         """float64[W, N], the unanswered requests that it has not counted yet."""
         servers = self._servers
-        return np.clip(servers.errors + servers.unanswered - self._counted, 0.0, servers.unanswered)
+        return clipped(servers.errors + servers.unanswered - self._counted, 0.0, servers.unanswered)
 
     def _past(self, bad: Floats) -> Floats:
         """float64[W, S], those of these failures, float64[W, N], that were sent to a server before it went out."""
-        if self._fleet.servers.serving.all():
+        if has_all(self._fleet.servers.serving):
             return np.zeros((len(bad), len(self._topology.services)))
         continued = np.maximum.accumulate(self._since_drain[1])
         return self._by_service(np.maximum(bad - continued, 0.0) * ~self._fleet.servers.serving)
@@ -292,9 +294,9 @@ class Accounts:
         """float64[W, N], the errors in the servers' own metrics that the balancer takes for good answers."""
         share = np.zeros(len(self._topology.nodes))
         for counts in self._reported:
-            bad = _valid(counts, counts.bad)[0]
+            bad = valid_counts(counts).bad[0]
             is_unseen = servers.bad[-1] < SEEN_MIN * bad * min(1.0, self.windows_s[-1] / counts.windows_s[0])
-            share = np.maximum(share, is_unseen * bad / np.maximum(_valid(counts, counts.of)[0], 1.0))
+            share = np.maximum(share, is_unseen * bad / np.maximum(valid_counts(counts).total[0], 1.0))
         return np.asarray(share * (servers.requests - servers.bad))
 
     @cached_property
@@ -365,9 +367,4 @@ class Accounts:
     def _by_service(self, values: Floats | Bools) -> Floats:
         """float64[W, S], the sums of float64[W, N]."""
         topology = self._topology
-        return np.array([np.bincount(topology.service_of, row, len(topology.services)) for row in values], np.float64)
-
-
-def _valid(counts: RequestCounts, values: Floats) -> Floats:
-    """The bad or all requests of a signal, with 0 where it has no valid counts."""
-    return np.where(has_requests(counts.bad, counts.of), np.fmin(np.fmax(values, 0.0), counts.of), 0.0)
+        return sums_by(topology.service_of, values, len(topology.services))

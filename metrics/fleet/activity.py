@@ -13,17 +13,17 @@ A high share alone does not make a server bad. The detector must also prove that
 `counted/judge.py` passes each reading to the detector, and adds its verdicts to the signals.
 """
 
-from dataclasses import replace
-
 import numpy as np
 from numpy.typing import NDArray
 
+from metrics.copies import changed
 from metrics.fleet.counted.durations import LEARN_S, RESOLUTION_MS, Durations, Means
 from metrics.fleet.counted.judge import CounterJudge, Timing
 from metrics.fleet.counted.open_requests import PATIENCE_TIMES, OpenRequests
 from metrics.fleet.detector.early_signs import early_signs
 from metrics.fleet.detector.hypotheses import LATE_TIMES
 from metrics.fleet.detector.interval import Symptom
+from metrics.fleet.detector.server_state import sums_by
 from metrics.fleet.detector.signals import (
     ERRORS,
     ERRORS_WORSE_BY,
@@ -59,6 +59,7 @@ from metrics.observation import (
     ServiceRequests,
     Traffic,
 )
+from metrics.small_arrays import clipped, has_all, has_any
 
 WINDOWS_S = USUAL_WINDOWS_S
 SLOW_WORSE_BY = 0.25  # by how much a server's share of slow seconds must exceed its peers' share
@@ -140,7 +141,7 @@ class ActivityEvidence:
         means = durations.add(counts, length_s, self._service_of, self.slower_by_ms, self._usual, error_free)
         if self._judges:
             self._judge_reading(length_s, means, np.where(is_new, 0.0, weights))
-        answered, took_ms = self._counts.totals(WINDOWS_S)[0, [Count.ANSWERED, Count.TOOK_MS]]
+        answered, took_ms = self._counts.totals(WINDOWS_S)[0].take([Count.ANSWERED, Count.TOOK_MS], axis=0)
         patience_ms = np.maximum(PATIENCE_MS, PATIENCE_TIMES * durations.usual_ms)
         is_late = (answered >= REQUESTS_MIN) & (took_ms > answered * patience_ms)
         late = np.maximum(counts[Count.ENDED] - counts[Count.ERRORS], 0.0) * is_late
@@ -166,6 +167,8 @@ class ActivityEvidence:
 
         An ejection counts as a restart only if the server has just refused connections.
         """
+        if not has_any(ejected):
+            return
         self._starts.explain_pause(ejected)
         is_down = ejected & (self._at_s - self._refused_s < WINDOWS_S[1])
         self._refused_s[is_down] = self._at_s
@@ -181,7 +184,7 @@ class ActivityEvidence:
         ended, meaning = totals[Count.ENDED], "answered with an error"
         errors = RequestCounts(ERRORS, meaning, ERROR_RATIO, WINDOWS_S, totals[Count.ERRORS], ended, ERRORS_WORSE_BY)
         signals = [errors, self._unanswered(), self._slow_seconds()]
-        if (self._rejected_s > -np.inf).any():
+        if has_any(self._rejected_s > -np.inf):
             bad = unusual_rejections(totals[Count.REDIRECTED] + totals[Count.REJECTED], ended, self._judge.group)
             signals.append(rejected_signal(WINDOWS_S, bad * self._has_rejected(), ended))
         has_requests = (ended[1] > 0.0) | (self._open.late > 0.0)
@@ -210,6 +213,8 @@ class ActivityEvidence:
 
     def slower_servers(self) -> dict[str, str]:
         """Describe the response times of each server that is measurably slower than its peers, even if not faulty."""
+        if not self._judge.detector.recent_lags.may_have_slower:
+            return {}
         means_ms = self._means_ms(WINDOWS_S[-1])
         slower = self._judge.detector.recent_lags.slower(*means_ms)
         return {self.servers[server]: response_times(*means_ms[:, server]) for server in slower}
@@ -224,7 +229,7 @@ class ActivityEvidence:
         rates = self._counts.totals([window_s])[0] / window_s
         rates[:, self.evidence_s < 1.0] = np.nan
         is_open = np.maximum(rates[Count.TOOK_MS] / 1000.0, backlog - 1.0)  # a single one is there by chance
-        started, ended, errors = rates[[Count.STARTED, Count.ENDED, Count.ERRORS]]
+        started, ended, errors = rates.take([Count.STARTED, Count.ENDED, Count.ERRORS], axis=0)
         return Traffic(window_s, started, ended, errors, np.maximum(is_open, 0.0), backlog)
 
     def service_requests(self, services: int, *, sees_clients_leave: bool) -> ServiceRequests:
@@ -235,9 +240,8 @@ class ActivityEvidence:
         """
         windows = np.concatenate([self._counts.totals(WINDOWS_S), self._slow.totals(WINDOWS_S)], axis=1)
         rows = (Count.SERVICE_REQUESTS, Count.SERVICE_FAILED, Count.STARTED, Count.ENDED, Count.ERRORS, Count.GIVEN_UP)
-        requests, failed, started, ended, errors, given_up, late = np.array(
-            [[np.bincount(self._service_of, window[row], services) for window in windows] for row in (*rows, _TOO_LATE)]
-        )
+        by_row = windows.swapaxes(0, 1).take((*rows, _TOO_LATE), axis=0)
+        requests, failed, started, ended, errors, given_up, late = self._by_service(by_row, services)
         given_up = np.minimum(given_up, np.maximum(started - ended, 0.0))  # the others were closed after their answer
         is_counted = requests[-1] > 0.0
         requests = np.where(is_counted, requests, ended + given_up)
@@ -253,10 +257,8 @@ class ActivityEvidence:
         may_be_late = windows[:, Count.TOOK_MS] > answered * doubt_ms
         doubtful_at_servers = answered * may_be_late + windows[:, _LONG_QUEUED]
         rejections = windows[:, Count.REJECTED] + windows[:, Count.SERVICE_REJECTED]
-        rejected, doubtful, delayed = (
-            np.array([np.bincount(self._service_of, window, services) for window in answers], np.float64)
-            for answers in (rejections, doubtful_at_servers, windows[:, _DELAYED])
-        )
+        answers = np.array([rejections, doubtful_at_servers, windows[:, _DELAYED]])
+        rejected, doubtful, delayed = self._by_service(answers, services)
         return ServiceRequests(
             WINDOWS_S,
             requests,
@@ -271,14 +273,22 @@ class ActivityEvidence:
             delayed=delayed,
         )
 
+    def _by_service(self, counts: Floats, services: int) -> Floats:
+        """Return float64[rows, W, S], the sums of float64[rows, W, N]."""
+        rows, windows, servers = counts.shape
+        sums = sums_by(self._service_of, counts.reshape(rows * windows, servers), services)
+        return sums.reshape(rows, windows, services)
+
     def _delayed_answers(self, length_s: float) -> Floats:
         """Return the answers of the latest reading that were slow, although their server's durations look usual.
 
         They have waited in the balancer's queue. Or they took over `DOUBT_MS`, and their service has failed for most of
         the time since IACE started, so that its usual duration may be that of an overload.
         """
-        answered, took_ms = self._counts.latest[[Count.ANSWERED, Count.TOOK_MS]]
-        recent = self._counts.totals(WINDOWS_S)[0, [Count.SERVICE_QUEUED, Count.ENDED, Count.ERRORS, Count.GIVEN_UP]]
+        answered, took_ms = self._counts.latest.take([Count.ANSWERED, Count.TOOK_MS], axis=0)
+        recent = self._counts.totals(WINDOWS_S)[0].take(
+            [Count.SERVICE_QUEUED, Count.ENDED, Count.ERRORS, Count.GIVEN_UP], axis=0
+        )
         queued, ended, errors, given_up = (np.bincount(self._service_of, row)[self._service_of] for row in recent)
         limit_ms = self._durations.limit_ms
         has_queued = 1000.0 * queued > limit_ms * ended  # by Little's law, with a reading each second
@@ -305,7 +315,8 @@ class ActivityEvidence:
         shares = weights * np.where(self._on_probation | self._is_drained, PROBATION_SHARE, 1.0) * ~is_out
         slow, measured = (np.bincount(self._service_of, own)[self._service_of] for own in durations.seconds)
         judge.add(length_s, counts, self._open, Timing(means, self._usual, tolerated_ms, 2.0 * slow > measured), shares)
-        self._rejected_s[list(judge.faults(REJECTED))] = self._at_s
+        for server in judge.faults(REJECTED):
+            self._rejected_s[server] = self._at_s
         self._rejected_s[(self._is_drained | self._on_probation) & self._has_rejected()] = self._at_s
 
     def _arrange(self, activity: Activity, service_of: NDArray[np.int32], group_of: NDArray[np.int32]) -> None:
@@ -340,8 +351,10 @@ class ActivityEvidence:
         Errors, redirects and rejections are quick, and would distort the mean duration. If the balancer does not say
         which server has rejected requests, any server that has become quicker may have done so.
         """
-        totals, service_of = self._counts.totals(WINDOWS_S[:2]).swapaxes(0, 1), self._service_of
+        totals, service_of = self._counts.totals(WINDOWS_S)[:2].swapaxes(0, 1), self._service_of
         good = totals[Count.ENDED] - (totals[Count.ERRORS] + totals[Count.REDIRECTED] + totals[Count.REJECTED])
+        if has_all(good >= totals[Count.ANSWERED]) and not has_any(totals[Count.SERVICE_REJECTED]):
+            return np.ones(len(service_of))
         good /= np.where(totals[Count.ANSWERED] > 0.0, totals[Count.ANSWERED], np.nan)
         shares = [share / group_quantile(share, service_of, 1.0)[service_of] for share in good.clip(0.0, 1.0) + 0.01]
         counts, answered = totals[:, 1], totals[Count.ANSWERED, 1]
@@ -352,7 +365,9 @@ class ActivityEvidence:
 
     def _error_free_shares(self) -> Floats:
         """Return the share of each server's answers in the shortest window that were not errors. It is never 0."""
-        ended, errors, answered = self._counts.totals(WINDOWS_S[:1])[0, [Count.ENDED, Count.ERRORS, Count.ANSWERED]]
+        ended, errors, answered = self._counts.totals(WINDOWS_S)[0].take(
+            [Count.ENDED, Count.ERRORS, Count.ANSWERED], axis=0
+        )
         return np.asarray(np.minimum((np.maximum(ended - errors, 0.0) + 1.0) / (answered + 1.0), 1.0))
 
     def _has_rejected(self) -> Bools:
@@ -364,7 +379,7 @@ class ActivityEvidence:
         Their number is capped at the requests that began over `ANSWER_S` ago and have not ended.
         """
         began, latest = self._counts.totals(WINDOWS_S, ANSWER_S)[:, Count.STARTED], self._counts.totals(WINDOWS_S)
-        bad = np.clip(began - latest[:, Count.ENDED], 0.0, self._open.overdue + latest[:, Count.GIVEN_UP])
+        bad = clipped(began - latest[:, Count.ENDED], 0.0, self._open.overdue + latest[:, Count.GIVEN_UP])
         meaning = f"without an answer for over {ANSWER_S:g} s"
         return RequestCounts(UNANSWERED, meaning, ERROR_RATIO, WINDOWS_S, bad, began, ERRORS_WORSE_BY, is_waiting=True)
 
@@ -374,11 +389,11 @@ class ActivityEvidence:
         limit_ms = self._durations.limit_ms
         times = ResponseTimes(np.where(np.isnan(limit_ms), np.inf, limit_ms), *self._means_ms(WINDOWS_S[0]))
         counts = RequestCounts(SLOW, "slower than usual", SLOW_RATIO, WINDOWS_S, slow, measured, SLOW_WORSE_BY)
-        return replace(counts, warms_up=True, counted=Counted.TIME, response_times=times)
+        return changed(counts, warms_up=True, counted=Counted.TIME, response_times=times)
 
     def _means_ms(self, window_s: float) -> Floats:
         """Return float64[2, N], the mean duration of each server and of its healthy peers. NaN means unknown."""
-        own = self._counts.totals([window_s])[0, [Count.ANSWERED, Count.TOOK_MS]]
+        own = self._counts.totals([window_s])[0].take([Count.ANSWERED, Count.TOOK_MS], axis=0)
         is_peer = ~self._judge.detector.is_proven.any(axis=0) * self._usual.round()
         answered, took_ms = (np.array([row, sum_of_others(row * is_peer, self._judge.group)]) for row in own)
         return np.where((answered >= REQUESTS_MIN) & (took_ms > 0.0), took_ms / np.maximum(answered, 1.0), np.nan)
@@ -398,4 +413,4 @@ class ActivityEvidence:
                 texts[server] = f"requests piled up: {shares[0]} {waited}, peers {shares[1]}"
             elif own_ms > peers_ms:
                 texts[server] = response_times(own_ms, peers_ms)
-        return replace(counts, descriptions=texts)
+        return changed(counts, descriptions=texts)

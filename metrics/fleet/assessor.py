@@ -22,6 +22,7 @@ from metrics.fleet.probations import Probations
 from metrics.fleet.service_totals import fleet_shares, reduced_nodes
 from metrics.kpi import FLEET_CATALOGUE, Kpi, Persistence
 from metrics.observation import Bools, Fleet, Observation, Topology, fleet_of
+from metrics.small_arrays import has_any
 
 
 class FleetAssessor(PlantAssessor):
@@ -106,9 +107,9 @@ def _node_counts(fleet: Fleet, topology: Topology, is_judged: Bools, is_bad: Boo
     """Number of nodes far worse than their peers, NaN if no node has evidence, and of nodes without evidence."""
     is_bad = is_bad.copy()
     is_bad[reduced_nodes(fleet, topology)] = False  # like an isolated node, it has been dealt with
-    outliers = np.count_nonzero(is_bad) if is_judged.any() else math.nan
+    outliers = np.count_nonzero(is_bad) if has_any(is_judged) else math.nan
     unseen = fleet.servers.active() & ~is_judged
-    if unseen.any():
+    if has_any(unseen):
         unseen &= ~coverage.incomparable(fleet, topology) & ~coverage.idle_by_chance(fleet, topology)
     return {"gravity_wells": float(outliers), "unseen_nodes": float(np.count_nonzero(unseen))}
 

@@ -1,12 +1,35 @@
 """Tells which servers have enough requests to be judged, and where a lack of them is to be expected."""
 
+from functools import lru_cache
+from typing import NamedTuple
+
 import numpy as np
 
 from metrics.fleet.statistics import has_requests
 from metrics.observation import Bools, Fleet, Floats, RequestCounts, Topology
+from metrics.small_arrays import has_any
 
 COMPARED_MIN = 3  # nodes with evidence, beside which others may be passed over; the smallest service with a drain
 RECENT_MIN = 3.0  # requests in the shortest window that a node gets on average, so that none of them is no chance
+
+
+class ValidCounts(NamedTuple):
+    """The counts of a signal, with 0 where a node has no requests or invalid counts; read-only, and [W, N] each."""
+
+    has_requests: Bools
+    bad: Floats
+    total: Floats
+
+
+@lru_cache(maxsize=16)
+def valid_counts(counts: RequestCounts) -> ValidCounts:
+    """Check the counts of a signal, once for all that read them in a tick."""
+    is_valid = has_requests(counts.bad, counts.of)
+    total = np.where(is_valid, counts.of, 0.0)
+    valid = ValidCounts(is_valid, np.minimum(np.fmax(counts.bad, 0.0), total), total)
+    for values in valid:
+        values.setflags(write=False)
+    return valid
 
 
 def served(fleet: Fleet, counts: RequestCounts, window: int | None = None) -> tuple[Floats, Floats]:
@@ -21,14 +44,13 @@ def served(fleet: Fleet, counts: RequestCounts, window: int | None = None) -> tu
 def seen(counts: RequestCounts, window: int | None = None) -> tuple[Floats, Floats]:
     """float64[N] each: bad and all requests of each node, in service or not; 0 without valid counts."""
     window = counts.middle if window is None else window
-    bad, total = counts.bad[window], counts.of[window]
-    valid = has_requests(bad, total)
-    return np.where(valid, np.fmin(np.fmax(bad, 0.0), total), 0.0), np.where(valid, total, 0.0)
+    valid = valid_counts(counts)
+    return valid.bad[window].copy(), valid.total[window].copy()
 
 
 def requested(fleet: Fleet) -> Bools:
     """bool[K, N], which nodes had requests in the shortest window, for each signal that counts them."""
-    has_data = [has_requests(counts.bad[0], counts.of[0]) for counts in fleet.counts.requests]
+    has_data = [valid_counts(counts).has_requests[0] for counts in fleet.counts.requests]
     return np.array(has_data, dtype=np.bool_).reshape(len(has_data), len(fleet.servers.serving))
 
 
@@ -85,7 +107,7 @@ def quiet(fleet: Fleet) -> bool:
 
 def starved(fleet: Fleet) -> Bools:
     """bool[N], nodes with a part of their requests only, and so few that they could not look bad if all were."""
-    if fleet.servers.partly is None or not fleet.servers.partly.any() or not fleet.counts.requests:
+    if fleet.servers.partly is None or not has_any(fleet.servers.partly) or not fleet.counts.requests:
         return np.zeros(len(fleet.servers.serving), np.bool_)
     most = np.zeros(len(fleet.servers.serving))
     for counts in fleet.counts.requests:

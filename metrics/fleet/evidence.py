@@ -27,10 +27,12 @@ import numpy as np
 
 from metrics.findings import Check, Measured
 from metrics.fleet.comparison import Basis, SignalComparison
+from metrics.fleet.coverage import valid_counts
 from metrics.fleet.detector.proofs import limited_excess
 from metrics.fleet.model import limit_nats, nats_between
-from metrics.fleet.statistics import TINY, best_quarter, group_sizes, has_requests, sum_of_others
+from metrics.fleet.statistics import TINY, best_quarter, group_sizes, sum_of_others
 from metrics.observation import Bools, ComparedCounts, Floats, Indices, PerNode, ProvenFaults, RequestCounts
+from metrics.small_arrays import has_any
 
 CHANCE_DEVIATIONS = 2.0  # standard deviations by which a reference node's bad requests may exceed the tolerated ones
 LONGER_MAX = 2.0  # cap of a longer window's excess, in multiples of the effect in the next shorter one
@@ -54,7 +56,8 @@ def compare_counts(
         evidence_s: float64[N], the longest window that is valid for the node.
         bad_min: fewest bad requests in a window that can be critical.
     """
-    result = _compare_windows(counts, group, able, evidence_s, bad_min)
+    compare = _compare_windows if has_any(valid_counts(counts).bad) else _compare_without_bad
+    result = compare(counts, group, able, evidence_s, bad_min)
     if counts.excess_max is not None:
         result = result._replace(excess=np.minimum(result.excess, counts.excess_max))
     if counts.proven is not None:
@@ -87,11 +90,28 @@ def proven_excess(proven: ProvenFaults, evidence_s: Floats, bad_min: PerNode) ->
     return np.asarray(limited_excess(proven.excess, proven.bad, bad_min) * (proven.age_s <= evidence_s))
 
 
+def _compare_without_bad(
+    counts: RequestCounts, group: Indices, able: Bools, evidence_s: Floats, bad_min: PerNode
+) -> SignalComparison:
+    """Return the result of `_compare_windows` for a signal without a bad request: 0 for each node with evidence."""
+    has_evidence = able & (evidence_s >= counts.windows_s[0]) & valid_counts(counts).has_requests[0]
+    has_peer = np.bincount(group, has_evidence)[group] > 1.0
+    zeros = np.where(has_evidence & has_peer, 0.0, np.nan)
+    in_full: SignalComparison | None = None
+
+    def basis(node: int) -> Basis:
+        nonlocal in_full
+        in_full = in_full or _compare_windows(counts, group, able, evidence_s, bad_min)
+        return in_full.basis(node)
+
+    return SignalComparison(zeros, zeros, zeros, basis)
+
+
 def _compare_windows(
     counts: RequestCounts, group: Indices, able: Bools, evidence_s: Floats, bad_min: PerNode
 ) -> SignalComparison:
     """Compare the nodes by all of their requests, in each window."""
-    has_evidence = able & (evidence_s >= np.array(counts.windows_s)[:, None]) & has_requests(counts.bad, counts.of)
+    has_evidence = able & (evidence_s >= np.array(counts.windows_s)[:, None]) & valid_counts(counts).has_requests
     usable, windows = _with_peers(counts, group, np.logical_and.accumulate(has_evidence))
     by_window = np.minimum(_excess(windows, group, counts.worse_by), windows.bad / bad_min)
     shares, peers_shares = windows.bad / windows.total, windows.peers_bad / windows.peers_total
@@ -132,7 +152,7 @@ def _with_peers(counts: RequestCounts, group: Indices, usable: Bools) -> tuple[B
         tolerated = (best + counts.worse_by) * total[number]
         is_reference[number] = bad[number] <= tolerated + CHANCE_DEVIATIONS * np.sqrt(tolerated) + 1.0
     peers_bad, peers_total = sum_of_others(bad * is_reference, cell), sum_of_others(total * is_reference, cell)
-    if (without_reference := usable & (peers_total == 0.0)).any():
+    if has_any(without_reference := usable & (peers_total == 0.0)):
         for peer_values, values in ((peers_bad, bad), (peers_total, total)):
             peer_values[without_reference] = sum_of_others(values, cell)[without_reference]
     return usable & (peers_total > 0.0), ComparedCounts(bad, total, peers_bad, peers_total + TINY)
@@ -145,7 +165,7 @@ def _excess(windows: ComparedCounts, group: Indices, worse_by: PerNode) -> Float
     that errors are impossible.
     """
     excess = np.zeros(windows.bad.shape)
-    if windows.bad.any():
+    if has_any(windows.bad):
         bad, total, peers_bad, peers_total = windows
         peers_bad, peers_total = peers_bad + 1.0, peers_total + 2.0
         effect = (bad / total - peers_bad / peers_total) / worse_by

@@ -20,12 +20,13 @@ import numpy as np
 
 from metrics.figures import SharedFault
 from metrics.fleet.account import Accounts
-from metrics.fleet.coverage import served
+from metrics.fleet.coverage import served, valid_counts
 from metrics.fleet.model import limit_nats, nats_against
-from metrics.fleet.statistics import TINY, group_limits, group_quantile, has_requests
+from metrics.fleet.statistics import TINY, group_limits, group_quantile
 from metrics.kpi import ERROR_RATIO
 from metrics.number_text import percent
 from metrics.observation import Fleet, Floats, Indices, RequestCounts, Topology, in_both
+from metrics.small_arrays import has_any
 
 USUAL_S = 3600.0  # time constant of a group's usual share, and how long a failure lasts before it counts as usual
 KNOWN_AFTER_S = 600.0  # of evidence before its usual share counts
@@ -95,12 +96,13 @@ class GroupFailures:
 
         The excess is limited by the evidence as for single nodes. A group that has just begun to fail teaches nothing.
         """
-        bad, total = counts.bad[counts.middle], counts.of[counts.middle]
-        able = fleet.servers.active() & has_requests(bad, total)
-        bad, total = np.minimum(np.fmax(bad[able], 0.0), total[able]), total[able]
+        valid = valid_counts(counts)
+        able = fleet.servers.active() & valid.has_requests[counts.middle]
+        bad = valid.bad[counts.middle][able]
+        total = valid.total[counts.middle][able]
         groups, group = len(topology.clusters), topology.cluster_of[able].astype(np.intp)
         sizes = np.bincount(group, minlength=groups)
-        better = _better_half(bad / total, group, sizes) if bad.any() else slice(None)  # else all shares are 0
+        better = _better_half(bad / total, group, sizes) if has_any(bad) else slice(None)  # else all shares are 0
         bad, total = (np.bincount(group[better], values[better], groups) for values in (bad, total))
         total, has_data = np.maximum(total, TINY), sizes > 0
         share = bad / total
@@ -108,7 +110,7 @@ class GroupFailures:
         usual_share, known_s, failing_s = self._pasts[counts.name]
         is_known = known_s >= KNOWN_AFTER_S
         usual, excess = np.where(is_known, usual_share, 0.0), np.zeros(groups)
-        if (share > usual).any():
+        if has_any(share > usual):
             worse_by, bad_min = (
                 group_limits(limit, topology.cluster_of) for limit in (counts.worse_by, fleet.counts.bad_min)
             )
@@ -208,9 +210,9 @@ def _compare_nodes(node_excess: Floats, topology: Topology) -> GroupFigures:
     group, groups = topology.cluster_of, len(topology.clusters)
     sizes, bad = (np.bincount(group[nodes], minlength=groups) for nodes in (~np.isnan(node_excess), node_excess > 1.0))
     excess = np.zeros(groups)
-    excess[group] = np.where(
-        sizes[group] > 1, np.minimum(group_quantile(node_excess, group, 0.5)[group], EXCESS_MAX), 0.0
-    )
+    if has_any(node_excess > 0.0):
+        median = group_quantile(node_excess, group, 0.5)[group]
+        excess[group] = np.where(sizes[group] > 1, np.minimum(median, EXCESS_MAX), 0.0)
     return GroupFigures(excess, lambda group: f"{bad[group]} of {sizes[group]} servers are clearly worse than the best")
 
 

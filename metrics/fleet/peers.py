@@ -37,6 +37,7 @@ from metrics.observation import (
     Topology,
     fleet_of,
 )
+from metrics.small_arrays import has_any
 
 
 class PeerComparison:
@@ -157,7 +158,7 @@ def _compare_groups(fleet: Fleet, group: Indices, eligible: Bools) -> ComparedNo
     has_values = [*has_requests, *(np.isfinite(gauge.value) for gauge in counts.gauges)]
     is_required = [*(signal.counts_requests for signal in counts.requests), *(True for _ in counts.gauges)]
     for signal_excess, has_value, required in zip(by_signal, has_values, is_required, strict=True):
-        if required and np.isnan(signal_excess).any():
+        if required and has_any(np.isnan(signal_excess)):
             lacks_evidence |= np.isnan(signal_excess) & _has_peer_among(eligible & has_value, group)
     excess[lacks_evidence & ~(excess > 1.0)] = np.nan
     by_signal[:, np.isnan(excess)] = np.nan
@@ -177,9 +178,9 @@ def _compare_signal(signal: RequestCounts, counts: Counts, group: Indices, eligi
     warm_s = np.minimum(evidence_s, counts.up_s - counts.warm_up_s)
     result = compare_counts(signal, group, eligible, evidence_s, bad_min=bad_min)
     doubted = (warm_s < signal.windows_s[-1]) & (result.excess > NEGLIGIBLE)
-    if doubted.any():
+    if has_any(doubted):
         doubted &= is_younger(counts.up_s, group, eligible)
-    if doubted.any():
+    if has_any(doubted):
         evidence_s = np.where(doubted, warm_s, evidence_s)
         after_warm_up = compare_counts(signal, group, eligible, evidence_s, bad_min=bad_min)
         result = result.replaced(doubted, after_warm_up)

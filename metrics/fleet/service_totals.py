@@ -9,6 +9,7 @@ from metrics.fleet.account import Accounts
 from metrics.fleet.coverage import seen, served
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Fleet, Floats, Topology
+from metrics.small_arrays import has_any, nan_as_zero
 
 DEVIATIONS = 3.0  # by which a service is better than its share of bad requests, in doubt
 CERTAIN_BAD = (2.0 * DEVIATIONS) ** 2  # bad requests, of which chance explains less than half
@@ -34,7 +35,8 @@ def service_totals(fleet: Fleet, topology: Topology) -> ServiceTotals:
             bad, total = seen(counts)
         else:  # the seconds of drained and reduced nodes would count in full, although they get few requests
             bad, total = served(fleet, counts)
-            bad[reduced] = total[reduced] = 0.0
+            for node in reduced:
+                bad[node] = total[node] = 0.0
         totals.bad[:, column] = all_bad = np.bincount(service_of, bad, services)
         totals.total[:, column] = all_total = np.bincount(service_of, total, services)
         others_bad, others_total = np.maximum(all_bad[service_of] - bad, 0.0), all_total[service_of] - total
@@ -54,15 +56,17 @@ def fleet_shares(fleet: Fleet, topology: Topology, accounts: Accounts | None = N
     shares = {}
     if any(counts.kpi == SLOW_RATIO for counts in fleet.counts.requests):
         share, samples = accounts.slowness()
-        shares[SLOW_RATIO] = _worst_share(np.nan_to_num(share) * samples, samples)
+        shares[SLOW_RATIO] = _worst_share(nan_as_zero(share) * samples, samples)
     if accounts.windows_s:
         shares[ERROR_RATIO] = _worst_share(*accounts.known)
     return shares
 
 
 def _worst_share(bad: Floats, total: Floats) -> float:
-    if not total.any():
+    if not has_any(total):
         return math.nan
+    if not has_any(bad):
+        return 0.0
     least = np.where(bad < CERTAIN_BAD, bad - DEVIATIONS * np.sqrt(bad), bad) / np.maximum(total, 1.0)
     return max(float(bad.sum() / total.sum()), float(least.max()))
 

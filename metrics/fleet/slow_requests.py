@@ -7,6 +7,7 @@ import numpy as np
 from metrics.fleet.coverage import seen
 from metrics.kpi import SLOW_RATIO
 from metrics.observation import Fleet, Floats, Topology
+from metrics.small_arrays import has_all
 
 
 class Slowness(NamedTuple):
@@ -31,7 +32,7 @@ def slowness(fleet: Fleet, topology: Topology, tries: Floats | None, window: int
     has_full_weight = fleet.servers.serving.copy()
     has_full_weight[[topology.index[node] for node in fleet.servers.reduced if node in topology.index]] = False
     weights = has_full_weight.astype(np.float64)
-    if tries is not None and not has_full_weight.all():
+    if tries is not None and not has_all(has_full_weight):
         usual = (total(tries * weights) / np.maximum(total(weights), 1.0))[topology.service_of]
         weights = np.where(has_full_weight, 1.0, np.minimum(tries / np.maximum(usual, 1.0), 1.0))
 

@@ -8,6 +8,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.observation import Bools, Floats, Indices, PerNode
+from metrics.small_arrays import has_all, has_any
 
 BEST_QUARTER = 0.25
 TINY = 1e-300  # prevents division by 0 and the logarithm of 0
@@ -27,7 +28,8 @@ def group_quantile(values: Floats, group: NDArray[np.integer], share: float) -> 
     """float64[groups], the value that this share of each group's known values does not exceed; NaN without any."""
     sizes = np.bincount(group)
     if len(sizes) == 1:  # the usual case, in which a plain sort is enough
-        known = np.sort(values[~np.isnan(values)])
+        known = values[~np.isnan(values)]
+        known.sort()
         return np.array([known[int(share * (len(known) - 1))] if len(known) else np.nan], np.float64)
     value_count = np.bincount(group[~np.isnan(values)], minlength=len(sizes))
     ordered = values[np.lexsort((values, group))]  # unknown ones come last in each group
@@ -73,6 +75,11 @@ def middle_of_others(values: Floats, is_peer: Bools, group: Indices) -> tuple[Fl
 
     Both are the same for an odd number. The values of peers must be known.
     """
+    if len(values) > 1 and not has_any(group) and has_all(is_peer):  # the usual case, in which a plain sort is enough
+        ordered = np.sort(values)
+        places = (len(values) - 2) // 2, (len(values) - 1) // 2
+        low, high = (np.where(values <= ordered[place], ordered[place + 1], ordered[place]) for place in places)
+        return low, high
     sizes, others = np.bincount(group), np.bincount(group, is_peer).astype(np.intp)[group] - is_peer
     of_peers = np.where(is_peer, values, np.nan)
     ordered = np.concatenate([of_peers[np.lexsort((of_peers, group))], [np.nan]])  # unknown ones last in each group

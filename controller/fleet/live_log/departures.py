@@ -11,6 +11,7 @@ from metrics.fleet.positions import previous_positions
 from metrics.fleet.recent_readings import RecentReadings
 from metrics.fleet.windows import USUAL_WINDOWS_S
 from metrics.observation import Activity, Count, NodeId, ServiceId, ServiceRequests, Topology
+from metrics.small_arrays import nan_as_zero
 
 
 class DepartedServers:
@@ -27,7 +28,7 @@ class DepartedServers:
         self._follow(topology, activity.at_s)
         present = len(topology.nodes)
         counts = np.zeros((2, len(self._columns)), np.float32)
-        counts[:, :present] = np.nan_to_num(activity.counts[[Count.SERVICE_REQUESTS, Count.SERVICE_FAILED]])
+        counts[:, :present] = nan_as_zero(activity.counts[[Count.SERVICE_REQUESTS, Count.SERVICE_FAILED]])
         self._recent.add(activity.at_s, activity.length_s, counts)
         if not self._departed:
             return users

@@ -10,6 +10,7 @@ from controller.fleet.balancers.kind import Member
 from metrics.fleet.requests.table import NO_ANSWER, Bools, Requests
 from metrics.observation import Fleet
 from metrics.probe_hint import STARTING_STATUSES
+from metrics.small_arrays import has_all, has_any
 
 ANSWERS_MIN = 3  # fewer than the proof of a fault takes
 
@@ -29,7 +30,7 @@ class ErrorStatuses:
         for counts in filter(None, (self._unavailable, self._own_errors)):
             for name in counts.keys() - {member.name for member in members if member.serving}:
                 del counts[name]
-        if not self._unavailable and is_answered.all() and not is_error.any():
+        if not self._unavailable and has_all(is_answered) and not has_any(is_error):
             return
         is_unavailable = (status[:, None] == STARTING_STATUSES).any(axis=1)
         _count(self._unavailable, members, requests, is_unavailable, resets=is_answered & ~is_unavailable)

@@ -19,6 +19,7 @@ from controller.fleet.logs.parser import LogOptions, LogParser
 from controller.fleet.logs.requests import LineCounts, Requests
 from controller.fleet.logs.servers import SERVERS_MAX
 from metrics.number_text import percent
+from metrics.small_arrays import has_all
 from metrics.time_text import duration
 
 FLUSH_S = 10.0  # for which Envoy holds lines back by default
@@ -191,7 +192,7 @@ class LiveLog:
         self._offsets_s[stream] = offset_s
         end_s = np.minimum(requests.end_s + (offset_s or 0.0), now_s)
         is_in_time, requests = end_s >= now_s - LATE_S, replace(requests, end_s=end_s)
-        if is_in_time.all():
+        if has_all(is_in_time):
             return requests
         self._late_s = now_s - float(np.median(end_s[~is_in_time]))
         return requests.take(is_in_time)

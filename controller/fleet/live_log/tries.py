@@ -15,6 +15,7 @@ from metrics.fleet.requests.faults import ALL_ROUTES
 from metrics.fleet.requests.model import REFUSED_MS
 from metrics.fleet.requests.table import NO_ANSWER, NO_ROUTE, Answer, Bools, Integers, Requests, answers_of
 from metrics.observation import Count, Floats, ServiceNaming
+from metrics.small_arrays import has_all, has_any
 
 HOSTS_MAX = 3
 FINE_MS = 0.001  # the resolution of a duration that is no whole number of milliseconds
@@ -56,7 +57,7 @@ class Tries:
     def begun_after(self, since_s: Floats) -> "Tries":
         """The tries that began after these times, one for each server."""
         is_new = self.began_s >= since_s[self.requests.server]
-        if is_new.all():
+        if has_all(is_new):
             return self
         is_earlier = ~is_new & self.is_last
         earlier = _results(self.requests.server[is_earlier], self.requests.status[is_earlier], len(self.refused))
@@ -125,7 +126,7 @@ class TryFinder:
             is_unknown[rows] = False
             unknown += int(np.count_nonzero(is_unknown))
             is_known, status, took_ms = logged.evidence()
-            if (is_unknown := is_unknown & is_known & ~logged.is_retried).any():
+            if has_any(is_unknown := is_unknown & is_known & ~logged.is_retried):
                 elsewhere += _at_other_addresses(logged.service[is_unknown], status[is_unknown], matcher, len(members))
             servers = servers[is_known[rows]]
             rows = rows[is_known[rows]]
@@ -191,7 +192,7 @@ def _cached(logged: LoggedRequests, matcher: ServerMatcher, servers: int) -> Flo
     """
     cached = np.zeros(servers)
     is_cached = (logged.outcome == Outcome.LOCAL.value) & ~logged.is_retried & (logged.status < HTTPStatus.BAD_REQUEST)
-    if not is_cached.any():
+    if not has_any(is_cached):
         return cached
     is_stale = np.append(False, logged.line[1:] == logged.line[:-1])
     for service in np.unique(logged.service[is_cached]).tolist():
@@ -205,7 +206,7 @@ def _refused(logged: LoggedRequests, matcher: ServerMatcher, servers: int) -> Fl
     """float64[servers], the requests that the balancer refused, or that clients gave up in its queue."""
     refused = np.zeros(servers)
     is_refused = (logged.server == NO_SERVER) & ~logged.is_retried
-    if not is_refused.any():
+    if not has_any(is_refused):
         return refused
     is_refused &= np.isin(logged.outcome, (Outcome.REFUSED, Outcome.ABANDONED, Outcome.FAILED))
     for service, count in zip(*np.unique(logged.service[is_refused], return_counts=True), strict=True):

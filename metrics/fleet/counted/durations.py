@@ -15,6 +15,7 @@ from metrics.fleet.detector.references import PAST_S
 from metrics.fleet.detector.server_state import PerServerArrays
 from metrics.fleet.statistics import TINY, group_quantile
 from metrics.observation import Bools, Count, Floats, Indices, PerNode
+from metrics.small_arrays import clipped
 
 LEARN_S = 60.0  # of a service's counts before a second can be slow
 SLOWER_TIMES = 1.75  # multiple of the usual duration from which a second is slow
@@ -92,8 +93,8 @@ class Durations(PerServerArrays):
         is_slow, is_quick = (answered > 0.0) & [(balance_ms > 0.0) & (surplus_ms > 0.0), balance_ms <= 0.0]
         self._surplus_ms = np.fmin(np.fmax(balance_ms, -self._error_ms), self._error_ms / 4.0)
         self.seconds = np.array([is_slow, is_slow | is_quick], np.float64)
-        self._steady_s = np.clip(self._steady_s + length_s * (is_slow - QUICK_SECOND_S * is_quick), 0.0, 2 * STEADY_S)
-        as_peer = 1.0 / self._steady_s.clip(1.0, 5.0)
+        self._steady_s = clipped(self._steady_s + length_s * (is_slow - QUICK_SECOND_S * is_quick), 0.0, 2 * STEADY_S)
+        as_peer = 1.0 / clipped(self._steady_s, 1.0, 5.0)
         noise = (self._error_ms / 2.0 / (sum_ms + 1.0)) ** 2 + 1.0 / WORTH_MAX
         return Means(answers / (1.0 + answers * noise), level, as_peer, self._steps > 1.0)
 
@@ -125,7 +126,7 @@ class Durations(PerServerArrays):
         """Move each server's past towards its latest level, at a limited speed: slow minutes must not become usual."""
         mean, variance, known_s = self._past
         step_max = np.where(known_s > 0.0, np.log(SLOWER_TIMES) + DEVIATIONS * np.sqrt(variance), np.inf)
-        step, part = np.clip(level - mean, -step_max, step_max), seconds / (known_s + seconds + TINY)
+        step, part = clipped(level - mean, -step_max, step_max), seconds / (known_s + seconds + TINY)
         # Once the usual level is known, only the quicker means show the spread, as the slower ones may be a fault.
         spread = np.where(known_s > 0.0, 2.0 * np.minimum(step, 0.0) ** 2, 0.0)
         self._past += [

@@ -1,11 +1,11 @@
 """Gives a balancer's counts to the detector, and adds its verdicts to the signals."""
 
 from collections.abc import Sequence
-from dataclasses import replace
 from typing import NamedTuple
 
 import numpy as np
 
+from metrics.copies import changed
 from metrics.fleet.counted.durations import Means
 from metrics.fleet.counted.open_requests import OpenRequests
 from metrics.fleet.detector.detector import Detector
@@ -16,6 +16,7 @@ from metrics.fleet.detector.signals import ERRORS, SLOW, UNPROVEN_MAX, signal_of
 from metrics.fleet.excused_signals import Difference
 from metrics.fleet.statistics import sum_of_others, without_lone_servers
 from metrics.observation import Bools, Count, Floats, Indices, PerNode, RequestCounts
+from metrics.small_arrays import clipped, has_any
 
 MOSTLY = 0.5  # of a peer's answers must be usual ones, for its durations to be a measure
 # Late requests only count where the peers stall in fewer than one of 400 seconds, and so have workers to spare.
@@ -63,30 +64,33 @@ class CounterJudge:
     def add(self, length_s: float, counts: Floats, waiting: OpenRequests, timing: Timing, weights: Floats) -> None:
         """Take in a reading with the rows of `Count`. A server whose weight is 0 is out of service."""
         good = np.maximum(counts[Count.ENDED] - counts[Count.ERRORS], 0.0)
-        answered_errors = np.clip(counts[Count.ANSWERED] - good, 0.0, counts[Count.ERRORS])
+        answered_errors = clipped(counts[Count.ANSWERED] - good, 0.0, counts[Count.ERRORS])
         # The requests that time out at a silent server were counted when they became late.
         failed = (counts[Count.ERRORS] - answered_errors) * ~waiting.is_silent
         # Retries hide whether a request has failed or was refused. A server that restarts gives no answers.
         answers = (good + answered_errors > 0.0) & (counts[Count.NOT_CONNECTED] == 0.0)
         sums = np.zeros((ROWS, len(good)))
         sums[Symptom.ERRORS], sums[Symptom.REFUSED] = answered_errors + failed * answers, failed * ~answers
-        sums[[Symptom.REDIRECTS, Symptom.REJECTED]] = np.minimum(counts[[Count.REDIRECTED, Count.REJECTED]], good)
+        sums[Symptom.REDIRECTS] = np.minimum(counts[Count.REDIRECTED], good)
+        sums[Symptom.REJECTED] = np.minimum(counts[Count.REJECTED], good)
         sums[Symptom.GIVEN_UP] = (waiting.given_up + waiting.became_overdue) * ~waiting.is_silent
         serves = weights > 0.0
         surprise = waiting.surprise(self.group, serves & ~self.detector.is_proven.any(axis=0))
-        sums[[Symptom.LATE, Symptom.SILENT]] = waiting.became_late * [surprise > STALL_NATS, waiting.is_silent]
+        sums[Symptom.LATE] = waiting.became_late * (surprise > STALL_NATS)
+        sums[Symptom.SILENT] = waiting.became_late * waiting.is_silent
         sums[Sum.REQUESTS] = good + answered_errors + failed + np.maximum(sums[Symptom.GIVEN_UP], waiting.became_late)
 
         # In doubt, unusual answers took no time at a peer, and as long as the others at the server that is judged.
         (worth, level, as_peer, counts_twice), usual, evidence = timing.means, timing.usual, sums.copy()
-        sums[Sum.TIMED :] = worth * as_peer * usual * [np.ones(len(good)), level - np.log(usual)]
+        sums[Sum.TIMED] = worth * as_peer * usual
+        sums[Sum.LOG_DURATION] = sums[Sum.TIMED] * (level - np.log(usual))
         has_peers = sum_of_others(np.where(usual > MOSTLY, serves, 0.0), self.group) > 0.0
-        evidence[Sum.TIMED :] = worth * usual * has_peers * [np.ones(len(good)), level]
+        evidence[Sum.TIMED] = worth * usual * has_peers
+        evidence[Sum.LOG_DURATION] = evidence[Sum.TIMED] * level
         # A new fault has begun within its first reading, after half of the good answers on average.
-        is_first = (sums[Symptom.ERRORS] > 0.0) & ~self.detector.scores.nats[
-            AGAINST_PEERS, self._signals == ERRORS
-        ].any(axis=0)
-        evidence[Sum.REQUESTS] -= is_first * good / 2.0
+        if has_any(has_errors := sums[Symptom.ERRORS] > 0.0):
+            had_errors = self.detector.scores.nats[AGAINST_PEERS, self._signals == ERRORS].any(axis=0)
+            evidence[Sum.REQUESTS] -= (has_errors & ~had_errors) * good / 2.0
         stopped = np.flatnonzero((waiting.stopped_s > 0.0) & serves & (surprise > STALL_NATS))
         self.detector.add(
             Interval(
@@ -111,8 +115,8 @@ class CounterJudge:
     def drop_before(self, valid_s: Floats) -> None:
         """Drop the evidence against the servers of which some is older than these many seconds."""
         scores = self.detector.scores
-        if scores.nats.any() and (is_too_old := (scores.age_s * (scores.nats > 0.0)).max(axis=(0, 1)) > valid_s).any():
-            self.detector.acquit(is_too_old)
+        if self.detector.has_attempts:
+            self.detector.acquit((scores.age_s * (scores.nats > 0.0)).max(axis=(0, 1)) > valid_s)
 
     def faults(self, signal: str) -> dict[int, Symptom]:
         """The servers that show a fault by the signal with this name, each with the symptom that counts."""
@@ -123,15 +127,17 @@ class CounterJudge:
 
         A server `on_probation` must show that it is healthy, which takes more than a lack of proof.
         """
-        counts = replace(counts, excess_max=UNPROVEN_MAX * np.where(on_probation, 1.0, self.detector.suspicion()))
+        counts = changed(counts, excess_max=UNPROVEN_MAX * np.where(on_probation, 1.0, self.detector.suspicion()))
         if counts.name == SLOW:
-            counts = replace(counts, in_doubt=on_probation & self.detector.looks_slow_again())
+            counts = changed(counts, in_doubt=on_probation & self.detector.looks_slow_again())
         showing = self._showing(counts.name).items()
         proofs = {server: self._proof(row, server) for server, row in showing if has_requests[server]}
-        return replace(counts, proven=proven_faults(counts, proofs))
+        return changed(counts, proven=proven_faults(counts, proofs))
 
     def differences(self, names: Sequence[str]) -> list[Difference]:
         """Return what the detector has proven of the servers with these names, with its excuses."""
+        if not has_any(self.detector.is_proven):
+            return []
         return [
             Difference.of(names[server], str(self._signals[row]), self.detector.excuse(server, self._symptoms[row]))
             for row, server in reversed(np.argwhere(self.detector.is_showing()).tolist())
@@ -149,7 +155,7 @@ class CounterJudge:
 
     def _showing(self, signal: str) -> dict[int, int]:
         """The servers that show a fault by this signal, each with the hypothesis that describes it best."""
-        if not self.detector.is_proven.any():
+        if not has_any(self.detector.is_proven):
             return {}
         is_showing = self.detector.is_showing()
         is_showing[self._is_late] &= ~is_showing[self.detector.hypotheses.symptom == Symptom.SILENT]  # it hangs

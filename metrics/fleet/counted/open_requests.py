@@ -11,6 +11,7 @@ from metrics.fleet.detector.server_state import PerServerArrays, sums_of_peers
 from metrics.fleet.recent_readings import RecentReadings
 from metrics.fleet.windows import USUAL_WINDOWS_S
 from metrics.observation import ANSWER_S, Bools, Count, Floats, Indices
+from metrics.small_arrays import clipped
 
 PATIENCE_TIMES = 5.0  # the usual duration of a service, for which clients wait in any case
 LATE_MIN_S = 0.1  # an earlier request is open at a reading by chance
@@ -41,20 +42,25 @@ class OpenRequests(PerServerArrays):
     def add(self, recent: RecentReadings, length_s: float, usual_ms: Floats, evidence_s: Floats) -> None:
         """Take in the latest reading; `usual_ms` is NaN for a server whose peers have not answered yet."""
         counts = recent.latest
-        started, ended, errors = counts[[Count.STARTED, Count.ENDED, Count.ERRORS]]
+        started = counts[Count.STARTED]
+        ended = counts[Count.ENDED]
+        errors = counts[Count.ERRORS]
         # Closing a download or a WebSocket looks like giving up.
-        self.given_up = np.clip(self.backlog + started - ended, 0.0, counts[Count.GIVEN_UP])
+        self.given_up = clipped(self.backlog + started - ended, 0.0, counts[Count.GIVEN_UP])
         # Some were open before the first reading, and some end without being counted. So the sum is drawn towards the
         # number that the durations imply, and it never exceeds the requests in flight.
         error = counts[Count.TOOK_MS] / (1000.0 * length_s) - self.backlog
         memory_s = np.where((error > 0.0) & (evidence_s < USUAL_WINDOWS_S[1]), RISE_S, FALL_S)
         change = started - ended + error * np.minimum(length_s / memory_s, 1.0) * ~self.is_silent
-        self.backlog = np.clip(self.backlog + change, 0.0, counts[Count.WAITING])
+        self.backlog = clipped(self.backlog + change, 0.0, counts[Count.WAITING])
 
         before, usual_s = np.array([self.late, self.overdue]), usual_ms / 1000.0
         ages_s = np.fmax([LATE_TIMES * usual_s, PATIENCE_TIMES * usual_s], [[LATE_MIN_S], [ANSWER_S]])
-        old, busy = np.zeros(before.shape), np.flatnonzero(self.backlog)
-        old[:, busy] = np.maximum(self.backlog[busy] - recent.within(ages_s[:, busy], Count.STARTED, busy), 0.0)
+        # The latest reading alone often has more requests than are open, and then none of these is old.
+        (busy,) = (self.backlog > started * np.minimum(ages_s[0] / length_s, 1.0)).nonzero()
+        old = np.zeros(before.shape)
+        if busy.size:
+            old[:, busy] = np.maximum(self.backlog[busy] - recent.within(ages_s[:, busy], Count.STARTED, busy), 0.0)
         self.late, self.overdue = old
         self.became_late, self.became_overdue = np.maximum(old - np.maximum(before - errors - self.given_up, 0.0), 0.0)
         has_answered = (ended > errors) | (counts[Count.ANSWERED] > 0.0)

@@ -9,6 +9,7 @@ from metrics.fleet.detector.scores import REQUEST_NATS_MAX, TESTS, by_test
 from metrics.fleet.detector.server_state import PerServerArrays, sums_of_peers
 from metrics.fleet.statistics import TINY, sum_of_others
 from metrics.observation import Bools, Floats, Indices
+from metrics.small_arrays import has_all, has_any
 
 INDEPENDENT_PER_S = 16.0  # requests of a server that count as evidence: those of a burst may have one cause
 ALIKE_SHARE = 0.05  # by which a server may exceed its peers, and still count as one that has been like them
@@ -35,14 +36,16 @@ class BadAnswers(PerServerArrays):
         surplus = np.maximum(self._surplus, 0.0)
         habit = (surplus + np.sqrt(surplus) + 0.5) / (self._requests + 0.5)  # in doubt, it has always had them
         self.was_alike |= (habit <= ALIKE_SHARE) & (self._requests >= PRESENT_REQUESTS)
+        requests_per_cause = np.maximum(compared.requests / (INDEPENDENT_PER_S * seconds), 1.0)
+        bad = compared.bad.take(hypotheses.symptom, axis=0)
+        nats_of_good = (compared.requests - bad) * np.log1p(-hypotheses.size)
+        nats = by_test(against_peers=nats_of_good, against_own_past=nats_of_good)
+        if not has_any(bad):
+            return nats / requests_per_cause
+
         peers_share = compared.peers_share + compared.share_doubt
         has_habit = _MAY_BE_USUAL & ~self.was_alike & ~is_new
         usual_share = by_test(against_peers=peers_share, against_own_past=peers_share + habit * has_habit)
-        requests_per_cause = np.maximum(compared.requests / (INDEPENDENT_PER_S * seconds), 1.0)
-        bad = compared.bad[hypotheses.symptom]
-        nats_of_good = (compared.requests - bad) * np.log1p(-hypotheses.size)
-        nats = by_test(against_peers=nats_of_good, against_own_past=nats_of_good)
-
         rows, servers = (bad != 0.0).nonzero()  # few of all
         usual_share = usual_share[:, hypotheses.symptom[rows], servers]
         healthy_share = np.minimum(hypotheses.times.take(rows) * usual_share + hypotheses.more.take(rows), 1.0)
@@ -89,6 +92,17 @@ class MissingAnswers(PerServerArrays):
         expected[:, silences] = np.minimum(waiting, interval.silence_max) * interval.is_overdue
         limits[:, is_tested] = size * expected + answers * np.log1p(-size)
         return limits
+
+    def skip(self, interval: Interval, totals: Floats) -> bool:
+        """Pass over an interval if no server lacks answers in it, and return whether that is so."""
+        if has_any(interval.is_overdue):
+            return False
+        if interval.knows_clients:
+            return True
+        if not has_all(totals[Sum.REQUESTS]):
+            return False
+        self._missing.fill(0.0)
+        return True
 
     def _expected_answers(
         self, symptom: Indices, answers: Floats, interval: Interval, trust: Floats, is_new: Bools

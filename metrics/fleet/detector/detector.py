@@ -20,7 +20,7 @@ import numpy as np
 from metrics.excuses import Excuse
 from metrics.fleet.detector.answers import BadAnswers, MissingAnswers
 from metrics.fleet.detector.durations import Durations
-from metrics.fleet.detector.hypotheses import LATE_TIMES, Hypotheses
+from metrics.fleet.detector.hypotheses import LATE_TIMES, Hypotheses, HypothesisRows
 from metrics.fleet.detector.interval import NO_ROUTE, Interval, Sum, Symptom
 from metrics.fleet.detector.proofs import Proof
 from metrics.fleet.detector.recent_lags import RecentLags
@@ -42,6 +42,7 @@ from metrics.fleet.detector.warm_ups import WarmUps
 from metrics.fleet.model import nats_between
 from metrics.fleet.statistics import group_sizes, sum_of_others
 from metrics.observation import Bools, Floats, Indices, PerNode
+from metrics.small_arrays import has_any
 
 LEARNING_NATS = 2.0  # the score at which the past of a server learns half as fast
 TRUST_MIN = 1e-3  # if all peers are suspect, they are still the reference
@@ -77,6 +78,8 @@ class Detector(PerServerArrays):
 
     def __init__(self, symptoms: Iterable[Symptom] = Symptom) -> None:
         self.hypotheses = Hypotheses.of(symptoms)
+        self._rows = HypothesisRows.of(self.hypotheses)
+        self._by_share = self.hypotheses.take(self._rows.by_share)
         self.scores = Scores(self.hypotheses)
         self.latest_nats = np.zeros((len(self.hypotheses.symptom), 0))
         self.is_proven = np.zeros(self.latest_nats.shape, np.bool_)
@@ -93,12 +96,17 @@ class Detector(PerServerArrays):
         self._references = References()
         self._bad = BadAnswers()
         self._missing = MissingAnswers()
-        self._durations = Durations(int(np.count_nonzero(self.hypotheses.symptom == Symptom.SLOW)))
+        self._durations = Durations(len(self._rows.by_duration))
 
     @property
     def recent_lags(self) -> RecentLags:
         """How much slower each server has lately been than its peers."""
         return self._durations.recent_lags
+
+    @property
+    def has_attempts(self) -> bool:
+        """Whether any score is above 0."""
+        return has_any(self.scores.nats > 0.0)
 
     def regroup(self, positions: Indices, group: Indices, service_of: Indices) -> None:
         """Reorder the servers by their previous positions, and give them these groups.
@@ -120,7 +128,7 @@ class Detector(PerServerArrays):
             return warm_up_s
         warm_ups = self.warm_ups
         warm_ups.note_uptimes(up_s, warm_up_s, is_active, self._group)
-        if warm_ups.may_be_cold.any():
+        if has_any(warm_ups.may_be_cold):
             # Neither a warm-up nor a healthy time says how slow a server is now.
             looks_slow = self.scores.nats[AGAINST_PEERS, self.hypotheses.symptom >= Symptom.LATE].any(axis=0)
             self.recent_lags.forget(warm_ups.is_warming_up | (warm_ups.may_be_cold & ~looks_slow))
@@ -148,9 +156,10 @@ class Detector(PerServerArrays):
         self._group = interval.group.copy()
         trust = self._trust()
         compared = self._references.compare(interval, trust, has_past=self._durations.was_alike | ~self._is_new)
-        evidence = self._weigh(interval, compared, trust)
-        self._update_verdicts(is_due=self.scores.add(evidence))
-        self.latest_nats = evidence.nats[AGAINST_PEERS]
+        nats = self._test_hypotheses(interval, compared, trust)
+        if self.has_attempts or has_any(nats > 0.0):
+            self._update_verdicts(is_due=self.scores.add(self._weigh(interval, compared, nats)))
+        self.latest_nats = nats[AGAINST_PEERS]
         self.stands_out = compared.bad > 2.0 * compared.peers_share * compared.requests + PROOF_NATS / REQUEST_NATS_MAX
         self.warm_ups.add(interval.seconds, compared.timed, compared.lag, compared.past_lag)
         self._learn(interval, compared)
@@ -161,10 +170,8 @@ class Detector(PerServerArrays):
 
     def looks_slow_again(self) -> Bools:
         """bool[N], the servers with a sign of slowness that the latest interval has added to. That fails probation."""
-        is_slowness = (self.hypotheses.symptom == Symptom.LATE) | (self.hypotheses.symptom == Symptom.SLOW)
-        return np.asarray(
-            ((self.scores.nats[AGAINST_OWN_PAST] >= SIGN_NATS) & (self.latest_nats > 0.0))[is_slowness].any(axis=0)
-        )
+        has_sign = (self.scores.nats[AGAINST_OWN_PAST] >= SIGN_NATS) & (self.latest_nats > 0.0)
+        return np.asarray(has_sign.take(self._rows.slowness, axis=0).any(axis=0))
 
     def proof(self, hypothesis: int, server: int) -> Proof:
         """The requests in the current attempt of the hypothesis at this index."""
@@ -227,10 +234,9 @@ class Detector(PerServerArrays):
         """float64[N], how much each server counts as a peer, from nearly 0 to 1."""
         return np.maximum(_weight_if_below(SUSPECT_NATS, self.scores.nats[AGAINST_PEERS]), TRUST_MIN)
 
-    def _weigh(self, interval: Interval, compared: Comparison, trust: Floats) -> Evidence:
+    def _weigh(self, interval: Interval, compared: Comparison, nats: Floats) -> Evidence:
         """Return what an interval says about each hypothesis."""
         symptom = self.hypotheses.symptom
-        nats = self._test_hypotheses(interval, compared, trust)
         backlog_s, busy_period_s = self._queueing_times_s(interval, compared)
         requests = compared.totals[Sum.REQUESTS]
         return Evidence(
@@ -248,46 +254,52 @@ class Detector(PerServerArrays):
     def _test_hypotheses(self, interval: Interval, compared: Comparison, trust: Floats) -> Floats:
         """float64[TESTS, H, N], the evidence in an interval, by the statistical test that fits each hypothesis."""
         hypotheses = self.hypotheses
-        by_duration = hypotheses.symptom == Symptom.SLOW
-        by_share = ~by_duration & ~hypotheses.by_stops & (hypotheses.symptom != Symptom.SILENT)
+        rows = self._rows
         nats = np.full(self.scores.nats.shape, np.inf)  # a silence has no other evidence than the missing answers
-        if by_share.any():
-            nats[:, by_share] = self._bad.evidence(hypotheses.take(by_share), compared, interval.seconds, self._is_new)
-            nats = np.minimum(
-                nats, self._missing.evidence_max(hypotheses, interval, compared.totals, trust, self._is_new)
-            )
-        if hypotheses.by_stops.any():
+        if rows.by_share.size:
+            nats[:, rows.by_share] = self._bad.evidence(self._by_share, compared, interval.seconds, self._is_new)
+            self._limit_by_missing_answers(nats, interval, compared.totals, trust)
+        if rows.by_stops.size:
             # Stops are remembered for a while, so those of a warm-up would count after it.
-            nats[:, hypotheses.by_stops] = np.where(self.warm_ups.is_warming_up, -np.inf, self.stops.evidence(interval))
-        if by_duration.any():
-            factor = hypotheses.size[by_duration]
-            nats[:, by_duration] = self._durations.evidence(factor, compared, interval, trust, self._is_new)
+            nats[:, rows.by_stops] = np.where(self.warm_ups.is_warming_up, -np.inf, self.stops.evidence(interval))
+        if rows.by_duration.size:
+            factor = hypotheses.size.take(rows.by_duration, axis=0)
+            nats[:, rows.by_duration] = self._durations.evidence(factor, compared, interval, trust, self._is_new)
             self.peers_duration = np.where(compared.timed > 0.0, np.exp(compared.peers_level), self.peers_duration)
         return nats
 
+    def _limit_by_missing_answers(self, nats: Floats, interval: Interval, totals: Floats, trust: Floats) -> None:
+        """Lower in place the evidence for rejections and silences. Expected answers only matter with a sign of one."""
+        may_reject = has_any(np.maximum(nats, self.scores.nats).take(self._rows.rejections, axis=1) > 0.0)
+        if may_reject or not self._missing.skip(interval, totals):
+            limits = self._missing.evidence_max(self.hypotheses, interval, totals, trust, self._is_new)
+            np.minimum(nats, limits, out=nats)
+            return
+        answers = totals[Sum.REQUESTS] - totals[Symptom.SILENT]
+        for row in self._rows.by_silence.tolist():
+            nats[:, row] = answers * np.log1p(-self.hypotheses.size[row])
+
     def _queueing_times_s(self, interval: Interval, compared: Comparison) -> tuple[Floats, Floats]:
         """Return `backlog_s` and `busy_period_s` of `Evidence`: how long a healthy server's queue may look bad."""
-        symptom = self.hypotheses.symptom
+        rows = self._rows
         backlog_s = np.zeros(self.is_proven.shape)
         busy_period_s = np.zeros(self.is_proven.shape)
-        is_slow = symptom == Symptom.SLOW
-        if not is_slow.any():
+        if not rows.by_duration.size:
             return backlog_s, busy_period_s
 
-        is_late = (symptom == Symptom.LATE) & ~self.hypotheses.by_stops
         late_s = LATE_TIMES * interval.unit_s * self.peers_duration
-        busy_period_s[is_late] = np.minimum(BUSY_PERIOD * late_s, LATE_MAX_S)
+        busy_period_s[rows.late] = np.minimum(BUSY_PERIOD * late_s, LATE_MAX_S)
 
         timed = compared.totals[Sum.TIMED]
         level = compared.totals[Sum.LOG_DURATION] / np.maximum(timed, 1.0)
         duration_s = interval.unit_s * np.exp(level) * (timed > 0.0)
         by_chance_s = interval.unit_s * self._durations.by_chance
-        may_queue = is_slow | (is_late & interval.may_stall)
+        may_queue = np.concatenate([rows.by_duration, rows.late]) if interval.may_stall else rows.by_duration
         backlog_s[may_queue] = np.minimum(BACKLOG * duration_s, BUSY_MAX_S)
         busy_period_s[may_queue] = np.minimum(BUSY_PERIOD * np.minimum(duration_s, by_chance_s), BUSY_MAX_S)
 
         stop_s = np.where(by_chance_s > 0.0, np.minimum(BUSY_PERIOD * by_chance_s, STOP_MAX_S), STOP_MAX_S)
-        busy_period_s[symptom == Symptom.SILENT] = stop_s * (compared.totals[Symptom.SILENT] > 0.0)
+        busy_period_s[rows.by_silence] = stop_s * (compared.totals[Symptom.SILENT] > 0.0)
         return backlog_s, busy_period_s
 
     def _update_verdicts(self, is_due: Bools) -> None:
@@ -305,6 +317,8 @@ class Detector(PerServerArrays):
 
     def _keep_if_above_peers(self, attempts: Bools) -> Bools:
         """Clear in place the attempts, bool[TESTS, H, N], whose share of bad requests is not clearly the higher one."""
+        if not has_any(attempts):
+            return attempts
         scores = self.scores
         has_share = self.hypotheses.symptom < Symptom.SLOW
         tested = attempts & has_share[:, None]
@@ -320,12 +334,7 @@ class Detector(PerServerArrays):
 
     def _learn(self, interval: Interval, compared: Comparison) -> None:
         """Add the interval to each server's past, unless it may have a fault. Else that would become its habit."""
-        was_alike = self._bad.was_alike.copy()
-        was_alike[Symptom.SLOW] = self._durations.was_alike
-        # A server that has never been like its peers must learn its difference, so only a change stops it.
-        nats = self.scores.nats
-        suspicion_nats = np.where(was_alike[self.hypotheses.symptom], nats[AGAINST_PEERS], nats[AGAINST_OWN_PAST])
-        learning = _weight_if_below(LEARNING_NATS, suspicion_nats[~self.hypotheses.by_stops]) * interval.learned_share
+        learning = _weight_if_below(LEARNING_NATS, self._scores_against_learning()) * interval.learned_share
         usual_requests = np.bincount(interval.group, compared.totals[Sum.REQUESTS])[interval.group]
         passed = np.minimum(interval.seconds / PAST_S, usual_requests / group_sizes(interval.group) / PAST_REQUESTS)
         kept = np.exp(-passed * learning)
@@ -333,6 +342,17 @@ class Detector(PerServerArrays):
         self._bad.learn(compared, learning, kept)
         self._missing.learn(interval, compared.totals, learning, kept)
         self._durations.learn(compared, learning, kept)
+
+    def _scores_against_learning(self) -> Floats:
+        """Return the scores that keep a server's past from learning, with a column for each server."""
+        nats = self.scores.nats
+        if not self.has_attempts:
+            return nats[AGAINST_PEERS, :1]
+        was_alike = self._bad.was_alike.copy()
+        was_alike[Symptom.SLOW] = self._durations.was_alike
+        # A server that has never been like its peers must learn its difference, so only a change stops it.
+        suspicion_nats = np.where(was_alike[self.hypotheses.symptom], nats[AGAINST_PEERS], nats[AGAINST_OWN_PAST])
+        return suspicion_nats[~self.hypotheses.by_stops]
 
 
 def _weight_if_below(limit: float, nats: Floats) -> Floats:

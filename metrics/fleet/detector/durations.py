@@ -14,6 +14,7 @@ from metrics.fleet.detector.scores import REQUEST_NATS_MAX, by_test
 from metrics.fleet.detector.server_state import FadingMean, PerServerArrays, sums_of_peers
 from metrics.fleet.statistics import TINY, middle_of_others, sum_of_others
 from metrics.observation import Bools, Floats, Indices
+from metrics.small_arrays import clipped
 
 HABIT_MAX = np.log(1.5)  # the lag that older hardware explains
 UNEVEN_LAG = 0.2  # that the median of the peers has by chance
@@ -132,7 +133,7 @@ class Durations(PerServerArrays):
         habit = self._habit.mean()
         doubt = DEVIATIONS * np.sqrt(variance / (self._habit.weight + WEIGHT_MIN))
         self.was_alike |= habit + doubt <= HABIT_MAX
-        hardware_lag = habit.clip(0.0, HABIT_MAX) + tolerated
+        hardware_lag = clipped(habit, 0.0, HABIT_MAX) + tolerated
         usual_lag = np.maximum(habit + np.hypot(doubt, tolerated), hardware_lag)  # two margins for chance
         beyond_usual = self._lag - np.where(self.was_alike | is_new, hardware_lag, usual_lag)
         behind_own_past = compared.past_lag + PAST_BENEFIT - tolerated
@@ -147,7 +148,7 @@ class Durations(PerServerArrays):
         surprise = np.log(np.maximum(FAULTY_SHARE * (intervals + 1.0) / (outliers + WEIGHT_MIN), 1.0))
         lowest = -np.maximum(surprise, REQUEST_NATS_MAX)
         highest = np.minimum(surprise, REQUEST_NATS_MAX * timed)
-        return np.asarray(nats.clip(lowest, highest))
+        return np.asarray(clipped(nats, lowest, highest))
 
 
 def _median_of_peers(total: Floats, weight: Floats, group: Indices) -> Floats:

@@ -5,6 +5,7 @@ import numpy as np
 from metrics.fleet.detector.detector import Detector
 from metrics.fleet.detector.interval import Symptom
 from metrics.fleet.detector.scores import AGAINST_OWN_PAST, AGAINST_PEERS, SUSPECT_NATS
+from metrics.small_arrays import has_any
 
 SUDDEN_SHARE = 0.3  # of the requests: the smallest fault of which a single reading gives an early sign
 SIGN_BAD_MIN = 2.5  # bad requests of an early sign
@@ -13,7 +14,7 @@ SOON_S = 6.0  # within which its evidence must have come, and its proof may foll
 
 def early_signs(detector: Detector, *, may_stall: bool) -> dict[int, Symptom]:
     """The servers with such a sign in the latest interval. Where servers `may_stall`, late requests are none."""
-    if not (detector.is_suspect.any() or (detector.latest_nats >= SUSPECT_NATS).any()):
+    if not (has_any(detector.is_suspect) or has_any(detector.latest_nats >= SUSPECT_NATS)):
         return {}
     hypotheses = detector.hypotheses
     scores = detector.scores

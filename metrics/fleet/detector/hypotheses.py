@@ -87,7 +87,7 @@ class Hypotheses(NamedTuple):
         """bool[H], the largest fault of each symptom."""
         return np.concatenate([[True], self.symptom[1:] != self.symptom[:-1]])
 
-    def take(self, rows: Bools) -> "Hypotheses":
+    def take(self, rows: Bools | Indices) -> "Hypotheses":
         """Return some of the hypotheses."""
         return Hypotheses(self.symptom[rows], *(column[rows] for column in self[1:]))
 
@@ -97,3 +97,36 @@ class Hypotheses(NamedTuple):
         chosen = set(symptoms)
         table = np.array([row for row in HYPOTHESES if row.symptom in chosen]).reshape(-1, len(cls._fields))
         return cls(table[:, 0].astype(np.intp), *table.T[1:, :, None])
+
+
+class HypothesisRows(NamedTuple):
+    """The indices of the hypotheses that need the same treatment.
+
+    Attributes:
+        by_share, by_stops, by_duration, by_silence: those of each statistical test.
+        late: those that test a share of late requests.
+        rejections: those that test a share of 3xx or 4xx.
+        slowness: those with late or slow requests.
+    """
+
+    by_share: Indices
+    by_stops: Indices
+    by_duration: Indices
+    by_silence: Indices
+    late: Indices
+    rejections: Indices
+    slowness: Indices
+
+    @classmethod
+    def of(cls, hypotheses: Hypotheses) -> "HypothesisRows":
+        """Classify these hypotheses."""
+        symptom = hypotheses.symptom
+        return cls(
+            by_share=np.flatnonzero((symptom < Symptom.SLOW) & ~hypotheses.by_stops),
+            by_stops=np.flatnonzero(hypotheses.by_stops),
+            by_duration=np.flatnonzero(symptom == Symptom.SLOW),
+            by_silence=np.flatnonzero(symptom == Symptom.SILENT),
+            late=np.flatnonzero((symptom == Symptom.LATE) & ~hypotheses.by_stops),
+            rejections=np.flatnonzero([Symptom(number).is_rejection for number in symptom]),
+            slowness=np.flatnonzero([Symptom(number).is_slowness for number in symptom]),
+        )

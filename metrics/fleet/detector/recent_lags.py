@@ -7,6 +7,7 @@ from metrics.fleet.detector.interval import Interval
 from metrics.fleet.detector.server_state import PerServerArrays, sums_of_peers
 from metrics.fleet.statistics import TINY
 from metrics.observation import Bools, Floats
+from metrics.small_arrays import has_any
 
 RECENT_S = 60.0  # with which the figures of a server fade
 BY_CHANCE = 2.0  # standard deviations of a lag, or stuck requests; a report needs twice as much
@@ -31,13 +32,18 @@ class RecentLags(PerServerArrays):
         self._beyond = self._beyond * kept + (lag - np.maximum(tolerated, np.log(SLOW_TIMES))) * timed
         self._precision = self._precision * kept + precision
         self._stuck *= kept
-        if interval.stuck is not None and interval.stuck.any():
+        if interval.stuck is not None and has_any(interval.stuck):
             peers_stuck, peers_timed = sums_of_peers(np.array([interval.stuck, timed]), interval.group)
             self._stuck += interval.stuck - timed * peers_stuck / np.maximum(peers_timed, 1.0)
 
     def times(self) -> Floats:
         """float64[N], the multiple of its peers' time that each server takes."""
         return np.exp(self._lag / (self._timed + TINY))
+
+    @property
+    def may_have_slower(self) -> bool:
+        """False if `slower` would return no server, whatever the durations are."""
+        return has_any(self._beyond > 0.0)
 
     def slower(self, own: Floats, peers: Floats) -> list[int]:
         """The servers that are slower, and neither slightly nor by chance. The durations to be shown must agree."""

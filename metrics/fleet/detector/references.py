@@ -14,6 +14,7 @@ from metrics.fleet.detector.interval import BY_SYMPTOM, NO_ROUTE, ROWS, Interval
 from metrics.fleet.detector.server_state import sums_by
 from metrics.fleet.statistics import TINY
 from metrics.observation import Bools, Floats, Indices
+from metrics.small_arrays import clipped, has_any
 
 PAST_S, PAST_REQUESTS = 600.0, 100.0  # the past of a server has at least this time, and so many requests
 PRESENT_REQUESTS = 32.0  # of a route: enough for a mean, and few enough to follow a change of all servers
@@ -22,6 +23,7 @@ OWN_ROUTE_REQUESTS, PEERS_PART = 3.0, 0.1
 SLACK = 0.05  # of the service's typical duration, which is added to all so that trivial routes do not count
 LAG_MAX = np.log(25.0)  # one timeout must not outweigh many ordinary answers
 WEIGHT_MIN = 1e-4  # of requests, below which a memory has faded
+_LOG_SLACK = np.log(SLACK)
 _BITS = 21  # of a key, for each of the group, the route and the server
 _PRESENT, _PAST = 0, 1  # the first axis of the memories
 _DURATIONS = slice(Sum.TIMED, None)
@@ -92,6 +94,20 @@ class _Peers(NamedTuple):
         return sums
 
 
+class _Layout(NamedTuple):
+    """Where the memories of some pairs of a server and a route are.
+
+    Attributes:
+        cells: those of the pairs.
+        wholes: those of all servers on `NO_ROUTE`.
+        peers: of the `cells`, followed by the `wholes`.
+    """
+
+    cells: Indices
+    wholes: Indices
+    peers: _Peers
+
+
 class References:
     """The memories of all servers. A *cell* is a server's route; those of peers on one route lie side by side."""
 
@@ -102,6 +118,7 @@ class References:
         self._server = np.zeros(0, np.intp)  # of each cell
         self._route = np.zeros(0, np.intp)  # of each cell, numbered through all groups
         self._route_starts = np.zeros(0, np.intp)  # the first cell of each of these routes
+        self._last_layout: dict[tuple[bytes, ...], _Layout] = {}  # by the arguments of `_layout`
 
     def copy(self) -> "References":
         """A copy with memories of its own."""
@@ -121,12 +138,11 @@ class References:
 
     def usual_levels(self, group: Indices, server: Indices, route: Indices, trust: Floats) -> tuple[Floats, Floats]:
         """The level of the peers on these routes, and the higher one of that and the own past; NaN if it is unknown."""
-        cells, wholes = self._cells(group, server, route)
-        others = self._peers_of(np.concatenate([cells, wholes]))
+        cells, _, others = self._layout(group, server, route)
         peers = others.sums(self._memories[:, _DURATIONS], trust[self._server[others.members]])
-        levels = np.fmax(_levels(peers[_PRESENT]), _levels(peers[_PAST]))
+        levels = np.fmax(*_levels(peers))
         peers_level = levels[: len(cells)]
-        slack = (levels[len(cells) :] + np.log(SLACK))[server]
+        slack = np.exp(levels[len(cells) :] + _LOG_SLACK)[server]
         past_level = _levels(self._memories[_PAST, _DURATIONS].take(cells, axis=1))
         higher_level = np.where(past_level > peers_level, past_level, peers_level)
         return _with_slack(peers_level, slack), _with_slack(higher_level, slack)
@@ -135,7 +151,7 @@ class References:
         """Add an interval to the present, and compare it. Servers without `has_past` get the past of their peers."""
         server = interval.server
         group = interval.group
-        cells, wholes = self._cells(group, server, interval.route)
+        cells, wholes, others = self._layout(group, server, interval.route)
         self._latest = np.zeros(self._memories.shape[1:])
         self._latest[:, cells] = interval.sums
         is_broken = self._broken_routes(wholes)[self._route[cells]]
@@ -143,42 +159,45 @@ class References:
         self._latest[:, wholes] = totals
         self._add_to_present(totals[Sum.REQUESTS], group)
 
-        remembered = self._memories[:, Sum.REQUESTS].max(axis=0)
-        reference = self._reference(np.concatenate([cells, wholes]), remembered, trust)
+        remembered = np.maximum(self._memories[_PRESENT, Sum.REQUESTS], self._memories[_PAST, Sum.REQUESTS])
+        reference = self._reference(others, remembered, trust)
         by_route = reference.take(slice(len(cells)))
         overall = reference.take(slice(len(cells), None))
 
         has_route = interval.route != NO_ROUTE
-        comparable = np.minimum(by_route.requests / (PEERS_PART * remembered[cells] + TINY), 1.0)
-        may_be_own_route = has_route & (remembered[cells] >= OWN_ROUTE_REQUESTS)
-        evidence = _without_failures(interval.blamable, is_broken) * np.where(may_be_own_route, comparable, 1.0)
+        evidence = _without_failures(interval.blamable, is_broken)
+        expected_bad: Floats | float = 0.0
+        if has_any(has_route):
+            comparable = np.minimum(by_route.requests / (PEERS_PART * remembered[cells] + TINY), 1.0)
+            may_be_own_route = has_route & (remembered[cells] >= OWN_ROUTE_REQUESTS)
+            evidence = evidence * np.where(may_be_own_route, comparable, 1.0)
+            by_route.share[FAILURES, is_broken] = 0.0
+            expected_bad = sums_by(server, by_route.share * (evidence[Sum.REQUESTS] * has_route), len(group))
         counts = sums_by(server, evidence[: Sum.REQUESTS + 1], len(group))
-        by_route.share[FAILURES, is_broken] = 0.0
-        expected_bad = sums_by(server, by_route.share * (evidence[Sum.REQUESTS] * has_route), len(group))
 
-        slack = (overall.past_level + np.log(SLACK))[server]
+        slack = np.exp(overall.past_level + _LOG_SLACK)[server]
         own_past = _levels(self._memories[_PAST, _DURATIONS].take(cells, axis=1))
         past_level = np.where(has_past[server] & np.isfinite(own_past), own_past, by_route.past_level)
         level = _with_slack(_levels(interval.blamable[_DURATIONS]), slack)
         peers_level = _with_slack(by_route.present_level, slack)
-        lag = (level - peers_level).clip(-LAG_MAX, LAG_MAX)
-        past_lag = (level - _with_slack(past_level, slack)).clip(-LAG_MAX, LAG_MAX)
+        lag = clipped(level - peers_level, -LAG_MAX, LAG_MAX)
+        past_lag = clipped(level - _with_slack(past_level, slack), -LAG_MAX, LAG_MAX)
 
-        def sum_of_requests(values: Floats | float) -> Floats:
-            weighted = np.where(np.isnan(lag), 0.0, values * evidence[Sum.TIMED])
-            return np.bincount(server, weighted, len(group)).astype(np.float64, copy=False)
-
-        timed = sum_of_requests(1.0)
+        weights = evidence[Sum.TIMED]
+        weighted = np.array([weights, peers_level * weights, lag * weights, past_lag * weights])
+        sums = sums_by(server, np.where(np.isnan(lag), 0.0, weighted), len(group))
+        timed = sums[0]
+        mean_peers_level, mean_lag, mean_past_lag = sums[1:] / (timed + TINY)
         return Comparison(
             totals=totals,
             requests=counts[Sum.REQUESTS],
             bad=counts[BY_SYMPTOM],
-            peers_share=np.maximum(expected_bad / (counts[Sum.REQUESTS] + TINY), overall.share).clip(0.0, 1.0),
+            peers_share=clipped(np.maximum(expected_bad / (counts[Sum.REQUESTS] + TINY), overall.share), 0.0, 1.0),
             share_doubt=1.0 / (overall.requests + 2.0),  # Laplace's rule of succession
             timed=timed,
-            peers_level=sum_of_requests(peers_level) / (timed + TINY),
-            lag=sum_of_requests(lag) / (timed + TINY),
-            past_lag=sum_of_requests(past_lag) / (timed + TINY),
+            peers_level=mean_peers_level,
+            lag=mean_lag,
+            past_lag=mean_past_lag,
         )
 
     def learn(self, learning: Floats, kept: Floats) -> None:
@@ -189,6 +208,8 @@ class References:
 
     def _broken_routes(self, wholes: Indices) -> Bools:
         """Return whether each route fails at all servers, at present and in the latest interval together."""
+        if len(wholes) == len(self._keys):  # the source has no routes
+            return np.zeros(len(self._route_starts), np.bool_)
         present = self._memories[_PRESENT]
         failed = present[FAILURES].sum(axis=0) + self._latest[FAILURES].sum(axis=0)
         failed[wholes] = 0.0
@@ -206,19 +227,25 @@ class References:
         self._memories[_PRESENT] *= np.exp(-passed)
         self._memories[_PRESENT] += self._latest
 
-    def _reference(self, cells: Indices, remembered: Floats, trust: Floats) -> _Reference:
-        """Return what the peers of these cells did. `remembered` has the requests of every cell."""
-        others = self._peers_of(cells)
+    def _reference(self, others: _Peers, remembered: Floats, trust: Floats) -> _Reference:
+        """Return what these peers did. `remembered` has the requests of every cell."""
         peers = others.sums(self._memories, trust[self._server[others.members]])
         shares = peers[:, BY_SYMPTOM] / np.maximum(peers[:, Sum.REQUESTS, None], WEIGHT_MIN)
-        present = _levels(peers[_PRESENT, _DURATIONS])
-        past = _levels(peers[_PAST, _DURATIONS])
+        present, past = _levels(peers[:, _DURATIONS])
         return _Reference(
             requests=others.sums(remembered),
             share=np.maximum(shares[_PRESENT], shares[_PAST]),
             present_level=np.where(np.isnan(present), past, present),
             past_level=np.where(np.isnan(past), present, past),
         )
+
+    def _layout(self, group: Indices, server: Indices, route: Indices) -> _Layout:
+        """Find the cells of these pairs. Each interval asks twice, and counters always ask for the same ones."""
+        key = (group.tobytes(), server.tobytes(), route.tobytes())
+        if key not in self._last_layout:
+            cells, wholes = self._cells(group, server, route)
+            self._last_layout = {key: _Layout(cells, wholes, self._peers_of(np.concatenate([cells, wholes])))}
+        return self._last_layout[key]
 
     def _peers_of(self, cells: Indices) -> _Peers:
         """Return the cells on the same routes as these. A short interval has only a few of all routes."""
@@ -256,6 +283,7 @@ class References:
 
     def _arrange(self, keys: Indices, memories: Floats) -> None:
         is_first = np.diff(keys >> _BITS, prepend=-1) > 0
+        self._last_layout = {}
         self._keys = keys
         self._memories = np.ascontiguousarray(memories)
         self._server = keys & ((1 << _BITS) - 1)
@@ -265,7 +293,7 @@ class References:
 
 def _without_failures(sums: Floats, pairs: Bools) -> Floats:
     """Return the sums of an interval without the failed requests of these pairs."""
-    if not pairs.any():
+    if not has_any(pairs):
         return sums
     sums = sums.copy()
     sums[Sum.REQUESTS, pairs] = np.maximum(sums[Sum.REQUESTS, pairs] - sums[FAILURES, pairs].sum(axis=0), 0.0)
@@ -280,4 +308,4 @@ def _levels(durations: Floats) -> Floats:
 
 
 def _with_slack(levels: Floats, slack: Floats) -> Floats:
-    return np.asarray(np.log(np.exp(levels) + np.exp(slack)))
+    return np.asarray(np.log(np.exp(levels) + slack))

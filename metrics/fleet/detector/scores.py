@@ -58,7 +58,7 @@ class Evidence(NamedTuple):
 
 
 class Scores(PerServerArrays):
-    """The current attempts; every array is [TESTS, H, N].
+    """The current attempts; every array is [TESTS, H, N]. Where a score is 0, the sums have no meaning.
 
     Attributes:
         nats: the scores.

@@ -1,13 +1,16 @@
 """Keeps arrays that have an entry for each server, and adds them up by server or over peers."""
 
 import copy
+from functools import lru_cache
 from typing import Self
 
 import numpy as np
+from numpy.typing import NDArray
 
 from metrics.fleet.positions import rearranged
 from metrics.fleet.statistics import TINY
 from metrics.observation import Bools, Floats, Indices
+from metrics.small_arrays import has_any
 
 
 class PerServerArrays:
@@ -65,12 +68,20 @@ class FadingMean(PerServerArrays):
         return self.total / (self.weight + TINY)
 
 
-def sums_by(key: Indices, values: Floats, keys: int) -> Floats:
+def sums_by(key: NDArray[np.integer], values: Floats | Bools, keys: int) -> Floats:
     """float64[rows, keys], the sums of the columns of float64[rows, n] that have each key."""
-    cells = key + keys * np.arange(len(values))[:, None]
-    return np.bincount(cells.ravel(), values.ravel(), keys * len(values)).reshape(-1, keys).astype(float, copy=False)
+    rows = len(values)
+    cells = key + _row_starts(rows, keys)
+    return np.bincount(cells.ravel(), values.ravel(), keys * rows).reshape(rows, keys).astype(float, copy=False)
 
 
 def sums_of_peers(values: Floats, group: Indices) -> Floats:
     """float64[rows, N], for each server the sums of the values of the others in its group."""
+    if not has_any(group):  # unlike `sum`, this rounds as `sums_by` does
+        return np.maximum(values.cumsum(axis=1)[:, -1:] - values, 0.0)
     return np.maximum(sums_by(group, values, int(group.max()) + 1).take(group, axis=1) - values, 0.0)
+
+
+@lru_cache(maxsize=64)
+def _row_starts(rows: int, columns: int) -> Indices:
+    return columns * np.arange(rows)[:, None]

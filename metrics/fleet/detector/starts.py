@@ -9,6 +9,7 @@ import numpy as np
 from metrics.fleet.detector.server_state import PerServerArrays
 from metrics.fleet.statistics import group_sizes, sum_of_others
 from metrics.observation import Bools, Floats, Indices, PerNode
+from metrics.small_arrays import has_any
 
 PAUSE_S = 15.0  # the shortest pause that shows a restart
 MISSED_MIN = 12.0  # requests that the server must have missed in it, by its own past and by its peers' traffic
@@ -38,9 +39,10 @@ class Starts(PerServerArrays):
 
     def add(self, seconds: float, requests: Floats, group: Indices) -> Bools:
         """Take in the requests of an interval, float64[N], and return the servers that are back from a long pause."""
-        has_requests = requests > 0.0
-        is_back = has_requests & self.is_paused()
-        self.note_pause(is_back, ended_s_ago=0.0)
+        is_back = (requests > 0.0) & (self.idle_s >= PAUSE_S)
+        if has_any(is_back):
+            is_back &= self.is_paused()
+            self.note_pause(is_back, ended_s_ago=0.0)
         self.count(seconds, requests, group)
         return is_back
 
@@ -50,7 +52,7 @@ class Starts(PerServerArrays):
         self._observed_s += seconds
         self._requests += requests
         is_idle = ~(requests > 0.0)
-        if is_idle.any():
+        if has_any(is_idle):
             at_a_peer = sum_of_others(requests, group) / self.serving_peers(group)
             self.missed += np.where(group_sizes(group) > 1, at_a_peer, MISSED_MIN)
             self.idle_s += seconds
@@ -79,7 +81,7 @@ class Starts(PerServerArrays):
 
     def note_refusals(self, in_a_row: Floats, s_ago: PerNode = 0.0) -> None:
         """Note how many requests in a row each server has refused, float64[N]."""
-        if (has_restarted := in_a_row >= REFUSED_MIN).any():
+        if has_any(has_restarted := in_a_row >= REFUSED_MIN):
             self.note_start(has_restarted, np.broadcast_to(s_ago, len(in_a_row))[has_restarted])
 
     def note_start(self, servers: Indices | Bools, s_ago: PerNode = 0.0) -> None:

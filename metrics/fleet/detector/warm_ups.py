@@ -16,6 +16,7 @@ from metrics.fleet.detector.hypotheses import SLOW_TIMES
 from metrics.fleet.detector.server_state import FadingMean, PerServerArrays
 from metrics.fleet.statistics import TINY, group_quantile
 from metrics.observation import Bools, Floats, Indices, PerNode
+from metrics.small_arrays import has_all, has_any
 
 WARM_UP_S = 180.0  # if it is neither configured nor known from earlier starts
 TREND_S = 180.0  # the length of the two periods that are compared
@@ -73,7 +74,7 @@ class WarmUps(PerServerArrays):
 
         settle_s = np.maximum(self._warm_up_s, SETTLE_S)
         self._is_younger = up_s < settle_s
-        if self._is_younger.any():
+        if has_any(self._is_younger):
             self._is_younger &= is_younger(up_s, group, is_active)
         age_s = up_s + self.spent_s
         self.may_be_cold = is_active & self._is_younger & (up_s > 0.0) & (age_s < settle_s) & (self._warm_up_s > 0.0)
@@ -81,11 +82,12 @@ class WarmUps(PerServerArrays):
         self._behind_peers.file_by_age(self.may_be_cold, age_s)
         self._behind_past.file_by_age(self.may_be_cold, age_s)
         # A server that was taken out after its warm-up may be repaired, so its next start is a new one.
-        self._behind_peers.present.forget(~is_active & (age_s >= self._warm_up_s))
+        if not has_all(is_active):
+            self._behind_peers.present.forget(~is_active & (age_s >= self._warm_up_s))
 
     def remaining_s(self, warm_up_s: PerNode) -> PerNode:
         """Return the warm-up that each server gets after its latest start."""
-        return np.maximum(warm_up_s - self.spent_s, 0.0) if self.spent_s.any() else warm_up_s
+        return np.maximum(warm_up_s - self.spent_s, 0.0) if has_any(self.spent_s) else warm_up_s
 
     def explains_slowness(self, server: int, group: Indices, *, is_like_cold_cache: bool) -> bool:
         """Whether the start of a server that `may_be_cold` explains its slowness, apart from its warm-up."""
@@ -125,7 +127,8 @@ class _LagsByAge(PerServerArrays):
         self._unfiled.add(lag * timed, timed)
 
     def file_by_age(self, is_young: Bools, age_s: Floats) -> None:
-        if (servers := np.flatnonzero(is_young & (age_s < SETTLE_S))).size:
+        if has_any(is_young):
+            servers = np.flatnonzero(is_young & (age_s < SETTLE_S))
             steps = (age_s[servers] / AGE_STEP_S).astype(np.intp)
             self._timed[steps, servers] += self._unfiled.weight[servers]
             self._total[steps, servers] += self._unfiled.total[servers]

@@ -6,10 +6,10 @@ whether an action has helped.
 
 import math
 from collections.abc import Callable, Mapping
-from dataclasses import replace
 
 import numpy as np
 
+from metrics.copies import changed
 from metrics.fleet.activity import WINDOWS_S
 from metrics.fleet.detector.early_signs import early_signs
 from metrics.fleet.detector.signals import (
@@ -37,6 +37,7 @@ from metrics.fleet.requests.table import Bools, Integers, Requests
 from metrics.fleet.statistics import sum_of_others
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Floats, PerNode, ProvenFaults, RequestCounts, Traffic
+from metrics.small_arrays import has_any
 
 SLOW_REQUESTS = "slow requests"  # the name of a signal
 TAKEN_OVER = 0.75  # share of a group's requests
@@ -149,7 +150,7 @@ class LogJudge:
 
         None until there has been such a server.
         """
-        if not (self._rejected_s > -math.inf).any():
+        if not has_any(self._rejected_s > -math.inf):
             return None
         rejected, tries = (self.windows[:, row] for row in (Tally.REJECTED, Tally.TRIES))
         bad = unusual_rejections(rejected, tries, self._servers.group.astype(np.intp)) * self._has_rejected()
@@ -190,10 +191,10 @@ class LogJudge:
         suspicion = np.where(self._servers.partly, 1.0, self._model.detector.suspicion())
         if counts.in_doubt is not None:
             is_slow = self._servers.partly & self._model.detector.looks_slow_again()
-            counts = replace(counts, in_doubt=np.where(by_model, is_slow, counts.in_doubt))
-        return replace(
+            counts = changed(counts, in_doubt=np.where(by_model, is_slow, counts.in_doubt))
+        return changed(
             _with_older_requests(self._without_single_clients(counts), self._is_displaced),
-            proven=ProvenFaults(*proven) if proven.any() else None,
+            proven=ProvenFaults(*proven) if has_any(proven) else None,
             excess_max=np.where(
                 by_model, UNPROVEN_MAX * suspicion, np.inf if counts.excess_max is None else counts.excess_max
             ),
@@ -211,6 +212,8 @@ class LogJudge:
 
     def slower_servers(self) -> dict[int, str]:
         """The figures of the servers that are slower than their peers beyond chance, even if that is no fault."""
+        if not self._model.detector.recent_lags.may_have_slower:
+            return {}
         sums = self.windows[-1, [Tally.BUSY_S, Tally.TRIES]]
         took_s, tries = (np.array([own, sum_of_others(own, self._servers.group)]) for own in sums)
         means_ms = 1000.0 * took_s / np.where(tries > 0.0, tries, np.nan)
@@ -251,7 +254,7 @@ class LogJudge:
         """A signal by which no single client decides the probation of a server."""
         by_client = self.windows[:, Tally.SLOW_BY_CLIENT if counts.kpi == SLOW_RATIO else Tally.FAILED_BY_CLIENT]
         on_probation = self._isolated_s >= self._at_s - LONGEST_WINDOWS * WINDOWS_S[-1]
-        return replace(counts, bad=np.maximum(counts.bad - by_client * on_probation, 0.0))
+        return changed(counts, bad=np.maximum(counts.bad - by_client * on_probation, 0.0))
 
     def _has_rejected(self) -> Bools:
         return self._rejected_s > self._at_s - WINDOWS_S[-1]
@@ -260,6 +263,8 @@ class LogJudge:
         """bool[N], the servers whose requests a peer has attracted with its quick errors or rejections."""
         tries, group = self.windows[0, Tally.TRIES], self._servers.group
         is_failing = np.zeros(len(tries), np.bool_)
+        if not self._faults:
+            return is_failing
         is_failing[[own.server for own in self._faults if _SIGNALS.get(own.kind, ERRORS) == ERRORS]] = True
         is_taken_over = np.bincount(group, tries * is_failing) > TAKEN_OVER * np.bincount(group, tries)
         return np.asarray(is_taken_over[group] & ~is_failing & self._servers.serving)
@@ -267,10 +272,10 @@ class LogJudge:
 
 def _with_older_requests(counts: RequestCounts, servers: Bools) -> RequestCounts:
     """The counts in which each empty window of these servers has the requests of the next longer one."""
-    if not (counts.counts_requests and servers.any()):
+    if not (counts.counts_requests and has_any(servers)):
         return counts
     bad, total = counts.bad.copy(), counts.of.copy()
     for window in reversed(range(len(total) - 1)):
         is_empty = servers & ~(total[window] > 0.0)
         bad[window, is_empty], total[window, is_empty] = bad[window + 1, is_empty], total[window + 1, is_empty]
-    return replace(counts, bad=bad, of=total)
+    return changed(counts, bad=bad, of=total)

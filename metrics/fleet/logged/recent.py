@@ -8,6 +8,7 @@ from metrics.fleet.activity import WINDOWS_S
 from metrics.fleet.positions import rearranged
 from metrics.fleet.requests.table import NO_ANSWER, Answer, Bools, Indices, Requests, answers_of
 from metrics.observation import Floats
+from metrics.small_arrays import clipped, has_any
 
 JITTER_S = 0.5  # by which a reading may be early or late
 SUMMED_S = tuple(window_s - JITTER_S for window_s in WINDOWS_S)  # the readings that are younger are in each window
@@ -94,11 +95,11 @@ class OpenRequests:
         passed, self._at_s = min(max(int(at_s) - self._at_s, 0), instants), int(at_s)
         self._open = np.vstack([np.zeros((passed, servers)), self._open[: instants - passed]])
         end_s = requests.at_s
-        if not (end_s % 1.0).any():  # every request would seem to end at an instant
+        if not has_any(end_s % 1.0):  # every request would seem to end at an instant
             end_s = end_s + np.arange(1, len(end_s) + 1) * _GOLDEN % 1.0
         took_s = np.fmax(requests.took_ms, 0.0) / 1000.0 * (answers_of(requests.status) != Answer.UPGRADED)
         ages = self._at_s - end_s, self._at_s - end_s + took_s
-        first, end = (np.clip(np.ceil(age), 0, instants).astype(np.intp) * servers + requests.server for age in ages)
+        first, end = (clipped(np.ceil(age), 0, instants).astype(np.intp) * servers + requests.server for age in ages)
         changes = np.bincount(first, minlength=(instants + 1) * servers)
         changes -= np.bincount(end, minlength=(instants + 1) * servers)
         self._open += changes.reshape(instants + 1, servers).cumsum(axis=0)[:-1]

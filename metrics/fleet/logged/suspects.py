@@ -19,6 +19,7 @@ from metrics.fleet.requests.table import Bools
 from metrics.fleet.statistics import sum_of_others
 from metrics.number_text import percent
 from metrics.observation import Floats
+from metrics.small_arrays import has_any
 
 STARVED_SHARE = 0.25  # of the requests that its weight stands for
 SPREAD_S = 5.0  # for which the evidence must have grown, so that it is no single hiccup
@@ -53,7 +54,7 @@ def suspects(model: RequestModel, servers: LoggedServers, windows: Floats) -> di
     """The suspects by index. `windows` are those of `LogJudge`."""
     detector, found = model.detector, dict[int, Suspect]()
     is_suspect = detector.is_suspect & ~detector.is_proven & servers.serving & ~servers.partly
-    if not is_suspect.any():
+    if not has_any(is_suspect):
         return found
     is_starved = _starved(servers, windows)
     for hypothesis, index in np.argwhere(is_suspect).tolist():

@@ -19,6 +19,7 @@ from metrics.fleet.requests.table import (
     shifted,
     stable_order,
 )
+from metrics.small_arrays import has_all
 
 PROXY_SHARE = 0.25  # of the peers' requests, from which a client stands for many, like a proxy or a load test
 PROXY_SAMPLE = 16  # requests of each peer that show this
@@ -56,7 +57,7 @@ class RepeatedClients(PerServerArrays):
             if (same := np.flatnonzero(is_same)).size:
                 runs = run_starts(sender[same], server[same])  # behind a proxy, a server has a single run
                 is_proxy = _is_proxy(sender[same[runs]], server[same[runs]], group, latest, bits)
-                if not is_proxy.all():
+                if not has_all(is_proxy):
                     is_repeated[rows[same]] |= ~is_proxy.repeat(np.diff(runs, append=len(same)))
         return is_repeated
 

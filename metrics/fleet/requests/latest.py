@@ -10,6 +10,7 @@ from metrics.fleet.detector.server_state import PerServerArrays
 from metrics.fleet.requests.faults import ALL_ROUTES, KINDS, Fault, FaultKind
 from metrics.fleet.requests.table import Bools, ByServer, Indices, Integers, Requests
 from metrics.observation import Floats
+from metrics.small_arrays import has_any
 
 KEPT = 64  # requests of each server
 KNOWN_REQUESTS = 32  # of a server, which show how often it gets one
@@ -53,7 +54,7 @@ class LatestRequests(PerServerArrays):
     def overdue(self, at_s: float, servers: Bools, group: Indices) -> Bools:
         """Which of these servers have not answered for much longer than ever lately, bool[N]."""
         is_overdue = servers & (self.count > KNOWN_REQUESTS) & (at_s - self.last_s >= 1.0)
-        if is_overdue.any():  # the mean pause rules out most servers, and needs no sorting
+        if has_any(is_overdue):  # the mean pause rules out most servers, and needs no sorting
             oldest_s = self._at_s[np.maximum(self.count, KEPT) % KEPT, np.arange(len(group))]
             is_overdue &= at_s - self.last_s > OVERDUE_TIMES * (self.last_s - oldest_s) / KEPT
         if not (silent := np.flatnonzero(is_overdue)).size:

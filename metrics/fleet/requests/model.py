@@ -20,6 +20,7 @@ from metrics.fleet.requests.latest import LatestRequests
 from metrics.fleet.requests.pauses import Pauses
 from metrics.fleet.requests.table import NO_ANSWER, Answer, Bools, ByServer, Indices, Integers, Requests, answers_of
 from metrics.observation import Floats, PerNode
+from metrics.small_arrays import has_any
 
 CLEARLY_SLOW_TIMES = 2.5  # the peers' usual duration, which few of their own requests exceed
 REFUSED_MS = 1000.0  # a try that fails sooner without an answer found no process
@@ -210,7 +211,7 @@ class RequestModel:
         """
         detector = self.detector
         ended = list[Fault]()
-        if not self._open and not detector.is_proven.any():
+        if not self._open and not has_any(detector.is_proven):
             return ended
         proven = {
             (server, Symptom(detector.hypotheses.symptom[row])): row

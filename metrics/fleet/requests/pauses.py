@@ -7,6 +7,7 @@ from metrics.fleet.detector.starts import PAUSE_S, Starts
 from metrics.fleet.detector.stops import STOP_MIN_S, WAITING_MIN
 from metrics.fleet.requests.table import NETWORK_BITS, Bools, ByServer, Indices, Integers, Requests, shifted
 from metrics.observation import Floats
+from metrics.small_arrays import has_any
 
 BRIEF = 0.25  # of a stop: the most that the answer before it took, and the least that a request waited in it
 RELEASE = 0.5  # of a stop, within which its waiting requests are answered afterwards
@@ -70,7 +71,7 @@ class Pauses(PerServerArrays):
         """Count the requests of the same interval that each server has refused in a row."""
         earlier = self._refused.copy()
         self._refused[by_server.counts > 0] = 0.0
-        if not is_refused.any():
+        if not has_any(is_refused):
             return
         longest = np.zeros(len(earlier))
         s_ago = np.zeros(len(earlier))

@@ -11,6 +11,7 @@ from numpy.typing import NDArray
 
 from metrics.fleet.detector.interval import NO_ROUTE as NO_ROUTE  # noqa: PLC0414 - a value of `Requests.route`
 from metrics.observation import Floats
+from metrics.small_arrays import has_all
 
 Integers = NDArray[np.integer[Any]]
 Indices = NDArray[np.intp]
@@ -111,7 +112,7 @@ class Requests(Columns):
 
     def in_order(self) -> Indices | slice:
         """The row of each request, the oldest first."""
-        is_sorted = bool((self.at_s[1:] >= self.at_s[:-1]).all())
+        is_sorted = bool(has_all(self.at_s[1:] >= self.at_s[:-1]))
         return slice(None) if is_sorted else np.argsort(self.at_s, kind="stable")
 
 

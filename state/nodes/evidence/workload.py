@@ -22,6 +22,7 @@ from numpy.typing import NDArray
 from metrics.fleet.account import PATIENCE_S, SEEN_MIN
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import ANSWER_S, Bools, Floats, NodeId, PerNode, RequestCounts, Topology, columns_of
+from metrics.small_arrays import clipped, has_any, nan_as_zero
 from state.governor_inputs import NodeView
 from state.nodes.evidence import queueing
 from state.nodes.evidence.calm_periods import CalmPeriods, has_fewer_requests
@@ -130,8 +131,8 @@ class Workload:
         self._history.append(
             np.array([started, is_open, ended - errors, errors, mean_open, self._is_prompt], np.float32)
         )
-        age_s, quiet_s = np.nan_to_num(self._quiet[0]) + tick_s * np.isfinite(latest[_Row.OPEN]), self._quiet[1]
-        learned = self._usual + tick_s / np.clip(age_s, tick_s, max(USUAL_S, tick_s)) * (latest - self._usual)
+        age_s, quiet_s = nan_as_zero(self._quiet[0]) + tick_s * np.isfinite(latest[_Row.OPEN]), self._quiet[1]
+        learned = self._usual + tick_s / clipped(age_s, tick_s, max(USUAL_S, tick_s)) * (latest - self._usual)
         self._usual = np.where(np.isnan(learned), np.fmax(latest, self._usual), learned)
         usual_s = np.where((age_s >= USUAL_S) & (self._usual[_Row.ENDED] > 0.0), _duration_s(self._usual), np.nan)
         good_s = usual_s / np.maximum(1.0 - _error_share(self._usual), 1e-9)  # quick errors are no quiet level
@@ -146,6 +147,8 @@ class Workload:
             usual[_Row.ERRORS] - 1.0 / self._window_s, 0.0
         )  # a window may lack one by chance
         is_better = HARM_TIMES * _harm_s(self._latest) < _harm_s(usual)
+        if not (has_any(is_better) or has_any(calm.ticks)):
+            return
         calm.add(self._latest, is_better, self._latest[_Row.STARTED] > 0.0, group_of)
         for group in calm.have_lasted(_duration_s(calm.work), group_of, self._tick_s):
             nodes = np.flatnonzero(group_of == group)
@@ -457,6 +460,8 @@ def _latest_work(view: NodeView) -> tuple[Floats, Floats | None]:
         return np.full((len(Work._fields), len(view.active)), np.nan), None
     work = np.array([traffic.started, traffic.ended, traffic.errors, traffic.open])
     if service is None:
+        return work, traffic.waiting
+    if not (has_any(service.failed[0]) or has_any(service.queued)):
         return work, traffic.waiting
     service_of, known = view.topology.service_of, np.nan_to_num(work)
 

@@ -1,0 +1,32 @@
+"""Provides quicker equivalents of some numpy functions, for code that runs in every tick.
+
+With a few servers, the time goes into numpy's handling of arguments, not into arithmetic. `benchmarks/bench_ticks.py`
+measures a tick. Code that runs rarely should use numpy's own functions.
+"""
+
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+_Floats = NDArray[np.float64]
+
+
+def has_any(values: NDArray[Any] | np.bool_) -> bool:
+    """Return `values.any()`."""
+    return bool(np.count_nonzero(values))
+
+
+def has_all(values: NDArray[Any]) -> bool:
+    """Return `values.all()`."""
+    return int(np.count_nonzero(values)) == values.size
+
+
+def clipped(values: _Floats, lowest: _Floats | float, highest: _Floats | float) -> _Floats:
+    """Return `np.clip(values, lowest, highest)`."""
+    return np.minimum(np.maximum(values, lowest), highest)
+
+
+def nan_as_zero(values: _Floats) -> _Floats:
+    """Return `np.nan_to_num(values)`."""
+    return values.copy() if has_all(np.isfinite(values)) else np.nan_to_num(values)
