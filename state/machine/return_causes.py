@@ -64,13 +64,18 @@ class ReturnCause(StrEnum):
         is_needed=True,
         meaning="requests at the other servers have become clearly slower, or fail",
     )
+    # After a mere forecast, the first share of a probation may be enough, and lets a lower weight follow.
     PEER_LOST = Row(
         "peer_lost",
         "a peer has left, and the other servers may not have enough capacity",
         is_withdrawn=True,
+    )
+    NEEDED = Row("needed", "the other servers are about to become too busy", is_withdrawn=True)
+    STILL_NEEDED = Row(
+        "still_needed",
+        "its part of the requests on probation does not relieve the other servers enough",
         is_needed=True,
     )
-    NEEDED = Row("needed", "the other servers are about to become too busy", is_withdrawn=True, is_needed=True)
     OTHERS_BAD = Row("others_bad", "too few of the other servers are healthy")
     LOAD = Row(
         "load", "the other servers are too busy", meaning="the load gauge of the other servers is over its limit"

@@ -15,7 +15,7 @@ from controller.views.report.event_text import harm, journaled_verdict
 from state.journal.moves import ABANDONED, FAILED, Move, ServerStages, cause_of
 from state.journal.records import POLICY, Intent, IntentKind
 from state.machine.event import Event, EventKind
-from state.machine.return_causes import NEEDED_CAUSES, ReturnCause
+from state.machine.return_causes import ReturnCause
 from state.machine.server_machine import ISOLATED, STEPS, Stage, Trigger
 
 SUPERSEDED = "a later isolation has replaced it"  # the `return_reason` of a lower weight that was not enough
@@ -38,6 +38,7 @@ class Ending(StrEnum):
     ABANDONED = "abandoned"  # IACE gave up the latest step
 
 
+_SHORTAGES = (ReturnCause.OVERLOAD, ReturnCause.PEER_LOST, ReturnCause.NEEDED)
 # The ending that the cause of an isolation's last move is, whatever its verdict.
 _ENDINGS: Mapping[str, Ending] = {
     ReturnCause.OPERATOR: Ending.BY_OPERATOR,
@@ -155,7 +156,7 @@ class Isolation:
             return Ending.AT_BALANCER if end.at_s < self.steps[-1].until_s else Ending.TIME_LIMIT
         if self.helped is False:
             return Ending.HARMFUL if end.cause == ReturnCause.OVERLOAD else Ending.INEFFECTIVE
-        return Ending.NEEDED if end.cause in NEEDED_CAUSES else Ending.BY_IACE
+        return Ending.NEEDED if end.cause in _SHORTAGES else Ending.BY_IACE
 
     @property
     def node(self) -> str:

@@ -47,7 +47,7 @@ def carry_out(draft: Draft, returns: Iterable[EarlyReturn]) -> None:
         reason = cause.row.text.format_map(facts)
         if draft.state.stage_of(server) is Stage.PROBATION:
             if not draft.state.is_needed(server):
-                details = {"earned_share": 1.0, "reason": reason, "cause": cause.value, **facts}
+                details = {"earned_share": 1.0, "reason": reason, "cause": ReturnCause.STILL_NEEDED.value, **facts}
                 draft.record(EventKind.PROBATION_ADVANCED, node=server, **details)
             continue
         if cause.row.ends_zone_shift and record.zone in draft.state.zones:

@@ -41,11 +41,11 @@ def test_a_drain_that_helped_keeps_its_verdict_when_it_is_undone():
 
 
 def test_a_server_that_returns_for_a_lost_peer_stays_on_probation():
-    """It gets all of its requests at once, and keeps them after a restart of IACE."""
+    """A tenth is not enough for its peers, so it gets all of its requests, also after a restart of IACE."""
     governed = after_a_drain_that_helped(seed=4, workers=8)
     drain_peer(governed)
     assert governed.until(E.RESTORATION_INTENDED).data["cause"] == ReturnCause.PEER_LOST
-    governed.tick()
+    governed.tick(2)
     assert_full_weight_on_probation(governed)
     governed.restart()
     governed.tick()
@@ -62,5 +62,5 @@ def test_a_server_that_is_needed_during_its_probation_stays_on_it():
     assert_full_weight_on_probation(governed)
     (raised,) = governed.of(E.PROBATION_ADVANCED)
     assert "stays on probation: a peer has left" in sentence(raised)
-    assert governed.state.stage_record("web1").cause == ReturnCause.PEER_LOST
+    assert governed.state.stage_record("web1").cause == ReturnCause.STILL_NEEDED
     assert governed.state.nodes["web1"].earned_share is None
