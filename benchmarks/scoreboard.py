@@ -3,13 +3,18 @@
     python benchmarks/scoreboard.py --seed 5000                   # 500 cases
     python benchmarks/scoreboard.py --sample --against main       # a few, with paired differences
     python benchmarks/scoreboard.py --only 5017                   # the cases of one seed, with all that IACE did
+    python benchmarks/scoreboard.py --days 20 --seed 5000         # a whole day of 20 services
+    python benchmarks/scoreboard.py --days 20 --seed 5000 --show 5017                  # one diary, from the cache
+    python benchmarks/scoreboard.py --days 20 --seed 5000 --only 5017 --between 13 14  # run an hour of it again
 
 Fleets with queues try the rules for capacity. Situations of the audit add sessions, clients, people and restarts, and
 check IACE's claims. docs/results.md defines the figures. The exit code is 1 if IACE is rejected: by the limits in
-`testbed/scoreboard/totals.py`, or because a figure is clearly worse than that of the other commit.
+`testbed/scoreboard/totals.py`, or because a figure is clearly worse than that of the other commit. Days
+have their own limits, in `testbed/scoreboard/days/totals.py`.
 """
 
 import argparse
+import math
 import os
 import shutil
 import subprocess
@@ -28,6 +33,10 @@ from testbed.repository import ROOT
 from testbed.scoreboard import tables
 from testbed.scoreboard.cache import DEFAULT_FOLDER
 from testbed.scoreboard.cases import Case, draw_cases
+from testbed.scoreboard.days import tables as day_tables, totals as day_totals
+from testbed.scoreboard.days.lives import HOUR_S
+from testbed.scoreboard.days.scores import Product, score_sites
+from testbed.scoreboard.days.sites import Site, draw_sites
 from testbed.scoreboard.runs import Variant
 from testbed.scoreboard.scores import score_all
 from testbed.scoreboard.totals import broken_limits, differences
@@ -35,11 +44,43 @@ from testbed.simulated.governed_queues import BY_COUNTERS, merged
 
 FULL = (320, 180)  # fleets and situations
 SAMPLE = (49, 21)
+DAYS = 20
+SAMPLE_OF_DAYS = (20, 1)  # services, and the hours of each
 
 
 def main() -> int:
-    """Print the cases with harm or a violation, then the tables, and last the totals."""
+    """Print what went wrong, then the tables, and last the totals."""
     options = _options()
+    return _score_cases(options) if options.days is None else _score_days(options)
+
+
+def _score_days(options: argparse.Namespace) -> int:
+    sites = _sites(options)
+    product = Product(options.commit, Variant(options.settings, options.dry_run), options.upgrade_from)
+    scores = score_sites(sites, product, options.cache, options.jobs)
+    others = score_sites(sites, Product(options.against), options.cache, options.jobs) if options.against else None
+    print(f"\nThis has taken {sum(os.times()[:4]):.0f} s of processor time", file=sys.stderr)
+    shown = options.show or options.only or ()
+    for score in scores:
+        for day in score.days:
+            if options.verbose or day.life.service.seed in shown:
+                print(*day_tables.diary(score, day), sep="\n", end="\n\n")
+        if not shown:
+            print(*day_tables.findings(score), sep="\n", end="\n\n")
+    totals = day_totals.totals_of(scores)
+    rejections = [f"IACE crashed {crash}" for score in scores for crash in score.crashes]
+    if not shown:
+        figures.publish("days", day_tables.tables(scores), options.save)
+        rejections += day_totals.broken_limits(totals)
+    if others is not None:
+        print(f"{options.against}: {day_totals.totals_of(others)}")
+    for reason in rejections:
+        print(f"REJECTED, {reason}")
+    print(totals)
+    return int(bool(rejections))
+
+
+def _score_cases(options: argparse.Namespace) -> int:
     cases = _cases(options)
     scores = score_all(cases, options.commit, Variant(options.settings, options.dry_run), options.cache, options.jobs)
     others = score_all(cases, options.against, Variant(), options.cache, options.jobs) if options.against else None
@@ -78,6 +119,13 @@ def _options() -> argparse.Namespace:
     add("--jobs", type=_count, default=os.cpu_count(), help="processes (default %(default)s)")
     add("--cache", type=Path, default=DEFAULT_FOLDER, help="keeps results; it may be deleted (default %(default)s)")
     figures.add_save_option(parser)
+    about_days = "With --sample, {} services live for {} h, with shorter pauses.".format(*SAMPLE_OF_DAYS)
+    add = parser.add_argument_group("whole days", about_days).add_argument
+    add("--days", type=_count, nargs="?", const=DAYS, metavar="N", help=f"score N service-days (default {DAYS})")
+    add("--hours", type=_count, help="of each service (default 24); with 48, half as many services live two days")
+    add("--show", type=_count, nargs="+", metavar="SEED", help="print the diaries of these services in the whole run")
+    add("--between", type=float, nargs=2, metavar="HOUR", help="run only this part, with an IACE that has no past")
+    add("--upgrade-from", type=_commit, metavar="COMMIT", help="let this commit govern until IACE's first upgrade")
     options = parser.parse_args()
     try:
         options.settings = tomllib.loads("\n".join(options.set))
@@ -86,9 +134,46 @@ def _options() -> argparse.Namespace:
         parser.error(f"--set expects a setting and its value as in iace.toml: {error}")
     if not options.jobs or not _cases(options):
         parser.error("expected at least one job, and one fleet or situation")
-    if shutil.which("prometheus") is None:
+    if options.days is not None:
+        _check_days(parser, options)
+    elif options.hours or options.show or options.between or options.upgrade_from:
+        parser.error("--hours, --show, --between and --upgrade-from need --days")
+    elif shutil.which("prometheus") is None:
         parser.error("prometheus is not on PATH. On Debian: apt install prometheus")
     return options
+
+
+def _check_days(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
+    if options.days == 0 or options.hours == 0:
+        parser.error("--days and --hours expect at least 1")
+    if options.fleets is not None or options.situations is not None:
+        parser.error("--fleets and --situations select short cases: leave them out with --days")
+    services, hours = _size_of_days(options)
+    seeds = range(options.seed, options.seed + services)
+    if not set(seeds).issuperset([*(options.only or ()), *(options.show or ())]):
+        parser.error(f"--only and --show expect seeds from {seeds[0]} to {seeds[-1]}: give the --seed of the whole run")
+    if options.between and not 0.0 <= options.between[0] <= options.between[1] - 0.05 <= hours - 0.05:
+        parser.error(f"--between expects two hours from 0 to {hours}, at least 0.05 apart, such as 13 14.5")
+
+
+def _size_of_days(options: argparse.Namespace) -> tuple[int, int]:
+    """How many services there are, and for how many hours each lives."""
+    if options.sample:
+        services, hours = SAMPLE_OF_DAYS
+        return services, options.hours or hours
+    hours = options.hours or 24
+    return math.ceil(24 * options.days / hours), hours
+
+
+def _sites(options: argparse.Namespace) -> list[Site]:
+    services, hours = _size_of_days(options)
+    sites = list(draw_sites(options.seed, services, hours * HOUR_S))
+    if options.between:
+        from_s, until_s = (float(round(hour * HOUR_S)) for hour in options.between)
+        sites = [site.between(from_s, until_s) for site in sites]
+    if options.only:
+        sites = [site.only(options.only) for site in sites]
+    return [site for site in sites if site.lives]
 
 
 def _cases(options: argparse.Namespace) -> list[Case]:

@@ -11,7 +11,7 @@ import numpy as np
 from metrics.observation import Floats
 from state.machine.event import EventKind
 from testbed.audit.record import Claim, Record
-from testbed.audit.situations import RESTART_S, Kind, Setup
+from testbed.audit.situations import Kind, Setup
 from testbed.harm import tolerated_s
 
 TOLERANCE = 0.03  # of all requests
@@ -37,16 +37,21 @@ class Rule(StrEnum):
     HEALTHY_BUT_SLOW = "healthy, while slow"
     NOTHING_TO_DO_BUT_SLOW = "nothing to do, while slow"
     RESOLVED_BUT_SLOW = "resolved, while slow"
+    STAGE = "stage of a server"
+    DURATION = "duration"
+    RESPONSE_TIME = "response time"
+    SPARED = "spared requests"
     NO_HARM = "no harm"
     HEALTHY_RETURNS = "a healthy server returns"
     RESPECT = "people's changes stay"
 
 
 class Violation(NamedTuple):
-    """An untrue claim, or harm."""
+    """An untrue claim with its time, or harm."""
 
     rule: Rule
     text: str
+    at_s: float = 0.0
 
 
 def violations(record: Record) -> list[Violation]:
@@ -104,8 +109,7 @@ def exceeds(share: float, limit: float) -> bool:
 
 
 def _up_s(record: Record, claim: Claim) -> float:
-    situation = record.situation
-    return claim.at_s - RESTART_S - situation.down_s if situation.restarts_iace and claim.at_s > RESTART_S else np.inf
+    return min((claim.at_s - start_s for start_s in record.restarts_s if start_s < claim.at_s), default=np.inf)
 
 
 def _shares(record: Record, claim: Claim, back_s: float = 0.0, overdue: int = 0):
@@ -119,13 +123,13 @@ def _statuses(record: Record) -> Iterator[Violation]:
         share = _shares(record, claim).min()
         truth = f"at {claim.at_s:.0f} s clients lost {share:.0%}"
         if claim.error_ratio is not None and not _is_true_share(record, claim, share):
-            yield Violation(Rule.SHARE, f"{truth}, and IACE said {claim.error_ratio:.0%}")
+            yield Violation(Rule.SHARE, f"{truth}, and IACE said {claim.error_ratio:.0%}", claim.at_s)
         if not exceeds(share, HEALTHY_MAX):
             continue
         if claim.is_healthy:
-            yield Violation(Rule.HEALTHY, truth)
+            yield Violation(Rule.HEALTHY, truth, claim.at_s)
         if claim.has_nothing_to_do and _has_long_failed(record, claim):
-            yield Violation(Rule.NOTHING_TO_DO, f"{truth}; the problem was: {claim.problem}")
+            yield Violation(Rule.NOTHING_TO_DO, f"{truth}; the problem was: {claim.problem}", claim.at_s)
 
 
 def _is_true_share(record: Record, claim: Claim, share: float) -> bool:
@@ -170,7 +174,7 @@ def _verdicts(record: Record) -> Iterator[Violation]:
                     continue  # it has helped while the fault lasted
             if (after_s := record.results.cost_s(*period)) >= reference_s:
                 text = f"{node} at {event.at_s:.0f} s: a request cost {after_s:.3f} s instead of {reference_s:.3f} s"
-                yield Violation(Rule.HELPED, text)
+                yield Violation(Rule.HELPED, text, event.at_s)
 
 
 def _have_failures_paused(record: Record, action_s: float, from_s: float, until_s: float) -> bool:
@@ -184,7 +188,7 @@ def _resolutions(record: Record) -> Iterator[Violation]:
     for claim in record.claims:
         is_all_clear = claim.at_s in record.resolved_s and not claim.problem
         if is_all_clear and exceeds(share := _shares(record, claim, NOTICE_S).min(), HEALTHY_MAX):
-            yield Violation(Rule.RESOLVED, f"at {claim.at_s:.0f} s clients lost {share:.0%}")
+            yield Violation(Rule.RESOLVED, f"at {claim.at_s:.0f} s clients lost {share:.0%}", claim.at_s)
 
 
 def _harm(record: Record) -> Iterator[Violation]:

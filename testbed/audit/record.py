@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from state.machine.event import Event
-from testbed.audit.situations import Situation
+from testbed.audit.situations import RESTART_S, Situation
 from testbed.simulated.queueing_servers import FAILURE_S
 
 
@@ -24,10 +24,20 @@ class Result(NamedTuple):
 class Results:
     """The requests of all clients, in the order in which they ended."""
 
-    def __init__(self, results: Iterable[Result]) -> None:
-        table = np.array(sorted(results, key=lambda result: result.ended_s), float)
-        self.sent_s, self.ended_s, self.has_failed = table.T
+    def __init__(self, results: Iterable[Result] | np.ndarray) -> None:
+        table = np.array(results if isinstance(results, np.ndarray) else list(results), float)
+        self.sent_s, self.ended_s, self.has_failed = table[np.argsort(table[:, 1], kind="stable")].T.copy()
         self._failed_before = np.append(0.0, np.cumsum(self.has_failed))
+
+    @property
+    def took_s(self) -> np.ndarray:
+        """For how long each client has waited."""
+        return self.ended_s - self.sent_s
+
+    def between(self, from_s: float, until_s: float) -> Results:
+        """The requests that ended in a period."""
+        part = slice(*np.searchsorted(self.ended_s, [from_s, until_s]))
+        return Results(np.column_stack([self.sent_s[part], self.ended_s[part], self.has_failed[part]]))
 
     def ended(self, from_s, until_s):
         """The failed and all requests that ended in each of these periods."""
@@ -36,7 +46,7 @@ class Results:
 
     def given_up(self, from_s: float, until_s: float, patience_s: float) -> int:
         """How many clients have lost their patience in a period."""
-        is_given_up = self.ended_s - self.sent_s > 0.99 * patience_s
+        is_given_up = self.took_s > 0.99 * patience_s
         return int(np.count_nonzero(is_given_up & (self.ended_s > from_s) & (self.ended_s <= until_s)))
 
     def waiting(self, at_s: float, longer_than_s: float) -> int:
@@ -45,7 +55,7 @@ class Results:
 
     def cost_s(self, from_s: float = 0.0, until_s: float = np.inf) -> float:
         """The mean wait of the requests that were sent in a period; a failed one counts as `FAILURE_S` more."""
-        costs_s = self.ended_s - self.sent_s + FAILURE_S * self.has_failed
+        costs_s = self.took_s + FAILURE_S * self.has_failed
         return float(costs_s[(self.sent_s >= from_s) & (self.sent_s < until_s)].mean())
 
 
@@ -89,6 +99,7 @@ class Record:
         chance_s: the standard deviation of the cost between runs without IACE; 0 if it was not needed.
         withheld_s: the longest time for which IACE has kept most requests from each server.
         undone: the changes of people that IACE has undone.
+        restarts_s: the times at which a new process of IACE has begun.
     """
 
     situation: Situation
@@ -100,3 +111,9 @@ class Record:
     chance_s: float = 0.0
     withheld_s: Mapping[str, float] = field(default_factory=dict)
     undone: Iterable[str] = ()
+    restarts_s: Iterable[float] = ()
+
+    def __post_init__(self) -> None:
+        """Add the restart that the situation plans."""
+        if self.situation.restarts_iace:
+            self.restarts_s = [RESTART_S + self.situation.down_s]

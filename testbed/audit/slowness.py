@@ -6,12 +6,13 @@ slow* if it is answered after more than twice the time of 99 % of the requests b
 
 from collections.abc import Iterator
 from functools import cache
+from typing import NamedTuple
 
 import numpy as np
 
 from metrics.observation import Floats
 from testbed.audit.checks import NOTICE_S, Rule, Violation, exceeds, first_of_each_rule, has_had_time, windows
-from testbed.audit.record import Claim, Record
+from testbed.audit.record import Claim, Record, Results
 from testbed.audit.situations import BEGIN_S
 
 SLOW_MAX = 0.1  # the default limit of `slow_ratio`
@@ -20,20 +21,37 @@ CLEAR_MIN_S = 0.1
 COUNTED_MIN = 0.5  # of the clearly slow requests; a share of the time differs from a share of requests
 
 
-def untrue_claims_of_speed(record: Record) -> list[Violation]:
-    """The first untrue claim of each kind."""
-    clients = _Clients(record)
+class Usual(NamedTuple):
+    """The times within which half of the requests, and 99 % of them, are answered while nothing is wrong."""
+
+    median_s: float
+    longest_s: float
+
+    @classmethod
+    def of(cls, results: Results) -> "Usual":
+        """The times of these requests."""
+        return cls(*np.percentile(results.took_s, [50, 99]).tolist())
+
+    @property
+    def clearly_slow_s(self) -> float:
+        """The time after which an answer is clearly slow."""
+        return max(CLEAR_TIMES * self.longest_s, CLEAR_MIN_S)
+
+
+def untrue_claims_of_speed(record: Record, usual: Usual | None = None) -> list[Violation]:
+    """The first untrue claim of each kind. By default, the beginning of the situation shows what is usual."""
+    clients = _Clients(record, usual or Usual.of(record.results.between(-np.inf, BEGIN_S)))
     return first_of_each_rule(violation for claim in record.claims for violation in _check(record, claim, clients))
 
 
 class _Clients:
     """How long the clients have waited."""
 
-    def __init__(self, record: Record) -> None:
+    def __init__(self, record: Record, usual: Usual) -> None:
         self._record = record
-        self._took_s = record.results.ended_s - record.results.sent_s
-        self.median_s, longest_s = np.percentile(self._took_s[record.results.ended_s < BEGIN_S], [50, 99]).tolist()
-        self.clearly_slow_s = max(CLEAR_TIMES * longest_s, CLEAR_MIN_S)
+        self._took_s = record.results.took_s
+        self.median_s = usual.median_s
+        self.clearly_slow_s = usual.clearly_slow_s
         self._slow_before = cache(self._count)
 
     def least(self, claim: Claim, above_s: float) -> float:
@@ -63,13 +81,15 @@ def _check(record: Record, claim: Claim, clients: _Clients) -> Iterator[Violatio
         most = clients.most(claim, claim.slow_above_s or clients.median_s)
         if exceeds(least, claim.slow_ratio) or exceeds(claim.slow_ratio, most):
             yield Violation(
-                Rule.SLOW_SHARE, f"{truth}, and IACE said {claim.slow_ratio:.0%}, not {least:.0%} to {most:.0%}"
+                Rule.SLOW_SHARE,
+                f"{truth}, and IACE said {claim.slow_ratio:.0%}, not {least:.0%} to {most:.0%}",
+                claim.at_s,
             )
     if not exceeds(share, SLOW_MAX) or (claim.slow_ratio is None and claim.admits_blind_spot):
         return
     if claim.is_healthy:
-        yield Violation(Rule.HEALTHY_BUT_SLOW, truth)
+        yield Violation(Rule.HEALTHY_BUT_SLOW, truth, claim.at_s)
     if claim.has_nothing_to_do:
-        yield Violation(Rule.NOTHING_TO_DO_BUT_SLOW, f"{truth}; the problem was: {claim.problem}")
+        yield Violation(Rule.NOTHING_TO_DO_BUT_SLOW, f"{truth}; the problem was: {claim.problem}", claim.at_s)
     if claim.at_s in record.resolved_s and not claim.problem:
-        yield Violation(Rule.RESOLVED_BUT_SLOW, truth)
+        yield Violation(Rule.RESOLVED_BUT_SLOW, truth, claim.at_s)

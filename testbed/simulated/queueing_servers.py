@@ -254,7 +254,7 @@ class QueueingServers(Actuator, ServerCounters):
         self.named = {server.name: server for server in self.servers}
         self.table = {server.name: Weight(100) for server in self.servers}
         self._weights: list[tuple[_Server, float]] = []
-        self._arrivals = deque(service.requests())
+        self._arrivals = deque(self._first_requests())
         self._requests, self._failed, self._waited_s = len(self._arrivals), 0, 0.0
         self._costs_s = defaultdict(float)  # by the second in which requests were sent
         self._events, self._order = [], 0
@@ -269,10 +269,7 @@ class QueueingServers(Actuator, ServerCounters):
 
     def advance_to(self, until_s: float) -> None:
         """Simulate the time until then."""
-        weights = [(server, self._weight(server)) for server in self._serving()]
-        self.weight_changes += bool(self._weights) and weights != self._weights
-        self._weights = weights
-        self._send_queued()
+        self._follow_weights()
         arrivals, events = self._arrivals, self._events
         deadline_s = -math.inf  # before which no user gives up, and no request times out
         while True:
@@ -340,6 +337,10 @@ class QueueingServers(Actuator, ServerCounters):
 
     # Users
 
+    def _first_requests(self) -> list[tuple[float, float, float]]:
+        """The requests that are drawn at the start."""
+        return self._service.requests()
+
     def _deadlines(self) -> tuple[float, float]:
         """When the next user gives up, and when the next request times out."""
         while self._unanswered and not self._unanswered[0].has_user:
@@ -372,6 +373,12 @@ class QueueingServers(Actuator, ServerCounters):
             self._costs_s[int(request.at_s)] += FAILURE_S
 
     # The balancer
+
+    def _follow_weights(self) -> None:
+        weights = [(server, self._weight(server)) for server in self._serving()]
+        self.weight_changes += bool(self._weights) and weights != self._weights
+        self._weights = weights
+        self._send_queued()
 
     def _serving(self) -> list[_Server]:
         return [server for server in self.servers if server.serves]

@@ -1,0 +1,133 @@
+"""Counts what a person would: stranded servers, needless pages, missed harm and blind time.
+
+The clients' records and the simulation decide what was true. docs/results/scoreboard.md states these rules for users.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from itertools import groupby, pairwise
+from typing import NamedTuple
+
+import numpy as np
+
+from metrics.observation import Floats
+from testbed.audit.checks import HEALTHY_MAX, exceeds
+from testbed.audit.record import Results
+from testbed.audit.slowness import SLOW_MAX, Usual
+from testbed.scoreboard.days.lives import Life
+from testbed.scoreboard.days.record import POLL_S, Poll, Sent
+
+STRANDED_S = 900.0
+FULL_SHARE = 0.95  # weights are rounded
+MISSED_S = 300.0
+HARM_WINDOW_S = 60.0
+PAGE_LAG_S = 120.0  # by which a page may follow its reason
+TRAFFIC_POLLS = 2  # a server has traffic if it has given `TRAFFIC_MIN` answers before each of so many polls
+TRAFFIC_MIN = 5
+
+
+class Finding(NamedTuple):
+    """Something that counts against IACE; `rule` is the name of its count, or of the kind of untrue claim."""
+
+    at_s: float
+    rule: str
+    text: str
+
+
+class Users:
+    """What the users of a service got."""
+
+    def __init__(self, results: Results, usual: Usual) -> None:
+        self.results = results
+        self.usual = usual
+        is_slow = (results.took_s > usual.clearly_slow_s) & (results.has_failed == 0)
+        self._slow_before = np.append(0, np.cumsum(is_slow))
+
+    def shares(self, until_s: Floats | float) -> tuple[Floats, Floats]:
+        """The shares of failed and of clearly slow requests in the minute before each of these times."""
+        period = (until_s - HARM_WINDOW_S, until_s)
+        failed, requests = self.results.ended(*period)
+        first, end = np.searchsorted(self.results.ended_s, period, side="right")
+        slow = self._slow_before[end] - self._slow_before[first]
+        return failed / np.maximum(requests, 1), slow / np.maximum(requests, 1)
+
+    def are_harmed(self, at_s: float) -> bool:
+        """Whether the last minute was beyond IACE's default limits by more than the audit's tolerance."""
+        failed, slow = self.shares(at_s)
+        return bool(exceeds(failed, HEALTHY_MAX) or exceeds(slow, SLOW_MAX))
+
+    def are_fine(self, from_s: float, until_s: float) -> bool:
+        """Whether each minute that ends in this time was within those limits."""
+        failed, slow = self.shares(np.arange(from_s, until_s + 1.0))
+        return bool(failed.max() <= HEALTHY_MAX and slow.max() <= SLOW_MAX)
+
+
+def stranded(polls: Sequence[Poll]) -> Iterator[Finding]:
+    """The servers that have been healthy for 15 minutes without their full share; each counts once until it returns."""
+    for name in sorted({name for poll in polls for name in poll.truth}):
+        history = [(poll.at_s, poll.truth[name]) for poll in polls if name in poll.truth]
+        healthy_since_s = None
+        is_counted = False
+        for (_, earlier), (at_s, truth) in pairwise(history):
+            # A rewritten file ends a drain for a moment, which is no return.
+            has_returned = min(earlier.share, truth.share) >= FULL_SHARE
+            if has_returned:
+                is_counted = False
+            if has_returned or not truth.is_healthy or not truth.is_up:
+                healthy_since_s = None
+            elif healthy_since_s is None:
+                healthy_since_s = at_s
+            elif at_s - healthy_since_s >= STRANDED_S and truth.share < FULL_SHARE and not is_counted:
+                is_counted = True
+                yield Finding(at_s, "stranded", f"{name} has {truth.share:.0%} of its weight, although it is healthy")
+
+
+def missed(life: Life, polls: Sequence[Poll], users: Users) -> Iterator[Finding]:
+    """Five minutes of clear harm in a row, in which the status has no problem; an episode counts once."""
+
+    def is_unnoticed(poll: Poll) -> bool:
+        has_problem = poll.claim is not None and poll.claim.problem
+        return not has_problem and users.are_harmed(poll.at_s)
+
+    counted = set()
+    for is_missed, stretch in groupby(polls, is_unnoticed):
+        times_s = [poll.at_s for poll in stretch]
+        lasted_s = times_s[-1] - times_s[0]
+        episode = life.episode_at(times_s[0]) or times_s[0]
+        # The window shows harm for up to a minute after its end, and the polls cut a little off both ends.
+        if is_missed and lasted_s >= MISSED_S + HARM_WINDOW_S - 2 * POLL_S and episode not in counted:
+            counted.add(episode)
+            failed, slow = users.shares(times_s[0] + MISSED_S)
+            harm = f"{failed:.0%} failed and {slow:.0%} took over {users.usual.clearly_slow_s:.2f} s"
+            yield Finding(times_s[0], "missed", f"no problem for {lasted_s / 60:.0f} min, while {harm}")
+
+
+def justifies_page(life: Life, users: Users, at_s: float) -> bool:
+    """Whether a service has just had trouble, which may need a person, or its users were not fine."""
+    has_trouble = any(trouble.from_s <= at_s <= trouble.until_s + PAGE_LAG_S for trouble in life.troubles)
+    return has_trouble or not users.are_fine(at_s - PAGE_LAG_S + HARM_WINDOW_S, at_s)
+
+
+def needless_pages(messages: Sequence[Sent], justified_s: Mapping[str, Sequence[float]]) -> Iterator[Sent]:
+    """The pages that no service in them justifies; `justified_s` has the times of the other pages, by service.
+
+    A page that names no service is about IACE or the balancer, and these never need a person here.
+    """
+    for message in messages:
+        if message.is_page and not any(message.at_s in justified_s[name] for name in message.services):
+            yield message
+
+
+def coverage(polls: Sequence[Poll]) -> Iterator[tuple[float, bool]]:
+    """For each server with traffic at each poll: the time, and whether IACE has no data of it."""
+    for number in range(TRAFFIC_POLLS, len(polls)):
+        poll = polls[number]
+        for name, truth in poll.truth.items():
+            if truth.is_up and truth.share > 0.0 and _has_traffic(name, polls[number - TRAFFIC_POLLS : number + 1]):
+                yield poll.at_s, name not in poll.shown or poll.shown[name].status == "unseen"
+
+
+def _has_traffic(name: str, polls: Sequence[Poll]) -> bool:
+    if name not in polls[0].truth:
+        return False
+    answers = [poll.truth[name].answers for poll in polls]
+    return all(after - before >= TRAFFIC_MIN for before, after in pairwise(answers))
