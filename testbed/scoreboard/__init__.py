@@ -9,6 +9,7 @@
 | `scores.py` | joins all of these to one score for each case |
 | `losses.py` | says where the rest of the oracle's gain went |
 | `totals.py`, `tables.py` | add the scores up, compare two commits, and reject a bad one |
+| `days/` | scores whole days in place of short cases |
 
 `benchmarks/scoreboard.py` is the command. To keep earlier commits comparable, this package and all that it imports
 from the test bed use only names that those commits have too.
