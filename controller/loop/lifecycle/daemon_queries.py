@@ -21,7 +21,6 @@ from typing import NamedTuple
 from controller.config.service_texts import annotation_problem
 from controller.config.settings import Config, unused
 from controller.loop.proposal_terms import MANUAL, RELOAD, TRIAL
-from controller.proposals.outcome import outcome
 from controller.system.clock import SystemClock
 from controller.system.data_dir import PROPOSALS, TELEMETRY
 from controller.views.alerting.alerts import by_name
@@ -51,6 +50,7 @@ from controller.views.status import (
     shared_causes,
 )
 from controller.views.status.daemon_status import DaemonStatus
+from controller.views.status.proposal_outcome import outcome
 from controller.views.status.records import time_of_day
 from controller.views.status.service_report import service_report
 from controller.views.status.terms import explained_term
