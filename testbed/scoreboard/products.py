@@ -66,7 +66,7 @@ def processes_with(folder: Path, jobs: int) -> Iterator[Executor]:
 def _adapt(folder: Path) -> None:
     """Give an earlier product the modules that today's test bed imports."""
     for path in LENT:
-        if not (folder / path).exists():
+        if (ROOT / path).exists() and not (folder / path).exists():
             copyfile(ROOT / path, folder / path)
     for path, former_name in MOVED.items():
         module = folder / path
