@@ -5,7 +5,9 @@ import re
 from typing import Any
 
 from pydantic.json_schema import GenerateJsonSchema, models_json_schema
+from pydantic_core.core_schema import ModelSchema
 
+from controller.config.reference import descriptions
 from controller.systems.cluster.plants import contract
 
 FILE = "docs/qecs/openapi.json"
@@ -17,17 +19,25 @@ INFO = {
 }
 
 
-class _WithoutTitles(GenerateJsonSchema):
+class _Schemas(GenerateJsonSchema):
     def field_title_should_be_set(self, _schema: object) -> bool:
         """A field's title would only repeat its name."""
         return False
+
+    def model_schema(self, schema: ModelSchema) -> dict[str, Any]:
+        """Describe each field by its docstring. Pydantic would read these at every start of IACE, which is slow."""
+        described = super().model_schema(schema)
+        for name, description in descriptions(schema["cls"]).items():
+            if description:
+                described["properties"][name]["description"] = description
+        return described
 
 
 def text() -> str:
     """The content of the file."""
     models = dict.fromkeys(model for route in contract.ROUTES for model in (route.answer, route.request) if model)
     _, schemas = models_json_schema(
-        [(model, "validation") for model in models], ref_template=REFERENCE, schema_generator=_WithoutTitles
+        [(model, "validation") for model in models], ref_template=REFERENCE, schema_generator=_Schemas
     )
     paths: dict[str, dict[str, Any]] = {}
     for route in contract.ROUTES:

@@ -19,7 +19,7 @@ from pydantic import BaseModel
 from controller.config.marks import COMMON, System, mark, system_of
 from controller.config.settings import Config, KpiSettings, ServiceIsolation
 from controller.fleet.balancers.settings import KINDS, ActuatorSettings, BalancerChoice
-from controller.system.settings_section import Section, Table, as_table
+from controller.system.settings_section import Table, as_table
 from metrics.kpi import CATALOGUE, FLEET_CATALOGUE, Kpi, Side
 
 _HEAD = """\
@@ -188,7 +188,7 @@ def descriptions(model: type[BaseModel]) -> Mapping[str, str]:
     """The docstring below each setting, on one line."""
     texts = {key: field.description or "" for key, field in model.model_fields.items()}
     for owner in reversed(model.__mro__):
-        if not issubclass(owner, Section):
+        if owner in BaseModel.__mro__:
             continue
         with suppress(OSError):  # a model that the program derives from another one has no source
             definition = ast.parse(getsource(owner)).body[0]

@@ -126,7 +126,7 @@ Readings = Annotated[list[float], PlainValidator(_readings, json_schema_input_ty
 class Message(BaseModel):
     """A JSON object."""
 
-    model_config = ConfigDict(strict=True, frozen=True, use_attribute_docstrings=True, defer_build=True)
+    model_config = ConfigDict(strict=True, frozen=True, defer_build=True)
 
 
 class Figures(Message):
