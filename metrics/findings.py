@@ -89,10 +89,11 @@ class ProbationResult(IntEnum):
 
 
 class Probation(NamedTuple):
-    """The probation of a server so far, and its requests in it."""
+    """The probation of a server so far, and its requests in it; `was_down` if it had to wait for the server."""
 
     result: ProbationResult
     requests: float
+    was_down: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,10 +14,17 @@ def changed(old: Config, new: Config) -> tuple[str, ...]:
     """Paths of the settings that differ, sorted, such as "isolation.quorum"."""
     before = dict(settings_by_path(old.with_all_settings().model_dump()))
     after = dict(settings_by_path(new.with_all_settings().model_dump()))
-    return tuple(sorted(path for path in before.keys() | after.keys() if before.get(path) != after.get(path)))
+    paths = {path for path in before.keys() | after.keys() if before.get(path) != after.get(path)}
+    return tuple(sorted(paths | (_flap_limits(old) ^ _flap_limits(new))))
 
 
 def fixed(path: str) -> bool:
     """Whether a change of the setting needs a restart of the daemon."""
     section, _, rest = path.partition(".")
     return section not in CHANGEABLE or (section == "services" and ".fleet." in rest)
+
+
+def _flap_limits(config: Config) -> set[str]:
+    """The paths at which `flap_offences` is set. For servers, even its default value applies only if it is set."""
+    configured = config.model_dump(include={"isolation", "services"}, exclude_unset=True)
+    return {path for path, _ in settings_by_path(configured) if path.endswith(".flap_offences")}

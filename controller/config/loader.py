@@ -185,6 +185,8 @@ def effective(config: Config, *, complete: bool = False) -> str:
     for section, keys in _FITTED.items():
         unset = keys - getattr(config, section).model_fields_set
         tables[section] |= {key: _Fitted(tables[section][key]) for key in unset}
+    if config.plant.kind == "fleet" and "flap_offences" not in config.isolation.model_fields_set:
+        tables["isolation"]["flap_offences"] = None
     if config.plant.kind == "fleet" and not complete:
         tables = {name: _without_qecs_defaults(config, name, table) for name, table in tables.items()}
         notes = ["# Settings of QECS clusters are left out unless they are set; `iace config show --all` has them.\n"]

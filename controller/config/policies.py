@@ -40,18 +40,23 @@ def governor_settings(
         **config.isolation.model_dump(),
     )
 
+    if system.has_services:
+        common = _for_servers(common, config.isolation.model_fields_set)
+
     @cache
     def policy(service: ServiceId, nodes: int, texts: tuple[tuple[str, str], ...]) -> IsolationPolicy:
         own = config.model_copy(update={"services": annotated(config.services, service, dict(texts))})
         settings = own.isolation_of(service, nodes)
         repair = _repair_policy(config, service) if repairs else None  # no text at a balancer can name a program
-        return replace(
+        configured = own.configured_isolation(service)
+        fitted = replace(
             common,
             **settings.model_dump(),
             mode=Mode(own.mode_of(service)),
             repair=repair,
-            may_leave_one=may_leave_one(nodes, own.configured_isolation(service)),
+            may_leave_one=may_leave_one(nodes, configured),
         )
+        return _for_servers(fitted, configured)
 
     def own_isolation(service: ServiceId, nodes: int) -> IsolationPolicy:
         return policy(service, nodes, tuple(at_balancer().get(service, {}).items()))
@@ -67,6 +72,11 @@ def governor_settings(
         errors_max=critical_errors(config.catalogue()),
         service_name=config.only_service,
     )
+
+
+def _for_servers(policy: IsolationPolicy, configured: set[str]) -> IsolationPolicy:
+    """A policy that never leaves a server to an operator, unless one of the `configured` settings asks for that."""
+    return policy if "flap_offences" in configured else replace(policy, flap_offences=None)
 
 
 def _repair_policy(config: Config, service: ServiceId) -> RepairPolicy | None:

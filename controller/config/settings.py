@@ -68,8 +68,8 @@ class IsolationSettings(Section):
     verify_s: float = _number(10.0, "s", gt=0)
     """How long an action may stay unverified by the plant before it counts as failed."""
     backoff_base_s: float = _number(60.0, "s", gt=0)
-    """Back-off: the shortest isolation, multiplied by the offences. With scrapes over 5 s apart, a drain takes twelve
-    scrape intervals instead, if that is longer and this is at least 60 s."""
+    """Back-off: the shortest isolation, multiplied by the recent ones. With scrapes over 5 s apart, a drain takes
+    twelve scrape intervals instead, if that is longer and this is at least 60 s."""
     backoff_max_s: float = _number(3600.0, "s", gt=0)
     """Upper limit of that back-off."""
     backoff_jitter: float = _number(0.1, "1", ge=0, le=1)
@@ -78,8 +78,8 @@ class IsolationSettings(Section):
     forgive_s: float = _number(600.0, "s", gt=0)
     """Healthy time that removes one offence."""
     flap_offences: int = _number(6, "isolations", ge=2)
-    """Number of isolations after which a node stays isolated until an operator restores it; otherwise a node that fails
-    after every return would be isolated and restored endlessly."""
+    """Number of isolations after which a node stays isolated until an operator restores it. Not set: the default
+    applies to QECS nodes only, and IACE keeps trying a server until it is healthy."""
     ttl_s: float = _number(900.0, "s", gt=0, le=100_000_000)
     """Time limit of an isolation, renewed on evidence, so that a crashed controller leaves no node isolated
     permanently. If the back-off is longer, the back-off plus two minutes."""

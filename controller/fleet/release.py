@@ -317,7 +317,8 @@ class LeftIsolations:
     """The isolations at one fleet that no controller governs; `actuator` ends them.
 
     That happens if the data directory is another one, or if servers have other names, as with `backends` instead of
-    `backend`. Their time limits are not renewed, so they end there. Nothing shows whether the nodes have recovered.
+    `backend`. A mark can also turn up later, with an old copy of a file or the idle colour of a deployment. Their time
+    limits are not renewed, so they end there. Nothing shows whether the nodes have recovered.
 
     Where a server is named by its address, a repair may also rename one with its drain. That drain ends sooner.
     """
@@ -326,6 +327,7 @@ class LeftIsolations:
         self._actuator = actuator
         self._marks: dict[NodeId, Mark] = {}
         self._drained: set[NodeId] = set()  # at the last look
+        self._may_be_marked: set[NodeId] = set()
         self._may_be_renamed: set[NodeId] = set()
 
     def read(self, deadline_s: float) -> Collection[Mark]:
@@ -339,6 +341,9 @@ class LeftIsolations:
         new = drained - self._drained - self._marks.keys()
         if new and set(ours).difference(member.name for member in members):
             self._may_be_renamed |= new
+        if new and self._actuator.removes_stale_marks:
+            self._may_be_marked |= new.difference(member.name for member in members if member.is_disposable)
+        self._may_be_marked &= drained
         self._drained = drained
         self._marks = {node: mark for node, mark in self._marks.items() if node in drained and mark.until_s}
         return {
@@ -352,9 +357,11 @@ class LeftIsolations:
 
     def end_expired(self, deadline_s: float) -> None:
         """Readmit the nodes whose time limit has passed; a node that others have taken over stays out."""
-        if self._may_be_renamed:
+        if self._may_be_marked or self._may_be_renamed:
             with suppress(PlantUnavailableError):  # retried at the next tick
                 marks = self._actuator.marks(deadline_s)
+                self._marks |= {node: marks[node] for node in self._may_be_marked & marks.keys()}
+                self._may_be_marked = set()
                 until_s = time.time() + RENAMED_S
                 self._marks |= {
                     node: replace(marks[node], until_s=until_s) for node in self._may_be_renamed & marks.keys()

@@ -2,7 +2,8 @@
 
 It was proven bad before. So `bad_min` bad requests of the same kind fail its probation, if its peers had clearly fewer
 in the same time: that needs neither a full window nor a confirmation. Wald's sequential test weighs its good requests.
-A few rule out that it fails often, and about ninety rule out a fault of one request in twenty.
+A few rule out that it fails often, and about ninety rule out a fault of one request in twenty. A server with little
+traffic needs fewer, but time alone proves nothing. While its balancer has it down, its probation waits.
 
 With counters or a log, a server also fails as soon as the detector suspects it of slowness again. Slow
 requests in a histogram must also show in the windows, since only these know routes and cold caches.
@@ -36,9 +37,11 @@ from metrics.observation import Counted, Floats, NodeId, RequestCounts, columns_
 
 HEALTH_NATS = math.log(100.0)  # evidence that rules a fault out: one in a hundred gets past it
 RARE_SHARE = 0.05  # of the requests: the smallest fault that a probation rules out
-PATIENCE_MIN_S = 15.0  # after which a server without bad requests gets more, however few it has had
-FULL_PATIENCE = 3.0  # times that time, after which it gets all of them
+PATIENCE_MIN_S = 15.0  # after which a server without bad requests gets more, if it has given `ANSWERS_MIN`
+ANSWERS_MIN = 3.0
+FULL_PATIENCE = 3.0  # times that time and these answers, after which it gets all of them
 REPAIRED_PATIENCE_S = 20.0  # the same for a repaired server, whose fault has probably ended
+MOSTLY_SLOW = 0.5  # share of its seconds with answers, above which a server is still slow
 LONGEST_WINDOWS = 2.0  # after which a probation ends without a result
 _KINDS = (ERROR_RATIO, SLOW_RATIO)
 
@@ -62,7 +65,7 @@ class Probations:
             node: probation
             for node, probation in self._probations.items()
             if node in topology.index and node not in servers.replaced and not servers.held[topology.index[node]]
-            if at_s >= self._at_s and (probation.is_drained or at_s - probation.began_s <= LONGEST_WINDOWS * longest_s)
+            if at_s >= self._at_s and (probation.is_drained or probation.age_s(at_s) <= LONGEST_WINDOWS * longest_s)
         }
         is_new, self._at_s = at_s != self._at_s, at_s
         is_drained = ~servers.admitted & ~servers.held
@@ -99,7 +102,7 @@ class Probations:
         for node, probation in self._probations.items():
             index = findings.topology.index[node]
             if not probation.is_drained:
-                results[index] = probation.result
+                results[index] = probation.result._replace(was_down=probation.down_s is not None)
             if probation.failure is not None:
                 nodes, has_failed[index] = _with_failure(nodes, index, probation.failure), True
         trusted, proven = findings.trusted | (has_failed & is_new), findings.proven | has_failed
@@ -155,6 +158,7 @@ class _Probation:
         tests: by the name of their signal.
         was_slow: whether it was slow in its warm-up.
         was_restarted: whether anything but a repair has restarted it.
+        down_s: its latest tick since its return in which its balancer had it down; None without one.
     """
 
     faults: set[str]
@@ -166,6 +170,11 @@ class _Probation:
     failure: _Failure | None = None
     was_slow: bool = False
     was_restarted: bool = False
+    down_s: float | None = None
+
+    def age_s(self, at_s: float) -> float:
+        """For how long the server has been able to answer."""
+        return at_s - (self.began_s if self.down_s is None else max(self.began_s, self.down_s))
 
     def follow(self, tick: _Tick, index: int, *, is_drained: bool) -> None:
         """Count a tick, and judge the server if it has returned."""
@@ -181,6 +190,23 @@ class _Probation:
             self.began_s = tick.at_s
         if self.result.result is ProbationResult.PASSED:
             return
+        self._judge(tick, index, is_warming_up=is_warming_up)
+        if not is_drained and not servers.serving[index]:
+            self._wait_while_down(tick)
+
+    def _wait_while_down(self, tick: _Tick) -> None:
+        """Let the server prove its health anew. Bad requests still count, since they may have got it ejected."""
+        self.down_s = tick.at_s
+        if self.result.result >= ProbationResult.OPEN:
+            self.began_s = tick.at_s
+            self.result = Probation(ProbationResult.OPEN, 0.0)
+            for test in self.tests.values():
+                test.forget_requests()
+
+    def _judge(self, tick: _Tick, index: int, *, is_warming_up: bool) -> None:
+        """Add the tick's requests to the test of each signal, and keep the worst result."""
+        servers = tick.fleet.servers
+        node = tick.topology.nodes[index]
         judged = []
         is_slow = False
         for column, counts in enumerate(tick.fleet.counts.requests):
@@ -188,7 +214,7 @@ class _Probation:
                 continue
             test = self.tests.setdefault(counts.name, _RequestTest())
             judge = test.add if counts.counts_requests else _by_slow_seconds
-            if is_drained:
+            if self.is_drained:
                 test.wait(tick, counts, index)
             elif (verdict := judge(tick, counts, index, self.began_s)) is not None:
                 judged.append(verdict.probation)
@@ -202,7 +228,7 @@ class _Probation:
                     self.failure = _Failure(column, verdict.fault)
         self.result = min(judged, default=Probation(ProbationResult.OPEN, 0.0))
         in_doubt = any(own.in_doubt is not None and own.in_doubt[index] for own in tick.fleet.counts.requests)
-        has_waited = is_repaired and tick.at_s - self.began_s >= REPAIRED_PATIENCE_S
+        has_waited = node in servers.repaired and tick.at_s - self.began_s >= REPAIRED_PATIENCE_S
         if has_waited and self.result.result is ProbationResult.MOSTLY_GOOD:
             self.result = self.result._replace(result=ProbationResult.PASSED)
         if is_slow:
@@ -230,13 +256,16 @@ class _Verdict(NamedTuple):
     fault: Basis | None = None
 
 
-def _progress(counts: RequestCounts, index: int, elapsed_s: float, frequent: float, rare: float) -> ProbationResult:
-    """How far a server has come, by the log-likelihood ratios of a frequent and of a rare fault against none."""
-    patience_s = max(PATIENCE_MIN_S, counts.windows_s[0])
+def _progress(
+    counts: RequestCounts, index: int, elapsed_s: float, good: float, nats: tuple[float, float]
+) -> ProbationResult:
+    """How far a server has come, by its `good` answers and the result of `_fault_nats`."""
+    frequent, rare = nats
+    patience = min(elapsed_s / max(PATIENCE_MIN_S, counts.windows_s[0]), round(good) / ANSWERS_MIN)
     is_quiet = rare <= 0.0 and math.isfinite(counts.of[0, index])  # nothing speaks against it, and no data is missing
-    if rare <= -HEALTH_NATS or (is_quiet and elapsed_s >= FULL_PATIENCE * patience_s):
+    if rare <= -HEALTH_NATS or (is_quiet and patience >= FULL_PATIENCE):
         return ProbationResult.PASSED
-    if frequent <= -HEALTH_NATS or (is_quiet and elapsed_s >= patience_s):
+    if frequent <= -HEALTH_NATS or (is_quiet and patience >= 1.0):
         return ProbationResult.MOSTLY_GOOD if rare <= 0.0 else ProbationResult.RARELY_BAD
     return ProbationResult.OPEN if rare <= 0.0 else ProbationResult.DOUBTFUL
 
@@ -282,7 +311,7 @@ class _RequestTest:
         total, peers_bad = max(total, bad), min(peers_bad, peers_total)
         usual, worse_by = (peers_bad + 1.0) / (peers_total + 2.0), tick.limit(counts.worse_by, index)
         good = max(0.0, total - bad - self._idle[1] * max(0.0, elapsed_s / window_s - 1.0))
-        probation = Probation(_progress(counts, index, elapsed_s, *_fault_nats(bad, good, usual, worse_by)), total)
+        probation = Probation(_progress(counts, index, elapsed_s, good, _fault_nats(bad, good, usual, worse_by)), total)
         # Requests that came in spite of the drain prove no health. But some fail by chance, so they count in the share.
         total += float(self._idle[1]) * (elapsed_s / window_s % 1.0)  # the part of a window that left them out
         self._has_failed = bool(
@@ -312,4 +341,7 @@ def _by_slow_seconds(tick: _Tick, counts: RequestCounts, index: int, began_s: fl
         own = Measured(1.0, elapsed_s, elapsed_s)
         return _Verdict(probation, Basis(Check.TRIAL, own, Measured(0.0), Counted.TIME, elapsed_s))
     is_slow = counts.bad[0, index] > tick.limit(counts.worse_by, index) * counts.of[0, index]
+    # With a part of its requests, a server often has no answer in the shortest window.
+    for window, window_s in enumerate(counts.windows_s):
+        is_slow |= window_s <= elapsed_s and counts.bad[window, index] > MOSTLY_SLOW * counts.of[window, index]
     return _Verdict(probation) if is_slow else None

@@ -108,7 +108,8 @@ class NodeRecord:
         since_s: plant time of its latest step, its return, or the end of its probation.
         isolated_s: plant time of its latest isolation.
         until_s: time limit of that isolation.
-        offences: isolations by the policy; they lengthen the back-off and are forgiven on healthy evidence.
+        offences: faults for which the policy has isolated it; they are forgiven on healthy evidence.
+        relapses: failed probations that were no offence, since one was last forgiven; None without any.
         backoff_s: minimum duration of that isolation.
         by: the policy, or the operator who isolated it, whose isolation ends manually or by its time limit.
         flapping: True while it is isolated for too many offences; only an operator can restore it.
@@ -160,6 +161,12 @@ class NodeRecord:
     replaces_first: bool | None = None
     lacks_room: bool | None = None
     baseline: Baseline | None = None
+    relapses: int | None = None
+
+    @property
+    def isolations(self) -> int:
+        """The recent isolations by the policy, which lengthen the back-off."""
+        return self.offences + (self.relapses or 0)
 
     @property
     def has_other_services(self) -> bool:
@@ -175,6 +182,13 @@ class NodeRecord:
     def reduction(self) -> dict[str, float]:
         """What marks an event as being about a reduction; empty for a drain."""
         return {} if self.weight_share is None else {"weight_share": self.weight_share}
+
+    def withdraw_isolation(self) -> None:
+        """Count one isolation less, because the latest was a mistake."""
+        if self.relapses:
+            self.relapses = self.relapses - 1 or None
+        else:
+            self.offences = max(0, self.offences - 1)
 
     def forget_figures(self) -> None:
         """Note that the result of its latest isolation can no longer be judged."""
@@ -539,6 +553,7 @@ ADDED = (  # to records since version 4
     "moved_rate",
     "is_unproven",
     "baseline",
+    "relapses",
     "weight_share",
     "fault_signal",
     "fault_share",

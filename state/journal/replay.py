@@ -170,7 +170,8 @@ def _isolation_judged(state: DurableState, event: Event) -> None:
     record.forget_figures()
     spared = data.get("others", ())  # a client's errors may have moved to them, even if it has helped
     if data["helped"] is False:  # None says that no source shows whether users have gained
-        record.offences, record.flapping = max(0, record.offences - 1), False
+        record.withdraw_isolation()
+        record.flapping = False
         spared = (node, *spared)
     if spared and record.baseline is not None:  # the verdict is final
         record.baseline = replace(record.baseline, symptom=None)
@@ -184,13 +185,14 @@ def _isolation_judged(state: DurableState, event: Event) -> None:
 def _forgiven(state: DurableState, event: Event) -> None:
     record = state.nodes[event.data["node"]]
     record.offences -= 1
+    record.relapses = None
     if record.offences <= 0 and not state.is_withheld(event.data["node"]):
         del state.nodes[event.data["node"]]
 
 
-@_on(E.NODE_FLAPPING)
+@_on(E.NODE_FLAPPING, E.FLAPPING_ENDED)
 def _flapping(state: DurableState, event: Event) -> None:
-    state.nodes[event.data["node"]].flapping = True
+    state.nodes[event.data["node"]].flapping = event.kind is E.NODE_FLAPPING
 
 
 @_on(E.REPAIR_BLOCKED)

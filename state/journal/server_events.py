@@ -138,7 +138,7 @@ def _return_intended(state: DurableState, event: Event) -> None:
     if "share" in data:
         state.spared[node].after = data["share"]
     if data.get("is_withdrawn"):  # the isolation was a mistake, and does not count
-        state.nodes[node].offences = max(0, state.nodes[node].offences - 1)
+        state.nodes[node].withdraw_isolation()
 
 
 def _probation_advanced(state: DurableState, event: Event) -> None:

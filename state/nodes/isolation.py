@@ -42,6 +42,8 @@ RENEW_BEFORE_S = 120.0  # a trial forbids renewals for some 70 s, and no isolati
 PROBATION_TICKS = 60  # by default; a probation of another length was chosen on purpose, and is not taken in steps
 LAG_TICKS = 3  # by which the evidence may lag behind the balancer's state
 TICKS_MIN = 3  # fewest ticks that such a rule needs, however long they are
+STEADY_BACKOFFS = 10  # multiple of the shortest back-off at which that of a server stops growing for some hours
+TRIES_PER_BACKOFF = 5  # after these hours, it grows by the shortest back-off with every so many isolations
 
 
 class Mode(StrEnum):
@@ -67,10 +69,10 @@ class IsolationPolicy:
         rate_per_minute, burst: the token bucket of isolations.
         rate_share: lower bound of rate and burst, as a share of the nodes.
         verify_s: how long an action may stay unverified.
-        backoff_base_s, backoff_max_s: shortest isolation, multiplied by the number of offences, and its cap.
+        backoff_base_s, backoff_max_s: shortest isolation, multiplied by the recent isolations, and its cap.
         backoff_jitter: random extension of a back-off, as a share, so that nodes do not return together.
         forgive_s: seconds of healthy evidence after which one offence is forgiven.
-        flap_offences: number of isolations after which a node stays isolated until an operator restores it.
+        flap_offences: number of isolations after which only an operator restores a node; None if IACE keeps trying.
         ttl_s: time limit of an isolation.
         readmit_gravity: |g| below which an isolated node counts as clean.
         probation_ticks: clean ticks before re-admission, and again before full trust; see `lasting_ticks`.
@@ -108,7 +110,7 @@ class IsolationPolicy:
     backoff_max_s: float = 3600.0
     backoff_jitter: float = 0.1
     forgive_s: float = 600.0
-    flap_offences: int = 6
+    flap_offences: int | None = 6
     ttl_s: float = 900.0
     readmit_gravity: float = 0.75
     probation_ticks: int = PROBATION_TICKS
@@ -152,6 +154,9 @@ class IsolationPolicy:
 
         With long ticks that window would keep a recovered node out for long. So the first isolation lasts only for the
         window's `lasting_ticks`, and each further one at most twice as long as the one before.
+
+        Where IACE keeps trying, the wait stays at `STEADY_BACKOFFS` for the first hours. So a server returns soon after
+        a long backup, and one that stays broken for days is tried ever more rarely.
         """
         count = max(1, offences)
         if tick_s > TICK_MAX_S:
@@ -160,7 +165,11 @@ class IsolationPolicy:
         is_slow = min(window_s - ROUNDING, self.backoff_base_s) >= USUAL_WINDOWS_S[-1]
         base_s = max(self.backoff_base_s, window_s) if is_slow else self.backoff_base_s
         random_share = int.from_bytes(hashlib.sha256(f"{node}/{offences}".encode()).digest()[:8], "big") / 2**64
-        return min(self.backoff_max_s, base_s * count * (1 + self.backoff_jitter * random_share))
+        wait_s = base_s * count
+        if self.flap_offences is None:
+            steady_s = max(STEADY_BACKOFFS * self.backoff_base_s, 2 * base_s)
+            wait_s = min(wait_s, max(steady_s, wait_s / TRIES_PER_BACKOFF))
+        return min(self.backoff_max_s, wait_s * (1 + self.backoff_jitter * random_share))
 
     def time_limit_s(self, backoff_s: float) -> float:
         """The time limit of an isolation, which always outlasts its back-off."""

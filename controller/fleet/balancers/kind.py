@@ -234,6 +234,7 @@ class Actuator(Protocol):
     """
 
     has_cheap_weights: bool = False  # whether a weight changes within a second, without a reload or a remote service
+    removes_stale_marks: bool = False  # whether a mark goes with its drain, so that a later drain by a person has none
     reports_open_requests: bool = False  # whether it sets `Member.open_requests`
     joins_changes: bool = False  # whether reloads are so scarce that servers return together with their full weight
 

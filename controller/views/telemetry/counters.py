@@ -226,6 +226,7 @@ def _changed(old: object, new: object) -> tuple[str, ...]:
 
 SERIES_END = ".avoidable"  # of the series in the telemetry store: "node.<id>.avoidable", requests in each tick
 AVOIDED_END = ".avoided"  # the same for a server that is isolated
+CHECK_MAX_S = 15.0  # for which a health check that hangs may show no result
 _ONLY_FORBIDDEN = WATCHING_GUARDS | {Guard.APPROVAL}
 _ENDS = frozenset({EventKind.GRAVITY_WELL_GONE, EventKind.ISOLATION_VERIFIED})
 
@@ -236,7 +237,7 @@ class AvoidableRequests:
     That is the gain to expect from `mode = "act"`, or from ending a dry run. Counted is what exceeds the share of the
     server's peers, which would answer the requests instead. A server counts from the decision against it until it has
     recovered or is isolated. From then on its last rate counts as avoided, until it returns or turns out not to be the
-    cause.
+    cause. Nothing is avoided while it fails its health check, as the balancer then takes it out anyway.
 
     Attributes:
         totals: service to the requests since the start.
@@ -247,6 +248,7 @@ class AvoidableRequests:
         self._would_be_out: set[NodeId] = set()
         self._isolated: dict[NodeId, float] = {}  # the bad requests a second that each had
         self._weight_shares: dict[NodeId, float] = {}  # the part of these that still happens
+        self._hangs_until_s: dict[NodeId, float] = {}
         self._latest: dict[str, float] = {}
         self._tick: tuple[Observation, Assessment] | None = None
         self._at_s: float | None = None
@@ -267,6 +269,7 @@ class AvoidableRequests:
         if isolation.ending is not None or step.helped is False:
             self._isolated.pop(node, None)
             self._weight_shares.pop(node, None)
+            self._hangs_until_s.pop(node, None)
         elif event.kind is EventKind.ISOLATION_INTENDED:
             rate = 0.0 if self._tick is None else _excess_rate(node, *self._tick, as_judged=True)
             self._isolated[node] = max(rate, self._isolated.get(node, 0.0))  # a drain may follow a reduction
@@ -288,6 +291,11 @@ class AvoidableRequests:
             self._latest[f"node.{node}{SERIES_END}"] = requests
             self.totals[service] = self.totals.get(service, 0.0) + requests
         for node, rate in self._isolated.items():
+            if node in fleet.servers.hanging_check:
+                self._hangs_until_s[node] = observation.plant_time_s + CHECK_MAX_S
+            hangs = observation.plant_time_s < self._hangs_until_s.get(node, 0.0)
+            if hangs or node in fleet.servers.failing_check or node not in topology.index:
+                continue
             self._isolated[node] = max(rate, _excess_rate(node, observation, assessment))
             avoided_s = (1.0 - self._weight_shares[node]) * passed_s
             self._latest[f"node.{node}{AVOIDED_END}"] = self._isolated[node] * avoided_s

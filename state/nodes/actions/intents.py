@@ -13,6 +13,7 @@ from state.journal.records import POLICY, Actor
 from state.machine.event import EventKind
 from state.machine.return_causes import ReturnCause
 from state.nodes import isolation, reduction
+from state.nodes.actions import offences
 from state.nodes.effect.watch import EffectWatch
 from state.nodes.guards.candidate import Candidate, Origin
 
@@ -20,10 +21,7 @@ APPROVAL_MAX_S = 3600.0  # a request for approval expires after this time, and i
 
 
 def isolate(candidate: Candidate, benefit: EffectWatch) -> None:
-    """Start draining a server, or lowering its weight. `benefit` judges later whether that has helped.
-
-    An isolation that IACE decides on usually counts as an *offence*, and each offence keeps the server out for longer.
-    """
+    """Start draining a server, or lowering its weight. `benefit` judges later whether that has helped."""
     situation, view, index, node = candidate.situation, candidate.view, candidate.index, candidate.server
     draft, order, planned = situation.draft, candidate.order, candidate.reduction
     is_next_step = candidate.origin is Origin.NEXT_STEP  # all steps together are one isolation
@@ -32,15 +30,10 @@ def isolate(candidate: Candidate, benefit: EffectWatch) -> None:
     if is_next_step:
         situation.budget.tokens += 1
     situation.evidence.renewals_due.discard(node)
-    record = draft.state.nodes.get(node)
-    offence = record.offences if record else 0
     is_starting = situation.evidence.starts.excuses_isolation(node, draft.now_s, draft.now_s)
-    is_excused = order.for_repair_of is not None or (is_starting and offence > 0)
-    is_excused |= candidate.origin is Origin.LOWER_WEIGHT  # the lower weight has already counted for this fault
-    if order.actor == POLICY and not is_next_step and not is_excused:
-        offence += 1
+    count = offences.count_with(candidate, is_next_step=is_next_step, is_starting=is_starting)
     window_s = _window_s(candidate) if planned is None else 0.0
-    backoff_s = candidate.policy.backoff_s(node, offence, window_s, situation.evidence.tick_s)
+    backoff_s = candidate.policy.backoff_s(node, count.offences + count.relapses, window_s, situation.evidence.tick_s)
     ttl_s = candidate.policy.time_limit_s(backoff_s) if order.for_s is None else order.for_s
     score = candidate.score if math.isfinite(candidate.score) else 0.0  # the journal holds finite numbers only
     key, reason = f"isolate-{draft.state.actions + 1}", order.reason or _fault_text(candidate)
@@ -56,7 +49,7 @@ def isolate(candidate: Candidate, benefit: EffectWatch) -> None:
         components=view.findings.parts(index),
         finding=situation.evidence.detector.finding(index).to_json(),
         until_s=draft.now_s + ttl_s,
-        offence=offence,
+        offence=count.offences,
         backoff_s=backoff_s,
         by=order.actor,
         cause=candidate.origin.name.lower(),
@@ -67,7 +60,8 @@ def isolate(candidate: Candidate, benefit: EffectWatch) -> None:
         **known(to_backup=candidate.has_backup or None),
         **known(replaces_first=candidate.replaces_first if candidate.is_replaceable else None),
         **known(lacks_room=candidate.lacks_room or None),
-        **known(for_repair_of=order.for_repair_of, is_excused=is_excused or None, was_starting=is_starting or None),
+        **known(for_repair_of=order.for_repair_of, was_starting=is_starting or None),
+        **known(is_excused=count.is_excused or None, relapses=count.relapses or None),
         **({} if order.for_s is None else draft.on_clock(until=order.for_s)),
         **_figures_to_judge(candidate, benefit, is_next_step=is_next_step),
     )

@@ -131,7 +131,9 @@ class ActionVerification:
             self._abandon(draft, intent, GONE)  # a node that has left can be neither isolated nor restored
         elif is_shown:
             replaced = known(replaced_node=intent.node if intent.node in view.servers.disposable else None)
-            draft.record(_VERIFIED[intent.kind], key=key, node=intent.node, **record.reduction, **replaced)
+            is_down = is_restoration and not view.active[view.topology.index[intent.node]]
+            down = known(down_node=intent.node if is_down else None)
+            draft.record(_VERIFIED[intent.kind], key=key, node=intent.node, **record.reduction, **replaced, **down)
             self._failures.forget(intent)
             self._forget(key)
         elif self._is_awaited(view, intent, observed_for_s):

@@ -93,7 +93,7 @@ class EffectWatch:
         With long ticks a verdict takes many minutes, so only a repeated isolation waits for it.
         """
         quiet_s = self._evidence.changes.quiet_s(self._service)
-        awaits_verdict = record.offences > 1 or self._evidence.tick_s <= TICK_MAX_S
+        awaits_verdict = record.isolations > 1 or self._evidence.tick_s <= TICK_MAX_S
         if not record.signals or not awaits_verdict or quiet_s >= self._settling_s:
             return record.backoff_s
         judged_s = isolated_for_s + self._settling_s - quiet_s

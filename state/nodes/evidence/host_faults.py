@@ -63,7 +63,7 @@ class HostTrial:
         failed_at = max(record.isolated_s for record in drained)
         if any(self._has_passed(name) for name, record in self._records.items() if record.since_s > failed_at):
             return False
-        has_had_its_turn = self._records[server].offences > min(record.offences for record in drained)
+        has_had_its_turn = self._records[server].isolations > min(record.isolations for record in drained)
         wait_s = backoff_s + probation_s if has_had_its_turn else backoff_s
         return now_s - failed_at < wait_s or self._has_probation_since(now_s - probation_s)
 

@@ -356,7 +356,7 @@ def _is_under_repair(candidate: ReturnCandidate) -> Objection:
 
 def _is_flapping(candidate: ReturnCandidate) -> Objection:
     """The server was isolated so often that only an operator can readmit it."""
-    return candidate.record.flapping and Figures(candidate.record.offences, candidate.policy.flap_offences)
+    return candidate.record.flapping and Figures(candidate.record.isolations, candidate.policy.flap_offences or 0)
 
 
 def _may_be_deployed(candidate: ReturnCandidate) -> Objection:

@@ -106,7 +106,7 @@ def may_follow_client(candidate: RepairCandidate) -> Objection:
         return True
     if isolation.signals and node in candidate.view.servers.in_maintenance:  # its sessions may have moved just now
         return True
-    return not (starts.hangs(node) or isolation.offences > 1 or candidate.step > 1)
+    return not (starts.hangs(node) or isolation.isolations > 1 or candidate.step > 1)
 
 
 def awaits_verdict_on_drain(candidate: RepairCandidate) -> Objection:

@@ -4,6 +4,7 @@ It gets only a part of its usual load, where the balancer supports weights, and 
 `metrics/fleet/probations.py`. Until it has all of them it counts as isolated for the budgets, and gets its full load
 where they would not allow one more isolated node. It also gets its full load if it stays undecided for long, but not
 while anything speaks against it. So does a node that its service needs. The probation continues in all these cases.
+It waits while the balancer has the node down.
 
 A long tick holds many requests, so with such ticks a probation ends once the node is clean with its full load.
 
@@ -63,7 +64,8 @@ class Probation:
         if self.node in self.draft.state.spared:  # it stays in service although it is bad
             return ReturnCause.NO_HELP
         has_served = clean >= ticks or (clean > 0 and self._may_end_early())
-        return ReturnCause.PASSED if has_served and not may_be_bad else None
+        is_up = self.view.active[self.view.topology.index[self.node]]
+        return ReturnCause.PASSED if has_served and is_up and not may_be_bad else None
 
     def _may_end_early(self) -> bool:
         """Whether ticks are long, and the node has been back for some of them, counts as recovered and has its load."""
@@ -101,11 +103,10 @@ def nodes_with_partial_load(
         longest_s = PROBATIONS_MAX * isolation.lasting_ticks(policy.probation_ticks, tick_s) * tick_s
         for node in sorted(part.recorded or back, key=lambda node: (-back[node], node)):
             index = view.topology.index.get(node)
-            if now_s - back[node] > longest_s and not _is_in_doubt(state, view, node):
+            is_down = index is not None and not view.active[index] and not view.is_held_by_others(node)
+            if now_s - back[node] > longest_s and not is_down and not _is_in_doubt(state, view, node):
                 continue
-            if (
-                index is None or not view.active[index]
-            ):  # it fails its health check, and is on probation when it is back
+            if index is None or not view.active[index]:  # it is on probation when it is back
                 coming.add(node)
             elif guards.forbid_isolation(policy, budget, index) is None:
                 budget.add_isolated(index)
@@ -131,11 +132,13 @@ def is_unproven(state: DurableState, node: NodeId) -> bool:
 
 
 def _is_in_doubt(state: DurableState, view: NodeView, node: NodeId) -> bool:
-    """Whether something speaks against a node that still has a part of its load, or its repair has no verdict yet."""
+    """Whether a node with a part of its load may be bad, has just been down, or awaits the verdict on its repair."""
     index = view.topology.index.get(node)
     if index is None or not view.servers.gets_part(index):
         return False
     judged = view.findings.probation(index)
+    if judged is not None and judged.was_down:
+        return True
     repair = state.repair_of(node)
     has_bad_requests = judged is not None and judged.result in (ProbationResult.FAILED, *_MAY_BE_BAD)
     return has_bad_requests or node in state.wells or (repair is not None and repair.stage is RepairStage.ON_TRIAL)

@@ -27,7 +27,7 @@ from state.machine.event import EventKind
 from state.machine.return_causes import ReturnCause, first_cause
 from state.machine.server_machine import ISOLATED, Stage
 from state.nodes import isolation, reduction
-from state.nodes.actions import replacements
+from state.nodes.actions import offences, replacements
 from state.nodes.actions.intents import restore
 from state.nodes.actions.sessions import recovery_by_sessions
 from state.nodes.effect.chance import beyond_chance
@@ -48,7 +48,7 @@ class ReadmissionCandidate(NamedTuple):
     """A node that may return; sorts the healthiest first."""
 
     gravity: float
-    offences: int
+    offences: int  # with failed probations
     isolated_s: float
     node: str
     reason: str
@@ -127,6 +127,7 @@ class Readmission:
                 self._forget_if_gone(draft, node, record)
                 continue
             self._missed_since_s.pop(node, None)
+            offences.end_flapping(draft, node, self.policy)
             if node in in_flight:
                 continue
             stage = draft.state.stage_of(node)
@@ -176,7 +177,7 @@ class Readmission:
         reason = cause.row.text.format(zone=record.zone, clean_s=candidate.clean_s, isolated_s=isolated_s)
         actor = record.by if _is_ordered(record) else POLICY
         gravity = _gravity(view, view.topology.index[node])
-        return ReadmissionCandidate(gravity, record.offences, record.isolated_s, node, reason, actor, cause)
+        return ReadmissionCandidate(gravity, record.isolations, record.isolated_s, node, reason, actor, cause)
 
     def _causes(self, draft: Draft, view: NodeView, node: str) -> Iterator[ReturnCause]:
         """The causes for which an isolated node returns if the guards agree."""
@@ -200,7 +201,7 @@ class Readmission:
             yield ReturnCause.CLEAN
         else:
             # A new process may be healthy. If it is not, its second isolation lasts for the whole back-off.
-            is_new = record.offences <= 1 and view.has_restarted(index)
+            is_new = record.isolations <= 1 and view.has_restarted(index)
             yield ReturnCause.RESTARTED if is_new else ReturnCause.BACKOFF_OVER
 
     def _with_conditions(
@@ -402,7 +403,7 @@ def returns_in_outage(draft: Draft, part: ServicePart) -> list[EarlyReturn]:
     if any(intent.reply is None for intent in returning):
         return []  # the balancer has not answered yet
     isolated = sorted(
-        (_gravity(view, index[node]), record.offences, record.isolated_s, node)
+        (_gravity(view, index[node]), record.isolations, record.isolated_s, node)
         for node, record in state.settled_isolations().items()
         if part.has(node) and not _is_ordered(record) and not view.is_held_by_others(node)
     )

@@ -71,3 +71,18 @@ def test_a_drain_that_has_moved_to_a_new_name_ends_early(monkeypatch, listed, re
     left.look([member(name) for name in (*listed, "renamed", "by a person")], {"ours"})
     left.end_expired(1.0)
     assert balancer.restored == restored
+
+
+@pytest.mark.parametrize("before", [member("green"), member("blue", drained=False)], ids=["idle colour", "old file"])
+@pytest.mark.parametrize(("removes_stale_marks", "restored"), [(True, ["blue"]), (False, [])])
+def test_an_expired_mark_is_removed_when_it_turns_up(before, removes_stale_marks, restored):
+    """Where a mark can outlast its drain, as in HAProxy's memory, the new drain is a person's."""
+    balancer = Balancer()
+    balancer.removes_stale_marks = removes_stale_marks
+    left = LeftIsolations(balancer)
+    left.read(1.0)
+    left.look([before], ())
+    balancer.until_s = {"blue": time.time() - 1}
+    left.look([member("blue"), member("by a person")], ())
+    left.end_expired(1.0)
+    assert balancer.restored == restored

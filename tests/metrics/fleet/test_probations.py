@@ -75,11 +75,11 @@ def test_good_requests_decide_and_not_ticks(pace):
     assert results == [ProbationResult.OPEN, ProbationResult.MOSTLY_GOOD, ProbationResult.PASSED]
 
 
-@pytest.mark.parametrize(("errors", "passes_s"), [(0, 45), (1, None)])
-def test_a_quiet_server_passes_unless_something_speaks_against_it(errors, passes_s):
-    """Its few requests cannot prove anything."""
+@pytest.mark.parametrize(("requests", "errors", "passes_s"), [(9, 0, 45), (9, 1, None), (8, 0, None), (0, 0, None)])
+def test_a_quiet_server_passes_with_a_few_good_answers(requests, errors, passes_s):
+    """Time alone proves nothing."""
     server = Returned()
-    results = [server.tick(1, errors), *(server.tick(0) for _ in range(50))]
+    results = [server.tick(requests, errors), *(server.tick(0) for _ in range(50))]
     assert next((second for second, own in enumerate(results, 1) if own is ProbationResult.PASSED), None) == passes_s
 
 

@@ -111,6 +111,7 @@ class Envoy(Driver):
     """The servers of the governed clusters; `ConfigInvalidError` if an address cannot be one."""
 
     has_cheap_weights = True
+    removes_stale_marks = True
     reports_open_requests = True
 
     def __init__(self, urls: Sequence[str], governed: GovernedBackends, file: Path | None) -> None:

@@ -60,6 +60,8 @@ class Kubernetes(Driver):
     If the Service of an isolated pod is deleted or no longer opts in, the pod remains a node until it is readmitted.
     """
 
+    removes_stale_marks = True
+
     def __init__(self, api: KubernetesApi, selector: str | None, label: str, *, replace: bool = False) -> None:
         self._api = api
         self._selector = selector

@@ -53,6 +53,7 @@ class Nginx(Actuator):
     """The servers of some upstreams of the nginx with this main file; the limits are those of `Reloads`."""
 
     joins_changes = True
+    removes_stale_marks = True
 
     def __init__(self, config: Path, governed: GovernedBackends, reloads_max: int, old_generations_max: int) -> None:
         self._governed = governed

@@ -87,6 +87,8 @@ class _Batch:
 class Traefik(Driver):
     """The servers of one service in a YAML file; `ConfigInvalidError` if the API's address cannot be one."""
 
+    removes_stale_marks = True
+
     def __init__(self, api: str, file: Path, service: str) -> None:
         endpoint = parse_endpoint(api, "fleet.actuator.api")
         self._transport = Transport(endpoint, server="Traefik", address="fleet.actuator.api")
