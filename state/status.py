@@ -61,7 +61,8 @@ class ServerStatus:
         until_s: the time limit of its isolation, which is renewed while it is bad; None until that is verified.
         until_clock_s: the same as Unix time, if an operator has set it; else None.
         weight_share: the share of its usual requests that it keeps; None unless it is reduced.
-        offences: recent isolations by the policy.
+        offences, isolations: its recent faults, and how often the policy has isolated it for them.
+        has_incident: whether it has yet to prove healthy after a fault; see `journal/incidents.py`.
         is_flapping: whether it was isolated so often that only an operator can readmit it.
         failing_share: the share of its requests that fail, if most do, whatever its peers do; else None.
         has_backup: whether it serves alone and has a backup, or was drained in favour of one.
@@ -100,6 +101,8 @@ class ServerStatus:
     for_repair_of: NodeId | None = None
     session_refusal: Refusal | None = None
     has_stuck_sessions: bool = False  # they would gain by a move, so a person has to decide
+    isolations: int = 0
+    has_incident: bool = False
 
     @property
     def needs_person(self) -> bool:

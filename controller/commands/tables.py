@@ -230,12 +230,14 @@ def _report_lines(document: ShownReport) -> Iterator[str]:
     service, mode = document["service"], document["mode"]
     yield f"{service}, since {when(document, 'since')}; {_configured_mode_text(document)}"
     yield ""
-    lowered = [item for item in document["isolated"] if item.get("weight_share")]
-    isolated = [item for item in document["isolated"] if item not in lowered]
+    actions = list(_actions(document))
+    lowered = [item for item, _ in actions if item.get("weight_share")]
+    isolated = [item for item, _ in actions if not item.get("weight_share")]
     yield f"IACE isolated {_servers(isolated)}" + (":" if isolated else "")
-    yield from map(_action_line, isolated)
+    yield from (text for item, text in actions if not item.get("weight_share"))
     if lowered:
-        yield from (f"It lowered the weight of {_servers(lowered)}:", *map(_action_line, lowered))
+        yield f"It lowered the weight of {_servers(lowered)}:"
+        yield from (text for item, text in actions if item.get("weight_share"))
     if zones := document.get("zones"):
         yield from ("It moved requests away from zones:", *map(_zone_line, zones))
     yield from _benefit_lines(document)
@@ -297,6 +299,27 @@ def _repair_line(step: RepairStepFields) -> str:
 
 def _zone_line(item: ZoneShiftFields) -> str:
     return f"  {item['zone']} from {when(item, 'at')}{by_hand(item['by'])}: {item['reason']}"
+
+
+def _actions(document: ShownReport) -> Iterator[tuple[IsolationFields, str]]:
+    """The isolations with their lines. One line stands for all of an incident, except those that have news."""
+    isolations = document["isolated"]
+    lines = dict(enumerate(map(_action_line, isolations)))
+    for incident in document.get("incidents", ()):
+        places = incident["isolations"]
+        if len(places) > 1:
+            end = f"until {when(incident, 'until')}" if incident["until"] else "which goes on"
+            lines[places[0]] += f"; one incident with {len(places)} isolations, {end}"
+        for place in places[1:]:
+            if _is_repetition(isolations[place], isolations[places[0]]):
+                lines.pop(place, None)
+    return ((isolations[place], text) for place, text in lines.items())
+
+
+def _is_repetition(item: IsolationFields, first: IsolationFields) -> bool:
+    """Whether an isolation is of the same kind as an earlier one, and has no other verdict."""
+    is_same_kind = item["by"] == first["by"] and bool(item["weight_share"]) == bool(first["weight_share"])
+    return is_same_kind and item["helped"] in (None, first["helped"]) and "harm" not in item
 
 
 def _action_line(item: IsolationFields) -> str:

@@ -64,7 +64,7 @@ class Suspects:
 class Incidents:
     """The periods in which any trusted node was above `critical_g`, each with its first suspects.
 
-    If a node is only reported, or an isolation counts against it, further bad periods extend that node's incident.
+    If a node is only reported, or was isolated for an incident that goes on, further bad periods extend it.
     """
 
     def __init__(self, critical_g: float, new_suspects: Callable[[], Suspects] = Suspects) -> None:
@@ -75,7 +75,7 @@ class Incidents:
         self._is_open = False
 
     def learn(self, moment: Moment, on_record: Container[NodeId] = ()) -> None:
-        """Take the next moment, and the nodes that are only reported or have an isolation that still counts."""
+        """Take the next moment, and the nodes that are only reported or have an incident that goes on."""
         was_open, self._is_open = self._is_open, False
         gravity = moment.gravity.copy()
         for index in np.flatnonzero(moment.trusted & (gravity > self._critical_g)).tolist():

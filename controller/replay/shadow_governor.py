@@ -28,6 +28,7 @@ from metrics.kpi import ERROR_RATIO
 from metrics.number_text import UNIX_FROM_S
 from metrics.observation import NO_SERVERS, Capability, NodeId, Parameters
 from state.action import Refusal
+from state.journal.incidents import IncidentHistory
 from state.machine.event import Event, EventKind
 from state.nodes.isolation import ROUNDING, Mode
 
@@ -89,6 +90,7 @@ class ShadowGovernor:
         self._last_bad: set[NodeId] = set()  # at their latest evidence, which may be long ago
         self._gone_bad: set[NodeId] = set()  # those of them that are no nodes any more
         self._incidents = Incidents(settings.gravity_critical, new_suspects)
+        self._server_incidents = IncidentHistory()
         self._last_evidence = LastEvidence()
         # For each tick its time, and the number of bad nodes in service and of others that are out.
         self._times_s = array("d")
@@ -135,8 +137,9 @@ class ShadowGovernor:
         self._bad_in_service.append(len(bad - out))
         self._healthy_out.append(len(out - bad))
         # Only a fleet's faults are joined. Each deviation of a node from its own history is another event.
-        records = () if assessment.servers is NO_SERVERS else self._governor.state.nodes.items()
-        self._incidents.learn(moment, {node for node, record in records if record.offences} | self._reported)
+        isolated = () if assessment.servers is NO_SERVERS else self._governor.state.nodes
+        continuing = {node for node in isolated if self._server_incidents.would_continue(node, moment.at_s)}
+        self._incidents.learn(moment, continuing | self._reported)
         self._last_evidence.learn(moment)
         self._anomalies.extend(assessment.anomalies)
         self._note_watched(assessment, moment)
@@ -214,6 +217,7 @@ class ShadowGovernor:
 
     def _note_events(self, events: Sequence[Event]) -> None:
         for event in events:
+            self._server_incidents.apply(event)
             if event.kind.value in texts()["decisions"]:
                 subject = str(event.data.get("node") or event.data.get("subject") or "")
                 self._decisions.append(

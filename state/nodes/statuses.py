@@ -14,6 +14,7 @@ from metrics.findings import Finding, Verdict
 from metrics.observation import NodeId, ServiceId, ServiceNaming
 from state.action import MOVE_SESSIONS, Refusal
 from state.governor_inputs import Draft, NodeView
+from state.journal import incidents
 from state.journal.records import POLICY, DurableState, NodeRecord
 from state.journal.repair_records import UNDER_WAY, FailedProgram, RepairRecord, RepairStage
 from state.nodes.actions.intents import APPROVAL_MAX_S
@@ -169,6 +170,7 @@ class StatusKeeper:
         else:
             refusal = self._of_isolations.get(server)
         session_refusal = self._of_sessions.get(server)
+        is_bad = server in draft.state.wells and server not in draft.state.exemptions  # an operator has accepted that
         status = ServerStatus(
             server=server,
             service=topology.services[topology.service_of[index]],
@@ -184,6 +186,7 @@ class StatusKeeper:
             session_refusal=session_refusal,
             has_stuck_sessions=session_refusal is not None and session_refusal.guard != Guard.SESSION_PRICE,
             is_partly_out=state is ServerState.OUT_ELSEWHERE and view.is_partly_out(index),
+            has_incident=incidents.is_open(draft.state.stage_of(server), is_bad=is_bad),
         )
         return _with_record(status, draft.state) if server in draft.state.nodes else status
 
@@ -330,6 +333,7 @@ def _with_record(status: ServerStatus, state: DurableState) -> ServerStatus:
         since_s=record.since_s,
         by=record.by,
         offences=record.offences,
+        isolations=record.isolations,
         is_flapping=record.flapping,
         for_repair_of=record.for_repair_of if state.is_withheld(server) else None,
         has_backup=status.has_backup or bool(record.to_backup),

@@ -71,7 +71,7 @@ def server_lines(node: NodeFields, data: ExplanationFields) -> Iterator[Renderab
         title += f" {isolated_by}"
         reasons = [str(node.get("reason") or node.get("why"))]
         if (offences := int(node.get("offences") or 0)) > 1:
-            reasons.append(f"it has been isolated {offences} times recently, so it stays out longer each time")
+            reasons.append(f"it has been isolated at least {offences} times recently, so it stays out longer")
     else:
         reasons = [str((data.get("blocked_by") and node.get("reason")) or node.get("why"))]
     signals = node.get("signals") or ()

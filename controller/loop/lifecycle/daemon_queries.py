@@ -66,7 +66,6 @@ from state.action import Command, DecideProposal
 from state.journal.journal import Journal
 from state.journal.records import NodeStatus, ProposalRecord, ProposalStatus
 from state.machine.event import Event
-from state.status import ServerState
 
 _log = logging.getLogger(f"iace.{__name__}")
 
@@ -326,12 +325,12 @@ class DaemonQueries(ABC):
         return servers.bad_nodes(self._status) + [group["cluster"] for group in clusters if group["at_fault"]]
 
     def unproven(self) -> set[str]:
-        """The servers and services that may still be bad: on probation, or without measurements."""
+        """The servers and services that may still be bad: with an open incident, or without measurements."""
         status = self._status
-        returned = status.decided.in_state(ServerState.PROBATION)
+        with_incident = [name for name, server in status.decided.servers.items() if server.has_incident]
         unseen = unseen_nodes(status.assessment)
         blind = [sample.service for sample in self._metrics.services if 2 * sample.unmeasured > sample.servers]
-        return {*returned, *unseen, *blind}
+        return {*with_incident, *unseen, *blind}
 
     def explain(self, subject: str) -> ExplanationFields | None:
         """Explain the status of a node, cluster, KPI, proposal or service, an alert, a term, or an event."""

@@ -1,8 +1,9 @@
 """Follows each problem from its start to its end, and words it for operators.
 
 A server, a service as a whole, or a cause that bad servers share has one `Notice`, however many symptoms it shows. The
-notice outlasts short recoveries, a return on probation, missing measurements and restarts of IACE. `notifications.py`
-sends messages about it, and Prometheus' rules alert on its `Report`, the metric `iace_problem`.
+notice outlasts short recoveries, missing measurements and restarts of IACE. A server's notice lasts as long as its
+incident, which `state/journal/incidents.py` defines. `notifications.py` sends messages about it, and Prometheus' rules
+alert on its `Report`, the metric `iace_problem`.
 """
 
 from collections import defaultdict
@@ -19,6 +20,7 @@ from controller.views.report.event_text import blind_spot, headline, named, prin
 from metrics.export.snapshot import ProblemSample
 from metrics.shell_text import iace_command
 from metrics.time_text import duration
+from state.journal.incidents import RELAPSE_S
 from state.journal.records import OUT, POLICY
 from state.machine.event import BEFORE_GOVERNING
 from state.nodes.guards.guards import Guard
@@ -69,7 +71,7 @@ class Source(Protocol):
         """All servers that are out of service."""
 
     def unproven(self) -> Collection[str]:
-        """The servers and services that may still be bad: on probation, or without measurements."""
+        """The servers and services that may still be bad: with an open incident, or without measurements."""
 
 
 @dataclass(slots=True)
@@ -89,6 +91,7 @@ class Notice:
     is_reported: bool = False  # to Prometheus
     is_present: bool = True  # False if it has ended, or if that is only not certain yet
     servers: list[str] = field(default_factory=list)  # that it covers, so that they get no separate notices
+    ended_after_s: float = ENDED_S  # longer for a server that has lately failed after a passed probation
 
     @property
     def is_known(self) -> bool:
@@ -116,7 +119,18 @@ class Notice:
 
     def is_over(self, now_s: float) -> bool:
         """Whether it has ended, and has not returned for a while."""
-        return self.ended_s is not None and now_s - self.ended_s >= ENDED_S
+        return self.ended_s is not None and now_s - self.ended_s >= self.ended_after_s
+
+    def is_long(self, now_s: float) -> bool:
+        """Whether to say that its server is still out. That comes later if operators have had several messages."""
+        return now_s - self.since_s >= OUT_LONG_S * max(1, len(set(self.sent_alerts) - {OUT_LONG}))
+
+    def is_news(self) -> bool:
+        """Whether its alert needs a message. A further step in a server's incident does only if it is more urgent."""
+        is_step = self.alert in (ISOLATED, REDUCED, BAD)
+        if self.is_of_service or is_step:
+            return not self.is_covered_by(self.sent_alerts)
+        return self.alert not in self.sent_alerts
 
     def is_covered_by(self, alerts: Iterable[str]) -> bool:
         """Whether operators who know of these alerts have no reason to act differently now."""
@@ -164,9 +178,10 @@ class Notices:
         """Note new problems, changed ones, and the ends of problems, and update the reports."""
         is_judging = state["connected"] and state["tick"] is not None and state["phase"] not in BEFORE_GOVERNING
         present = dict(_of_controller(state, now_s))
+        out_nodes = self._source.out_nodes() if is_judging else ()
         if is_judging:
             present |= _of_services(state, self._source.service_of, now_s)
-            alerts = self._alerts_of_servers(state, now_s)
+            alerts = self._alerts_of_servers(state, out_nodes, now_s)
             # A cause that was reported lasts as long as several of its servers are bad, whatever happens to others.
             for key, notice in self.by_key.items():
                 if notice.alert == COMMON_CAUSE and notice.is_known and len(alerts.keys() & notice.servers) > 1:
@@ -175,6 +190,9 @@ class Notices:
             present |= self._of_servers(alerts, present, now_s)
         for key, current in present.items():
             self.by_key[key] = _continued(self.by_key.get(key, current), current)
+        for node in out_nodes:
+            if node.get("offences", 0) > 1 and node["node"] in self.by_key:
+                self.by_key[node["node"]].ended_after_s = RELAPSE_S
         unproven = set(self._source.unproven())
         for key, notice in self.by_key.items():
             is_measured = not notice.is_of_controller
@@ -209,7 +227,9 @@ class Notices:
                 notices[name] = current
         return notices
 
-    def _alerts_of_servers(self, state: StateFields, now_s: float) -> dict[str, tuple[str, float]]:
+    def _alerts_of_servers(
+        self, state: StateFields, out_nodes: Sequence[NodeFields], now_s: float
+    ) -> dict[str, tuple[str, float]]:
         """The alert of each server with a problem, and how long it must apply before it is reported."""
         blocked = {item["subject"] for item in state["blocked"]}
         exempt = {item["node"] for item in state["exemptions"]}  # operators know about these
@@ -218,9 +238,9 @@ class Notices:
         alerts = {name: (BLOCKED if name in blocked else BAD, LASTING_S) for name in bad}
         alerts |= {item["node"]: (REDUCED, TOGETHER_S) for item in state["reduced"]}
         alerts |= {item["node"]: (APPROVAL, TOGETHER_S) for item in state["approvals"] if not _is_for_service(item)}
-        for node in self._source.out_nodes():
+        for node in out_nodes:
             name, earlier = node["node"], self.by_key.get(node["node"])
-            is_long = earlier is not None and now_s - earlier.since_s >= OUT_LONG_S
+            is_long = earlier is not None and earlier.is_long(now_s)
             if node["status"] in OUT:  # a flapping server returns only if an operator readmits it
                 needs_operator = node["flapping"] or is_long or node.get("guard") == Guard.RETURN_FAILED
                 alerts[name] = OUT_LONG if needs_operator else ISOLATED, TOGETHER_S
@@ -411,7 +431,11 @@ def _begun(
             action=waiting_action("repair" in (answer.get("node") or ()) for answer in answers),
         )
         is_flapping = first_node is not None and first_node.get("flapping") and alert != REPAIR_FAILED
-        yield f"{text} until a person acts, after failing again and again" if is_flapping else text
+        if is_flapping:
+            text += " until a person acts, after failing again and again"
+        elif alert == OUT_LONG and (lasted_s := notices[0].changed_s - notices[0].since_s) >= OUT_LONG_S:
+            text = f"{servers_are(len(names), names)} still out of service after {duration(lasted_s)}"
+        yield text
     yield from (f"{name}: {_reason(answer)}" for name, answer in zip(names, answers, strict=False))
     does, to_do = _advice(answers[0])
     if alert in (BAD, BLOCKED):

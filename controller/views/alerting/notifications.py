@@ -208,11 +208,7 @@ class Notifier:
         """The problems that need a message now, those that share a message together."""
 
         def is_new(_key: str, notice: Notice) -> bool:
-            return _id(notice) not in self._refused and (
-                not notice.is_covered_by(notice.sent_alerts)
-                if notice.is_of_service
-                else notice.alert not in notice.sent_alerts
-            )
+            return _id(notice) not in self._refused and notice.is_news()
 
         notices, ended = self._notices.by_key, dict[tuple[str, ...], list[Notice]]()
         for notice in notices.values():

@@ -59,7 +59,7 @@ class OutFields(TypedDict, total=False):
     until_s: Annotated[float | None, "`until` in plant time."]
     until: Annotated[str | None, "End of the isolation unless it is renewed.", LATER]
     by: Annotated[str | None, "policy, or the operator who requested its latest isolation.", "policy"]
-    offences: Annotated[int, "Isolations by the policy that still count.", 1]
+    offences: Annotated[int, "Recent isolations by the policy; by default without a server's failed probations.", 1]
     flapping: Annotated[bool, "Whether it was isolated so often that only an operator can readmit it.", False]
     balancer_note: Annotated[NoteFields | None, "What its balancer says about it.", None]
     disposable: Annotated[bool, "Whether another server replaces it, so that it does not return.", False]

@@ -18,6 +18,15 @@ class IsolationFields(TypedDict):
     undone_at: NotRequired[Annotated[str | None, "When IACE undid it.", LATER]]
 
 
+class IncidentFields(TypedDict):
+    """One fault of a server, from its first sign until the server has proved healthy."""
+
+    node: Annotated[str, "The server.", SERVER]
+    at: Annotated[str | None, "When it began, or first showed in the period.", AT]
+    until: Annotated[str | None, "When it ended; null while it lasts.", LATER]
+    isolations: Annotated[list[int], "The positions of its isolations in `isolated`.", [0]]
+
+
 class ZoneShiftFields(TypedDict):
     """A zone that requests were moved away from."""
 
@@ -100,6 +109,7 @@ class ServiceActions(TypedDict):
     ]
     isolated: Annotated[list[IsolationFields], "Each isolation."]
     zones: Annotated[list[ZoneShiftFields], "Each zone that requests were moved away from."]
+    incidents: NotRequired[Annotated[list[IncidentFields], "Each incident, oldest first."]]
     repairs: NotRequired[Annotated[list[RepairStepFields], "Each step of the repairs; absent if none has run."]]
 
 

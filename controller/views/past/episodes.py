@@ -8,6 +8,7 @@ from controller.views.past.events import PastEvent
 from controller.views.past.period import Period
 from controller.views.report.event_text import shown_kind
 from controller.views.report.isolation_history import Isolation, IsolationHistory
+from state.journal.incidents import IncidentHistory, ServerIncident
 from state.journal.journal import restored
 from state.journal.records import DurableState
 from state.journal.replay import apply
@@ -60,6 +61,7 @@ class Episode:
         safe_mode: why IACE changed nothing at its start; "" if it was not in SAFE_MODE.
         end: the event with which it was over; None if the journal ends before.
         isolations: those that held in it, oldest first.
+        incident: the incident that it is a part of; None if the server only waited for an approval.
     """
 
     events: list[PastEvent]
@@ -68,6 +70,7 @@ class Episode:
     safe_mode: str = ""
     end: PastEvent | None = None
     isolations: list[Isolation] = field(default_factory=list)
+    incident: ServerIncident | None = None
 
     def decisive(self, period: Period) -> PastEvent:
         """The step that began in `period`, or else held then, or else came next; without any, the first event."""
@@ -118,11 +121,15 @@ def episodes_by_server(
 ) -> dict[str, list[Episode]]:
     """The episodes of each of these servers or groups, oldest first; errors as for `with_state`."""
     services = {past.server: past.event.data["service"] for past in reversed(events) if past.event.data.get("service")}
-    trackers = {server: _Tracker(server, services.get(server, server.rpartition("/")[0])) for server in servers}
+    incidents = IncidentHistory()
+    trackers = {
+        server: _Tracker(server, services.get(server, server.rpartition("/")[0]), incidents) for server in servers
+    }
     history = IsolationHistory()
     dry_run = False
     for past, state in with_state(events, daemon=daemon):
         history.apply(past.event)
+        incidents.apply(past.event)
         dry_run = bool(past.event.data.get("dry_run", dry_run))
         if past.server in trackers:
             trackers[past.server].add(past, state, history, dry_run=dry_run)
@@ -145,6 +152,7 @@ class _Tracker:
 
     server: str
     service: str
+    incidents: IncidentHistory
     episodes: list[Episode] = field(default_factory=list)
     _conditions: dict[EventKind, PastEvent] = field(default_factory=dict)  # by the kind of event that ends them
 
@@ -164,6 +172,8 @@ class _Tracker:
             episodes[-1].events.append(past)
         elif (past.server == server and episodes and kind not in ROUTINE) or (is_shared and is_open):
             episodes[-1].events.append(past)
+        if is_affected and episodes[-1].incident is None:
+            episodes[-1].incident = self.incidents.current(server)
         if isolation is not None and isolation not in episodes[-1].isolations:
             episodes[-1].isolations.append(isolation)
         if is_shared or past.server == server:

@@ -16,11 +16,11 @@ from controller.views.past.service_counts import Course, Instant, StoredCounts
 from controller.views.report.isolation_history import Isolation
 from controller.views.report.page import Span
 from controller.views.report.plant_calendar import PlantCalendar
+from state.journal.incidents import RELAPSE_S
 from state.journal.repair_records import FailedProgram
 from state.machine.event import EventKind
 
 E = EventKind
-SAME_INCIDENT_S = 300.0  # a server that looks bad again within this time continues its incident
 LEAD_S = 60.0  # by which events and bad requests may precede an incident
 DETECTION_MAX_S = 600.0  # for which a server may have been bad before it was found
 RECOVERY_LAG_S = 120.0  # by which IACE may notice the end of a disturbance later than the counts show it
@@ -51,22 +51,23 @@ _STOPS = (E.STOPPED, E.RUN_ENDED, E.PLANT_LOST)
 
 @dataclass(slots=True)
 class Incident:
-    """A time in which one server was bad or isolated, with all its relapses."""
+    """The incident of a server, as `state/journal/incidents.py` defines it, with its episodes."""
 
     server: str
     service: str
     episodes: list[Episode]
     events: list[PastEvent] = field(default_factory=list)  # those to list, oldest first
+    span: tuple[PastEvent, PastEvent | None] | None = None  # its first and last event; by default its episodes' ones
 
     @property
     def start(self) -> Instant:
-        """When the server was found bad, or isolated."""
-        return instant_of(self.episodes[0].events[0])
+        """The time of its first sign."""
+        return instant_of(self.episodes[0].events[0] if self.span is None else self.span[0])
 
     @property
     def end(self) -> Instant | None:
-        """When it was over; None if the journal ends before."""
-        end = self.episodes[-1].end
+        """When the server had proved healthy; None if the journal ends before."""
+        end = self.episodes[-1].end if self.span is None else self.span[1]
         return None if end is None else instant_of(end)
 
     @property
@@ -225,6 +226,7 @@ def _is_about_group(past: PastEvent) -> bool:
 
 
 def _incidents(episodes: Mapping[str, Sequence[Episode]], events: Sequence[PastEvent]) -> Iterator[Incident]:
+    by_event = {id(past.event): past for past in events}
     by_server = defaultdict(list)
     for past in events:
         by_server[past.server].append(past)
@@ -233,11 +235,15 @@ def _incidents(episodes: Mapping[str, Sequence[Episode]], events: Sequence[PastE
         service = next(filter(None, named), service_of_server(server))
         incidents: list[Incident] = []
         for episode in episodes_of_server:
-            previous = incidents[-1].end if incidents else None
-            if previous is not None and instant_of(episode.events[0]).unix_s - previous.unix_s <= SAME_INCIDENT_S:
+            whole = episode.incident
+            if whole is None:
+                incidents.append(Incident(server, service, [episode]))
+            elif incidents and incidents[-1].episodes[-1].incident is whole:
                 incidents[-1].episodes.append(episode)
             else:
-                incidents.append(Incident(server, service, [episode]))
+                first = min(by_event[id(whole.start)], episode.events[0], key=lambda past: past.entry.seq)
+                last = None if whole.end is None else by_event[id(whole.end)]
+                incidents.append(Incident(server, service, [episode], span=(first, last)))
         for incident in incidents:
             incident.events = _events_in(incident, by_server[server])
         yield from incidents
@@ -246,7 +252,7 @@ def _incidents(episodes: Mapping[str, Sequence[Episode]], events: Sequence[PastE
 def _events_in(incident: Incident, events_of_server: Sequence[PastEvent]) -> list[PastEvent]:
     """The events to list: the server's, from a precaution to the end of its probation, and pauses or restarts."""
     from_s = incident.start.unix_s - LEAD_S
-    until_s = math.inf if incident.end is None else incident.end.unix_s + SAME_INCIDENT_S - LEAD_S
+    until_s = math.inf if incident.end is None else incident.end.unix_s + RELAPSE_S - LEAD_S
     events = [past for past in events_of_server if from_s <= instant_of(past).unix_s < until_s]
     for episode in incident.episodes:
         events += [*episode.conditions, *(past for past in episode.events if not past.server)]

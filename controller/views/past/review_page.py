@@ -308,7 +308,7 @@ def _windows(review: Review, incident: Incident) -> list[Window]:
     if finding is not None:
         looked_bad_s = 0.0 if finding.since_s is None else first.event.at_s - finding.since_s
         evidence_s = max(evidence_s, looked_bad_s + (finding.window_s or 0.0))
-    began = incident.start.plus(-evidence_s)
+    began = instant_of(first).plus(-evidence_s)
     earlier = Window("earlier", began.plus(-max(AROUND_S, evidence_s)), began)
     if acted is None:
         return [earlier, Window("while it looked bad", began, end, at_worst=True)]

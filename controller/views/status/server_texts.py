@@ -443,8 +443,8 @@ _FIELDS: Mapping[str, Callable[[Any], object]] = {
     "by": lambda own: own.server.by,
     "earliest_return": lambda own: own.status.calendar.text(own.server.earliest_return_s),
     "from_when": _from_when,
-    "how_often": lambda own: own.clause("how_often") if own.server.offences > 1 else "",
-    "offences": lambda own: own.server.offences,
+    "how_often": lambda own: own.clause("how_often") if own.server.isolations > 1 else "",
+    "offences": lambda own: own.server.isolations,
     "reduced": _reduced,
     "since": lambda own: own.status.calendar.text(own.server.since_s),
     # Its evidence.

@@ -4,9 +4,15 @@ The journal has the isolations with their benefit, and why servers were judged b
 at servers that IACE had to leave in service, as in a dry run or while it waited (`AvoidableRequests`).
 """
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 
-from controller.views.answers.service_report import IsolationFields, ServiceActions, WouldIsolateFields, ZoneShiftFields
+from controller.views.answers.service_report import (
+    IncidentFields,
+    IsolationFields,
+    ServiceActions,
+    WouldIsolateFields,
+    ZoneShiftFields,
+)
 from controller.views.report.isolation_history import Isolation, IsolationHistory
 from controller.views.report.repair_history import repairs_in, step_results
 from controller.views.report.timeline import kept_in_service, undone_isolations
@@ -14,6 +20,7 @@ from controller.views.status.daemon_status import DaemonStatus, Idleness
 from controller.views.telemetry.counters import AVOIDED_END, SERIES_END
 from metrics.store.rollups import Aggregate, Reader
 from metrics.store.writer import NS_PER_S
+from state.journal.incidents import IncidentHistory, ServerIncident
 from state.machine.event import Event, EventKind
 from state.nodes.isolation import Mode
 
@@ -60,6 +67,7 @@ def service_report(
         ],
         "isolated": [_isolation_fields(isolation, iso) for isolation in isolations],
         "zones": zones,
+        "incidents": [_incident_fields(item, isolations, iso) for item in IncidentHistory.of(server_events).incidents],
     }
     if repairs := repairs_in(server_events):
         report["repairs"] = step_results(repairs, status.now_s)
@@ -111,6 +119,17 @@ def _would_isolate(
             }
         )
     return sorted(servers, key=lambda server: -server["requests"])
+
+
+def _incident_fields(
+    incident: ServerIncident, isolations: Sequence[Isolation], iso: Callable[[float], str | None]
+) -> IncidentFields:
+    return {
+        "node": incident.server,
+        "at": iso(incident.start.at_s),
+        "until": None if incident.end is None else iso(incident.end.at_s),
+        "isolations": [place for place, item in enumerate(isolations) if incident.covers(item.node, item.started_at_s)],
+    }
 
 
 def _isolation_fields(isolation: Isolation, iso: Callable[[float], str | None]) -> IsolationFields:

@@ -101,6 +101,38 @@ def test_a_server_has_one_message_when_it_is_isolated_and_one_when_it_is_well(tm
     fleet.lease.__exit__(None, None, None)
 
 
+def test_a_fault_of_an_hour_has_three_messages(webhook):
+    """They are its start, one reminder and its end, whatever steps IACE takes in between."""
+    source = isolated("shop")
+    out = source.out_nodes()
+    (drained,) = out
+    reduced = []
+    state = source.state() | {"reduced": reduced}
+    source.state = lambda: state
+    source.unproven = lambda: ["shop/web-1"] * (second < 4200)
+    messages = notifier(source, webhook)
+    for second in range(0, 4400, 5):
+        step = ("reduced", "drained", "drained", "probation")[second // 100 % 4] if second < 4200 else "healthy"
+        out[:] = [drained] if step == "drained" else []
+        reduced[:] = [{"node": "shop/web-1", "weight_share": 0.1}] if step == "reduced" else []
+        messages.update(1000 + second)
+    begun, reminder, ended = webhook.bodies
+    assert (begun["alert"], reminder["alert"], ended["status"]) == ("IaceTrafficReduced", "IaceNodeOutLong", "resolved")
+    assert "still out of service after 1 h" in reminder["text"]
+
+
+def test_a_server_that_fails_between_passed_probations_has_one_incident(webhook):
+    """After its second offence, its end is announced only when it has been healthy for five minutes."""
+    source = isolated("shop")
+    out = source.out_nodes()
+    drained = out[0] | {"offences": 2}
+    messages = notifier(source, webhook)
+    for second in range(0, 1500, 5):
+        out[:] = [drained] if second % 300 < 100 and second < 1000 else []
+        messages.update(1000 + second)
+    assert [body["status"] for body in webhook.bodies] == ["problem", "resolved"]
+
+
 def all_of(service):
     return [f"{service}/web-{number}" for number in range(1, 9)]
 

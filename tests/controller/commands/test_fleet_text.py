@@ -108,7 +108,7 @@ def test_a_server_is_explained_without_names_of_guards():
     refused = {"rule": "restore", "guard": "backoff", "because": "it can return in 46 s", "lasts": True}
     node = {**NODE, "status": "isolated", "by": "policy", "reason": "errors: 30 % of requests", "offences": 2}
     output = text(explanation_screen({"system": "fleet", "node": node, "not_done": [refused]}))
-    assert "s3 of shop: isolated by IACE errors: 30 % of requests it has been isolated 2 times recently" in output
+    assert "s3 of shop: isolated by IACE errors: 30 % of requests it has been isolated at least 2 times" in output
     assert "s3 not readmitted: it can return in 46 s" in output
     assert "backoff" not in output
     earlier = {"rule": "isolate", "because": "40 % of its group would be out of service", "lasts": False}

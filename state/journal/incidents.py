@@ -1,0 +1,118 @@
+"""Defines the incident of a server: it lasts from the first sign of a fault until the server has proved healthy.
+
+Whatever IACE does in between belongs to it: precautions, lower weights, drains, repairs and failed probations. The
+proof is a passed probation, or the recovery of a server that has stayed in service. If the fault is back within
+`RELAPSE_S`, that proof was wrong, and the same incident goes on.
+
+Messages ask `is_open` about the present, and views of the past use `IncidentHistory`. Incidents are never stored.
+"""
+
+from collections.abc import Iterable
+from dataclasses import dataclass
+from typing import Self
+
+from state.journal.moves import ServerStages
+from state.machine.event import Event, EventKind as E
+from state.machine.server_machine import STEPS, Stage
+
+RELAPSE_S = 300.0
+
+
+def is_open(stage: Stage, *, is_bad: bool) -> bool:
+    """Whether a server in this stage has an incident; `is_bad` if it is in service with a confirmed fault."""
+    return is_bad or stage not in (Stage.SERVING, Stage.GONE)
+
+
+@dataclass(slots=True, eq=False)
+class ServerIncident:
+    """One incident, with the events that have begun and ended it; `end` is None while it lasts."""
+
+    server: str
+    start: Event
+    end: Event | None = None
+    is_confirmed: bool = False  # False as long as there were only precautions
+
+    def covers(self, server: str, at_s: float) -> bool:
+        """Whether it concerned this server at this plant time."""
+        return server == self.server and self.start.at_s <= at_s and (self.end is None or at_s <= self.end.at_s)
+
+
+class IncidentHistory:
+    """The incidents in a journal, or in a part of one. An operator's isolation is an incident too."""
+
+    def __init__(self) -> None:
+        self._incidents: list[ServerIncident] = []
+        self._latest: dict[str, ServerIncident] = {}
+        self._servers = ServerStages({}, {})
+        self._bad: set[str] = set()
+
+    @classmethod
+    def of(cls, events: Iterable[Event]) -> Self:
+        """The history after these events."""
+        history = cls()
+        for event in events:
+            history.apply(event)
+        return history
+
+    @property
+    def incidents(self) -> list[ServerIncident]:
+        """The incidents, oldest first, without first signs that have come to nothing."""
+        return [incident for incident in self._incidents if incident.is_confirmed]
+
+    def current(self, server: str) -> ServerIncident | None:
+        """The incident of a server that has not ended; None without one."""
+        incident = self._latest.get(server)
+        return incident if incident is not None and incident.end is None else None
+
+    def would_continue(self, server: str, now_s: float) -> bool:
+        """Whether a fault of this server at this plant time would belong to its latest incident."""
+        return bool(self.current(server) or self._recently_ended(server, now_s))
+
+    def apply(self, event: Event) -> None:
+        """Add the next event."""
+        move = self._servers.follow(event)
+        servers = set() if move is None else {move.server}
+        if move is not None and move.trigger in STEPS:
+            self._bad.discard(move.server)
+        match event.kind:
+            case E.GRAVITY_WELL_CONFIRMED:
+                servers = {event.data["subject"]}
+                self._bad |= servers
+            case E.GRAVITY_WELL_GONE:
+                servers = {event.data["subject"]}
+                self._bad -= servers
+            case E.ISOLATION_INTENDED:
+                servers = {event.data["node"]}
+            case E.SNAPSHOT if not self._incidents:  # the events before it may have been dropped
+                self._servers.load(event.data.get("state", {}))
+                self._bad.update(event.data.get("state", {}).get("wells", ()))
+                servers = self._bad | self._servers.stages.keys()
+            case E.RESTARTED:  # plant time may have stood still for days
+                self._latest = {server: latest for server, latest in self._latest.items() if latest.end is None}
+        for server in sorted(servers):
+            self._update(server, event)
+
+    def _update(self, server: str, event: Event) -> None:
+        record = self._servers.stages.get(server)
+        stage = Stage.SERVING if record is None else record.stage
+        is_bad = server in self._bad or event.kind is E.ISOLATION_INTENDED
+        incident = self.current(server)
+        if not is_open(stage, is_bad=is_bad):
+            if incident is not None:
+                incident.end = event
+            return
+        is_confirmed = is_bad or stage is not Stage.PRECAUTION
+        incident = incident or self._recently_ended(server, event.at_s)
+        if incident is None:
+            incident = ServerIncident(server, event)
+            self._latest[server] = incident
+            self._incidents.append(incident)
+        if is_confirmed:
+            incident.is_confirmed = True
+            incident.end = None
+
+    def _recently_ended(self, server: str, now_s: float) -> ServerIncident | None:
+        latest = self._latest.get(server)
+        if latest is None or latest.end is None or not latest.is_confirmed:
+            return None
+        return latest if now_s - latest.end.at_s <= RELAPSE_S else None

@@ -1,0 +1,67 @@
+"""One fault is one incident, in the journal's history and in the report."""
+
+import pytest
+from rich.console import Console
+
+from controller.commands import tables
+from state.journal.incidents import RELAPSE_S, IncidentHistory
+from state.machine.event import Event, EventKind as E
+
+WEB1 = {"node": "web1"}
+
+
+def precaution(at_s):
+    return [Event(E.PRECAUTION_TAKEN, at_s, WEB1), Event(E.PRECAUTION_ENDED, at_s + 12, WEB1)]
+
+
+def drained_and_tried(at_s):
+    action = WEB1 | {"key": str(at_s), "by": "policy"}
+    return [
+        Event(E.GRAVITY_WELL_CONFIRMED, at_s, {"subject": "web1"}),
+        Event(E.ISOLATION_INTENDED, at_s, action),
+        Event(E.ISOLATION_VERIFIED, at_s + 1, action),
+        Event(E.RESTORATION_INTENDED, at_s + 60, action),
+        Event(E.RESTORATION_VERIFIED, at_s + 61, action),
+    ]
+
+
+def passed(at_s):
+    return Event(E.NODE_READMITTED, at_s, WEB1)
+
+
+FAULT = [*drained_and_tried(10), passed(200)]
+CASES = {
+    "from the first sign": ([precaution(8)[0], *FAULT], [(8, 200)]),
+    "a sign alone": (precaution(8), []),
+    "a sign afterwards": ([*FAULT, *precaution(250)], [(10, 200)]),
+    "on probation": (drained_and_tried(10), [(10, None)]),
+    "a late failure on probation": ([*drained_and_tried(10), *drained_and_tried(900), passed(1100)], [(10, 1100)]),
+    "soon back": ([*FAULT, *drained_and_tried(200 + RELAPSE_S)], [(10, None)]),
+    "another fault": ([*FAULT, *drained_and_tried(600)], [(10, 200), (600, None)]),
+    "never isolated": ([FAULT[0], Event(E.GRAVITY_WELL_GONE, 90, {"subject": "web1"})], [(10, 90)]),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_an_incident_lasts_until_the_server_has_proved_healthy(case):
+    """What IACE does in between begins no new one."""
+    events, spans = CASES[case]
+    incidents = IncidentHistory.of(events).incidents
+    assert [(incident.start.at_s, incident.end and incident.end.at_s) for incident in incidents] == spans
+
+
+def test_the_report_has_one_line_for_an_incident():
+    """A drain with another verdict keeps its own line."""
+    drain = WEB1 | {"at": None, "by": "policy", "reason": "slow", "helped": True, "weight_share": None}
+    document = {
+        "service": "shop",
+        "mode": "act",
+        "would_isolate": [],
+        "isolated": [drain, drain, drain | {"helped": None}, drain | {"helped": False}],
+        "incidents": [WEB1 | {"at": None, "until": None, "isolations": [0, 1, 2, 3]}],
+    }
+    console = Console(width=200, record=True)
+    console.print(tables.reports([document], 1))
+    first, other = (line for line in console.export_text().splitlines() if "web1" in line)
+    assert "one incident with 4 isolations" in first
+    assert "did not help" in other
