@@ -78,7 +78,7 @@ def course(socket, reload):
     driver.isolate(NODES[0], mark, TIMEOUT_S)
     Reductions(driver).reduce(NODES[1], 0.5, mark, TIMEOUT_S)
     readings.append(reading())
-    until(lambda: driver.nodes(ours, TIMEOUT_S)[2].unchanged_s >= 4)
+    until(lambda: driver.nodes(ours, TIMEOUT_S) and driver.servers[2].unchanged_s >= 4)
     reloaded_at = time.monotonic()
     reload()
     readings.append(reading())

@@ -142,16 +142,46 @@ def test_servers_with_their_own_clients_are_recognised(tmp_path, settings, expec
     assert counters.with_own_clients == set(expected)
 
 
-def test_reload_loses_a_single_reading(tmp_path):
+def test_counting_continues_after_a_reload(tmp_path):
     """Counters that restart after a reload do not look like errors or like a new server."""
     with behind_haproxy(tmp_path) as (haproxy, _):
         counters = HAProxyCounters([haproxy.socket], SHOP)
-        counters.read(NAMES, 100.0, ends_s())
         request(haproxy)
+        counters.read(NAMES, 100.0, ends_s())
         haproxy.reload()
-        assert (counters.read(NAMES, 101.0, ends_s()).counts == 0).all()
+        request(haproxy, 3)
+        counts = counters.read(NAMES, 101.0, ends_s()).counts
+        assert counts[[Count.ENDED, Count.ERRORS]].tolist() == [[1, 1, 1], [0, 0, 0]]
+        assert counts[Count.SERVICE_REQUESTS].sum() == 3
         request(haproxy, 6)
         assert counters.read(NAMES, 102.0, ends_s()).counts[Count.ENDED].tolist() == [2, 2, 2]
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("is_fresh", [True, False])
+def test_a_stats_file_adds_no_requests(tmp_path, monkeypatch, is_fresh):
+    """An outdated file costs one reading."""
+    monkeypatch.setattr(HAProxyServer, "program", NewestHAProxyServer.program)
+    file = tmp_path / "stats"
+    with behind_haproxy(tmp_path, "  guid shop\n") as (haproxy, servers):
+        text = re.sub(r"server (s\d) \S+", r"\g<0> guid \1", haproxy.config.read_text())
+        haproxy.config.write_text(text.replace("global\n", f"global\n  nbthread 1\n  stats-file {file}\n"))
+        haproxy.reload()
+        for server in servers:
+            server.delay_s = 0.004
+        request(haproxy, 600)
+        file.write_text(haproxy.ask("dump stats-file") + "\n")
+        request(haproxy, 0 if is_fresh else 30)
+        counters = HAProxyCounters([haproxy.socket], SHOP)
+        counters.read(NAMES, 100.0, ends_s())
+        haproxy.reload()
+        request(haproxy, 3)
+        first = counters.read(NAMES, 101.0, ends_s()).counts
+        request(haproxy, 6)
+        second = counters.read(NAMES, 102.0, ends_s()).counts
+        assert re.search(r"(?m)^shop,s0,(\d*,){5}203,", haproxy.ask("show stat"))
+    assert first[Count.ENDED].tolist() == [int(is_fresh)] * 3
+    assert second[Count.ENDED].tolist() == [2, 2, 2]
 
 
 def test_several_balancers_are_added_up(tmp_path):

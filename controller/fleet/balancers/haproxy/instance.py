@@ -13,6 +13,7 @@ from typing import Any
 from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.driver import READING_MAX_S, Order
 from controller.fleet.balancers.haproxy import servers as answers
+from controller.fleet.balancers.haproxy.change_times import ChangeTimes
 from controller.fleet.balancers.haproxy.ejections import Ejections
 from controller.fleet.balancers.haproxy.loaded import LoadedConfig
 from controller.fleet.balancers.haproxy.maintenance import Maintenance
@@ -109,6 +110,7 @@ class Balancer:
         self._standbys, self._idle_backends = Standbys(backends), IdleBackends(self.socket, backends)
         self.down_by_design: Mapping[str, BalancerNote] = {}
         self.missing_level = ""  # why its socket accepts no changes
+        self._change_times = ChangeTimes()
         self._ejections = Ejections()
         self._flapping: Mapping[str, Server] = {}
 
@@ -143,6 +145,7 @@ class Balancer:
             self._batch.read_at = time.monotonic()
         if nodes is None:
             self._read_details(ends_s)
+            self._change_times.update(self.servers, lambda: self.socket.uptime_s(ends_s))
             self._flapping = self._ejections.flapping(self.servers)
             self.down_by_design = {
                 **self._standbys.find(self.servers, self._statistics),
@@ -174,7 +177,7 @@ class Balancer:
                 serving=serves,
                 held=False,
                 drained=False,
-                unchanged_s=server.unchanged_s,
+                unchanged_s=server.unchanged_s if name in self._flapping else self._change_times.unchanged_s(server),
                 waiting=name in waiting,
                 service=self._backends.service(server.backend),
                 passes_check=server.passes_check,

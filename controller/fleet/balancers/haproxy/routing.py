@@ -48,6 +48,7 @@ class Routing:
             or servers[path].requests - self._drained.get(path, servers[path].requests) >= REQUESTS_MIN
             or (servers[path].requests >= REQUESTS_MIN and not servers[path].chosen)
         }
+        by_rules |= {path for path in self.by_rules if path in servers and not servers[path].requests}  # after a reload
         hashed = {name for name, backend in backends.items() if backend.algorithm in _HASHES}
         sticky = self._sticky(servers, backends, ends_s) if by_rules or hashed else set()
         self.by_rules = {path for path in by_rules if path.partition("/")[0] not in sticky}

@@ -9,10 +9,11 @@ slow uploads are left out, see `long_waits.py`.
 If a backend selects servers by the content of requests, one of them may get all requests for a page that fails. That
 would not be the server's fault, so IACE only watches the servers of such a backend.
 
-After a reload all counters begin at 0, or at the values in the `stats-file` of HAProxy 3.0. So the first reading of a
-new process has no predecessor to compare with, and one second is missing.
+After a reload all counters begin at 0, or at the values in the `stats-file` of HAProxy 3.0. Counting continues from
+there, so only the old process's last requests are missing. See also `handover.py`.
 """
 
+import math
 import re
 import sys
 import time
@@ -28,6 +29,7 @@ from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.fan_out import FanOut
 from controller.fleet.balancers.haproxy.connections import ConnectionCounts
 from controller.fleet.balancers.haproxy.durations import SAMPLES, total_duration_ms
+from controller.fleet.balancers.haproxy.handover import HangingRequests, RestartedAverages
 from controller.fleet.balancers.haproxy.long_waits import LongWaits
 from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 from controller.fleet.balancers.haproxy.sessions import OPEN_MAX
@@ -78,6 +80,8 @@ _BY_CONTENT = frozenset({"uri", "url_param", "hdr", "hash"})
 _BY_CLIENT = frozenset({"source", "rdp-cookie"})
 # If more requests than this have bypassed a backend's balancing, its clients are taken to be sticky.
 _UNBALANCED_MAX = 10.0
+_STICKY_S = 600.0  # for which that is remembered after a reload
+_AVERAGE = _COLUMNS.index("rtime")
 
 _Cells = Mapping[str, Sequence[str]]  # of some rows, by column
 
@@ -99,6 +103,8 @@ class Reading:
     # By backend in HTTP mode, its `_BACKEND_COLUMNS` and under "servers" the sum of its servers' 4xx and other answers.
     totals: Mapping[str, Mapping[str, float]] = field(default_factory=dict)
     with_own_clients: frozenset[str] = frozenset()  # the servers of backends in which clients stay with their server
+    uptime_s: float = 0.0  # of the process, in whole seconds
+    process_requests: float = math.inf  # all that this process has had; a `stats-file` does not add to them
 
 
 class HAProxyCounters(ServerCounters):
@@ -137,7 +143,7 @@ class HAProxyCounters(ServerCounters):
     @property
     def with_own_clients(self) -> frozenset[str]:
         """The servers of backends with cookies, stick tables or `balance source`."""
-        return frozenset[str]().union(*(own.reading.with_own_clients for own in self._balancers if own.reading))
+        return frozenset[str]().union(*(balancer.with_own_clients() for balancer in self._balancers))
 
     @property
     def failures(self) -> Mapping[ServiceId, str]:
@@ -177,9 +183,20 @@ class _Balancer:
         self.addresses: frozenset[str] = frozenset()  # of all sockets of this process
         self.reading: Reading | None = None  # the latest
         self._is_late = False  # it did not answer the latest request
-        self._since_s = 0.0  # monotonic time of the first reading of this process
+        self._since_s = 0.0  # monotonic time of the first reading without a gap since
         self._connections = ConnectionCounts(socket, backends)
         self._long_waits = LongWaits(socket, backends)
+        self._hanging = HangingRequests()
+        self._averages = RestartedAverages()
+        self._sticky_until: dict[str, float] = {}  # monotonic time, for the sticky servers of earlier processes
+
+    def with_own_clients(self) -> frozenset[str]:
+        """The servers with sticky clients. A new process takes some requests to show a stick table."""
+        if self.reading is None:
+            return frozenset()
+        now_s = self.reading.at_s
+        self._sticky_until = {server: until for server, until in self._sticky_until.items() if now_s < until}
+        return self.reading.with_own_clients.union(self._sticky_until)
 
     def not_judged(self) -> Mapping[str, BalancerNote]:
         """Return the faults that cannot be seen at each server. A missing field of the sessions is reported first."""
@@ -203,12 +220,16 @@ class _Balancer:
             self._since_s = reading.at_s
             self.addresses = self.socket.all_addresses(ends_s)
             return np.full((len(Count), len(servers)), np.nan)
-        before, now = (columns_of(own.values, own.servers, tuple(servers)) for own in (previous, reading))
-        if was_late or previous.process != reading.process:
+        is_reloaded = previous.process != reading.process or reading.uptime_s < previous.uptime_s
+        if is_reloaded:
+            previous = self._take_over(previous, reading)
+        before = self._values(previous, tuple(servers))
+        now = self._values(reading, tuple(servers))
+        if was_late:
             # The time in between is unknown, but the earlier reading remains valid.
             self._since_s = reading.at_s
             return np.where(np.isnan(before[0] + now[0]), np.nan, np.zeros((len(Count), 1)))
-        # Open requests count only after this process has been watched for a while, since their age is unknown before.
+        # Open requests count only after HAProxy has been watched for a while, since their age is unknown before.
         has_waited = reading.at_s - self._since_s > ANSWER_S + 1.0
         in_tcp_mode = np.array([server in reading.in_tcp_mode for server in servers], np.bool_)
         counts = _between(before, now, reading.groups_max, in_tcp_mode, has_waited=has_waited)
@@ -226,9 +247,46 @@ class _Balancer:
         in_http_mode = np.flatnonzero(~in_tcp_mode & np.isfinite(counts[0])).tolist()
         if backend_of := {servers[number]: reading.backend_of[servers[number]] for number in in_http_mode}:
             requests = counts[:, in_http_mode]
+            self._hanging.add_to(requests, tuple(backend_of), backend_of, is_reloaded=is_reloaded)
             self._long_waits.remove(requests, backend_of, open_count, reading.at_s, ends_s)
             counts[:, in_http_mode] = requests
         return counts
+
+    def _take_over(self, last: Reading, first: Reading) -> Reading:
+        """Pass from the `last` reading of a process to the `first` of the next. Return the reading to count from."""
+        start = _start_of(first, last)
+        loaded = _answers(columns_of(start.values, start.servers, last.servers))
+        self._averages.note_reload(last.servers, _answers(last.values), last.values[_AVERAGE], loaded)
+        self._sticky_until |= dict.fromkeys(last.with_own_clients, first.at_s + _STICKY_S)
+        return start
+
+    def _values(self, reading: Reading, servers: tuple[str, ...]) -> Floats:
+        """float64[len(_COLUMNS), N], the values of these servers in a reading of the present process."""
+        values = columns_of(reading.values, reading.servers, servers).copy()
+        values[_AVERAGE] = self._averages.refined(servers, _answers(values), values[_AVERAGE])
+        return values
+
+
+def _answers(values: Floats) -> Floats:
+    return np.asarray(values[: len(_ANSWERS)].sum(axis=0))
+
+
+def _start_of(first: Reading, last: Reading) -> Reading:
+    """The counters with which a process began, from its `first` reading and the `last` one of its predecessor.
+
+    If they are unknown, as with an outdated `stats-file`, counting begins at the first reading.
+    """
+    rising = slice(len(_RISING))
+    values = last.values.copy()
+    values[rising.stop :] = 0.0
+    has_fallen = (columns_of(first.values, first.servers, last.servers)[rising] < values[rising]).any()
+    has_loaded = _answers(first.values).sum() > first.process_requests
+    if first.uptime_s > first.at_s - last.at_s + 1.0 or (has_fallen and has_loaded):
+        return first
+    if has_loaded or (not has_fallen and last.uptime_s > first.uptime_s + 1.0):
+        return replace(last, values=values)
+    totals = {backend: dict.fromkeys(columns, 0.0) for backend, columns in first.totals.items()}
+    return replace(last, values=np.zeros_like(values), totals=totals)
 
 
 def _missing_field(faults: str, problem: str) -> BalancerNote:
@@ -291,7 +349,13 @@ def _parse(text: str, at_s: float, governed: GovernedBackends) -> Reading:
     groups = int(facts.get("NbThreadGroups", 0)) or int(facts.get("Nbthread", 1)) // 2
     groups_max = max(1, groups) if counts_by_group else 1
     reading = Reading(at_s, process, names, values, in_tcp_mode, watched_only, not_judged, version, groups_max)
-    return _with_backends(replace(reading, backend_of=backend_of), counts, backends)
+    reading = replace(
+        reading,
+        backend_of=backend_of,
+        uptime_s=float(facts.get("Uptime_sec", 0.0)),
+        process_requests=float(facts.get("CumReq", math.inf)),
+    )
+    return _with_backends(reading, counts, backends)
 
 
 def _governed_rows(table: StatTable, governed: GovernedBackends) -> tuple[_Cells, _Cells]:
