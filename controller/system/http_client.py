@@ -139,6 +139,7 @@ class Transport:
         authority: str = "set SSL_CERT_FILE to its authority's certificate",
     ) -> None:
         self.answer_max_bytes = ANSWER_MAX_BYTES  # longer answers are refused
+        self.connections = 0  # that it has opened or tried; each may have reached another process
         self._content_type = content_type
         self._endpoint = endpoint
         self._headers = {"Accept": "application/json", "User-Agent": "iace"}
@@ -246,6 +247,7 @@ class Transport:
 
     def _connect(self) -> http.client.HTTPConnection:
         """A new connection, which is opened by its first request."""
+        self.connections += 1
         server = self._endpoint
         proxy = proxy_for(server.scheme, server.host, server.port)
         host, port = (server.host, server.port) if proxy is None else (proxy.host, proxy.port)

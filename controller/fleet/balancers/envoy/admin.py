@@ -5,10 +5,11 @@ import re
 import time
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
-from contextlib import AbstractContextManager, closing
+from contextlib import AbstractContextManager, closing, suppress
 from dataclasses import dataclass
 from typing import Any
 
+from controller.fleet.balancers.envoy.hosts import ContinuedCounters, Host, Hosts, ServerKey
 from controller.system.documents import expecting, load_json
 from controller.system.endpoint import parse_endpoint
 from controller.system.http_client import Transport
@@ -16,6 +17,7 @@ from metrics.errors import PlantUnavailableError
 from metrics.probe_hint import NO_HINT, ProbeHint, ProbeProtocol
 
 CONFIG_S = 10.0  # for which the configuration is kept, since its dump can be large
+CONNECTION_S = 0.7  # after which a new connection is opened, since an open one stays with the old process of a restart
 PANIC_PERCENT = 50.0  # Envoy's default
 CLUSTERS = ("static_clusters", "dynamic_active_clusters")  # parts of the configuration
 _SHOWN_BYTES = 80
@@ -27,10 +29,6 @@ _LABEL = re.compile(r'\b(\w++)="([^"]*)"')
 _HASHING = re.compile(r"ring_?hash|maglev", re.IGNORECASE)
 # Policies that ignore the weight of a server, or apply it only within its zone.
 _WITHOUT_WEIGHTS = re.compile(r"\bRANDOM\b|\.Random'|ClientSideWeighted|WrrLocality|locality_weighted_lb_config")
-_AVAILABLE = frozenset({"healthy", "degraded_active_hc", "degraded_eds_health", "pending_dynamic_removal"})
-
-ServerKey = tuple[str, str]
-"""The name of a cluster, and the "host:port" of a server."""
 
 Buckets = Mapping[float, float]
 """The number of answers that took at most so many ms; the last bound is infinite."""
@@ -54,27 +52,6 @@ class Cluster:
     probe_hint: ProbeHint = NO_HINT
 
 
-@dataclass(frozen=True, slots=True)
-class Host:
-    """A server as Envoy has loaded it; counters are totals since its start."""
-
-    flags: frozenset[str]  # its health, such as "healthy" or "failed_outlier_check"
-    hostname: str
-    zone: str
-    priority: int
-    sent: int
-    refused: int  # connections that failed; their requests count as errors, but not as sent
-    succeeded: int  # counted when the answer begins, for gRPC when it ends
-    errors: int  # with timeouts, and attempts that were retried
-    active: int
-    region: str = ""
-
-    @property
-    def is_available(self) -> bool:
-        """Whether Envoy selects it, unless it is in panic mode."""
-        return self.flags <= _AVAILABLE
-
-
 class Admin:
     """The admin interface of one Envoy; `ConfigInvalidError` if its address cannot be one.
 
@@ -86,24 +63,64 @@ class Admin:
         self.url = endpoint.url
         self._endpoint = endpoint
         self.clusters: Mapping[str, Cluster] = {}  # as of the latest `hosts`
-        self._transport = Transport(endpoint, server="Envoy", address="the address of its admin interface")
+        self._transport = self._new_transport()
+        self._connected_at = math.inf  # monotonic time of the first reading over it
+        self._counters = ContinuedCounters(self._read_hosts)
         self._config_s = -math.inf
         self._by_stat_name: Mapping[str, str] = {}  # the clusters that have statistics of their own
         self._zone = ""  # of Envoy itself; "" if it has none, or updates its histograms less often than each second
 
+    @property
+    def in_handover(self) -> frozenset[str]:
+        """The clusters of which only `hosts` has all recent requests, because of a restart."""
+        return self._counters.in_handover
+
     def hosts(self, ends_s: float) -> dict[ServerKey, Host]:
-        """The servers of all clusters, sorted; those at Unix sockets are left out."""
+        """The servers of all clusters, sorted; those at Unix sockets are left out. Their counters outlast restarts."""
+        is_due = time.monotonic() - self._connected_at > CONNECTION_S
+        former = self._reconnect(ends_s) if is_due else None
+        try:
+            hosts = self._read_hosts(self._transport, ends_s)
+        except PlantUnavailableError:
+            if former is not None:
+                former.close()
+            raise
+        if is_due and former is None and self._transport.connections > 1:
+            raise PlantUnavailableError(f"{self.url}: Envoy is starting; if that lasts, look into its log")
+        self._connected_at = min(self._connected_at, time.monotonic())
+        return self._counters.continued(hosts, former, ends_s)
+
+    def _reconnect(self, ends_s: float) -> Transport | None:
+        """Change to a new connection, and return the former one.
+
+        A process that is still starting shows its servers as missing or down. Then the connection stays as it is.
+        """
+        transport = self._new_transport()
+        with suppress(PlantUnavailableError):  # the reading reports it, unless an old process still answers
+            timeout_s = max(0.0, ends_s - time.monotonic()) / 2
+            if b"INITIALIZING" not in transport.request("GET", "/ready", deadline_s=timeout_s, repeatable=True).body:
+                former = self._transport
+                self._transport = transport
+                self._connected_at = time.monotonic()
+                return former
+        transport.close()
+        return None
+
+    def _new_transport(self) -> Transport:
+        return Transport(self._endpoint, server="Envoy", address="the address of its admin interface")
+
+    def _read_hosts(self, transport: Transport, ends_s: float) -> Hosts:
         values: dict[ServerKey, dict[str, str]] = {}
-        for cluster, address, name, value in _HOST_LINE.findall(self._get("/clusters", ends_s)):
+        for cluster, address, name, value in _HOST_LINE.findall(self._get("/clusters", ends_s, transport)):
             values.setdefault((cluster, address), {})[name] = value
         with self._expecting():
-            if time.monotonic() - self._config_s > CONFIG_S:
+            if transport is self._transport and time.monotonic() - self._config_s > CONFIG_S:
                 self._read_config(ends_s)
             return {key: _host(values[key]) for key in sorted(values) if key[0] in self.clusters}
 
     def probe(self, ends_s: float) -> None:
         """Check that Envoy answers, with a separate connection, so that any thread may call it."""
-        with closing(Transport(self._endpoint, server="Envoy", address="the address of its admin interface")) as probe:
+        with closing(self._new_transport()) as probe:
             probe.request("GET", "/ready", deadline_s=max(0.0, ends_s - time.monotonic()), repeatable=True)
 
     def timed(self, hosts: Mapping[ServerKey, Host]) -> dict[ServerKey, str]:
@@ -168,8 +185,9 @@ class Admin:
         return float(text)
 
     def close(self) -> None:
-        """Close the connection."""
+        """Close the connections."""
         self._transport.close()
+        self._counters.close()
 
     def configs(self, field: str, resources: Iterable[str], ends_s: float) -> list[Mapping[str, Any]]:
         """One field of all entries of some parts of the configuration, such as "cluster" of "static_clusters"."""
@@ -192,10 +210,10 @@ class Admin:
         self._zone = bootstrap.get("node", {}).get("locality", {}).get("zone", "") if is_prompt else ""
         self._config_s = time.monotonic()
 
-    def _get(self, route: str, ends_s: float) -> str:
+    def _get(self, route: str, ends_s: float, transport: Transport | None = None) -> str:
         try:
             deadline_s = max(0.0, ends_s - time.monotonic())
-            answer = self._transport.request("GET", route, deadline_s=deadline_s, repeatable=True)
+            answer = (transport or self._transport).request("GET", route, deadline_s=deadline_s, repeatable=True)
         except PlantUnavailableError:
             self._config_s = -math.inf  # it may be restarted with another configuration
             raise

@@ -30,8 +30,9 @@ import numpy as np
 
 from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.counting.long_requests import LongRequests, Waiting
-from controller.fleet.balancers.envoy.admin import Admin, Host, ServerKey
+from controller.fleet.balancers.envoy.admin import Admin
 from controller.fleet.balancers.envoy.distribution import Distributions
+from controller.fleet.balancers.envoy.hosts import Host, ServerKey
 from controller.fleet.balancers.fan_out import FanOut
 from controller.fleet.balancers.kind import ServerCounters
 from controller.system.doctor_findings import listed
@@ -96,7 +97,7 @@ class _Server:
         return self._at_s - self._since_s > LONG_S and all(streams for *_, streams in self.samples)
 
     def add(self, host: Host, at_s: float) -> None:
-        """Add a sample of the same Envoy process."""
+        """Add a sample."""
         before, length_s = self.host, at_s - self._at_s
         expected = max(self._waiting + _unanswered(host) - _unanswered(before), 0)
         waiting = min(expected, host.active)
@@ -190,12 +191,24 @@ def _add_totals(
         given_up = of_servers[Count.GIVEN_UP] + risen[cluster, "", "cancelled"]
         # Only the cluster has the 503 of a circuit breaker, and only the servers have the errors of gRPC.
         errors = max(risen[cluster, "", "5xx"], of_servers[Count.ERRORS] - risen[cluster, "", "retry"])
-        if totals[cluster, "", "completed"]:
+        if totals[cluster, "", "completed"] or risen[cluster, "", "completed"]:
             first[Count.SERVICE_REQUESTS] = max(risen[cluster, "", "completed"], errors) + given_up
             first[Count.SERVICE_FAILED] = errors + given_up
         first[Count.SERVICE_QUEUED] = totals[cluster, "", "pending_active"]
         if keys[0] not in zones:
             first[Count.SERVICE_REJECTED] = risen[cluster, "", "3xx"] + risen[cluster, "", "4xx"]
+
+
+def _count_by_servers(
+    risen: Counter[tuple[str, str, str]], counts: Mapping[ServerKey, Floats], clusters: frozenset[str]
+) -> None:
+    """Replace the rise of some clusters' totals by their servers' counts. Those of an old process arrive late."""
+    for cluster in clusters:
+        risen[cluster, "", "completed"] = -risen[cluster, "", "retry"]
+        risen[cluster, "", "5xx"] = 0
+    for (cluster, _), server_counts in counts.items():
+        if cluster in clusters:
+            risen[cluster, "", "completed"] += int(server_counts[Count.ENDED])
 
 
 class _Balancer:
@@ -211,6 +224,7 @@ class _Balancer:
         self._distributions = Distributions(self.admin)
         self._streaming: set[str] = set()  # clusters that have had long answers
         self._totals: Counter[tuple[str, str, str]] | None = None  # of the latest reading
+        self._with_totals: set[str] = set()  # clusters; a new process shows none before its first answer
         self._retried_s: dict[str, float] = {}  # monotonic time of each cluster's latest retry
         self._sampled_s = self._read_s = -math.inf
         self._turn = threading.Lock()
@@ -232,8 +246,11 @@ class _Balancer:
             risen = Counter[tuple[str, str, str]]() if before is None else totals - before
             self._retried_s |= {cluster: self._read_s for cluster, _, name in risen if name == "retry"}
             retrying = {cluster for cluster, at_s in self._retried_s.items() if self._read_s - at_s < RETRY_S}
-            durations = {key: own for key, own in self.admin.durations(hosts, ends_s).items() if key[0] not in retrying}
+            in_handover = self.admin.in_handover
+            untimed = retrying | in_handover
+            durations = {key: own for key, own in self.admin.durations(hosts, ends_s).items() if key[0] not in untimed}
             counts = {key: server.take() for key, server in self.servers.items()}
+            _count_by_servers(risen, counts, in_handover)
             _add_totals(counts, self.admin.timed(hosts), risen, totals)
             with_long = self._remove_long_lived(counts, length_s, ends_s)
             for key, server in self.servers.items():
@@ -251,7 +268,8 @@ class _Balancer:
             self._turn.release()
         with_http = {cluster for (cluster, _), host in hosts.items() if host.succeeded or host.errors}
         self.without_http = [key for key, host in hosts.items() if key[0] not in with_http and host.sent]
-        self.without_totals = [key for key in hosts if hosts[key].succeeded > 1 and not totals[key[0], "", "completed"]]
+        self._with_totals = {name for name in with_http if name in self._with_totals or totals[name, "", "completed"]}
+        self.without_totals = [key for key in hosts if hosts[key].succeeded > 1 and key[0] not in self._with_totals]
         return counts | dict.fromkeys(self.without_http, np.zeros(len(Count)))
 
     def close(self) -> None:

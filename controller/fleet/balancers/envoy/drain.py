@@ -29,7 +29,8 @@ import yaml
 from controller.fleet.admission import grouped_obstacles
 from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.driver import Driver, Order, Target, retry_conflicts
-from controller.fleet.balancers.envoy.admin import Admin, Cluster, Host, ServerKey
+from controller.fleet.balancers.envoy.admin import Admin, Cluster
+from controller.fleet.balancers.envoy.hosts import Host, ServerKey
 from controller.fleet.balancers.fan_out import FanOut
 from controller.fleet.balancers.kind import (
     BalancerRefusedError,
