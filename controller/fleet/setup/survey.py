@@ -36,6 +36,7 @@ from controller.system.doctor_findings import listed
 from metrics.errors import PlantUnavailableError
 
 _BALANCER = ("proxy", "server")  # HAProxy's exporter has these labels for a backend and its server
+_BALANCER_METRICS = ("haproxy_", "envoy_", "apisix_", "nginx", "traefik_", "kong_", "caddy_")  # by their prefixes
 _LOAD = "fleet.load"
 EXAMPLES = 3  # targets of a job by which its scrape interval is measured
 FALLS_MAX = 3  # of a counter in an hour, as it only falls when its process restarts
@@ -244,7 +245,12 @@ def falling_counters(signals: Sequence[Signal], moment: Moment) -> Iterator[str]
     too_often = "count(resets({0}[1h]) > {1} and resets({0}[1h]) > {2} * changes({0}[1h]))"
     tables = moment.ask(*(too_often.format(counter, FALLS_MAX, FALLS_SHARE) for counter in counters))
     for counter, table in zip(counters, tables, strict=True):
-        if table.values.size:
+        if table.values.size and counter.startswith(_BALANCER_METRICS):
+            yield (
+                f"{counter} keeps falling: it is a gauge, or its balancer reloads so often that Prometheus misses "
+                "many requests. Then let IACE read the balancer's own counters or its log"
+            )
+        elif table.values.size:
             yield (
                 f"{counter} keeps falling: it is a gauge, such as a recording rule of rates, or several worker "
                 "processes answer the scrapes in turn, each with separate counters"
@@ -335,9 +341,18 @@ def _unrelated_nodes(
         nodes_by_signal.append(nodes)
 
 
+def _is_of_balancer(signal: Signal, series: Sequence[Labels]) -> bool:
+    """Whether a balancer counts a signal for its servers. A proxy beside each server restarts with that server."""
+    if "server" in signal.node:
+        return True
+    nodes_at_targets = {(node_text(labels, TARGET), node_text(labels, signal.node)) for labels in series}
+    has_shared_target = len({target for target, _ in nodes_at_targets}) < len(nodes_at_targets)
+    return has_shared_target and signal.measure.name.startswith(_BALANCER_METRICS)
+
+
 def _restarts(signal_series: Sequence[Placed], index: NodeIndex, moment: Moment) -> Restarts:
     """Find the metrics that show when nodes were started; those of a balancer show its own start."""
-    own = [(signal, series) for signal, series in signal_series if "server" not in signal.node]
+    own = [(signal, series) for signal, series in signal_series if not _is_of_balancer(signal, series)]
     if not own:
         return Restarts()
     signal, series = own[0]
