@@ -22,6 +22,7 @@ from controller.fleet.attributes import ServerAttributes
 from controller.fleet.balancers.kind import Actuator, Mark, Member
 from controller.fleet.balancers.weights import Reductions
 from controller.fleet.detection.by_metrics import PrometheusEvidence
+from controller.fleet.detection.vanished_requests import VanishedRequests
 from controller.fleet.evidence_source import EvidenceSource, Pace
 from controller.fleet.prometheus.prometheus_client import Prometheus, Span
 from controller.fleet.release import LeftIsolations
@@ -107,11 +108,13 @@ class FleetPlant(Plant):
         self._postponed: list[Callable[[], None]] | None = None  # changes of shares; None if they need not wait
         self._deadline_s = deadline_s
         self._isolated: frozenset[NodeId] = frozenset()
+        self._drained: set[NodeId] = set()  # by IACE, as the latest tick has shown
         self._precautions: dict[NodeId, float] = {}  # monotonic time at which each ends
         self._ours = ours or (lambda: self._isolated)
         self._monotonic_s = monotonic_s
         self._admissions = Admissions()
         self._attributes = ServerAttributes()
+        self._vanished = VanishedRequests()
         self._info: PlantInfo | None = None
         self._last: int | None = None
         self._delay_s = 0.0
@@ -190,9 +193,7 @@ class FleetPlant(Plant):
         if first > latest:
             return ()
         ours = self._ours()
-        if self._actuator is not None:
-            self._actuator.keep(ours, max(0.0, (ends_s - time.monotonic()) / 2))
-        members = self._members(ends_s)
+        members = self._keep_drains(ours, ends_s)
         if members is not None and not members:  # scaled to zero
             self._source.skip()
             self._last = latest
@@ -207,6 +208,7 @@ class FleetPlant(Plant):
             self._renumbered = self._latest_tick + 1 - (latest if self._is_live else first)
         latest_observations = self._source.latest(span, standing, ends_s)
         observations = [self._completed(observation, standing) for observation in latest_observations]
+        observations[-1] = self._vanished.added_to(observations[-1])
         self._last = latest
         self._latest_tick = observations[-1].tick
         return observations
@@ -416,6 +418,22 @@ class FleetPlant(Plant):
         if self._reductions is None:
             raise UnsupportedError(Capability.ISOLATE)
         return self._reductions
+
+    def _keep_drains(self, ours: frozenset[NodeId], ends_s: float) -> Sequence[Member] | None:
+        """Repeat the drains that a reload has ended, and return the servers.
+
+        A reload between these two steps would look like a manual readmission. So both run again if a drain has ended.
+        """
+        if self._actuator is None:
+            return None
+        for _ in range(2):
+            self._actuator.keep(ours, max(0.0, (ends_s - time.monotonic()) / 2))
+            members = self._members(ends_s) or ()
+            expected = self._drained & ours
+            self._drained = {member.name for member in members if member.drained and member.name in ours}
+            if expected <= self._drained:
+                break
+        return members
 
     def _members(self, ends_s: float) -> Sequence[Member] | None:
         """The servers that are in use, of which the reduced ones get a part of their requests."""

@@ -1,0 +1,189 @@
+"""A balancer's reload is no restart of its servers, and does not interrupt their evidence. Time is virtual."""
+
+import math
+import time
+
+import numpy as np
+import pytest
+
+from controller.fleet.balancers.backends import EVERY_BACKEND
+from controller.fleet.balancers.haproxy.drain import HAProxy
+from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
+from controller.fleet.balancers.haproxy.stats import HAProxyCounters
+from controller.fleet.prometheus.prometheus_client import Moment, Prometheus
+from controller.fleet.settings import FleetSettings
+from controller.fleet.setup.survey import survey
+from metrics.observation import Count
+from testbed.real.writable_prometheus import WritablePrometheus, encode_series
+from testbed.simulated.haproxy_backends import Backends
+from testbed.simulated.queueing_servers import FAULTS, HEALTHY, Fault, Service
+from testbed.simulated.runtime_api import RuntimeApi
+from testbed.simulated.virtual_daemon import VirtualDaemon, virtual_machine
+
+SERVICE = Service(1, 4, 4, 0.2, 10.0, "steady", faulty=0)
+NODES = tuple(f"shop/web{number}" for number in range(1, 5))
+
+
+class Site:
+    """Four servers behind a simulated HAProxy."""
+
+    def __init__(self):
+        self.second = 0
+        self.servers = Backends(SERVICE, "shop")
+        self.balancer = RuntimeApi([self.servers])
+
+    def seconds(self, count, reload_every=math.inf):
+        """Yield the end of each second. A reload comes in the middle of one."""
+        for _ in range(count):
+            self.second += 1
+            if self.second % reload_every == 0:
+                self.servers.advance_to(self.second - 0.5)
+                self.balancer.reload(has_state_file=False)
+            self.servers.advance_to(float(self.second))
+            yield self.second
+
+    def govern(self, daemon, count, reload_every=math.inf):
+        for second in self.seconds(count, reload_every):
+            daemon.run_jobs(second)
+
+    def drained(self):
+        return [server.name for server in self.servers.servers if server.drained]
+
+
+@pytest.fixture
+def site():
+    site = Site()
+    with virtual_machine(lambda: site.second, site.balancer, lambda _: None):
+        yield site
+
+
+@pytest.mark.parametrize("reload_every", [1, 3])
+def test_only_a_change_of_the_server_counts_as_one(site, reload_every):
+    """The second server has been down between two readings, and the fifth one is new."""
+    driver = HAProxy(["/none"], EVERY_BACKEND)
+    driver.nodes(frozenset(), 1.0)
+    site.servers.suffer(Fault(is_down=True), "web2")
+    site.servers.suffer(HEALTHY, "web2")
+    driver.nodes(frozenset(), 1.0)
+    for second in site.seconds(30, reload_every):
+        if second == 12:
+            site.servers.add_server("web5", "shop", HEALTHY)
+        members = driver.nodes(frozenset(), 1.0)
+    assert [member.unchanged_s for member in members] == [math.inf, 30, math.inf, math.inf, 18]
+
+
+@pytest.mark.parametrize(
+    ("fault", "names", "hangs"),
+    [(FAULTS["hangs"], ["web1"], True), (Fault(late_s=4.0), ["web1", "web2", "web3", "web4"], False)],
+)
+def test_requests_of_old_processes_stay_open_only_at_a_server_that_hangs(site, fault, names, hangs):
+    """If all answers take longer than a process lives, a silence shows nothing."""
+    counters = HAProxyCounters(["/none"], EVERY_BACKEND)
+    site.servers.suffer(fault, *names)
+    for second in site.seconds(12, reload_every=2):
+        counts = counters.read(NODES, second, math.inf).counts
+    assert (counts[Count.WAITING] > 40).tolist() == [hangs, False, False, False]
+
+
+def counted(monkeypatch, *readings):
+    """Read a server's answers and their average, each time with HAProxy's process id and its own requests."""
+    counters = HAProxyCounters(["/none"], EVERY_BACKEND)
+    for second, (answers, average_ms, pid, requests) in enumerate(readings):
+        text = (
+            f"Pid: {pid}\nUptime_sec: 0\nCumReq: {requests}\n\n# pxname,svname,type,stot,hrsp_2xx,rtime,qmax\n"
+            f"shop,web1,2,{answers},{answers},{average_ms},0\nshop,BACKEND,1,{answers},{answers},0,0"
+        )
+        monkeypatch.setattr(StatsSocket, "ask", lambda *_, text=text: text)
+        counts = counters.read(NODES[:1], second, math.inf).counts[:, 0]
+    return counters, counts
+
+
+@pytest.mark.parametrize(
+    ("readings", "answers"),
+    [
+        pytest.param([(4, 10, 2, 5)], 4, id="no file"),
+        pytest.param([(4, 10, 2, 5), (6, 10, 3, 7)], 6, id="a reload each second"),
+        pytest.param([(9004, 1, 2, 5)], 4, id="stats file"),
+        pytest.param([(9004, 1, 2, 5), (9007, 1, 3, 4)], 3, id="stats file twice"),
+        pytest.param([(5004, 1, 2, 5)], 0, id="outdated stats file"),
+    ],
+)
+def test_a_new_process_counts_from_what_it_has_loaded(monkeypatch, readings, answers):
+    """Each request takes 10 ms, although the average begins at 0 after a `stats-file`."""
+    _, counts = counted(monkeypatch, (9000, 10, 1, 9000), *readings)
+    assert counts[Count.ENDED] == counts[Count.SERVICE_REQUESTS] == answers
+    assert counts[Count.TOOK_MS] == pytest.approx(10 * answers, rel=0.1)
+
+
+def test_a_stick_table_is_remembered(monkeypatch):
+    """The new process has too few requests to show it."""
+    counters, _ = counted(monkeypatch, (9000, 10, 1, 9000), (4, 10, 2, 5))
+    assert counters.with_own_clients == {NODES[0]}
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("fault", ["30 % errors", "five times as slow", "hangs"])
+def test_a_bad_server_is_drained_between_frequent_reloads(site, tmp_path, fault):
+    """Until its fault, all servers have data."""
+    with VirtualDaemon(tmp_path, {}) as daemon:
+        site.govern(daemon, 90, reload_every=3)
+        assert [node["unjudged"] for node in daemon.port.nodes()] == [None] * 4
+        site.servers.suffer(FAULTS[fault], "web1")
+        site.govern(daemon, 20, reload_every=3)
+        assert site.drained() == ["web1"]
+
+
+@pytest.mark.proof
+def test_a_reload_within_a_tick_ends_no_drain(site, tmp_path):
+    """It comes after IACE has checked its marks, and before it reads the servers."""
+    reloads = [site.balancer.reload]
+
+    def ask(_socket, command, _deadline):
+        if command.startswith("show servers state") and reloads:
+            reloads.pop()(has_state_file=False)
+        return site.balancer.ask(command)
+
+    with VirtualDaemon(tmp_path, {}) as daemon, pytest.MonkeyPatch.context() as patch:
+        site.govern(daemon, 70)
+        site.servers.suffer(FAULTS["only errors"], "web1")
+        site.govern(daemon, 15)
+        site.servers.suffer(HEALTHY, "web1")
+        patch.setattr(StatsSocket, "ask", ask)
+        site.govern(daemon, 3)
+        assert (site.drained(), reloads) == (["web1"], [])
+
+
+@pytest.mark.proof
+def test_the_status_says_that_requests_have_vanished(site, tmp_path):
+    """The counters stand still, as those of an old process do."""
+    with VirtualDaemon(tmp_path, {}) as daemon:
+        site.govern(daemon, 70)
+        site.servers.live_backend = "elsewhere"
+        site.govern(daemon, 45)
+        assert "IACE has counted no requests for" in str(daemon.port.state()["problems"])
+
+
+@pytest.mark.proof
+@pytest.mark.process
+def test_only_a_servers_own_counter_in_prometheus_shows_its_restart(tmp_path):
+    """That may also come through a collector, or from a proxy beside the server."""
+    cases = [
+        ("haproxy_server_sessions_total", "server", False),
+        ("envoy_cluster_endpoint_rq_total", "envoy_endpoint_address", False),
+        ("apisix_http_status", "node", False),
+        ("http_requests_total", "pod", True),
+        ("nginx_http_requests_total", "instance", True),
+    ]
+    now_s = math.floor(time.time())
+    times_s = np.arange(now_s - 120.0, now_s + 1.0)
+    with WritablePrometheus(tmp_path) as server:
+        client = Prometheus(server.url)
+        for metric, label, shows_restarts in cases:
+            for node in "abc":
+                labels = {"__name__": metric, "job": "shop", "instance": "edge:80", "code": "500", label: node}
+                server.write(encode_series(labels, times_s, times_s))
+            signals = {"errors": {"bad": metric + '{code="500"}', "of": metric}}
+            settings = FleetSettings.model_validate({"signals": signals, "node": (label,)})
+            restarts = survey(settings, None, Moment(client, now_s, time.monotonic() + 60.0)).restarts
+            assert (restarts.counter is not None) == shows_restarts, metric
+        client.close()
