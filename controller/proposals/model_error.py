@@ -1,7 +1,7 @@
 """Says how far the truth may be from what the gray box estimates for a setting that is not in force.
 
 The model errs by a factor of the *loss*, which is 1 − coherence, 1 − GAS, or I_eff. The factor grows with I_eff,
-because the model leaves out slipping phases and backlogs. `bench_cluster.py --oracle` counts how often the ranges hold.
+because the model leaves out slipping phases and backlogs. `bench_proposals.py` counts how often the ranges hold.
 """
 
 from collections.abc import Mapping
@@ -9,9 +9,9 @@ from typing import NamedTuple
 
 from state.healing import Limits
 
-FACTOR_MIN = 1.3
-FACTOR_MAX = 2.5
-FACTOR_PER_COST: Mapping[str, float] = {"coherence": 1.0, "gas": 1.0, "action_cost": 5.0}
+FACTOR_MIN = 1.4
+FACTOR_MAX = 3.5
+FACTOR_PER_COST: Mapping[str, float] = {"coherence": 2.0, "gas": 1.0, "action_cost": 5.0}
 
 
 class Deviation(NamedTuple):

@@ -16,6 +16,7 @@ from state.healing import SMOOTHING_TICKS, Limits
 
 LATE_TICKS = 30  # a KPI outside its limits for as long is considered persistently outside
 MODEL_ERROR = 0.003  # error of a prediction in lock: docs/qecs/model.md section 6
+MOVEMENT_SHARE = 0.15  # of a KPI's loss; it moves so far by itself until a trial has been measured
 GAIN_MIN = 0.0007  # of the objective, beyond the model's errors
 PREDICTED = ("coherence", "gas", "action_cost")
 
@@ -44,6 +45,7 @@ def predicted(
         if abs(model_error) > BIAS_LIMIT:  # the model corrects itself by at most that
             bias[name] = model_error
         half = abs(bias[name]) / 2.0 + MODEL_ERROR + Z_90 * math.sqrt(2.0) * error
+        half += MOVEMENT_SHARE * abs(recent if name == "action_cost" else 1.0 - recent)
         effects[name] = within(sign * (unbiased + bias[name] / 2.0 - recent), half)
     gain, errors = present.objective - expected.objective, sum(map(abs, bias.values()))
     effects["objective"] = within(-gain, errors)
@@ -65,7 +67,7 @@ def predicted(
         f"the model's prediction for the identified environment, minus the mean of the last {LATE_TICKS} ticks"
         f"{', with reversed sign as the change already applies' if in_force else ''}; the "
         f"interval covers the prediction with and without the model's recent error, plus {MODEL_ERROR:g} and {Z_90} "
-        "standard errors of a difference on each side"
+        "standard errors of a difference on each side, the KPIs' own movement"
         f"{', and the larger error of the model outside the healthy limits' if is_unhealthy else ''}",
         # If the model expects no commits at all, I_eff is infinite, and a change from it is not a number.
         {name: item for name, item in effects.items() if math.isfinite(item.change)},

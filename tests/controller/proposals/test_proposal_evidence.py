@@ -89,6 +89,7 @@ def test_a_prediction_has_an_interval(healthy_run):
     estimate = predicted(DRIFTED, Parameters(), after, healthy_run, 1.0)
     values, biased = healthy_run.history.values["gas"][-30:], outlook(DRIFTED, after).gas
     noise = 0.003 + 1.645 * np.std(values, ddof=1)  # of a difference between two means of two samples each
+    noise += 0.15 * (1.0 - np.mean(values))  # the KPI's own movement
     gas = estimate.effects["gas"]
     assert gas.low == pytest.approx(biased - 0.002 - np.mean(values) - noise)
     assert gas.high == pytest.approx(biased - np.mean(values) + noise)
