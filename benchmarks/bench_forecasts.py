@@ -38,7 +38,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--first-seed", type=int, default=1000)
     parser.add_argument("--rounds", type=int, default=2, help="each has 72 drifts and 48 steps of reference clusters")
-    parser.add_argument("--healthy-seeds", type=int, default=6, help="healthy clusters, of two hours each")
+    parser.add_argument("--healthy-seeds", type=int, default=3, help="healthy clusters, of two hours each")
     parser.add_argument("--recordings", type=Path, help="a directory that keeps the clusters' KPIs for the next call")
     figures.add_save_option(parser)
     options = parser.parse_args()
@@ -99,14 +99,20 @@ def steps_table(seeds: Iterator[int], rounds: int, recordings: Path | None) -> I
 
 
 def wandering_table(seeds: Iterator[int]) -> Iterator[Row]:
-    """The forecasts for a coherence that never leaves its limits."""
-    yield "wandering coherence", f"forecasts in {DAY_HOURS} hours"
+    """The forecasts for KPIs that never leave their limits."""
+    starts = DAY_HOURS // RUN_HOURS
+    yield (
+        f"forecasts in {DAY_HOURS} hours",
+        "three KPIs, one start",
+        f"coherence alone, {starts} starts",
+        f"GAS alone, {starts} starts",
+    )
     for kind in kpi_series.WANDERINGS:
         print(kind, file=sys.stderr)
-        series = (
-            kpi_series.wandering(kind, RUN_HOURS * HOUR_TICKS, next(seeds)) for _ in range(DAY_HOURS // RUN_HOURS)
-        )
-        yield kind, sum(run.announcements for run in map(follow, series))
+        day = follow(kpi_series.wandering(kind, DAY_HOURS * HOUR_TICKS, next(seeds)))
+        parts = [kpi_series.wandering(kind, RUN_HOURS * HOUR_TICKS, next(seeds)) for _ in range(starts)]
+        alone = (sum(follow({kpi: part[kpi]}).announcements for part in parts) for kpi in ("coherence", "gas"))
+        yield kind, day.announcements, *alone
 
 
 def healthy_table(seeds: Iterator[int], clusters: int) -> Iterator[Row]:

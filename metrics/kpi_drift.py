@@ -26,34 +26,32 @@ TINY = 1e-9  # keeps the quotients of a KPI without noise finite
 
 # These are shares of the *margin*, which is the usual distance to the limit.
 MOVED_MIN = 0.08  # a KPI that has moved less is not fitted, which saves time
+VISIBLE_MIN = 0.15
 LOST_MIN = 0.25
-LOST_NEAR_LIMIT = 0.89
 ERRATIC_NOISE = 0.085
 RECORD_MIN = 0.1  # beyond the worst earlier value
 
 SPREADS_MIN = 2.5
-WANDERING_FACTOR = 0.48
-MEMORY_POWER = 2.5
+SPREADS_MIN_FOR_DAYS = 4.5  # in a long run, chance reaches the smaller multiple every few hours
+WANDERING_FACTOR = 1.1
+KNOWN_BLOCKS = 110  # a shorter history underestimates how far a KPI wanders
+SHORT_HISTORY_POWER = 1.5
 WALKS_MIN = 6.0  # standard deviations of a random walk
 RECENT_RISE_MIN = 0.05  # of the whole rise; a straight drift gains 0.25 from one quarter to the next
 SETTLED_BLOCKS = 60  # after which the level behind a step is the usual one
 SETTLING_BLOCKS = 18
 SAME_LEVEL_CHANGES = 3.0
+STEADY_CHANGES_MAX = 1.4  # a wider spread around a step shows wandering, which must not be forgotten
 STEP_NOISES_MIN = 6.0
 FUTURE_POWER_MIN = 1.2  # most drifts that look straight speed up later
 DISTANCE_NOISES_MIN = 0.8  # a KPI at its limit must get so much further to stay outside
 ERRATIC_DISTANCE_NOISES = 3.0
 
-
-class _Proof(NamedTuple):
-    """The least duration and advantage that tell a drift from a step."""
-
-    blocks: float
-    advantage: float
-
-
-_PROOFS = (_Proof(blocks=25.0, advantage=22.0), _Proof(blocks=16.0, advantage=38.0))
-_PROOF_NEAR_LIMIT = _Proof(blocks=15.5, advantage=-12.0)  # few steps end this near, and no time is left to wait
+# The advantage over a step that proves a drift. It falls as the drift lasts, and as it nears the limit.
+DRIFT_BLOCKS_MIN = 15.0
+ADVANTAGE_MIN = 55.0
+RELIEF_PER_DOUBLING = 8.3
+RELIEF_AT_LIMIT = 39.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,18 +65,19 @@ class Drift:
     lost_now: float  # the share that the latest block has used up
     noise: float  # around the ramp, as a share of the margin
     advantage: float  # how much more of the history it explains than the best step, in variances of the noise
-    is_unusual: bool  # the KPI does not wander this far
+    surprise: float  # above 1, the KPI does not usually wander this far
+    shortness: float  # how many times the history may underestimate that wandering
     goes_on: bool
+    is_visible: bool  # it stands out enough to confirm or question the drift of another KPI
 
-    def is_proven(self, blocks_min: int, doubt: float) -> bool:
-        """Whether it deserves a forecast; `doubt` is the advantage that steps of other KPIs cancel."""
-        if not (self.is_unusual and self.goes_on) or self.blocks < blocks_min:
-            return False
-        is_near_limit = self.lost_now > LOST_NEAR_LIMIT
-        proofs = (_PROOF_NEAR_LIMIT,) if is_near_limit else _PROOFS
-        advantage = self.advantage if is_near_limit else self.advantage - doubt
+    def is_proven(self, surprise_min: float, doubt: float) -> bool:
+        """Whether it is neither wandering nor a step; `doubt` is the further advantage that it needs."""
         blocks = _straight_blocks(self.blocks, self.power)
-        return any(blocks > proof.blocks and advantage > proof.advantage for proof in proofs)
+        if not self.goes_on or self.surprise < surprise_min or blocks <= DRIFT_BLOCKS_MIN:
+            return False
+        relief = RELIEF_PER_DOUBLING * math.log2(blocks / DRIFT_BLOCKS_MIN)
+        relief += RELIEF_AT_LIMIT * min(max(2.0 * self.lost_now - 1.0, 0.0), 1.0)
+        return self.advantage > ADVANTAGE_MIN - relief + doubt
 
     def blocks_to_limit(self, resolution: float) -> float:
         """The expected time until the KPI passes its limit; its values are rounded to multiples of `resolution`."""
@@ -114,7 +113,9 @@ def find_drift(excesses: Floats) -> Drift | None:
         lost_now=float(shares[-1]),
         noise=noise,
         advantage=(ramp.explained - _steps().fit(excesses).explained) / variance,
-        is_unusual=_is_unusual(lost, noise, _straight_blocks(ramp.blocks, ramp.form), shares[: -ramp.blocks]),
+        surprise=_surprise(lost, noise, _straight_blocks(ramp.blocks, ramp.form), shares[: -ramp.blocks]),
+        shortness=math.pow(max(1.0, KNOWN_BLOCKS / (len(shares) - ramp.blocks)), SHORT_HISTORY_POWER),
+        is_visible=lost > max(VISIBLE_MIN, SPREADS_MIN * float(shares[: -ramp.blocks].std())),
         goes_on=bool(recent_rise > RECENT_RISE_MIN * lost),
     )
 
@@ -126,7 +127,8 @@ def since_last_step(excesses: Floats) -> Floats:
     step = _steps().fit(excesses)
     if step.blocks < SETTLED_BLOCKS or abs(step.rise) < STEP_NOISES_MIN * step.residuals.std():
         return excesses
-    is_step = step.explained > _ramps().fit(excesses).explained
+    is_steady = step.residuals.std() < STEADY_CHANGES_MAX * _usual_change(step.residuals)
+    is_step = is_steady and step.explained > _ramps().fit(excesses).explained
     return excesses[SETTLING_BLOCKS - step.blocks :] if is_step else excesses
 
 
@@ -148,19 +150,21 @@ def _straight_blocks(blocks: int, power: float) -> float:
     return 2 * blocks / (power + 1)
 
 
-def _is_unusual(lost: float, noise: float, blocks: float, earlier: Floats) -> bool:
-    """Whether a KPI with these `earlier` shares would not lose so much of its margin in this time by chance."""
-    spread = float(earlier.std())
+def _surprise(lost: float, noise: float, blocks: float, earlier: Floats) -> float:
+    """How many times the loss exceeds what a KPI with these `earlier` shares may lose by chance."""
+    spread = float(earlier.std()) + TINY
     if lost < max(LOST_MIN, SPREADS_MIN * spread):
-        return False
-    # Small changes that add up to a wide spread show a long memory, and such a KPI will wander further than it has.
-    memory = (spread / _usual_change(earlier)) ** MEMORY_POWER
-    # The loss is squared, so that a KPI needs less evidence as it nears its limit.
-    if lost**2 > WANDERING_FACTOR * spread * memory * math.sqrt(blocks):
-        return True
-    # An earlier incident also looks like a long memory. Then the drift must outrun a random walk.
+        return 0.0
+    # A drift that outruns a random walk needs no more proof. The rule below would miss it after an earlier incident.
     walk = max(noise, _usual_change(earlier[-SETTLED_BLOCKS:])) * math.sqrt(blocks / NOISE_LAG_BLOCKS)
-    return lost > max(WALKS_MIN * walk, float(earlier.max()) + RECORD_MIN)
+    if lost > max(WALKS_MIN * walk, float(earlier.max()) + RECORD_MIN):
+        return math.inf
+    if len(earlier) > KNOWN_BLOCKS and lost < SPREADS_MIN_FOR_DAYS * spread:
+        return 0.0
+    # Small changes that add up to a wide spread show a long memory, and such a KPI will wander further than it has.
+    memory = (spread / _usual_change(earlier)) ** 2
+    # The loss is squared, so that a KPI needs less evidence as it nears its limit.
+    return lost**2 / (WANDERING_FACTOR * spread * memory)
 
 
 def _usual_change(shares: Floats) -> float:

@@ -22,7 +22,13 @@ HISTORY_BLOCKS = 1440
 HOLD_BLOCKS = 12  # a forecast outlasts its evidence by this time, so that noise does not end it and begin it again
 DISTURBED_BLOCKS = 6  # are left out after the start, and before and after a disturbance
 DRIFT_WINDOWS_MIN = 3  # a drift lasts so many times the ticks that one value of the KPI depends on
-DOUBT_MAX = 60.0  # so that a step of one KPI cannot hide another KPI's drift for long
+DOUBT_WEIGHT = 1.5  # a step that other KPIs show clearly may look like a drift in a noisier one
+DOUBT_MAX = 90.0  # so that such a step cannot hide a drift for long
+SUPPORT_MIN = 10.0  # the advantage with which other KPIs confirm a drift
+SUPPORTED_SHORTNESS = 0.3  # such support makes up for most of a short history
+LONE_SURPRISE_MIN = {"coherence": 3.0, "rsi": 3.0, "delta_lambda": 3.0}  # these rarely drift alone; others need 1
+# These need less advantage: the drifts of I_eff come in bursts, and the steps of GAS are too sharp to mistake.
+ADVANTAGE_RELIEF = {"action_cost": 32.0, "gas": 20.0}
 STEADINESS_KPIS = ("rsi", "delta_lambda")  # a drift of the other KPIs is a step of these
 RANGE_FACTOR = 1.95  # from the estimate to each end of the range
 ERRATIC_EARLY_FACTOR = 5.0  # these apply instead where noise decides when the limit breaks
@@ -106,8 +112,8 @@ class LimitForecaster:
                 trend.add(verdict.value)
         forecasts = []
         for name, trend in self._trends.items():
-            if trend.in_ticks is None and trend.drift is not None:
-                trend.begin_if_proven(trend.drift, self._doubt(name))
+            if trend.in_ticks is None and trend.drift is not None and self._is_proven(name, trend.drift):
+                trend.begin(trend.drift)
             if trend.in_ticks is not None:
                 ticks = max(1, round(trend.in_ticks))
                 in_s = ticks * self._tick_s
@@ -122,13 +128,18 @@ class LimitForecaster:
         if not (is_counting and math.isclose(tick_s, self._tick_s, rel_tol=PACE_TOLERANCE)):
             self._tick_s = tick_s
 
-    def _doubt(self, kpi: str) -> float:
-        """How clearly the other KPIs show a step, which may look like a drift in a noisier KPI."""
-        advantage = 0.0
+    def _is_proven(self, kpi: str, drift: Drift) -> bool:
+        """Whether a drift deserves a forecast, by its own evidence and by what the other KPIs show."""
+        support = 0.0
         for name, trend in self._trends.items():
-            if trend.drift is not None and name != kpi and name not in STEADINESS_KPIS:
-                advantage += trend.drift.advantage
-        return min(max(-advantage, 0.0), DOUBT_MAX)
+            if trend.drift is not None and trend.drift.is_visible and name not in (kpi, *STEADINESS_KPIS):
+                support += trend.drift.advantage
+        doubt = min(max(-DOUBT_WEIGHT * support, 0.0), DOUBT_MAX) - ADVANTAGE_RELIEF.get(kpi, 0.0)
+        if support > SUPPORT_MIN:
+            surprise_min = max(1.0, SUPPORTED_SHORTNESS * drift.shortness)
+        else:
+            surprise_min = LONE_SURPRISE_MIN.get(kpi, 1.0) * drift.shortness
+        return drift.blocks >= self._trends[kpi].blocks_min and drift.is_proven(surprise_min, doubt)
 
 
 class _Trend:
@@ -149,7 +160,7 @@ class _Trend:
         self.early_factor = RANGE_FACTOR
         self.late_factor = RANGE_FACTOR
         self._estimate_ticks = 0.0
-        self._blocks_min = DRIFT_WINDOWS_MIN * kpi.window_ticks // BLOCK_TICKS
+        self.blocks_min = DRIFT_WINDOWS_MIN * kpi.window_ticks // BLOCK_TICKS
         self._ticks_to_break = persistence_ticks // 2 + 1
         self._are_outside: deque[bool] = deque(maxlen=persistence_ticks)
         self._previous = math.nan
@@ -186,12 +197,11 @@ class _Trend:
         if self.in_ticks is not None:
             self.in_ticks = self._counted_down(self.in_ticks)
 
-    def begin_if_proven(self, drift: Drift, doubt: float) -> None:
-        """Begin a forecast if the drift deserves one."""
-        if drift.is_proven(self._blocks_min, doubt):
-            self.in_ticks = self._estimate_ticks
-            self.early_factor = ERRATIC_EARLY_FACTOR if drift.is_erratic else RANGE_FACTOR
-            self.late_factor = ERRATIC_LATE_FACTOR if drift.is_erratic else RANGE_FACTOR
+    def begin(self, drift: Drift) -> None:
+        """Begin a forecast."""
+        self.in_ticks = self._estimate_ticks
+        self.early_factor = ERRATIC_EARLY_FACTOR if drift.is_erratic else RANGE_FACTOR
+        self.late_factor = ERRATIC_LATE_FACTOR if drift.is_erratic else RANGE_FACTOR
 
     def _excess(self, value: float) -> float:
         return value - self.limit.healthy if self.limit.side is Side.AT_MOST else self.limit.healthy - value

@@ -5,7 +5,9 @@ from collections.abc import Iterator, Sequence
 from controller.proposals.findings import GOVERN, Finding, Situation
 from controller.views.report.run_record import RunRecord
 from controller.views.report.timeline import TrialSummary
-from state.healing import TUNABLE_KPIS
+from state.healing import SUPPLY_KPI, TUNABLE_KPIS
+
+_PREVENTABLE_KPIS = (*TUNABLE_KPIS, SUPPLY_KPI)  # the emission follows coherence, so ΔH may show its drift first
 
 
 def forecast_findings(record: RunRecord, trials: Sequence[TrialSummary], situation: Situation) -> Iterator[Finding]:
@@ -22,7 +24,7 @@ def forecast_findings(record: RunRecord, trials: Sequence[TrialSummary], situati
     else:
         from controller.proposals.next_trial import preventive_trial  # noqa: PLC0415 - fleets have no parameters
 
-        if any(forecast.kpi in TUNABLE_KPIS for forecast in forecasts) and (
+        if any(forecast.kpi in _PREVENTABLE_KPIS for forecast in forecasts) and (
             trial := preventive_trial(record, trials, situation, parameters)
         ):
             yield trial

@@ -83,8 +83,10 @@ def step(noise: str, seed: int) -> Series:
 
 
 def wandering(kind: str, ticks: int, seed: int) -> Series:
-    """A coherence that wanders within its limits."""
-    return {"coherence": WANDERINGS[kind](default_rng(seed), ticks).clip(*WANDERING_RANGE)}
+    """Coherence, GAS and I_eff wander independently. The last two have half the margin, and move half as far."""
+    random = default_rng(seed)
+    coherence, gas, cost = (WANDERINGS[kind](random, ticks).clip(*WANDERING_RANGE) for _ in range(3))
+    return {"coherence": coherence, "gas": (1.0 + gas) / 2, "action_cost": (1.0 - cost) / 2}
 
 
 def _cluster(fault: Mapping[str, object], ticks: int, nodes: int, seed: int, recordings: Path | None) -> Series:
