@@ -29,6 +29,7 @@ import numpy as np
 
 from metrics.findings import Check, Measured, Probation, ProbationResult
 from metrics.fleet.comparison import Basis, SignalComparison
+from metrics.fleet.counted.durations import alike_up_to_ms
 from metrics.fleet.detector.signals import PROVEN_MIN
 from metrics.fleet.model import PROBATION_NATS, nats_between, share_nats
 from metrics.fleet.peer_findings import ComparedNodes, PeerFindings
@@ -159,6 +160,7 @@ class _Probation:
         was_slow: whether it was slow in its warm-up.
         was_restarted: whether anything but a repair has restarted it.
         down_s: its latest tick since its return in which its balancer had it down; None without one.
+        behind_peers_s: when it was last much slower than its peers, while the usual duration was unknown.
     """
 
     faults: set[str]
@@ -171,6 +173,7 @@ class _Probation:
     was_slow: bool = False
     was_restarted: bool = False
     down_s: float | None = None
+    behind_peers_s: float = -math.inf
 
     def age_s(self, at_s: float) -> float:
         """For how long the server has been able to answer."""
@@ -213,7 +216,7 @@ class _Probation:
             if counts.kpi == SLOW_RATIO and SLOW_RATIO not in self.faults:
                 continue
             test = self.tests.setdefault(counts.name, _RequestTest())
-            judge = test.add if counts.counts_requests else _by_slow_seconds
+            judge = test.add if counts.counts_requests else self._by_slow_seconds
             if self.is_drained:
                 test.wait(tick, counts, index)
             elif (verdict := judge(tick, counts, index, self.began_s)) is not None:
@@ -239,6 +242,26 @@ class _Probation:
         if self.failure is not None or tick.nodes.excess[index] > 1.0 or in_doubt:
             result = ProbationResult.DOUBTFUL if self.failure is None else ProbationResult.FAILED
             self.result = self.result._replace(result=result)
+
+    def _by_slow_seconds(self, tick: _Tick, counts: RequestCounts, index: int, began_s: float) -> _Verdict | None:
+        """The verdict of a signal that counts them. Quick seconds give none: other signals count their requests."""
+        doubtful = Probation(ProbationResult.DOUBTFUL, 0.0)
+        elapsed_s = tick.at_s - began_s
+        if counts.in_doubt is not None and counts.in_doubt[index]:
+            own = Measured(1.0, elapsed_s, elapsed_s)
+            return _Verdict(doubtful, Basis(Check.TRIAL, own, Measured(0.0), Counted.TIME, elapsed_s))
+        times = counts.response_times
+        if times is not None and math.isinf(times.limit_ms[index]):  # IACE has yet to learn which seconds are slow
+            is_behind = times.own_ms[index] > alike_up_to_ms(times.peers_ms[index])
+            self.behind_peers_s = tick.at_s if is_behind else self.behind_peers_s
+        if tick.at_s - self.behind_peers_s < PATIENCE_MIN_S:
+            return _Verdict(doubtful)
+        is_slow = counts.bad[0, index] > tick.limit(counts.worse_by, index) * counts.of[0, index]
+        # With a part of its requests, a server often has no answer in the shortest window.
+        longest_s = elapsed_s if self.was_slow else tick.at_s - self.drained_s
+        for window, window_s in enumerate(counts.windows_s):
+            is_slow |= window_s <= longest_s and counts.bad[window, index] > MOSTLY_SLOW * counts.of[window, index]
+        return _Verdict(doubtful) if is_slow else None
 
     def _begin_anew(self, tick: _Tick) -> None:
         """Forget the durations so far, as they are those of a warm-up."""
@@ -332,16 +355,3 @@ class _RequestTest:
         points = [(began_s, np.zeros(4)), *self._totals]
         times_s, totals = [time_s for time_s, _ in points], np.array([own for _, own in points])
         return np.array([np.interp(at_s, times_s, column) for column in totals.T])
-
-
-def _by_slow_seconds(tick: _Tick, counts: RequestCounts, index: int, began_s: float) -> _Verdict | None:
-    """The verdict of a signal that counts them. Quick seconds give none: other signals count their requests."""
-    probation, elapsed_s = Probation(ProbationResult.DOUBTFUL, 0.0), tick.at_s - began_s
-    if counts.in_doubt is not None and counts.in_doubt[index]:
-        own = Measured(1.0, elapsed_s, elapsed_s)
-        return _Verdict(probation, Basis(Check.TRIAL, own, Measured(0.0), Counted.TIME, elapsed_s))
-    is_slow = counts.bad[0, index] > tick.limit(counts.worse_by, index) * counts.of[0, index]
-    # With a part of its requests, a server often has no answer in the shortest window.
-    for window, window_s in enumerate(counts.windows_s):
-        is_slow |= window_s <= elapsed_s and counts.bad[window, index] > MOSTLY_SLOW * counts.of[window, index]
-    return _Verdict(probation) if is_slow else None

@@ -146,3 +146,14 @@ def test_a_slow_server_with_little_traffic_earns_nothing():
     governed, _ = drained_for(Fault(times=10.0), rate=1.5)
     governed.until(E.ISOLATION_VERIFIED)
     assert not governed.of(E.PROBATION_ADVANCED)
+
+
+def test_a_slow_server_does_not_pass_after_a_restart_of_iace():
+    """Its probation waits until IACE knows again which durations are slow."""
+    governed, _ = drained_for(Fault(times=3.0), rate=3.0)
+    governed.tick(55)
+    governed.restart()
+    governed.tick(150)
+    assert len(governed.drains()) == 2
+    assert 1.0 not in [event.data["earned_share"] for event in governed.of(E.PROBATION_ADVANCED)]
+    assert not governed.of(E.NODE_READMITTED)
