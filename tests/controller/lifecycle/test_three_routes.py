@@ -248,6 +248,8 @@ def test_a_forecast_needs_only_the_kpis(govern, start_fake_qecs):
     assert (problem["alert"], problem["subject"]) == ("IaceLimitForecast", "gas")
     assert problem["does"].startswith("only observes")
     assert [forecast["kpi"] for forecast in current(governed.daemon)["forecasts"]] == ["gas"]
+    (forecast,) = current(governed.daemon)["forecasts"]
+    assert forecast["earliest_s"] < forecast["in_s"] < forecast["latest_s"]
     assert governed.daemon.metrics().kpi_breach_forecast_seconds.keys() == {"gas"}
     assert open_proposal(governed)["carried_out_by"] == "people"
 
