@@ -35,7 +35,7 @@ from metrics.observation import SIGNAL_NAMES, NodeSignals
 from qecs.cluster import Cluster
 from testbed.cluster.combinations import combined_cases, combined_table, finish_combined
 from testbed.cluster.faults import KINDS, NO_FAULT, NOISY_SENSORS, Case, Part, Time, matrix
-from testbed.cluster.oracle import contest, kinds_table, oracle_cases, oracle_table, ranges_table
+from testbed.cluster.oracle import contest, kinds_table, oracle_cases, oracle_table
 from testbed.cluster.runs import History, run_case
 from testbed.cluster.verdicts import Ending, Result, ending, first_isolations, measure, mistakes, unhealthy_ticks
 from testbed.simulated.competitors import FAILURE_PERCENTAGE, SUCCESS_RATE, Competitor, Envoy, PhiAccrual
@@ -218,7 +218,6 @@ def compare_with_oracle(options: argparse.Namespace) -> int:
             scores = f"alone {item.alone.score:.4f}, IACE {item.iace.score:.4f}, oracle {item.oracle.score:.4f}"
             print(f"{len(contests)}/{len(cases)}: {item.case}: {scores}", file=sys.stderr, flush=True)
     tables = {"oracle": oracle_table(contests, options.rounds), "kinds": kinds_table(contests)}
-    tables["ranges"] = ranges_table(contests)
     figures.publish("healing_noisy" if options.noisy_sensors else "healing", tables, options.save)
     return int(any(item.iace.is_collapsed and not item.oracle.is_collapsed for item in contests))
 

@@ -143,6 +143,7 @@ class _Run:
             is_unhealthy = any(verdicts[name].status in _OUTSIDE for name in _SERVICE_KPIS if name in verdicts)
             weak = self._weak.update(observation, (nodes.findings.score > self._gravity_critical) | is_unhealthy)
             anomalies += [] if weak is None else [weak]
+        can_check_model = self._unpublished.isdisjoint(_SERVICE_KPIS)
         self.last = replace(
             nodes,
             kpis=MappingProxyType(verdicts),
@@ -152,7 +153,7 @@ class _Run:
             shedding=self._weak.shedding,
             common_sensor_error=self._sensors.common_error(),
             scores=MappingProxyType(dict(zip(values, scores.score.tolist(), strict=True))),
-            environment=self._identifier.environment(),
+            environment=self._identifier.environment() if can_check_model else None,
             costs=self._identifier.costs(),
             forecasts=self._ahead.update(observation),
             limit_forecasts=self._forecaster.update(observation, verdicts),

@@ -209,6 +209,7 @@ class Governor:
                 self._probe_undone(draft, stimulus)
             case inputs.WindowClosing():
                 self._closing = True
+                self._trials.wind_up()
             case inputs.WindowEnded():
                 self._window_ended(draft)
             case inputs.CorrectionsOpened():

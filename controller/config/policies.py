@@ -14,7 +14,7 @@ from metrics.kpi import critical_errors
 from metrics.observation import ServiceId
 from metrics.store.rollups import Retention
 from state.governor import GovernorSettings
-from state.healing import HealingPolicy, Limits
+from state.healing import SUPPLY_KPI, HealingPolicy, Limits
 from state.nodes.isolation import IsolationPolicy, Mode
 from state.nodes.repair_policy.policy import RepairPolicy
 
@@ -105,4 +105,7 @@ def healing_policy(config: Config) -> HealingPolicy:
     kpis = config.catalogue().values()
     limits = Limits(**{kpi.name: kpi.limit.healthy for kpi in kpis if kpi.name in Limits._fields and kpi.limit})
     settings = config.healing.model_dump(exclude={"auto_apply", "preventive"})
+    for kpi in kpis:
+        if kpi.name == SUPPLY_KPI and kpi.limit:
+            settings["delta_entropy_max"] = kpi.limit.healthy
     return HealingPolicy(**settings, preventive=config.preventive, limits=limits)

@@ -29,6 +29,7 @@ from metrics.limit_forecast import LimitForecast
 from metrics.number_text import counted, quantity
 from metrics.observation import Floats, Parameters
 from metrics.shell_text import iace_command
+from state.healing import SEARCH
 from state.journal.records import FORECAST
 from state.journal.repair_records import RepairRecord
 from state.journal.replay import DOUBTS
@@ -114,9 +115,9 @@ class Situation:
         return self.since_s.get((kind, subject), -math.inf)
 
     def model_errors(self, trials: Sequence[TrialSummary]) -> list[dict[str, Deviation]]:
-        """The possible errors of the model's estimates for the cluster without these trials."""
+        """The possible errors of the model's estimates for the cluster without these trials; a search uses none."""
         limits = healing_policy(self.config).limits
-        return [deviations(trial.without, limits) for trial in trials if trial.without]
+        return [deviations(trial.without, limits) for trial in trials if trial.without and trial.direction != SEARCH]
 
     def predicted(self, record: RunRecord, old: Parameters, new: Parameters, *, in_force: bool = False) -> Estimate:
         """The gray box's prediction of a change; `in_force` says that `new` applies already."""

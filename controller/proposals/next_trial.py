@@ -6,17 +6,16 @@ from dataclasses import asdict, replace
 from typing import Any
 
 from controller.config.policies import healing_policy
-from controller.proposals.expected_effects import Confidence, Estimate, measured, not_estimated
+from controller.proposals.expected_effects import Confidence, Estimate, not_estimated
 from controller.proposals.findings import Finding, Situation, changed_values
 from controller.views.report.event_text import changes
 from controller.views.report.run_record import RunRecord
 from controller.views.report.timeline import TrialSummary
 from metrics.haru.plant_model import Environment
-from metrics.number_text import counted
 from metrics.observation import Parameters
-from state.healing import Change
+from state.healing import SEARCH, Change
 from state.healing.expectations import Expectations
-from state.healing.steering import fixed_step
+from state.healing.small_steps import first_guess, step_towards
 from state.journal.records import FORECAST, GRAY_BOX
 
 _SMALL_FACTOR = 1.42  # a change by at most this factor has a low risk
@@ -72,7 +71,6 @@ def _try(
     old_values, new_values = parameters.as_dict(), change.parameters.as_dict()
     changed = changed_values(old_values, new_values)
     alike = [trial for trial in trials if trial.direction == change.direction]
-    windows = [(trial.without or trial.baseline, trial.measured) for trial in alike if trial.measured is not None]
     each: dict[str, Estimate] = {}
     if situation.environment is not None:
         estimate = situation.predicted(record, parameters, change.parameters)
@@ -82,11 +80,8 @@ def _try(
         }
         rule = "the gray box's best prediction"
     else:
-        estimate = not_estimated("no trial of this run changed the parameters in this direction")
-        if windows:
-            basis = f"mean of {counted(len(windows), 'trial')} of this run in the same direction"
-            estimate = measured(windows, basis, situation.model_errors(alike))
-        rule = f"the next step of the fixed-step rule, {change.direction.replace('_', ' ')}"
+        estimate = not_estimated("IACE has no model of this cluster, and has not measured these values")
+        rule = "the first step of a search by the KPIs alone"
     factor = max(math.exp(abs(math.log(new / old))) if old > 0 < new else math.inf for old, new in changed.values())
     return Finding(
         kind="parameters",
@@ -109,17 +104,14 @@ def _try(
 
 
 def _next_step(trials: Sequence[TrialSummary], situation: Situation, parameters: Parameters) -> Change | None:
-    """The parameters that the gray box or, without an environment, the fixed-step rule would try next."""
+    """The parameters that the gray box or, without an environment, a new search would try next."""
     policy = healing_policy(situation.config)
     if situation.environment is None:
-        closed = [trial for trial in trials if trial.outcome != "open"]
-        return fixed_step(
-            policy,
-            parameters,
-            tuple(situation.unhealthy),
-            last_direction=closed[-1].direction if closed else "",
-            last_kept=bool(closed) and closed[-1].outcome == "kept",
+        step = step_towards(policy, parameters, first_guess(parameters))
+        was_tried = any(
+            trial.direction == SEARCH and parameters.as_dict() in (trial.before, trial.after) for trial in trials
         )
+        return None if was_tried or step == parameters else Change(SEARCH, step, "the first step of a search")
     expectations = Expectations(policy)
     expectations.count(situation.environment, parameters, {})
     best = expectations.best()

@@ -284,7 +284,7 @@ def kept_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: S
     trials_kept = f"trial{'' if len(kept_trials) == 1 else 's'} {numbers}"
     estimate = measured(
         [(kept_trials[0].without or kept_trials[0].baseline, kept_trials[-1].measured or {})],
-        f"measured after {trials_kept} of this run, against the model's estimate for the earlier values"
+        f"measured after {trials_kept} of this run, against IACE's estimate for the earlier values"
         if kept_trials[0].without
         else f"measured before and after {trials_kept} of this run, including all other changes in that time",
         situation.model_errors(kept_trials[:1]),
@@ -318,7 +318,7 @@ def step_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: S
     If healing has found no better setting, its reason is reported.
 
     With an identified environment, a trial has the parameters for which the gray box predicts the best result;
-    without one, the next step of the fixed-step rule, with an estimate only if a trial of this run measured one.
+    without one, the first step of a search, unless one has been made at these values.
     If the KPIs are no evidence about the parameters, the finding gives the reason instead.
     """
     given_up = list(_exhausted(record, situation))
@@ -337,6 +337,8 @@ def step_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: S
         yield trial
     elif not given_up:
         names = ", ".join(situation.unhealthy)
+        if obstacle is None and terms.tunable and situation.environment is None:
+            obstacle = "it has no model of this cluster, and its search has not proven a better setting so far"
         yield Finding(
             kind="kpi",
             title=f"{names} outside limits",

@@ -20,7 +20,7 @@ from metrics.haru.plant_model import Bias, Environment, predict
 from metrics.observation import PARAMETER_BOUNDS, Observation, Parameters
 from metrics.sensor_limits import DISAGREEMENT_MAX
 from state.governor import Governor
-from state.healing import HealingPolicy, Limits
+from state.healing import SEARCH, HealingPolicy, Limits
 from state.journal.journal import restored
 from state.journal.records import MODELLED, POLICY, RETURN, DurableState
 from state.journal.replay import apply
@@ -228,6 +228,7 @@ def _overruled(events: Sequence[Event]) -> dict[str, list[str]]:
 
 
 STEPS_MAX = 10  # changes of the parameters in one trial
+SEARCH_STEPS_MAX = 18  # in one that takes small steps
 ROUNDING = 1e-5
 STEP_ROUNDING = 1e-3  # of a coupling, as a share
 COUPLINGS = ("lambda1", "lambda2")
@@ -253,6 +254,7 @@ class ParameterChecks:
         self._from: Values = {}
         self._to: Values = {}
         self._steps = 0
+        self._is_search = False
         self._intended: dict[str, Values] = {}
         self._tokens: tuple[float, float] = (policy.burst, 0.0)  # trials left, and the time of that count
 
@@ -263,7 +265,7 @@ class ParameterChecks:
             case EventKind.TRIAL_STARTED:
                 self._start(event)
             case EventKind.TRIAL_STEERED:
-                self._step(data, by_model=True)
+                self._step(data, by_model=not self._is_search)
             case EventKind.ROLLBACK_INTENDED:
                 if data["to"] != self._from:
                     raise ViolatedError("last_good_is_restored", f"{data['key']}: {data['to']}, good is {self._from}")
@@ -297,6 +299,7 @@ class ParameterChecks:
         self._notice_restart()
         self._from = self._to = data["from"]
         self._steps = 0
+        self._is_search = data.get("direction") == SEARCH
         if self._good is not None and self._from != self._good:
             raise ViolatedError("last_good_is_known", f"{data['key']}: from {self._from}, good is {self._good}")
         if self._from == self._core.parameters.as_dict():  # or the plant has restarted since it was observed
@@ -309,11 +312,11 @@ class ParameterChecks:
         self._tokens = (tokens, event.at_s)
 
     def _step(self, data: Mapping[str, Any], *, by_model: bool) -> None:
-        """Only a model may move a coupling by more than the fixed step, and α never moves by more than its own."""
+        """Only a model may move a coupling by more than a small step, and α never moves by more than its own."""
         earlier = self._to
         self._to = self._intended[str(data["key"])] = data["to"]
         self._steps += 1
-        if self._steps > STEPS_MAX:
+        if self._steps > (SEARCH_STEPS_MAX if self._is_search else STEPS_MAX):
             raise ViolatedError("rate_is_kept", f"{data['key']}: step {self._steps} of one trial")
         for name in () if by_model else COUPLINGS:
             factor = self._to[name] / earlier[name]

@@ -137,6 +137,8 @@ class EnvironmentIdentifier:
         topology, signals, parameters = observation.topology, observation.signals, observation.parameters
         if topology is None or signals is None or parameters is None:
             return
+        if self._topology is None and not _has_flows(signals):
+            return
         last_tick = self._ticks[-1].tick if self._ticks else -1
         if self._topology is None or observation.tick < last_tick:
             self.__init__()  # type: ignore[misc]
@@ -204,6 +206,12 @@ class EnvironmentIdentifier:
     def _know(self, **changes: float | plant_model.Bias) -> None:
         last = self._ticks[-1]
         last.known = last.known._replace(**changes)  # type: ignore[arg-type]
+
+
+def _has_flows(signals: NodeSignals) -> bool:
+    """Whether the cluster reports all flows of transactions; without them the model cannot predict its cost."""
+    flows = (signals.arrivals, signals.commits, signals.retries, signals.shed, signals.invalid)
+    return not any(np.isnan(flow).all() for flow in flows)
 
 
 def _learned(

@@ -1,7 +1,7 @@
 """Heals a QECS cluster by changing its parameters. This module has the settings, and the interface to the governor.
 
-`gate.py` says whether healing is needed and allowed, `steering.py` chooses the values, and `trials.py` applies and
-judges them. They are loaded only for a plant that has parameters, and so not for a fleet.
+`gate.py` says whether healing is needed and allowed. `steering.py` chooses the values by a model, and `search.py`
+without one. `trials.py` applies and judges them. They are loaded only for a plant that has parameters.
 """
 
 from collections.abc import Iterable, Mapping
@@ -27,6 +27,7 @@ TUNABLE_KPIS: Mapping[str, tuple[str, ...]] = {
 }
 SUPPLY_KPI = "delta_entropy"  # it includes the change of the supply, which α alone controls
 DELTA_ENTROPY_MAX = 0.002
+SEARCH = "search"  # the direction of a trial that finds its values by the KPIs alone
 
 
 class Limits(NamedTuple):
@@ -46,8 +47,8 @@ class Limits(NamedTuple):
         return np.asarray(np.maximum(above if kpi == "action_cost" else -above, 0.0))
 
     def violation(self, kpis: Mapping[str, float | Floats]) -> Floats:
-        """The sum of the excesses of the three KPIs, elementwise."""
-        return np.asarray(sum(self.excess(kpi, kpis[kpi]) for kpi in self._fields))
+        """The sum of the excesses of the three KPIs, elementwise; one that is absent has none."""
+        return np.asarray(sum(self.excess(kpi, kpis[kpi]) for kpi in self._fields if kpi in kpis))
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,6 +80,7 @@ class HealingPolicy:
     improve_gain: float = 0.05
     preventive: bool = True
     limits: Limits = field(default_factory=Limits)
+    delta_entropy_max: float = DELTA_ENTROPY_MAX
 
     def backoff_s(self, exhaustions: int) -> float:
         """Length of healing's pause after so many consecutive series of failed trials."""
@@ -124,6 +126,9 @@ class Trials:
 
     def interrupt(self, draft: Draft, reason: str) -> None:
         """End the open trial early: keep its values if the earlier ones would be worse, and otherwise roll it back."""
+
+    def wind_up(self) -> None:
+        """Let the open trial try no further values, because its time will soon be over."""
 
     def make_way(self, draft: Draft) -> None:
         """End the open trial for an operator's command on a node, if its values can stay."""

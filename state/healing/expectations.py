@@ -18,7 +18,7 @@ from metrics.haru.environment import AT_LIMIT_SHARE, EVERY_TICKS
 from metrics.haru.plant_model import Environment, Gains, Prediction, limited_gains, predict
 from metrics.haru.tuning import is_throttled
 from metrics.observation import PARAMETER_BOUNDS, Floats, Parameters
-from state.healing import HealingPolicy
+from state.healing import TUNABLE_KPIS, HealingPolicy
 from state.healing.steady_environment import SteadyEnvironment
 from state.healing.window import Window
 from state.journal.records import Trial
@@ -96,7 +96,7 @@ class Expectations:
         if len(self._predictions) <= self._policy.settle_ticks:
             self._window.clear()
             return
-        self._window.add(kpis)
+        self._window.add(kpis, TUNABLE_KPIS)
         ticks = min(len(self._window), self._measure_ticks)
         del self._predictions[: -self._policy.settle_ticks - ticks]
         self._ticks += 1

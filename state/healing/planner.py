@@ -12,10 +12,11 @@ from metrics.assessment import Assessment
 from metrics.cluster_diagnosis import are_phases_unreliable
 from metrics.observation import Parameters
 from state.governor_inputs import Assessed
-from state.healing import SUPPLY_KPI, Change, HealingPolicy
+from state.healing import SUPPLY_KPI, TUNABLE_KPIS, Change, HealingPolicy
 from state.healing.expectations import Expectations
 from state.healing.gate import Need, TrialGate, contradicted
-from state.healing.steering import fixed_step, labels, steer
+from state.healing.search import Search
+from state.healing.steering import labels, steer
 from state.healing.supply import SupplyBalance
 from state.healing.usual_values import ReturnWatch, usual_values
 from state.journal.records import ALPHA, GRAY_BOX, IMPROVEMENT, DurableState
@@ -44,6 +45,7 @@ class Planner:
         self._policy = policy
         self.gate = TrialGate(policy, gravity_critical)
         self.expectations = Expectations(policy)
+        self.search = Search(policy)
         self.supply = SupplyBalance(policy)
         self.returns = ReturnWatch(policy)
         self._needed_at_s = -math.inf  # when the default couplings would last have broken a limit
@@ -54,6 +56,7 @@ class Planner:
         if doubted:
             self.gate.doubt(assessment)
             self.expectations.steady.estimates.clear()
+            self.search.restart()
             self.returns.interrupt()
             return
         self.gate.count(assessment)
@@ -80,11 +83,20 @@ class Planner:
         if change := self._raise_emission(parameters) or self.supply.stabilise(parameters, usual_alpha):
             is_breached = SUPPLY_KPI in assessment.unhealthy()
             return Plan(change, Need(breached=(SUPPLY_KPI,)) if is_breached else Need(heading=(SUPPLY_KPI,)))
+        if SUPPLY_KPI in assessment.unhealthy() and not (self.supply.is_known or self.expectations.has_model):
+            self.returns.interrupt()
+            return Plan(self._search(state, assessment, parameters, [SUPPLY_KPI]), Need((SUPPLY_KPI,)))
+        return self._optional_plan(state, assessment, parameters)
+
+    def _optional_plan(self, state: DurableState, assessment: Assessment, parameters: Parameters) -> Plan | None:
+        """A return to the usual values, or a preventive trial."""
         if state.phase is not Phase.GOVERNING or self.gate.nodes_await_return(assessment):
             return None
         if are_phases_unreliable(assessment) or self._would_drain_supply(state, parameters):
             self.returns.interrupt()
-        change = self.returns.next_change(state, self.expectations, parameters, assessment.plant_time_s)
+        change = self.returns.next_change(
+            state, self.expectations, parameters, assessment.plant_time_s, with_alpha=not self.supply.is_known
+        )
         if change is None and self._policy.preventive and not assessment.unhealthy(trusted=True):
             change = self._improvement(state, assessment, parameters)
             is_due = state.alpha_s is None or assessment.plant_time_s - state.alpha_s >= self._policy.alpha_every_s
@@ -98,10 +110,8 @@ class Planner:
         # At the edge of a collapse the model is far too pessimistic, but blind steps would undo what it has healed.
         has_steered = self.expectations.environment is not None and state.tuned and state.last_direction == GRAY_BOX
         if not (self.expectations.has_model or has_steered):
-            unhealthy = assessment.unhealthy(trusted=True)
-            change = fixed_step(
-                policy, parameters, unhealthy, last_direction=state.last_direction, last_kept=state.last_kept
-            )
+            broken = sorted(TUNABLE_KPIS.keys() & set(assessment.unhealthy(trusted=True)))
+            change = self._search(state, assessment, parameters, broken)
         elif self.expectations.is_calm:
             change = None  # a KPI is only briefly outside, as happens in small healthy clusters
         elif need.breached:
@@ -115,6 +125,13 @@ class Planner:
         if has_settled and "action_cost" in need.breached:
             return self.supply.relieve(parameters, change, assessment)
         return change
+
+    def _search(
+        self, state: DurableState, assessment: Assessment, parameters: Parameters, broken: list[str]
+    ) -> Change | None:
+        """The first step of a search for these broken limits, unless healing pauses after one for the same problem."""
+        is_paused = assessment.plant_time_s < state.exhausted_until_s and not self.search.is_new_problem
+        return None if is_paused or not broken else self.search.first_step(parameters, broken, state.exhaustions)
 
     def _would_drain_supply(self, state: DurableState, parameters: Parameters) -> bool:
         """Whether the usual values would leave too little coherence for a level supply, unlike the present ones."""

@@ -1,18 +1,16 @@
-"""Chooses the next values of the couplings and of I_lim.
+"""Chooses the next values of the couplings and of I_lim by the model of the cluster.
 
-With a model, steering goes straight to the best setting of the whole range, and does so again whenever a clearly better
-one appears. Without one, as for a cluster that reports no phases, it takes fixed steps.
+Steering goes straight to the best setting of the whole range, and does so again whenever a clearly better one appears.
 
 Source: docs/qecs/model.md section 6.
 """
 
 import math
-from collections.abc import Iterable, Mapping
-from dataclasses import replace
+from collections.abc import Iterable
 
 from metrics.kpi import KPI_LABELS
-from metrics.observation import PARAMETER_BOUNDS, Parameters
-from state.healing import COUPLINGS, TUNABLE_KPIS, Change, HealingPolicy
+from metrics.observation import Parameters
+from state.healing import Change
 from state.healing.expectations import Expectations
 from state.journal.records import GRAY_BOX
 
@@ -21,14 +19,6 @@ CHANCE_OF_NODE = 1.1  # over the root of the nodes in all averaged estimates,
 CHANCE_MIN = 0.08  # but at least this
 GAIN_ENOUGH = 0.025  # this gain is worth a step however much is lost
 UNMEASURED_GAIN = 0.12  # a step that gains less, and leaves a limit broken, waits for a measurement
-DIGITS = 6  # of a coupling after a fixed step
-# In the order in which they are tried; exponents of the step for λ1 and λ2.
-FIXED_STEPS: Mapping[str, tuple[int, int]] = {
-    "both_up": (1, 1),
-    "global_up": (0, 1),
-    "local_up": (1, 0),
-    "both_down": (-1, -1),
-}
 
 
 def steer(expectations: Expectations, parameters: Parameters, gain_min: float, reason: str) -> Change | None:
@@ -50,33 +40,3 @@ def steer(expectations: Expectations, parameters: Parameters, gain_min: float, r
 def labels(kpis: Iterable[str]) -> str:
     """The names of KPIs as operators know them."""
     return ", ".join(KPI_LABELS[name] for name in kpis)
-
-
-def fixed_step(
-    policy: HealingPolicy, parameters: Parameters, unhealthy: tuple[str, ...], *, last_direction: str, last_kept: bool
-) -> Change | None:
-    """The next fixed step, or None if no coupling can help or every bound is reached.
-
-    Args:
-        policy: the numbers.
-        parameters: the current ones.
-        unhealthy: KPIs persistently outside their limits.
-        last_direction: direction of the latest closed trial, "" if there was none.
-        last_kept: whether that trial was kept; the next step then goes the same way.
-    """
-    tunable = sorted(TUNABLE_KPIS.keys() & set(unhealthy))
-    if not tunable:
-        return None
-    names = list(FIXED_STEPS)
-    first = 0 if last_direction not in names else names.index(last_direction) + (0 if last_kept else 1)
-    for offset in range(len(names)):
-        direction = names[(first + offset) % len(names)]
-        values = {}
-        for name, exponent in zip(COUPLINGS, FIXED_STEPS[direction], strict=True):
-            low, high = PARAMETER_BOUNDS[name]
-            stepped = getattr(parameters, name) * policy.step**exponent
-            values[name] = round(min(high, max(low, stepped)), DIGITS)
-        changed = replace(parameters, **values)
-        if changed != parameters:
-            return Change(direction, changed, f"{labels(tunable)} outside limits; a fixed step")
-    return None

@@ -59,6 +59,11 @@ class SupplyBalance:
         self._is_entropy_unhealthy = SUPPLY_KPI in assessment.unhealthy()
 
     @property
+    def is_known(self) -> bool:
+        """Whether the cluster shows all that the law of emission needs; otherwise only a search can find α."""
+        return math.isfinite(self._growth.value + self._target + self._genesis)
+
+    @property
     def _is_minting(self) -> bool:
         """Whether coherence is far enough above its target for α to matter."""
         return self._coherence.value - self._target > REWARD_MIN
@@ -171,8 +176,8 @@ class SupplyBalance:
         )
 
     def _balancing_alpha(self, supply: float, pull: float, coherence: float | None = None) -> float:
-        """The α that replaces the burn, and pulls `supply` back to its start; NaN while the burn is unknown."""
-        if not math.isfinite(self._burn.value):
+        """The α that replaces the burn, and pulls `supply` back to its start; NaN while that is unknown."""
+        if not math.isfinite(self._burn.value + self._genesis):
             return math.nan
         return tuning.balancing_alpha(
             burn=self._burn.value,

@@ -1,13 +1,14 @@
 """Runs each episode of healing as one trial: journal, apply, read back, steer on, and keep or roll back.
 
 The values from before the trial are journaled first, and so is every further step. A trial ends once its latest step
-has settled and has been measured. It is compared with what the cluster would do now without it; only without a model
-is that the time before the trial. After a crash nothing is known about an open trial, so it is rolled back.
+has settled and has been measured. It is compared with what the cluster would do now without it, where that can be
+estimated, and otherwise with the time before it. After a crash an open trial cannot be judged, so it is rolled back.
 Steps and rollbacks name the values that they replace, so that those which somebody else has set meanwhile stay.
 
 Source: docs/qecs/model.md section 6.
 """
 
+import math
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
@@ -15,22 +16,23 @@ from metrics.cluster_diagnosis import DISAGREEMENT_NAMED, are_phases_unreliable,
 from metrics.observation import Parameters
 from state.action import RELOAD, RESTART, ApplyParameters, Refusal, Reply
 from state.governor_inputs import EVIDENCE_MAX_S, Assessed, Draft, known
-from state.healing import TUNABLE_KPIS, Change, HealingPolicy, Trials
+from state.healing import SEARCH, Change, HealingPolicy, Trials
 from state.healing.diagnosis import diagnose
-from state.healing.gate import Need
+from state.healing.gate import DISTURBING_SHARE, Need
 from state.healing.planner import Planner
 from state.healing.service_record import ServiceRecord
-from state.healing.steering import FIXED_STEPS, labels
-from state.healing.verdict import judge
-from state.healing.window import BLIND_FACTOR, Comparison, Effect, Window, figures
+from state.healing.steering import labels
+from state.healing.verdict import Verdict, judge, judge_search
+from state.healing.window import BLIND_FACTOR, JUDGED_KPIS, Comparison, Effect, Window, complete, figures
 from state.journal.records import ALPHA, GRAY_BOX, IMPROVEMENT, OPTIONAL_TRIALS, RETURN, RollbackFault, Trial
 from state.machine.event import EventKind
 from state.nodes.actions.verification import REPLY_EVENTS, Replies
 from state.nodes.guards.guards import Guard
 
 STEER_TICKS = 5  # between two steps of a trial: the environment is estimated as often
-STEPS_MAX = 8  # of one trial, so that it ends; the next one goes on if need be
+STEPS_MAX = 8  # of one steered trial, so that it ends; the next one goes on if need be
 ABORT_TICKS = 5
+RETURN_ABORT_TICKS = 3  # outside a limit, that end a return without a model, so that it seldom raises an alert
 ABORT_RISE = 0.03  # rise of the violation that ends a trial early
 EXTENSION = 2  # windows over which an inconclusive trial is measured before it is given up
 FADING_FACTOR = 2  # wait for the effect of a trial to fade, as a multiple of the settling time
@@ -38,6 +40,7 @@ REPLACED_TICKS = 2  # consecutive ticks with other values than those on trial, w
 IDLE_FACTOR = 2  # windows without a promising change, after which that is reported
 REPEATS_MAX = 10  # of a rollback that the plant has not carried out
 REPLACED = "other parameters were set at the plant during the trial; they are kept"
+BLIND = "the KPIs were unknown for too long"
 SUSPECT = "the evidence is suspect"
 WORKS = "the sensors are in doubt, but commits and retries show that the new values work"
 
@@ -50,6 +53,8 @@ class _Progress:
     steps: int = 1
     ticks: int = 0  # since the latest step was read back
     replaced_ticks: int = 0
+    blind_ticks: int = 0  # of a search, without fresh KPIs and parameters
+    may_explore: bool = True
     last_shown: Parameters | None = None  # the latest step that was read back
     ending: str = ""  # why the trial ends as soon as its latest step is read back
     unanswered_step_back: str = ""  # the key of a return to the previous step, until the plant has confirmed it
@@ -72,6 +77,10 @@ class TrialGovernance(Trials):
         self._planner = Planner(policy, gravity_critical)
         self._gate = self._planner.gate
         self._expectations = self._planner.expectations
+        self._search = self._planner.search
+        self._is_searching = False  # the open trial is one of the search
+        self._nodes_in_service = 0
+        self._published: tuple[str, ...] = ()  # the KPIs that have had a value; trials are judged on these
         self._recent = Window(max(policy.measure_ticks, policy.baseline_ticks), policy.limits)
         self._settled = Window(EXTENSION * policy.measure_ticks, policy.limits)  # since the latest step has settled
         self._progress = _Progress()
@@ -93,8 +102,16 @@ class TrialGovernance(Trials):
         self._present = {} if tick.parameters is None else tick.parameters.as_dict()
         self._fading_ticks = max(0, self._fading_ticks - 1)
         kpis = {} if doubted else {name: verdict.value for name, verdict in tick.assessment.trusted_kpis.items()}
-        self._recent.add(kpis)
-        self._settled.add(kpis)
+        self._published = tuple(
+            name for name in JUDGED_KPIS if name in self._published or math.isfinite(kpis.get(name, math.nan))
+        )
+        self._recent.add(kpis, self._published)
+        self._settled.add(kpis, self._published)
+        in_service = 0 if tick.assessment.active is None else int(tick.assessment.active.sum())
+        if abs(in_service - self._nodes_in_service) > DISTURBING_SHARE * in_service and not self._is_searching:
+            self._search.restart()  # the KPIs change with the nodes
+        self._nodes_in_service = in_service
+        self._search.count(tick.parameters, complete(kpis, self._published), on_trial=self._is_searching)
         self._service.count(tick.assessment)
         self._works_despite_doubt = (doubted or are_phases_unreliable(tick.assessment)) and self._service.has_improved
         self._planner.count(tick, doubted=doubted)
@@ -117,6 +134,7 @@ class TrialGovernance(Trials):
     def advance(self, draft: Draft, tick: Assessed) -> None:
         """Advance the open trial by one tick."""
         trial = self._open(draft)
+        self._is_searching = trial is not None and _is_search(trial)
         if trial is None or self._observation_count == 1:
             # The first observation may be older than the controller's requests: a stalled plant has nothing newer.
             return
@@ -155,11 +173,11 @@ class TrialGovernance(Trials):
         change, need = plan
         refusal = self._gate.forbid(state, tick, forbidden_by, need)
         is_paused = draft.now_s < state.exhausted_until_s
-        if refusal is None and is_paused and (change is None or change.direction in FIXED_STEPS):
+        if refusal is None and is_paused and change is None:
             self._idle_ticks += 1  # so that a problem which lasts is reported again without a gap
             refusal = Refusal("heal", "exhausted", need.subject, draft.now_s, state.exhausted_until_s, draft.now_s)
         if refusal is None and change is None:
-            self._hold(draft, tick)
+            self._hold(draft, tick, need)
         elif refusal is None and change is not None:
             self._begin(draft, tick, change, need)
         elif refusal is not None and need.subject:
@@ -213,15 +231,21 @@ class TrialGovernance(Trials):
         else:
             self._progress.ending = reason
 
+    def wind_up(self) -> None:
+        """Let the open trial try no further values, because its time will soon be over."""
+        self._progress.may_explore = False
+
     def make_way(self, draft: Draft) -> None:
         """End the open trial for an operator's command on a node, if its values can stay."""
         trial = self._open(draft)
-        if trial is not None and trial.applied and _is_steered(trial) and self._is_rollback_worse(trial):
+        takes_steps = trial is not None and (_is_steered(trial) or _is_search(trial))
+        if trial is not None and trial.applied and takes_steps and self._is_rollback_worse(trial):
             self.interrupt(draft, "an operator's command comes first")
 
     def reconcile(self, draft: Draft, now_received_s: float, cause: str = RESTART) -> None:
         """After a restart, or another `cause`, roll an open trial back to the last good values."""
         self._observation_count = 0
+        self._search.restart()
         trial = self._open(draft)
         if trial is None:
             return
@@ -249,9 +273,9 @@ class TrialGovernance(Trials):
         are_kpis_wrong = tick.assessment.disagreement > DISAGREEMENT_NAMED
         return are_kpis_wrong and (self._service.is_pending or self._service.has_improved)
 
-    def _hold(self, draft: Draft, tick: Assessed) -> None:
+    def _hold(self, draft: Draft, tick: Assessed, need: Need) -> None:
         """Count a tick in which no setting is better than the present one, and report it if a limit stays broken."""
-        broken = [name for name in tick.assessment.unhealthy(trusted=True) if name in TUNABLE_KPIS]
+        broken = [name for name in tick.assessment.unhealthy(trusted=True) if name in need.breached]
         self._idle_ticks = self._idle_ticks + 1 if broken else 0
         if self._idle_ticks >= IDLE_FACTOR * self._policy.measure_ticks:
             self._idle_ticks = 0
@@ -267,10 +291,16 @@ class TrialGovernance(Trials):
         # To distinguish a mere improvement from noise, the window before must be as long as the one after.
         ticks = policy.measure_ticks if change.direction == IMPROVEMENT else policy.baseline_ticks
         baseline = self._recent.measure(ticks)
-        if baseline is None or parameters is None or (self._fading_ticks and change.direction != GRAY_BOX):
+        is_search = change.direction == SEARCH and need.proposal is None
+        rests_on_baseline = change.direction != GRAY_BOX and not is_search
+        if baseline is None or parameters is None or (self._fading_ticks and rests_on_baseline):
             if need.subject:
                 measured_ticks = max(0, min(len(self._recent), ticks - self._fading_ticks))
                 draft.refuse(Refusal("heal", "baseline", need.subject, measured_ticks, ticks, draft.now_s))
+            return
+        if is_search and (missing := self._search.missing_ticks()):
+            ticks = policy.measure_ticks
+            draft.refuse(Refusal("heal", "baseline", need.subject, ticks - missing, ticks, draft.now_s))
             return
         key = f"apply-{state.actions + 1}"
         draft.record(
@@ -287,6 +317,9 @@ class TrialGovernance(Trials):
             **known(proposal=need.proposal),
         )
         self._service.note_trial()
+        self._is_searching = is_search
+        if is_search:
+            self._search.note_trial(parameters, change.parameters)
         self._replies = Replies()
         self._progress = _Progress(frozenset(state.wells))
         self._idle_ticks = 0
@@ -345,6 +378,7 @@ class TrialGovernance(Trials):
     def _step_failed(self, draft: Draft, trial: Trial, reason: str) -> None:
         """End the trial at its previous step, which is better than the values before it; without one, roll it back."""
         progress = self._progress
+        self._search.note_refusal(Parameters.parse(trial.proposed))
         if progress.last_shown is None:
             self.roll_back(draft, reason, RollbackFault.PLANT)
         else:
@@ -387,6 +421,13 @@ class TrialGovernance(Trials):
         progress.ticks += 1
         if progress.ticks <= policy.settle_ticks:
             self._settled.clear()  # the transient belongs neither to the old parameters nor to the new ones
+        if _is_search(trial):
+            self._search_on(draft, trial, tick)
+            return
+        is_blind_return = trial.direction == RETURN and self._expectations.environment is None
+        if is_blind_return and min(self._recent.latest("violation", RETURN_ABORT_TICKS), default=0.0) > 0.0:
+            self.roll_back(draft, "the limits do not hold without healing", RollbackFault.VALUES)
+            return
         if self._steer(draft, trial, tick):
             return
         ticks = len(self._settled)
@@ -397,7 +438,7 @@ class TrialGovernance(Trials):
             self.roll_back(draft, reason, RollbackFault.VALUES)
         elif progress.ticks >= policy.settle_ticks + BLIND_FACTOR * windows * policy.measure_ticks:
             # Checked before the windows: a window that has just filled stays full while the KPIs are unknown.
-            self.roll_back(draft, "the KPIs were unknown for too long", RollbackFault.PLANT)
+            self.roll_back(draft, BLIND, RollbackFault.PLANT)
         elif ticks in (policy.measure_ticks, EXTENSION * policy.measure_ticks) and (measured := self._measured()):
             self._judge(draft, trial, measured)
 
@@ -423,11 +464,33 @@ class TrialGovernance(Trials):
             self._take_step(draft, trial, change.parameters, change.reason)
         return change is not None
 
+    def _search_on(self, draft: Draft, trial: Trial, tick: Assessed) -> None:
+        """Take the search's next step, or judge its last one."""
+        progress = self._progress
+        if tick.parameters is None or tick.lag_s > EVIDENCE_MAX_S or self._recent.measure(1) is None:
+            progress.blind_ticks += 1
+            if progress.blind_ticks >= BLIND_FACTOR * self._policy.measure_ticks:
+                self.roll_back(draft, BLIND, RollbackFault.PLANT)
+            return
+        step = self._search.next_step(tick.parameters, progress.steps, may_explore=progress.may_explore)
+        is_due = self._search.is_finished and len(self._settled) >= self._policy.measure_ticks
+        if step is not None and step.parameters is not None:
+            self._take_step(draft, trial, step.parameters, step.reason)
+        elif step is not None:
+            self.roll_back(draft, step.reason, RollbackFault.VALUES)
+        elif is_due and (measured := self._measured()):
+            self._judge(draft, trial, measured)
+
     def _judge(self, draft: Draft, trial: Trial, measured: Mapping[str, float]) -> None:
         """Keep the trial or roll it back; an unclear one is measured for a second window first."""
         is_best = _is_steered(trial) and self._expectations.has_model and self._progress.steps < STEPS_MAX
         without = self._without(trial) or trial.baseline
-        verdict = judge(self._policy, trial, without, measured, model_agrees=is_best or self._is_rollback_worse(trial))
+        is_better = self._is_rollback_worse(trial)
+        verdict: Verdict | None
+        if _is_search(trial):
+            verdict = judge_search(self._policy, without, measured, is_proven=is_better)
+        else:
+            verdict = judge(self._policy, trial, without, measured, model_agrees=is_best or is_better)
         if verdict is not None and verdict.is_kept:
             self._keep(draft, trial, verdict.reason, verdict.comparison)
         elif verdict is not None:
@@ -435,11 +498,11 @@ class TrialGovernance(Trials):
 
     def _without(self, trial: Trial) -> dict[str, float] | None:
         """The figures that the cluster would have now without the trial; None if only its baseline can tell."""
-        if (
-            trial.direction != GRAY_BOX
-            or self._expectations.environment is None
-            or (measured := self._measured()) is None
-        ):
+        measured = self._measured()
+        if measured is not None and _is_search(trial):
+            estimate = self._search.evidence.figures_with(Parameters.parse(trial.previous))
+            return measured | estimate if estimate else None
+        if measured is None or trial.direction != GRAY_BOX or self._expectations.environment is None:
             return None
         expected = measured | self._expectations.without_trial(trial)
         return expected | figures(expected, self._policy.limits)
@@ -456,6 +519,8 @@ class TrialGovernance(Trials):
             return trial.applied
         if self._works_despite_doubt:
             return True
+        if _is_search(trial):
+            return self._search.evidence.is_proven(Parameters.parse(trial.previous), Parameters.parse(trial.proposed))
         if trial.direction != GRAY_BOX or self._expectations.environment is None:
             return False
         penalty = self._expectations.penalty
@@ -484,9 +549,12 @@ class TrialGovernance(Trials):
             **known(remaining=self._remaining_values(trial) if replaced else None),
             **self._judgement(trial, comparison),
         )
+        if replaced:
+            self._search.restart()
 
     def _report_exhaustion(self, draft: Draft, tick: Assessed, reason: str) -> None:
-        """Tell operators that the rest is up to them. Fixed steps pause; steering goes on if it finds better values."""
+        """Tell operators that the rest is up to them. The search pauses; steering goes on if it finds better values."""
+        self._search.forget_refusals()
         exhaustions = draft.state.exhaustions + 1
         draft.record(
             EventKind.HEALING_EXHAUSTED,
@@ -514,3 +582,8 @@ class TrialGovernance(Trials):
 def _is_steered(trial: Trial) -> bool:
     """Whether the trial may take further steps; an approval covers only the values of its proposal."""
     return trial.direction == GRAY_BOX and trial.proposal is None
+
+
+def _is_search(trial: Trial) -> bool:
+    """Whether the search chooses the trial's further steps, and judges it."""
+    return trial.direction == SEARCH and trial.proposal is None

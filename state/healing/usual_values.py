@@ -10,6 +10,7 @@ from dataclasses import replace
 from metrics.observation import Parameters
 from state.healing import Change, HealingPolicy
 from state.healing.expectations import Expectations
+from state.healing.small_steps import step_towards
 from state.journal.records import ALPHA, RETURN, DurableState
 
 QUIET_S = 60.0  # for which the model must expect the usual values to hold the margins
@@ -22,10 +23,10 @@ def usual_values(state: DurableState, parameters: Parameters) -> dict[str, float
 
 
 class ReturnWatch:
-    """Follows whether the cause of a healing is gone; volatile. α has its own way back, in `supply.py`.
+    """Follows whether the cause of a healing is gone; volatile.
 
     With a model, the cause is gone once the usual values would hold the margins. Without one only a trial can tell, so
-    it waits for longer, and takes a single fixed step. Each further return waits as long as healing does after it has
+    it waits for longer, and takes a single small step. Each further return waits as long as healing does after it has
     given up, so that a cause that comes and goes does not break the limits every time.
     """
 
@@ -45,11 +46,22 @@ class ReturnWatch:
         self._returned_at_s = now_s
 
     def next_change(
-        self, state: DurableState, expectations: Expectations, parameters: Parameters, now_s: float
+        self,
+        state: DurableState,
+        expectations: Expectations,
+        parameters: Parameters,
+        now_s: float,
+        *,
+        with_alpha: bool = False,
     ) -> Change | None:
-        """Count a tick in which no KPI needs a trial; returns the way back once it is due."""
+        """Count a tick in which no KPI needs a trial; returns the way back once it is due.
+
+        α has its own way back in `supply.py`. Where that cannot work, `with_alpha` returns it after the others.
+        """
         usual = {name: value for name, value in usual_values(state, parameters).items() if name != ALPHA}
         has_model = expectations.has_model
+        if with_alpha and not (usual or has_model):
+            usual = usual_values(state, parameters)
         target = replace(parameters, **usual)
         if not usual or (has_model and self._is_worse(expectations, target, parameters)):
             self.interrupt()
@@ -61,9 +73,8 @@ class ReturnWatch:
             return None
         if has_model:
             return Change(RETURN, target, "the cause is gone")
-        current, step = parameters.as_dict(), self._policy.step
-        stepped = {name: min(max(value, current[name] / step), current[name] * step) for name, value in usual.items()}
-        return Change(RETURN, replace(parameters, **stepped), "a step towards the usual values")
+        step = replace(step_towards(self._policy, parameters, target), action_cost_limit=target.action_cost_limit)
+        return Change(RETURN, step, "a step towards the usual values")
 
     def _is_worse(self, expectations: Expectations, usual: Parameters, present: Parameters) -> bool:
         """Whether the usual values would miss the margins by more than the present ones do."""

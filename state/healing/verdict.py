@@ -4,7 +4,7 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from state.healing import DELTA_ENTROPY_MAX, SUPPLY_KPI, HealingPolicy
-from state.healing.window import Comparison, Effect, compare, compare_supply
+from state.healing.window import Comparison, Effect, compare, compare_supply, noise
 from state.journal.records import ALPHA, FORECAST, IMPROVEMENT, RETURN, Trial
 
 
@@ -35,6 +35,8 @@ def judge(
     """
     holds = measured["violation"] == 0.0
     if trial.direction == RETURN:  # the usual values may cost more than tuned ones, as long as the limits hold
+        if trial.previous.get(ALPHA) != trial.proposed.get(ALPHA) and _unbalances_supply(policy, without, measured):
+            return Verdict(is_kept=False, reason="ΔH rises without healing")
         return Verdict(holds, "the limits hold without healing" if holds else "the limits do not hold without healing")
     if trial.direction == FORECAST and holds:  # its gain lies ahead, so it cannot be measured yet
         return Verdict(is_kept=True, reason="the limits still hold")
@@ -59,3 +61,28 @@ def judge(
         (measured["ticks"] > policy.measure_ticks, False, "no improvement beyond the noise"),
     )
     return next((Verdict(is_kept, reason, comparison) for applies, is_kept, reason in rules if applies), None)
+
+
+def judge_search(
+    policy: HealingPolicy, without: Mapping[str, float], measured: Mapping[str, float], *, is_proven: bool
+) -> Verdict:
+    """The verdict on a search, which keeps only a setting that it has proven."""
+    for_supply = without["violation"] == 0.0 and without.get(SUPPLY_KPI, 0.0) > policy.delta_entropy_max
+    figure = SUPPLY_KPI if for_supply and SUPPLY_KPI in measured else "violation"
+    fall = without[figure] - measured[figure]
+    if not is_proven or fall < 0.0:
+        return Verdict(is_kept=False, reason="no improvement beyond the KPIs' own movement")
+    if fall == 0.0:
+        return Verdict(is_kept=True, reason="the limits hold with wider margins")
+    holds = measured["violation"] == 0.0 and measured[figure] <= policy.delta_entropy_max
+    effect = Effect.HEALED if holds else Effect.IMPROVED
+    comparison = Comparison(effect, fall, noise(without, measured, figure, policy.level))
+    return Verdict(is_kept=True, reason=str(effect), comparison=comparison)
+
+
+def _unbalances_supply(policy: HealingPolicy, without: Mapping[str, float], measured: Mapping[str, float]) -> bool:
+    """Whether ΔH has left its limit, or has risen by more than its noise."""
+    if SUPPLY_KPI not in without:
+        return False
+    tolerated = without[SUPPLY_KPI] + noise(without, measured, SUPPLY_KPI, policy.level)
+    return measured[SUPPLY_KPI] > min(tolerated, policy.delta_entropy_max)

@@ -2,7 +2,7 @@
 
 import math
 from collections import deque
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from enum import StrEnum
 from statistics import NormalDist
 from typing import NamedTuple
@@ -14,13 +14,21 @@ from state.healing import DELTA_ENTROPY_MAX, SMOOTHING_TICKS, SUPPLY_KPI, TUNABL
 SAMPLES_MIN = 2.0
 BLIND_FACTOR = 2  # a window may span this many times its length, if KPIs are unknown in between
 ENTROPY_WEIGHT = 5.0  # in the objective J: docs/qecs/model.md section 2
+JUDGED_KPIS = (*TUNABLE_KPIS, SUPPLY_KPI)
 
 
 def figures(kpis: Mapping[str, float], limits: Limits) -> dict[str, float]:
     """The KPIs that a trial is judged on, with their violation and the objective J without ΔΛ."""
     violation = float(limits.violation(kpis))
-    objective = violation + min(kpis["action_cost"], limits.action_cost) + ENTROPY_WEIGHT * kpis[SUPPLY_KPI]
-    return {"objective": objective, "violation": violation} | {name: kpis[name] for name in (*TUNABLE_KPIS, SUPPLY_KPI)}
+    cost = min(kpis.get("action_cost", 0.0), limits.action_cost)
+    objective = violation + cost + ENTROPY_WEIGHT * kpis.get(SUPPLY_KPI, 0.0)
+    return {"objective": objective, "violation": violation} | {name: kpis[name] for name in JUDGED_KPIS if name in kpis}
+
+
+def complete(kpis: Mapping[str, float], names: Iterable[str]) -> dict[str, float]:
+    """The sizes of the named KPIs; empty if one of them is unknown."""
+    values = {name: abs(kpis.get(name, math.nan)) for name in names}
+    return values if all(map(math.isfinite, values.values())) else {}
 
 
 class Window:
@@ -35,11 +43,10 @@ class Window:
     def __len__(self) -> int:
         return len(self._samples)
 
-    def add(self, kpis: Mapping[str, float]) -> None:
-        """Add one tick."""
+    def add(self, kpis: Mapping[str, float], published: Iterable[str] = JUDGED_KPIS) -> None:
+        """Add one tick of a cluster that has the `published` KPIs."""
         self._tick += 1
-        values = {name: abs(kpis.get(name, math.nan)) for name in (*TUNABLE_KPIS, SUPPLY_KPI)}
-        if all(map(math.isfinite, values.values())):
+        if values := complete(kpis, published):
             self._samples.append(figures(values, self._limits))
             self._ticks.append(self._tick)
 
@@ -50,7 +57,7 @@ class Window:
 
     def latest(self, figure: str, ticks: int) -> list[float]:
         """The values of a figure in the latest known ticks."""
-        return [sample[figure] for sample in self._samples][-ticks:]
+        return [sample[figure] for sample in list(self._samples)[-ticks:]]
 
     def measure(self, ticks: int) -> dict[str, float] | None:
         """The means of the last `ticks` known ticks, and their standard errors with the suffix `_se`.
@@ -60,7 +67,7 @@ class Window:
         if not 1 <= ticks <= len(self) or self._tick - self._ticks[-ticks] >= BLIND_FACTOR * ticks:
             return None
         means: dict[str, float] = {"ticks": ticks}
-        for figure in self._samples[-1]:
+        for figure in self._samples[-ticks]:  # later ticks may have a KPI that was not published yet
             values = np.array(self.latest(figure, ticks))
             means[figure] = float(values.mean())
             means[f"{figure}_se"] = float(values.std(ddof=min(1, ticks - 1))) / math.sqrt(_samples(ticks))
@@ -71,7 +78,7 @@ class Window:
         means = self.measure(ticks)
         if means is None:
             return None
-        for kpi in TUNABLE_KPIS:
+        for kpi in TUNABLE_KPIS.keys() & means.keys():
             values = self.latest(kpi, ticks)
             lag = (SMOOTHING_TICKS - 1) * (values[-1] - values[0]) / ticks
             means[kpi] = min(max(means[kpi] + lag, min(values)), max(values))

@@ -2,7 +2,7 @@
 
 The oracle knows the future. Ten ticks after the fault it opens I_lim, and applies the fixed λ1, λ2 and α with the best
 score, which it finds by running copies of the cluster. The *score* is the mean violation of the limits of coherence,
-GAS and I_eff in the 300 ticks after the fault, by the cluster's own figures. IACE and the oracle share no code.
+GAS and I_eff in a window after the fault, by the cluster's own figures. IACE and the oracle share no code.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import copyreg
 import itertools
 import math
 import sqlite3
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from copy import deepcopy
 from dataclasses import replace
 from statistics import fmean, median
@@ -21,7 +21,6 @@ from qecs.cluster import Cluster, Snapshot
 from qecs.parameters import Parameters
 from testbed.cluster.faults import KINDS, Case, Part, Time
 from testbed.cluster.physics import Physics
-from testbed.cluster.promises import ranges_that_hold
 from testbed.cluster.runs import WINDOW_TICKS, run_case
 
 REACTION_TICKS = 10
@@ -52,7 +51,6 @@ class Contest(NamedTuple):
     iace: Outcome
     oracle: Outcome
     changes: int  # of the parameters by IACE, since the fault
-    ranges_held: tuple[bool, ...] = ()  # those of its proposal
 
 
 def oracle_cases(first_seed: int, rounds: int, beside: str = "") -> Iterator[tuple[Case, bool]]:
@@ -67,39 +65,41 @@ def oracle_cases(first_seed: int, rounds: int, beside: str = "") -> Iterator[tup
         yield Case(kind, "strong", Time.GOVERNING.value, nodes, "run", seed, beside), differs
 
 
-def contest(case: Case, differs: bool) -> Contest:  # noqa: FBT001 - called by `map`
-    """Run a case with IACE, without a controller, and with the oracle."""
+def contest(case: Case, differs: bool, ticks: int = WINDOW_TICKS) -> Contest:  # noqa: FBT001 - called by `map`
+    """Run a case with IACE, without a controller, and with the oracle, for so many ticks after its fault."""
     for attempt in range(ATTEMPTS_MAX):
-        result = _contest_if_governed(replace(case, seed=case.seed + attempt * SPARE_SEEDS), differs=differs)
+        result = _contest_if_governed(replace(case, seed=case.seed + attempt * SPARE_SEEDS), ticks, differs=differs)
         if result is not None:
             return result
     raise RuntimeError(f"{ATTEMPTS_MAX} clusters in a row have failed a phase before their fault, starting with {case}")
 
 
-def _contest_if_governed(case: Case, *, differs: bool) -> Contest | None:
+def _contest_if_governed(case: Case, ticks: int, *, differs: bool) -> Contest | None:
     """Return None if the cluster fails the checks of a phase before its fault."""
     with (Physics.drawn(case.seed) if differs else Physics()).in_force():
-        run = run_case(case)
+        run = run_case(case, ticks)
         history = run.history
         if not history.faults:
             return None
         began, _ = history.faults[-1]
         cluster = Cluster(case.nodes, seed=case.seed, bodies_max=1)
         first = history.repeat(cluster, began + REACTION_TICKS).snapshots[began:]
-        alone = _continued(cluster, first, cluster.parameters)
-        healed = _outcome(history.snapshots[began : began + WINDOW_TICKS])
-        oracle = min(alone, _oracle(cluster, first))
-        return Contest(case, differs, alone, healed, oracle, history.changes(began), (*ranges_that_hold(case, run),))
+        alone = _continued(cluster, first, ticks, cluster.parameters)
+        healed = _outcome(history.snapshots[began : began + ticks])
+        oracle = min(alone, _oracle(cluster, first, ticks))
+        return Contest(case, differs, alone, healed, oracle, history.changes(began))
 
 
-def _oracle(cluster: Cluster, first: Sequence[Snapshot]) -> Outcome:
+def _oracle(cluster: Cluster, first: Sequence[Snapshot], ticks: int) -> Outcome:
     outcomes: dict[tuple[int, int], Outcome] = {}
     best = STARTS[0]
     untried = list(STARTS)
     while untried:
         position = untried.pop(0)
         parameters = Parameters(COUPLINGS[position[0]], COUPLINGS[position[1]], action_cost_limit=1.0)
-        outcomes[position] = _continued(cluster, first, parameters, outcomes[best].score if outcomes else math.inf)
+        outcomes[position] = _continued(
+            cluster, first, ticks, parameters, outcomes[best].score if outcomes else math.inf
+        )
         best = min(outcomes, key=outcomes.__getitem__)
         near = [(best[0] + right, best[1] + up) for right, up in ((0, 1), (0, -1), (1, 0), (-1, 0))]
         untried = (
@@ -107,7 +107,7 @@ def _oracle(cluster: Cluster, first: Sequence[Snapshot]) -> Outcome:
             or [pair for pair in near if pair not in outcomes and 0 <= min(pair) <= max(pair) < len(COUPLINGS)][:1]
         )
     generous = Parameters(COUPLINGS[best[0]], COUPLINGS[best[1]], alpha=2.0, action_cost_limit=1.0)
-    return min(outcomes[best], _continued(cluster, first, generous, outcomes[best].score))
+    return min(outcomes[best], _continued(cluster, first, ticks, generous, outcomes[best].score))
 
 
 def _database(content: bytes) -> sqlite3.Connection:
@@ -120,24 +120,24 @@ copyreg.pickle(sqlite3.Connection, lambda ledger: (_database, (ledger.serialize(
 
 
 def _continued(
-    cluster: Cluster, first: Sequence[Snapshot], parameters: Parameters, to_beat: float = math.inf
+    cluster: Cluster, first: Sequence[Snapshot], ticks: int, parameters: Parameters, to_beat: float = math.inf
 ) -> Outcome:
     """The outcome of a copy of the cluster with these parameters; it ends as soon as it cannot beat a score."""
     cluster = deepcopy(cluster)
     cluster.apply(parameters)
     snapshots = list(first)
-    total = sum(map(_violation, first))
-    while len(snapshots) < WINDOW_TICKS:
+    total = sum(violation(snapshot.kpis) for snapshot in first)
+    while len(snapshots) < ticks:
         snapshots.append(cluster.step())
-        total += _violation(snapshots[-1])
-        if total >= to_beat * WINDOW_TICKS:
+        total += violation(snapshots[-1].kpis)
+        if total >= to_beat * ticks:
             return Outcome(math.inf, is_collapsed=True)
     return _outcome(snapshots)
 
 
-def _violation(snapshot: Snapshot) -> float:
-    kpis = snapshot.kpis
-    cost = min(COST_MAX, kpis["action_cost"])  # also if it is NaN, because nothing commits
+def violation(kpis: Mapping[str, float]) -> float:
+    """How far coherence, GAS and I_eff are outside their limits."""
+    cost = min(COST_MAX, kpis.get("action_cost", 0.0))  # also if it is NaN, because nothing commits
     return max(0.9 - kpis["coherence"], 0.0) + max(0.95 - kpis["gas"], 0.0) + max(cost - 0.05, 0.0)
 
 
@@ -145,7 +145,8 @@ def _outcome(snapshots: Sequence[Snapshot]) -> Outcome:
     coherence, cost = (
         fmean(each.kpis[name] for each in snapshots[-END_TICKS:]) for name in ("coherence", "action_cost")
     )
-    return Outcome(fmean(map(_violation, snapshots)), not (coherence >= COLLAPSED_COHERENCE and cost <= COLLAPSED_COST))
+    score = fmean(violation(snapshot.kpis) for snapshot in snapshots)
+    return Outcome(score, not (coherence >= COLLAPSED_COHERENCE and cost <= COLLAPSED_COST))
 
 
 def gain_share(contests: Sequence[Contest]) -> float:
@@ -179,14 +180,6 @@ def oracle_table(contests: Sequence[Contest], rounds: int) -> Iterator[Sequence[
         "changes of parameters in the median run",
         *(f"{median(each.changes for each in group):g}" for group in groups),
     )
-
-
-def ranges_table(contests: Sequence[Contest]) -> Iterator[Sequence[object]]:
-    """How often the range of a proposal has contained the true change of a KPI."""
-    yield "ranges in proposals", "number", "contain the true change"
-    for title, differs in (("cluster as modelled", False), ("cluster up to 40 % off the model", True)):
-        results = [holds for each in contests if each.differs is differs for holds in each.ranges_held]
-        yield title, len(results), sum(results)
 
 
 def kinds_table(contests: Sequence[Contest]) -> Iterator[Sequence[object]]:

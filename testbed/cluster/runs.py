@@ -11,9 +11,9 @@ import io
 import json
 import tempfile
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing, contextmanager
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from itertools import pairwise
 from pathlib import Path
 from typing import Any
@@ -27,8 +27,12 @@ from controller.leadership.journal_access import DirectoryLease
 from controller.loop.lifecycle.daemon import METRICS_EVERY_S, Daemon, GovernJob
 from controller.loop.lifecycle.plant_connection import Job
 from controller.loop.lifecycle.run import execute
+from controller.plant import PlantInfo
 from controller.system.data_dir import DAEMON, JOURNAL
+from controller.systems.cluster.plants import embedded
+from controller.systems.cluster.plants.embedded import EmbeddedPlant
 from controller.views.report.progress import RunConsole
+from metrics.observation import SIGNAL_NAMES, Capability, Observation
 from qecs.cluster import Cluster, Snapshot
 from qecs.faults import Fault, FaultKind, FaultPlan
 from qecs.parameters import Parameters
@@ -41,6 +45,8 @@ WINDOW_TICKS = 300  # from a fault while governing to the end; the default of `i
 PHASES_TICKS_MAX = 200  # of a daemon that does not get to governing
 STATUS_EVERY_TICKS = 10
 SENSOR_FAULTS = (FaultKind.SENSOR_NOISE, FaultKind.SENSOR_STATIC, FaultKind.SENSOR_BIAS)
+V15_KPIS = ("coherence", "gas", "rsi", "lambda_opt", "delta_lambda")
+ROUTE_KPIS = (*V15_KPIS, "action_cost", "entropy", "delta_entropy", "gas_target", "supply")  # of `iace qecs serve`
 REAL_CLUSTER = {
     "plant": {"allow_probes": False, "allow_fault_injection": False},
     "healing": {"preventive": False, "auto_apply": False},
@@ -157,9 +163,35 @@ class _Stage(RunConsole):
             yield
 
 
-def run_case(case: Case) -> Run:
+@contextmanager
+def showing_only(kpis: Collection[str], signals: Collection[str] = ()) -> Iterator[None]:
+    """Let the controller see only these KPIs of the cluster, and these signals of its nodes, or else no nodes."""
+    observe = EmbeddedPlant.observe
+
+    def observe_less(plant: EmbeddedPlant, deadline_s: float) -> list[Observation]:
+        (full,) = observe(plant, deadline_s)
+        shown = replace(full, kpis={name: full.kpis[name] for name in kpis})
+        if not signals or full.signals is None:
+            return [replace(shown, topology=None, signals=None)]
+        unknown = np.full(len(full.signals.active), np.nan)
+        hidden: dict[str, Any] = {name: unknown for name in SIGNAL_NAMES if name not in signals}
+        return [replace(shown, signals=replace(full.signals, **hidden))]
+
+    capabilities = {Capability.PARAMETERS, Capability.LEDGER} | ({Capability.NODES} if signals else set())
+
+    def lesser_info(**fields: Any) -> PlantInfo:
+        return replace(PlantInfo(**fields), capabilities=frozenset(capabilities))
+
+    with (
+        mock.patch.object(EmbeddedPlant, "observe", observe_less),
+        mock.patch.object(embedded, "PlantInfo", lesser_info),
+    ):
+        yield
+
+
+def run_case(case: Case, window_ticks: int = WINDOW_TICKS) -> Run:
     """Run a case to its end, in a temporary directory."""
-    ticks = WINDOW_TICKS + (case.onset if case.phase == Time.GOVERNING else 0) + (DURATION_TICKS if case.ends else 0)
+    ticks = window_ticks + (case.onset if case.phase == Time.GOVERNING else 0) + (DURATION_TICKS if case.ends else 0)
     plant = {**REAL_CLUSTER["plant"], "kind": "embedded", "nodes": case.nodes, "seed": case.seed}
     config = loader.load(None, {**REAL_CLUSTER, "plant": plant, "schedule": {"ticks": ticks}})
     stage = _Stage(case, config)

@@ -19,7 +19,7 @@ def test_a_replacement_does_not_inherit_the_physics_of_a_failed_cluster(monkeypa
     """Otherwise their differences from the model would add up to more than 40 %."""
     coherences = {}
 
-    def fail_a_phase(case):
+    def fail_a_phase(case, _ticks):
         coherences[case.seed] = reference_coherence()
         if len(coherences) == 2:
             raise InterruptedError

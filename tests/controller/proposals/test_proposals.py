@@ -119,7 +119,7 @@ def test_only_current_and_better_parameters_are_recommended(eventful_run, parame
 
 
 def test_a_step_without_a_trial_has_no_estimate(healthy_run):
-    """Without a trial in this direction there is no estimate; the command makes the next run try it."""
+    """Without a model there is no estimate; the command makes the next run try it."""
     (proposal,) = proposals(healthy_run, parameters=Parameters(), unhealthy=("coherence",))
     assert proposal["change"]["parameters"] == {
         "lambda1": {"from": 0.3, "to": 0.45},
@@ -128,19 +128,10 @@ def test_a_step_without_a_trial_has_no_estimate(healthy_run):
     assert proposal["expectation"]["estimated"] is False
     assert (
         proposal["expectation"]["basis"]
-        == "not estimated: no trial of this run changed the parameters in this direction"
+        == "not estimated: IACE has no model of this cluster, and has not measured these values"
     )
     assert (set(proposal["expectation"]["effects"].values()), proposal["carried_out_by"]) == ({None}, "trial")
     assert proposal["commands"][0]["command"] == f"IACE_HEALING__AUTO_APPLY=true {COMMAND} --ticks 600"
-
-
-def test_a_step_after_a_kept_trial_has_an_estimate(eventful_run):
-    """After a kept trial a further step is proposed, with the estimate from trials in this direction."""
-    eventful_run.events = [item for item in eventful_run.events if item.event.data.get("trial") != 2]
-    proposed = proposals(eventful_run, parameters=Parameters(lambda2=0.4375), unhealthy=("action_cost",))
-    step = next(item for item in of_kind(proposed, "parameters") if item["title"].startswith("Try"))
-    assert step["expectation"]["basis"] == "mean of 1 trial of this run in the same direction"
-    assert step["expectation"]["effects"]["objective"]["change"] == pytest.approx(-0.04)
 
 
 def test_no_step_is_proposed_for_a_kpi_without_parameters(healthy_run):

@@ -1,6 +1,5 @@
-"""The choice of the next trial: couplings by the model or by the fixed step, α to balance the supply, or savings."""
+"""The choice of the next trial: couplings by the model or by a search, α to balance the supply, or savings."""
 
-import itertools
 from dataclasses import replace
 
 import pytest
@@ -15,7 +14,6 @@ from state.governor_inputs import Assessed
 from state.healing import HealingPolicy
 from state.healing.diagnosis import diagnose
 from state.healing.gate import Need, TrialGate
-from state.healing.steering import fixed_step
 from state.journal.records import ALPHA, GRAY_BOX, IMPROVEMENT
 from state.machine.event import EventKind as E
 
@@ -63,31 +61,6 @@ def test_the_diagnosis_has_the_cause_and_the_figures_behind_it():
         "common frequency 0.05 (usual 0)",
     ]
     assert (diagnosis["evidence"]["cost_shed"], "coherence" in diagnosis["evidence"]) == (0.02, False)
-
-
-# --- the fixed step, for plants without phases
-
-
-def step(parameters=Parameters(), unhealthy=("coherence",), last="", *, last_kept=False):  # noqa: B008 - frozen
-    return fixed_step(POLICY, parameters, unhealthy, last_direction=last, last_kept=last_kept)
-
-
-def test_directions_are_tried_in_a_cycle():
-    """The first step raises both couplings; a kept direction is continued, a failed one followed by the next."""
-    proposed = step()
-    assert (proposed.direction, proposed.parameters) == ("both_up", Parameters(lambda1=0.45, lambda2=0.525))
-    assert proposed.reason == "coherence outside limits; a fixed step"
-    for last, following in itertools.pairwise(["both_up", "global_up", "local_up", "both_down", "both_up"]):
-        assert step(last=last).direction == following
-        assert step(last=last, last_kept=True).direction == last
-
-
-def test_bounds_are_kept_and_skipped():
-    """A step ends at its bound, and a direction that cannot move any more is passed over."""
-    assert step(Parameters(lambda1=0.9, lambda2=0.9)).parameters == Parameters(lambda1=1.0, lambda2=1.0)
-    assert step(Parameters(lambda1=1.0, lambda2=1.0)).direction == "both_down"
-    assert step(Parameters(lambda1=0.5, lambda2=1.0), last="both_up").direction == "local_up"
-    assert step(unhealthy=("rsi", "gravity_wells")) is None  # which no coupling changes
 
 
 def test_healing_pauses_longer_each_time():
@@ -195,7 +168,7 @@ def test_a_lasting_breach_without_a_solution_is_reported_once():
 
 
 def test_no_trial_rests_on_a_model_that_does_not_explain_the_present():
-    """The gate names the KPI; once measurements have refuted the model, a fixed step follows."""
+    """The gate names the KPI; once measurements have refuted the model, a search follows."""
     astray = Environment(phase_noise=1.0, sensing_noise=0.0)  # as false phases teach it
     stage = governed(environment=astray, gas=0.93)
     stage.unhealthy = ("gas",)
@@ -205,7 +178,7 @@ def test_no_trial_rests_on_a_model_that_does_not_explain_the_present():
     assert (refused.rule, refused.subject) == ("heal", "coherence")
     assert refused.observed > 0.5 > refused.limit
     stage.until(E.TRIAL_STARTED)
-    assert stage.state.trial.direction == "both_up"
+    assert stage.state.trial.direction == "search"
     stage = governed(environment=astray, gas=0.93)
     stage.unhealthy = ("gas",)
     stage.tick(20)

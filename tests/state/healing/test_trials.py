@@ -1,12 +1,15 @@
 """Parameter trials: proposed, kept, rolled back, and always verified."""
 
+import math
+from dataclasses import replace
+
 import pytest
 from governor_stage import governing
 
 from metrics.observation import Capability, Parameters
-from state.action import ApplyParameters, Reply
+from state.action import ApplyParameters, DecideProposal, Reply
 from state.exit_codes import ExitCode, Outcome
-from state.governor_inputs import CorrectionsOpened, Ended, InvariantBroken, WindowClosing, WindowEnded
+from state.governor_inputs import CorrectionsOpened, Ended, InvariantBroken, ProposalWritten, WindowClosing, WindowEnded
 from state.healing import HealingPolicy
 from state.healing.window import Effect, Window, compare, t_quantile
 from state.machine.event import EventKind as E, Phase
@@ -34,6 +37,34 @@ def on_trial(healing=None, **options):
     return stage
 
 
+def approve(stage, name="p-1"):
+    """Approve a trial of a single step, which is compared with the time before it."""
+    values = {"parameters": BOTH_UP.as_dict(), "previous": DEFAULT.as_dict(), "direction": "search"}
+    stage.submit(ProposalWritten(name, "00" * 32, **values))
+    assert stage.command(DecideProposal(name, approve=True)).accepted
+
+
+def on_approved_trial(healing=None):
+    """An ailing plant with an approved step that is applied and read back."""
+    stage = ailing(healing=healing, daemon=True)
+    stage.unhealthy = ()
+    approve(stage)
+    stage.until(E.TRIAL_APPLIED)
+    return stage
+
+
+def respond(stage, cost, kind):
+    """Let the action cost approach this one as λ1 moves, until there is such an event."""
+    earlier = stage.state.trial.previous if stage.state.trial else stage.plant.parameters.as_dict()
+    usual = stage.kpis["action_cost"]
+    for _ in range(400):
+        distance = abs(math.log(stage.plant.parameters.lambda1 / earlier["lambda1"]))
+        stage.kpis["action_cost"] = usual + (cost - usual) * math.tanh(3.0 * distance)
+        if any(event.kind is kind for event in stage.tick()):
+            return
+    pytest.fail(f"no {kind}; events: {stage.kinds()}")
+
+
 def with_cost(stage, cost, kind):
     """Show this action cost until there is such an event; in how many ticks."""
     stage.kpis["action_cost"] = cost
@@ -51,7 +82,7 @@ def test_a_trial_is_proposed_journaled_applied_and_read_back():
     assert stage.phase is Phase.HEALING
     assert stage.actions == [ApplyParameters("apply-1", BOTH_UP)]
     started = stage.of(E.TRIAL_STARTED)[0].data
-    assert (started["from"], started["to"], started["direction"]) == (DEFAULT.as_dict(), BOTH_UP.as_dict(), "both_up")
+    assert (started["from"], started["to"], started["direction"]) == (DEFAULT.as_dict(), BOTH_UP.as_dict(), "search")
     assert started["baseline"]["violation"] == pytest.approx(0.03)
     assert [event.kind for event in stage.tick()] == [E.TRIAL_APPLIED]
 
@@ -71,7 +102,7 @@ def test_an_isolation_delays_trials_in_small_plants(nodes, clusters, delay_s):
 
 def test_an_improvement_is_kept_after_settling_and_measuring():
     """10 ticks to settle, which do not count, and 40 to measure; then it is kept and GOVERNING continues."""
-    stage = on_trial()
+    stage = on_approved_trial()
     stage.kpis["action_cost"] = 0.12
     stage.tick(10)
     stage.unhealthy = ()
@@ -82,7 +113,7 @@ def test_an_improvement_is_kept_after_settling_and_measuring():
 
 def test_a_trial_that_does_not_help_is_rolled_back():
     """More cost than before: back to the last good value, which is verified before GOVERNING continues."""
-    stage = on_trial()
+    stage = on_approved_trial()
     assert with_cost(stage, 0.09, E.ROLLBACK_INTENDED) == 50
     assert stage.phase is Phase.HEALING
     assert stage.actions[-1] == ApplyParameters("rollback-2", DEFAULT)
@@ -100,14 +131,14 @@ def test_a_trial_that_does_not_help_is_rolled_back():
 )
 def test_a_trial_ends_when_it_is_decided(cost, ticks, reason):
     """An unclear result is measured once more; five ticks outside the hard limit end a settled trial."""
-    stage = on_trial()
+    stage = on_approved_trial()
     assert with_cost(stage, cost, E.ROLLBACK_INTENDED) == ticks
     assert (reason_of(stage), stage.of(E.ROLLBACK_INTENDED)[0].data["measured"]["ticks"]) == (reason, ticks - 10)
 
 
 def test_an_extended_trial_may_still_be_kept():
     """An effect that shows only in the second window counts as well."""
-    stage = on_trial()
+    stage = on_approved_trial()
     stage.tick(51)
     assert with_cost(stage, 0.02, E.TRIAL_KEPT) == 39
     data = stage.of(E.TRIAL_KEPT)[0].data
@@ -115,23 +146,11 @@ def test_an_extended_trial_may_still_be_kept():
     assert data["comparison"]["fall"] == pytest.approx(0.03)
 
 
-def test_the_next_trial_depends_on_the_last_result():
-    """A kept direction gets another step, and a failed one is followed by the next, also after a restart."""
-    stage = on_trial(QUICK)
-    with_cost(stage, 0.07, E.TRIAL_KEPT)
-    with_cost(stage, 0.075, E.TRIAL_ROLLED_BACK)
-    stage.restart()
-    assert stage.state.failed_trials == 1
-    stage.until(E.TRIAL_STARTED)
-    directions = [event.data["direction"] for event in stage.of(E.TRIAL_STARTED)]
-    assert directions == ["both_up", "both_up", "global_up"]
-    assert stage.of(E.TRIAL_STARTED)[2].data["from"] == BOTH_UP.as_dict()
-
-
 def test_the_effect_of_a_failed_trial_is_not_in_the_next_baseline():
     """KPIs are averages: 20 ticks pass before the next baseline of 10 ticks begins."""
-    stage = on_trial()
+    stage = on_approved_trial()
     with_cost(stage, 0.14, E.TRIAL_ROLLED_BACK)
+    approve(stage, "p-2")
     stage.tick(20)
     assert "baseline" in stage.guards("heal")
     assert with_cost(stage, 0.08, E.TRIAL_STARTED) == 10
@@ -155,9 +174,8 @@ def test_parameters_set_by_others_are_kept():
 
 def exhaust(stage):
     """Fail as many trials in a row as it takes."""
-    while not stage.of(E.HEALING_EXHAUSTED):
-        with_cost(stage, 0.08, E.TRIAL_APPLIED)
-        with_cost(stage, 0.09, E.TRIAL_ROLLED_BACK)
+    stage.plant.obeys = False
+    stage.until(E.HEALING_EXHAUSTED)
     return stage
 
 
@@ -173,22 +191,28 @@ def test_repeated_failures_stop_healing():
     stage.restart()
     stage.until(E.TRIAL_STARTED, ticks_max=700)
     assert stage.now_s - since_s == 600.0
-    stage.events.remove(exhausted)
-    stage.until(E.TRIAL_APPLIED)
-    with_cost(stage, 0.09, E.TRIAL_ROLLED_BACK)
     exhaust(stage)
     assert (stage.state.exhaustions, stage.state.exhausted_until_s - stage.now_s) == (2, 1200.0)
 
 
+def test_refused_steps_are_tried_again_after_the_pause():
+    """Until then the search tries only other ones."""
+    stage = exhaust(ailing(healing=replace(QUICK, trials_max=9, backoff_base_s=20.0)))
+    steps = [Parameters.parse(event.data["to"]) for event in stage.of(E.TRIAL_STARTED)]
+    assert len(set(steps)) == len(steps)
+    stage.plant.obeys = True
+    stage.until(E.TRIAL_APPLIED, 30)
+
+
 def test_a_healed_cluster_forgets_its_failures():
     """Only a trial that restores health resets the consecutive failures; a mere improvement does not."""
-    stage = on_trial(QUICK)
-    with_cost(stage, 0.09, E.TRIAL_ROLLED_BACK)
-    with_cost(stage, 0.08, E.TRIAL_APPLIED)
-    with_cost(stage, 0.07, E.TRIAL_KEPT)
+    stage = ailing(healing=QUICK)
+    stage.plant.replies = [Reply.REFUSED]
+    stage.until(E.TRIAL_ROLLED_BACK)
+    respond(stage, 0.07, E.TRIAL_KEPT)
     assert stage.state.failed_trials == 1
-    stage.until(E.TRIAL_APPLIED)
-    with_cost(stage, 0.04, E.TRIAL_KEPT)
+    stage.restart()
+    respond(stage, 0.04, E.TRIAL_KEPT)
     assert stage.state.failed_trials == 0
 
 
@@ -269,7 +293,7 @@ def test_unknown_parameters_fail_a_trial_in_time():
 @pytest.mark.parametrize(("known_ticks", "ticks"), [(0, 2 + 2 * 5), (2 + 5, 2 + 2 * 10 - 7)])
 def test_unknown_kpis_end_a_trial_in_time(known_ticks, ticks):
     """It is rolled back after twice the window, also if one was full and had been judged without a result."""
-    stage = on_trial(QUICK)
+    stage = on_approved_trial(QUICK)
     stage.tick(known_ticks)
     assert stage.of(E.ROLLBACK_INTENDED) == []
     stage.kpis["coherence"] = float("nan")
@@ -357,7 +381,7 @@ def test_a_well_rolls_the_trial_back_first_then_isolates():
     assert stage.kinds()[-3:] == [E.TRIAL_ROLLED_BACK, E.ISOLATION_INTENDED, E.ACTION_APPLIED]
     assert (stage.phase, stage.plant.parameters, stage.state.failed_trials) == (Phase.ISOLATING, DEFAULT, 0)
     stage.until(E.TRIAL_STARTED)
-    assert [event.data["direction"] for event in stage.of(E.TRIAL_STARTED)] == ["both_up", "both_up"]
+    assert [event.data["direction"] for event in stage.of(E.TRIAL_STARTED)] == ["search", "search"]
 
 
 def test_suspect_evidence_rolls_a_trial_back():
@@ -404,7 +428,7 @@ def test_a_restart_in_a_trial_ends_in_the_last_good_value(rolling_back):
 
     What the plant shows first proves nothing: it may be from before the trial.
     """
-    stage = on_trial()
+    stage = on_approved_trial()
     if rolling_back:
         stage.kpis["action_cost"] = 0.2
         stage.plant.obeys = False
@@ -454,7 +478,7 @@ def test_phase_iv_corrects_only_when_opened():
     stage.submit(CorrectionsOpened())
     stage.until(E.TRIAL_APPLIED)
     stage.unhealthy = ()
-    with_cost(stage, 0.02, E.TRIAL_KEPT)
+    respond(stage, 0.02, E.TRIAL_KEPT)
     assert stage.phase is Phase.PHASE_IV
     stage.submit(Ended(Outcome(ExitCode.COHERENT_LOCK, ("fine",))))
     assert stage.phase is Phase.COHERENT_LOCK

@@ -12,7 +12,6 @@ from state.action import Pause
 from state.healing import HealingPolicy
 from state.healing.usual_values import usual_values
 from state.journal.journal import restored
-from state.journal.records import RETURN
 from state.machine.event import EventKind as E
 
 CALM = Environment()
@@ -135,14 +134,6 @@ def test_a_return_that_breaks_a_limit_is_rolled_back(stage):
     stage.kpis["gas"] = healthy
     assert (stage.plant.parameters, stage.state.failed_trials) == (healed, 0)
     assert stage.tick(700) == []
-
-
-def test_without_a_model_a_single_step_is_tried_after_ten_minutes(stage):
-    """Only a trial can tell whether the cause is gone."""
-    heal(stage, environment=None)
-    assert stage.until(E.TRIAL_STARTED, 700) >= 600
-    started = stage.of(E.TRIAL_STARTED)[-1].data
-    assert (started["direction"], started["to"]) == (RETURN, pytest.approx(USUAL.as_dict()))
 
 
 @pytest.mark.parametrize(("gas", "trials"), [(0.89, 1), (0.93, 0)])

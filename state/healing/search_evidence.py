@@ -1,0 +1,157 @@
+"""Ranks the settings of a search by its experience, and says whether one is proven.
+
+A setting is *proven* if it beats the values from before the trial, and the KPIs have followed the parameters both ways:
+they got worse after a step back, and better again after the return. A fault that ends by itself does not do that.
+"""
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from metrics.observation import Floats, Parameters
+from state.healing import SUPPLY_KPI, TUNABLE_KPIS, HealingPolicy
+from state.healing.experience import SCORES, STAY_SAMPLES, Experience
+from state.healing.small_steps import distances
+from state.healing.window import ENTROPY_WEIGHT, figures
+
+WORTH_SHARE = 0.04  # of the remaining penalty, that a step must promise
+TRIFLE_SHARE = 0.03  # of the penalty; a smaller gain is not worth a check
+DISTANCE_SHARE = 0.25  # of `min_effect`, that each step away from the earlier values must gain
+HOPE_CHANCE = 0.75  # of a gain, from which a setting is preferred to the earlier values
+REPEATED_TESTS = 4.0  # a search tests more than once, so `level` is divided by this
+SUPPLY_MARGIN = 0.3  # of the limit of ΔH, at which the supply is about level
+OBVIOUS_SWING_MIN = 0.05  # of the summed losses
+CALM_SAMPLES = 7  # the latest ones, which show how much the KPIs move by themselves
+OBVIOUS_FACTOR = 4.0  # times that movement, from which a swing needs no fitted response
+
+
+class _Check(NamedTuple):
+    """The numbers of the stays before a step back, at its turning point, and after the return."""
+
+    before: int
+    turn: int
+    after: int
+
+
+class SearchEvidence:
+    """Compares settings by their *penalty*: how far they would miss the limits and their margins.
+
+    Attributes:
+        for_supply: whether ΔH has a margin too, because the search is about that KPI.
+    """
+
+    def __init__(self, policy: HealingPolicy, experience: Experience) -> None:
+        self.for_supply = False
+        self._policy = policy
+        self._experience = experience
+        self._certainty = 1.0 - policy.level / REPEATED_TESTS
+
+    def best(self, earlier: Parameters, settings: Sequence[Parameters]) -> Parameters:
+        """The best setting that probably beats the earlier one, or else that; of about equal ones, the nearest."""
+        settings = list(dict.fromkeys([earlier, *settings]))
+        penalties = self._penalties(self._experience.outcomes(settings))
+        handicaps = DISTANCE_SHARE * self._policy.min_effect * distances(settings, earlier)
+        is_hopeful = self._chance_of_fall((1.0 - TRIFLE_SHARE) * penalties[:, :1], penalties) >= HOPE_CHANCE
+        return settings[int(np.argmin(np.where(is_hopeful, penalties.mean(axis=0) + handicaps, np.inf)))]
+
+    def promising(self, best: Parameters, settings: Sequence[Parameters], payback: float) -> dict[Parameters, float]:
+        """What a look at each setting is worth, where that is enough; a gain counts `payback` times, a loss once."""
+        settings = list(dict.fromkeys([best, *settings]))
+        penalties = self._penalties(self._experience.outcomes(settings))
+        gains = penalties[:, :1] - penalties
+        # A look reveals only a part of what is unknown, and nothing of a difference that is lost in the noise.
+        noise = np.diff(self._penalties(self._experience.outcomes_by_stay())).std(axis=0).min(initial=1.0)
+        revealed = gains.std(axis=0) / np.hypot(gains.std(axis=0), noise + 1e-9)
+        gains = revealed * gains + (1.0 - revealed) * gains.mean(axis=0)
+        worth = np.where(gains > 0.0, payback * gains, gains).mean(axis=0)
+        worth_min = max(self._policy.min_effect, WORTH_SHARE * penalties[:, 0].mean())
+        return {settings[index]: float(worth[index]) for index in np.flatnonzero(worth > worth_min)}
+
+    def chance_of_gain(self, old: Parameters, new: Parameters) -> float:
+        """The probability that the new setting is better than the old one."""
+        if old == new:
+            return 0.0
+        return float(self._chance_of_fall(*self._penalties(self._experience.outcomes([old, new])).T))
+
+    def chance_of_disorder(self, old: Parameters, new: Parameters) -> float:
+        """The probability that both coherence and GAS are lower with the new setting.
+
+        In a collapse I_eff swings too much to show the direction.
+        """
+        outcomes = self._experience.outcomes([old, new])
+        chances = [np.mean(np.diff(values) < 0.0) for name, values in outcomes.items() if name in SCORES]
+        return float(min(chances, default=0.0))
+
+    def chance_of_worsening(self) -> float:
+        """The probability that the KPIs have become worse since the present steps back began."""
+        before = max((number for number, stay in enumerate(self._experience.stays) if not stay.is_step_back), default=0)
+        penalties = self._penalties(self._experience.outcomes_by_stay())
+        return float(self._chance_of_fall(penalties[:, -1], penalties[:, before]))
+
+    def is_proven(self, earlier: Parameters, setting: Parameters) -> bool:
+        """Whether `setting` is better than `earlier`, and the parameters are the cause."""
+        checks = list(self._checks(earlier, setting)) if setting in self._experience.settings else []
+        chance = self.chance_of_gain(earlier, setting) if checks else 0.0
+        if chance < HOPE_CHANCE:
+            return False
+        if self._experience.samples_at(setting) >= CALM_SAMPLES and any(map(self._is_obvious, checks)):
+            return True
+        penalties = self._penalties(self._experience.outcomes_by_stay())
+        before, turn, after = penalties[:, np.array(checks)].mean(axis=1).T
+        chances = (chance, self._chance_of_fall(turn, before), self._chance_of_fall(turn, after))
+        return all(each >= self._certainty for each in chances)
+
+    def figures_with(self, setting: Parameters) -> dict[str, float]:
+        """The figures that a setting would give now, with their standard errors; empty without any measurement."""
+        if not self._experience.settings:
+            return {}
+        limits = self._policy.limits
+        outcomes = self._experience.outcomes([setting])
+        medians = {name: float(np.median(values)) for name, values in outcomes.items()}
+        errors = {f"{name}_se": float(values.std()) for name, values in outcomes.items()}
+        errors |= dict.fromkeys(("violation_se", "objective_se"), float(limits.violation(outcomes).std()))
+        return figures(medians, limits) | errors
+
+    def _checks(self, earlier: Parameters, setting: Parameters) -> Iterator[_Check]:
+        """The completed steps back and forth that lie on the way from `earlier` to `setting`."""
+        stays = self._experience.stays
+        settings = [stay.setting for stay in stays]
+        progress = np.round(distances(settings, earlier) - distances(settings, setting), 6)
+        before = 0
+        for turn, stay in enumerate(stays[:-1]):
+            if not stay.is_step_back:
+                before = turn
+            elif not stays[turn + 1].is_step_back and progress[turn] < progress[before]:
+                returns = (later for later in range(turn + 1, len(stays)) if progress[later] >= progress[before])
+                if (after := next(returns, None)) is not None:
+                    yield _Check(before, turn, after)
+
+    def _is_obvious(self, check: _Check) -> bool:
+        """Whether a check has swung the KPIs by much more than they now move by themselves.
+
+        A cluster that collapses and recovers follows no simple lag, so its fitted response leaves too much in doubt.
+        """
+        stays = self._experience.stays
+        losses = np.sum([self._experience.losses(kpi) for kpi in TUNABLE_KPIS], axis=0)
+        start = stays[check.before].samples[-1]
+        turn = stays[check.turn].samples
+        peak = turn.start + int(np.argmax(losses[turn.start : turn.stop + STAY_SAMPLES]))
+        swing = losses[peak] - max(losses[start:peak].min(), losses[-STAY_SAMPLES:].mean())
+        own_movement = np.sqrt(np.mean(np.diff(losses[-CALM_SAMPLES:]) ** 2) * (peak - start))
+        return bool(swing > max(OBVIOUS_FACTOR * own_movement, OBVIOUS_SWING_MIN))
+
+    def _chance_of_fall(self, old: Floats, new: Floats) -> Floats:
+        """The share of the outcomes in which the penalty falls; half of it is the violation, as in `min_effect`."""
+        return np.asarray(np.mean(old - new > self._policy.min_effect / 2.0, axis=0))
+
+    def _penalties(self, outcomes: Mapping[str, Floats]) -> Floats:
+        limits = self._policy.limits
+        missed = (limits.violation(outcomes) + limits.with_margins().violation(outcomes)) / 2.0
+        supply_limit = self._policy.delta_entropy_max * (SUPPLY_MARGIN if self.for_supply else 1.0)
+        return np.asarray(missed + supply_excess(outcomes, supply_limit))
+
+
+def supply_excess(kpis: Mapping[str, float | Floats], limit: float) -> Floats:
+    """How far ΔH is above a limit, weighted as in the objective."""
+    return np.asarray(ENTROPY_WEIGHT * np.maximum(kpis.get(SUPPLY_KPI, 0.0) - limit, 0.0))

@@ -1,0 +1,42 @@
+"""`iace run` and `iace govern` heal a reference cluster that shows too little for the model, and report it truly."""
+
+import pytest
+
+from metrics.observation import SIGNAL_NAMES
+from testbed.cluster.faults import Case
+from testbed.cluster.oracle import violation
+from testbed.cluster.runs import ROUTE_KPIS, V15_KPIS, run_case, showing_only
+
+pytestmark = pytest.mark.proof
+
+
+@pytest.mark.parametrize(
+    ("command", "kpis", "signals"),
+    [
+        ("run", ROUTE_KPIS, ()),
+        ("govern", V15_KPIS, ()),
+        ("run", ROUTE_KPIS, ("active", "arrivals", "commits", "phase", "participation")),
+        ("run", V15_KPIS, SIGNAL_NAMES),
+    ],
+)
+def test_weak_couplings_are_healed(command, kpis, signals):
+    """A daemon's alert ends. A run's proposal to keep the new values speaks only of the published KPIs."""
+    with showing_only(kpis, signals):
+        run = run_case(Case("weak couplings", "strong", "GOVERNING", 30, command, 4), 400)
+    assert violation(run.history.snapshots[-1].kpis) == 0.0
+    if command == "govern":
+        assert "IaceGasUnhealthy" in run.raised - run.problems.keys()
+        return
+    (keep,) = [proposal for proposal in run.proposals if proposal["title"].startswith("Keep")]
+    assert {trial["direction"] for trial in keep["evidence"]["trials"]} == {"search"}
+    effects = keep["expectation"]["effects"]
+    assert effects["gas"]["low"] > 0.0
+    assert (effects.get("action_cost") is not None) is ("action_cost" in kpis)
+
+
+def test_a_draining_supply_is_healed_by_alpha_alone():
+    """The cluster shows neither its emission nor its burn."""
+    with showing_only(ROUTE_KPIS):
+        run = run_case(Case("low α", "strong", "GOVERNING", 50, "run", 2), 400)
+    parameters = run.cluster.parameters
+    assert (parameters.lambda1, parameters.lambda2, parameters.alpha) == (0.3, 0.35, pytest.approx(1.0, abs=0.3))

@@ -1,0 +1,152 @@
+"""Healing by the KPIs alone, on toy servers whose own figures tell the truth."""
+
+import math
+from dataclasses import replace
+from itertools import pairwise
+
+import pytest
+
+from metrics.observation import Parameters
+from state.governor_inputs import WindowClosing
+from state.healing import HealingPolicy
+from state.healing.small_steps import Lever, first_guess, nearby, step_towards, steps_between
+from state.machine.event import EventKind as E
+from testbed.cluster.governed_kpis import GovernedKpis
+from testbed.cluster.toy_servers import FAULT_TICK, Dynamics, ToyServer, Trouble
+
+USUAL = Parameters()
+POLICY = HealingPolicy(preventive=False)
+STRONGER = Dynamics(Parameters(0.6, 0.7), published=("gas",))
+NO_EFFECT = replace(STRONGER, trouble=Trouble.LASTING)
+
+
+def until(governed, kind, ticks_max=900):
+    """Govern until there is a further event of this kind, and return its data."""
+    count = len(governed.of_kind(kind))
+    for _ in range(ticks_max):
+        governed.run(1)
+        if len(governed.of_kind(kind)) > count:
+            return governed.of_kind(kind)[-1].data
+    pytest.fail(f"no {kind}; events: {[event.kind for event in governed.events]}")
+
+
+def governed_until(kind, dynamics=STRONGER, policy=POLICY):
+    governed = GovernedKpis(ToyServer(dynamics), policy)
+    until(governed, kind)
+    return governed
+
+
+def holds(governed):
+    return governed.server.dynamics.badness_at(governed.server.parameters, len(governed.kpis)) < 1.0
+
+
+@pytest.mark.parametrize(
+    "changes",
+    [
+        {},
+        {"optimum": Parameters(0.14, 0.16), "published": ("action_cost",)},
+        {"optimum": Parameters(0.7, 0.15), "lag_ticks": 1.0},
+        {"optimum": Parameters(alpha=1.6), "weights": (0.0, 0.0, 1.0)},
+        {"delay_ticks": 15, "noise": 0.2, "drift": 0.2},
+    ],
+)
+def test_it_finds_an_optimum_in_any_direction(changes):
+    """The steps are small, and a lever without an effect ends as it was."""
+    dynamics = replace(STRONGER, **changes)
+    governed = governed_until(E.TRIAL_KEPT, dynamics)
+    assert holds(governed)
+    useless = Lever.COUPLINGS if dynamics.weights[2] else Lever.ALPHA
+    assert useless.moved(USUAL, governed.server.parameters) == USUAL
+    assert all(new == USUAL or steps_between(POLICY, old, new) <= 1 for old, new in pairwise(governed.settings))
+
+
+def test_the_verdict_has_only_published_kpis_and_a_true_estimate():
+    """Without the trial GAS would be 0.9."""
+    [kept] = governed_until(E.TRIAL_KEPT).of_kind(E.TRIAL_KEPT)
+    assert (kept.data["healed"], "action_cost" in kept.data["measured"]) == (True, False)
+    assert kept.data["without"]["gas"] == pytest.approx(0.9, abs=0.015)
+
+
+@pytest.mark.parametrize(
+    "changes", [{"drift": 0.5}, {"fault_ticks": 46}, {"fault_ticks": 62}, {"fault_ticks": 45, "fading_ticks": 60}]
+)
+def test_nothing_is_kept_for_what_the_kpis_do_by_themselves(changes):
+    """That holds even if the fault ends just with a step."""
+    governed = governed_until(E.TRIAL_ROLLED_BACK, replace(NO_EFFECT, **changes))
+    assert (governed.of_kind(E.TRIAL_KEPT), governed.server.parameters) == ([], USUAL)
+
+
+def test_a_brief_fault_starts_no_search():
+    """A fault is watched for a whole window first."""
+    governed = GovernedKpis(ToyServer(replace(STRONGER, fault_ticks=18, lag_ticks=1.0)))
+    governed.run(200)
+    assert set(governed.settings) == {USUAL}
+
+
+def test_a_futile_search_pauses_until_there_is_a_new_problem():
+    """A much larger violation ends the pause."""
+    governed = governed_until(E.HEALING_EXHAUSTED, NO_EFFECT, replace(POLICY, trials_max=1))
+    governed.run(100)
+    assert set(governed.settings[-100:]) == {USUAL}
+    governed.server.dynamics = replace(STRONGER, badness=10.0)
+    until(governed, E.TRIAL_STARTED, 80)
+
+
+def test_a_crash_takes_the_search_back_and_it_begins_anew():
+    """The new controller cannot judge the old trial."""
+    governed = governed_until(E.TRIAL_STEERED)
+    governed.restart()
+    until(governed, E.TRIAL_ROLLED_BACK, 5)
+    assert governed.server.parameters == USUAL
+    assert until(governed, E.TRIAL_KEPT)["healed"]
+
+
+def test_unknown_kpis_take_the_search_back():
+    """It takes no further step meanwhile."""
+    governed = governed_until(E.TRIAL_APPLIED)
+    governed.server.step = lambda: {"gas": math.nan}
+    until(governed, E.TRIAL_ROLLED_BACK, 90)
+    assert (governed.of_kind(E.TRIAL_STEERED), governed.server.parameters) == ([], USUAL)
+
+
+def test_a_closing_window_lets_it_check_what_it_has():
+    """It tries nothing new, so that the trial ends in time."""
+    governed = governed_until(E.TRIAL_APPLIED)
+    first_step = governed.server.parameters
+    governed.submit(WindowClosing())
+    until(governed, E.TRIAL_KEPT, 120)
+    assert set(governed.settings) == {USUAL, first_step}
+
+
+def test_it_heads_for_the_values_that_were_healthy():
+    """Somebody has set others, which break a limit."""
+    governed = GovernedKpis(ToyServer(replace(STRONGER, optimum=Parameters(0.12, 0.12))))
+    governed.server.parameters = governed.server.dynamics.optimum
+    governed.run(FAULT_TICK)
+    governed.server.parameters = USUAL
+    assert until(governed, E.TRIAL_STARTED, 30)["to"] == Parameters(0.2, 0.234).as_dict()
+
+
+@pytest.mark.parametrize("changes", [{}, {"optimum": Parameters(alpha=0.4), "weights": (0.0, 0.0, 1.0)}])
+def test_the_usual_values_return_only_after_the_fault(changes):
+    """An earlier attempt ends before the limit counts as broken, and a restart forgets nothing."""
+    policy = replace(POLICY, backoff_base_s=60.0, backoff_max_s=60.0)
+    governed = governed_until(E.TRIAL_KEPT, replace(STRONGER, **changes), policy)
+    healed_at = len(governed.kpis)
+    until(governed, E.TRIAL_ROLLED_BACK)
+    governed.run(30)
+    assert holds(governed)
+    assert 0 < sum(kpis["gas"] < 0.95 for kpis in governed.kpis[healed_at:]) <= 15
+    governed.restart()
+    governed.server.dynamics = replace(governed.server.dynamics, fault_ticks=0)
+    governed.run(350)
+    assert governed.server.parameters == USUAL
+
+
+@pytest.mark.parametrize("start", [Parameters(0.01, 0.01, 0.0), Parameters(1.0, 1.0, 2.0), Parameters(0.5, 1.0, 1.0)])
+@pytest.mark.parametrize("lever", Lever)
+def test_steps_stay_within_the_bounds(start, lever):
+    """There is a first step from anywhere."""
+    assert step_towards(POLICY, start, first_guess(start, 0, lever)) != start
+    for setting in nearby(POLICY, start, lever):
+        assert Parameters.parse(setting.as_dict()) == lever.moved(start, setting)
