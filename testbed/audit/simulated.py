@@ -6,19 +6,23 @@ Situations with the same setup are the services of one daemon, which costs littl
 from __future__ import annotations
 
 import statistics
+import tempfile
 from collections import ChainMap, defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager, closing, nullcontext
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from functools import partial
+from pathlib import Path
 from types import SimpleNamespace
 
 from controller.loop.lifecycle.daemon_queries import HEALTHY_LISTED, DaemonQueries
 from controller.loop.lifecycle.plant_connection import new_record
+from controller.system.data_dir import SERVERS
 from controller.views.alerting.notices import Notice, Notices
 from controller.views.report.run_record import Recorded
 from controller.views.status.daemon_status import DaemonStatus
 from controller.views.telemetry.server_states import service_samples
 from metrics.export.snapshot import RepeatedChecks
+from metrics.store.activity_store import ActivityStore
 from state.machine.event import Event
 from testbed.audit.checks import is_worse_off
 from testbed.audit.record import Record, claim_of
@@ -153,7 +157,11 @@ def govern(records: Mapping[str, Record], settings: Mapping, stage: Callable[...
     estate = AuditedEstate({name: World(record.situation) for name, record in records.items()}, situation.setup)
     estate.has_sums = situation.has_sums
     settings = merged({} if situation.site else INDEPENDENT, settings)
-    with _source(estate, situation.setup, settings) as source, closing(stage(estate, source)) as daemon:
+    with (
+        _store(situation) as store,
+        _source(estate, situation.setup, settings, store) as source,
+        closing(stage(estate, source)) as daemon,
+    ):
         while estate.now_s < situation.service.length_s:
             if situation.restarts_iace and estate.now_s == RESTART_S:
                 daemon.restart(situation.down_s)
@@ -167,12 +175,21 @@ def govern(records: Mapping[str, Record], settings: Mapping, stage: Callable[...
     return daemon
 
 
-def _source(estate: Estate, setup: Setup, settings: Mapping) -> AbstractContextManager[MakeSource]:
+@contextmanager
+def _store(situation: Situation) -> Iterator[ActivityStore | None]:
+    """The file in which the daemon keeps its counts; None if no later process would read it."""
+    with tempfile.TemporaryDirectory() as folder:
+        yield ActivityStore(Path(folder, SERVERS), situation.service.length_s) if situation.restarts_iace else None
+
+
+def _source(
+    estate: Estate, setup: Setup, settings: Mapping, store: ActivityStore | None
+) -> AbstractContextManager[MakeSource]:
     if setup in (Setup.HAPROXY, Setup.ENVOY):
-        return nullcontext(partial(estate_by_counters, settings=settings))
+        return nullcontext(partial(estate_by_counters, settings=settings, store=store))
     if not setup.is_scraped:
         settings = merged(BY_COUNTERS if setup.is_haproxy else BY_LOG, settings)
-        return nullcontext(partial(by_log, settings=settings, with_counters=setup.is_haproxy))
+        return nullcontext(partial(by_log, settings=settings, with_counters=setup.is_haproxy, store=store))
     signals = SIGNALS if setup is Setup.PODS else {"errors": SIGNALS["errors"]}
     return scraped(estate, signals, settings, SCRAPE_S, CONNECT_S)
 

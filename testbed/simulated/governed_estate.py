@@ -11,6 +11,7 @@ from controller.config import loader
 from controller.fleet.detection.by_counters import BalancerEvidence
 from controller.fleet.detection.by_metrics import PrometheusEvidence
 from controller.fleet.services import Services
+from metrics.store.activity_store import ActivityStore
 from testbed.real.real_servers import need
 from testbed.real.writable_prometheus import WritablePrometheus
 from testbed.simulated.governed_queues import GovernedQueues, MakeSource, merged
@@ -33,10 +34,10 @@ class GovernedEstate(GovernedQueues):
         """The state of a hundred services takes too long to compare after each decision."""
 
 
-def estate_by_counters(estate: Estate, settings=INDEPENDENT):
+def estate_by_counters(estate: Estate, settings=INDEPENDENT, store: ActivityStore | None = None):
     """The balancer's counters as the only evidence, and the configuration."""
     config = loader.load(None, merged({"plant": {"kind": "fleet"}, "fleet": {"actuator": HAPROXY}}, settings))
-    return BalancerEvidence(estate, Services(config.fleet), now_s=lambda: estate.now_s + 0.5), config
+    return BalancerEvidence(estate, Services(config.fleet), store, now_s=lambda: estate.now_s + 0.5), config
 
 
 @contextmanager

@@ -157,14 +157,14 @@ class _Follower(Follower):
         pass
 
 
-def by_log(servers, settings, *, with_counters=False):
-    """The log as the only evidence, or beside the balancer's counters."""
+def by_log(servers, settings, *, with_counters=False, store=None):
+    """The log as the only evidence, or beside the balancer's counters. A `store` keeps the counts."""
     config = loader.load(None, (BY_COUNTERS if with_counters else BY_LOG) | settings)
     services, logs = Services(config.fleet), LiveLogs([LiveLog(_Follower(servers))])
     servers.read((), servers.now_s, 0.0)  # a first reading of counters has no earlier requests
-    counters = BalancerEvidence(servers, services, now_s=lambda: servers.now_s + 0.5) if with_counters else None
+    counters = BalancerEvidence(servers, services, store, now_s=lambda: servers.now_s + 0.5) if with_counters else None
     clocks = {"now_s": lambda: servers.now_s, "wall_s": lambda: START_S + servers.now_s}
-    return LogEvidence(logs, services, counters, **clocks), config
+    return LogEvidence(logs, services, counters, store, **clocks), config
 
 
 def governed_by_log(service, *, with_counters=False, from_s=1.0, simulate=LoggingServers, **settings):

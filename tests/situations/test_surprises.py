@@ -104,6 +104,15 @@ def test_a_restart_takes_time_and_keeps_only_the_journal():
 
 
 @pytest.mark.proof
+def test_a_restarted_iace_has_its_stored_counts():
+    """So it knows that the servers were quicker before, although they became slow while it was down."""
+    fault = Change(Kind.BACKEND, ("web1", "web2", "web3"), 155.0, 220.0, "0.5 s late")
+    service = replace(SERVICE, load=0.1, length_s=220.0)
+    (record,) = run([Situation(Setup.HAPROXY, service, (fault,), restarts_iace=True, down_s=20.0)])
+    assert record.claims[-1].slow_ratio > 0.5
+
+
+@pytest.mark.proof
 def test_prometheus_scrapes_while_iace_is_down():
     """So the first status after the restart knows the share of failures."""
     fault = Change(Kind.BACKEND, ("web1", "web2", "web3"), 140.0, 180.0, "30 % errors")
