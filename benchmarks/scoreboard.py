@@ -30,7 +30,7 @@ import figures
 from controller.config import loader
 from metrics.errors import ConfigInvalidError
 from testbed.repository import ROOT
-from testbed.scoreboard import tables
+from testbed.scoreboard import kinds, tables
 from testbed.scoreboard.cache import DEFAULT_FOLDER
 from testbed.scoreboard.cases import Case, draw_cases
 from testbed.scoreboard.days import tables as day_tables, totals as day_totals
@@ -82,7 +82,10 @@ def _score_days(options: argparse.Namespace) -> int:
 
 def _score_cases(options: argparse.Namespace) -> int:
     cases = _cases(options)
-    scores = score_all(cases, options.commit, Variant(options.settings, options.dry_run), options.cache, options.jobs)
+    variant = Variant(options.settings, options.dry_run)
+    scores = score_all(cases, options.commit, variant, options.cache, options.jobs)
+    copies = _copies(cases, options)
+    copy_scores = score_all(copies, options.commit, variant, options.cache, options.jobs) if copies else []
     others = score_all(cases, options.against, Variant(), options.cache, options.jobs) if options.against else None
     print(f"\n{len(cases)} cases have taken {sum(os.times()[:4]):.0f} s of processor time", file=sys.stderr)
     for score in scores:
@@ -90,7 +93,7 @@ def _score_cases(options: argparse.Namespace) -> int:
             print(*tables.described(score, with_events=bool(options.only or options.verbose)), sep="\n", end="\n\n")
     rejections = []
     if not options.only:
-        figures.publish("scoreboard", tables.tables(scores), options.save)
+        figures.publish("scoreboard", tables.tables(scores, copy_scores), options.save)
         rejections += broken_limits(scores)
     if others is not None:
         paired = list(differences(others, scores))
@@ -180,6 +183,13 @@ def _cases(options: argparse.Namespace) -> list[Case]:
     counts = zip((options.fleets, options.situations), SAMPLE if options.sample else FULL, strict=True)
     seeds = [range(options.seed, options.seed + (default if count is None else count)) for count, default in counts]
     return draw_cases(*(sorted(set(options.only)) if options.only and part else part for part in seeds))
+
+
+def _copies(cases: list[Case], options: argparse.Namespace) -> list[Case]:
+    """The cases that run a second time in another form. A sample has too few restarts to compare them."""
+    if options.only:
+        return []
+    return [*kinds.with_long_faults(cases), *([] if options.sample else kinds.without_restarts(cases))]
 
 
 def _count(text: str) -> int:

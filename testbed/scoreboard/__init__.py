@@ -8,6 +8,7 @@
 | `products.py`, `cache.py` | run the code of any commit in other processes, and keep the results |
 | `scores.py` | joins all of these to one score for each case |
 | `losses.py` | says where the rest of the oracle's gain went |
+| `kinds.py` | gives long faults, busy services, pairs of servers and restarts rows of their own |
 | `totals.py`, `tables.py` | add the scores up, compare two commits, and reject a bad one |
 | `days/` | scores whole days in place of short cases |
 

@@ -8,6 +8,7 @@ from state.machine.event import EventKind
 from testbed.audit.situations import Kind
 from testbed.audit.surprises import surprises
 from testbed.scoreboard.cases import Case, fault_of
+from testbed.scoreboard.kinds import by_kind
 from testbed.scoreboard.losses import losses_s
 from testbed.scoreboard.scores import Score
 from testbed.scoreboard.totals import Difference, parts, percent, summable, totals_of
@@ -19,8 +20,8 @@ LISTED_LOSS_MIN = 0.005  # of the oracle's gain
 SHOWN_FACTS = ("node", "weight_share", "cause", "guard", "helped", "reason")
 
 
-def tables(scores: Sequence[Score]) -> dict[str, Rows]:
-    """All tables, by name."""
+def tables(scores: Sequence[Score], copies: Sequence[Score] = ()) -> dict[str, Rows]:
+    """All tables, by name; `copies` are the further runs of `kinds.py`."""
     by_part = {part: own_scores for part, own_scores in parts(scores).items() if own_scores}
     all_tables = {}
     for part, own_scores in by_part.items():
@@ -34,6 +35,7 @@ def tables(scores: Sequence[Score]) -> dict[str, Rows]:
         "actions": _actions(by_part),
         "violations": _violations(scores),
         "losses": _losses(by_part),
+        "kinds": _gains("kind of case", by_kind(scores, copies)),
         "totals": _gains("all", by_part),
     }
 

@@ -13,8 +13,9 @@ import pytest
 from state.machine.event import Event, EventKind
 from testbed.audit.situations import Affinity, Change, Kind, Setup, Situation
 from testbed.repository import ROOT
-from testbed.scoreboard import losses, products, references, tables, totals
+from testbed.scoreboard import kinds, losses, products, references, tables, totals
 from testbed.scoreboard.cache import cached_map, code_digest
+from testbed.scoreboard.cases import draw_cases
 from testbed.scoreboard.references import Reference, reference_of
 from testbed.scoreboard.runs import Refused, Run, Variant
 from testbed.scoreboard.scores import Score, score_all
@@ -109,6 +110,24 @@ def test_each_second_of_loss_is_charged_to_one_stage():
         losses.AFTERWARDS: 10,
     }
     assert dict(tables.tables([score])["losses"])["reached by IACE"] == "75 %"
+
+
+def test_long_faults_busy_services_and_pairs_have_rows_of_their_own():
+    """The long faults are not part of the totals."""
+    pair = replace(scored(3.0, 1.0, 3.0), case=Fleet(replace(IDLE, servers=2), 0.0))
+    all_tables = tables.tables([scored(3.0, 1.0, 2.0), pair, scored(3.0, 1.0, 2.8, load=0.7)], [scored(3.0, 1.0, 1.2)])
+    assert [row[3] for row in all_tables["kinds"]] == ["gain", "25 %", "90 %", "10 %", "0 %"]
+    assert [row[1] for row in all_tables["totals"]] == ["cases", 3]
+
+
+def test_copies_differ_from_their_cases_in_one_thing():
+    """That is the length of the fault, or the restart."""
+    cases = draw_cases(range(49), range(21))
+    assert [fleet.service.fault_s for fleet in kinds.with_long_faults(cases)] == [(150.0, 1950.0)] * 3
+    copies = set(kinds.without_restarts(cases))
+    assert copies
+    assert copies.isdisjoint(cases)
+    assert {replace(copy, restarts_iace=True, down_s=20.0) for copy in copies} <= set(cases)
 
 
 def test_only_missing_results_are_computed(tmp_path):
