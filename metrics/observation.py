@@ -783,7 +783,7 @@ def columns_of(values: NDArray[AnyFloat], names: tuple[str, ...], servers: tuple
     if names == servers:
         return values
     positions = {name: position for position, name in enumerate(names)}
-    padded = np.pad(values, ((0, 0), (0, 1)), constant_values=np.nan)
+    padded = np.concatenate([values, np.full((len(values), 1), np.nan, values.dtype)], axis=1)
     return padded[:, [positions.get(name, -1) for name in servers]]
 
 

@@ -22,6 +22,11 @@ def has_all(values: NDArray[Any]) -> bool:
     return int(np.count_nonzero(values)) == values.size
 
 
+def indices_of(values: NDArray[Any]) -> NDArray[np.intp]:
+    """Return `np.flatnonzero(values)` for an array with one axis."""
+    return values.nonzero()[0]
+
+
 def clipped(values: _Floats, lowest: _Floats | float, highest: _Floats | float) -> _Floats:
     """Return `np.clip(values, lowest, highest)`."""
     return np.minimum(np.maximum(values, lowest), highest)

@@ -8,7 +8,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.observation import Bools, Floats, Indices, PerNode
-from metrics.small_arrays import has_all, has_any
+from metrics.small_arrays import has_any
 
 BEST_QUARTER = 0.25
 TINY = 1e-300  # prevents division by 0 and the logarithm of 0
@@ -75,10 +75,13 @@ def middle_of_others(values: Floats, is_peer: Bools, group: Indices) -> tuple[Fl
 
     Both are the same for an odd number. The values of peers must be known.
     """
-    if len(values) > 1 and not has_any(group) and has_all(is_peer):  # the usual case, in which a plain sort is enough
-        ordered = np.sort(values)
-        places = (len(values) - 2) // 2, (len(values) - 1) // 2
+    if not has_any(group) and len(ordered := np.sort(values[is_peer])) > 1:  # one group, which is the usual case
+        count = len(ordered)
+        places = (count - 2) // 2, (count - 1) // 2
         low, high = (np.where(values <= ordered[place], ordered[place + 1], ordered[place]) for place in places)
+        if count < len(values):
+            low[~is_peer] = ordered[(count - 1) // 2]
+            high[~is_peer] = ordered[count // 2]
         return low, high
     sizes, others = np.bincount(group), np.bincount(group, is_peer).astype(np.intp)[group] - is_peer
     of_peers = np.where(is_peer, values, np.nan)

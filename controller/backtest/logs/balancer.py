@@ -47,9 +47,11 @@ class RecordedBalancer(Actuator):
     def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """Return the servers at `now_s`."""
         del ours, deadline_s
-        pausing = (name for name, server in self._changing.items() if server.downtimes or server.hangs)
-        self._members.update({name: self._member(name) for name in (*pausing, *self._shares)})
-        return [self._members[name] for name in self._listed()]
+        listed = self._listed()
+        for name in listed:
+            if name in self._shares or self.servers[name].downtimes or self.servers[name].hangs:
+                self._members[name] = self._member(name)
+        return [self._members[name] for name in listed]
 
     def isolate(self, node: str, mark: Mark, deadline_s: float) -> None:
         """Drain a server."""
@@ -82,7 +84,10 @@ class RecordedBalancer(Actuator):
     def sent(self, requests: Requests) -> Requests:
         """Return the requests without those that a drain or a lower weight would have kept from their server."""
         is_sent = np.ones(len(requests), np.bool_)
+        present = set(np.unique(requests.server).tolist()) if self._shares else set()
         for name, changes in self._shares.items():
+            if self.servers[name].number not in present:
+                continue
             rows = np.flatnonzero(requests.server == self.servers[name].number)
             began_s = requests.end_s[rows] - np.fmax(requests.duration_ms[rows], 0.0) / 1000.0
             from_s, shares = np.array(changes).T

@@ -28,6 +28,7 @@ from metrics.number_text import moment, percent
 REQUESTS_MIN = 30  # of a server and of its peers, below which nothing shows that it is healthy
 SLOW_HARM = 0.1  # of a slow request, relative to a failed one
 UNREAD_MAX = 0.02  # share of the lines from which there is no all-clear
+REACTION_MAX_S = 60.0  # after the end of a fault, until which the daemon may act on it
 READ_AS = ("server", "service", "time", "duration")
 NOT_APPLIED = (
     "A log cannot show how the other servers would have reacted to an isolation.",
@@ -122,6 +123,7 @@ def document_of(
         "remedies": [{"text": own.remedy, "lines": list(own.lines_to_add)} for own in lines.formats if own.remedy],
     }
     replayed = {own["service"] for own in with_reactions(findings)} if only_text else None
+    until_s = _end_of_reactions(past, with_reactions(findings)) if only_text else math.inf
     return {
         "recording": recording,
         "not_applied": list(NOT_APPLIED),
@@ -129,7 +131,7 @@ def document_of(
         "configurations": [
             {
                 "name": name,
-                **replay.finish(past, replayed),
+                **replay.finish(past, replayed, until_s),
                 "unseen": unseen,
                 "no_verdict": no_verdict,
                 "bad_at_end": bad_at_end,
@@ -155,6 +157,14 @@ def read_as(lines: LineCounts, names: Names) -> dict[str, str | None]:
 def reading_text(sources: Mapping[str, str | None]) -> str:
     """The result of `read_as` in words."""
     return ", ".join(f"{name} from {source}" if source else f"no {name}" for name, source in sources.items())
+
+
+def _end_of_reactions(past: LogPast, findings: Sequence[LogFinding]) -> float:
+    """Return the time by which the daemon has reacted to all faults of the servers of these findings."""
+    nodes = past.nodes()
+    servers = {finding["server"] for finding in findings}
+    end_times = (fault.until_s for fault in past.faults if nodes[fault.server] in servers)
+    return max(end_times, default=past.first_s) + REACTION_MAX_S
 
 
 def _advice_on_services(services: Sequence[str], formats: Sequence[Format]) -> Iterator[str]:

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from controller.backtest.logs.present_servers import PresentServers
 from controller.backtest.logs.verdicts import Verdict, Verdicts, key_of
 from metrics.excuses import Excuse
 from metrics.fleet.detector.interval import Symptom
@@ -19,7 +20,7 @@ from metrics.fleet.detector.starts import MISSED_MIN, PAUSE_S
 from metrics.fleet.detector.warm_ups import WARM_UP_S
 from metrics.fleet.requests.faults import Fault
 from metrics.fleet.requests.model import RequestModel
-from metrics.fleet.requests.table import Bools, Indices, Integers, Requests, run_starts
+from metrics.fleet.requests.table import Answer, Bools, Indices, Integers, Requests, answers_of, run_starts
 from metrics.observation import PerNode
 
 INTERVAL_S = 60.0  # a longer one would dilute a short fault
@@ -27,6 +28,7 @@ REQUESTS_MIN = 2000  # of such an interval; a short log has `PARTS` squared inte
 REQUESTS_MAX = 6000  # of such an interval, in the busiest service
 LASTING_INTERVALS = 3.5  # for which a fault must last, so that their length does not delay its proof
 PARTS = 8  # an interval in which a fault may begin is at most this part of the fault's age
+WAIT_MAX_S = 120.0  # a hang whose requests wait for longer is still found, but not to the second
 
 
 class _Judged(NamedTuple):
@@ -44,12 +46,13 @@ class PacedModel:
     """Judges the batches of one pass over a log, and appends what it finds to `verdicts`.
 
     Attributes:
-        model: the daemon's.
+        model: the daemon's. It has its own positions for the servers; all results have the log's numbers.
         warm_up_s, slower_by_ms: these settings of each server; set them before `add`.
     """
 
     def __init__(self, verdicts: list[Verdict]) -> None:
         self.model = RequestModel()
+        self._servers = PresentServers()
         self._verdicts = Verdicts(verdicts)
         self.warm_up_s: PerNode = WARM_UP_S
         self.slower_by_ms: PerNode = 0.0
@@ -65,15 +68,39 @@ class PacedModel:
         Returns the faults that have ended, and whether each request was clearly slow.
         """
         self._first_s = min(self._first_s, math.floor(requests.at_s[0]))
-        self._follow(service_of)
+        has_requests = np.bincount(requests.server, minlength=len(service_of)) > 0
+        ended = self._drop_departed(has_requests)
+        self._servers.admit(has_requests)
+        self._follow(service_of[self._servers.numbers])
+        requests = self._servers.by_position(requests)
         self._judged, self._earlier = [], None
-        for edges in _intervals(requests, service_of):
+        for edges in _intervals(requests, self.model.group):
             self._judge(requests, edges, is_long=True)
         for judged in self._judged:
             self._verdicts.add(judged.to_s, judged.showing, [*judged.ended, *judged.open_faults])
         self._showing = self._judged[-1].showing
-        ended = [fault for judged in self._judged for fault in judged.ended]
+        ended += [fault for judged in self._judged for fault in judged.ended]
         return ended, np.concatenate([judged.was_slow for judged in self._judged])
+
+    def open_faults(self) -> list[Fault]:
+        """Return the faults that `add` has not returned yet, apart from silences."""
+        return self._servers.by_number(self.model.open_faults())
+
+    def silent(self) -> list[Fault]:
+        """Return the silences that have not ended."""
+        return self._servers.by_number(self.model.silent())
+
+    def _drop_departed(self, has_requests: Bools) -> list[Fault]:
+        """Remove the servers that have long been gone from the model, and return their faults."""
+        model = self.model
+        is_dropped = self._servers.surplus(model, has_requests)
+        if not is_dropped.any():
+            return []
+        ended = self._servers.by_number([fault for fault in model.open_faults() if is_dropped[fault.server]])
+        kept = np.flatnonzero(~is_dropped)
+        model.rearrange(kept, model.group[kept])
+        self._servers.numbers = self._servers.numbers[kept]
+        return ended
 
     def _follow(self, service_of: Integers) -> None:
         """Make room for the servers that the log has named since the last batch."""
@@ -87,17 +114,30 @@ class PacedModel:
     def _judge(self, requests: Requests, edges: Indices, *, is_long: bool = False) -> None:
         """Judge an interval. If a fault may begin in it, or an excuse ends, judge it again in parts."""
         before = self.model.copy() if edges[2:].size else None
+        if before is None and not is_long:
+            self._judged.append(self._take_in(requests[edges[0] : edges[-1]], edges)[0])
+            self._earlier = None
+            return
         is_known = _known_symptoms(self.model)
         judged, seconds = self._take_in(requests[edges[0] : edges[-1]], edges)
-        has_burst = is_long and self._has_burst(is_known)
-        may_begin = before is not None and (has_burst or _may_have_new_fault(before, self.model, seconds))
-        if before is None or not (may_begin or self._has_lost_excuse(judged.showing) or self._has_warmed_up(seconds)):
+        signs = self._bursts(is_known) if is_long else np.zeros_like(is_known)
+        if before is not None:
+            signs |= _signs_of_new_faults(before, self.model, is_known, seconds)
+            for server in np.flatnonzero(signs[Symptom.SILENT]).tolist():
+                signs[Symptom.SILENT, server] = _may_hang(self.model, server, requests[edges[-1] :])
+        has_changed = before is not None and (self._has_lost_excuse(judged.showing) or self._has_warmed_up(seconds))
+        if before is None or not (has_changed or signs.any()):
             self._judged.append(judged)
             self._earlier = before
             return
-        parts, earlier = _parts(edges), self._earlier
-        if may_begin and earlier is not None and before.at_s - earlier.at_s > seconds / 2.0:  # it may have begun there
-            parts, before = _parts(self._judged.pop().edges) + parts, earlier
+        parts = _parts(edges, None if has_changed else _rows_with(signs, requests, edges))
+        earlier = self._earlier
+        if earlier is not None and before.at_s - earlier.at_s > seconds / 2.0:
+            earlier_edges = self._judged[-1].edges
+            if rows := _rows_with(signs, requests, earlier_edges):  # it may have begun there
+                self._judged.pop()
+                parts = _parts(earlier_edges, rows) + parts
+                before = earlier
         self.model, self._earlier = before, None
         for part in parts:
             self._judge(requests, part)
@@ -113,7 +153,7 @@ class PacedModel:
             ended = model.add(from_s, first_s, requests[:0])
             from_s = first_s
         was_unknown = model.latest.count == 0
-        ended += model.add(from_s, to_s, requests, self.slower_by_ms)
+        ended += model.add(from_s, to_s, requests, self._servers.setting(self.slower_by_ms))
         self._note_members(was_unknown)
         is_warming_up = model.detector.warm_ups.is_warming_up
         showing = [
@@ -122,7 +162,9 @@ class PacedModel:
             else fault
             for fault in model.faults()
         ]
-        return _Judged(edges, to_s, ended, model.open_faults(), showing, model.was_slow), to_s - from_s
+        by_number = self._servers.by_number
+        judged = _Judged(edges, to_s, by_number(ended), self.open_faults(), by_number(showing), model.was_slow)
+        return judged, to_s - from_s
 
     def _note_members(self, was_unknown: Bools) -> None:
         """Tell the detector what the daemon learns from the balancer: which servers have come and gone."""
@@ -136,7 +178,7 @@ class PacedModel:
         model.detector.expect_alike(was_unknown & has_started)
         model.detector.is_absent = is_unknown | is_replaced
         up_s = np.minimum(up_s, model.at_s - self._first_s)  # the daemon counts from its own start too
-        model.detector.note_starts(up_s, self.warm_up_s, ~is_unknown & ~is_paused)
+        model.detector.note_starts(up_s, self._servers.setting(self.warm_up_s), ~is_unknown & ~is_paused)
 
     def _has_lost_excuse(self, showing: list[Fault]) -> bool:
         """Whether one of these faults had an excuse before the latest interval, and has none now."""
@@ -150,11 +192,15 @@ class PacedModel:
         is_over = detector.is_showing() & (detector.latest_nats < -SIGN_NATS)
         return seconds > PARTS and bool((is_over & detector.warm_ups.may_be_cold).any())
 
-    def _has_burst(self, is_known: Bools) -> bool:
-        """Whether a server has begun to stand out. Its fault may be too short to show in a whole long interval."""
-        symptoms, servers = np.nonzero(self.model.detector.stands_out & ~is_known)
-        stood_out, self._stood_out = self._stood_out, set(zip(symptoms.tolist(), servers.tolist(), strict=True))
-        return not self._stood_out <= stood_out
+    def _bursts(self, is_known: Bools) -> Bools:
+        """Return the symptoms that have begun to stand out. A fault may be too short to show in a long interval."""
+        is_burst = self.model.detector.stands_out & ~is_known
+        stood_out, self._stood_out = self._stood_out, set()
+        for symptom, server in np.argwhere(is_burst).tolist():
+            key = (symptom, self._servers.numbers.item(server))
+            self._stood_out.add(key)
+            is_burst[symptom, server] = key not in stood_out
+        return is_burst
 
 
 def _intervals(requests: Requests, service_of: Integers) -> Iterator[Indices]:
@@ -172,8 +218,12 @@ def _intervals(requests: Requests, service_of: Integers) -> Iterator[Indices]:
         edges = edges[end:]
 
 
-def _parts(edges: Indices) -> list[Indices]:
-    bounds = np.unique(np.linspace(0, len(edges) - 1, PARTS + 1).astype(np.intp)).tolist()
+def _parts(edges: Indices, rows: range | None = None) -> list[Indices]:
+    """Divide an interval. If only some `rows` matter, the seconds before them are one part, as are those after them."""
+    seconds = len(edges) - 1
+    start = int(edges.searchsorted(rows.start, "right")) - 1 if rows else 0
+    end = int(edges.searchsorted(rows.stop)) if rows else seconds
+    bounds = sorted({0, seconds, *(start + part * (end - start) // PARTS for part in range(PARTS + 1))})
     return [edges[first : last + 1] for first, last in pairwise(bounds)]
 
 
@@ -187,13 +237,32 @@ def _known_symptoms(model: RequestModel) -> Bools:
     return is_known
 
 
-def _may_have_new_fault(before: RequestModel, after: RequestModel, seconds: float) -> bool:
-    """Whether the latest interval of so many seconds speaks clearly for a young fault, or ends in a silence."""
+def _signs_of_new_faults(before: RequestModel, after: RequestModel, is_known: Bools, seconds: float) -> Bools:
+    """bool[len(Symptom), N], the young faults that the latest interval speaks clearly for, and silences at its end."""
     detector = after.detector
-    is_known = _known_symptoms(before)[detector.hypotheses.symptom]
+    is_known = is_known[detector.hypotheses.symptom]
     is_new = ((detector.latest_nats > SIGN_NATS) | detector.is_proven) & ~before.detector.is_proven & ~is_known
     is_young = detector.scores.age_s[AGAINST_PEERS] < PARTS * seconds
     # A fault that must last for many such intervals needs no shorter ones.
-    if (is_new & is_young & (detector.hypotheses.lasts_s < LASTING_INTERVALS * seconds)).any():
+    rows, servers = np.nonzero(is_new & is_young & (detector.hypotheses.lasts_s < LASTING_INTERVALS * seconds))
+    signs = np.zeros((len(Symptom), len(after.group)), np.bool_)
+    signs[detector.hypotheses.symptom[rows], servers] = True
+    signs[Symptom.SILENT] |= after.latest.overdue(after.at_s, after.latest.last_s > before.at_s, after.group)
+    return signs
+
+
+def _may_hang(model: RequestModel, server: int, later: Requests) -> bool:
+    """Whether a server's silence may be a hang. It has left if the `later` requests go on without it for long."""
+    if not len(later) or (later.server == server).any():
         return True
-    return bool(after.latest.overdue(after.at_s, after.latest.last_s > before.at_s, after.group).any())
+    return bool(later.at_s[-1] - model.latest.last_s[server] < WAIT_MAX_S)
+
+
+def _rows_with(signs: Bools, requests: Requests, edges: Indices) -> range:
+    """Return the rows of an interval from the first bad answer of a server with a sign until their last request."""
+    first, end = edges[[0, -1]].tolist()
+    if signs[Symptom.LATE :].any():  # no status shows slowness or silence
+        return range(first, end)
+    rows = first + np.flatnonzero(signs.any(axis=0)[requests.server[first:end]])
+    bad_rows = rows[answers_of(requests.status[rows]) >= Answer.REDIRECT]
+    return range(bad_rows[0], rows[-1] + 1) if bad_rows.size else range(0)

@@ -81,7 +81,7 @@ class _Reader:
         self._end_pass()
         past.faults = [self._merged(own, own) for own in _overlapping(past.faults)]
         past.faults.sort(key=lambda fault: fault.since_s)
-        silences = self._paced.model.silent()
+        silences = self._paced.silent()
         past.silent = [own.server for own in silences if past.servers.last_s[own.server] <= own.since_s]
         return past
 
@@ -102,7 +102,7 @@ class _Reader:
         return results[0]
 
     def _end_pass(self) -> None:
-        faults, self._ended = [*self._ended, *self._paced.model.open_faults()], []
+        faults, self._ended = [*self._ended, *self._paced.open_faults()], []
         # A server has no fault because its peers have become quicker.
         for group in _overlapping(fault for fault in faults if fault.excuse is not Excuse.OVERTAKEN):
             kind = min(group, key=lambda own: own.proven_s).kind  # each kind counts other requests as bad
@@ -152,7 +152,7 @@ class _Reader:
         ended, was_slow = self._add_to_models(Requests(*columns, tries.resolution_ms()))  # type: ignore[arg-type]  # float32
         self._judged_s = float(tries.at_s[-1])
         self._ended += ended
-        faults = [*ended, *self._paced.model.open_faults()]
+        faults = [*ended, *self._paced.open_faults()]
         self._add_durations(faults, tries)
         for fault in faults:
             key = fault.server, fault.kind, fault.since_s

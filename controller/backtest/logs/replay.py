@@ -54,8 +54,8 @@ class LogReplay:
                 until_s = math.floor(requests.end_s[len(requests) // 2])
                 self._daemon(past, service, requests, verdicts).run(until_s, verdicts, is_last=False)
 
-    def finish(self, past: LogPast, services: Container[str] | None = None) -> Decided:
-        """Govern some services or all until the end of the log; returns the JSON values of every backtest."""
+    def finish(self, past: LogPast, services: Container[str] | None = None, until_s: float = math.inf) -> Decided:
+        """Govern some services or all, at most until the end of the log; returns the JSON values of every backtest."""
         nodes = past.nodes()
         outcomes = []
         for service, verdicts in self._by_service(past).items():
@@ -65,7 +65,7 @@ class LogReplay:
             if not len(requests) and service not in self._daemons:
                 continue
             daemon = self._daemon(past, service, requests, verdicts)
-            daemon.run(math.floor(past.last_s) + 1, verdicts, is_last=True)
+            daemon.run(math.floor(min(until_s, past.last_s)) + 1, verdicts, is_last=True)
             servers = zip(past.names.servers, nodes, strict=True)
             names = {server.name: node for server, node in servers if server.service == service}
             outcome = _renamed(daemon.outcome(), names)

@@ -168,6 +168,12 @@ class Detector(PerServerArrays):
         """bool[H, N], the proven faults that the latest intervals have not clearly spoken against."""
         return np.asarray(self.is_proven & (self.scores.nats[AGAINST_PEERS] > SHOWING_NATS))
 
+    def has_left(self) -> Bools:
+        """bool[N], the servers of a recording that were replaced, and need no further proof of their silence."""
+        if not has_any(self.is_absent):
+            return self.is_absent
+        return np.asarray(self.is_absent & self.is_proven.take(self._rows.by_silence, axis=0).any(axis=0))
+
     def looks_slow_again(self) -> Bools:
         """bool[N], the servers with a sign of slowness that the latest interval has added to. That fails probation."""
         has_sign = (self.scores.nats[AGAINST_OWN_PAST] >= SIGN_NATS) & (self.latest_nats > 0.0)
@@ -194,6 +200,8 @@ class Detector(PerServerArrays):
 
         This is never `WARMING_UP`: `peers.py` leaves out the slowness of a warm-up, by the result of `note_starts`.
         """
+        if symptom <= Symptom.REFUSED:  # errors have no excuse
+            return None
         hypotheses = self.hypotheses.symptom == symptom
         if symptom.is_rejection and self._is_shared(server, hypotheses):
             return Excuse.SHARED
@@ -211,7 +219,7 @@ class Detector(PerServerArrays):
         return bool(2 * np.count_nonzero(has_sign) > len(has_sign))
 
     def _excuse_of_change(self, server: int, symptom: Symptom) -> Excuse | None:
-        """Why a server that has become worse may have no fault. Errors have no excuse."""
+        """Why a server that has become worse may have no fault."""
         if symptom.is_slowness and self._is_cold(server):
             return Excuse.COLD_CACHE
         if not self.has_own_clients[server]:
@@ -220,7 +228,7 @@ class Detector(PerServerArrays):
             hits_all = self.is_mostly_slow[server]
         else:
             largest = self.hypotheses.is_largest & (self.hypotheses.symptom == symptom)
-            hits_all = symptom in (Symptom.ERRORS, Symptom.REFUSED) or self.is_showing()[largest, server].any()
+            hits_all = self.is_showing()[largest, server].any()
         return None if hits_all else Excuse.ONE_CLIENT
 
     def _is_cold(self, server: int) -> bool:
@@ -322,7 +330,7 @@ class Detector(PerServerArrays):
         scores = self.scores
         has_share = self.hypotheses.symptom < Symptom.SLOW
         tested = attempts & has_share[:, None]
-        if tested.any():
+        if has_any(tested):
             requests = scores.requests[tested]
             bad = scores.bad[tested]
             explained = scores.explained[tested]

@@ -13,6 +13,7 @@ from metrics.fleet.detector.hypotheses import Hypotheses
 from metrics.fleet.detector.server_state import PerServerArrays
 from metrics.fleet.model import accumulated
 from metrics.observation import Bools, Floats
+from metrics.small_arrays import has_any
 
 # Each hypothesis has two tests. These are their indices on the first axis of the scores and of the evidence.
 AGAINST_PEERS = 0  # the server is worse than its peers
@@ -103,12 +104,12 @@ class Scores(PerServerArrays):
         np.copyto(self.needed_s, evidence.backlog_s, where=~goes_on)
         np.maximum(self.needed_s, evidence.busy_period_s, out=self.needed_s)
 
-        if evidence.counts_twice.any():
+        if has_any(evidence.counts_twice):
             self._count_twice(evidence.counts_twice & rises, steps, evidence.seconds)
-        if (is_over := self.is_proven & (self.nats <= SIGN_NATS)).any():
+        if has_any(is_over := self.is_proven & (self.nats <= SIGN_NATS)):
             self._end(is_over, evidence.nats)
         is_due: Bools = rises & (self.nats >= PROOF_NATS) & ~self.is_proven
-        if is_due.any():
+        if has_any(is_due):
             is_due &= self.shown_s >= np.maximum(self._hypotheses.lasts_s, self.needed_s)
         return is_due
 

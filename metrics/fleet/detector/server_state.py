@@ -1,6 +1,5 @@
 """Keeps arrays that have an entry for each server, and adds them up by server or over peers."""
 
-import copy
 from functools import lru_cache
 from typing import Self
 
@@ -18,8 +17,8 @@ class PerServerArrays:
 
     def copy(self) -> Self:
         """A copy with arrays and parts of its own; `copy.deepcopy` takes ten times as long."""
-        other = copy.copy(self)
-        vars(other).update({name: own.copy() for name, own in vars(self).items() if hasattr(own, "copy")})
+        other = object.__new__(type(self))
+        other.__dict__ = {name: part.copy() if hasattr(part, "copy") else part for name, part in vars(self).items()}
         return other
 
     def resize(self, servers: int) -> None:

@@ -1,7 +1,5 @@
 """Finds the bad requests that a single client may have caused, so that no client decides what happens to a server."""
 
-from collections import Counter
-
 import numpy as np
 
 from metrics.fleet.detector.common_failures import FAILED_MIN, FAILED_SHARE, fails_everywhere
@@ -19,7 +17,7 @@ from metrics.fleet.requests.table import (
     shifted,
     stable_order,
 )
-from metrics.small_arrays import has_all
+from metrics.small_arrays import has_all, indices_of
 
 PROXY_SHARE = 0.25  # of the peers' requests, from which a client stands for many, like a proxy or a load test
 PROXY_SAMPLE = 16  # requests of each peer that show this
@@ -37,7 +35,9 @@ class RepeatedClients(PerServerArrays):
         `symptom` is negative for a good request. The requests are in the order of time, and already in `latest`.
         """
         is_repeated = np.zeros(len(requests), np.bool_)
-        rows = np.flatnonzero(symptom >= 0)
+        rows = indices_of(symptom >= 0)
+        if not rows.size:
+            return is_repeated
         key = requests.server[rows].astype(np.intp) * len(Symptom) + symptom[rows]
         order = stable_order(key)
         rows = rows[order]
@@ -54,7 +54,7 @@ class RepeatedClients(PerServerArrays):
         for bits in (-1, NETWORK_BITS):
             sender = client & bits
             is_same = ((sender == previous & bits) | (sender == earlier & bits)) & (sender != UNKNOWN_CLIENT)
-            if (same := np.flatnonzero(is_same)).size:
+            if (same := indices_of(is_same)).size:
                 runs = run_starts(sender[same], server[same])  # behind a proxy, a server has a single run
                 is_proxy = _is_proxy(sender[same[runs]], server[same[runs]], group, latest, bits)
                 if not has_all(is_proxy):
@@ -72,25 +72,24 @@ def common_failures(requests: Requests, failed: Indices, group: Indices, latest:
     may_be_common = (np.bincount(group, failures) >= FAILED_MIN) & (np.bincount(group, failures > 0) > 1)
     is_common = np.zeros(len(failed), np.bool_)
     for number in set(failed_group[may_be_common[failed_group]].tolist()):
-        servers = np.flatnonzero(group == number)
+        servers = indices_of(group == number)
         is_filled = latest.is_filled().take(servers, axis=1)
         server = np.broadcast_to(np.arange(len(servers)), is_filled.shape)[is_filled]
         clients = latest.client.take(servers, axis=1)[is_filled]
         are_failures = has_failed.take(servers, axis=1)[is_filled]
         for bits in (-1, NETWORK_BITS):
-            for sender in _failing_senders(clients & bits, server, are_failures):
-                is_common |= (failed_group == number) & (requests.client[failed] & bits == sender)
+            senders = requests.client[failed] & bits
+            for sender in _failing_senders(clients & bits, server, are_failures, senders):
+                is_common |= (failed_group == number) & (senders == sender)
     return failed[is_common]
 
 
-def _failing_senders(sender: Integers, server: Indices, has_failed: Bools) -> list[int]:
-    """Return the senders that fail at all servers, by a sample of the requests of one group."""
-    candidates = [
-        candidate
-        for candidate, failures in Counter(sender[has_failed].tolist()).items()
-        if failures >= FAILED_MIN and failures >= FAILED_SHARE * np.count_nonzero(sender == candidate)
-    ]
-    if not candidates:
+def _failing_senders(sender: Integers, server: Indices, has_failed: Bools, wanted: Integers) -> list[int]:
+    """Return the senders that fail at all servers, by a sample of one group; none if no `wanted` one can."""
+    failures = _occurrences(wanted, sender[has_failed])
+    is_frequent = failures >= FAILED_MIN
+    candidates = dict(zip(wanted[is_frequent].tolist(), failures[is_frequent].tolist(), strict=True))
+    if all(count < FAILED_SHARE * np.count_nonzero(sender == candidate) for candidate, count in candidates.items()):
         return []
     senders, cause = np.unique(sender, return_inverse=True)
     servers = int(server.max()) + 1
@@ -102,7 +101,7 @@ def _failing_senders(sender: Integers, server: Indices, has_failed: Bools) -> li
 
 def _is_proxy(sender: Integers, server: Integers, group: Indices, latest: LatestRequests, bits: int) -> Bools:
     """Whether each sender has sent much of what the peers of its server got; one try may be of the same request."""
-    peers = np.flatnonzero(np.bincount(group[server], minlength=group.max() + 1)[group])
+    peers = indices_of(np.bincount(group[server], minlength=group.max() + 1)[group])
     sample = latest.client[:PROXY_SAMPLE]
     sizes = np.minimum(latest.count, PROXY_SAMPLE)
     salt = group.astype(np.int64) * 0x1E3779B97F4A7C15  # it overflows, and mixes the bits

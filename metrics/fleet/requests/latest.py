@@ -10,7 +10,7 @@ from metrics.fleet.detector.server_state import PerServerArrays
 from metrics.fleet.requests.faults import ALL_ROUTES, KINDS, Fault, FaultKind
 from metrics.fleet.requests.table import Bools, ByServer, Indices, Integers, Requests
 from metrics.observation import Floats
-from metrics.small_arrays import has_any
+from metrics.small_arrays import has_any, indices_of
 
 KEPT = 64  # requests of each server
 KNOWN_REQUESTS = 32  # of a server, which show how often it gets one
@@ -38,7 +38,7 @@ class LatestRequests(PerServerArrays):
     def add(self, requests: Requests, by_server: ByServer, symptoms: Integers) -> None:
         """Take in requests, the oldest first. `symptoms` has a bit for each `Symptom` of a request."""
         later = by_server.ends[by_server.server] - np.arange(1, len(requests) + 1)  # requests of the same server
-        kept = np.flatnonzero(later < KEPT)
+        kept = indices_of(later < KEPT)
         rows = by_server.order[kept]
         server = by_server.server[kept]
         self.count = self.count + by_server.counts
@@ -54,17 +54,19 @@ class LatestRequests(PerServerArrays):
     def overdue(self, at_s: float, servers: Bools, group: Indices) -> Bools:
         """Which of these servers have not answered for much longer than ever lately, bool[N]."""
         is_overdue = servers & (self.count > KNOWN_REQUESTS) & (at_s - self.last_s >= 1.0)
-        if has_any(is_overdue):  # the mean pause rules out most servers, and needs no sorting
-            oldest_s = self._at_s[np.maximum(self.count, KEPT) % KEPT, np.arange(len(group))]
-            is_overdue &= at_s - self.last_s > OVERDUE_TIMES * (self.last_s - oldest_s) / KEPT
-        if not (silent := np.flatnonzero(is_overdue)).size:
+        if not has_any(is_overdue):
+            return is_overdue
+        # The mean pause rules out most servers, and needs no sorting.
+        oldest_s = self._at_s[np.maximum(self.count, KEPT) % KEPT, np.arange(len(group))]
+        is_overdue &= at_s - self.last_s > OVERDUE_TIMES * (self.last_s - oldest_s) / KEPT
+        if not (silent := indices_of(is_overdue)).size:
             return is_overdue
         times_s = np.sort(
             np.where(np.arange(KEPT)[:, None] < self.count[silent], self._at_s[:, silent], np.nan), axis=0
         )
         longest_s = np.fmax.reduce(np.concatenate([times_s[1:] - times_s[:-1], self._took_ms[:, silent] / 1000.0]))
         is_overdue[silent] = at_s - self.last_s[silent] > OVERDUE_TIMES * longest_s
-        for server in np.flatnonzero(is_overdue).tolist():
+        for server in indices_of(is_overdue).tolist():
             # A few clients that stay with one server may just have left.
             if len(clients := np.unique(self.client[: self.count[server], server])) < CLIENTS_MIN:
                 is_later = (group == group[server]) & (self._at_s > self.last_s[server])
@@ -73,7 +75,7 @@ class LatestRequests(PerServerArrays):
 
     def described(self, server: int, symptom: Symptom, since_s: float, group: Indices) -> Fault:
         """A fault that shows in the latest requests of a server, compared with those of its peers in that time."""
-        members = np.flatnonzero(group == group[server])
+        members = indices_of(group == group[server])
         symptoms = self._symptoms[:, members]
         routes = self._route[:, members]
         durations_ms = self._took_ms[:, members]

@@ -20,7 +20,7 @@ from metrics.fleet.requests.latest import LatestRequests
 from metrics.fleet.requests.pauses import Pauses
 from metrics.fleet.requests.table import NO_ANSWER, Answer, Bools, ByServer, Indices, Integers, Requests, answers_of
 from metrics.observation import Floats, PerNode
-from metrics.small_arrays import has_any
+from metrics.small_arrays import has_any, indices_of
 
 CLEARLY_SLOW_TIMES = 2.5  # the peers' usual duration, which few of their own requests exceed
 REFUSED_MS = 1000.0  # a try that fails sooner without an answer found no process
@@ -125,10 +125,10 @@ class RequestModel:
         # A client's very long requests must not hide among the many that are a little slow.
         by_peers = np.where(took_ms > LATE_TIMES * peers_ms, np.int8(Symptom.LATE), symptom)
         is_repeated = self._clients.among(requests, by_peers, self.group, self.latest)
-        failed = np.flatnonzero((symptom > _GOOD) & (symptom < FAILURES.stop))
+        failed = indices_of((symptom > _GOOD) & (symptom < FAILURES.stop))
         common = common_failures(requests, failed, self.group, self.latest)
         is_repeated[common] = True
-        self.repeated = np.flatnonzero(is_repeated)
+        self.repeated = indices_of(is_repeated)
         sums = _sums(pair, symptom, took_ms, len(server))
 
         def without(rows: Indices) -> Floats:
@@ -138,6 +138,7 @@ class RequestModel:
         self.pauses.note_refusals(to_s, requests, by_server, (symptom == Symptom.REFUSED) & ~is_repeated)
         weights = np.where(self.latest.count > 0, weights, 0.0)
         is_stuck = (took_ms > STUCK_TIMES * usual_ms) & ~is_repeated
+        may_hang = (by_server.counts == 0) & (weights > 0.0) & ~self.detector.has_left()
         scores_before = self.detector.scores.nats[AGAINST_PEERS].copy()
         self.detector.add(
             Interval(
@@ -151,7 +152,7 @@ class RequestModel:
                 unit_s=0.001,
                 tolerated=tolerated_ms,
                 weights=weights,
-                is_overdue=self.latest.overdue(to_s, (by_server.counts == 0) & (weights > 0.0), self.group),
+                is_overdue=self.latest.overdue(to_s, may_hang, self.group),
                 stuck=np.bincount(requests.server[is_stuck], minlength=len(self.group)).astype(np.float64),
                 stops=stops,
             )
@@ -177,7 +178,8 @@ class RequestModel:
 
     def silent(self) -> list[Fault]:
         """The servers that answer nothing while their peers go on: they hang, or get no requests any more."""
-        return [own.fault for own in self._open.values() if own.fault.kind is FaultKind.SILENT]
+        silences = (own.fault for own in self._open.values() if own.fault.kind is FaultKind.SILENT)
+        return [replace(fault, until_s=self.at_s) for fault in silences]
 
     def attempt(self, server: int, hypothesis: int) -> Fault:
         """The fault that the current attempt of the hypothesis at this index shows, as if it were proven now."""
@@ -213,11 +215,14 @@ class RequestModel:
         ended = list[Fault]()
         if not self._open and not has_any(detector.is_proven):
             return ended
-        proven = {
-            (server, Symptom(detector.hypotheses.symptom[row])): row
-            for row, server in np.argwhere(detector.is_proven).tolist()[::-1]  # the largest of a symptom counts
-        }
-        for key in [*self._open, *sorted(proven.keys() - self._open.keys())]:
+        rows, servers = (indices[::-1] for indices in detector.is_proven.nonzero())  # the largest of a symptom counts
+        keys = zip(servers.tolist(), detector.hypotheses.symptom[rows].tolist(), strict=True)
+        proven = dict(zip(keys, rows.tolist(), strict=True))
+        counts = by_server.counts.tolist()
+        # Without a request, a fault that stays proven can only lose its excuse. Departed servers leave many of these.
+        due = [key for key, state in self._open.items() if counts[key[0]] or key not in proven or state.fault.excuse]
+        due += [(server, Symptom(symptom)) for server, symptom in sorted(proven.keys() - self._open.keys())]
+        for key in due:
             server, symptom = key
             own = by_server.rows(server)
             if key not in self._open:
@@ -250,7 +255,7 @@ def _pairs(requests: Requests) -> tuple[Indices, Indices, Indices]:
     keys = requests.server.astype(np.intp) * routes + (requests.route - NO_ROUTE)
     if keys.max(initial=0) < _PAIRS_PER_REQUEST_MAX * len(keys):
         table = np.bincount(keys)
-        pairs = np.flatnonzero(table > 0)
+        pairs = indices_of(table > 0)
         table[pairs] = np.arange(len(pairs))
         pair = table[keys]
     else:

@@ -7,7 +7,7 @@ from metrics.fleet.detector.starts import PAUSE_S, Starts
 from metrics.fleet.detector.stops import STOP_MIN_S, WAITING_MIN
 from metrics.fleet.requests.table import NETWORK_BITS, Bools, ByServer, Indices, Integers, Requests, shifted
 from metrics.observation import Floats
-from metrics.small_arrays import has_any
+from metrics.small_arrays import has_any, indices_of
 
 BRIEF = 0.25  # of a stop: the most that the answer before it took, and the least that a request waited in it
 RELEASE = 0.5  # of a stop, within which its waiting requests are answered afterwards
@@ -33,7 +33,7 @@ class Pauses(PerServerArrays):
 
         `is_late` has the requests that took far longer than usual, and that no single client explains.
         """
-        answering = np.flatnonzero(by_server.counts)
+        answering = indices_of(by_server.counts)
         last = by_server.ends[answering] - 1
         first = last + 1 - by_server.counts[answering]
         at_s = requests.at_s[by_server.order]
@@ -43,7 +43,7 @@ class Pauses(PerServerArrays):
         is_sudden = shifted(took_s, first, self._last_took_s[answering]) < BRIEF * gap_s
         waited_long = is_late & (requests.took_ms > 1000.0 * BRIEF * STOP_MIN_S)
         may_have_stopped = np.bincount(requests.server[waited_long], minlength=len(group)) >= WAITING_MIN
-        places = np.flatnonzero((gap_s > STOP_MIN_S) & is_sudden)
+        places = indices_of((gap_s > STOP_MIN_S) & is_sudden)
         places = places[may_have_stopped[by_server.server[places]]]
         places = places[at_s.take(places + WAITING_MIN - 1, mode="clip") - at_s[places] <= RELEASE * gap_s[places]]
         stops = []
@@ -56,7 +56,7 @@ class Pauses(PerServerArrays):
                 stops.append((server, float(gap_s[place])))
 
         # The time for which a request has waited is a hang, and no pause.
-        places = np.flatnonzero(gap_s - took_s >= PAUSE_S)
+        places = indices_of(gap_s - took_s >= PAUSE_S)
         restarts = self._restarts(from_s, requests, by_server.order[places], gap_s[places], group)
         self.starts.count(to_s - from_s, by_server.counts.astype(np.float64), group)
         if restarts.size:
@@ -75,7 +75,7 @@ class Pauses(PerServerArrays):
             return
         longest = np.zeros(len(earlier))
         s_ago = np.zeros(len(earlier))
-        for server in np.flatnonzero(np.bincount(requests.server[is_refused])).tolist():
+        for server in indices_of(np.bincount(requests.server[is_refused])).tolist():
             rows = by_server.rows(server)
             numbers = np.arange(1, len(rows) + 1)
             in_a_row = numbers - np.maximum.accumulate(np.where(is_refused[rows], -earlier[server], numbers))
@@ -104,7 +104,7 @@ class Pauses(PerServerArrays):
         servers = requests.server[rows].astype(np.intp)
         until_s = requests.at_s[rows]
         missed = self.starts.missed[servers] * (until_s - gap_s <= from_s)
-        for gap in np.flatnonzero(self.starts.is_long(servers, gap_s, np.inf)).tolist():
+        for gap in indices_of(self.starts.is_long(servers, gap_s, np.inf)).tolist():
             missed[gap] += self._missed(requests, servers[gap], until_s[gap] - gap_s[gap], until_s[gap], group)
         return rows[self.starts.is_long(servers, gap_s, missed)]
 

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, fields, replace
+from dataclasses import dataclass, replace
 from enum import IntEnum
 from typing import Any, NamedTuple, Self
 
@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 
 from metrics.fleet.detector.interval import NO_ROUTE as NO_ROUTE  # noqa: PLC0414 - a value of `Requests.route`
 from metrics.observation import Floats
-from metrics.small_arrays import has_all
+from metrics.small_arrays import has_all, indices_of
 
 Integers = NDArray[np.integer[Any]]
 Indices = NDArray[np.intp]
@@ -80,7 +80,7 @@ class Columns:
         return replace(self, **columns)
 
     def _columns(self) -> dict[str, NDArray[Any]]:
-        values = ((field.name, getattr(self, field.name)) for field in fields(self))
+        values = ((name, getattr(self, name)) for name in self.__dataclass_fields__)
         return {name: value for name, value in values if isinstance(value, np.ndarray)}
 
 
@@ -160,4 +160,4 @@ def run_starts(*columns: NDArray[Any]) -> Indices:
     is_first[:1] = True
     for column in columns:
         is_first[1:] |= column[1:] != column[:-1]
-    return np.flatnonzero(is_first)
+    return indices_of(is_first)
