@@ -4,12 +4,13 @@ With a few servers, the time goes into numpy's handling of arguments, not into a
 measures a tick. Code that runs rarely should use numpy's own functions.
 """
 
-from typing import Any
+from typing import Any, TypeVar
 
 import numpy as np
 from numpy.typing import NDArray
 
 _Floats = NDArray[np.float64]
+_AnyFloat = TypeVar("_AnyFloat", bound=np.floating[Any])
 
 
 def has_any(values: NDArray[Any] | np.bool_) -> bool:
@@ -27,11 +28,11 @@ def indices_of(values: NDArray[Any]) -> NDArray[np.intp]:
     return values.nonzero()[0]
 
 
-def clipped(values: _Floats, lowest: _Floats | float, highest: _Floats | float) -> _Floats:
+def clipped(values: _Floats | float, lowest: _Floats | float, highest: _Floats | float) -> _Floats:
     """Return `np.clip(values, lowest, highest)`."""
     return np.minimum(np.maximum(values, lowest), highest)
 
 
-def nan_as_zero(values: _Floats) -> _Floats:
+def nan_as_zero(values: NDArray[_AnyFloat]) -> NDArray[_AnyFloat]:
     """Return `np.nan_to_num(values)`."""
     return values.copy() if has_all(np.isfinite(values)) else np.nan_to_num(values)

@@ -263,6 +263,6 @@ def _rows_with(signs: Bools, requests: Requests, edges: Indices) -> range:
     first, end = edges[[0, -1]].tolist()
     if signs[Symptom.LATE :].any():  # no status shows slowness or silence
         return range(first, end)
-    rows = first + np.flatnonzero(signs.any(axis=0)[requests.server[first:end]])
+    rows = first + np.flatnonzero(np.isin(requests.server[first:end], signs.nonzero()[1]))
     bad_rows = rows[answers_of(requests.status[rows]) >= Answer.REDIRECT]
     return range(bad_rows[0], rows[-1] + 1) if bad_rows.size else range(0)

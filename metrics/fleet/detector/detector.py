@@ -360,7 +360,7 @@ class Detector(PerServerArrays):
         was_alike[Symptom.SLOW] = self._durations.was_alike
         # A server that has never been like its peers must learn its difference, so only a change stops it.
         suspicion_nats = np.where(was_alike[self.hypotheses.symptom], nats[AGAINST_PEERS], nats[AGAINST_OWN_PAST])
-        return suspicion_nats[~self.hypotheses.by_stops]
+        return suspicion_nats.compress(~self.hypotheses.by_stops, axis=0)
 
 
 def _weight_if_below(limit: float, nats: Floats) -> Floats:
