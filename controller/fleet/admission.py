@@ -150,7 +150,10 @@ class Admissions:
         unchanged_s = np.array([member.unchanged_s for member in members], np.float64)
         since_s = np.maximum(np.array([server.since_s for server in servers], np.float64), now_s - unchanged_s)
         let_in_s, recently_ours, addresses = since_s.copy(), ours | self._ours, self._addresses
-        admitted, serving, held, partly = np.repeat([[True], [True], [False], [False]], len(members), axis=1)
+        held = np.zeros(len(members), np.bool_)
+        partly = held.copy()
+        admitted = ~held
+        serving = ~held
         for number, (member, server) in enumerate(zip(members, servers, strict=True)):
             name = member.name
             if server.is_unchanged(member) and name not in recently_ours and addresses.get(name) == member.address:

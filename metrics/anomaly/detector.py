@@ -186,6 +186,8 @@ class Excursions(Persistent):
     def present(self, rows: Floats) -> tuple[Floats, Bools]:
         """Start of each series' excursion in seconds, NaN without one, and whether it is a new level."""
         outside = rows - self.last_row <= GAP_ROWS
+        if not np.count_nonzero(outside):
+            return np.full(len(outside), np.nan), outside
         age = self.last_row - self.first_row + 1.0
         shift = outside & (age >= LASTING_ROWS) & (np.abs(self.side) >= _ONE_SIDED * age)
         since = self.since.copy()
@@ -383,7 +385,7 @@ class StreamingDetector(Persistent):
             self.past.add(at, self.rows[at], x[at])
         # Means begin as plain averages and end as forgetting ones.
         rates = np.maximum(_RATES, 1.0 / np.maximum(self.rows, 1.0))
-        rates[:, ~valid] = 0.0
+        rates *= valid
         views = self._views(t, x, valid, rates)
         unit, error = self._unit(), self.means[1] - self.mean
         deviation = error / unit * valid
@@ -424,7 +426,7 @@ class StreamingDetector(Persistent):
         before = self.means.copy()
         last, longer = before[0], before[2]
         self.means += rates[_MEANS] * (x - before)
-        hour = (t // HOUR_S).astype(np.intp)
+        hour = (t // HOUR_S).astype(np.intp) if t.ndim else int(t.item() // HOUR_S)
         phases = np.array([hour % 24, 24 + hour % 168])
         at = (phases, self._column) if t.ndim else phases  # one hour for all is the usual case, and quick
         usual_by_hour = self.hours[at]
@@ -464,7 +466,8 @@ class StreamingDetector(Persistent):
         excesses = views - self.limit
         step = _LIMIT_STEP * rates[_LIMITS] * self.spread
         (at,) = (excesses > 0.0).ravel().nonzero()
-        at = at[(valid & ~young)[at % valid.size]]
+        if at.size:
+            at = at[(valid & ~young)[at % valid.size]]
         excess = excesses.ravel()[at]
         if at.size:
             series = at % valid.size

@@ -26,7 +26,7 @@ from metrics.fleet.slow_requests import Slowness, slowness
 from metrics.fleet.windows import USUAL_WINDOWS_S, WINDOW_SCRAPES
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import ANSWER_S, Bools, Count, Fleet, Floats, NodeId, Topology
-from metrics.small_arrays import clipped, has_all
+from metrics.small_arrays import clipped, has_all, has_any
 
 HANGING_SHARE = 0.5  # of a server's requests; if more are overdue, they count as failed before they time out
 LATE_SHARE_MAX = 0.02  # of a service's requests; if more are late, it is unknown how many users have left
@@ -157,6 +157,8 @@ class Accounts:
         bad = self._services.bad[self.middle].copy()
         requests = self._services.good[self.middle] + bad
         spots = self._blind_spots
+        if not has_any(spots) and self._counted_s >= self.windows_s[0]:
+            return bad, requests
         is_in_doubt = (spots == BlindSpot.SILENT_SERVER) | (spots == BlindSpot.LATE_ANSWERS)
         for service in np.flatnonzero(is_in_doubt | (self._counted_s < self.windows_s[0])).tolist():
             if (account := self.of_service(service)) and np.isnan(account.share):
@@ -259,6 +261,10 @@ class Accounts:
             return _ServiceCounts(
                 good + gone_good, bad + gone_bad, self._past(servers.bad) + gone_bad, nothing, nothing
             )
+        failures = (users.failed, users.too_late, servers.unanswered, servers.wrong, users.rejected)
+        if not any(has_any(counts) for counts in failures if counts is not None):
+            nothing = np.zeros(users.requests.shape)
+            return _ServiceCounts(np.maximum(users.requests, 0.0), nothing, nothing, nothing, nothing)
         overdue = self._overdue
         hangs = (servers.unanswered > HANGING_SHARE * servers.requests).any(axis=0)
         lost = overdue * (hangs & users.counts_waiting)

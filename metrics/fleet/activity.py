@@ -158,6 +158,8 @@ class ActivityEvidence:
         effect, so the server's slowness counts as soon as it is back. Both arguments are bool[N].
         """
         self._is_drained, self._on_probation = drained, partly & ~drained
+        if not has_any(drained | partly):
+            return
         self._starts.explain_pause(drained)
         self._judge.detector.acquit(drained)
         self._judge.detector.expect_alike(drained | partly)  # a known fault must not become the server's baseline
@@ -226,7 +228,7 @@ class ActivityEvidence:
         that have not ended, so the backlog counts where it is larger.
         """
         window_s, backlog = WINDOWS_S[0], self._open.backlog
-        rates = self._counts.totals([window_s])[0] / window_s
+        rates = self._counts.totals(WINDOWS_S)[0] / window_s
         rates[:, self.evidence_s < 1.0] = np.nan
         is_open = np.maximum(rates[Count.TOOK_MS] / 1000.0, backlog - 1.0)  # a single one is there by chance
         started, ended, errors = rates.take([Count.STARTED, Count.ENDED, Count.ERRORS], axis=0)
@@ -296,8 +298,10 @@ class ActivityEvidence:
         is_troubled = errors + given_up > TROUBLED_SHARE * ended
         self._seen_s += length_s * np.array([is_troubled, ~is_troubled])
         troubled_s, untroubled_s = self._seen_s
+        if not has_any(is_long := took_ms > DOUBT_MS * answered):
+            return np.asarray(answered * has_queued)
         is_usual_known = np.bincount(self._service_of, untroubled_s >= np.minimum(troubled_s, LEARN_S)) > 0.0
-        takes_long = ~is_usual_known[self._service_of] & ~(limit_ms < DOUBT_MS) & (took_ms > DOUBT_MS * answered)
+        takes_long = ~is_usual_known[self._service_of] & ~(limit_ms < DOUBT_MS) & is_long
         return np.asarray(answered * (has_queued | takes_long))
 
     def _judge_reading(self, length_s: float, means: Means, weights: Floats) -> None:
@@ -310,14 +314,17 @@ class ActivityEvidence:
         tolerated_ms = np.where(is_unknown, 1000.0 * WINDOWS_S[-1], np.maximum(self.slower_by_ms, RESOLUTION_MS))
         # If a drained server gets requests after a pause, it has just been readmitted. If its requests never stopped,
         # they come from sticky clients, and are not used as evidence.
-        started = self._counts.totals(WINDOWS_S)[1, Count.STARTED]
-        is_out = self._is_drained & ((started == 0.0) | (started > counts[Count.STARTED]))
-        shares = weights * np.where(self._on_probation | self._is_drained, PROBATION_SHARE, 1.0) * ~is_out
+        is_withheld = self._on_probation | self._is_drained
+        shares = weights
+        if has_any(is_withheld):
+            started = self._counts.totals(WINDOWS_S)[1, Count.STARTED]
+            is_out = self._is_drained & ((started == 0.0) | (started > counts[Count.STARTED]))
+            shares = weights * np.where(is_withheld, PROBATION_SHARE, 1.0) * ~is_out
         slow, measured = (np.bincount(self._service_of, own)[self._service_of] for own in durations.seconds)
         judge.add(length_s, counts, self._open, Timing(means, self._usual, tolerated_ms, 2.0 * slow > measured), shares)
         for server in judge.faults(REJECTED):
             self._rejected_s[server] = self._at_s
-        self._rejected_s[(self._is_drained | self._on_probation) & self._has_rejected()] = self._at_s
+        self._rejected_s[is_withheld & self._has_rejected()] = self._at_s
 
     def _arrange(self, activity: Activity, service_of: NDArray[np.int32], group_of: NDArray[np.int32]) -> None:
         """Rearrange all arrays after servers were added, removed, reordered or moved to another group."""
@@ -342,8 +349,9 @@ class ActivityEvidence:
         self._since_s[is_back] = self._at_s - length_s
         self._since_s[is_new] = self._at_s
         refused = counts[Count.NOT_CONNECTED]
-        self._refused_s[refused > 0.0] = self._at_s
-        self._starts.note_refusals(refused * (counts[Count.ENDED] <= counts[Count.ERRORS]))
+        if has_any(refused):
+            self._refused_s[refused > 0.0] = self._at_s
+            self._starts.note_refusals(refused * (counts[Count.ENDED] <= counts[Count.ERRORS]))
 
     def _usual_answers(self) -> Floats:
         """Estimate the share of each server's answers that are real work, relative to the best server of its service.

@@ -106,7 +106,8 @@ class _FleetLife:
 def _node_counts(fleet: Fleet, topology: Topology, is_judged: Bools, is_bad: Bools) -> dict[str, float]:
     """Number of nodes far worse than their peers, NaN if no node has evidence, and of nodes without evidence."""
     is_bad = is_bad.copy()
-    is_bad[reduced_nodes(fleet, topology)] = False  # like an isolated node, it has been dealt with
+    for node in reduced_nodes(fleet, topology):
+        is_bad[node] = False  # like an isolated node, it has been dealt with
     outliers = np.count_nonzero(is_bad) if has_any(is_judged) else math.nan
     unseen = fleet.servers.active() & ~is_judged
     if has_any(unseen):

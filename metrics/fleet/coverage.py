@@ -24,7 +24,10 @@ class ValidCounts(NamedTuple):
 @lru_cache(maxsize=16)
 def valid_counts(counts: RequestCounts) -> ValidCounts:
     """Check the counts of a signal, once for all that read them in a tick."""
-    is_valid = has_requests(counts.bad, counts.of)
+    if has_any(counts.bad):
+        is_valid = has_requests(counts.bad, counts.of)
+    else:
+        is_valid = (counts.of > 0.0) & np.isfinite(counts.of)
     total = np.where(is_valid, counts.of, 0.0)
     valid = ValidCounts(is_valid, np.minimum(np.fmax(counts.bad, 0.0), total), total)
     for values in valid:

@@ -99,18 +99,21 @@ class GroupFailures:
         valid = valid_counts(counts)
         able = fleet.servers.active() & valid.has_requests[counts.middle]
         bad = valid.bad[counts.middle][able]
-        total = valid.total[counts.middle][able]
         groups, group = len(topology.clusters), topology.cluster_of[able].astype(np.intp)
         sizes = np.bincount(group, minlength=groups)
-        better = _better_half(bad / total, group, sizes) if has_any(bad) else slice(None)  # else all shares are 0
-        bad, total = (np.bincount(group[better], values[better], groups) for values in (bad, total))
-        total, has_data = np.maximum(total, TINY), sizes > 0
-        share = bad / total
+        has_data = sizes > 0
+        share = np.zeros(groups)
+        if has_bad := has_any(bad):
+            total = valid.total[counts.middle][able]
+            better = _better_half(bad / total, group, sizes)
+            bad, total = (np.bincount(group[better], values[better], groups) for values in (bad, total))
+            total = np.maximum(total, TINY)
+            share = bad / total
 
         usual_share, known_s, failing_s = self._pasts[counts.name]
         is_known = known_s >= KNOWN_AFTER_S
         usual, excess = np.where(is_known, usual_share, 0.0), np.zeros(groups)
-        if has_any(share > usual):
+        if has_bad and has_any(share > usual):
             worse_by, bad_min = (
                 group_limits(limit, topology.cluster_of) for limit in (counts.worse_by, fleet.counts.bad_min)
             )
@@ -125,11 +128,15 @@ class GroupFailures:
             limits = (share - usual) / np.where(is_known, worse_by, unusual), nats / chance, bad / bad_min
             excess = np.clip(np.minimum.reduce(limits), 0.0, EXCESS_MAX)
 
-        failing_s = np.where(has_data, np.where(excess > 1.0, failing_s + passed_s, 0.0), failing_s)
-        learning = has_data & ~((excess > 1.0) & (failing_s < USUAL_S))
+        learning = has_data
+        if has_bad or has_any(failing_s):
+            failing_s = np.where(has_data, np.where(excess > 1.0, failing_s + passed_s, 0.0), failing_s)
+            learning = has_data & ~((excess > 1.0) & (failing_s < USUAL_S))
         known_s = np.where(has_data, np.maximum(known_s, 0.0), known_s) + passed_s * learning
-        weight = np.minimum(1.0, passed_s / np.maximum(np.minimum(known_s, USUAL_S), max(passed_s, 1e-9)))
-        learned = usual_share + weight * learning * (share - usual_share)
+        learned = usual_share
+        if has_bad or has_any(usual_share):
+            weight = np.minimum(1.0, passed_s / np.maximum(np.minimum(known_s, USUAL_S), max(passed_s, 1e-9)))
+            learned = usual_share + weight * learning * (share - usual_share)
         self._pasts[counts.name] = _Past(learned, known_s, failing_s)
 
         def text(group: int) -> str:

@@ -146,7 +146,7 @@ def _compare_nodes(fleet: Fleet, topology: Topology) -> ComparedNodes:
 def _compare_groups(fleet: Fleet, group: Indices, eligible: Bools) -> ComparedNodes:
     """Compare the eligible nodes of each group by every signal."""
     counts, has_requests = fleet.counts, coverage.requested(fleet)
-    busy = eligible & has_requests.any(axis=0) if counts.requests else eligible
+    busy = eligible & has_requests.any(axis=0) if counts.requests and counts.gauges else eligible
     comparisons = [_compare_signal(signal, counts, group, eligible) for signal in counts.requests]
     comparisons += [compare_gauge(gauge, group, eligible, busy) for gauge in counts.gauges]
     by_signal = np.array([comparison.excess for comparison in comparisons]).reshape(len(comparisons), len(group))
@@ -155,6 +155,9 @@ def _compare_groups(fleet: Fleet, group: Indices, eligible: Bools) -> ComparedNo
     # A node that lacks evidence can look bad, but not healthy. Signals that count seconds are not required,
     # because a node with few requests may have no value for them.
     lacks_evidence = coverage.starved(fleet)
+    widely = np.zeros(len(group), np.bool_)
+    if not (has_any(lacks_evidence) or has_any(np.isnan(by_signal))):
+        return ComparedNodes(excess, by_signal.T, comparisons, widely)
     has_values = [*has_requests, *(np.isfinite(gauge.value) for gauge in counts.gauges)]
     is_required = [*(signal.counts_requests for signal in counts.requests), *(True for _ in counts.gauges)]
     for signal_excess, has_value, required in zip(by_signal, has_values, is_required, strict=True):
@@ -162,7 +165,7 @@ def _compare_groups(fleet: Fleet, group: Indices, eligible: Bools) -> ComparedNo
             lacks_evidence |= np.isnan(signal_excess) & _has_peer_among(eligible & has_value, group)
     excess[lacks_evidence & ~(excess > 1.0)] = np.nan
     by_signal[:, np.isnan(excess)] = np.nan
-    return ComparedNodes(excess, by_signal.T, comparisons, widely=np.zeros_like(eligible))
+    return ComparedNodes(excess, by_signal.T, comparisons, widely)
 
 
 def _has_peer_among(nodes: Bools, group: Indices) -> Bools:
@@ -175,8 +178,10 @@ def _compare_signal(signal: RequestCounts, counts: Counts, group: Indices, eligi
     evidence_s, bad_min = counts.evidence_s, counts.bad_min
     if not signal.warms_up or counts.up_s is None:
         return compare_counts(signal, group, eligible, evidence_s, bad_min=bad_min)
-    warm_s = np.minimum(evidence_s, counts.up_s - counts.warm_up_s)
     result = compare_counts(signal, group, eligible, evidence_s, bad_min=bad_min)
+    if not has_any(result.excess > NEGLIGIBLE):
+        return result
+    warm_s = np.minimum(evidence_s, counts.up_s - counts.warm_up_s)
     doubted = (warm_s < signal.windows_s[-1]) & (result.excess > NEGLIGIBLE)
     if has_any(doubted):
         doubted &= is_younger(counts.up_s, group, eligible)

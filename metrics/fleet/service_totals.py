@@ -7,6 +7,7 @@ import numpy as np
 
 from metrics.fleet.account import Accounts
 from metrics.fleet.coverage import seen, served
+from metrics.fleet.detector.server_state import sums_by
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Fleet, Floats, Topology
 from metrics.small_arrays import has_any, nan_as_zero
@@ -26,22 +27,21 @@ class ServiceTotals(NamedTuple):
 def service_totals(fleet: Fleet, topology: Topology) -> ServiceTotals:
     """Add up the requests of each service, also those at nodes that are out of service."""
     service_of, services, signals = topology.service_of, len(topology.services), len(fleet.counts.requests)
-    totals = ServiceTotals(
-        np.zeros((services, signals)), np.zeros((services, signals)), np.full((len(service_of), signals), np.nan)
-    )
+    bad, total = np.zeros((2, signals, len(service_of)))
     reduced = reduced_nodes(fleet, topology)
-    for column, counts in enumerate(fleet.counts.requests):
+    for row, counts in enumerate(fleet.counts.requests):
         if counts.counts_requests:
-            bad, total = seen(counts)
+            bad[row], total[row] = seen(counts)
         else:  # the seconds of drained and reduced nodes would count in full, although they get few requests
-            bad, total = served(fleet, counts)
+            bad[row], total[row] = served(fleet, counts)
             for node in reduced:
-                bad[node] = total[node] = 0.0
-        totals.bad[:, column] = all_bad = np.bincount(service_of, bad, services)
-        totals.total[:, column] = all_total = np.bincount(service_of, total, services)
-        others_bad, others_total = np.maximum(all_bad[service_of] - bad, 0.0), all_total[service_of] - total
-        np.divide(others_bad, others_total, out=totals.without[:, column], where=others_total > 0.0)
-    return totals
+                bad[row, node] = total[row, node] = 0.0
+    all_bad = sums_by(service_of, bad, services)
+    all_total = sums_by(service_of, total, services)
+    others_bad = np.maximum(all_bad.take(service_of, axis=1) - bad, 0.0)
+    others_total = all_total.take(service_of, axis=1) - total
+    without = others_bad / np.where(others_total > 0.0, others_total, np.nan)
+    return ServiceTotals(all_bad.T, all_total.T, without.T)
 
 
 def fleet_shares(fleet: Fleet, topology: Topology, accounts: Accounts | None = None) -> dict[str, float]:

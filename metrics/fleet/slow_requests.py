@@ -30,7 +30,9 @@ def slowness(fleet: Fleet, topology: Topology, tries: Floats | None, window: int
         return np.asarray(np.bincount(topology.service_of, values, services), np.float64)
 
     has_full_weight = fleet.servers.serving.copy()
-    has_full_weight[[topology.index[node] for node in fleet.servers.reduced if node in topology.index]] = False
+    for node in fleet.servers.reduced:
+        if node in topology.index:
+            has_full_weight[topology.index[node]] = False
     weights = has_full_weight.astype(np.float64)
     if tries is not None and not has_all(has_full_weight):
         usual = (total(tries * weights) / np.maximum(total(weights), 1.0))[topology.service_of]

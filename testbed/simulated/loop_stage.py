@@ -101,7 +101,11 @@ class LoopStage:
         """Govern for so many ticks."""
         for _ in range(count):
             self._advance()
-            list(self._controller.tick())
+            self.decide()
+
+    def decide(self) -> None:
+        """Run one tick of the controller, without letting time pass first."""
+        list(self._controller.tick())
 
     def observe(self, count: int) -> None:
         """Observe for so many ticks without deciding, as a standby does."""

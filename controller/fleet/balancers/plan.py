@@ -184,6 +184,8 @@ def _lowered(table: WeightTable, wanted: Lower) -> dict[str, Weight] | Refusal:
 
 
 def _kept(table: WeightTable, shares: Shares) -> dict[str, Weight]:
+    if not shares and all(weight.note is None and weight.is_stored for weight in table.weights.values()):
+        return {}
     present = shares_in(table)
     # The governor must see an operator's change before the note of a reduction is deleted.
     if is_reweighted(table) and shares != probations_in(shares):

@@ -15,7 +15,7 @@ from metrics.fleet.detector.references import PAST_S
 from metrics.fleet.detector.server_state import PerServerArrays
 from metrics.fleet.statistics import TINY, group_quantile
 from metrics.observation import Bools, Count, Floats, Indices, PerNode
-from metrics.small_arrays import clipped
+from metrics.small_arrays import clipped, has_any
 
 LEARN_S = 60.0  # of a service's counts before a second can be slow
 SLOWER_TIMES = 1.75  # multiple of the usual duration from which a second is slow
@@ -80,7 +80,8 @@ class Durations(PerServerArrays):
         `usual` is the part of the answers that have a usual status, and `error_free` the part without an error.
         Quick errors must not become the usual duration, even if all servers give them.
         """
-        answered, took_ms = counts[[Count.ANSWERED, Count.TOOK_MS]]
+        answered = counts[Count.ANSWERED]
+        took_ms = counts[Count.TOOK_MS]
         self._counted_s += length_s
         answers, sum_ms, seconds = self._release(np.array([answered, took_ms, length_s * (answered > 0.0)]))
         is_due = answers > 0.0
@@ -90,7 +91,8 @@ class Durations(PerServerArrays):
         # A rounding error is made up for by the next readings, so a server gets credit for its quick seconds.
         surplus_ms = took_ms - self.limit_ms * answered
         balance_ms = self._surplus_ms + surplus_ms
-        is_slow, is_quick = (answered > 0.0) & [(balance_ms > 0.0) & (surplus_ms > 0.0), balance_ms <= 0.0]
+        is_slow = (answered > 0.0) & (balance_ms > 0.0) & (surplus_ms > 0.0)
+        is_quick = (answered > 0.0) & (balance_ms <= 0.0)
         self._surplus_ms = np.fmin(np.fmax(balance_ms, -self._error_ms), self._error_ms / 4.0)
         self.seconds = np.array([is_slow, is_slow | is_quick], np.float64)
         self._steady_s = clipped(self._steady_s + length_s * (is_slow - QUICK_SECOND_S * is_quick), 0.0, 2 * STEADY_S)
@@ -104,6 +106,8 @@ class Durations(PerServerArrays):
 
     def begin_again(self, servers: Bools) -> None:
         """Drop the latest durations of these servers, and keep their past."""
+        if not has_any(servers):
+            return
         self._held[:, servers] = self._steady_s[servers] = self._steps[servers] = 0.0
         self._surplus_ms[servers] = -self._error_ms / 2.0
 
@@ -119,7 +123,7 @@ class Durations(PerServerArrays):
         is_due = (self._held[0] > 0.0) & (self._held[1] > errors * self._error_ms)
         self._had_step = np.where(is_due, took_ms > self._error_ms, self._had_step)
         released = self._held * is_due
-        self._held[:, is_due] = 0.0
+        self._held = np.where(is_due, 0.0, self._held)
         return np.asarray(released)
 
     def _learn(self, level: Floats, seconds: Floats, service_of: Indices, tolerated_ms: PerNode) -> None:

@@ -16,7 +16,7 @@ from metrics.fleet.detector.signals import ERRORS, SLOW, UNPROVEN_MAX, signal_of
 from metrics.fleet.excused_signals import Difference
 from metrics.fleet.statistics import sum_of_others, without_lone_servers
 from metrics.observation import Bools, Count, Floats, Indices, PerNode, RequestCounts
-from metrics.small_arrays import clipped, has_any
+from metrics.small_arrays import clipped, has_any, indices_of
 
 MOSTLY = 0.5  # of a peer's answers must be usual ones, for its durations to be a measure
 # Late requests only count where the peers stall in fewer than one of 400 seconds, and so have workers to spare.
@@ -91,7 +91,7 @@ class CounterJudge:
         if has_any(has_errors := sums[Symptom.ERRORS] > 0.0):
             had_errors = self.detector.scores.nats[AGAINST_PEERS, self._signals == ERRORS].any(axis=0)
             evidence[Sum.REQUESTS] -= (has_errors & ~had_errors) * good / 2.0
-        stopped = np.flatnonzero((waiting.stopped_s > 0.0) & serves & (surprise > STALL_NATS))
+        stopped = indices_of((waiting.stopped_s > 0.0) & serves & (surprise > STALL_NATS))
         self.detector.add(
             Interval(
                 seconds=length_s,
@@ -129,7 +129,8 @@ class CounterJudge:
         """
         counts = changed(counts, excess_max=UNPROVEN_MAX * np.where(on_probation, 1.0, self.detector.suspicion()))
         if counts.name == SLOW:
-            counts = changed(counts, in_doubt=on_probation & self.detector.looks_slow_again())
+            in_doubt = on_probation & self.detector.looks_slow_again() if has_any(on_probation) else on_probation
+            counts = changed(counts, in_doubt=in_doubt)
         showing = self._showing(counts.name).items()
         proofs = {server: self._proof(row, server) for server, row in showing if has_requests[server]}
         return changed(counts, proven=proven_faults(counts, proofs))

@@ -193,6 +193,8 @@ class Detector(PerServerArrays):
 
     def suspicion(self) -> Floats:
         """float64[N], how far the evidence against each server is on the way to a proof, from 0 to 1."""
+        if not self.has_attempts:
+            return np.zeros(len(self._is_new))
         return np.asarray(np.minimum(self.scores.nats[AGAINST_PEERS].max(axis=0) / PROOF_NATS, 1.0))
 
     def excuse(self, server: int, symptom: Symptom) -> Excuse | None:
@@ -240,6 +242,8 @@ class Detector(PerServerArrays):
 
     def _trust(self) -> Floats:
         """float64[N], how much each server counts as a peer, from nearly 0 to 1."""
+        if not self.has_attempts:
+            return _FULL_TRUST.repeat(len(self._is_new))
         return np.maximum(_weight_if_below(SUSPECT_NATS, self.scores.nats[AGAINST_PEERS]), TRUST_MIN)
 
     def _weigh(self, interval: Interval, compared: Comparison, nats: Floats) -> Evidence:
@@ -342,7 +346,7 @@ class Detector(PerServerArrays):
 
     def _learn(self, interval: Interval, compared: Comparison) -> None:
         """Add the interval to each server's past, unless it may have a fault. Else that would become its habit."""
-        learning = _weight_if_below(LEARNING_NATS, self._scores_against_learning()) * interval.learned_share
+        learning = self._learning() * interval.learned_share
         usual_requests = np.bincount(interval.group, compared.totals[Sum.REQUESTS])[interval.group]
         passed = np.minimum(interval.seconds / PAST_S, usual_requests / group_sizes(interval.group) / PAST_REQUESTS)
         kept = np.exp(-passed * learning)
@@ -351,18 +355,23 @@ class Detector(PerServerArrays):
         self._missing.learn(interval, compared.totals, learning, kept)
         self._durations.learn(compared, learning, kept)
 
-    def _scores_against_learning(self) -> Floats:
-        """Return the scores that keep a server's past from learning, with a column for each server."""
+    def _learning(self) -> Floats:
+        """float64[N], how fast each server's past may learn, from 0 to nearly 1."""
         nats = self.scores.nats
         if not self.has_attempts:
-            return nats[AGAINST_PEERS, :1]
+            return _FULL_LEARNING.repeat(len(self._is_new))
         was_alike = self._bad.was_alike.copy()
         was_alike[Symptom.SLOW] = self._durations.was_alike
         # A server that has never been like its peers must learn its difference, so only a change stops it.
         suspicion_nats = np.where(was_alike[self.hypotheses.symptom], nats[AGAINST_PEERS], nats[AGAINST_OWN_PAST])
-        return suspicion_nats.compress(~self.hypotheses.by_stops, axis=0)
+        return _weight_if_below(LEARNING_NATS, suspicion_nats[~self.hypotheses.by_stops])
 
 
 def _weight_if_below(limit: float, nats: Floats) -> Floats:
     """float64[N], near 1 for a server whose scores, float64[H, N], are all below the limit; else near 0."""
     return np.asarray(1.0 / (1.0 + np.exp(nats.max(axis=0) - limit)))
+
+
+# The weights of a server whose scores are all 0.
+_FULL_TRUST = _weight_if_below(SUSPECT_NATS, np.zeros((1, 1)))
+_FULL_LEARNING = _weight_if_below(LEARNING_NATS, np.zeros((1, 1)))

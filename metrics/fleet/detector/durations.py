@@ -14,7 +14,7 @@ from metrics.fleet.detector.scores import REQUEST_NATS_MAX, by_test
 from metrics.fleet.detector.server_state import FadingMean, PerServerArrays, sums_of_peers
 from metrics.fleet.statistics import TINY, middle_of_others, sum_of_others
 from metrics.observation import Bools, Floats, Indices
-from metrics.small_arrays import clipped
+from metrics.small_arrays import clipped, has_any
 
 HABIT_MAX = np.log(1.5)  # the lag that older hardware explains
 UNEVEN_LAG = 0.2  # that the median of the peers has by chance
@@ -100,6 +100,8 @@ class Durations(PerServerArrays):
         """
         self._present.fade(np.exp(-np.bincount(group, compared.timed)[group] / PRESENT_REQUESTS))
         self._present.add(compared.lag * compared.timed, compared.timed)
+        if not has_any(self._present.mean() > UNEVEN_LAG):
+            return compared.lag
         common_lag = _median_of_peers(self._present.total, self._present.weight, group)
         return np.asarray(compared.lag - np.fmax(common_lag - UNEVEN_LAG, 0.0))
 
@@ -125,7 +127,7 @@ class Durations(PerServerArrays):
         intervals = self._scatter.weight
         doubt = 1.0 / (1.0 + np.bincount(group, intervals)[group] / PRIOR_INTERVALS)
         without_tail = _median_of_peers(squares - self._tail, intervals, group)
-        with_tail = _median_of_peers(squares, intervals, group)
+        with_tail = _median_of_peers(squares, intervals, group) if has_any(self._tail) else without_tail
         return np.fmax(without_tail, 0.0) + doubt, np.fmax(with_tail, 0.0) + doubt
 
     def _unexplained(self, compared: Comparison, variance: Floats, tolerated: Floats, is_new: Bools) -> Floats:
@@ -144,7 +146,7 @@ class Durations(PerServerArrays):
     def _limit_by_outliers(self, nats: Floats, timed: Floats, trust: Floats, group: Indices) -> Floats:
         """Limit the evidence of an interval by how rarely the peers have such a slow one."""
         intervals = sum_of_others(self._scatter.weight * trust, group)
-        outliers = sums_of_peers(self._outliers * trust, group)
+        outliers = sums_of_peers(self._outliers * trust, group) if has_any(self._outliers) else 0.0
         surprise = np.log(np.maximum(FAULTY_SHARE * (intervals + 1.0) / (outliers + WEIGHT_MIN), 1.0))
         lowest = -np.maximum(surprise, REQUEST_NATS_MAX)
         highest = np.minimum(surprise, REQUEST_NATS_MAX * timed)

@@ -68,7 +68,7 @@ class _Reference(NamedTuple):
     past_level: Floats
 
     def take(self, cells: slice) -> "_Reference":
-        return _Reference(*(values[..., cells] for values in self))
+        return _Reference(self.requests[cells], self.share[:, cells], self.present_level[cells], self.past_level[cells])
 
 
 class _Peers(NamedTuple):

@@ -16,7 +16,7 @@ from metrics.fleet.detector.hypotheses import SLOW_TIMES
 from metrics.fleet.detector.server_state import FadingMean, PerServerArrays
 from metrics.fleet.statistics import TINY, group_quantile
 from metrics.observation import Bools, Floats, Indices, PerNode
-from metrics.small_arrays import has_all, has_any
+from metrics.small_arrays import has_all, has_any, indices_of
 
 WARM_UP_S = 180.0  # if it is neither configured nor known from earlier starts
 TREND_S = 180.0  # the length of the two periods that are compared
@@ -66,7 +66,7 @@ class WarmUps(PerServerArrays):
     def note_uptimes(self, up_s: Floats, warm_up_s: PerNode, is_active: Bools, group: Indices) -> None:
         """Note the time since each server's start; it is negative before a start that is still to come."""
         up_s = np.where(up_s >= 0.0, up_s, np.inf)
-        for server in np.flatnonzero(up_s < self._up_s + self._elapsed_s - JITTER_S).tolist():
+        for server in indices_of(up_s < self._up_s + self._elapsed_s - JITTER_S).tolist():
             self._note_start(server, lived_s=self._up_s[server] + self._elapsed_s[server] - up_s[server])
         self._up_s = up_s
         self._elapsed_s[:] = 0.0
@@ -128,11 +128,12 @@ class _LagsByAge(PerServerArrays):
 
     def file_by_age(self, is_young: Bools, age_s: Floats) -> None:
         if has_any(is_young):
-            servers = np.flatnonzero(is_young & (age_s < SETTLE_S))
+            servers = indices_of(is_young & (age_s < SETTLE_S))
             steps = (age_s[servers] / AGE_STEP_S).astype(np.intp)
             self._timed[steps, servers] += self._unfiled.weight[servers]
             self._total[steps, servers] += self._unfiled.total[servers]
-        self._unfiled.fade(0.0)
+        self._unfiled.total.fill(0.0)
+        self._unfiled.weight.fill(0.0)
 
     def begin_again(self, server: int) -> None:
         for part in (self, self.present, self._unfiled):

@@ -52,6 +52,8 @@ def tally(requests: Requests, was_slow: Bools, servers: int, repeated: Indices) 
     counts = np.zeros((len(Tally), servers))
     for row, weight in weights.items():
         counts[row] = np.bincount(requests.server, weight, servers)
+    if not repeated.size:
+        return counts
     for row, is_bad in ((Tally.FAILED_BY_CLIENT, answer != Answer.GOOD), (Tally.SLOW_BY_CLIENT, was_slow)):
         counts[row] = np.bincount(requests.server[repeated], is_bad[repeated], servers)
     return counts
@@ -93,7 +95,7 @@ class OpenRequests:
         """Take in the requests that have ended by `at_s`."""
         instants, servers = self._open.shape
         passed, self._at_s = min(max(int(at_s) - self._at_s, 0), instants), int(at_s)
-        self._open = np.vstack([np.zeros((passed, servers)), self._open[: instants - passed]])
+        self._open = np.concatenate([np.zeros((passed, servers)), self._open[: instants - passed]])
         end_s = requests.at_s
         if not has_any(end_s % 1.0):  # every request would seem to end at an instant
             end_s = end_s + np.arange(1, len(end_s) + 1) * _GOLDEN % 1.0

@@ -163,7 +163,7 @@ class BadNodeDetector:
                 fails, cluster_of = has_errors(view, policy.gravity_critical), view.topology.cluster_of
                 unconfirmed &= ~(fails & (np.bincount(cluster_of, fails)[cluster_of] == 1))
             self.nodes.delay_confirmation(self.looking_bad & suspect & unconfirmed, extra_ticks)
-        if view.held is not None:
+        if view.held is not None and np.count_nonzero(view.held):
             # Evidence from before a node is restored by hand does not count.
             self.nodes.restart(np.flatnonzero(view.held))
 

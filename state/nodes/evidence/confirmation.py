@@ -58,7 +58,7 @@ class Confirmation:
             proven: bool[n], subjects whose fault has lasted before this tick, if they look bad; None if there are none.
         """
         is_valid, is_bad = trusted & np.isfinite(score), score > critical
-        counts = np.where((is_bad, ~is_bad, score < clean_below), self._counts + 1, 0)
+        counts = (self._counts + 1) * np.array((is_bad, ~is_bad, score < clean_below))
         blind = np.where(is_valid, 0, self._blind + 1)
         if np.count_nonzero(blind):
             counts = np.where(is_valid, counts, np.where(blind <= PATIENCE_TICKS, self._counts, 0))
@@ -67,7 +67,7 @@ class Confirmation:
             counts, blind = np.where(suspect, self._counts, counts), np.where(suspect, self._blind, blind)
             self._bad_now &= ~suspect
         self._counts[:], self._blind = counts, blind
-        if proven is not None:
+        if proven is not None and np.count_nonzero(proven):
             self.bad[proven & self._bad_now & (self.bad > 0) & (self.bad < PROVEN_TICKS)] = PROVEN_TICKS
 
     def repeat(self, ticks: int) -> None:

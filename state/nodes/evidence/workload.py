@@ -125,7 +125,9 @@ class Workload:
         latest, self._has_instants = self._latest, waiting is not None
         if (traffic := view.findings.counts.traffic) is not None:
             self._window_s = traffic.window_s
-        self._is_prompt = np.zeros_like(view.active) if not traffic or traffic.is_prompt is None else traffic.is_prompt
+        self._is_prompt = (
+            np.zeros(len(view.active), np.bool_) if not traffic or traffic.is_prompt is None else traffic.is_prompt
+        )
         is_open = latest[_Row.OPEN] if waiting is None else waiting
         started, ended, errors, mean_open = latest
         self._history.append(

@@ -17,6 +17,7 @@ many as threads are expected.
 import numpy as np
 
 from metrics.observation import Floats
+from metrics.small_arrays import clipped
 
 SAMPLES = 512.0  # N: TIME_STATS_SAMPLES in HAProxy's sources, the same from 2.0 to 3.3
 
@@ -35,7 +36,7 @@ def total_duration_ms(
     """
     count = requests - requests_before if count is None else count
     # Each request from the 513th on has removed a part of the sum.
-    fading = np.where(requests_before >= SAMPLES, count, np.clip(requests - SAMPLES, 0.0, count))
+    fading = np.where(requests_before >= SAMPLES, count, clipped(requests - SAMPLES, 0.0, count))
     remaining_share = (1.0 - 1.0 / SAMPLES) ** fading
     sum_before = np.maximum(average_before - 0.5, 0.0) * np.minimum(requests_before, SAMPLES)
     total = np.maximum(average - 0.5, 0.0) * np.minimum(requests, SAMPLES)
