@@ -139,7 +139,19 @@ class PacedModel:
                 parts = _parts(earlier_edges, rows) + parts
                 before = earlier
         self.model, self._earlier = before, None
-        for part in parts:
+        later_servers = requests.server[edges[-1] :]
+        are_leaving = later_servers.size > 0 and not any(
+            server in later_servers for server in {*signs.nonzero()[1].tolist()}
+        )
+        needs_only_proof = is_long and are_leaving and not has_changed
+        self._judge_parts(requests, parts, until_known=signs if needs_only_proof else None)
+
+    def _judge_parts(self, requests: Requests, parts: list[Indices], until_known: Bools | None) -> None:
+        """Judge parts one by one. Once faults show all the symptoms in `until_known`, judge the rest as one."""
+        for number, part in enumerate(parts):
+            if number and until_known is not None and _known_symptoms(self.model)[until_known].all():
+                self._judge(requests, np.unique(np.concatenate(parts[number:])))
+                return
             self._judge(requests, part)
 
     def _take_in(self, requests: Requests, edges: Indices) -> tuple[_Judged, float]:
