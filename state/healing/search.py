@@ -13,11 +13,19 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from metrics.observation import Parameters
-from state.healing import SEARCH, SUPPLY_KPI, Change, HealingPolicy
+from state.healing import SEARCH, SUPPLY_KPI, TUNABLE_KPIS, Change, HealingPolicy
 from state.healing.experience import STAY_SAMPLES, Experience
 from state.healing.kpi_response import SAMPLES_MAX
 from state.healing.search_evidence import SearchEvidence, supply_excess
-from state.healing.small_steps import Lever, distances, first_guess, nearby, step_towards, steps_between
+from state.healing.small_steps import (
+    GUESS_DISTANCE_MIN,
+    Lever,
+    distances,
+    first_guess,
+    nearby,
+    step_towards,
+    steps_between,
+)
 from state.healing.steering import labels
 
 STEPS_MAX = 16  # of one trial, with its checks
@@ -25,6 +33,7 @@ LOOKING_STEPS = 7  # after which a trial tries no new settings
 STAY_SAMPLES_MAX = 2 * STAY_SAMPLES  # at a setting with a result that is still open
 PROOF_SAMPLES = 12  # at the best setting, before a check that has proven nothing is repeated
 COLLAPSE_VIOLATION = 0.5
+LAST_RESORT_LOSS = 1.3  # the sum of 1 − coherence, 1 − GAS and I_eff
 CHECKS_MAX = 2  # in one trial
 PAYBACK = 6.0  # a gain is taken to last so many times as long as the step that looks for it; less after failed trials
 CHECK_STEPS = 2  # back and forth
@@ -48,7 +57,7 @@ class _Course:
     earlier: Parameters
     lever: Lever
     intended: Parameters | None  # the latest step, unless that goes back
-    heading: Parameters | None  # a setting that has held the limits lately; the trial goes there first
+    heading: Parameters | None  # a setting that held the limits lately, or a last resort; it goes there first
     is_opening: bool  # nothing but the guess has led it so far, and the fault may still grow
     checks: int = 0
     checked: Parameters | None = None  # the setting that a step back and forth is checking
@@ -102,7 +111,7 @@ class Search:
     def note_trial(self, earlier: Parameters, first: Parameters) -> None:
         """Note that a trial of the search begins with a step from `earlier` to `first`."""
         lever = Lever.of_step(earlier, first)
-        heading = lever.moved(earlier, self._last_healthy or earlier)
+        heading = lever.moved(earlier, self._last_healthy or self._last_resort(earlier) or earlier)
         self._course = _Course(
             earlier, lever, first, None if heading == earlier else heading, len(self._experience.settings) <= 1
         )
@@ -155,7 +164,7 @@ class Search:
         stayed = self._experience.samples_at(present)
         may_look = may_explore and not course.checks and steps_taken < LOOKING_STEPS
         if may_look and course.heading is not None and course.heading != present and not self._healthy_ticks:
-            return self._step(course, present, course.heading, "towards healthy values") if stayed > 1 else None
+            return self._step(course, present, course.heading, "towards likely values") if stayed > 1 else None
         course.heading = None
         stayed -= self._experience.delay()
         steps_left = STEPS_MAX - steps_taken
@@ -212,6 +221,9 @@ class Search:
 
     def _first_targets(self, present: Parameters) -> Iterable[Parameters]:
         """Where a further trial could head, the best first."""
+        if (last_resort := self._last_resort(present)) is not None:
+            self._experience.expect(last_resort)
+            yield last_resort
         worth: dict[Parameters, float] = {}
         for lever in [Lever.ALPHA] if self.evidence.for_supply else list(Lever):
             best = self.evidence.best(present, lever.among(present, self._experience.settings))
@@ -220,6 +232,16 @@ class Search:
             payback = PAYBACK / 2 ** self._trials[present, lever]
             worth |= self.evidence.promising(present, nearby(self._policy, present, lever), payback)
         yield from sorted(worth, key=worth.__getitem__, reverse=True)
+
+    def _last_resort(self, present: Parameters) -> Parameters | None:
+        """The first guess, if a failed trial has not got that far, and the cluster has little left to lose."""
+        experience = self._experience
+        if not self._trials[present, Lever.COUPLINGS]:
+            return None
+        guess = Lever.COUPLINGS.moved(present, self._guesses[0])
+        loss = sum(experience.losses(kpi)[-PROOF_SAMPLES:].mean() for kpi in TUNABLE_KPIS)
+        is_untried = distances(experience.settings, guess).min() > GUESS_DISTANCE_MIN
+        return guess if is_untried and loss > LAST_RESORT_LOSS else None
 
     def _target(self, course: _Course, present: Parameters, best: Parameters, *, may_stay: bool) -> Parameters | None:
         """The setting that is most worth a look."""

@@ -1,6 +1,7 @@
 """Healing by the KPIs alone, on toy servers whose own figures tell the truth."""
 
 import math
+import random
 from dataclasses import replace
 from itertools import pairwise
 
@@ -74,6 +75,20 @@ def test_nothing_is_kept_for_what_the_kpis_do_by_themselves(changes):
     """That holds even if the fault ends just with a step."""
     governed = governed_until(E.TRIAL_ROLLED_BACK, replace(NO_EFFECT, **changes))
     assert (governed.of_kind(E.TRIAL_KEPT), governed.server.parameters) == ([], USUAL)
+
+
+def test_a_collapsed_cluster_gets_the_first_guess_as_a_last_resort():
+    """The first steps towards it make things worse, but beyond them the limits hold."""
+    server = ToyServer(STRONGER)
+    noise = random.Random(0)
+
+    def step():
+        lambda2 = server.parameters.lambda2
+        score = 0.98 if lambda2 > 0.9 else 0.3 - 0.2 * abs(lambda2 - USUAL.lambda2)
+        return {name: noise.gauss(score, 0.003) for name in ("coherence", "gas")}
+
+    server.step = step
+    assert until(GovernedKpis(server), E.TRIAL_KEPT)["healed"]
 
 
 def test_a_brief_fault_starts_no_search():
