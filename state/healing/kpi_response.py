@@ -29,6 +29,7 @@ ONSET_SAMPLES = (3.0, 7.0)  # time constants with which a new fault may grow
 ONSET_SIZE = 0.7
 LEVEL_SIZE = 3.0  # so large that the KPI may have any level
 MOVE_ERROR = 0.2  # this share of each move is left unexplained, so that a collapse does not pass for usual drift
+MOVE_MAX = 0.5  # a larger move gets no larger error, or a cliff in the response would be explained away
 MOVE_SPREAD = (0.25, 0.5, 0.25)  # of that error over neighbouring samples, since no timing fits exactly
 # The expected loss for each step of λ1, λ2 and α away from the most plausible setting, in sizes of their effect.
 HUNCH = (0.1, 0.22, 0.2)
@@ -92,7 +93,7 @@ class KpiResponse:
         self._in_force = np.eye(len(self._positions))[position_of.ravel()]
         self._similarity = _similarity(self._positions, self._positions)
         self._own_movement = _own_movement()[:, : len(samples.values), : len(samples.values)]
-        moves = np.diff(samples.values, prepend=samples.values[0])
+        moves = np.diff(samples.values, prepend=samples.values[0]).clip(-MOVE_MAX, MOVE_MAX)
         unexplained = MOVE_ERROR**2 * np.cumsum(np.convolve(moves**2, MOVE_SPREAD)[1:-1])
         self._level = np.minimum.outer(unexplained, unexplained) + LEVEL_SIZE**2
         first_change = int(np.argmax(position_of.ravel() != position_of.flat[0]))
