@@ -355,12 +355,12 @@ class HealingSettings(Section):
     the supply back to its start. A supply that runs away is corrected in any case. Not set: yes on `embedded`,
     no elsewhere."""
     step: float = _number(1.5, "1", gt=1, le=4)
-    """Factor of a fixed step, used for a plant that reports no phases, so that it cannot be modelled."""
+    """Largest factor by which a coupling changes at a time, in a cluster that IACE has no model of."""
     trigger_ticks: int = _number(10, "ticks", ge=1)
     """A trial starts if a KPI is outside its limit in more than half of these ticks and the environment explains it.
     If the cluster is about to collapse, one tick is enough."""
     baseline_ticks: int = _number(10, "ticks", ge=1)
-    """Window before a trial that serves as its baseline, and is compared with it if there is no model."""
+    """Window before a trial that serves as its baseline, and is compared with it if IACE has no better estimate."""
     settle_ticks: int = _number(10, "ticks", ge=1)
     """Ticks between applying and measuring, in which the transient passes."""
     measure_ticks: int = _number(40, "ticks", ge=2)
@@ -374,7 +374,7 @@ class HealingSettings(Section):
     suspect_s: float = _number(60.0, "s", ge=0)
     """How long single conspicuous but unconfirmed nodes delay trials."""
     trials_max: int = _number(6, "trials", ge=1)
-    """Consecutive trials without recovery after which an alert fires, and fixed steps pause."""
+    """Consecutive trials without recovery after which an alert fires, and healing without a model pauses."""
     backoff_base_s: float = _number(600.0, "s", gt=0)
     """Length of that pause; doubled each consecutive time."""
     backoff_max_s: float = _number(7200.0, "s", gt=0)

@@ -32,7 +32,7 @@ def operator(name: str) -> Actor:
     return Actor(f"operator {name}" if name in (POLICY, EXPIRY, TRIAL, OTHERS) else name)
 
 
-# Directions of a trial that do not come from the fixed-step rule.
+# Directions of a trial, besides `state.healing.SEARCH`.
 GRAY_BOX = "gray_box"
 FORECAST = "forecast"  # couplings for the time when a drift would have broken a limit
 ALPHA = "alpha"
@@ -409,7 +409,7 @@ class Trial:
         key: idempotency key of the change.
         previous: the last good parameters, which a rollback restores.
         proposed: the parameters on trial.
-        direction: the rule of the tuner that proposed it, or the direction of the fixed-step rule.
+        direction: the rule of the tuner that proposed it.
         baseline: the KPIs before the change.
         applied: True once the change was read back.
         applied_s: plant time of that.
