@@ -29,13 +29,13 @@ from testbed.simulated.queueing_servers import Service
 SERVERS = 6
 SOURCES = {"counters": GovernedQueues, "access log": governed_by_log}
 WARM_UP_TICKS = 100
-TURNS = 30
+TURNS = 20
 TICKS_PER_TURN = 10
 LINES = 50_000
 LINES_PER_S = 10
 REPLACED_EVERY_S = 120
 FAILING_S = 8  # before a server leaves
-LOG_RUNS = 3
+LOG_RUNS = {"text": 3, "json": 1}
 PATHS = ("/", "/cart", "/search", "/items/1")
 
 
@@ -62,7 +62,7 @@ def log_rows(seed: int) -> Iterator[tuple[str, ...]]:
         for log, scales in zip(logs, (True, False), strict=True):
             log.write_text(log_text("nginx", _requests(seed, scales=scales)), encoding="utf-8")
         for output, title in (("text", "as text"), ("json", "with all decisions, as JSON")):
-            runs = [[_backtest_s(log, output) for log in logs] for _ in range(LOG_RUNS)]
+            runs = [[_backtest_s(log, output) for log in logs] for _ in range(LOG_RUNS[output])]
             scaled_s, lasting_s = map(statistics.median, zip(*runs, strict=True))
             yield title, f"{scaled_s:.2f} s", f"{lasting_s:.2f} s", f"{scaled_s / lasting_s:.1f}"
 
