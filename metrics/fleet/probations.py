@@ -325,6 +325,8 @@ class _RequestTest:
             own = np.maximum(own - self._idle, 0.0)
             new_bad, new = np.maximum(peers - self._peers_before * (1.0 - elapsed_s / window_s), 0.0)
             peers[0] = max(peers[0], peers[1] * min(1.0, new_bad / max(new, 1.0)))
+        elif 0.0 < 2.0 * own[1] < self._idle[1]:  # those were old requests that have ended, as after a hang
+            self._idle = np.zeros(2)
         bad_before = self._totals[-1][1][0] if self._totals else 0.0
         totals = self._totals_at(tick.at_s - window_s, began_s) + np.append(own, peers)
         self._totals.append((tick.at_s, totals))

@@ -211,6 +211,15 @@ def test_one_problem_is_one_alert_and_one_message(night, webhook, event):
     assert [body["status"] for body in webhook.bodies] == ["problem", "resolved"] * len(expected)
 
 
+@pytest.mark.proof
+def test_a_daemon_sees_a_fault_of_an_hour_through(night, webhook):
+    """The server returns by itself, after three messages."""
+    fleet = night(faults=[ServerFault(40, 3640, "errors", ["api/web-2"], share=0.5)])
+    assert [sample.alert for sample in reports(fleet, 4500)] == ["IaceNodeIsolated", "IaceNodeOutLong"]
+    assert [body["status"] for body in webhook.bodies] == ["problem", "problem", "resolved"]
+    assert fleet.node("api/web-2")["status"] == "healthy"
+
+
 def test_servers_that_take_turns_at_the_limit_are_reported_once(night):
     """There is one alert for the isolation and one for the limit, whichever of them is out."""
     faults = [
