@@ -60,9 +60,9 @@ def toy_result(trouble: Trouble, seed: int) -> ToyResult:
         return fmean(map(oracle.violation, kpis[FAULT_TICK:]))
 
     governed = GovernedKpis(ToyServer(dynamics, seed))
-    governed.run(FAULT_TICK + TICKS)
+    governed.tick(FAULT_TICK + TICKS)
     score = fmean(map(oracle.violation, governed.kpis[FAULT_TICK:]))
-    is_kept = bool(governed.of_kind(EventKind.TRIAL_KEPT))
+    is_kept = bool(governed.of(EventKind.TRIAL_KEPT))
     return ToyResult(score_with(Parameters()), score, score_with(dynamics.optimum), is_kept)
 
 

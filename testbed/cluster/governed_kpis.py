@@ -1,22 +1,18 @@
-"""Governs a server that has only KPIs and parameters with a daemon's governor, in virtual time and without any I/O."""
+"""Governs a server that has only KPIs and parameters with the daemon's controller, in virtual time."""
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Protocol
 
-from metrics.assessment import PERSISTENCE_TICKS, Assessment
-from metrics.kpi import CATALOGUE, Persistence
-from metrics.observation import Capability, Parameters
-from state.action import ApplyParameters, Reply
-from state.exit_codes import CheckResult, CheckStatus, PhaseResult
-from state.governor import Governor, GovernorSettings
-from state.governor_inputs import Assessed, PhaseEnded, Replied, Restarted, Started, Stimulus
+from controller.config.policies import assessor
+from controller.config.settings import Config
+from controller.plant import Plant, PlantInfo
+from metrics.observation import Capability, Observation, Parameters
+from state.governor import GovernorSettings
 from state.healing import HealingPolicy
-from state.journal.journal import restored
-from state.machine.event import Event, EventKind, Phase
 from state.nodes.isolation import IsolationPolicy
-
-CAPABILITIES = frozenset({Capability.PARAMETERS})
+from testbed.simulated.loop_stage import LoopStage
 
 
 class Server(Protocol):
@@ -28,51 +24,43 @@ class Server(Protocol):
         """Advance by one tick, and return the KPIs."""
 
 
-class GovernedKpis:
+class GovernedKpis(LoopStage):
     """A server under a daemon that has passed the first three phases.
 
     Attributes:
-        events: all of them so far.
-        kpis, settings: what the server has published in each tick, and its parameters then.
+        kpis, parameters: what the server has published in each tick, and its parameters then.
     """
 
     def __init__(self, server: Server, healing: HealingPolicy | None = None) -> None:
+        plant = _KpiPlant(server)
         self.server = server
-        self.events: list[Event] = []
+        self.kpis = plant.kpis
+        self.parameters = plant.past_parameters
+        settings = GovernorSettings(IsolationPolicy(), healing or HealingPolicy(preventive=False), daemon=True)
+        super().__init__(plant, settings, partial(assessor, Config()), lambda: float(len(self.kpis)))
+
+
+class _KpiPlant(Plant):
+    """Each observation advances the server by one tick."""
+
+    info = PlantInfo("toy", "qecs", frozenset({Capability.PARAMETERS}), seed=None, real_time=False, interval_s=0.0)
+
+    def __init__(self, server: Server) -> None:
+        self._server = server
         self.kpis: list[dict[str, float]] = []
-        self.settings: list[Parameters] = []
-        self._policies = GovernorSettings(IsolationPolicy(), healing or HealingPolicy(preventive=False), daemon=True)
-        self._persistence = {name: Persistence(kpi, PERSISTENCE_TICKS) for name, kpi in CATALOGUE.items()}
-        self.governor = Governor(self._policies)
-        self.submit(Started(1, CAPABILITIES, {}))
-        for phase in (Phase.PHASE_I, Phase.PHASE_II, Phase.PHASE_III):
-            self.submit(PhaseEnded(PhaseResult(phase, (CheckResult("assumed", CheckStatus.PASSED, "assumed"),))))
+        self.past_parameters: list[Parameters] = []
 
-    def run(self, ticks: int) -> None:
-        """Govern for so many ticks."""
-        for _ in range(ticks):
-            self.kpis.append(self.server.step())
-            self.settings.append(self.server.parameters)
-            verdicts = {name: self._persistence[name].update(value) for name, value in self.kpis[-1].items()}
-            tick = len(self.kpis)
-            self.submit(Assessed(Assessment(tick, tick, tick, verdicts, None, None, None), self.server.parameters))
+    def epoch_seen(self, *_) -> int:
+        return 0
 
-    def restart(self) -> None:
-        """Replace the governor by one that knows only the journal, as after a crash."""
-        state = restored(self.governor.state.as_plain(), daemon=True)
-        self.governor = Governor(self._policies, state)
-        self.submit(Restarted(epoch=state.epoch + 1, capabilities=CAPABILITIES, received_s=len(self.kpis), facts={}))
+    def observe(self, *_) -> list[Observation]:
+        self.kpis.append(self._server.step())
+        self.past_parameters.append(self._server.parameters)
+        tick = len(self.kpis)
+        return [Observation(tick, float(tick), float(tick), self.kpis[-1], parameters=self._server.parameters)]
 
-    def of_kind(self, kind: EventKind) -> list[Event]:
-        """The events of one kind."""
-        return [event for event in self.events if event.kind is kind]
+    def parameters(self) -> Parameters:
+        return self._server.parameters
 
-    def submit(self, stimulus: Stimulus) -> None:
-        """Let the governor decide, and carry its decision out."""
-        now_s = float(len(self.kpis))
-        decision = self.governor.step(stimulus, now_s)
-        self.events += decision.events
-        for action in decision.actions:
-            assert isinstance(action, ApplyParameters)
-            self.server.parameters = action.applied_to(self.server.parameters)
-            self.submit(Replied(action.key, Reply.APPLIED, "", now_s))
+    def apply(self, parameters: Parameters, **_) -> None:
+        self._server.parameters = parameters

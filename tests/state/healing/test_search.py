@@ -23,11 +23,11 @@ NO_EFFECT = replace(STRONGER, trouble=Trouble.LASTING)
 
 def until(governed, kind, ticks_max=900):
     """Govern until there is a further event of this kind, and return its data."""
-    count = len(governed.of_kind(kind))
+    count = len(governed.of(kind))
     for _ in range(ticks_max):
-        governed.run(1)
-        if len(governed.of_kind(kind)) > count:
-            return governed.of_kind(kind)[-1].data
+        governed.tick(1)
+        if len(governed.of(kind)) > count:
+            return governed.of(kind)[-1].data
     pytest.fail(f"no {kind}; events: {[event.kind for event in governed.events]}")
 
 
@@ -58,12 +58,12 @@ def test_it_finds_an_optimum_in_any_direction(changes):
     assert holds(governed)
     useless = Lever.COUPLINGS if dynamics.weights[2] else Lever.ALPHA
     assert useless.moved(USUAL, governed.server.parameters) == USUAL
-    assert all(new == USUAL or steps_between(POLICY, old, new) <= 1 for old, new in pairwise(governed.settings))
+    assert all(new == USUAL or steps_between(POLICY, old, new) <= 1 for old, new in pairwise(governed.parameters))
 
 
 def test_the_verdict_has_only_published_kpis_and_a_true_estimate():
     """Without the trial GAS would be 0.9."""
-    [kept] = governed_until(E.TRIAL_KEPT).of_kind(E.TRIAL_KEPT)
+    [kept] = governed_until(E.TRIAL_KEPT).of(E.TRIAL_KEPT)
     assert (kept.data["healed"], "action_cost" in kept.data["measured"]) == (True, False)
     assert kept.data["without"]["gas"] == pytest.approx(0.9, abs=0.015)
 
@@ -74,7 +74,7 @@ def test_the_verdict_has_only_published_kpis_and_a_true_estimate():
 def test_nothing_is_kept_for_what_the_kpis_do_by_themselves(changes):
     """That holds even if the fault ends just with a step."""
     governed = governed_until(E.TRIAL_ROLLED_BACK, replace(NO_EFFECT, **changes))
-    assert (governed.of_kind(E.TRIAL_KEPT), governed.server.parameters) == ([], USUAL)
+    assert (governed.of(E.TRIAL_KEPT), governed.server.parameters) == ([], USUAL)
 
 
 def test_a_collapsed_cluster_gets_the_first_guess_as_a_last_resort():
@@ -94,15 +94,15 @@ def test_a_collapsed_cluster_gets_the_first_guess_as_a_last_resort():
 def test_a_brief_fault_starts_no_search():
     """A fault is watched for a whole window first."""
     governed = GovernedKpis(ToyServer(replace(STRONGER, fault_ticks=18, lag_ticks=1.0)))
-    governed.run(200)
-    assert set(governed.settings) == {USUAL}
+    governed.tick(200)
+    assert set(governed.parameters) == {USUAL}
 
 
 def test_a_futile_search_pauses_until_there_is_a_new_problem():
     """A much larger violation ends the pause."""
     governed = governed_until(E.HEALING_EXHAUSTED, NO_EFFECT, replace(POLICY, trials_max=1))
-    governed.run(100)
-    assert set(governed.settings[-100:]) == {USUAL}
+    governed.tick(100)
+    assert set(governed.parameters[-100:]) == {USUAL}
     governed.server.dynamics = replace(STRONGER, badness=10.0)
     until(governed, E.TRIAL_STARTED, 80)
 
@@ -110,7 +110,7 @@ def test_a_futile_search_pauses_until_there_is_a_new_problem():
 def test_a_crash_takes_the_search_back_and_it_begins_anew():
     """The new controller cannot judge the old trial."""
     governed = governed_until(E.TRIAL_STEERED)
-    governed.restart()
+    governed.restart(down_s=0.0)
     until(governed, E.TRIAL_ROLLED_BACK, 5)
     assert governed.server.parameters == USUAL
     assert until(governed, E.TRIAL_KEPT)["healed"]
@@ -121,7 +121,7 @@ def test_unknown_kpis_take_the_search_back():
     governed = governed_until(E.TRIAL_APPLIED)
     governed.server.step = lambda: {"gas": math.nan}
     until(governed, E.TRIAL_ROLLED_BACK, 90)
-    assert (governed.of_kind(E.TRIAL_STEERED), governed.server.parameters) == ([], USUAL)
+    assert (governed.of(E.TRIAL_STEERED), governed.server.parameters) == ([], USUAL)
 
 
 def test_a_closing_window_lets_it_check_what_it_has():
@@ -130,14 +130,14 @@ def test_a_closing_window_lets_it_check_what_it_has():
     first_step = governed.server.parameters
     governed.submit(WindowClosing())
     until(governed, E.TRIAL_KEPT, 120)
-    assert set(governed.settings) == {USUAL, first_step}
+    assert set(governed.parameters) == {USUAL, first_step}
 
 
 def test_it_heads_for_the_values_that_were_healthy():
     """Somebody has set others, which break a limit."""
     governed = GovernedKpis(ToyServer(replace(STRONGER, optimum=Parameters(0.12, 0.12))))
     governed.server.parameters = governed.server.dynamics.optimum
-    governed.run(FAULT_TICK)
+    governed.tick(FAULT_TICK)
     governed.server.parameters = USUAL
     assert until(governed, E.TRIAL_STARTED, 30)["to"] == Parameters(0.2, 0.234).as_dict()
 
@@ -149,12 +149,12 @@ def test_the_usual_values_return_only_after_the_fault(changes):
     governed = governed_until(E.TRIAL_KEPT, replace(STRONGER, **changes), policy)
     healed_at = len(governed.kpis)
     until(governed, E.TRIAL_ROLLED_BACK)
-    governed.run(30)
+    governed.tick(30)
     assert holds(governed)
     assert 0 < sum(kpis["gas"] < 0.95 for kpis in governed.kpis[healed_at:]) <= 15
-    governed.restart()
+    governed.restart(down_s=0.0)
     governed.server.dynamics = replace(governed.server.dynamics, fault_ticks=0)
-    governed.run(350)
+    governed.tick(350)
     assert governed.server.parameters == USUAL
 
 
