@@ -8,7 +8,7 @@ from typing import NamedTuple
 ROOT = Path(__file__).resolve().parents[1]
 SECONDS_FILE = ROOT / ".ci" / "seconds.json"
 QUICK_TESTS = "make test"
-SCOREBOARDS = ("make score",)
+SCOREBOARDS = ("make score", "make score-days")
 BUILDS = ("make lint", "make wheel", "make deb deb-test", "make versions")
 TARGETS = (*BUILDS, QUICK_TESTS, *SCOREBOARDS)
 
