@@ -444,7 +444,8 @@ class FleetPlant(Plant):
         marked = [member for member in members if any(_RARE_FIELDS(member))]
         marked_in_use = [member for member in marked if not member.waiting]
         reduced, reweighted = self._weighted().shown(max(0.0, ends_s - time.monotonic()))
-        reduced &= self._ours() & {member.name for member in members if member.admitted}
+        if reduced:
+            reduced &= self._ours() & {member.name for member in members if member.admitted}
         pods = [member for member in marked if member.is_disposable or member.is_replaceable or member.is_deleted]
         self._reported = {
             "unused": {own.name: own.note for own in marked if own.waiting and own.note},
@@ -487,6 +488,8 @@ class FleetPlant(Plant):
         }
         self._probation_shares = by_balancer | by_weights
         partly = reduced | by_weights.keys()
+        if not partly:
+            return in_use
         return [replace(member, partly=True) if member.name in partly else member for member in in_use]
 
     def _obstacles(self, members: Sequence[Member]) -> tuple[Obstacle, ...]:
