@@ -338,7 +338,7 @@ def step_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: S
     elif not given_up:
         names = ", ".join(situation.unhealthy)
         if obstacle is None and terms.tunable and situation.environment is None:
-            obstacle = "it has no model of this cluster, and its search has not proven a better setting so far"
+            obstacle = "it has no model of this cluster, and its search has not confirmed a better setting so far"
         yield Finding(
             kind="kpi",
             title=f"{names} outside limits",
