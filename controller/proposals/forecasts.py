@@ -19,6 +19,8 @@ def forecast_findings(record: RunRecord, trials: Sequence[TrialSummary], situati
         return
     if parameters is None:
         obstacle = "IACE cannot change the parameters of this cluster"
+    elif situation.environment is None:  # a preventive trial needs the model
+        obstacle = "IACE has no model of this cluster, so it tries other parameters only after a limit has broken"
     elif situation.command == GOVERN and config.preventive and config.healing.enabled and not record.dry_run:
         return
     else:
