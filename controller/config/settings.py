@@ -68,8 +68,8 @@ class IsolationSettings(Section):
     verify_s: float = _number(10.0, "s", gt=0)
     """How long an action may stay unverified by the plant before it counts as failed."""
     backoff_base_s: float = _number(60.0, "s", gt=0)
-    """Back-off: the shortest isolation, multiplied by the recent ones. With scrapes over 5 s apart, a drain takes
-    twelve scrape intervals instead, if that is longer and this is at least 60 s."""
+    """Back-off: the shortest isolation, which grows with the number of recent ones. With scrapes over 5 s apart, a
+    drain takes twelve scrape intervals instead, if that is longer and this is at least 60 s."""
     backoff_max_s: float = _number(3600.0, "s", gt=0)
     """Upper limit of that back-off."""
     backoff_jitter: float = _number(0.1, "1", ge=0, le=1)
