@@ -45,6 +45,7 @@ from testbed.simulated.governed_queues import BY_COUNTERS, merged
 FULL = (320, 180)  # fleets and situations
 SAMPLE = (49, 21)
 DAYS = 20
+PER_DAEMON = 10  # services; a daemon uses one core, so 20 days use two
 SAMPLE_OF_DAYS = (20, 1)  # services, and the hours of each
 
 
@@ -126,6 +127,7 @@ def _options() -> argparse.Namespace:
     add = parser.add_argument_group("whole days", about_days).add_argument
     add("--days", type=_count, nargs="?", const=DAYS, metavar="N", help=f"score N service-days (default {DAYS})")
     add("--hours", type=_count, help="of each service (default 24); with 48, half as many services live two days")
+    add("--per-daemon", type=_count, metavar="N", help=f"services (default {PER_DAEMON}); 20 take less processor time")
     add("--show", type=_count, nargs="+", metavar="SEED", help="print the diaries of these services in the whole run")
     add("--between", type=float, nargs=2, metavar="HOUR", help="run only this part, with an IACE that has no past")
     add("--upgrade-from", type=_commit, metavar="COMMIT", help="let this commit govern until IACE's first upgrade")
@@ -139,16 +141,16 @@ def _options() -> argparse.Namespace:
         parser.error("expected at least one job, and one fleet or situation")
     if options.days is not None:
         _check_days(parser, options)
-    elif options.hours or options.show or options.between or options.upgrade_from:
-        parser.error("--hours, --show, --between and --upgrade-from need --days")
+    elif options.hours or options.per_daemon or options.show or options.between or options.upgrade_from:
+        parser.error("--hours, --per-daemon, --show, --between and --upgrade-from need --days")
     elif shutil.which("prometheus") is None:
         parser.error("prometheus is not on PATH. On Debian: apt install prometheus")
     return options
 
 
 def _check_days(parser: argparse.ArgumentParser, options: argparse.Namespace) -> None:
-    if options.days == 0 or options.hours == 0:
-        parser.error("--days and --hours expect at least 1")
+    if 0 in (options.days, options.hours, options.per_daemon):
+        parser.error("--days, --hours and --per-daemon expect at least 1")
     if options.fleets is not None or options.situations is not None:
         parser.error("--fleets and --situations select short cases: leave them out with --days")
     services, hours = _size_of_days(options)
@@ -176,7 +178,8 @@ def _sites(options: argparse.Namespace) -> list[Site]:
         sites = [site.between(from_s, until_s) for site in sites]
     if options.only:
         sites = [site.only(options.only) for site in sites]
-    return [site for site in sites if site.lives]
+    per_daemon = options.per_daemon or (services if options.sample else PER_DAEMON)
+    return [part for site in sites for part in site.split(per_daemon)]
 
 
 def _cases(options: argparse.Namespace) -> list[Case]:

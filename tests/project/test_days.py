@@ -232,6 +232,12 @@ def test_twenty_days_have_every_kind_of_episode_and_chore():
         assert all(first.until_s + AFTERMATH_S <= second.from_s for first, second in pairwise(life.episodes))
 
 
+def test_the_daemons_of_a_site_share_its_works_and_no_service():
+    """So the number of daemons changes no life."""
+    (site,) = draw_sites(1, 5, HOUR_S)
+    assert site.split(3) == [Site(site.lives[:3], site.works), Site(site.lives[3:], site.works)]
+
+
 @pytest.mark.parametrize("seed", [1, 2, 3])
 def test_routine_fails_no_request(seed):
     """The seeds have the three kinds of rollout. After its episodes, the service has its usual number of servers."""
