@@ -119,10 +119,9 @@ def test_no_node_is_isolated_for_its_phase_while_all_phases_slip():
 
 
 @pytest.mark.proof
-def test_relief_in_a_lasting_overload_does_not_inflate(monkeypatch):
+def test_relief_in_a_lasting_overload_does_not_inflate():
     """α gives the nodes money to serve, and is lowered again although the demand still exceeds the capacity."""
-    monkeypatch.setitem(run_case.__globals__, "WINDOW_TICKS", 550)
-    run = run_case(Case("surge", "strong", Time.GOVERNING, 10, "run", 8))
+    run = run_case(Case("surge", "strong", Time.GOVERNING, 10, "run", 8), window_ticks=550)
     supply = run.history.kpi("supply")
     assert max(trial["to"]["alpha"] for trial in run.report["healing"]) > 1.4
     assert abs(supply[-1] / supply[-100] - 1.0) < 0.004
