@@ -85,11 +85,12 @@ class Schedule:
             return math.inf
         unchanged_s = now_s - self._changed_s
         idle_s = 0.0 if bad else line_s - now_s  # only a line can prove a fault
+        calm_s = max(CALM_TIMES * unchanged_s, WINDOW_S, idle_s if math.isfinite(idle_s) else 0.0)
         steps_s = [
-            self._unsettled_s(now_s) if bad else max(CALM_TIMES * unchanged_s, WINDOW_S),
+            self._unsettled_s(now_s) if bad else calm_s,
             *(at_s - now_s for at_s in self._membership_s if at_s > now_s),
             *(max(step_s, idle_s) for step_s in self._steps_for_faults(now_s, state)),
-            *_steps_for_governor(now_s, state),
+            *_steps_for_governor(now_s, state, idle_s),
         ]
         return now_s + max(math.floor(min(steps_s)), 1)
 
@@ -139,12 +140,12 @@ def _period(server: str, verdict: Verdict) -> _Period:
     return _Period(server, verdict, from_s, verdict.from_s + MEMORY_MAX_S + NOISE_S, until_s, 1.0)
 
 
-def _steps_for_governor(now_s: float, state: DurableState) -> Iterator[float]:
-    """Yield the time until each thing that the governor does without new evidence."""
+def _steps_for_governor(now_s: float, state: DurableState, idle_s: float) -> Iterator[float]:
+    """Yield the time until the governor's next steps. A probation needs answers, and none comes for `idle_s`."""
     if state.intents or state.precautions:
         yield 1.0
     for node, record in state.nodes.items():
         if state.is_isolated(node) and (back_s := record.isolated_s + record.backoff_s) > now_s:
             yield math.ceil(back_s - now_s)
         elif state.is_on_probation(node):
-            yield max(USUAL_WINDOWS_S[1], UNSETTLED_PART * (now_s - record.since_s))
+            yield max(USUAL_WINDOWS_S[1], UNSETTLED_PART * (now_s - record.since_s), idle_s)
