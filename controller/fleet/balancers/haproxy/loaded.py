@@ -92,7 +92,7 @@ class LoadedConfig:
     def _runs_here(self, info: Mapping[str, str], ends_s: float) -> bool:
         """Whether HAProxy has the same process id for us as for itself, or else this machine's name."""
         if pid := self._socket.answering_pid(ends_s):
-            return str(pid) == self._pid
+            return str(pid) == self._pid or _is_haproxy(self._pid)  # a relay may answer in its place
         return platform.node() in (info.get("node"), self._socket.variable("HAPROXY_LOCALPEER", ends_s))
 
     def _working_directory(self, paths: Sequence[Path], ends_s: float) -> Path:
@@ -135,6 +135,14 @@ class LoadedConfig:
             servers.setdefault(backend, []).append(server)
         sockets = [address for address in self._socket.all_addresses(ends_s) if address.startswith("/")]
         return RunningSetup(algorithms, servers, sockets)
+
+
+def _is_haproxy(pid: str) -> bool:
+    """Whether a process of this machine is a HAProxy; False if /proc hides it."""
+    try:
+        return Path(f"/proc/{int(pid)}/comm").read_bytes().startswith(b"haproxy")
+    except (OSError, ValueError):
+        return False
 
 
 def _files(paths: Iterable[Path]) -> Iterator[Path]:
