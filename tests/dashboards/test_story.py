@@ -60,7 +60,8 @@ def eventful_times(stage, name):
     """Times at which, together, each panel of a dashboard has something to show."""
     if name == "ci-runs":
         return [START_S + 3 * RUNS_EVERY_S - 10]
-    moments = ("reduced", "drained", "repairing", "outage") if name == "fleet" else ("safe mode", "node out", "dead")
+    of_cluster = ("safe mode", "node out", "dead", "node back")
+    moments = ("reduced", "drained", "repairing", "outage") if name == "fleet" else of_cluster
     return [story_of(stage, name).moments[moment] for moment in moments]
 
 

@@ -24,6 +24,7 @@ from controller.systems.fleet.plant import FleetPlant
 from controller.views.report.progress import RunConsole
 from controller.views.telemetry.final_metrics import FinalMetrics
 from metrics.export.exporter import Exporter
+from metrics.limit_forecast import LimitForecast
 from state.machine.event import EventKind, Phase
 from testbed.real.child_process import Governing
 from testbed.real.waiting import until
@@ -142,6 +143,7 @@ class ClusterStory(Story):
     """A bad node, a bad cluster, a drift that is healed, a forked ledger, and faulty sensors."""
 
     plant_label = "chain"
+    _forecasts = ()
 
     def load(self):
         return load(None, {"plant": {"nodes": 24, "clusters": 3, "seed": 0}, "influxdb": self._influx})
@@ -152,7 +154,9 @@ class ClusterStory(Story):
         self.note("isolated")
         self.note("node out", after_s=30)
         self.until(lambda: self.node(BAD_NODE)["status"] == "healthy")
+        self._forecasts = (LimitForecast("gas", 0.96, 0.95, 240, 240.0),)  # a real one needs ten minutes of drift
         self.note("node back", after_s=20)
+        self._forecasts = ()
         self._suffer("cluster", cluster="cluster-01", magnitude=0.25, duration_ticks=60)
         self.until_event(EventKind.ISOLATION_BLOCKED)
         self.ticks(80)
@@ -166,6 +170,11 @@ class ClusterStory(Story):
         self._suffer("sensor-noise", magnitude=0.8)
         self.until(lambda: self.phase is Phase.SAFE_MODE)
         self.note("safe mode", after_s=20)
+
+    def _scrape(self, **changes):
+        if self._forecasts:
+            changes["forecasts"] = self._forecasts
+        super()._scrape(**changes)
 
     def _suffer(self, kind, **fault):
         self.inject({"id": kind, "kind": kind, **fault})
