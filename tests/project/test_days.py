@@ -98,6 +98,12 @@ def test_trouble_or_failed_requests_justify_a_page(at_s, is_justified):
     assert counts.justifies_page(LIFE, users_with(1000, 1020), at_s) == is_justified
 
 
+def test_a_message_is_not_about_the_services_in_its_advice():
+    """Otherwise trouble anywhere would justify each page about an outage."""
+    page = message(5, services=("s1", "s2"))._replace(text="s1-green: all fail\nTo do: Look at what it shares with s2")
+    assert counts.without_advice(page).services == {"s1"}
+
+
 def test_a_page_is_needless_if_none_of_its_services_justifies_it():
     """Warnings and messages about an end wake nobody."""
     needless = [message(5), message(5, services=())]

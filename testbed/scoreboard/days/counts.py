@@ -3,6 +3,7 @@
 The clients' records and the simulation decide what was true. docs/results/days.md states these rules for users.
 """
 
+import re
 from collections.abc import Iterator, Mapping, Sequence
 from itertools import groupby, pairwise
 from typing import NamedTuple
@@ -99,6 +100,12 @@ def missed(life: Life, polls: Sequence[Poll], users: Users) -> Iterator[Finding]
             failed, slow = users.shares(times_s[0] + MISSED_S)
             harm = f"{failed:.0%} failed and {slow:.0%} took over {users.usual.clearly_slow_s:.2f} s"
             yield Finding(times_s[0], "missed", f"no problem for {lasted_s / 60:.0f} min, while {harm}")
+
+
+def without_advice(message: Sent) -> Sent:
+    """The message with only the services that it is about. Its advice may name others that fail at the same time."""
+    statement = message.text.partition("\nTo do: ")[0]
+    return message._replace(services=message.services.intersection(re.findall(r"\w+", f"{message.fields} {statement}")))
 
 
 def justifies_page(life: Life, users: Users, at_s: float) -> bool:

@@ -126,8 +126,11 @@ def score_sites(sites: Sequence[Site], product: Product, cache: Path, jobs: int)
         references = {life: cached_map(reference_of, [life], reference_folder, pool)[0] for life in lives}
         scores = []
         for site, run in zip(sites, runs.result(), strict=True):
+            messages = [counts.without_advice(message) for message in run.messages]
+            for day in run.days:
+                day.messages = [message for message in messages if day.life.name in message.services]
             days = [DayScore(day, references[day.life], run.starts_s) for day in run.days]
-            needless = counts.needless_pages(run.messages, {day.life.name: day.justified_s for day in days})
+            needless = counts.needless_pages(messages, {day.life.name: day.justified_s for day in days})
             scores.append(SiteScore(site, days, list(needless), run.crashes, run.processor_s))
         in_doubt = [day for score in scores for day in score.days if day.harm]
         chances_s = cached_map(chance_of, [day.life for day in in_doubt], reference_folder / "chance", pool)
