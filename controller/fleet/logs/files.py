@@ -334,12 +334,20 @@ def _lines(stored: BufferedReader, encoding: str | None, size: Callable[[], int]
 
 
 def _unpacked(stored: BufferedReader, size: Callable[[], int]) -> Iterator[bytes]:
-    """The content without holes, which do not count towards the limit of compression."""
+    """The content without holes."""
     if stored.peek(len(holes.HOLE)).startswith(holes.HOLE):
         holes.seek_data(stored)
+    yield from holes.without_holes(_within_limit(_all_unpacked(stored, size), stored))
+
+
+def _within_limit(pieces: Iterator[bytes], stored: BufferedReader) -> Iterator[bytes]:
+    """The pieces of a file, up to the limit of compression. Only the zeros before its first text do not count."""
     total_bytes = 0
-    for piece in holes.without_holes(_all_unpacked(stored, size)):
-        total_bytes += len(piece)
+    for piece in pieces:
+        if total_bytes:
+            total_bytes += len(piece)
+        elif piece != bytes(len(piece)):
+            total_bytes = len(piece.lstrip(b"\0"))
         if total_bytes > max(UNPACKED_FREE_BYTES, UNPACKED_TIMES_MAX * stored.tell()):
             raise OSError(
                 f"it unpacks to more than {UNPACKED_TIMES_MAX} times its size; if that is right, unpack it first"
