@@ -167,7 +167,11 @@ def in_phase_iv(stage):
 
 
 def in_trial(stage):
-    stage.unhealthy, stage.kpis["action_cost"] = ("action_cost",), 0.08
+    """An approved trial starts at once, whereas a search would first watch the KPIs until the node has returned."""
+    previous = stage.plant.parameters.as_dict()
+    values = {"parameters": previous | {"lambda1": 0.4}, "previous": previous, "direction": "search"}
+    stage.submit(inputs.ProposalWritten("p-1", "00" * 32, **values))
+    assert stage.command(cmd.DecideProposal("p-1", approve=True)).accepted
     stage.until(E.TRIAL_STARTED)
     return Phase.HEALING
 
