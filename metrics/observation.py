@@ -370,6 +370,8 @@ class Traffic:
         open: float64[N], requests that wait for the node's answer.
         waiting: float64[N], the same at the end of the window alone; None if the source has only means.
         is_prompt: bool[N], the nodes whose log shows that at most a single client waits; None without a log.
+        durations: float64[W, 2, N], the timed requests and their summed durations in ms, in this window and longer
+            ones. They decide nothing.
     """
 
     window_s: float
@@ -379,6 +381,7 @@ class Traffic:
     open: Floats
     waiting: Floats | None = None
     is_prompt: Bools | None = None
+    durations: Floats | None = None
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -552,6 +555,8 @@ class Servers:
         hitting_many_clients: nodes with a fault that a log has proven by the requests of many clients.
         session_commands: the shell command that moves a node's sessions, for nodes that this controller has isolated.
         request_limits: the most requests that the balancers send a node at once, for the nodes with a known limit.
+        probation_shares: the part of its weight that each node has on probation or as a precaution, if that is known.
+        chosen_by_load: nodes of a balancer that prefers the least busy one, as `leastconn` does.
     """
 
     admitted: Bools
@@ -592,6 +597,8 @@ class Servers:
     session_commands: Mapping[NodeId, str] = field(default_factory=dict)
     released: frozenset[NodeId] = frozenset()
     given_up: frozenset[NodeId] = frozenset()
+    probation_shares: Mapping[NodeId, float] = field(default_factory=dict)
+    chosen_by_load: frozenset[NodeId] = frozenset()
 
     @classmethod
     def all_serving(cls, count: int) -> Servers:

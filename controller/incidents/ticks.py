@@ -56,6 +56,7 @@ def _tick(service: ServiceId, observed: Observed, start_s: float) -> Tick:
     servers = replace(servers, unavailable=frozenset(), with_own_errors=frozenset())  # only repairs use these
     # These only size an isolation or move its sessions, and the format has no place for them.
     servers = replace(servers, request_limits={}, hitting_many_clients=frozenset(), session_commands={})
+    servers = replace(servers, probation_shares={}, chosen_by_load=frozenset())  # only screens and reports use these
     counts = _of_servers(fleet.counts, topology)
     tick = Tick(at_s, topology, servers, round(ahead_s, 6), is_starting)
     if (activity := whole.counts.activity) is None:
@@ -66,6 +67,7 @@ def _tick(service: ServiceId, observed: Observed, start_s: float) -> Tick:
             missing_data=tuple(replace(own, text="no data", to_do="") for own in counts.missing_data),
             not_judged={},
             traits=counts.traits and _of_servers(counts.traits, topology),
+            traffic=counts.traffic and replace(counts.traffic, durations=None),
             early_signs={},
             slower={},
             service_requests=_of_service(whole.counts.service_requests, all_servers, service),

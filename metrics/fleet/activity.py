@@ -232,7 +232,8 @@ class ActivityEvidence:
         rates[:, self.evidence_s < 1.0] = np.nan
         is_open = np.maximum(rates[Count.TOOK_MS] / 1000.0, backlog - 1.0)  # a single one is there by chance
         started, ended, errors = rates.take([Count.STARTED, Count.ENDED, Count.ERRORS], axis=0)
-        return Traffic(window_s, started, ended, errors, np.maximum(is_open, 0.0), backlog)
+        durations = self._counts.totals(WINDOWS_S).take([Count.ANSWERED, Count.TOOK_MS], axis=1)
+        return Traffic(window_s, started, ended, errors, np.maximum(is_open, 0.0), backlog, durations=durations)
 
     def service_requests(self, services: int, *, sees_clients_leave: bool) -> ServiceRequests:
         """Return what the clients of each service got. `services` is the number of services.

@@ -162,7 +162,9 @@ class LogJudge:
         hanging = self.hangs.waiting(self._servers)
         started, ended = rates[Tally.TRIES] + rates[Tally.MISSING], rates[Tally.TRIES] - rates[Tally.GIVEN_UP]
         is_open = np.maximum(rates[Tally.BUSY_S], hanging)
-        return Traffic(WINDOWS_S[0], started, ended, rates[Tally.ERRORS], is_open, self._open.delayed + hanging)
+        waiting = self._open.delayed + hanging
+        durations = self.windows.take([Tally.TRIES, Tally.BUSY_S], axis=1) * [[1.0], [1000.0]]
+        return Traffic(WINDOWS_S[0], started, ended, rates[Tally.ERRORS], is_open, waiting, durations=durations)
 
     def judged(
         self, counts: RequestCounts, by_model: Bools, valid_s: Floats, route_name: Callable[[int], str]

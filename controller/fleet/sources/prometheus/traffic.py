@@ -74,7 +74,9 @@ def with_traffic(observation: Observation, scrape: Scrape, moment: Moment) -> Ob
         else:
             error_share = np.fmax(error_share, counts.bad[0] / np.maximum(counts.of[0], 1.0))
     errors = rate * np.minimum(error_share, 1.0)
-    traffic = Traffic(window_s, rate + waiting / window_s, rate, errors, took * slow.unit_s + waiting)
+    busy = took * slow.unit_s
+    sums = np.array([[rate, 1000.0 * busy]]) * window_s
+    traffic = Traffic(window_s, rate + waiting / window_s, rate, errors, busy + waiting, durations=sums)
     return replace(observation, fleet=fleet.with_counts(traffic=traffic))
 
 
