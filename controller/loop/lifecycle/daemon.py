@@ -46,6 +46,7 @@ from controller.views.report.plant_calendar import RESTART_S
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import Recorded
 from controller.views.status.daemon_status import DaemonStatus
+from controller.views.status.event_index import EventIndex
 from controller.views.telemetry.counters import TICK
 from metrics import errors
 from metrics.export.snapshot import ExportSnapshot
@@ -613,6 +614,7 @@ class Daemon(DaemonQueries):
             policies=self._governor.policies,
             only_service=self._config.only_service,
             annotations=self.connection.plant.service_settings(),
+            earlier_index=EventIndex() if last is None else last.index,
         )
 
     def _snapshot(self) -> ExportSnapshot:

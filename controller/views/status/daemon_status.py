@@ -20,9 +20,10 @@ from controller.views.alerting.alerts import SafeMode, safe_mode_exit
 from controller.views.answers.events import ChangeFields, EntryFields
 from controller.views.answers.status import ControllerFields, SafeModeFields, WaitingFields
 from controller.views.api.port import AmbiguousNameError
-from controller.views.report.event_text import shown_kind, vocabulary, why_refused
+from controller.views.report.event_text import vocabulary, why_refused
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.run_record import Recorded, Refused, RunRecord
+from controller.views.status.event_index import EventIndex
 from controller.views.status.records import (
     exemption_fields,
     intent_fields,
@@ -47,17 +48,6 @@ from state.status import ServerState, ServerStatus, Status
 SEPARATOR = "/"
 EVENTS_LISTED = 20
 UNSEEN_LISTED = 100  # names; GET /api/nodes?status=unseen has them all
-CHANGES_CONSIDERED = 200  # the latest ones
-TRIALS = frozenset(
-    {E.TRIAL_STARTED, E.TRIAL_STEERED, E.TRIAL_KEPT, E.ROLLBACK_INTENDED, E.ROLLBACK_FAILED, E.HEALING_EXHAUSTED}
-)
-ACTS = TRIALS | {E.ISOLATION_INTENDED, E.ISOLATION_FAILED, E.ISOLATION_JUDGED, E.RESTORATION_INTENDED}
-ACTS |= {E.STORM_DETECTED, E.SENSORS_DOUBTED, E.SAFE_MODE_LEFT, E.ZONE_SHIFT_STARTED, E.ZONE_SHIFT_ENDED}  # by IACE
-ACTS |= {E.REPAIR_PROGRAM_INTENDED, E.REPAIR_JUDGED}
-ACTS |= {E.MAINTENANCE_INTENDED}
-ACTS |= {E.HOST_FOUND_BAD, E.CORDON_VERIFIED, E.HOST_CLEARED}
-CHANGES = ACTS | {E.RUN_STARTED, E.RESTARTED, E.PLANT_LOST, E.ISOLATION_EXPIRED, E.NODE_TAKEN_OVER, E.COMMANDED}
-CHANGES |= {E.CONFIG_RELOADED, E.LEDGER_REPLACED}  # events that may have caused a problem
 _OVERRULED = (E.STORM_DETECTED, E.SENSORS_DOUBTED)  # causes of SAFE_MODE that an operator may overrule
 _ABOUT = ("node", "subject", "cluster", "zone", "id", "proposal")  # fields of an event that name its subject
 
@@ -98,6 +88,7 @@ class DaemonStatus:
         undecided: why no decision is possible at the moment; "" if decisions are possible.
         only_service: the balancer's single service, which users may put before the names of its servers.
         annotations: the settings of services that are stored at the balancer, as texts.
+        earlier_index: the `index` of an earlier status with the same record, so that only later events are read.
     """
 
     record: RunRecord
@@ -115,6 +106,7 @@ class DaemonStatus:
     undecided: str = ""
     only_service: str = ""
     annotations: Mapping[ServiceId, Mapping[str, str]] = field(default_factory=dict)
+    earlier_index: EventIndex = field(default_factory=EventIndex)
 
     @cached_property
     def view(self) -> NodeView | None:
@@ -190,23 +182,19 @@ class DaemonStatus:
         return {} if self.view is None else self.view.servers.unused
 
     @cached_property
+    def index(self) -> EventIndex:
+        """The latest events of the kinds that most queries need."""
+        return self.earlier_index.extended(self.record.events)
+
+    @property
     def isolations(self) -> Mapping[NodeId, Mapping[str, Any]]:
         """The data of each node's latest isolation, with its reason, since isolated nodes have no evidence any more."""
-        latest: dict[NodeId, Mapping[str, Any]] = {}
-        for item in list(self.record.events):
-            if item.event.kind is E.ISOLATION_INTENDED:
-                data = item.event.data
-                if data.get("is_next_step") and (first := latest.get(data["node"])):  # a low weight hides the fault
-                    kept = first.keys() & {"reason", "components", "instead_of"}
-                    data = {**data, **{name: first[name] for name in kept}}
-                latest[data["node"]] = data
-        return latest
+        return self.index.isolations
 
-    @cached_property
+    @property
     def confirmations(self) -> Mapping[str, Mapping[str, Any]]:
         """The data of the event that has last confirmed each server or group to be bad."""
-        events = (item.event for item in list(self.record.events))
-        return {str(event.data["subject"]): event.data for event in events if event.kind is E.GRAVITY_WELL_CONFIRMED}
+        return self.index.confirmations
 
     @cached_property
     def at_fault(self) -> frozenset[str]:
@@ -216,18 +204,25 @@ class DaemonStatus:
     @cached_property
     def changes(self) -> Sequence[tuple[float, Recorded]]:
         """The latest events that may have caused a problem, oldest first, each with its Unix time."""
-        latest = [item for item in list(self.record.events) if shown_kind(item.event) in CHANGES][-CHANGES_CONSIDERED:]
+        latest = self.index.changes
         times_s = [self.calendar.written_s(item.event, item.wall_time) for item in latest]
         return [(-math.inf if at_s is None else at_s, item) for at_s, item in zip(times_s, latest, strict=True)]
 
     def refused(self, since_s: float = -math.inf, subject: str | None = None) -> list[Refused]:
         """The refused actions since a plant time, or about a subject, the latest first."""
-        refused = [
-            item
-            for item in self.record.under_present_limits()
-            if subject in (None, item.latest.subject) and lasts(item, since_s, self.decided.confirmed)
-        ]
-        return sorted(refused, key=lambda item: -item.latest.at_s)
+        refused = self._refused if subject is None else self._refused_by_subject.get(subject, ())
+        return [item for item in refused if lasts(item, since_s, self.decided.confirmed)]
+
+    @cached_property
+    def _refused(self) -> Sequence[Refused]:
+        return sorted(self.record.under_present_limits(), key=lambda item: -item.latest.at_s)
+
+    @cached_property
+    def _refused_by_subject(self) -> Mapping[str, Sequence[Refused]]:
+        by_subject = dict[str, list[Refused]]()
+        for item in self._refused:
+            by_subject.setdefault(item.latest.subject, []).append(item)
+        return by_subject
 
     def refused_share(self, node: NodeId) -> float | None:
         """The share of its requests that a server would keep if IACE were allowed to lower its weight.

@@ -6,6 +6,7 @@ The actions come from the journal and the refusals. Changes shortly before a pro
 import math
 import time
 from collections.abc import Collection, Iterable, Sequence
+from itertools import islice
 
 from controller.views.alerting.alerts import Severity, advice, by_name, kpi_alert
 from controller.views.alerting.notices import OUT_LONG_S
@@ -17,7 +18,8 @@ from controller.views.answers.status import SummaryFields
 from controller.views.api.telemetry import limit_fields
 from controller.views.report.event_text import shown_kind, why_refused
 from controller.views.report.run_record import Refused
-from controller.views.status.daemon_status import ACTS, CHANGES, TRIALS, DaemonStatus, dated_events
+from controller.views.status.daemon_status import DaemonStatus, dated_events
+from controller.views.status.event_index import ACTS, CHANGES, TRIALS
 from controller.views.status.groups import clusters
 from controller.views.status.problems import Problem
 from controller.views.status.records import time_of_day
@@ -206,8 +208,9 @@ def _between(
     status: DaemonStatus, from_s: float, to_s: float, kinds: Collection[EventKind] = CHANGES
 ) -> list[ChangeFields]:
     """The latest changes of some kinds between two Unix times, as JSON values, oldest first."""
-    items = [item for at_s, item in status.changes if shown_kind(item.event) in kinds and from_s <= at_s < to_s]
-    return dated_events(items[-EVENTS_MAX:], status.calendar)
+    in_time = (item for at_s, item in reversed(status.changes) if from_s <= at_s < to_s)
+    latest = islice((item for item in in_time if shown_kind(item.event) in kinds), EVENTS_MAX)
+    return dated_events([*latest][::-1], status.calendar)
 
 
 def _held_back(status: DaemonStatus, refused: Iterable[Refused]) -> list[HeldBackFields]:

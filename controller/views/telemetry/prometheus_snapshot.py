@@ -7,7 +7,7 @@ service), so that the size of a scrape is limited for every plant.
 import math
 import platform
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from copy import copy
 from functools import cache
 from importlib.metadata import version
@@ -54,11 +54,7 @@ def _node_samples(
     """The nodes that have their own series."""
     topology, findings, gravity = node_view.topology, node_view.findings, node_view.findings.shown_scores()
     records = status.in_state(*HELD_OUT)
-    isolations: dict[object, Mapping[str, Any]] = {  # the latest of each node, if the event is still in memory
-        item.event.data["node"]: item.event.data
-        for item in record.events
-        if item.event.kind is EventKind.ISOLATION_INTENDED
-    }
+    isolations = _latest_isolations(record, status.isolated_by_policy())
 
     def sample(index: int) -> NodeSample:
         node, figures = topology.nodes[index], [figure for figure in findings.figures(index) if figure.share]
@@ -89,6 +85,19 @@ def _node_samples(
     shares = {node: item.weight_share for node, item in records.items() if item.weight_share and node in topology.index}
     listed = worst_nodes(node_view, config.prometheus.node_series_max).tolist()
     return tuple(map(sample, sorted({*listed, *(topology.index[node] for node in shares)})))
+
+
+def _latest_isolations(record: RunRecord, nodes: Collection[str]) -> dict[str, Mapping[str, Any]]:
+    """The data of these nodes' latest isolations, if the events are still in memory; no older event is read."""
+    latest: dict[str, Mapping[str, Any]] = {}
+    missing, intended = set(nodes), EventKind.ISOLATION_INTENDED
+    for item in reversed(record.events):
+        if not missing:
+            break
+        if item.event.kind is intended and (node := item.event.data["node"]) in missing:
+            latest[node] = item.event.data
+            missing.remove(node)
+    return latest
 
 
 def _kept_in(node_view: NodeView, status: Status, series_max: int) -> tuple[tuple[str, str, str], ...]:

@@ -1,0 +1,73 @@
+"""Keeps what every status needs of the journal's events, so that a tick reads only the new ones."""
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from itertools import takewhile
+from typing import Any, Self
+
+from controller.views.report.event_text import shown_kind
+from controller.views.report.run_record import Recorded
+from metrics.observation import NodeId
+from state.machine.event import EventKind as E
+
+SUBJECTS_MAX = 3600  # the latest ones, since autoscaled servers get new names forever
+CHANGES_CONSIDERED = 200  # the latest ones
+TRIALS = frozenset(
+    {E.TRIAL_STARTED, E.TRIAL_STEERED, E.TRIAL_KEPT, E.ROLLBACK_INTENDED, E.ROLLBACK_FAILED, E.HEALING_EXHAUSTED}
+)
+ACTS = TRIALS | {E.ISOLATION_INTENDED, E.ISOLATION_FAILED, E.ISOLATION_JUDGED, E.RESTORATION_INTENDED}
+ACTS |= {E.STORM_DETECTED, E.SENSORS_DOUBTED, E.SAFE_MODE_LEFT, E.ZONE_SHIFT_STARTED, E.ZONE_SHIFT_ENDED}  # by IACE
+ACTS |= {E.REPAIR_PROGRAM_INTENDED, E.REPAIR_JUDGED}
+ACTS |= {E.MAINTENANCE_INTENDED}
+ACTS |= {E.HOST_FOUND_BAD, E.CORDON_VERIFIED, E.HOST_CLEARED}
+CHANGES = ACTS | {E.RUN_STARTED, E.RESTARTED, E.PLANT_LOST, E.ISOLATION_EXPIRED, E.NODE_TAKEN_OVER, E.COMMANDED}
+CHANGES |= {E.CONFIG_RELOADED, E.LEDGER_REPLACED}  # events that may have caused a problem
+
+_Latest = dict[str, Mapping[str, Any]]
+
+
+@dataclass(frozen=True, slots=True)
+class EventIndex:
+    """The latest events of some kinds. It is never changed, so any thread can read it.
+
+    Attributes:
+        seq: the number of the last event that it has read.
+        isolations: the data of each node's latest isolation, with its reason.
+        confirmations: the data of the event that has last confirmed each server or group to be bad.
+        changes: the latest events that may have caused a problem, oldest first.
+    """
+
+    seq: int = -1
+    isolations: Mapping[NodeId, Mapping[str, Any]] = field(default_factory=dict)
+    confirmations: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
+    changes: Sequence[Recorded] = ()
+
+    def extended(self, events: Sequence[Recorded]) -> Self:
+        """Return the index with those of these events that it has not read yet."""
+        new = [*takewhile(lambda item: item.seq > self.seq, reversed(list(events)))][::-1]
+        if not new:
+            return self
+        isolations = dict(self.isolations)
+        confirmations = dict(self.confirmations)
+        for event in (item.event for item in new):
+            if event.kind is E.ISOLATION_INTENDED:
+                _put_last(isolations, event.data["node"], _with_first_reason(event.data, isolations))
+            elif event.kind is E.GRAVITY_WELL_CONFIRMED:
+                _put_last(confirmations, str(event.data["subject"]), event.data)
+        changes = [*self.changes, *(item for item in new if shown_kind(item.event) in CHANGES)]
+        return type(self)(new[-1].seq, isolations, confirmations, changes[-CHANGES_CONSIDERED:])
+
+
+def _with_first_reason(data: Mapping[str, Any], isolations: _Latest) -> Mapping[str, Any]:
+    """A further step of an isolation keeps the reason of the first one, since a low weight hides the fault."""
+    first = isolations.get(data["node"]) if data.get("is_next_step") else None
+    if not first:
+        return data
+    return {**data, **{name: first[name] for name in first.keys() & {"reason", "components", "instead_of"}}}
+
+
+def _put_last(latest: _Latest, subject: str, data: Mapping[str, Any]) -> None:
+    latest.pop(subject, None)
+    latest[subject] = data
+    if len(latest) > SUBJECTS_MAX:
+        del latest[next(iter(latest))]
