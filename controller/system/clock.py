@@ -61,6 +61,14 @@ def _since_boot_s() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME) if sys.platform == "linux" else time.monotonic()
 
 
+def utc_offset_s(unix_s: float) -> float:
+    """The seconds by which this machine's time zone is ahead of UTC at a Unix time; 0 for an impossible time."""
+    try:
+        return time.localtime(unix_s).tm_gmtoff
+    except (OverflowError, OSError, ValueError):
+        return 0.0
+
+
 def boot_id() -> str:
     """Identifies the current boot of the machine; empty if that is impossible."""
     try:

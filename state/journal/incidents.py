@@ -8,7 +8,7 @@ Messages ask `is_open` about the present, and views of the past use `IncidentHis
 """
 
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Self
 
 from state.journal.moves import ServerStages
@@ -23,6 +23,19 @@ def is_open(stage: Stage, *, is_bad: bool) -> bool:
     return is_bad or stage not in (Stage.SERVING, Stage.GONE)
 
 
+@dataclass(slots=True)
+class ServerFault:
+    """A time in which the detector has found a server bad, until it has passed its probation or recovered.
+
+    All times are plant times. A failed probation is no further fault.
+    """
+
+    since_s: float
+    signal: str  # that showed it; "" for a node of a QECS cluster
+    until_s: float | None = None
+    left_s: float | None = None  # when its balancer stopped listing the server, unless it has come back
+
+
 @dataclass(slots=True, eq=False)
 class ServerIncident:
     """One incident, with the events that have begun and ended it; `end` is None while it lasts."""
@@ -31,6 +44,7 @@ class ServerIncident:
     start: Event
     end: Event | None = None
     is_confirmed: bool = False  # False as long as there were only precautions
+    faults: list[ServerFault] = field(default_factory=list)  # the first and each relapse; none for an operator's drain
 
     def covers(self, server: str, at_s: float) -> bool:
         """Whether it concerned this server at this plant time."""
@@ -74,7 +88,11 @@ class IncidentHistory:
         servers = set() if move is None else {move.server}
         if move is not None and move.trigger in STEPS:
             self._bad.discard(move.server)
+        if move is not None and move.stage is Stage.PROBATION and (fault := self._open_fault(move.server)):
+            fault.left_s = None
         match event.kind:
+            case E.NODE_LEFT if (fault := self._open_fault(event.data["node"])) and fault.left_s is None:
+                fault.left_s = event.at_s
             case E.GRAVITY_WELL_CONFIRMED:
                 servers = {event.data["subject"]}
                 self._bad |= servers
@@ -91,6 +109,32 @@ class IncidentHistory:
                 self._latest = {server: latest for server, latest in self._latest.items() if latest.end is None}
         for server in sorted(servers):
             self._update(server, event)
+        if event.kind is E.GRAVITY_WELL_CONFIRMED:
+            self._note_fault(event)
+
+    def forget_before(self, at_s: float) -> None:
+        """Drop the incidents and the faults that have ended before this plant time."""
+        self._incidents = [item for item in self._incidents if item.end is None or item.end.at_s >= at_s]
+        self._latest = {server: item for server, item in self._latest.items() if not item.end or item.end.at_s >= at_s}
+        for item in self._incidents:
+            item.faults = [fault for fault in item.faults if fault.until_s is None or fault.until_s >= at_s]
+
+    def _open_fault(self, server: str) -> ServerFault | None:
+        incident = self.current(server)
+        return incident.faults[-1] if incident and incident.faults and incident.faults[-1].until_s is None else None
+
+    def _note_fault(self, confirmation: Event) -> None:
+        incident = self._latest[confirmation.data["subject"]]
+        is_group = "finding" not in confirmation.data and not confirmation.data.get("components")
+        if is_group or self._open_fault(incident.server):
+            return
+        finding = confirmation.data.get("finding") or {}
+        since_s = min(finding.get("since_s") or confirmation.at_s, confirmation.at_s)
+        if incident.faults:
+            since_s = max(since_s, incident.faults[-1].until_s or since_s)
+        elif incident.start.kind is E.PRECAUTION_TAKEN:
+            since_s = min(since_s, incident.start.at_s)
+        incident.faults.append(ServerFault(since_s, finding.get("signal") or ""))
 
     def _update(self, server: str, event: Event) -> None:
         record = self._servers.stages.get(server)
@@ -100,6 +144,8 @@ class IncidentHistory:
         if not is_open(stage, is_bad=is_bad):
             if incident is not None:
                 incident.end = event
+                for fault in incident.faults[-1:]:
+                    fault.until_s = event.at_s if fault.until_s is None else fault.until_s
             return
         is_confirmed = is_bad or stage is not Stage.PRECAUTION
         incident = incident or self._recently_ended(server, event.at_s)

@@ -17,7 +17,7 @@ def precaution(at_s):
 def drained_and_tried(at_s):
     action = WEB1 | {"key": str(at_s), "by": "policy"}
     return [
-        Event(E.GRAVITY_WELL_CONFIRMED, at_s, {"subject": "web1"}),
+        Event(E.GRAVITY_WELL_CONFIRMED, at_s, {"subject": "web1", "finding": {"signal": "slow"}}),
         Event(E.ISOLATION_INTENDED, at_s, action),
         Event(E.ISOLATION_VERIFIED, at_s + 1, action),
         Event(E.RESTORATION_INTENDED, at_s + 60, action),
@@ -48,6 +48,21 @@ def test_an_incident_lasts_until_the_server_has_proved_healthy(case):
     events, spans = CASES[case]
     incidents = IncidentHistory.of(events).incidents
     assert [(incident.start.at_s, incident.end and incident.end.at_s) for incident in incidents] == spans
+
+
+@pytest.mark.parametrize(
+    ("events", "faults"),
+    [
+        ([*drained_and_tried(10), *drained_and_tried(90), passed(300)], [(10, 300, None)]),
+        ([*FAULT, *drained_and_tried(250)], [(10, 200, None), (250, None, None)]),
+        ([*FAULT[:3], Event(E.NODE_LEFT, 18, WEB1)], [(10, None, 18)]),
+        ([*FAULT[:3], Event(E.NODE_LEFT, 18, WEB1), *FAULT[3:]], [(10, 200, None)]),
+    ],
+)
+def test_only_a_relapse_is_another_fault(events, faults):
+    """A failed probation is none, and a server that comes back has not left."""
+    (incident,) = IncidentHistory.of(events).incidents
+    assert [(fault.since_s, fault.until_s, fault.left_s) for fault in incident.faults] == faults
 
 
 def test_the_report_has_one_line_for_an_incident():
