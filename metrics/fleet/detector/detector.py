@@ -1,6 +1,6 @@
 """Finds the servers that are worse than their peers, interval by interval. It has no clock, and knows no source.
 
-1. Reference. Each server is compared with its peers on the same routes (`references.py`).
+1. Reference. Each server is compared with the peers that run beside it, on the same routes (`references.py`).
 2. Evidence. Each interval speaks for or against each hypothesis (`hypotheses.py`). The tests are in `answers.py`,
    `durations.py` and `stops.py`.
 3. Proof. A sequential test adds that up (`scores.py`). A low score makes a server suspect, a high one proves its
@@ -25,6 +25,7 @@ from metrics.fleet.detector.interval import NO_ROUTE, Interval, Sum, Symptom
 from metrics.fleet.detector.proofs import Proof
 from metrics.fleet.detector.recent_lags import RecentLags
 from metrics.fleet.detector.references import PAST_REQUESTS, PAST_S, PRESENT_REQUESTS, Comparison, References
+from metrics.fleet.detector.running_servers import RunningServers
 from metrics.fleet.detector.scores import (
     AGAINST_OWN_PAST,
     AGAINST_PEERS,
@@ -40,7 +41,7 @@ from metrics.fleet.detector.server_state import PerServerArrays
 from metrics.fleet.detector.stops import Stops
 from metrics.fleet.detector.warm_ups import WarmUps
 from metrics.fleet.model import nats_between
-from metrics.fleet.statistics import group_sizes, sum_of_others
+from metrics.fleet.statistics import sum_of_others
 from metrics.observation import Bools, Floats, Indices, PerNode
 from metrics.small_arrays import has_any
 
@@ -93,6 +94,7 @@ class Detector(PerServerArrays):
         self.stops = Stops()
         self.has_own_clients = np.zeros(0, np.bool_)
         self.is_mostly_slow = np.zeros(0, np.bool_)
+        self._running = RunningServers()
         self._references = References()
         self._bad = BadAnswers()
         self._missing = MissingAnswers()
@@ -149,20 +151,30 @@ class Detector(PerServerArrays):
         The first row has the peers' duration. The second has the server's own past duration where that is longer.
         """
         route = np.full(len(server), NO_ROUTE) if route is None else route
-        return np.exp(self._references.usual_levels(group, server, route, self._trust()))
+        return np.exp(self._references.usual_levels(group, server, route, self._trust(group)))
 
     def add(self, interval: Interval) -> None:
         """Take in the next interval; `resize` or `regroup` must have made room for its servers."""
         self._group = interval.group.copy()
-        trust = self._trust()
+        requests = np.bincount(interval.server, interval.sums[Sum.REQUESTS], len(interval.group))
+        self._running.add(interval.seconds, requests, interval.group)
+        trust = self._trust(interval.group)
         compared = self._references.compare(interval, trust, has_past=self._durations.was_alike | ~self._is_new)
+        is_alone = self._running.alone(interval.group)
+        if is_any_alone := has_any(is_alone):
+            compared = compared._replace(timed=compared.timed * ~is_alone)
         nats = self._test_hypotheses(interval, compared, trust)
-        if self.has_attempts or has_any(nats > 0.0):
+        has_attempts = self.has_attempts
+        if is_any_alone:  # a server cannot be slower than peers that answer nothing, or that have left
+            slowness = self._rows.slowness[:, None]
+            nats[:, slowness, is_alone] = 0.0
+            self.scores.nats[:, slowness, is_alone & self._running.without_peers(interval.group)] = 0.0
+        if has_attempts or has_any(nats > 0.0):
             self._update_verdicts(is_due=self.scores.add(self._weigh(interval, compared, nats)))
         self.latest_nats = nats[AGAINST_PEERS]
         self.stands_out = compared.bad > 2.0 * compared.peers_share * compared.requests + PROOF_NATS / REQUEST_NATS_MAX
         self.warm_ups.add(interval.seconds, compared.timed, compared.lag, compared.past_lag)
-        self._learn(interval, compared)
+        self._learn(interval, compared, is_peer=trust > 0.0)
 
     def is_showing(self) -> Bools:
         """bool[H, N], the proven faults that the latest intervals have not clearly spoken against."""
@@ -216,7 +228,7 @@ class Detector(PerServerArrays):
 
     def _is_shared(self, server: int, hypotheses: Bools) -> bool:
         """Whether most servers of this server's group have a sign of one of these faults."""
-        in_group = (self._group == self._group[server]) & ~self.is_absent
+        in_group = (self._group == self._group[server]) & ~self.is_absent & self._running.peers(self._group)
         has_sign = (self.scores.nats[AGAINST_OWN_PAST, hypotheses][:, in_group] >= SIGN_NATS).any(axis=0)
         return bool(2 * np.count_nonzero(has_sign) > len(has_sign))
 
@@ -240,11 +252,12 @@ class Detector(PerServerArrays):
         is_like_cold_cache = bool(self.recent_lags.is_like_cold_cache()[server])
         return self.warm_ups.explains_slowness(server, self._group, is_like_cold_cache=is_like_cold_cache)
 
-    def _trust(self) -> Floats:
-        """float64[N], how much each server counts as a peer, from nearly 0 to 1."""
+    def _trust(self, group: Indices) -> Floats:
+        """float64[N], how much each server counts as a peer, up to 1. It is 0 only for a server that has left."""
+        is_peer = self._running.peers(group)
         if not self.has_attempts:
-            return _FULL_TRUST.repeat(len(self._is_new))
-        return np.maximum(_weight_if_below(SUSPECT_NATS, self.scores.nats[AGAINST_PEERS]), TRUST_MIN)
+            return _FULL_TRUST * is_peer
+        return np.maximum(_weight_if_below(SUSPECT_NATS, self.scores.nats[AGAINST_PEERS]), TRUST_MIN) * is_peer
 
     def _weigh(self, interval: Interval, compared: Comparison, nats: Floats) -> Evidence:
         """Return what an interval says about each hypothesis."""
@@ -273,7 +286,8 @@ class Detector(PerServerArrays):
             self._limit_by_missing_answers(nats, interval, compared.totals, trust)
         if rows.by_stops.size:
             # Stops are remembered for a while, so those of a warm-up would count after it.
-            nats[:, rows.by_stops] = np.where(self.warm_ups.is_warming_up, -np.inf, self.stops.evidence(interval))
+            of_stops = self.stops.evidence(interval, is_peer=trust > 0.0)
+            nats[:, rows.by_stops] = np.where(self.warm_ups.is_warming_up, -np.inf, of_stops)
         if rows.by_duration.size:
             factor = hypotheses.size.take(rows.by_duration, axis=0)
             nats[:, rows.by_duration] = self._durations.evidence(factor, compared, interval, trust, self._is_new)
@@ -344,11 +358,12 @@ class Detector(PerServerArrays):
             attempts[tested] = (bad > explained) & (nats >= SAME_TIME_NATS)
         return attempts
 
-    def _learn(self, interval: Interval, compared: Comparison) -> None:
+    def _learn(self, interval: Interval, compared: Comparison, is_peer: Bools) -> None:
         """Add the interval to each server's past, unless it may have a fault. Else that would become its habit."""
         learning = self._learning() * interval.learned_share
-        usual_requests = np.bincount(interval.group, compared.totals[Sum.REQUESTS])[interval.group]
-        passed = np.minimum(interval.seconds / PAST_S, usual_requests / group_sizes(interval.group) / PAST_REQUESTS)
+        group = interval.group
+        usual_requests = np.bincount(group, compared.totals[Sum.REQUESTS])[group] / np.bincount(group, is_peer)[group]
+        passed = np.minimum(interval.seconds / PAST_S, usual_requests / PAST_REQUESTS)
         kept = np.exp(-passed * learning)
         self._references.learn(learning, kept)
         self._bad.learn(compared, learning, kept)

@@ -59,12 +59,13 @@ class Durations(PerServerArrays):
         """
         timed = compared.timed
         faulty_lag = np.log(factor)
-        self._lag = self._corrected_lag(compared, interval.group)
+        is_peer = trust > 0.0
+        self._lag = self._corrected_lag(compared, interval.group, is_peer)
         # A lag behind the past may be that of all servers, and one behind the peers may come from a peer's fault.
         deviation = self._lag - self._habit.mean()
         deviation = np.where(np.abs(deviation) < np.abs(compared.past_lag), deviation, compared.past_lag)
         self._add_deviation(deviation, faulty_lag, timed, interval.seconds)
-        variance, variance_with_tail = self._variances(interval.group)
+        variance, variance_with_tail = self._variances(interval.group, is_peer)
 
         peers_duration = np.exp(compared.peers_level)
         by_chance = peers_duration * np.expm1(DEVIATIONS * np.sqrt(np.minimum(variance_with_tail, VARIANCE_MAX)))
@@ -93,7 +94,7 @@ class Durations(PerServerArrays):
         """Forget the slow intervals of these servers if they had a fault, so that these do not excuse a peer."""
         self._outliers[:, servers] *= ~had_fault
 
-    def _corrected_lag(self, compared: Comparison, group: Indices) -> Floats:
+    def _corrected_lag(self, compared: Comparison, group: Indices, is_peer: Bools) -> Floats:
         """Return each server's lag, without the part that comes from a peer that is far quicker than all others.
 
         Such a peer lowers the peers' mean, so that all others lag behind it. Their median lag shows by how much.
@@ -102,7 +103,7 @@ class Durations(PerServerArrays):
         self._present.add(compared.lag * compared.timed, compared.timed)
         if not has_any(self._present.mean() > UNEVEN_LAG):
             return compared.lag
-        common_lag = _median_of_peers(self._present.total, self._present.weight, group)
+        common_lag = _median_of_peers(self._present.total, self._present.weight * is_peer, group)
         return np.asarray(compared.lag - np.fmax(common_lag - UNEVEN_LAG, 0.0))
 
     def _add_deviation(self, deviation: Floats, faulty_lag: Floats, timed: Floats, seconds: float) -> None:
@@ -121,10 +122,10 @@ class Durations(PerServerArrays):
         self._tail += np.maximum(deviation**2 - tail_from**2, 0.0) * timed
         self._outliers += deviation > faulty_lag / 2.0
 
-    def _variances(self, group: Indices) -> tuple[Floats, Floats]:
+    def _variances(self, group: Indices, is_peer: Bools) -> tuple[Floats, Floats]:
         """Return the variance of one request's lag at each server's peers: without its tail, and with it."""
         squares = np.maximum(self._scatter.total, self._wander.total)
-        intervals = self._scatter.weight
+        intervals = self._scatter.weight * is_peer
         doubt = 1.0 / (1.0 + np.bincount(group, intervals)[group] / PRIOR_INTERVALS)
         without_tail = _median_of_peers(squares - self._tail, intervals, group)
         with_tail = _median_of_peers(squares, intervals, group) if has_any(self._tail) else without_tail

@@ -57,7 +57,7 @@ class _Reference(NamedTuple):
     """What the peers of n cells did on the same routes.
 
     Attributes:
-        requests: float64[n], the requests that they are remembered to have had, whether or not they are trusted.
+        requests: float64[n], the requests that they are remembered to have had, however little they are trusted.
         share: float64[len(Symptom), n], the higher one of their present and their past share of each symptom.
         present_level, past_level: float64[n]; each stands in for the other if that is unknown.
     """
@@ -85,7 +85,7 @@ class _Peers(NamedTuple):
     place: Indices
     route: Indices
 
-    def sums(self, values: Floats, weights: Floats | float = 1.0) -> Floats:
+    def sums(self, values: Floats, weights: Floats | Bools) -> Floats:
         """Return for each cell the sum of its peers' values. `values` are of all cells, `weights` of the members."""
         values = values.take(self.members, axis=-1, mode="wrap")  # the quickest mode
         values *= weights
@@ -229,11 +229,12 @@ class References:
 
     def _reference(self, others: _Peers, remembered: Floats, trust: Floats) -> _Reference:
         """Return what these peers did. `remembered` has the requests of every cell."""
-        peers = others.sums(self._memories, trust[self._server[others.members]])
+        weights = trust[self._server[others.members]]
+        peers = others.sums(self._memories, weights)
         shares = peers[:, BY_SYMPTOM] / np.maximum(peers[:, Sum.REQUESTS, None], WEIGHT_MIN)
         present, past = _levels(peers[:, _DURATIONS])
         return _Reference(
-            requests=others.sums(remembered),
+            requests=others.sums(remembered, weights > 0.0),
             share=np.maximum(shares[_PRESENT], shares[_PAST]),
             present_level=np.where(np.isnan(present), past, present),
             past_level=np.where(np.isnan(past), present, past),

@@ -38,7 +38,7 @@ class PerServerArrays:
             elif isinstance(values, PerServerArrays):
                 values.rearrange(positions)
 
-    def forget(self, servers: Indices | Bools) -> None:
+    def forget(self, servers: Indices | Bools | slice) -> None:
         """Drop what is known of these servers."""
         for values in vars(self).values():
             if isinstance(values, np.ndarray):

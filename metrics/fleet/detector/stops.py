@@ -11,7 +11,7 @@ from metrics.fleet.detector.references import PAST_S, WEIGHT_MIN
 from metrics.fleet.detector.scores import REQUEST_NATS_MAX
 from metrics.fleet.detector.server_state import PerServerArrays
 from metrics.fleet.statistics import TINY, middle_of_others
-from metrics.observation import Floats
+from metrics.observation import Bools, Floats
 
 STOP_MIN_S = 1.0
 WAITING_MIN = 3  # late requests that show a stop
@@ -33,7 +33,7 @@ class Stops(PerServerArrays):
         """Return the mean length of a server's stops."""
         return float(self._total_s[server] / (self._count[server] + TINY))
 
-    def evidence(self, interval: Interval) -> Floats:
+    def evidence(self, interval: Interval, is_peer: Bools | np.bool_ = np.True_) -> Floats:
         """Count the stops of an interval; returns the evidence that only this server keeps stopping, float64[N]."""
         kept = np.exp(-interval.seconds / PAST_S)
         self._count *= kept
@@ -47,12 +47,12 @@ class Stops(PerServerArrays):
                 self._count[server] += 1.0
                 self._total_s[server] += length_s
                 self._calm_s[server] = 0.0
-            nats += stops * self._nats_per_stop(interval)
+            nats += stops * self._nats_per_stop(interval, is_peer)
         return nats - np.maximum(self._calm_s - OVER_S, 0.0)
 
-    def _nats_per_stop(self, interval: Interval) -> Floats:
+    def _nats_per_stop(self, interval: Interval, is_peer: Bools | np.bool_) -> Floats:
         group = interval.group
-        is_serving = np.broadcast_to(interval.weights, len(group)) > 0.0
+        is_serving = is_peer & (np.broadcast_to(interval.weights, len(group)) > 0.0)
         _, peers_count = middle_of_others(self._count, is_serving, group)
         times = np.fmax(self._count / (PEERS_TIMES * peers_count + WEIGHT_MIN), 1.0)
         # When all servers begin to stop, the first stops may hit the same one by chance, most easily one of a few.
