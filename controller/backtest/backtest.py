@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from operator import itemgetter
 from typing import TYPE_CHECKING
@@ -21,6 +22,7 @@ from controller.replay.shadow_governor import (
 from controller.views.report.event_text import because, named, reduced, refused_action, times, visible, with_time
 from metrics.number_text import UNIX_FROM_S, counted, moment as as_text
 from metrics.time_text import duration
+from state.journal.repetitions import Pattern
 from state.nodes.guards.guards import Guard
 
 if TYPE_CHECKING:
@@ -252,7 +254,10 @@ def _other_findings(result: Outcome, as_time: FormatTime) -> Iterator[str]:
     refusals = [refusal for refusal in result["withheld"] if (refusal["subject"], refusal["guard"]) not in watched]
     yield from _some([_withheld(refusal, as_time) for refusal in refusals if refusal["rule"] != "restore"])
     yield from _some([f"  no verdict on {node}: {reason}" for node, reason in result.get("unread", {}).items()])
-    if silent := [server["node"] for server in result["unseen"]]:
+    left = {
+        node for item in result.get("repetitions", ()) if item["pattern"] == Pattern.LEAVING for node in item["nodes"]
+    }
+    if silent := [server["node"] for server in result["unseen"] if server["node"] not in left]:
         yield f"  no data at the end, so their state is unknown and they may be down: {named(silent)}"
     lines = []
     for anomaly in result["anomalies"]:
@@ -287,20 +292,28 @@ def _isolated(result: Outcome, recording: RecordingFields, as_time: FormatTime, 
     """The nodes that would have been isolated: when, how often, for how long, and why."""
     noun = "server" if recording["evidence"] == PEERS else "node"
     times_out = periods_out(result["decisions"])
+    repetitions = result.get("repetitions", [])
+    yield from _some([f"  {repetition['text']}" for repetition in repetitions])
     if times_out:
         yield f"  {counted(len(times_out), noun)} would have been isolated"
     elif conclusive:
         yield f"  no {noun} would have been isolated"
     else:
         yield f"  whether a {noun} would have been isolated is not known"
+    explained = {index for item in repetitions if len(item["nodes"]) > 1 for index in item["incidents"]}
+    incidents = result.get("server_incidents", [])
+    counts = Counter(incident["node"] for incident in incidents)
+    unexplained = {incident["node"] for index, incident in enumerate(incidents) if index not in explained}
     lines = []
     for node, isolations in times_out.items():
+        if node in counts and node not in unexplained:
+            continue
         (from_s, _, data), to_s = isolations[0], isolations[-1][1]
         span = f"from {as_time(from_s)} on" if to_s == math.inf else span_text(from_s, to_s, as_time)
         if len(isolations) > 1:
-            span = (
-                f"{len(isolations)} times from {as_time(from_s)} on, out for {duration(result['out_s'][node])} in all"
-            )
+            how_often = f"{counted(counts[node], 'incident')}, isolated " if counts[node] else ""
+            total = duration(result["out_s"][node])
+            span = f"{how_often}{len(isolations)} times from {as_time(from_s)} on, out for {total} in all"
         ending = ", still bad at the end" if node in result["bad_at_end"] else ""
         lowered = f", with a lower weight only: it {reduced(data['weight_share'])}" if data.get("weight_share") else ""
         lines.append(f"    {node} [{span}{ending}]{lowered}: {data['reason']}")

@@ -67,7 +67,11 @@ class RecordingFields(TypedDict):
 
 
 class LogFinding(TypedDict):
-    """A problem in a log, and what it is confined to."""
+    """A problem in a log, and what it is confined to.
+
+    One that has returned lists the findings that it joins in `parts`. Its period and its requests are then those of
+    all, and its `server` is that of a typical one.
+    """
 
     scope: str
     is_proven: bool
@@ -85,6 +89,9 @@ class LogFinding(TypedDict):
     text: str
     slow_above: str | None
     lines: list[str]
+    parts: NotRequired[list["LogFinding"]]
+    pattern: NotRequired[str]  # "leaving", "daily", "weekly" or "frequent", if `text` states one
+    example: NotRequired["LogFinding"]  # a typical incident of the pattern
 
 
 class RequestFigures(TypedDict):

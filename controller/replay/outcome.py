@@ -44,6 +44,34 @@ class IncidentFields(TypedDict):
     suspects: list[Suspect]
 
 
+class FaultFields(TypedDict):
+    """A time in which a server was bad; `to_s` is null if it still is at the end."""
+
+    from_s: float
+    to_s: float | None
+    signal: str
+    has_left: bool  # whether the server's data ends with it
+
+
+class ServerIncidentFields(TypedDict):
+    """The incident of a server, with its first fault and each relapse; `to_s` is null if it has not ended."""
+
+    node: str
+    service: str
+    from_s: float
+    to_s: float | None
+    faults: list[FaultFields]
+
+
+class RepetitionFields(TypedDict):
+    """A pattern in which faults repeat; `incidents` are positions in `server_incidents`."""
+
+    pattern: str
+    text: str
+    nodes: list[str]
+    incidents: list[int]
+
+
 class Unseen(TypedDict):
     """A node without evidence at the end; `last_s` is null if it never had any."""
 
@@ -115,6 +143,8 @@ class Decided(TypedDict):
     totals: Totals
     unread: NotRequired[dict[str, str]]  # the nodes with values that could not be used, each with the reason
     tolerated: NotRequired[list[Tolerated]]
+    server_incidents: NotRequired[list[ServerIncidentFields]]  # of a fleet's metrics
+    repetitions: NotRequired[list[RepetitionFields]]
 
 
 class Outcome(Decided):

@@ -16,7 +16,15 @@ from controller.loop.outputs import Callbacks
 from controller.loop.plant_time import PlantTime
 from controller.plant import Plant
 from controller.replay.moments import Incidents, LastEvidence, Moment, Suspects
-from controller.replay.outcome import DatedAnomalies, DecisionFields, Outcome, Tolerated, Withheld
+from controller.replay.outcome import (
+    DatedAnomalies,
+    DecisionFields,
+    FaultFields,
+    Outcome,
+    ServerIncidentFields,
+    Tolerated,
+    Withheld,
+)
 from controller.replay.past import OF_NODES, PastClock, PastPlant
 from controller.replay.settings import ReplaySettings
 from controller.views.report.event_text import texts
@@ -28,7 +36,7 @@ from metrics.kpi import ERROR_RATIO
 from metrics.number_text import UNIX_FROM_S
 from metrics.observation import NO_SERVERS, Capability, NodeId, Parameters
 from state.action import Refusal
-from state.journal.incidents import IncidentHistory
+from state.journal.incidents import IncidentHistory, ServerFault
 from state.machine.event import Event, EventKind
 from state.nodes.isolation import ROUNDING, Mode
 
@@ -91,6 +99,9 @@ class ShadowGovernor:
         self._gone_bad: set[NodeId] = set()  # those of them that are no nodes any more
         self._incidents = Incidents(settings.gravity_critical, new_suspects)
         self._server_incidents = IncidentHistory()
+        self._bad_until_s: dict[tuple[NodeId, float], float] = {}  # by the server and the start of each fault
+        self._services: dict[NodeId, str] = {}  # of the servers of a fleet that were bad
+        self._is_fleet = False
         self._last_evidence = LastEvidence()
         # For each tick its time, and the number of bad nodes in service and of others that are out.
         self._times_s = array("d")
@@ -137,13 +148,23 @@ class ShadowGovernor:
         self._bad_in_service.append(len(bad - out))
         self._healthy_out.append(len(out - bad))
         # Only a fleet's faults are joined. Each deviation of a node from its own history is another event.
-        isolated = () if assessment.servers is NO_SERVERS else self._governor.state.nodes
+        self._is_fleet = assessment.servers is not NO_SERVERS
+        isolated = self._governor.state.nodes if self._is_fleet else ()
+        self._note_faults(moment)
         continuing = {node for node in isolated if self._server_incidents.would_continue(node, moment.at_s)}
         self._incidents.learn(moment, continuing | self._reported)
         self._last_evidence.learn(moment)
         self._anomalies.extend(assessment.anomalies)
         self._note_watched(assessment, moment)
         self._refusals = []
+
+    def _note_faults(self, moment: Moment) -> None:
+        """Note until when each fault has shown; its server proves healthy only later."""
+        topology = moment.topology
+        for node in self._bad & topology.index.keys():
+            self._services[node] = topology.short_name(topology.service_of[topology.index[node]])
+            if (fault := self._server_incidents.open_fault(node)) is not None:
+                self._bad_until_s[node, fault.since_s] = moment.at_s
 
     def _note_last_bad(self, assessment: Assessment, moment: Moment) -> None:
         """Keep a node bad until it gives new evidence, even after it has left."""
@@ -173,7 +194,7 @@ class ShadowGovernor:
         unjudged = {str(node["node"]): "no data" if node["last_s"] is None else NO_DATA for node in unseen}
         # Without a balancer, a server that fails and then crashes leaves the fleet like one that was removed.
         unjudged |= dict.fromkeys(sorted(self._gone_bad - out_s.keys()), "it looked bad when its data ended")
-        return {
+        outcome: Outcome = {
             "fingerprint": self._settings.fingerprint,
             "unseen": unseen,
             "bad_at_end": sorted(self._bad),
@@ -195,6 +216,36 @@ class ShadowGovernor:
                 "collateral_node_s": float(lasted_s @ np.array(self._healthy_out, np.float64)),
             },
         }
+        if self._is_fleet:
+            gone = self._gone_bad | self._last_bad.intersection(node["node"] for node in unseen)
+            outcome["server_incidents"] = list(self._incident_fields(gone))
+        return outcome
+
+    def _incident_fields(self, gone: AbstractSet[NodeId]) -> Iterator[ServerIncidentFields]:
+        """The incidents of servers; those that are `gone` were bad when their data ended."""
+        incidents = [incident for incident in self._server_incidents.incidents if incident.faults]
+        latest = {incident.server: incident.faults[-1] for incident in incidents}
+
+        def fields(node: NodeId, fault: ServerFault) -> FaultFields:
+            is_last = fault is latest[node]
+            until_s = self._bad_until_s.get((node, fault.since_s), fault.since_s)
+            lasts = is_last and node in self._bad and node not in gone
+            has_left = is_last and node in gone
+            return {
+                "from_s": fault.since_s,
+                "to_s": None if lasts else until_s,
+                "signal": fault.signal,
+                "has_left": has_left,
+            }
+
+        for incident in incidents:
+            yield {
+                "node": incident.server,
+                "service": self._services.get(incident.server, ""),
+                "from_s": min(incident.start.at_s, incident.faults[0].since_s),
+                "to_s": None if incident.end is None else incident.end.at_s,
+                "faults": [fields(incident.server, fault) for fault in incident.faults],
+            }
 
     def _note_watched(self, assessment: Assessment, moment: Moment) -> None:
         """Note the bad servers that the daemon would only report, each with the reason."""

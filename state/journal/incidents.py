@@ -78,6 +78,11 @@ class IncidentHistory:
         incident = self._latest.get(server)
         return incident if incident is not None and incident.end is None else None
 
+    def open_fault(self, server: str) -> ServerFault | None:
+        """The fault after which a server has not proved healthy yet; None without one."""
+        incident = self.current(server)
+        return incident.faults[-1] if incident and incident.faults and incident.faults[-1].until_s is None else None
+
     def would_continue(self, server: str, now_s: float) -> bool:
         """Whether a fault of this server at this plant time would belong to its latest incident."""
         return bool(self.current(server) or self._recently_ended(server, now_s))
@@ -88,10 +93,10 @@ class IncidentHistory:
         servers = set() if move is None else {move.server}
         if move is not None and move.trigger in STEPS:
             self._bad.discard(move.server)
-        if move is not None and move.stage is Stage.PROBATION and (fault := self._open_fault(move.server)):
+        if move is not None and move.stage is Stage.PROBATION and (fault := self.open_fault(move.server)):
             fault.left_s = None
         match event.kind:
-            case E.NODE_LEFT if (fault := self._open_fault(event.data["node"])) and fault.left_s is None:
+            case E.NODE_LEFT if (fault := self.open_fault(event.data["node"])) and fault.left_s is None:
                 fault.left_s = event.at_s
             case E.GRAVITY_WELL_CONFIRMED:
                 servers = {event.data["subject"]}
@@ -119,14 +124,10 @@ class IncidentHistory:
         for item in self._incidents:
             item.faults = [fault for fault in item.faults if fault.until_s is None or fault.until_s >= at_s]
 
-    def _open_fault(self, server: str) -> ServerFault | None:
-        incident = self.current(server)
-        return incident.faults[-1] if incident and incident.faults and incident.faults[-1].until_s is None else None
-
     def _note_fault(self, confirmation: Event) -> None:
         incident = self._latest[confirmation.data["subject"]]
         is_group = "finding" not in confirmation.data and not confirmation.data.get("components")
-        if is_group or self._open_fault(incident.server):
+        if is_group or self.open_fault(incident.server):
             return
         finding = confirmation.data.get("finding") or {}
         since_s = min(finding.get("since_s") or confirmation.at_s, confirmation.at_s)

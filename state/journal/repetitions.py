@@ -112,11 +112,17 @@ class Occurrence:
 
 @dataclass(frozen=True, slots=True)
 class Repetition:
-    """Faults that form a pattern, oldest first. `text` is a sentence without a full stop."""
+    """Faults that form a pattern, oldest first, and the two parts of the sentence about them."""
 
     pattern: Pattern
     occurrences: Sequence[Occurrence]
-    text: str
+    subject: str
+    predicate: str
+
+    @property
+    def text(self) -> str:
+        """The sentence, without a full stop."""
+        return f"{self.subject} {self.predicate}"
 
     @property
     def service(self) -> str:
@@ -227,8 +233,9 @@ def _leaving(occurrences: list[Occurrence]) -> Iterator[Repetition]:
     servers = len({item.subject for item in leaving})
     if servers >= TIMES_MIN and _chance_of(len(leaving), len(brief), LEAVING_CHANCE) <= CHANCE_MAX:
         last = _rounded_up(max(item.length_s for item in leaving))
-        text = f"{servers} servers {_verbs(leaving).past_plural} in their last {last}; drain them before they stop"
-        yield Repetition(Pattern.LEAVING, leaving, text)
+        times = f", {len(leaving)} times in all" if len(leaving) > servers else ""
+        predicate = f"{_verbs(leaving).past_plural} in their last {last}{times}; drain them before they stop"
+        yield Repetition(Pattern.LEAVING, leaving, f"{servers} servers", predicate)
 
 
 class _Schedule(NamedTuple):
@@ -255,7 +262,7 @@ def _scheduled(occurrences: list[Occurrence], now_s: float, zones: Sequence[UtcO
             incidents = [incident for incident in incidents if id(incident) not in members]
             faults = sorted((item for group in members.values() for item in group), key=attrgetter("since_s"))
             pattern = Pattern.DAILY if period_s == DAY_S else Pattern.WEEKLY
-            yield Repetition(pattern, faults, f"{_subject(faults)} {_schedule_text(best, faults, now_s)}")
+            yield Repetition(pattern, faults, _subject(faults), _schedule_text(best, faults, now_s))
 
 
 def _schedules(incidents: Sequence[list[Occurrence]], period_s: float, zone: UtcOffset) -> Iterator[_Schedule]:
@@ -344,21 +351,22 @@ def _frequent(occurrences: list[Occurrence], times_min: int) -> Iterator[Repetit
         # Any of the faults could have begun such a series.
         chance = len(occurrences) * _poisson_chance(len(pauses_s), sum(pauses_s) / USUAL_PAUSE_S)
         if is_one and (regular_s or chance <= CHANCE_MAX):
-            yield Repetition(Pattern.FREQUENT, series, _frequent_text(series, regular_s))
+            yield _of_series(series, regular_s)
         else:
             cut = pauses_s.index(longest_s) + 1
             pending += [series[:cut], series[cut:]]
 
 
-def _frequent_text(series: Sequence[Occurrence], regular_s: float | None) -> str:
+def _of_series(series: Sequence[Occurrence], regular_s: float | None) -> Repetition:
     span = _rounded_up(max(item.since_s if item.lasts else item.until_s for item in series) - series[0].since_s)
     rhythm = f", about every {duration(_rounded(regular_s, round))}" if regular_s else ""
+    times = f"{len(series)} times in {span}{rhythm}"
     servers = len({item.subject for item in series})
     if servers == 1:
-        return f"{series[0].subject} {_verbs(series).perfect} {len(series)} times in {span}{rhythm}"
+        return Repetition(Pattern.FREQUENT, series, series[0].subject, f"{_verbs(series).perfect} {times}")
     longest = _rounded_up(max(item.length_s for item in series))
-    verb = _verbs(series).past_plural
-    return f"{servers} servers {verb} for up to {longest} each, {len(series)} times in {span}{rhythm}"
+    predicate = f"{_verbs(series).past_plural} for up to {longest} each, {times}"
+    return Repetition(Pattern.FREQUENT, series, f"{servers} servers", predicate)
 
 
 def _regular_pause_s(occurrences: Sequence[Occurrence]) -> float | None:

@@ -10,25 +10,29 @@ import numpy as np
 from controller.backtest.backtest import PEERS, names_of_servers, span_text
 from controller.backtest.documents import LogFields, LogFinding, LogServer, RecordingFields, RequestFigures, Results
 from controller.backtest.logs.incidents import Incident, Scope, find_incidents
-from controller.backtest.logs.membership import in_service_until_s
+from controller.backtest.logs.membership import changes_before, in_service_until_s
 from controller.backtest.logs.past import LogPast
 from controller.backtest.logs.reading import PAUSE_MAX_S
+from controller.backtest.logs.repeats import Course, joined_findings
 from controller.backtest.logs.replay import LogReplay
 from controller.backtest.logs.sums import By, Sum, quantile_ms
 from controller.backtest.logs.unknown_tries import UNKNOWN_ENDS
+from controller.backtest.repeats import utc_offset_in
 from controller.fleet.logs.requests import Format, LineCounts, Names
 from controller.replay.outcome import Suspect, SuspectsAt, Unseen
 from controller.replay.shadow_governor import NO_DATA
 from metrics.errors import BadDataError
 from metrics.findings import SHOWN_CRITICAL
-from metrics.fleet.requests.faults import ALL_ROUTES, Fault, FaultKind
+from metrics.fleet.requests.faults import ALL_ROUTES, Fault, FaultKind, milliseconds
 from metrics.fleet.requests.table import Answer, Integers
 from metrics.number_text import moment, percent
+from metrics.observation import Floats
 
 REQUESTS_MIN = 30  # of a server and of its peers, below which nothing shows that it is healthy
 SLOW_HARM = 0.1  # of a slow request, relative to a failed one
 UNREAD_MAX = 0.02  # share of the lines from which there is no all-clear
 REACTION_MAX_S = 60.0  # after the end of a fault, until which the daemon may act on it
+SHOWN_MIN_MS = 0.1
 READ_AS = ("server", "service", "time", "duration")
 NOT_APPLIED = (
     "A log cannot show how the other servers would have reacted to an isolation.",
@@ -58,19 +62,24 @@ def document_of(
     at_s: Sequence[float],
     *,
     only_text: bool = False,
+    zone: str | None = None,
 ) -> Results:
     """The parts of a backtest's document; `BadDataError` if a time in `at_s` is outside the log.
 
-    With `only_text` it has only the decisions that `log_text` reports for one configuration.
+    With `only_text` it has only the decisions that `log_text` reports for one configuration. Scheduled jobs may
+    follow the time zone `zone`, by default this machine's.
     """
     incidents = find_incidents(past, may_lack_servers=not all(own.names_servers for own in lines.formats))
-    findings = [*_server_findings(past), *(_incident_finding(past, own) for own in incidents)]
-    findings.sort(key=lambda finding: -_harm(finding))
+    faults = list(_after_silences(past.faults))
+    times = [*_server_findings(past, faults), *(_incident_finding(past, own) for own in incidents)]
+    courses = [*_courses(past, faults), *(Course([(item.since_s, item.until_s)]) for item in incidents)]
+    findings = list(joined_findings(times, courses, past.last_s, utc_offset_in(zone)))
+    findings.sort(key=lambda finding: (-_harm(finding), not finding["is_proven"], finding["since_s"]))
     nodes, no_verdict, used = past.nodes(), _unjudged(past), past.used_servers()
     unseen: list[Unseen] = [
         {"node": nodes[server], "last_s": float(past.servers.last_s[server])} for server in _silent_at_end(past)
     ]
-    bad_at_end = sorted({item["server"] for item in findings if item["server"] and item["is_proven"] and item["lasts"]})
+    bad_at_end = sorted({item["server"] for item in times if item["server"] and item["is_proven"] and item["lasts"]})
     notes = list(lines.notes)
     if past.late:
         notes.append(f"{past.late:,} requests were too far out of order to be compared")
@@ -160,10 +169,8 @@ def reading_text(sources: Mapping[str, str | None]) -> str:
 
 
 def _end_of_reactions(past: LogPast, findings: Sequence[LogFinding]) -> float:
-    """Return the time by which the daemon has reacted to all faults of the servers of these findings."""
-    nodes = past.nodes()
-    servers = {finding["server"] for finding in findings}
-    end_times = (fault.until_s for fault in past.faults if nodes[fault.server] in servers)
+    """Return the time by which the daemon has reacted to these findings; for a pattern, to its example."""
+    end_times = (finding.get("example", finding)["until_s"] for finding in findings if finding["is_proven"])
     return max(end_times, default=past.first_s) + REACTION_MAX_S
 
 
@@ -206,16 +213,31 @@ def _unjudged(past: LogPast) -> dict[str, str]:
 def _silent_at_end(past: LogPast) -> list[int]:
     """The servers that have stopped answering while their service went on."""
     service_of, until_s = past.service_of(), in_service_until_s(past.servers)
-    last_s = np.full(len(past.names.services), -np.inf)
-    np.maximum.at(last_s, service_of, past.servers.last_s)
+    last_s = _last_s_by_service(past)
     silent = {server for server in past.used_servers() if until_s[server] < last_s[service_of[server]]}
     return sorted({server for server in silent if past.compared[server] >= REQUESTS_MIN} | {*past.silent})
 
 
-def _server_findings(past: LogPast) -> Iterator[LogFinding]:
+def _courses(past: LogPast, faults: Sequence[tuple[Fault, Fault | None]]) -> Iterator[Course]:
+    service_of = past.service_of()
+    last_s = past.servers.last_s
+    service_last_s = _last_s_by_service(past)
+    for fault, silence in faults:
+        bursts = [(silence.since_s, fault.until_s)] if silence else past.bursts.of(fault)
+        has_left = past.departures.ends_with(fault, last_s[fault.server], service_last_s[service_of[fault.server]])
+        yield Course(bursts, has_left=has_left and len(bursts) == 1)
+
+
+def _last_s_by_service(past: LogPast) -> Floats:
+    last_s = np.full(len(past.names.services), -np.inf)
+    np.maximum.at(last_s, past.service_of(), past.servers.last_s)
+    return last_s
+
+
+def _server_findings(past: LogPast, faults: Sequence[tuple[Fault, Fault | None]]) -> Iterator[LogFinding]:
     nodes, timeline = past.nodes(), past.sums.timeline
     retried, starts_s = timeline.sums(By.SERVER, len(nodes) + 1)[Sum.RETRIED], timeline.starts_s()
-    for fault, silence in _after_silences(past.faults):
+    for fault, silence in faults:
         steps = (starts_s + timeline.step_s > fault.since_s) & (starts_s <= fault.until_s)
         # It lasts if the server's requests since its last sign are too few to show that it is over.
         pause_s = (fault.until_s - fault.since_s) / max(fault.bad, 1)
@@ -274,7 +296,7 @@ def _incident_finding(past: LogPast, incident: Incident) -> LogFinding:
         "requests": None if incident.scope is Scope.CLIENT else incident.requests,
         "bad": None if incident.scope is Scope.CLIENT and incident.symptom is Sum.LOG_MS else incident.bad,
         "retried": 0,
-        "text": _incident_text(incident),
+        "text": "; ".join(filter(None, (_incident_text(incident), _changes_text(past, incident)))),
         "slow_above": None,
         "lines": incident.lines,
     }
@@ -286,8 +308,20 @@ def _incident_text(incident: Incident) -> str:
     if incident.scope is Scope.CLIENT:
         return f"it sent most of the requests that {what}"
     if incident.symptom is Sum.LOG_MS:
-        return f"requests took {incident.value / incident.usual:.1f} times as long as usual"
+        return f"requests took {_about(incident.value)} instead of the usual {_about(incident.usual)}"
     return f"{percent(incident.value)} of requests {what}"
+
+
+def _about(took_ms: float) -> str:
+    return milliseconds(float(f"{took_ms:.2g}")) if took_ms >= SHOWN_MIN_MS else f"under {milliseconds(SHOWN_MIN_MS)}"
+
+
+def _changes_text(past: LogPast, incident: Incident) -> str:
+    """The servers that came or left just before a problem of a route or a whole service; "" without any."""
+    if incident.scope not in (Scope.EVERYTHING, Scope.ROUTE):
+        return ""
+    until_s = incident.since_s + 2 * past.sums.timeline.step_s
+    return changes_before(past.servers, past.service_of() == incident.service, incident.since_s, until_s)
 
 
 def _lasts(past: LogPast, until_s: float, margin_s: float) -> bool:

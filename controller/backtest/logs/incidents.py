@@ -30,7 +30,7 @@ EXCESS_MIN, DEVIATIONS = 10.0, 5.0  # bad requests beyond the tolerated ones, an
 SLOW_EXCESS_MIN = 30.0  # the same in logarithms of durations, for a single key
 CONFINED, CONFINED_TIMES = 0.7, 4.0  # one key has this part of the excess, at so many times the others' rate
 OTHERS_MIN = 20.0  # requests of other keys that show this
-INCIDENTS_MAX = 20  # of one series
+INCIDENTS_MAX = 200  # of one series; a pattern must count them all
 
 _SYMPTOMS = (Sum.FAILED, Sum.REJECTED, Sum.LOG_MS)
 
@@ -233,7 +233,8 @@ class _Service:
         requests, amount = float(counts.sum()), float(series.amounts[steps, chosen].sum())
         value, usual = amount / max(requests, 1.0), float(counts @ series.usual[chosen]) / max(requests, 1.0)
         if symptom is Sum.LOG_MS:
-            amount, value, usual = requests, math.exp(value), math.exp(usual)
+            amount = requests
+            value, usual = (max(math.exp(log_ms) - self._past.sums.resolution_ms, 0.0) for log_ms in (value, usual))
         key, (since_s, until_s) = 0 if index is None else int(series.keys[index]), self._times(steps)
         texts = [
             sample.text

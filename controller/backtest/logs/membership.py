@@ -6,13 +6,15 @@ from typing import NamedTuple
 
 import numpy as np
 
+from controller.backtest.logs.departures import GONE_PAUSES, GONE_S
 from controller.backtest.logs.sums import ServerSums
 from controller.fleet.logs.requests import NO_SERVER, Requests
 from metrics.fleet.detector.starts import MISSED_MIN, PAUSE_S
 from metrics.fleet.requests.faults import Fault, FaultKind
-from metrics.observation import Floats
+from metrics.number_text import counted
+from metrics.observation import Bools, Floats
 
-GONE_S, GONE_PAUSES = 60.0, 20.0  # a server has left after this time without a request, and so many of its usual pauses
+REPLACED_WITHIN_S = 300.0  # before a problem, in which servers that came or left are named with it
 
 
 class Presence(NamedTuple):
@@ -85,6 +87,32 @@ def servers_of(service: int, requests: Requests, sums: ServerSums, faults: Itera
 def in_service_until_s(sums: ServerSums) -> Floats:
     """For each server, the time after its last request from which it is known to be silent."""
     return np.asarray(sums.last_s + np.fmax(GONE_S, GONE_PAUSES * _usual_pause_s(sums)))
+
+
+def changes_before(sums: ServerSums, is_member: Bools, from_s: float, until_s: float) -> str:
+    """Say which servers of a service came or left just before a problem that began between these times; "" if none."""
+    is_member = is_member & np.isfinite(sums.first_s)
+    if not is_member.any():
+        return ""
+    first_s = sums.first_s[is_member]
+    last_s = sums.last_s[is_member]
+    earliest_s = from_s - REPLACED_WITHIN_S
+    has_joined = first_s - first_s.min() >= np.maximum(PAUSE_S, MISSED_MIN * _usual_pause_s(sums)[is_member])
+    has_left = in_service_until_s(sums)[is_member] < last_s.max()
+    # A rolling release goes on after its first servers have made the service slow.
+    is_new = has_joined & (first_s >= earliest_s) & (first_s <= until_s + GONE_S)
+    is_gone = has_left & (last_s >= earliest_s) & (last_s <= until_s + GONE_S)
+    if not ((is_new & (first_s <= until_s)) | (is_gone & (last_s <= until_s))).any():
+        return ""
+    came = int(is_new.sum())
+    left = int(is_gone.sum())
+    has_stayed = (first_s <= until_s) & (last_s > until_s) & ~is_new & ~is_gone
+    if came and left and not has_stayed.any():
+        return "its servers were replaced just before" if left > 1 else "its server was replaced just before"
+    if came == left:
+        return f"{counted(came, 'server')} {'were' if came > 1 else 'was'} replaced just before"
+    changes = [f"{counted(count, 'server')} {verb}" for count, verb in ((came, "came"), (left, "left")) if count]
+    return f"{' and '.join(changes)} just before"
 
 
 def _long_gaps(requests: Requests, servers: int) -> dict[int, list[tuple[float, float]]]:

@@ -6,6 +6,8 @@ from dataclasses import dataclass, field
 import numpy as np
 
 from controller.backtest.logs.backlog import Backlog
+from controller.backtest.logs.bursts import Bursts
+from controller.backtest.logs.departures import Departures
 from controller.backtest.logs.sums import LogSums, ServerSums
 from controller.backtest.logs.timeline import Timeline
 from controller.fleet.logs.requests import Names
@@ -23,6 +25,8 @@ class LogPast:
         backlog: the latest requests, which no daemon has read yet.
         proofs: masked lines that show faults, by server, kind and start.
         silent: the servers that answer nothing at the end, while their peers go on.
+        bursts: when each fault has shown.
+        departures: when the servers with a fault have left.
         compared: by server, the number of its requests that had requests of peers beside them.
         requests, first_s, last_s: the number of all requests, and the time of the first and the last one.
         late: the number of requests that were too far out of order to be judged.
@@ -36,6 +40,8 @@ class LogPast:
     backlog: Backlog = field(default_factory=Backlog)
     proofs: dict[tuple[int, FaultKind, float], list[str]] = field(default_factory=dict)
     silent: list[int] = field(default_factory=list)
+    bursts: Bursts = field(default_factory=Bursts)
+    departures: Departures = field(default_factory=Departures)
     servers: ServerSums = field(default_factory=ServerSums)
     sums: LogSums = field(default_factory=LogSums)
     compared: Floats = field(default_factory=lambda: np.zeros(0))

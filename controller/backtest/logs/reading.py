@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import numpy as np
 
+from controller.backtest.logs.bursts import ANSWERS
 from controller.backtest.logs.ordering import Batch, Tries, in_order
 from controller.backtest.logs.pacing import PacedModel
 from controller.backtest.logs.past import LogPast
@@ -17,7 +18,7 @@ from controller.backtest.logs.timeline import Timeline
 from controller.backtest.logs.unknown_tries import UnknownTries
 from controller.fleet.logs.requests import NO_SERVER, Names, Requests as LoggedRequests
 from metrics.excuses import Excuse
-from metrics.fleet.requests.faults import ALL_ROUTES, BAD_ANSWERS, Fault, FaultKind
+from metrics.fleet.requests.faults import ALL_ROUTES, Fault, FaultKind
 from metrics.fleet.requests.table import NO_ROUTE, Answer, Bools, Indices, Integers, Requests, answers_of
 from metrics.observation import Floats
 
@@ -25,8 +26,6 @@ PROOF_LINES = 3
 PROOFS_MAX = 3000  # faults whose lines are kept
 RULE_STEPS_MAX = 30_000  # the rules of balancers act within seconds
 PAUSE_MAX_S = 10.0  # between two parts of one fault
-
-_ANSWERS = {kind: answer for answer, kind in BAD_ANSWERS.items()}
 
 
 def read_log(
@@ -154,9 +153,11 @@ class _Reader:
         self._ended += ended
         faults = [*ended, *self._paced.open_faults()]
         self._add_durations(faults, tries)
+        past.bursts.add(tries, faults, len(service_of))
+        past.departures.add(tries, faults, len(service_of))
         for fault in faults:
             key = fault.server, fault.kind, fault.since_s
-            if fault.kind in _ANSWERS and len(self._answers) < PROOFS_MAX:
+            if fault.kind in ANSWERS and len(self._answers) < PROOFS_MAX:
                 self._answers[key] = self._answers.get(key, 0.0) + _answers_during(fault, tries, service_of)
             if key not in past.proofs and len(past.proofs) < PROOFS_MAX:
                 lines = (batch.masked_line(int(tries.line[row])) for row in _proof_rows(fault, tries, was_slow))
@@ -190,7 +191,7 @@ def _durations_during(fault: Fault, tries: Tries, buckets: Integers, service_of:
 def _answers_during(fault: Fault, tries: Tries, service_of: Indices) -> Floats:
     """The bad and all tries of a server, then of its peers, as far as a fault of statuses covers them."""
     covered = _rows_during(fault, tries, service_of)
-    is_own, is_bad = tries.server[covered] == fault.server, answers_of(tries.status[covered]) == _ANSWERS[fault.kind]
+    is_own, is_bad = tries.server[covered] == fault.server, answers_of(tries.status[covered]) == ANSWERS[fault.kind]
     return np.array([np.count_nonzero(own) for own in (is_own & is_bad, is_own, ~is_own & is_bad, ~is_own)], np.float64)
 
 
@@ -205,7 +206,7 @@ def _proof_rows(fault: Fault, tries: Tries, was_slow: Bools) -> list[int]:
     if fault.route != ALL_ROUTES:
         rows = rows[tries.route[rows] == fault.route]
     if not fault.kind.is_slowness:
-        return spread(rows[answers_of(tries.status[rows]) == _ANSWERS[fault.kind]], PROOF_LINES)
+        return spread(rows[answers_of(tries.status[rows]) == ANSWERS[fault.kind]], PROOF_LINES)
     slow = rows[was_slow[rows]]
     return spread(slow if len(slow) >= PROOF_LINES else rows[tries.took_ms[rows] >= fault.took_ms], PROOF_LINES)
 

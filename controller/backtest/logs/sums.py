@@ -107,12 +107,14 @@ class LogSums:
         timeline: by `By` and `Sum`.
         routes: the service and the route of each key of `By.ROUTE`; the route is -1 for all further ones.
         samples: lines with each symptom, from all parts of the log.
+        resolution_ms: what `Sum.LOG_MS` adds to a typical duration.
     """
 
     def __init__(self) -> None:
         self.timeline = Timeline(len(By), len(Sum), STEPS_MAX)
         self.routes: list[tuple[int, int]] = []
         self.samples: list[Sample] = []
+        self.resolution_ms = 0.0
         self._route_keys = RouteKeys(self.routes, ROUTES_MAX)
 
     def add(self, batch: Batch) -> None:
@@ -124,6 +126,8 @@ class LogSums:
         answer = answers_of(tries.status)
         is_timed = (answer <= np.uint8(Answer.REDIRECT)) & (tries.took_ms >= 0.0) & (tries.took_ms < np.inf)
         log_ms = np.log(np.where(is_timed, tries.took_ms + tries.resolution_ms(), np.float32(1.0))).astype(np.float64)
+        if not self.resolution_ms and is_timed.any():
+            self.resolution_ms = float(tries.resolution_ms()[is_timed].mean())
         is_overdue = answer == np.uint8(Answer.GIVEN_UP)
         if is_overdue.any():
             is_overdue &= ~(tries.took_ms < _overdue_from_ms(keys[By.ROUTE], log_ms, is_timed))

@@ -67,13 +67,10 @@ def answer_lines(document: Results) -> Iterator[str]:
     if log["findings"]:
         first, *others = log["findings"]
         yield f"It is {_subject(first, document)}: {first['text']}."
-        yield f"  {_when(first)}. {_cost(first)}".rstrip()
-        yield f"  {_reaction(first, document)}"
+        yield from _details(first, document)
         for previous, other in pairwise([first, *others[:FINDINGS_SHOWN]]):
             yield f"{_further_subject(other, previous, document)}: {other['text']}."
-            yield f"  {_when(other)}. {_cost(other)}".rstrip()
-            if other in with_reactions(log["findings"]):
-                yield f"  {_reaction(other, document)}"
+            yield from _details(other, document)
         if len(others) > FINDINGS_SHOWN:
             yield f"And {len(others) - FINDINGS_SHOWN} more: see --format json."
     elif log["no_verdict"] is None:
@@ -86,10 +83,27 @@ def answer_lines(document: Results) -> Iterator[str]:
         yield "The log has no durations, so it cannot show slowness."
 
 
+def _details(finding: LogFinding, document: Results) -> Iterator[str]:
+    """The period and the cost of a finding, an example of its pattern, and what IACE would have done."""
+    yield f"  {_when(finding)}. {_cost(finding)}".rstrip()
+    example = finding.get("example", finding)
+    if example is not finding:
+        server = f" at {example['server']}" if len(_servers_of(finding)) > 1 else ""
+        is_whole = (example["since_s"], example["until_s"]) == (finding["since_s"], finding["until_s"])
+        span = "" if is_whole else f", from {span_text(example['since_s'], example['until_s'], moment)}"
+        yield f"  For example{server}{span}: {example['text']}."
+    if finding in with_reactions(document["log"]["findings"]):
+        yield f"  {_reaction(example, document)}"
+
+
+def _servers_of(finding: LogFinding) -> set[str | None]:
+    return {item["server"] for item in finding.get("parts", [finding])}
+
+
 def server_rows(document: Results, limit: int) -> list[list[str]]:
     """A table of the servers beside their peers, with its headings; those of the findings come first."""
     findings = document["log"]["findings"][::-1]
-    rank = {name: -place - 1 for place, item in enumerate(findings) for name in (item["service"], item["server"])}
+    rank = {name: -place - 1 for place, item in enumerate(findings) for name in (item["service"], *_servers_of(item))}
     servers = sorted(
         document["log"]["servers"],
         key=lambda own: (rank.get(own["service"], 0), own["service"], rank.get(own["server"], 0), own["server"]),
@@ -186,6 +200,8 @@ def _difference(server: LogServer) -> str:
 def _subject(finding: LogFinding, document: Results) -> str:
     has_several = len(document["recording"]["services"]) > 1 and finding["service"]
     service = f" of {finding['service']}" if has_several else ""
+    if len(_servers_of(finding)) > 1:
+        return f"a pattern{service.replace(' of ', ' in ', 1)}"
     return {
         Scope.SERVER: f"a server, {finding['server']}",
         Scope.ROUTE: f"a route{service}, {finding['route']}",
@@ -196,7 +212,7 @@ def _subject(finding: LogFinding, document: Results) -> str:
 
 
 def _further_subject(finding: LogFinding, previous: LogFinding, document: Results) -> str:
-    if finding["server"] is None or finding["server"] != previous["server"]:
+    if finding["server"] is None or len(_servers_of(finding) | _servers_of(previous)) > 1:
         return f"Also {_subject(finding, document)}"
     return (
         "The same server was also slow"
@@ -207,6 +223,9 @@ def _further_subject(finding: LogFinding, previous: LogFinding, document: Result
 
 def _when(finding: LogFinding) -> str:
     since_s, until_s = finding["since_s"], finding["until_s"]
+    if "parts" in finding:
+        span = f"Since {moment(since_s)}" if finding["lasts"] else f"From {span_text(since_s, until_s, moment)}"
+        return span if "pattern" in finding else f"{span}, with pauses"
     if finding["lasts"]:
         return f"Since {moment(since_s)}, for {duration(until_s - since_s)} until the end of the log"
     return f"From {span_text(since_s, until_s, moment)}, for {duration(until_s - since_s)}"
@@ -283,7 +302,8 @@ def _why_not_drained(finding: LogFinding, outcome: Outcome) -> str:
         is_excused = excuses and (
             refusal["guard"] == Guard.OBSERVE_ONLY or refusal["first_s"] <= excuses[-1]["until_s"]
         )
-        if refusal["subject"] == finding["server"] and refusal["rule"] == "isolate" and not is_excused:
+        is_relevant = refusal["subject"] == finding["server"] and refusal["first_s"] <= finding["until_s"] + LAG_S
+        if is_relevant and refusal["rule"] == "isolate" and not is_excused:
             return because(refusal["guard"], refusal["observed"], refusal["limit"], refusal["servers"])
     if excuses:
         return excuses[-1]["reason"]
