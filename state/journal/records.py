@@ -279,6 +279,24 @@ class PauseRecord:
 
 
 @dataclass(slots=True)
+class AcceptedSlowness:
+    """Lasting slowness of a service that a person, or the passing of a day, has made its new normal.
+
+    Attributes:
+        by: the person, or `EXPIRY`.
+        at_s: the plant time of that decision.
+        measured_at_s: the time of `time_ms`, by the clock of the source.
+        time_ms, before_ms: the response time then, and before it became slow.
+    """
+
+    by: Actor
+    at_s: float
+    measured_at_s: float
+    time_ms: float
+    before_ms: float
+
+
+@dataclass(slots=True)
 class ServiceRecord:
     """The state of one service, if there are several; for a single one it is in `DurableState`.
 
@@ -286,12 +304,14 @@ class ServiceRecord:
         tokens: isolation tokens left in its bucket at `tokens_at_s`; None before the first isolation.
         pause: the pause of this service.
         deployment: the rolling deployment that its pipeline has announced.
+        accepted: the slowness that was last accepted as its new normal.
     """
 
     tokens: float | None = None
     tokens_at_s: float = 0.0
     pause: PauseRecord | None = None
     deployment: PauseRecord | None = None
+    accepted: AcceptedSlowness | None = None
 
 
 @dataclass(slots=True)
@@ -539,6 +559,7 @@ class ProposalRecord:
 
 
 ADDED = (  # to records since version 4
+    "accepted",
     "clean_below",
     "kpis_before",
     "kpis_after",

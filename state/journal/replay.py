@@ -416,6 +416,11 @@ def _paused(state: DurableState, event: Event) -> None:
     state.pause.acknowledged, state.pause.since_s = True, event.at_s
 
 
+@_on(E.SLOWNESS_ACCEPTED)
+def _slowness_accepted(state: DurableState, event: Event) -> None:
+    _service(state, event).accepted = from_event(records.AcceptedSlowness, event, at_s=event.at_s)
+
+
 @_on(E.SERVICE_PAUSED, E.SERVICE_RESUMED, E.DEPLOYMENT_STARTED, E.DEPLOYMENT_ENDED)
 def _service_changed(state: DurableState, event: Event) -> None:
     """A pause or a deployment of a service has begun, or ended."""
