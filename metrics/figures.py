@@ -161,3 +161,37 @@ class FleetFigure:
     share: float
     requests: float
     window_s: float
+
+
+@dataclass(frozen=True, slots=True)
+class Slowdown:
+    """A service that is slower than usual as a whole. Times are Unix times.
+
+    Attributes:
+        at_s, time_ms: the latest measurement, and the response time of its typical server then.
+        since_s: since when it is known to be slow.
+        before_ms, calm_until_s: the response time in its last calm minutes, and their end.
+    """
+
+    at_s: float
+    time_ms: float
+    since_s: float
+    before_ms: float
+    calm_until_s: float
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Usual:
+    """What is usual for a service now; `fleet/usual/` remembers it.
+
+    Attributes:
+        time_ms: the response time of a typical server at the present load; NaN while that is unknown.
+        allowed_ms: a longer one that is no problem now, as it recurs at this time or has just been accepted; else 0.
+        carried_rate: the most good answers a second that such servers have each given in calm time; 0 if unknown.
+        slowdown: None unless the service is slower than all of that.
+    """
+
+    time_ms: float = math.nan
+    allowed_ms: float = 0.0
+    carried_rate: float = 0.0
+    slowdown: Slowdown | None = None

@@ -18,6 +18,7 @@ from numpy.typing import NDArray
 from metrics.copies import changed
 from metrics.errors import BadDataError
 from metrics.excuses import Excused
+from metrics.figures import Usual
 from metrics.kpi import OwnChange
 
 Floats = NDArray[np.float64]
@@ -647,6 +648,9 @@ class Counts:
         traits: what the balancer's counters can show; None without these.
         early_signs: nodes with a clear sign of a fault that is not proven yet, each with the name of the signal.
         slower: the response times of the nodes that are slower than their peers beyond chance. It decides nothing.
+        usual: what is usual for each service that has had requests.
+        slow_by_usual: what is slow beside that, in the services that have a slowdown; None without any. The signals
+            in `requests` compare a server with its peers instead, and follow them if all become slow.
     """
 
     requests: tuple[RequestCounts, ...]
@@ -668,6 +672,8 @@ class Counts:
     traits: CounterTraits | None = None
     early_signs: Mapping[NodeId, str] = field(default_factory=dict)
     slower: Mapping[NodeId, str] = field(default_factory=dict)
+    usual: Mapping[ServiceId, Usual] = field(default_factory=dict)
+    slow_by_usual: RequestCounts | None = None
 
     def named(self, signal: str) -> RequestCounts | None:
         """The counts of the signal with this name; None if there is none, or if it is a gauge."""

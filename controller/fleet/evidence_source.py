@@ -1,7 +1,7 @@
 """Defines what the plant of a fleet reads at each tick: observations of the same form from any source."""
 
 import math
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
@@ -10,7 +10,7 @@ import numpy as np
 from controller.fleet.admission import Admission, all_admitted
 from controller.fleet.balancers.kind import Member
 from controller.fleet.prometheus.prometheus_client import Span
-from metrics.observation import Counts, Fleet, Observation, PerNode, Servers, Topology
+from metrics.observation import Counts, Fleet, Observation, PerNode, Servers, ServiceId, Topology
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,6 +101,10 @@ class EvidenceSource(Protocol):
     def skip(self) -> None:
         """Drop what has arrived, in a tick without any servers."""
         return
+
+    def accept_slowness(self, accepted_at: Mapping[ServiceId, float]) -> None:
+        """Accept the slowness that these services had at these times of day as their new normal."""
+        del accepted_at
 
     def logged_hosts(self, node: str) -> tuple[str, ...]:
         """The host names that clients have lately requested with success from the service of a server."""

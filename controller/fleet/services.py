@@ -13,6 +13,7 @@ from controller.fleet.balancers.kind import Member
 from controller.fleet.prometheus.nodes import NodeIndex, node_text
 from controller.fleet.prometheus.signal_kinds import Labels, Signal
 from controller.fleet.settings import FleetSettings
+from controller.fleet.usual_keeper import UsualKeeper
 from metrics.fleet.detector.warm_ups import WARM_UP_S
 from metrics.observation import NodeId, PerNode, ServiceId, Topology
 
@@ -34,16 +35,21 @@ class Services:
     Args:
         fleet: the common settings.
         settings_of: returns the settings of a service; by default the common ones.
+        usual: remembers what is usual for each service; by default only until this process ends.
 
     Attributes:
         settings: returns the settings of a service.
+        usual: the memory that all sources share.
         naming: has the name of the balancer's single service.
         labels: the labels that identify services and groups, beginning with those of the service.
         roles: the work of each node, in services whose nodes do different work; see `role_finder.py`.
         changes: how often a node's labels were changed or forgotten.
     """
 
-    def __init__(self, fleet: FleetSettings, settings_of: SettingsOf | None = None) -> None:
+    def __init__(
+        self, fleet: FleetSettings, settings_of: SettingsOf | None = None, usual: UsualKeeper | None = None
+    ) -> None:
+        self.usual = usual or UsualKeeper()
         self.settings: SettingsOf = cache(settings_of or (lambda _: fleet))
         self.naming = fleet.naming
         self.labels = tuple(dict.fromkeys((*fleet.service_labels, *fleet.group)))
@@ -152,6 +158,11 @@ class Services:
     def slower_by_s(self, signal: Signal, service: ServiceId) -> float | None:
         """The service's setting `slower_by_s` for a signal."""
         return self.settings(service).signals[signal.name].slower_by_s
+
+    def allowed_s(self, service: ServiceId) -> float:
+        """A response time that is no problem in the service now, although its last hour was quicker; else 0."""
+        usual = self.usual.figures.get(service)
+        return usual.allowed_ms / 1000.0 if usual else 0.0
 
     def worse_by(self, signal: Signal, topology: Topology) -> PerNode:
         """By how much each node may be worse than its peers in a signal."""

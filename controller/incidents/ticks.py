@@ -70,6 +70,8 @@ def _tick(service: ServiceId, observed: Observed, start_s: float) -> Tick:
             traffic=counts.traffic and replace(counts.traffic, durations=None),
             early_signs={},
             slower={},
+            usual={},
+            slow_by_usual=None,
             service_requests=_of_service(whole.counts.service_requests, all_servers, service),
         )
         return replace(tick, counts=counts, excuses=_only(fleet.excuses, topology))

@@ -6,18 +6,22 @@ Each signal is a share: a number of bad cases, divided by a total.
 |---|---|---|
 | errors | failed requests | requests that ended |
 | unanswered | requests that clients gave up, or that wait for over `ANSWER_S` | requests that began before that |
-| slow | seconds whose mean duration was unusual for the service | seconds with answers |
+| slow | seconds whose mean duration was far above that of the last minutes at its peers | seconds with answers |
 | rejected | unusual 3xx and 4xx, in place of a server's usual answers | requests that ended |
 
 A high share alone does not make a server bad. The detector must also prove that the difference is not chance.
 `counted/judge.py` passes each reading to the detector, and adds its verdicts to the signals.
 """
 
+import math
+from collections.abc import Sequence
+
 import numpy as np
 from numpy.typing import NDArray
 
 from metrics.copies import changed
-from metrics.fleet.counted.durations import LEARN_S, RESOLUTION_MS, Durations, Means
+from metrics.figures import Usual
+from metrics.fleet.counted.durations import RESOLUTION_MS, Durations, Means, SlowSeconds, alike_up_to_ms
 from metrics.fleet.counted.judge import CounterJudge, Timing
 from metrics.fleet.counted.open_requests import PATIENCE_TIMES, OpenRequests
 from metrics.fleet.detector.early_signs import early_signs
@@ -41,6 +45,8 @@ from metrics.fleet.excused_signals import Difference
 from metrics.fleet.positions import previous_positions, rearranged
 from metrics.fleet.recent_readings import RecentReadings
 from metrics.fleet.statistics import TINY, group_quantile, sum_of_others
+from metrics.fleet.usual.memory import FAILING_SHARE, ServerTimes
+from metrics.fleet.usual.service import SLOWER_TIMES
 from metrics.fleet.warm_up import REQUESTS_MIN
 from metrics.fleet.windows import USUAL_WINDOWS_S
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
@@ -67,8 +73,7 @@ PATIENCE_MS = 10_000.0  # if the balancer cannot see clients leave, they are ass
 # Some clients may have left if the mean duration exceeds both `DOUBT_MS` and `DOUBT_TIMES` the usual duration.
 DOUBT_MS = 1000.0 * ANSWER_S
 DOUBT_TIMES = 2.0
-TROUBLED_SHARE = 0.1  # of a service's requests; while more fail, its durations do not show what is usual
-_DELAYED, _LONG_QUEUED, _TOO_LATE = -3, -2, -1  # the last rows of `ActivityEvidence._slow`
+_SLOW_BY_USUAL, _MEASURED_BY_USUAL, _DELAYED, _LONG_QUEUED, _TOO_LATE = range(-5, 0)  # the last rows of `_slow`
 
 
 class ActivityEvidence:
@@ -91,12 +96,15 @@ class ActivityEvidence:
         self._error_ms = took_error_ms
         self._judge, self._open, self._durations = CounterJudge(), OpenRequests(), Durations(took_error_ms)
         self._counts = RecentReadings(WINDOWS_S[-1] + ANSWER_S, divides=not judges)
-        # Its rows are the slow seconds, all seconds with answers, the delayed answers, the requests with a long wait in
-        # the balancer's queue, and the answers that came too late for their clients.
+        # Its rows are the slow seconds and all seconds with answers, by the peers and by what is usual. Then come the
+        # delayed answers, the requests with a long wait in the balancer's queue, and the answers that came too late.
         self._slow = RecentReadings(WINDOWS_S[-1], divides=not judges)
         self._service_of = self._group_of = np.zeros(0, np.intp)
         self._since_s = np.zeros(0)  # when the counts of each server begin, in wall-clock time
-        self._seen_s = np.zeros((2, 0))  # for how long its service has been seen with many failures, and without
+        self._slow_by_usual = SlowSeconds(took_error_ms)
+        self._before_ms = np.zeros(0)  # the usual duration of each server's service if that has a slowdown; else NaN
+        self._has_slowdown = False
+        self._knows_usual = np.zeros(0, np.bool_)
         self._starts = Starts()
         self._refused_s = np.zeros(0)  # when each server last refused a connection; -inf if it never has
         self._rejected_s = np.zeros(0)  # when it was last proven to reject requests, or was out or on probation for it
@@ -142,14 +150,38 @@ class ActivityEvidence:
         if self._judges:
             self._judge_reading(length_s, means, np.where(is_new, 0.0, weights))
         answered, took_ms = self._counts.totals(WINDOWS_S)[0].take([Count.ANSWERED, Count.TOOK_MS], axis=0)
-        patience_ms = np.maximum(PATIENCE_MS, PATIENCE_TIMES * durations.usual_ms)
+        patience_ms = np.maximum(PATIENCE_MS, PATIENCE_TIMES * self._calm_ms)
         is_late = (answered >= REQUESTS_MIN) & (took_ms > answered * patience_ms)
         late = np.maximum(counts[Count.ENDED] - counts[Count.ERRORS], 0.0) * is_late
         # The durations of answers lack the wait in the balancer's own queue, which follows from the queue's length.
         service_rate = self._counts.totals(WINDOWS_S)[0, Count.SERVICE_REQUESTS] / WINDOWS_S[0]
         long_queued = np.maximum(counts[Count.SERVICE_QUEUED] - ANSWER_S * service_rate, 0.0)
-        rows = [*durations.seconds, self._delayed_answers(length_s), long_queued, late]
+        rows = [*durations.seconds, *self._seconds_by_usual(), self._delayed_answers(), long_queued, late]
         self._slow.add(activity.at_s, length_s, np.array(rows, np.float32))
+
+    def note_usual(self, usual: Sequence[Usual]) -> None:
+        """Note what is usual for each service, in the order of their numbers. It holds until the next call."""
+        self._durations.allowed_ms = np.array([item.allowed_ms for item in usual])[self._service_of]
+        self._before_ms = np.array([item.time_ms if item.slowdown else math.nan for item in usual])[self._service_of]
+        self._has_slowdown = any(item.slowdown for item in usual)
+        self._knows_usual = np.isfinite([item.time_ms for item in usual])[self._service_of]
+
+    def server_times(self, serving: Bools) -> ServerTimes:
+        """Return what each server has lately done; only those that are `serving`, bool[N], have a response time."""
+        totals = self._counts.totals(WINDOWS_S)
+        ended, errors, given_up = totals[1].take([Count.ENDED, Count.ERRORS, Count.GIVEN_UP], axis=0)
+        has_answers = serving & (totals[-1, Count.ANSWERED] > 0.0)
+        bad = errors + given_up + self._slow.totals(WINDOWS_S)[1, _DELAYED]
+        counted_s = clipped(self.evidence_s, 1.0, WINDOWS_S[1])
+        time_ms = np.where(has_answers, self._durations.latest_ms, np.nan)
+        return ServerTimes(time_ms, (ended + given_up) / counted_s, bad / counted_s)
+
+    def slow_by_usual(self) -> RequestCounts | None:
+        """Return the seconds that are slow by what is usual, in the services with a slowdown; None without any."""
+        if not self._has_slowdown:
+            return None
+        slow, measured = self._slow.totals(WINDOWS_S).take([_SLOW_BY_USUAL, _MEASURED_BY_USUAL], axis=1).swapaxes(0, 1)
+        return _slow_signal(slow, measured)
 
     def note_probations(self, *, drained: Bools, partly: Bools) -> None:
         """Note which servers the controller has drained, and which ones get only a part of their requests.
@@ -253,9 +285,9 @@ class ActivityEvidence:
         queued = np.bincount(self._service_of, self._counts.latest[Count.SERVICE_QUEUED], services)
         of_nodes = windows[:, Count.ERRORS] + windows[:, Count.GIVEN_UP] + windows[:, _TOO_LATE]
         answered = windows[:, Count.ANSWERED]
-        # An overload at IACE's start is learned as usual. So while many requests fail, every long wait is doubtful.
-        is_troubled = (failed > TROUBLED_SHARE * requests)[:, self._service_of]
-        doubt_ms = np.fmax(DOUBT_MS, DOUBT_TIMES * self._durations.usual_ms)
+        # An overload may be all that IACE has seen. So while many requests fail, every long wait is doubtful.
+        is_troubled = (failed > FAILING_SHARE * requests)[:, self._service_of]
+        doubt_ms = np.fmax(DOUBT_MS, DOUBT_TIMES * self._calm_ms)
         doubt_ms = np.where(is_troubled, np.minimum(doubt_ms, PATIENCE_MS), doubt_ms)
         may_be_late = windows[:, Count.TOOK_MS] > answered * doubt_ms
         doubtful_at_servers = answered * may_be_late + windows[:, _LONG_QUEUED]
@@ -282,28 +314,36 @@ class ActivityEvidence:
         sums = sums_by(self._service_of, counts.reshape(rows * windows, servers), services)
         return sums.reshape(rows, windows, services)
 
-    def _delayed_answers(self, length_s: float) -> Floats:
+    @property
+    def _calm_ms(self) -> Floats:
+        """float64[N], the duration in each server's service while nothing is wrong; NaN if that is unknown."""
+        return np.fmin(self._durations.peers_ms, self._before_ms)
+
+    def _seconds_by_usual(self) -> Floats:
+        """Return float64[2, N], whether the latest reading was slow and measured by what is usual in a slowdown."""
+        if not self._has_slowdown:
+            return np.zeros((2, len(self.servers)))
+        answered, took_ms = self._counts.latest.take([Count.ANSWERED, Count.TOOK_MS], axis=0)
+        limit_ms = alike_up_to_ms(self._before_ms, SLOWER_TIMES, self.slower_by_ms)
+        return self._slow_by_usual.add(answered, took_ms, limit_ms)
+
+    def _delayed_answers(self) -> Floats:
         """Return the answers of the latest reading that were slow, although their server's durations look usual.
 
-        They have waited in the balancer's queue. Or they took over `DOUBT_MS`, and their service has failed for most of
-        the time since IACE started, so that its usual duration may be that of an overload.
+        They have waited in the balancer's queue. Or they took over `DOUBT_MS` in a service that fails, and has never
+        been seen calm, so that its last minutes may be those of an overload.
         """
         answered, took_ms = self._counts.latest.take([Count.ANSWERED, Count.TOOK_MS], axis=0)
-        recent = self._counts.totals(WINDOWS_S)[0].take(
-            [Count.SERVICE_QUEUED, Count.ENDED, Count.ERRORS, Count.GIVEN_UP], axis=0
-        )
-        queued, ended, errors, given_up = (np.bincount(self._service_of, row)[self._service_of] for row in recent)
+        totals = self._counts.totals(WINDOWS_S)
+        rows = (totals[0, Count.SERVICE_QUEUED], totals[0, Count.ENDED])
+        queued, ended = (np.bincount(self._service_of, row)[self._service_of] for row in rows)
         limit_ms = self._durations.limit_ms
         has_queued = 1000.0 * queued > limit_ms * ended  # by Little's law, with a reading each second
-
-        is_troubled = errors + given_up > TROUBLED_SHARE * ended
-        self._seen_s += length_s * np.array([is_troubled, ~is_troubled])
-        troubled_s, untroubled_s = self._seen_s
-        if not has_any(is_long := took_ms > DOUBT_MS * answered):
+        if not has_any(is_long := (took_ms > DOUBT_MS * answered) & ~self._knows_usual & ~(limit_ms < DOUBT_MS)):
             return np.asarray(answered * has_queued)
-        is_usual_known = np.bincount(self._service_of, untroubled_s >= np.minimum(troubled_s, LEARN_S)) > 0.0
-        takes_long = ~is_usual_known[self._service_of] & ~(limit_ms < DOUBT_MS) & is_long
-        return np.asarray(answered * (has_queued | takes_long))
+        rows = (totals[-1, Count.ERRORS] + totals[-1, Count.GIVEN_UP], totals[-1, Count.ENDED])
+        failed, ended = (np.bincount(self._service_of, row)[self._service_of] for row in rows)
+        return np.asarray(answered * (has_queued | is_long & (failed > FAILING_SHARE * ended)))
 
     def _judge_reading(self, length_s: float, means: Means, weights: Floats) -> None:
         """Give the latest reading to the detector."""
@@ -334,10 +374,11 @@ class ActivityEvidence:
             return
         positions, self._group_of = previous_positions(self.servers, activity.servers), group_of.astype(np.intp)
         self._judge.follow(positions, self._group_of, self._service_of)
-        for part in (self._counts, self._slow, self._open, self._durations, self._starts):
+        for part in (self._counts, self._slow, self._open, self._durations, self._slow_by_usual, self._starts):
             part.rearrange(positions)
         self._since_s = rearranged(self._since_s, positions, activity.at_s)
-        self._seen_s = rearranged(self._seen_s, positions, 0.0)
+        self._before_ms = rearranged(self._before_ms, positions, np.nan)
+        self._knows_usual = rearranged(self._knows_usual, positions, new=False)
         times_s = np.array([self._refused_s, self._rejected_s])
         self._refused_s, self._rejected_s = rearranged(times_s, positions, -np.inf)
         self._is_drained, self._on_probation = rearranged(np.array([self._is_drained, self._on_probation]), positions)
@@ -368,7 +409,7 @@ class ActivityEvidence:
         shares = [share / group_quantile(share, service_of, 1.0)[service_of] for share in good.clip(0.0, 1.0) + 0.01]
         counts, answered = totals[:, 1], totals[Count.ANSWERED, 1]
         unassigned = np.bincount(service_of, counts[Count.SERVICE_REJECTED])[service_of]
-        quicker = (counts[Count.TOOK_MS] + self._error_ms) / (self._durations.usual_ms * answered + TINY)
+        quicker = (counts[Count.TOOK_MS] + self._error_ms) / (self._durations.peers_ms * answered + TINY)
         shares.append(np.maximum(quicker, 1.0 - unassigned / (answered + 1.0)).clip(min=0.01))
         return np.asarray(np.fmin.reduce(shares, initial=1.0))
 
@@ -397,8 +438,7 @@ class ActivityEvidence:
         slow, measured, *_ = self._slow.totals(WINDOWS_S).swapaxes(0, 1)
         limit_ms = self._durations.limit_ms
         times = ResponseTimes(np.where(np.isnan(limit_ms), np.inf, limit_ms), *self._means_ms(WINDOWS_S[0]))
-        counts = RequestCounts(SLOW, "slower than usual", SLOW_RATIO, WINDOWS_S, slow, measured, SLOW_WORSE_BY)
-        return changed(counts, warms_up=True, counted=Counted.TIME, response_times=times)
+        return changed(_slow_signal(slow, measured), response_times=times)
 
     def _means_ms(self, window_s: float) -> Floats:
         """Return float64[2, N], the mean duration of each server and of its healthy peers. NaN means unknown."""
@@ -423,3 +463,10 @@ class ActivityEvidence:
             elif own_ms > peers_ms:
                 texts[server] = response_times(own_ms, peers_ms)
         return changed(counts, descriptions=texts)
+
+
+def _slow_signal(slow: Floats, measured: Floats) -> RequestCounts:
+    meaning = "slower than usual"
+    return RequestCounts(
+        SLOW, meaning, SLOW_RATIO, WINDOWS_S, slow, measured, SLOW_WORSE_BY, warms_up=True, counted=Counted.TIME
+    )

@@ -40,8 +40,8 @@ def slowness(fleet: Fleet, topology: Topology, tries: Floats | None, window: int
 
     share = np.full(services, np.nan)
     samples = np.zeros(services)
-    for counts in fleet.counts.requests:
-        if counts.kpi == SLOW_RATIO:
+    for counts in (*fleet.counts.requests, fleet.counts.slow_by_usual):
+        if counts is not None and counts.kpi == SLOW_RATIO:
             slow, measured = (total(row if counts.counts_requests else row * weights) for row in seen(counts, window))
             by_signal = slow / np.where(measured > 0.0, measured, np.nan)
             samples = np.where((measured > 0.0) & ~(by_signal < share), measured, samples)

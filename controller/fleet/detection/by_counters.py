@@ -1,12 +1,12 @@
 """Reads a balancer's counters every second, and turns each reading into an observation of the fleet.
 
-The readings are also stored, so that a restarted controller knows what is usual for each server.
+The readings are also stored, so that a restarted controller can go on comparing each server with its last minutes.
 """
 
 import logging
 import math
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import takewhile
 
@@ -14,17 +14,20 @@ import numpy as np
 
 from controller.fleet.admission import Admission
 from controller.fleet.balancers.kind import Member, ServerCounters
+from controller.fleet.detection.stored_times import stored_readings
 from controller.fleet.detection.suspect_servers import SuspectReports
 from controller.fleet.evidence_source import EvidenceSource, Pace, observe
 from controller.fleet.prometheus.prometheus_client import Span
 from controller.fleet.services import Services
 from controller.system.clock import SteadyClock
 from metrics.errors import IaceError, PlantUnavailableError, UnsupportedError
+from metrics.figures import Usual
 from metrics.fleet.activity import ActivityEvidence
 from metrics.fleet.detector.proofs import since_return
 from metrics.fleet.detector.references import PAST_S
 from metrics.fleet.ejected_servers import EjectedServers
 from metrics.fleet.excused_signals import apply_excuses
+from metrics.fleet.usual.memory import Reading
 from metrics.fleet.warm_up import STEP_S, learned_warm_up_s
 from metrics.observation import (
     Activity,
@@ -33,6 +36,7 @@ from metrics.observation import (
     CounterTraits,
     Observation,
     PerNode,
+    ServiceId,
     Topology,
     columns_of,
     fleet_of,
@@ -45,6 +49,8 @@ _log = logging.getLogger(f"iace.{__name__}")
 INTERVAL_S = 1.0
 KEPT_MIN = 10  # seconds; shorter histories, such as those of read-only commands, are not stored
 FLUSH_S = 60.0  # interval of writes; a killed process loses at most this much
+_UNKNOWN = Usual()
+USUAL_EVERY_S = 5.0  # between two readings for the memory of what is usual
 WARM_UPS_S = 86_400.0  # how far back to search for starts of servers, to learn how long they take to warm up
 
 
@@ -83,6 +89,7 @@ class BalancerEvidence(EvidenceSource):
         self._ejected, self._suspects = EjectedServers(), SuspectReports()
         self._unsaved: list[Activity] = []
         self._saved_s = 0.0
+        self._usual_at = 0.0  # the time of the latest reading for the memory
 
     @property
     def other_names(self) -> frozenset[str]:
@@ -90,20 +97,22 @@ class BalancerEvidence(EvidenceSource):
         return self._counters.other_names
 
     def connect(self, members: Sequence[Member] | None, ends_s: float) -> Pace:
-        """Read the counters for the first time, and learn the usual values from the last minutes."""
+        """Read the counters for the first time, after the stored past of the servers and their services."""
         if members is None:
             raise UnsupportedError(Capability.NODES)
         now_s, begun_s = math.floor(self._clock_s()), time.monotonic()
         # The history of many servers takes long to read, and must not delay the first tick.
-        third_s = (ends_s - begun_s) / 3.0
+        part_s = (ends_s - begun_s) / 4.0
+        topology, _ = self._services.of_members(members)
         if self._store is not None:
-            topology, _ = self._services.of_members(members)
             totals = _in_order(self._store.totals(now_s - WARM_UPS_S, now_s, STEP_S), topology.nodes)
-            self._warm_up_s = learned_warm_up_s(_until(begun_s + third_s, totals), topology.service_of)
+            self._warm_up_s = learned_warm_up_s(_until(begun_s + part_s, totals), topology.service_of)
+        self._services.usual.open(stored_readings(self._store, topology, now_s), time.monotonic() + part_s / 2.0)
         self._evidence = self._new_evidence()
-        for activity in _until(begun_s + 2.0 * third_s, self._stored(now_s - PAST_S, now_s, members)):
+        for activity in _until(begun_s + 3.0 * part_s, self._stored(now_s - PAST_S, now_s, members)):
             self._add(self._evidence, activity, members)
         self._add(self._evidence, self._read(_names(members), now_s, ends_s), members)
+        self._usual_at = now_s
         return Pace(INTERVAL_S, 0.0, len(members), is_live=True)
 
     def now_s(self, ends_s: float) -> float:
@@ -118,6 +127,8 @@ class BalancerEvidence(EvidenceSource):
         activity = self._read(_names(members), span.end_s, ends_s)
         self._keep(activity)
         self._add(self._evidence, activity, members)
+        if not 0.0 <= activity.at_s - self._usual_at < USUAL_EVERY_S:
+            self._follow_usual(activity, members)
         self._evidence.note_probations(
             drained=np.array([member.drained and not member.held for member in members], np.bool_),
             partly=np.array([member.partly for member in members], np.bool_),
@@ -143,6 +154,8 @@ class BalancerEvidence(EvidenceSource):
             missing_data=tuple(reports),
             early_signs=signs,
             slower=self._evidence.slower_servers(),
+            usual=self._services.usual.figures,
+            slow_by_usual=self._evidence.slow_by_usual(),
         )
         return [replace(observation, fleet=fleet)]
 
@@ -157,8 +170,27 @@ class BalancerEvidence(EvidenceSource):
                 yield self._observation(evidence, activity.at_s, members, None)
 
     def close(self) -> None:
-        """Store the latest counts."""
+        """Store the latest counts, and what is usual."""
         self._save()
+        self._services.usual.save()
+
+    def accept_slowness(self, accepted_at: Mapping[ServiceId, float]) -> None:
+        """Accept the slowness that these services had at these times of day as their new normal."""
+        self._services.usual.accept(accepted_at)
+
+    def _follow_usual(self, activity: Activity, members: Sequence[Member]) -> None:
+        """Tell the memory what the servers do, and the evidence what is usual."""
+        topology, _ = self._services.of_members(members)
+        length_s = min(abs(activity.at_s - self._usual_at), max(activity.length_s, USUAL_EVERY_S))
+        self._usual_at = activity.at_s
+        servers = self._evidence.server_times(np.array([member.serving for member in members], np.bool_))
+        evidence_s = min(length_s, USUAL_EVERY_S)
+        tolerated_ms = self._evidence.slower_by_ms
+        usual = self._services.usual
+        usual.add(
+            Reading(activity.at_s, length_s, evidence_s, topology.services, topology.service_of, servers, tolerated_ms)
+        )
+        self._evidence.note_usual([usual.figures.get(service, _UNKNOWN) for service in topology.services])
 
     def _new_evidence(self) -> ActivityEvidence:
         return ActivityEvidence(self._counters.took_error_ms, judges=self._judges)

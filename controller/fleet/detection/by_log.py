@@ -52,6 +52,7 @@ from metrics.observation import (
     MissingSource,
     Observation,
     RequestCounts,
+    ServiceId,
     Topology,
     fleet_of,
 )
@@ -223,6 +224,10 @@ class LogEvidence(EvidenceSource):
         """Drop the new lines, which would otherwise seem late once there are servers."""
         self._logs.earlier()
         self._latest_problems = {}
+
+    def accept_slowness(self, accepted_at: Mapping[ServiceId, float]) -> None:
+        """Accept the slowness that these services had at these times of day as their new normal."""
+        self._counted.accept_slowness(accepted_at)
 
     def logged_hosts(self, node: str) -> tuple[str, ...]:
         """The most frequent host names in the lines of this server's service."""

@@ -1,7 +1,8 @@
 """Follows the counts in Prometheus, and asks for more where a server may be bad: its routes, statuses and past."""
 
 import time
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 
 import numpy as np
@@ -21,9 +22,11 @@ from controller.fleet.settings import FleetSettings
 from controller.fleet.setup.survey import Restarts
 from controller.fleet.sources.prometheus.counts import PART_S, Judgements, PrometheusCounts
 from controller.fleet.sources.prometheus.quiet_services import Estimate
-from metrics.errors import PlantUnavailableError
+from controller.fleet.sources.prometheus.times import latest_reading, past_readings, slow_by_usual
+from controller.fleet.sources.prometheus.traffic import with_traffic
+from metrics.errors import PlantError, PlantUnavailableError
 from metrics.fleet.scraped.screening import surplus
-from metrics.observation import Bools, NodeId, Observation, Topology, fleet_of
+from metrics.observation import Bools, NodeId, Observation, PerNode, ServiceId, Topology, fleet_of
 
 WARM_UP_MAX_S = 1.0  # for each further look, such as at a service's warm-up time, since a tick waits for it
 ESTIMATED = 0.7  # of a suspicious difference, from which estimated counts are read exactly
@@ -45,6 +48,7 @@ class PrometheusEvidence(EvidenceSource):
         self._source = PrometheusCounts(prometheus, fleet, self._services, judgements)
         self._missing_data = MissingDataFinder(can_isolate=fleet.actuator.balancer is not None)
         self._hung = HungServers()
+        self._shows_usual = not fleet.counts_at_balancer  # a balancer sees more of what users get
         self._verdicts = ScrapedVerdicts(prometheus, self._services)
 
     @property
@@ -56,6 +60,10 @@ class PrometheusEvidence(EvidenceSource):
         """Find the nodes and their scrape interval; errors as for `PrometheusCounts.connect`."""
         pace = self._source.connect(members, ends_s)
         self._start_again()
+        if self._shows_usual:
+            past_ends_s = time.monotonic() + (ends_s - time.monotonic()) / 4.0
+            moment = Moment(self._prometheus, self.now_s(ends_s) - pace.delay_s, past_ends_s)
+            self._services.usual.open(past_readings(self._source.scrape, self._services, moment), past_ends_s)
         return pace
 
     def new_pace(self, now_s: float, members: Callable[[], Sequence[Member] | None], ends_s: float) -> Pace | None:
@@ -89,8 +97,12 @@ class PrometheusEvidence(EvidenceSource):
         latest = self._missing_data.added_to(observations.pop(), self._source.scrape, moment)
         observations = [self._hung.added_to(own, admission, ()) for own in observations]
         latest = self._hung.added_to(latest, admission, self._missing_data.lost)
-        observations.append(self._source.described(latest, moment, has_balancer=admission is not None))
-        return observations
+        latest = self._source.described(latest, moment, has_balancer=admission is not None)
+        return [*observations, self._with_usual(latest, span.step_s, moment) if self._shows_usual else latest]
+
+    def accept_slowness(self, accepted_at: Mapping[ServiceId, float]) -> None:
+        """Accept the slowness that these services had at these times of day as their new normal."""
+        self._services.usual.accept(accepted_at)
 
     def past(self, span: Span, members: Sequence[Member] | None, ends_s: float) -> Iterator[Observation]:
         """Read every tick of a past span, including former nodes that the balancer recognises by name.
@@ -106,8 +118,32 @@ class PrometheusEvidence(EvidenceSource):
             yield from verdicts.added_to(observations, self._source.scrape, span.step_s, part_ends_s, members or ())
 
     def close(self) -> None:
-        """Close the connection."""
+        """Close the connection, and store what is usual."""
         self._prometheus.close()
+        if self._shows_usual:
+            self._services.usual.save()
+
+    def _with_usual(self, latest: Observation, length_s: float, moment: Moment) -> Observation:
+        """Tell the memory what the servers do, and add what is usual to the latest tick."""
+        fleet, topology = fleet_of(latest)
+        scrape = self._source.scrape
+        usual = self._services.usual
+        measured = with_traffic(latest, scrape, moment) if fleet.counts.traffic is None else latest
+        if (reading := latest_reading(measured, length_s)) is not None:
+            usual.add(reading._replace(tolerated_ms=self._tolerated_ms(topology)))
+        fleet = fleet.with_counts(usual=usual.figures)
+        with suppress(PlantError):  # the next tick asks again
+            fleet = fleet.with_counts(slow_by_usual=slow_by_usual(usual.figures, topology, scrape, moment))
+        return replace(latest, fleet=fleet)
+
+    def _tolerated_ms(self, topology: Topology) -> PerNode:
+        """By how much the settings allow each node to be slower in any case."""
+        signals = [signal for signal in self._source.scrape.signals if isinstance(signal, Slow)]
+
+        def of_service(service: ServiceId) -> float:
+            return 1000.0 * max((self._services.slower_by_s(item, service) or 0.0 for item in signals), default=0.0)
+
+        return self._services.limits(topology, of_service)
 
     def _start_again(self) -> None:
         """Forget what was learned, since the servers were surveyed again."""

@@ -2,7 +2,7 @@
 
 import math
 import time
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from dataclasses import replace
 
 import numpy as np
@@ -27,6 +27,7 @@ from metrics.observation import (
     NodeId,
     Observation,
     RequestCounts,
+    ServiceId,
     ServiceRequests,
     Topology,
     fleet_of,
@@ -142,6 +143,10 @@ class CombinedEvidence(EvidenceSource):
         """Drop the new lines of a log."""
         self._counters.skip()
 
+    def accept_slowness(self, accepted_at: Mapping[ServiceId, float]) -> None:
+        """Accept the slowness that these services had at these times of day as their new normal."""
+        self._counters.accept_slowness(accepted_at)
+
     def logged_hosts(self, node: str) -> tuple[str, ...]:
         """The host names in a log."""
         return self._counters.logged_hosts(node)
@@ -227,6 +232,8 @@ class CombinedEvidence(EvidenceSource):
             service_requests=_by_services(fleet.counts.service_requests, topology, topology_of_metrics),
             traffic=fleet.counts.traffic,
             traits=fleet.counts.traits,
+            usual=fleet.counts.usual,
+            slow_by_usual=fleet.counts.slow_by_usual,
             warm_up_s=metrics.warm_up_s,
             missing=tuple(missing),
             missing_data=(*fleet.counts.missing_data, *(item for item in metrics.missing_data if not item.may_hang)),

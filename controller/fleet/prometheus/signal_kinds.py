@@ -150,6 +150,9 @@ class ServiceLookup(Protocol):
     def slower_by_s(self, signal: Signal, service: ServiceId) -> float | None:
         """The service's setting `slower_by_s` for a signal."""
 
+    def allowed_s(self, service: ServiceId) -> float:
+        """A response time that is no problem in the service now, although its last hour was quicker; else 0."""
+
 
 @dataclass(frozen=True, slots=True)
 class Errors(Signal):
@@ -288,6 +291,7 @@ MONOTONE = 0.98  # least part of the requests in a smaller bucket, as Prometheus
 OTHERS_MAX = 6  # buckets among which nodes have their smallest
 REQUESTS_MIN = 100.0  # with fewer, the median jumps between buckets
 TOO_FEW = f"finding slow requests takes {REQUESTS_MIN:g} requests an hour"
+_NO_BUCKET = "at this time, requests usually take about as long as the largest bucket: add larger buckets"
 
 
 @dataclass(frozen=True, slots=True)
@@ -320,12 +324,13 @@ Bounds: TypeAlias = Mapping[str, SlowBound | str]
 class SlowBounds:
     """Reads and caches the bounds of one histogram, by service.
 
-    A request is slow if it takes longer than the next bucket's bound above what is usual for its service.
+    A request is slow if it takes longer than the next bucket's bound above what the peers of its server have lately
+    taken. What is usual for the whole service is in `metrics/fleet/usual/`.
 
     The median is read every ten minutes, at the same times in every process, so that a backtest uses the same bounds as
     the controller did. The bound follows the median of the last six such values, so neither a scan with thousands of
-    fast 404s nor 15 slow minutes move it. Slowness of all servers becomes normal after half an hour. While a service
-    that has had too few requests gets more, it is read every minute, as its first requests may have found cold caches.
+    fast 404s nor 15 slow minutes move it. If all servers become slow, it follows them after half an hour. While a
+    service that has had too few requests gets more, it is read every minute, as these may have found cold caches.
 
     Attributes:
         busy: the services that now get enough requests to have a bound soon.
@@ -338,6 +343,7 @@ class SlowBounds:
         self._usual_s = -math.inf  # from which on they hold
         self._young: Bounds = {}  # of the services that had no usual one at `_young_s`
         self._young_s = -math.inf
+        self._labels: dict[str, set[str]] = {}  # of the finite buckets of each service
 
     def at(self, signal: Slow, services: ServiceLookup, span: Span, prometheus: Prometheus, ends_s: float) -> Bounds:
         """The bounds for all times of `span`, which lie between two readings; raises `PlantError` like a query."""
@@ -348,6 +354,7 @@ class SlowBounds:
             for at_s in times_s:
                 if at_s not in self._readings:
                     self._readings[at_s] = _read(signal, services, Moment(prometheus, at_s, ends_s))
+            self._labels = {service: labels for service, labels in self._labels.items() if service in self._young}
             self._usual = self._find([self._readings[at_s] for at_s in times_s], signal, services)
             self._usual_s = read_at_s
         minute_s = span.start_s // YOUNG_EVERY_S * YOUNG_EVERY_S
@@ -356,7 +363,20 @@ class SlowBounds:
             self._young = self._find([recent], signal, services)
             # Without any bound there may be enough requests at the next tick, whichever minute was read before.
             self._young_s = minute_s if self._usual or self._young else -math.inf
-        return {**self._young, **self._usual} if self._young_s <= minute_s else self._usual
+        bounds = {**self._young, **self._usual} if self._young_s <= minute_s else dict(self._usual)
+        for service, bound in bounds.items():
+            if isinstance(bound, SlowBound) and SLOW_BOUND_TIMES * services.allowed_s(service) > bound.seconds:
+                bounds[service] = self.above(service, services.allowed_s(service), signal.unit_s) or _NO_BUCKET
+        return bounds
+
+    def above(self, service: ServiceId, typical_s: float, unit_s: float) -> SlowBound | None:
+        """The bound for a service whose requests typically take so long; None if it has no such bucket."""
+        labels = self._labels.get(service, ())
+        larger = [label for label in labels if float(label) * unit_s >= SLOW_BOUND_TIMES * typical_s]
+        if not larger:
+            return None
+        bound = min(map(float, larger))
+        return SlowBound(bound * unit_s, tuple(sorted(label for label in larger if float(label) == bound)))
 
     def _find(self, readings: Sequence[Reading], signal: Slow, services: ServiceLookup) -> Bounds:
         """The bounds of all services with enough requests."""
@@ -367,6 +387,7 @@ class SlowBounds:
             if sum(counts.get(math.inf, 0.0) for counts in map(_counts, own)) >= REQUESTS_MIN:
                 slower_by_s = services.slower_by_s(signal, service)
                 labels = {label for buckets in own for label in buckets if math.isfinite(float(label))}
+                self._labels[service] = labels
                 tails = [own.tails.get(service, 0.0) for own in readings if any(own.buckets.get(service, {}).values())]
                 bound = find_bound(own, slower_by_s, signal.unit_s, median_low(tails))
                 if bound is not None and are_mixed:

@@ -14,9 +14,11 @@ from controller.fleet.detection.by_metrics import PrometheusEvidence
 from controller.fleet.detection.combined import CombinedEvidence
 from controller.fleet.evidence_source import EvidenceSource
 from controller.fleet.services import Services
+from controller.fleet.usual_keeper import UsualKeeper
+from controller.fleet.usual_store import UsualStore
 from controller.loop.system_kind import PlantOptions
 from controller.system.clock import SystemClock, VirtualClock
-from controller.system.data_dir import SERVERS
+from controller.system.data_dir import SERVERS, USUAL
 from controller.systems.fleet.plant import FleetPlant
 from metrics.errors import ConfigInvalidError
 from metrics.store.activity_store import ActivityStore
@@ -55,11 +57,16 @@ def make_evidence(config: Config, data_dir: Path | None, *, is_daemon: bool = Fa
     """Create the source of the metrics of a fleet's servers; errors as for `make_fleet`."""
     plant = config.plant
     fleet = config.fleet
-    services = Services(fleet, config.fleet_of)
     counters: EvidenceSource | None = None
     metrics = None
     free_min_bytes = config.store.free_min_mib * BYTES_A_MIB
     store = ActivityStore(data_dir / SERVERS, config.store.retention_s, free_min_bytes) if data_dir else None
+    usual_store = None
+    if is_daemon and data_dir:
+        usual_store = UsualStore(
+            data_dir / USUAL, "balancer" if fleet.counts_at_balancer else "metrics", free_min_bytes
+        )
+    services = Services(fleet, config.fleet_of, UsualKeeper(usual_store, reads_past=is_daemon))
     if fleet.sources and fleet.actuator.balancer is not None:
         counters = BalancerEvidence(fleet.sources[0].make_counters(fleet.actuator.balancer), services, store)
     if fleet.has_log:

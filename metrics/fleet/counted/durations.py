@@ -4,7 +4,8 @@ HAProxy's sum rises in steps of 512 ms. So a server's answers are held back unti
 which takes seconds for a quick server, and a single reading for a slow one. The first step of a fault thus vanishes
 among quick answers. It counts afterwards if the next reading has a step too, which rounding cannot explain.
 
-Slow seconds prove no fault. They show that a whole service is slow, and whether an action has helped.
+Slow seconds prove no fault. They compare a server with the last minutes of its peers, and show whether an action has
+helped. What is usual for the whole service is in `metrics/fleet/usual/`.
 """
 
 from typing import NamedTuple
@@ -12,13 +13,14 @@ from typing import NamedTuple
 import numpy as np
 
 from metrics.fleet.detector.references import PAST_S
-from metrics.fleet.detector.server_state import PerServerArrays
+from metrics.fleet.detector.server_state import FadingMean, PerServerArrays
 from metrics.fleet.statistics import TINY, group_quantile
+from metrics.fleet.usual.service import SLOWER_TIMES
 from metrics.observation import Bools, Count, Floats, Indices, PerNode
 from metrics.small_arrays import clipped, has_any
 
 LEARN_S = 60.0  # of a service's counts before a second can be slow
-SLOWER_TIMES = 1.75  # multiple of the usual duration from which a second is slow
+LATEST_S = 10.0  # seconds with answers behind the latest response time of a server
 RESOLUTION_MS = 5.0  # counters have whole milliseconds, and a difference of a few of them may be rounding
 DEVIATIONS = 1.5  # by which the mean of a second may be above the usual one, and a multiple of the rounding error
 WORTH_MAX = 12.0  # of a mean, in answers: one long request may rule it, however many it has
@@ -39,6 +41,28 @@ class Means(NamedTuple):
     counts_twice: Bools  # whether the reading before was as slow, and that was not believed then
 
 
+class SlowSeconds(PerServerArrays):
+    """Tells the slow readings from the quick ones, although each sum of durations may be too high by `error_ms`."""
+
+    def __init__(self, error_ms: float) -> None:
+        self._error_ms = error_ms
+        self._surplus_ms = np.zeros(0)
+
+    def add(self, answered: Floats, took_ms: Floats, limit_ms: Floats) -> Floats:
+        """Return float64[2, N]: 1 if this reading was slow, and 1 if it was either slow or quick."""
+        # A rounding error is made up for by the next readings, so a server gets credit for its quick seconds.
+        surplus_ms = took_ms - limit_ms * answered
+        balance_ms = self._surplus_ms + surplus_ms
+        is_slow = (answered > 0.0) & (balance_ms > 0.0) & (surplus_ms > 0.0)
+        is_quick = (answered > 0.0) & (balance_ms <= 0.0)
+        self._surplus_ms = np.fmin(np.fmax(balance_ms, -self._error_ms), self._error_ms / 4.0)
+        return np.array([is_slow, is_slow | is_quick], np.float64)
+
+    def begin_again(self, servers: Bools) -> None:
+        """Drop the credit of these servers."""
+        self._surplus_ms[servers] = -self._error_ms / 2.0
+
+
 class Durations(PerServerArrays):
     """The durations of N servers; every attribute has an entry for each.
 
@@ -46,20 +70,29 @@ class Durations(PerServerArrays):
         took_error_ms: by how much the source's sums of durations may be too high, over any time.
 
     Attributes:
-        usual_ms: the usual duration in the server's service; NaN while that is unknown.
+        peers_ms: the duration of a typical server of the service in its last minutes; NaN while that is unknown.
         limit_ms: the mean above which a second is slow; NaN likewise.
-        seconds: float64[2, N], 1 if the latest reading was slow, and 1 if it was either slow or quick.
+        allowed_ms: a duration that is no problem in the service now, whatever those minutes were; else 0.
+        seconds: float64[2, N], as `SlowSeconds.add` returns them for the latest reading.
     """
 
     def __init__(self, took_error_ms: float) -> None:
         self._error_ms = took_error_ms
-        self.usual_ms, self.limit_ms, self._surplus_ms, self._steady_s, self._counted_s = np.zeros((5, 0))
+        self.peers_ms, self.limit_ms, self.allowed_ms = np.zeros((3, 0))
+        self._steady_s, self._counted_s = np.zeros((2, 0))
+        self._slow_seconds = SlowSeconds(took_error_ms)
         self._steps = np.zeros(0)  # the latest readings in a row whose sum was mostly a step of rounding
         self.seconds = np.zeros((2, 0))
         self._had_step = np.zeros(0, np.bool_)
         self._held = np.zeros((3, 0))  # answers, the sum of their durations, and the seconds with answers
         self._latest = np.zeros((3, 0))  # the same in the latest reading
+        self._levels = FadingMean()  # of the latest seconds
         self._past = np.zeros((3, 0))  # the mean of a server's levels, their variance, and the seconds behind both
+
+    @property
+    def latest_ms(self) -> Floats:
+        """The geometric mean of each server's latest means, in which a long request counts little; NaN without any."""
+        return np.where(self._levels.weight > 0.0, np.exp(self._levels.mean()), np.nan)
 
     @property
     def is_steadily_slow(self) -> Bools:
@@ -88,14 +121,12 @@ class Durations(PerServerArrays):
         level = np.log(np.where(is_due, sum_ms / np.maximum(answers, TINY), 1.0))
         learned = np.minimum(usual, error_free)
         self._learn(level - np.log(learned), seconds * learned, service_of, tolerated_ms)
-        # A rounding error is made up for by the next readings, so a server gets credit for its quick seconds.
-        surplus_ms = took_ms - self.limit_ms * answered
-        balance_ms = self._surplus_ms + surplus_ms
-        is_slow = (answered > 0.0) & (balance_ms > 0.0) & (surplus_ms > 0.0)
-        is_quick = (answered > 0.0) & (balance_ms <= 0.0)
-        self._surplus_ms = np.fmin(np.fmax(balance_ms, -self._error_ms), self._error_ms / 4.0)
-        self.seconds = np.array([is_slow, is_slow | is_quick], np.float64)
-        self._steady_s = clipped(self._steady_s + length_s * (is_slow - QUICK_SECOND_S * is_quick), 0.0, 2 * STEADY_S)
+        self._levels.fade(np.exp(seconds / -LATEST_S))
+        self._levels.add(level * seconds, seconds)
+        self.seconds = self._slow_seconds.add(answered, took_ms, self.limit_ms)
+        slow, measured = self.seconds
+        change_s = length_s * (slow - QUICK_SECOND_S * (measured - slow))
+        self._steady_s = clipped(self._steady_s + change_s, 0.0, 2 * STEADY_S)
         as_peer = 1.0 / clipped(self._steady_s, 1.0, 5.0)
         noise = (self._error_ms / 2.0 / (sum_ms + 1.0)) ** 2 + 1.0 / WORTH_MAX
         return Means(answers / (1.0 + answers * noise), level, as_peer, self._steps > 1.0)
@@ -109,12 +140,13 @@ class Durations(PerServerArrays):
         if not has_any(servers):
             return
         self._held[:, servers] = self._steady_s[servers] = self._steps[servers] = 0.0
-        self._surplus_ms[servers] = -self._error_ms / 2.0
+        self._slow_seconds.begin_again(servers)
+        self._levels.forget(servers)
 
     def _release(self, reading: Floats) -> Floats:
         """Hold back a reading, which has the rows of `_held`, and return the answers that are due."""
         answered, took_ms, _ = reading
-        has_step = (took_ms > self._error_ms) & (self._error_ms > 2.0 * self.usual_ms * answered)
+        has_step = (took_ms > self._error_ms) & (self._error_ms > 2.0 * self.peers_ms * answered)
         # Rounding may explain one step, but not the next one as well. The quick answers before these say nothing now.
         is_confirmed = has_step & (self._steps > 0.0) & (self._held[0] > 0.0)
         self._held = np.where(is_confirmed, self._latest, self._held) + reading
@@ -127,7 +159,7 @@ class Durations(PerServerArrays):
         return np.asarray(released)
 
     def _learn(self, level: Floats, seconds: Floats, service_of: Indices, tolerated_ms: PerNode) -> None:
-        """Move each server's past towards its latest level, at a limited speed: slow minutes must not become usual."""
+        """Move each server's past towards its latest level, at a limited speed, so that a fault stands out."""
         mean, variance, known_s = self._past
         step_max = np.where(known_s > 0.0, np.log(SLOWER_TIMES) + DEVIATIONS * np.sqrt(variance), np.inf)
         step, part = clipped(level - mean, -step_max, step_max), seconds / (known_s + seconds + TINY)
@@ -141,7 +173,8 @@ class Durations(PerServerArrays):
         self._past[2] = np.minimum(self._past[2], PAST_S)
         past = np.where(known_s > 0.0, self._past[:2], np.nan)
         mean, variance = (group_quantile(own, service_of, 0.5)[service_of] for own in past)
-        self.usual_ms = np.exp(mean)
+        self.peers_ms = np.exp(mean)
         times = np.maximum(np.exp(DEVIATIONS * np.sqrt(variance)), SLOWER_TIMES)
         has_learned = np.bincount(service_of, self._counted_s >= LEARN_S)[service_of] > 0.0
-        self.limit_ms = np.where(has_learned, alike_up_to_ms(self.usual_ms, times, tolerated_ms), np.nan)
+        limit_ms = alike_up_to_ms(np.maximum(self.peers_ms, self.allowed_ms), times, tolerated_ms)
+        self.limit_ms = np.where(has_learned, limit_ms, np.nan)

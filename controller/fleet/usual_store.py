@@ -1,0 +1,104 @@
+"""Stores what is usual for each service in one SQLite file, with a row for each of its quarters of an hour."""
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping
+from contextlib import closing
+from dataclasses import astuple
+from pathlib import Path
+
+from metrics.fleet.usual.periods import KEPT_DAYS, PERIOD_S, Period, Periods
+from metrics.fleet.usual.service import Present, ServiceMemory
+from metrics.observation import ServiceId
+from metrics.store.sqlite import DiskSpace, errors_explained, open_database, reading
+from metrics.time_text import DAY_S
+
+APPLICATION_ID = 0x49414355  # "IACU", in the header of every such file
+_TABLES = (
+    """CREATE TABLE services (
+        id INTEGER PRIMARY KEY,
+        name TEXT NOT NULL UNIQUE,
+        source TEXT NOT NULL,
+        seen_at REAL NOT NULL,
+        calm_at REAL NOT NULL,
+        calm_ms REAL NOT NULL,
+        evidence REAL NOT NULL,
+        slow_at REAL NOT NULL,
+        accepted_at REAL NOT NULL,
+        accepted_ms REAL NOT NULL
+    )""",
+    """CREATE TABLE periods (
+        service_id INTEGER NOT NULL REFERENCES services (id),
+        number INTEGER NOT NULL,
+        calm_s REAL NOT NULL,
+        time_ms REAL NOT NULL,
+        rate REAL NOT NULL,
+        slow_ms REAL NOT NULL,
+        PRIMARY KEY (number, service_id)
+    ) WITHOUT ROWID""",
+)
+_UPGRADES = (_TABLES,)
+_WRITE_SERVICE = (
+    "INSERT OR REPLACE INTO services VALUES ((SELECT id FROM services WHERE name = ?), ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+)
+
+
+class UsualStore:
+    """The memories in the file `path`, which is created with the first write.
+
+    Sources measure response times differently, so a memory is only read for the `source` that it was written for.
+    Both methods raise `StoreFailedError` or `NotPermittedError` if the file cannot be used.
+
+    Args:
+        path: the file; its directory is created as well.
+        source: names the kind of source.
+        free_min_bytes: free disk space that is not for this file.
+    """
+
+    def __init__(self, path: Path, source: str, free_min_bytes: int = 0) -> None:
+        self.path = path
+        self._source = source
+        self._space = DiskSpace(path.parent, free_min_bytes)
+
+    def read(self) -> dict[ServiceId, ServiceMemory]:
+        """Return the stored memories; none without a file."""
+        if not self.path.exists() or not self.path.stat().st_size:
+            return {}
+        with reading(self.path, len(_UPGRADES)) as connection:
+            services = connection.execute("SELECT * FROM services WHERE source = ?", (self._source,)).fetchall()
+            periods = defaultdict[int, list[Period]](list)
+            for service_id, *values in connection.execute("SELECT * FROM periods ORDER BY number"):
+                periods[service_id].append(Period(*values))
+        return {
+            name: ServiceMemory(Periods(periods[service_id]), Present(*present))
+            for service_id, name, _, *present in services
+        }
+
+    def write(
+        self, memories: Mapping[ServiceId, ServiceMemory], since_s: float, rewritten: Collection[ServiceId] = ()
+    ) -> None:
+        """Store what has changed since a Unix time, replace all of the `rewritten` services, and delete what is old."""
+        changed = {
+            name: item for name, item in memories.items() if item.present.seen_at >= since_s or name in rewritten
+        }
+        if not changed and not rewritten:
+            return
+        oldest_s = max((memory.present.seen_at for memory in changed.values()), default=0.0) - KEPT_DAYS * DAY_S
+        with errors_explained(self.path):
+            self.path.parent.mkdir(parents=True, exist_ok=True)
+            self._space.require()
+            with closing(open_database(self.path, APPLICATION_ID, _UPGRADES)) as database, database as connection:
+                connection.execute("BEGIN IMMEDIATE")
+                for name in rewritten:
+                    connection.execute("DELETE FROM services WHERE name = ?", (name,))
+                deleted = connection.execute(
+                    "DELETE FROM services WHERE seen_at < ? OR source != ?", (oldest_s, self._source)
+                )
+                if rewritten or deleted.rowcount:
+                    connection.execute("DELETE FROM periods WHERE service_id NOT IN (SELECT id FROM services)")
+                connection.execute("DELETE FROM periods WHERE number < ?", (oldest_s // PERIOD_S,))
+                for name, memory in changed.items():
+                    row = (name, name, self._source, *astuple(memory.present))
+                    service_id = connection.execute(_WRITE_SERVICE, row).lastrowid
+                    periods = memory.periods.since(0.0 if name in rewritten else since_s)
+                    rows = [(service_id, *period) for period in periods]
+                    connection.executemany("INSERT OR REPLACE INTO periods VALUES (?, ?, ?, ?, ?, ?)", rows)

@@ -1,0 +1,132 @@
+"""Keeps the memories of all services, and gives each the sample of its typical server."""
+
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from typing import NamedTuple
+
+import numpy as np
+from numpy.typing import NDArray
+
+from metrics.figures import Usual
+from metrics.fleet.statistics import group_quantile
+from metrics.fleet.usual.periods import KEPT_DAYS
+from metrics.fleet.usual.service import Sample, ServiceMemory
+from metrics.observation import Floats, PerNode, ServiceId
+from metrics.time_text import DAY_S
+
+FAILING_SHARE = 0.1  # of a service's requests; while more fail, its response time does not show what is usual
+TIME_MIN_MS = 0.1
+BUSY_RATE = 1.0  # requests a second; a service with fewer may only get those of a monitor
+DEMAND_KEPT = 0.9  # of a service's highest recent rate, from one reading to the next
+LEFT_SHARE = 0.05  # of that rate; a service with less has lost its requests
+TAKE_OVER_S = 90.0  # within which a service must have become busy to be the successor of another
+
+
+class ServerTimes(NamedTuple):
+    """What N servers have lately done; float64[N] each.
+
+    Attributes:
+        time_ms: the response time; NaN for a server that is not in service, or has had no requests.
+        rate, bad_rate: the requests a second that have ended, and those that have failed or waited at the balancer.
+    """
+
+    time_ms: Floats
+    rate: Floats
+    bad_rate: Floats
+
+
+class Reading(NamedTuple):
+    """The servers of some services at a Unix time; `length_s` and `evidence_s` are as in `Sample`."""
+
+    at_s: float
+    length_s: float
+    evidence_s: float
+    services: Sequence[ServiceId]
+    service_of: NDArray[np.integer]
+    servers: ServerTimes
+    tolerated_ms: PerNode = 0.0
+
+
+class UsualMemory:
+    """The memories of the services that have had requests within `KEPT_DAYS`.
+
+    Attributes:
+        services: by their names.
+        figures: what is usual for the services of the latest reading.
+        rewritten: the services whose past has changed, or was forgotten. Whoever stores them clears this.
+    """
+
+    def __init__(self, services: Mapping[ServiceId, ServiceMemory] | None = None) -> None:
+        self.services = dict(services or {})
+        self.figures: Mapping[ServiceId, Usual] = {}
+        self.rewritten: set[ServiceId] = set()
+        self._busy_at = dict.fromkeys(self.services, -math.inf)  # when each service first was busy
+        self._demand: dict[ServiceId, float] = {}  # the highest recent rate of the services that are busy now
+
+    def add(self, reading: Reading) -> None:
+        """Take in a reading. A service without answers keeps its figures, and is not called slow."""
+        time_ms, rate, bad_rate = reading.servers
+        count = len(reading.services)
+        service_of = reading.service_of
+        good_rate = np.where(np.isnan(time_ms), np.nan, rate - bad_rate)
+        typical_ms, typical_rate = (group_quantile(values, service_of, 0.5).tolist() for values in (time_ms, good_rate))
+        totals, bad = (np.bincount(service_of, values, count).tolist() for values in (rate, bad_rate))
+        tolerated_ms = np.zeros(count)
+        tolerated_ms[service_of] = reading.tolerated_ms
+        self._follow_moves(dict(zip(reading.services, totals, strict=True)), reading.at_s)
+        figures = {}
+        for index, name in enumerate(reading.services):
+            if not totals[index] > 0.0 or math.isnan(typical_ms[index]):
+                if name in self.figures:
+                    figures[name] = replace(self.figures[name], slowdown=None)
+                continue
+            sample = Sample(
+                at_s=reading.at_s,
+                length_s=reading.length_s,
+                evidence_s=min(reading.evidence_s, totals[index] * reading.length_s),  # one answer is worth a second
+                time_ms=max(typical_ms[index], TIME_MIN_MS),
+                rate=max(typical_rate[index], 1.0 / DAY_S),
+                is_failing=bad[index] > FAILING_SHARE * totals[index],
+                tolerated_ms=tolerated_ms.item(index),
+            )
+            if name not in self.services:
+                self._forget_old(reading.at_s)
+                self.services[name] = ServiceMemory()
+            figures[name] = self.services[name].add(sample)
+        self.figures = figures
+
+    def accept(self, service: ServiceId, at_s: float) -> None:
+        """Let a service learn anew, if it has been slow since before this time."""
+        memory = self.services.get(service)
+        if memory is not None and memory.accept(at_s):
+            self.rewritten.add(service)
+            self.figures = {**self.figures, service: Usual(allowed_ms=memory.present.accepted_ms)}
+
+    def _follow_moves(self, rates: Mapping[ServiceId, float], at_s: float) -> None:
+        """Let a new service inherit the memory of the one whose requests it has taken over, as another colour does."""
+        stopped = []
+        for name in self._demand.keys() | rates.keys():
+            rate = rates.get(name, 0.0)
+            demand = DEMAND_KEPT * self._demand.pop(name, 0.0)
+            if rate < LEFT_SHARE * demand:
+                stopped.append((name, demand))
+            elif max(rate, demand) >= BUSY_RATE:
+                self._busy_at.setdefault(name, at_s)
+                self._demand[name] = max(rate, demand)
+        for name, demand in stopped:
+            is_similar = {other: demand / 2.0 < rate < 2.0 * demand for other, rate in self._demand.items()}
+            new = [other for other in is_similar if is_similar[other] and at_s - self._busy_at[other] < TAKE_OVER_S]
+            if len(new) != 1 or name not in self.services:
+                continue
+            self.services[new[0]] = self.services[name].copy()
+            self._busy_at[new[0]] = -math.inf
+            self.rewritten.add(new[0])
+
+    def _forget_old(self, at_s: float) -> None:
+        for name, memory in list(self.services.items()):
+            if at_s - memory.present.seen_at > KEPT_DAYS * DAY_S:
+                del self.services[name]
+                self._busy_at.pop(name, None)
+                self._demand.pop(name, None)
+                self.rewritten.add(name)

@@ -1,0 +1,145 @@
+"""Follows the response time of one service: learns from its calm time, and finds when it is slower than usual.
+
+Slow time teaches nothing, however long it lasts. It stops being a problem only if it recurs at the same time of most
+days, or if it is accepted as the new normal, which the governor decides.
+
+Source: docs/usual.md.
+"""
+
+import math
+from dataclasses import dataclass, replace
+from typing import NamedTuple
+
+from metrics.figures import Slowdown, Usual
+from metrics.fleet.usual.periods import Periods
+from metrics.time_text import DAY_S, HOUR_S
+
+SLOWER_TIMES = 1.75  # multiple of the usual response time from which a service, or a second of a server, is slow
+NOTICEABLE_MS = 20.0  # a service that takes less than this longer is not slow
+# The evidence grows each second by the logarithm of how far the response time is above its limit. A service that
+# takes ten times as long has enough after 12 s, and one that takes twice as long after 150 s.
+EVIDENCE_REQUIRED = 20.0
+EVIDENCE_A_SECOND_MAX = math.log(10.0 / SLOWER_TIMES)
+ALIKE_TIMES = 1.3  # a response time up to this multiple of the usual one shows no change
+LATELY_S = 300.0  # time constant of the latest calm response time
+SETTLING_S = HOUR_S  # in which the sources' limits for single servers follow an accepted response time
+OUTDATED_S = DAY_S / 2.0  # without requests, after which earlier slowness says nothing about the present
+
+
+class Sample(NamedTuple):
+    """A typical server of a service in the latest seconds.
+
+    Attributes:
+        at_s, length_s: the end of that time, and its length.
+        evidence_s: how many seconds of independent measurements it is worth.
+        time_ms, rate: the response time, and the good answers a second.
+        is_failing: whether many of the service's requests fail, or wait at the balancer.
+        tolerated_ms: by how much the user's settings allow it to be slower in any case.
+    """
+
+    at_s: float
+    length_s: float
+    evidence_s: float
+    time_ms: float
+    rate: float
+    is_failing: bool = False
+    tolerated_ms: float = 0.0
+
+
+@dataclass(slots=True)
+class Present:
+    """What is stored of a service besides its periods. Times are Unix times, and 0 means never.
+
+    Attributes:
+        seen_at: its latest sample.
+        calm_at, calm_ms: the latest sample without any sign of slowness, and the response time in the minutes before.
+        evidence: that it is slow; at most `EVIDENCE_REQUIRED`.
+        slow_at: since when it is known to be slow; 0 if it is not.
+        accepted_at, accepted_ms: when slowness was last accepted as the new normal, and the response time then.
+    """
+
+    seen_at: float = 0.0
+    calm_at: float = 0.0
+    calm_ms: float = 0.0
+    evidence: float = 0.0
+    slow_at: float = 0.0
+    accepted_at: float = 0.0
+    accepted_ms: float = 0.0
+
+
+class ServiceMemory:
+    """The past and the present of one service."""
+
+    def __init__(self, periods: Periods | None = None, present: Present | None = None) -> None:
+        self.periods = periods or Periods()
+        self.present = present or Present()
+        self._latest_ms = 0.0
+
+    def copy(self) -> "ServiceMemory":
+        """Return a copy that changes independently."""
+        return ServiceMemory(self.periods.copy(), replace(self.present))
+
+    def add(self, sample: Sample) -> Usual:
+        """Take in a sample, and return what is usual at its time and load."""
+        present = self.present
+        if not 0.0 <= sample.at_s - present.seen_at < OUTDATED_S:
+            present.evidence = 0.0
+            present.slow_at = 0.0
+        present.seen_at = sample.at_s
+        self._latest_ms = sample.time_ms
+        usual_ms = self.periods.usual_ms(sample.rate)
+        limit_ms = math.inf if math.isnan(usual_ms) else _limit_ms(usual_ms, sample)
+        self._weigh(sample, limit_ms)
+        if present.slow_at:
+            self.periods.add_slow(sample.at_s, sample.time_ms)
+        elif not sample.is_failing:
+            self._learn(sample, limit_ms)
+        return self._figures(sample, usual_ms)
+
+    def accept(self, at_s: float) -> bool:
+        """Learn anew if slowness has lasted since before this time, and return whether it has."""
+        present = self.present
+        if not 0.0 < present.slow_at <= at_s:
+            return False
+        self.periods.forget_calm()
+        self.present = Present(seen_at=present.seen_at, accepted_at=present.seen_at, accepted_ms=self._latest_ms)
+        return True
+
+    def _weigh(self, sample: Sample, limit_ms: float) -> None:
+        """Add a sample to the evidence. Slowness begins when that is complete, and ends when none is left."""
+        present = self.present
+        step = min(math.log(sample.time_ms) - math.log(limit_ms), EVIDENCE_A_SECOND_MAX) * sample.evidence_s
+        present.evidence = min(max(present.evidence + step, 0.0), EVIDENCE_REQUIRED)
+        if not present.evidence:
+            present.slow_at = 0.0
+        elif present.evidence == EVIDENCE_REQUIRED and not present.slow_at:
+            present.slow_at = sample.at_s
+
+    def _learn(self, sample: Sample, limit_ms: float) -> None:
+        present = self.present
+        self.periods.add_calm(sample.at_s, sample.length_s, min(sample.time_ms, limit_ms), sample.rate)
+        if present.evidence:
+            return
+        passed_s = sample.at_s - present.calm_at
+        present.calm_ms += min(abs(passed_s) / LATELY_S, 1.0) * (sample.time_ms - present.calm_ms)
+        present.calm_at = sample.at_s
+
+    def _figures(self, sample: Sample, usual_ms: float) -> Usual:
+        present = self.present
+        allowed_ms = self.periods.recurring_ms(sample.at_s)
+        if sample.at_s - present.accepted_at < SETTLING_S:
+            allowed_ms = max(allowed_ms, present.accepted_ms)
+        is_allowed = allowed_ms > 0.0 and sample.time_ms <= _limit_ms(allowed_ms, sample)
+        slowdown = None
+        # The evidence takes a while to fade, and a service that has recovered is not called slow meanwhile.
+        if present.slow_at and not is_allowed and sample.time_ms > ALIKE_TIMES * usual_ms:
+            slowdown = Slowdown(sample.at_s, sample.time_ms, present.slow_at, present.calm_ms, present.calm_at)
+        # Servers that take longer at the same load are smaller, or do heavier work.
+        are_alike = not present.slow_at and present.calm_ms <= ALIKE_TIMES * usual_ms
+        carried_rate = self.periods.carried_rate(sample.at_s) if are_alike else 0.0
+        return Usual(time_ms=usual_ms, allowed_ms=allowed_ms, carried_rate=carried_rate, slowdown=slowdown)
+
+
+def _limit_ms(usual_ms: float, sample: Sample) -> float:
+    """Return the response time above which a service is slower than `usual_ms`."""
+    return max(SLOWER_TIMES * usual_ms, usual_ms + max(sample.tolerated_ms, NOTICEABLE_MS))
