@@ -95,6 +95,7 @@ class Member:
     request_limit: int = 0  # the most requests that its balancers send it at once, as by `maxconn`; 0 if unknown
     is_released: bool = False  # it is disposable, and its replacement starts before it is deleted
     is_given_up: bool = False  # its replacement has lately ended without its deletion
+    goes_by_load: bool = False  # the balancer prefers the server with the fewest open requests
 
 
 @dataclass(frozen=True, slots=True)

@@ -456,6 +456,7 @@ class FleetPlant(Plant):
             "released": frozenset(pod.name for pod in pods if pod.is_released),
             "given_up": frozenset(member.name for member in marked if member.is_given_up),
             "chosen_by_times": frozenset(own.name for own in marked if own.goes_by_times),
+            "chosen_by_load": frozenset(own.name for own in in_use if own.goes_by_load),
             "adjustable": frozenset(own.name for own in members if own.has_weight) - self._weighted().refused(),
         }
         has_backup = frozenset(own.name for own in marked_in_use if own.has_backup and not own.drain_problem)
@@ -487,6 +488,7 @@ class FleetPlant(Plant):
             own.name: self._first_share for own in marked_in_use if own.partly and own.serving and own.has_weight
         }
         self._probation_shares = by_balancer | by_weights
+        self._present["probation_shares"] = dict(self._probation_shares)
         partly = reduced | by_weights.keys()
         if not partly:
             return in_use

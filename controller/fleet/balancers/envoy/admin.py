@@ -26,6 +26,7 @@ _TOTALS = "upstream_rq_(completed%7C.xx%7Ccancelled%7Cpending_active%7Cretry)$"
 _DURATIONS = "%5Ecluster.*upstream_rq_time$"
 _STAT_LINE = re.compile(r"^envoy_cluster_(\w*?)_?upstream_rq_(\w{1,100}+)\{([^}\n]*)\} (\S+)$", re.MULTILINE)
 _LABEL = re.compile(r'\b(\w++)="([^"]*)"')
+_LEAST_REQUEST = re.compile(r"least_?request", re.IGNORECASE)
 _HASHING = re.compile(r"ring_?hash|maglev", re.IGNORECASE)
 # Policies that ignore the weight of a server, or apply it only within its zone.
 _WITHOUT_WEIGHTS = re.compile(r"\bRANDOM\b|\.Random'|ClientSideWeighted|WrrLocality|locality_weighted_lb_config")
@@ -50,6 +51,7 @@ class Cluster:
     discovery: str = "EDS"  # where its servers come from: its `type`, or the name of its `cluster_type`
     stat_name: str = ""  # in Envoy's statistics
     probe_hint: ProbeHint = NO_HINT
+    goes_by_load: bool = False  # it prefers servers with few open requests
 
 
 class Admin:
@@ -239,6 +241,7 @@ def _cluster(config: Mapping[str, Any], panic_override: str | None) -> Cluster:
         has_subsets="lb_subset_config" in config or "subset" in str(config.get("load_balancing_policy")),
         is_hashed=_HASHING.search(f"{config.get('lb_policy')} {config.get('load_balancing_policy')}") is not None,
         is_http2="http2_protocol_options" in str(config),
+        goes_by_load=_LEAST_REQUEST.search(str(balancing)) is not None,
         follows_weights=_WITHOUT_WEIGHTS.search(str(balancing)) is None,
         watched_directory=source.get("path_config_source", {}).get("watched_directory", {}).get("path", ""),
         discovery=config.get("cluster_type", {}).get("name") or config.get("type", "STATIC"),

@@ -301,6 +301,7 @@ class Envoy(Driver):
             drain_problem=server.problem or ("" if is_out else panic_problem),
             has_weight=has_weight,
             returns_by_weight=has_weight and entry.is_isolated and host.priority == first_priority,
+            goes_by_load=server.cluster.goes_by_load,
             attributes=self._locality(server),
             open_requests=sum(own.active for own in server.hosts) if server.is_out else 0,
         )

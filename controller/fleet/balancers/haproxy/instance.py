@@ -186,6 +186,7 @@ class Balancer:
                 has_backup=serves and server.backend in with_backup,
                 has_weight=has_weight and not server.agent,  # an agent may set the weight
                 request_limit=self._request_limits.get(name, 0),
+                goes_by_load=server.backend in self.routing.by_load,
             )
             if not serves or server.passes_check is False or name in backups or name in self.down_by_design:
                 returns_by_weight = has_weight and name not in backups and self._keeps_marks is not False

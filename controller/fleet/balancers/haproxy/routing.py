@@ -24,12 +24,14 @@ class Routing:
         by_rules: the servers, such as "shop/web1", that get most of their requests by rules.
         hashed: the backends in which a hash keeps clients at their servers.
         remapping: those of them whose hash is not known to be consistent.
+        by_load: the backends that choose the server with the fewest open requests.
     """
 
     def __init__(self, socket: StatsSocket, config: LoadedConfig) -> None:
         self.by_rules: AbstractSet[str] = frozenset()
         self.hashed: AbstractSet[str] = frozenset()
         self.remapping: AbstractSet[str] = frozenset()
+        self.by_load: AbstractSet[str] = frozenset()
         self._socket = socket
         self._config = config
         self._drained: Mapping[str, int] = {}  # the requests of each drained server at the beginning of its drain
@@ -53,6 +55,7 @@ class Routing:
         sticky = self._sticky(servers, backends, ends_s) if by_rules or hashed else set()
         self.by_rules = {path for path in by_rules if path.partition("/")[0] not in sticky}
         self.hashed = hashed - sticky
+        self.by_load = {name for name, backend in backends.items() if backend.algorithm == "leastconn"}
         self.remapping = self.hashed - self._consistent(ends_s) if self.hashed else set()
         self._drained = {
             path: min(own.requests, self._drained.get(path, own.requests))

@@ -62,6 +62,7 @@ def members_of(
             other_addresses=own,
             keeps_clients=upstream.is_hashed or goes_by_times,
             goes_by_times=goes_by_times,
+            goes_by_load=upstream.method == "least_conn",
             weight=float(server.weight),
             turns=server.weight if upstream.deals_requests else 0.0,
         )
