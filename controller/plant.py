@@ -165,6 +165,10 @@ class Plant(Protocol):
         """Learn which hosts are bad, for systems that place their nodes; `share_work` acts on that."""
         del placement
 
+    def accept_slowness(self, accepted_at: Mapping[str, float]) -> None:
+        """Learn when the slowness of services was accepted as their new normal, by their short names."""
+        del accepted_at
+
     def begin_batch(self, nodes: frozenset[NodeId]) -> bool:
         """Learn that actions on these nodes follow now. Return True if they may only take effect with `end_batch`.
 

@@ -29,6 +29,7 @@ from state.journal.replay import SELF_ENDING
 from state.machine.event import EventKind, Phase
 from state.machine.return_causes import ReturnCause
 from state.machine.state_machine import PAUSABLE
+from state.nodes import slowness
 from state.nodes.actions import bad_hosts, zones
 from state.nodes.actions.intents import restore
 from state.nodes.guards.candidate import IsolationOrder
@@ -263,6 +264,7 @@ class OperatorCommands:
             reason = next((reason for is_over, reason in reasons if is_over), None)
             if reason is not None:
                 draft.record(EventKind.ISOLATION_REQUEST_ENDED, node=node, reason=reason)
+        slowness.accept_lasting(draft, self._nodes.view)
         self._acknowledge_pause(draft)
         if state.phase is Phase.PAUSED and _is_over(state.pause, draft):
             self._resume_governing(draft, records.EXPIRY)
@@ -379,6 +381,9 @@ class OperatorCommands:
         if node not in draft.state.requests and repair is not None and repair.stage is RepairStage.REQUESTED:
             return self._repair(draft, cmd.Repair(node), commanded, allowed)
         if node not in draft.state.requests:
+            if slow := slowness.accept_for_person(draft, self._nodes.view, node, commanded.actor):
+                before = f"instead of {slow.before_ms:,.0f} ms"
+                return _accepted(f"{slow.time_ms:,.0f} ms is the new normal of {node}, {before}")
             _check(not draft.state.is_out(node), f"{node} is isolated already")
             raise _RefusedError(f"no isolation of {node} waits for approval; iace approve lists those that do")
         if draft.state.requests[node].to_cordon:

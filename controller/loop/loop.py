@@ -30,6 +30,7 @@ from state.machine.event import Event, EventKind, Phase
 from state.nodes.actions.bad_hosts import placement
 from state.nodes.isolation import IsolationPolicy
 from state.nodes.returns.probation import earned_shares, nodes_with_partial_load
+from state.nodes.slowness import accepted_at
 
 
 @dataclass(frozen=True, slots=True)
@@ -153,6 +154,8 @@ class Loop:
         self.plant.remember(frozenset(self.governor.state.out_of_service()))
         self.plant.note_repairs(self.governor.repair_warm_ups_s())
         self.plant.note_placement(placement(self.governor.state, self.now_s, self.governor.needed_until_replaced()))
+        if accepted := accepted_at(self.governor.state):
+            self.plant.accept_slowness(accepted)
         on_probation = self._nodes_with_partial_load()
         self.plant.share_work(on_probation, self.deadline_s / 2)
         if shares := earned_shares(self.governor.state, on_probation):

@@ -80,6 +80,10 @@ class WrappedPlant(Plant):
         """Learn which hosts are bad; this changes nothing."""
         self._plant.note_placement(placement)
 
+    def accept_slowness(self, accepted_at: Mapping[str, float]) -> None:
+        """Learn which slowness has been accepted; this changes no server."""
+        self._plant.accept_slowness(accepted_at)
+
     def begin_batch(self, nodes: frozenset[NodeId]) -> bool:
         """Learn which calls follow now; this changes nothing."""
         return self._plant.begin_batch(nodes)

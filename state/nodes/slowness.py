@@ -1,0 +1,53 @@
+"""Decides when the lasting slowness of a service becomes its new normal: after a day, or when a person says so."""
+
+from metrics.figures import Slowdown
+from metrics.observation import ServiceId
+from metrics.time_text import DAY_S
+from state.governor_inputs import Draft, NodeView
+from state.journal.records import EXPIRY, Actor, DurableState
+from state.machine.event import EventKind
+
+ACCEPTED_AFTER_S = DAY_S
+UNNAMED = "all"  # what commands call the only service of a fleet if it has no name
+
+
+def slowdowns(state: DurableState, view: NodeView | None) -> dict[ServiceId, Slowdown]:
+    """Return the slowdowns that nobody has accepted, by the full names of their services."""
+    if view is None:
+        return {}
+    slow = {service: usual.slowdown for service, usual in view.findings.counts.usual.items() if usual.slowdown}
+    accepted = accepted_at(state) if slow else {}
+    naming = view.topology.naming
+    return {name: item for name, item in slow.items() if item.since_s > accepted.get(naming.short(name), 0.0)}
+
+
+def accept_lasting(draft: Draft, view: NodeView | None) -> None:
+    """Accept the slowdowns that have lasted for a day."""
+    for service, slowdown in slowdowns(draft.state, view).items():
+        if view is not None and slowdown.at_s - slowdown.since_s >= ACCEPTED_AFTER_S:
+            _accept(draft, view.topology.naming.short(service), slowdown, EXPIRY)
+
+
+def accept_for_person(draft: Draft, view: NodeView | None, name: str, actor: Actor) -> Slowdown | None:
+    """Accept the slowdown of the service with this name, and return it; None if there is none."""
+    for service, slowdown in slowdowns(draft.state, view).items():
+        if view is not None and name == (service or UNNAMED):
+            _accept(draft, view.topology.naming.short(service), slowdown, actor)
+            return slowdown
+    return None
+
+
+def accepted_at(state: DurableState) -> dict[str, float]:
+    """Return when the slowness of services was last accepted, by their short names and their source's clock."""
+    return {service: record.accepted.measured_at_s for service, record in state.services.items() if record.accepted}
+
+
+def _accept(draft: Draft, service: str, slowdown: Slowdown, actor: Actor) -> None:
+    draft.record(
+        EventKind.SLOWNESS_ACCEPTED,
+        service=service,
+        by=actor,
+        measured_at_s=slowdown.at_s,
+        time_ms=round(slowdown.time_ms, 1),
+        before_ms=round(slowdown.before_ms, 1),
+    )
