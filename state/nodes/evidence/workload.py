@@ -11,7 +11,7 @@ Source: docs/capacity.md.
 
 import math
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from enum import IntEnum
 from itertools import islice
 from typing import NamedTuple
@@ -21,7 +21,19 @@ from numpy.typing import NDArray
 
 from metrics.fleet.account import PATIENCE_S, SEEN_MIN
 from metrics.kpi import ERROR_RATIO
-from metrics.observation import ANSWER_S, Bools, Floats, NodeId, PerNode, RequestCounts, Topology, columns_of
+from metrics.observation import (
+    ANSWER_S,
+    Bools,
+    Counts,
+    Floats,
+    NodeId,
+    Observation,
+    PerNode,
+    RequestCounts,
+    Topology,
+    columns_of,
+    fleet_of,
+)
 from metrics.small_arrays import clipped, has_any, nan_as_zero
 from state.governor_inputs import NodeView
 from state.nodes.evidence import queueing
@@ -89,7 +101,7 @@ class Work(NamedTuple):
 
 
 class Workload:
-    """The latest and the usual work of all nodes; volatile."""
+    """The latest and the usual work of all nodes. A new process recalls it from the source's past."""
 
     def __init__(self) -> None:
         self._nodes: tuple[NodeId, ...] = ()
@@ -110,23 +122,36 @@ class Workload:
 
     def update(self, view: NodeView, tick_s: float) -> None:
         """Take in a tick. A few without any measurement leave the latest one in force."""
+        self._add(view.topology, view.active, view.findings.counts, tick_s)
+
+    def recall(self, past: Sequence[Observation], tick_s: float) -> None:
+        """Take in the ticks before this process began, oldest first. What it has measured itself is kept instead."""
+        if self._history:
+            return
+        for fleet, topology in map(fleet_of, past):
+            traffic = fleet.counts.traffic
+            # The past does not say which nodes were in service, but only those got requests.
+            active = fleet.servers.active() if traffic is None else traffic.started > 0.0
+            self._add(topology, active, fleet.counts, tick_s)
+
+    def _add(self, topology: Topology, active: Bools, counts: Counts, tick_s: float) -> None:
         self._tick_s, self._estimates = tick_s, {}
         self._now_s += tick_s
-        self._missed = self._missed + 1 if view.findings.counts.traffic is None else 0
-        if 0 < self._missed <= LAG_TICKS and view.topology.nodes == self._nodes:
+        self._missed = self._missed + 1 if counts.traffic is None else 0
+        if 0 < self._missed <= LAG_TICKS and topology.nodes == self._nodes:
             return
-        if view.topology.nodes != self._nodes:
-            before, self._nodes = self._nodes, view.topology.nodes
+        if topology.nodes != self._nodes:
+            before, self._nodes = self._nodes, topology.nodes
             self._usual = columns_of(self._usual, before, self._nodes)
             self._quiet = columns_of(self._quiet, before, self._nodes)
             self._history = deque((columns_of(row, before, self._nodes) for row in self._history), HISTORY_TICKS)
             self._calm.rearrange(before, self._nodes)
-        self._latest, waiting = _latest_work(view)
+        self._latest, waiting = _latest_work(topology, active, counts)
         latest, self._has_instants = self._latest, waiting is not None
-        if (traffic := view.findings.counts.traffic) is not None:
+        if (traffic := counts.traffic) is not None:
             self._window_s = traffic.window_s
         self._is_prompt = (
-            np.zeros(len(view.active), np.bool_) if not traffic or traffic.is_prompt is None else traffic.is_prompt
+            np.zeros(len(active), np.bool_) if not traffic or traffic.is_prompt is None else traffic.is_prompt
         )
         is_open = latest[_Row.OPEN] if waiting is None else waiting
         started, ended, errors, mean_open = latest
@@ -140,7 +165,7 @@ class Workload:
         good_s = usual_s / np.maximum(1.0 - _error_share(self._usual), 1e-9)  # quick errors are no quiet level
         quiet_s = np.where(np.isnan(quiet_s), usual_s, quiet_s + (usual_s - quiet_s) * min(1.0, tick_s / QUIET_S))
         self._quiet = np.array([age_s, np.fmin(good_s, quiet_s)])
-        self._forget_disturbances(view.topology)
+        self._forget_disturbances(topology)
 
     def _forget_disturbances(self, topology: Topology) -> None:
         """Keep only the work since the end of a disturbance that a group shared; see `calm_periods.py`."""
@@ -180,6 +205,11 @@ class Workload:
     def is_complete(self) -> bool:
         """Whether IACE has run for long enough to have a whole history."""
         return len(self._history) == HISTORY_TICKS
+
+    @property
+    def tick_s(self) -> float:
+        """The length of the latest tick; 1 s before the first."""
+        return self._tick_s
 
     @property
     def window_s(self) -> float:
@@ -452,20 +482,20 @@ def busy_period_s(duration_s: PerNode) -> PerNode:
     return np.minimum(BUSY_PERIOD * duration_s, BUSY_PERIOD_MAX_S)
 
 
-def _latest_work(view: NodeView) -> tuple[Floats, Floats | None]:
+def _latest_work(topology: Topology, active: Bools, counts: Counts) -> tuple[Floats, Floats | None]:
     """float64[4, N], the fields of `Work`, and `Traffic.waiting`.
 
     The requests that wait in the balancer, or that it refuses, are shared out among the nodes.
     """
-    traffic, service = view.findings.counts.traffic, view.findings.counts.service_requests
+    traffic, service = counts.traffic, counts.service_requests
     if traffic is None:
-        return np.full((len(Work._fields), len(view.active)), np.nan), None
+        return np.full((len(Work._fields), len(active)), np.nan), None
     work = np.array([traffic.started, traffic.ended, traffic.errors, traffic.open])
     if service is None:
         return work, traffic.waiting
     if not (has_any(service.failed[0]) or has_any(service.queued)):
         return work, traffic.waiting
-    service_of, known = view.topology.service_of, np.nan_to_num(work)
+    service_of, known = topology.service_of, np.nan_to_num(work)
 
     def total(values: Floats) -> Floats:
         return np.asarray(np.bincount(service_of, values, len(service.queued)), np.float64)
@@ -476,8 +506,8 @@ def _latest_work(view: NodeView) -> tuple[Floats, Floats | None]:
     # A request that its user gives up at a slow node is no error there, but must not count as one at its peers either.
     at_nodes = known[_Row.ERRORS] if service.of_nodes is None else np.nan_to_num(service.of_nodes[0]) / window_s
     refused = np.maximum(failed / window_s - total(at_nodes), 0.0)
-    refused[total(known[_Row.OPEN] * ~view.active) > 0.0] = 0.0  # users give up the last requests of a drained node
-    is_unmeasured = np.isnan(work[_Row.ERRORS]) & ~view.active
+    refused[total(known[_Row.OPEN] * ~active) > 0.0] = 0.0  # users give up the last requests of a drained node
+    is_unmeasured = np.isnan(work[_Row.ERRORS]) & ~active
     refused[total(is_unmeasured.astype(np.float64)) > 0.0] = 0.0  # or they were its errors
     work[[_Row.STARTED, _Row.ENDED, _Row.ERRORS]] += part * refused[service_of]
     queued = part * np.nan_to_num(service.queued)[service_of]

@@ -105,3 +105,19 @@ def test_quick_errors_are_no_quiet_level():
     """After them, ordinary response times do not look like a queue."""
     workload = workload_after((90, 20, 0.1, 0), (120, 20, 0.02, 0.8), (60, 20, 0.1, 0))
     assert workload.rise(ALL) < 1.0
+
+
+def test_a_new_process_recalls_the_work_of_the_past():
+    """It then knows as much as one that has measured it, and a later past does not replace that."""
+    tick = seen(errors([0.0] * 4, [100.0] * 4))
+
+    def past(rate):
+        rates = np.full(4, rate)
+        traffic = Traffic(5.0, rates, rates, 0.0 * rates, 0.2 * rates)
+        return [replace(tick, fleet=tick.fleet.with_counts(traffic=traffic))] * 40
+
+    recalled, measured = Workload(), workload_after((40, 10.0, 0.2, 0.0))
+    recalled.recall(past(10.0), 1.0)
+    recalled.recall(past(99.0), 1.0)
+    assert recalled.usual(ALL) == measured.usual(ALL)
+    assert np.array_equal(recalled.windows(ALL), measured.windows(ALL))
