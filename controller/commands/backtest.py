@@ -24,6 +24,7 @@ from controller.backtest.logs.past import LogPast
 from controller.backtest.logs.reading import read_log
 from controller.backtest.logs.replay import LogReplay
 from controller.backtest.logs.text import answer_lines, log_section, log_text
+from controller.backtest.repeats import add_repetitions
 from controller.commands import parser as cli
 from controller.commands.logs import open_logs, selected_requests
 from controller.commands.plant_options import balancer_overrides
@@ -95,12 +96,15 @@ def run(options: argparse.Namespace) -> int:
                 for_rules=own_rules is not None,
             )
             times_s, only_text = _placed(at_s, past.last_s), _is_only_text(options)
-            report = document_of(past, logs.counts, logs.source, replays, times_s, only_text=only_text)
+            report = document_of(
+                past, logs.counts, logs.source, replays, times_s, only_text=only_text, zone=hints.timezone
+            )
             traffic = partial(_traffic_of_log, past)
         elif of_fleet:
             report = _of_fleet(options, configs, _placed(at_s, time.time()), traffic_log)
         else:
             report = _of_recording(options, configs, at_s, hints, calendar, traffic_log)
+        add_repetitions(report, hints.timezone, recorded_unix_time_s if calendar is None else calendar.unix_s)
         outcomes = report["configurations"]
         comparison = backtest.compare(outcomes) if len(outcomes) > 1 else None
         document: Backtest = {"schema_version": SCHEMA_VERSION, **report, "comparison": comparison}
