@@ -40,6 +40,7 @@ _FLUSH = {"nginx": "Let nginx log without `buffer=`, or with `flush=1s`", "envoy
 _FLUSH_ANY = "Let the balancer write its log at least once a second"
 _SYNCHRONISE = "Synchronise the clocks of IACE and the balancer"
 _UNREAD = "Set fleet.log.format; `iace doctor` shows such lines"
+_BUSY = "Nothing, unless this repeats. Then find out what delays IACE, such as a lack of processor time"
 _QUIET = "Nothing, if there are no requests. Otherwise check that the balancer still writes this log"
 
 
@@ -76,6 +77,7 @@ class _Lines(NamedTuple):
     lost: float
     late: float
     unread: float
+    skipped: float = 0.0  # the late ones that IACE may have read too late
 
 
 class LiveLog:
@@ -109,6 +111,7 @@ class LiveLog:
         self._lost: tuple[float, LogProblem] | None = None  # the latest problem of the follower that cost lines
         self._late_s = 0.0  # the delay of the latest late line
         self._started_s: float | None = None
+        self._read_s = -math.inf  # the latest reading
         self._line_s: float | None = None  # the latest reading with a line
         self._rate = 0.0  # lines a second until then
 
@@ -155,7 +158,12 @@ class LiveLog:
         unread = counts.unread - unread_before
         arrived = counts.read - read_before + unread
         lost = max(arrived, 1) * new.lost_share / max(1.0 - new.lost_share, 1e-6)
-        self._count(_Lines(now_s, arrived + lost, lost, late, unread))
+        # After a start or a pause of IACE, old lines say nothing about their writer.
+        skipped = late if now_s - self._read_s > LATE_S - FLUSH_S else 0
+        if skipped >= LINES_MIN and self._started_s is not None:
+            self._lost = now_s, LogProblem("IACE has read some of its lines too late to use them", _BUSY)
+        self._read_s = now_s
+        self._count(_Lines(now_s, arrived + lost, lost, late, unread, skipped))
         if new.problem is not None and arrived:
             self._lost = now_s, new.problem
         self.is_whole = new.problem is None and late + unread <= REPORTED_SHARE * arrived
@@ -211,11 +219,11 @@ class LiveLog:
         if formats and not any(own.names_servers for own in formats):
             to_do = self.remedies.no_server or "Add that to the format, as `iace doctor` shows"
             return LogProblem("its lines do not name the server", to_do)
-        _, total, _, late, unread = np.sum(self._latest, axis=0).tolist()
+        _, total, _, late, unread, skipped = np.sum(self._latest, axis=0).tolist()
         enough = max(LINES_MIN, REPORTED_SHARE * total)
         if unread >= enough:
             return LogProblem(f"{percent(unread / total)} of its lines are in no known format", self._if_off(_UNREAD))
-        if late >= enough:
+        if late - skipped >= enough:
             flush = next((_FLUSH[own.name] for own in formats if own.name in _FLUSH), _FLUSH_ANY)
             text = f"{percent(late / total)} of its lines arrive {duration(self._late_s)} late"
             return LogProblem(text, f"{self.remedies.late or flush}. {_SYNCHRONISE}")
