@@ -1,8 +1,9 @@
 """Shows the progress of a run, and its summary at the end, on standard error.
 
 On a terminal a live view is redrawn at most eight times a second; elsewhere (a pipe, a CI log) every milestone is one
-line, and a status line appears twice a minute. `NO_COLOR` is honoured. If standard error is closed, the run continues
-without output. All text from a plant is stripped of control characters and never parsed as markup.
+line, and a status line appears twice a minute. A daemon that governs servers prints it only if it has news. `NO_COLOR`
+is honoured. If standard error is closed, the run continues without output. All text from a plant is stripped of control
+characters and never parsed as markup.
 """
 
 import contextlib
@@ -37,7 +38,7 @@ from controller.views.report.healed_kpis import healing_result
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.run_record import KpiHistory, RunRecord
 from controller.views.report.run_summary import limit_text, sparkline
-from metrics.kpi import Kpi, KpiStatus, shown
+from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi, KpiStatus, shown
 from metrics.time_text import date_time
 from state.exit_codes import CheckStatus, PhaseResult, PhaseVerdict
 from state.machine.event import BEFORE_GOVERNING, Event, EventKind, Phase
@@ -79,6 +80,7 @@ class RunConsole:
         self._next_s = -math.inf
         self._status = RunStatus(catalogue, terms=vocabulary(system))
         self._live: Live | None = None
+        self._logged_situation: object = None
 
     def __enter__(self) -> Self:
         if self._console.is_terminal and not self._console.is_dumb_terminal:
@@ -115,9 +117,24 @@ class RunConsole:
         self._next_s = now_s + (SIGN_OF_LIFE_S if self._live is None else REDRAW_S)
         self._status.history, self._status.isolated = history, sorted(isolated)
         self._status.state = history.phases[-1] if history.phases else Phase.IDLE
-        if self._live is None and not first:
+        if self._live is None and not first and self._has_news():
             self._write_milestone(self._status_line())
         self._redraw()
+
+    def _has_news(self) -> bool:
+        """Whether a status line is due. For a fleet's daemon, a share that moves within its limits is no news."""
+        status = self._status
+        if status.total or not status.terms.is_fleet or status.history is None:
+            return True
+        standings = [
+            limit.status(series[-1])
+            for name in (ERROR_RATIO, SLOW_RATIO)
+            if (series := status.history.values.get(name)) and (limit := status.catalogue[name].limit)
+        ]
+        situation = (_fleet_activity(status), status.isolated, standings)
+        has_changed = situation != self._logged_situation
+        self._logged_situation = situation
+        return has_changed
 
     def phase_ended(self, result: PhaseResult) -> None:
         """Show the results of a phase's checks."""
@@ -279,11 +296,15 @@ def live_view(status: RunStatus) -> Text:
     return text
 
 
-def _fleet_status(status: RunStatus) -> str:
-    """What IACE does, the shares of bad requests, and the servers that are out of service."""
+def _fleet_activity(status: RunStatus) -> str:
     stage = status.stage or Phase.PHASE_I
     is_checking = stage in BEFORE_GOVERNING and status.state is not Phase.SAFE_MODE
-    activity = status.terms.meaning(stage) if is_checking else _FLEET_STATES.get(status.state, "watching")
+    return status.terms.meaning(stage) if is_checking else _FLEET_STATES.get(status.state, "watching")
+
+
+def _fleet_status(status: RunStatus) -> str:
+    """What IACE does, the shares of bad requests, and the servers that are out of service."""
+    activity = _fleet_activity(status)
     values = {} if status.history is None else status.history.values
     latest = {name: series[-1] for name, series in values.items() if series and math.isfinite(series[-1])}
     parts = [f"{activity}, {status.done} of {status.total} measurements" if status.total else activity]

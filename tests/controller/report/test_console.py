@@ -3,6 +3,7 @@
 import io
 from collections import deque
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from rich.console import Console
@@ -19,7 +20,7 @@ from controller.views.report.progress import (
     summary,
 )
 from controller.views.report.run_record import KpiHistory
-from metrics.kpi import CATALOGUE
+from metrics.kpi import CATALOGUE, FLEET_CATALOGUE
 from state.exit_codes import CheckResult, CheckStatus, ExitCode, Outcome, PhaseResult
 from state.machine.event import Event, EventKind, Phase
 
@@ -115,6 +116,16 @@ def test_a_daemons_status_line_has_the_current_state(healthy_run):
     state = healthy_run.history.phases[-1]
     assert state is not Phase.HEALING
     assert stream.getvalue().splitlines()[-1].startswith(f"{state}, coherence")
+
+
+def test_a_daemon_of_servers_logs_its_status_only_on_changes():
+    """A share that moves within its limits is no change."""
+    stream = io.StringIO()
+    console = RunConsole(FLEET_CATALOGUE, system="fleet", stream=stream, clock=Clock(SIGN_OF_LIFE_S))
+    console.phase_started(Phase.GOVERNING)
+    for errors, out in [(0.0, []), (0.0, []), (0.001, []), (0.3, []), (0.4, []), (0.0, ["web1"]), (0.0, ["web1"])]:
+        console.tick(SimpleNamespace(values={"error_ratio": [errors]}, phases=[Phase.GOVERNING]), out)
+    assert stream.getvalue().count("watching;") == 3
 
 
 def test_a_terminal_gets_a_live_view(eventful_run):
