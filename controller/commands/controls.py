@@ -45,7 +45,7 @@ def add_commands(commands: cli.Commands) -> None:
     cli.add_argument(
         approve,
         "node SERVER",
-        "server to isolate or repair, or zone to leave; without it, list all requests",
+        "server to drain or repair, zone to leave, or slow service to accept; without it, list all requests",
         nargs="?",
     )
     summary = "announce a deployment, so that the servers it starts are not isolated"

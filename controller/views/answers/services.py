@@ -14,6 +14,7 @@ from controller.views.answers.common import (
 )
 from controller.views.answers.records import PauseFields
 from controller.views.answers.servers import NodeFields
+from controller.views.answers.usual import UsualFields
 
 
 class BadNodeFields(TypedDict):
@@ -37,7 +38,7 @@ class ServiceAdviceFields(TypedDict):
     shared_with: NotRequired[Annotated[list[str], "The services that fail together, if the first step names them.", []]]
 
 
-class ServiceFields(ServiceAdviceFields):
+class ServiceFields(ServiceAdviceFields, UsualFields):
     """A service: servers that do the same work."""
 
     service: Annotated[str, "Its name; the only service may have none.", SERVICE]

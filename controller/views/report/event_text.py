@@ -19,7 +19,7 @@ from metrics.number_text import counted, moment, percent, quantity
 from metrics.time_text import date_time, duration
 from state.healing import TUNABLE_KPIS
 from state.journal.moves import GONE, cause_of
-from state.journal.records import POLICY
+from state.journal.records import EXPIRY, POLICY
 from state.machine.event import Event, EventKind, Phase
 from state.machine.return_causes import ReturnCause
 
@@ -376,6 +376,13 @@ def _output_note(data: Json) -> str:
     return f" ({printable(last_line)[:_OUTPUT_MAX]})" if last_line else ""
 
 
+def _person(data: Json) -> str:
+    """The author of an event; KeyError if only a time limit has passed."""
+    if data["by"] == EXPIRY:
+        raise KeyError("by")
+    return str(data["by"])
+
+
 def _owner_note(data: Json) -> str:
     """Why requests without a token may be harmless."""
     return "; `iace` on this machine first tries without a token" if "no token" in data["counts"] else ""
@@ -402,6 +409,7 @@ _COMPUTED: Mapping[str, Callable[[Json], str]] = {
     "neighbour_note": lambda data: neighbour_note(data.get("neighbour", "")),
     "output_note": _output_note,
     "owner_note": _owner_note,
+    "person": _person,
     "plain_guard_reason": lambda data: plain_reason(data["guard"]),
     "program_purpose": _program_purpose,
     "repair_step": lambda data: repair_step(data["step"], data["steps"]),
