@@ -36,7 +36,9 @@ def add_commands(commands: cli.Commands) -> None:
     cli.add_options(status, *cli.API_OPTIONS)
 
     nodes = cli.add_command(commands, "nodes", _nodes)
-    text = "only servers with this status: in-service, looks-bad, lower-weight, no-data, or by the API's names: "
+    text = (
+        "only servers with this status: in-service, looks-bad, drained, lower-weight, no-data, or by the API's names: "
+    )
     cli.add_argument(
         nodes, "--status STATUS", text + "; ".join(NODE_STATUSES), type=_node_status, choices=("", *NODE_STATUSES)
     )
@@ -111,11 +113,16 @@ def print_end(options: argparse.Namespace, client: ApiClient) -> None:
 
 
 def _nodes(options: argparse.Namespace) -> int:
-    """Show the status of each server with its reason, the worst first."""
+    """Show the status of each server with its reason, the worst first.
+
+    Behind a load balancer, each server has its requests a second, its share of errors, its mean response time, and the
+    part of its configured weight that it has now. A question mark means that no source shows that figure.
+    """
     client = client_of(options)
     filters = {key: getattr(options, key) for key in ("status", "cluster", "service", "limit")}
     answer = cast("NodesAnswer", client.get("api", "nodes", **filters))
-    return show(options, answer, "tables.nodes", answer["nodes"], answer["total"], answer.get("system", ""))
+    view = "screens.server_table.server_table"
+    return show(options, answer, view, answer["nodes"], answer["total"], answer.get("system", ""))
 
 
 def _clusters(options: argparse.Namespace) -> int:
@@ -131,7 +138,11 @@ def _anomalies(options: argparse.Namespace) -> int:
 
 
 def _watch(options: argparse.Namespace) -> int:
-    """Show every measurement of a running daemon, live or as one line each."""
+    """Show every measurement of a running daemon, live or as one line each.
+
+    Servers behind a load balancer have the figures of `iace nodes`. If the daemon goes away, say so and wait for it:
+    without a limit, or with --ticks for two minutes.
+    """
     from controller.commands.screens.watch import watch
 
     return watch(client_of(options), ticks=options.ticks, as_json=options.format == "json")

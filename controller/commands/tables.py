@@ -7,6 +7,7 @@ out.
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Literal
 
@@ -71,20 +72,29 @@ def nodes(items: Sequence[NodeFields], total: int, system: str = "") -> Renderab
     for node in items:
         status = PARTLY_OUT if node.get("partly_out") else str(node.get("status", "?"))
         why = str(node.get("why", "")) if gravity else server_reason(node)
-        if exemption := node.get("exemption"):
-            why += f" (exempt: {exemption.get('reason')})"
-        # The policy renews the time limits of its isolations until the node is healthy.
-        if (until := node.get("until")) and node.get("by") != POLICY:
-            why += f"; until {date_time(unix_time(until))}"
         table.add_row(
             plain(node.get("node")),
             plain(node.get("cluster")),
             *(number(node.get("gravity"), "{:.2f}") for _ in gravity),
             styled(status if gravity else server_status(status), STATUS_STYLES.get(status, "")),
-            plain(why),
+            plain(why + time_limits(node)),
         )
-    more = Text(f"and {total - len(items)} more; show them with --limit", "dim")
-    return Group(table, more) if total > len(items) else table
+    return Group(table, *more_rows(total - len(items)))
+
+
+def more_rows(count: int) -> list[RenderableType]:
+    """The note on rows that a limit has left out; nothing if there are none."""
+    return [Text(f"and {count} more; show them with --limit", "dim")] if count > 0 else []
+
+
+def time_limits(node: NodeFields) -> str:
+    """The exemption of a node and the end of an operator's isolation, to follow the reason for its status."""
+    exemption = node.get("exemption")
+    text = f" (exempt: {exemption.get('reason')})" if exemption else ""
+    # The policy renews the time limits of its isolations until the node is healthy.
+    if (until := node.get("until")) and node.get("by") != POLICY:
+        text += f"; until {date_time(unix_time(until))}"
+    return text
 
 
 def server_status(status: str) -> str:
@@ -110,10 +120,7 @@ def anomalies(answer: AnomaliesAnswer) -> RenderableType:
     for anomaly in answer["anomalies"]:
         severity = styled(anomaly["severity"], SEVERITY_STYLES.get(anomaly["severity"], ""))
         table.add_row(when(anomaly, "at"), severity, plain(anomaly["reason"]))
-    parts.append(table)
-    if more := answer["total"] - len(answer["anomalies"]):
-        parts.append(Text(f"and {more} more; show them with --limit", "dim"))
-    return Group(*parts)
+    return Group(*parts, table, *more_rows(answer["total"] - len(answer["anomalies"])))
 
 
 def proposals(items: Sequence[ProposalFields]) -> RenderableType:
@@ -165,8 +172,8 @@ def tokens(items: Sequence[TokenFields]) -> RenderableType:
 
 
 def findings(results: Sequence[dict[str, str]]) -> RenderableType:
-    """The doctor's results: problems with their remedies, advice, what is in order, and what was not checked."""
-    parts: list[RenderableType] = []
+    """The doctor's verdict, the problems with their remedies, advice, what is in order, and what was not checked."""
+    parts: list[RenderableType] = [_verdict(results)]
     advice = [item | {"standing": "advice", "text": item["mend"]} for item in results if item["standing"] == "ok"]
     results = [*results, *(item for item in advice if item["text"])]
     for standing, title in _STANDINGS.items():
@@ -191,10 +198,20 @@ def findings(results: Sequence[dict[str, str]]) -> RenderableType:
     return Group(*parts)
 
 
+def _verdict(results: Sequence[dict[str, str]]) -> Text:
+    """Whether any check has found a problem, and how many were made."""
+    standings = Counter(result["standing"] for result in results)
+    checks = counted(standings["ok"] + standings["finding"], "check")
+    skipped = f", and {standings['skipped']} did not run" if standings["skipped"] else ""
+    if standings["finding"]:
+        return Text(f"Something is wrong: {standings['finding']} of {checks} failed{skipped}.\n", "bold red")
+    return Text(f"No problem found in {checks}{skipped}.\n", "bold green")
+
+
 _MODES = {
-    "observe": "bad servers are reported, but not isolated",
-    "approve": "bad servers are isolated after `iace approve`",
-    "act": "bad servers are isolated",
+    "observe": "bad servers are reported, but not drained",
+    "approve": "bad servers are drained after `iace approve`",
+    "act": "bad servers are drained",
 }
 
 
@@ -363,7 +380,7 @@ def mode_text(service: ServiceFields) -> str:
     """What IACE does about a bad server of the service at present."""
     mode = str(service["mode"])
     if service.get("too_few") and mode != "observe":
-        return f"mode {mode}, without effect: with {counted(int(service['nodes']), 'server')} IACE isolates none"
+        return f"mode {mode}, without effect: with {counted(int(service['nodes']), 'server')} IACE drains none"
     return _configured_mode_text(service)
 
 

@@ -43,7 +43,7 @@ def bad_lines(node: BadNodeFields) -> Iterator[RenderableType]:
     if share := node["weight_share"]:
         yield line(f"{node['node']} {reduced_node(node)} since {when(node, 'since')}")
         because = f", because {node['limited_by']}" if node.get("limited_by") else ""
-        outlook = f"IACE has lowered its weight instead of isolating it{because}, and restores it once it is healthy"
+        outlook = f"IACE has lowered its weight instead of draining it{because}, and restores it once it is healthy"
     else:
         outlook = node.get("outlook", node["why"])
         if outlook is None:  # its latest measurements are not bad, or missing
@@ -60,18 +60,20 @@ def server_lines(node: NodeFields, data: ExplanationFields) -> Iterator[Renderab
     group = str(node.get("cluster"))
     title = name if group == "all" or name.startswith(f"{group}/") else f"{name} of {group}"
     is_bad_again = status == "probation" and node.get("outlook") is not None
-    label = PARTLY_OUT if node.get("partly_out") else SERVER_STATUSES.get("suspect" if is_bad_again else status, status)
+    isolated = isolated_word(node, is_fleet=data.get("system") == "fleet")
+    labels = SERVER_STATUSES | {"isolated": isolated, "isolating": f"being {isolated}"}
+    label = PARTLY_OUT if node.get("partly_out") else labels.get("suspect" if is_bad_again else status, status)
     title += f": {label}"
     if node.get("weight_share"):
         title = f"{name} {reduced_node(node)} since {when(node, 'since')}"
         reasons = [f"when IACE lowered its weight: {node.get('reason')}"]
-        reasons += [f"not isolated: {node['limited_by']}"] if node.get("limited_by") else []
+        reasons += [f"not drained: {node['limited_by']}"] if node.get("limited_by") else []
         reasons.append("to lower its share of the requests, IACE may also have raised the weights of the other servers")
     elif isolated_by := _isolated_by(node):
         title += f" {isolated_by}"
         reasons = [str(node.get("reason") or node.get("why"))]
         if (offences := int(node.get("offences") or 0)) > 1:
-            reasons.append(f"it has been isolated at least {offences} times recently, so it stays out longer")
+            reasons.append(f"it has been {isolated} at least {offences} times recently, so it stays out longer")
     else:
         reasons = [str((data.get("blocked_by") and node.get("reason")) or node.get("why"))]
     signals = node.get("signals") or ()
@@ -87,6 +89,11 @@ def server_lines(node: NodeFields, data: ExplanationFields) -> Iterator[Renderab
     if vocabulary(str(data.get("system", ""))).gravity and node.get("components"):
         components = ", ".join(f"{part} {number(value)}" for part, value in node["components"].items())
         yield line(f"|g| {number(node.get('gravity'))}, with the components {components}")
+
+
+def isolated_word(node: OutFields, *, is_fleet: bool) -> str:
+    """What a server is while IACE keeps it out. A pod that another one replaces is not merely drained."""
+    return "drained" if is_fleet and not node.get("disposable") else "isolated"
 
 
 def _signal_text(signal: SignalFields) -> str:
@@ -126,7 +133,7 @@ def _out(node: OutFields, *, is_fleet: bool) -> Iterator[RenderableType]:
         if note and (repair := node.get("repair")):  # `why` has it already
             yield line(repair["text"], indent=4)
         return
-    yield line(f"{name} is isolated {isolated_by}")
+    yield line(f"{name} is {isolated_word(node, is_fleet=is_fleet)} {isolated_by}")
     suffix = _FOUND if is_fleet and node.get("by") == POLICY and node.get("reason") else ""
     yield line(f"{node.get('reason') or node.get('why')}{suffix}", indent=4)
     if repair := node.get("repair"):
@@ -141,7 +148,7 @@ def _out(node: OutFields, *, is_fleet: bool) -> Iterator[RenderableType]:
         yield line("only an operator can readmit it, because it has failed again and again", indent=4)
     elif is_fleet:
         yield line(
-            "IACE tries it again with real requests after a waiting time, and isolates it again if they fail", indent=4
+            "IACE tries it again with real requests after a waiting time, and drains it again if they fail", indent=4
         )
     else:
         yield line("returns automatically once it is healthy", indent=4)

@@ -10,6 +10,7 @@ from rich.padding import Padding
 from rich.table import Table
 
 from controller.commands import tables
+from controller.commands.screens.server_table import server_table
 from controller.commands.screens.servers import not_judged_lines, obstacle_lines
 from controller.commands.tables import actor, line, number, plain, styled, when
 from controller.views.report.event_text import (
@@ -75,7 +76,7 @@ def one_service(service: ServiceFields, system: str = "fleet") -> RenderableType
     parts += not_judged_lines(service)
     parts += obstacle_lines(service.get("obstacles") or ())
     if listed:
-        parts.append(tables.nodes(listed, len(listed), system))
+        parts.append(server_table(listed, len(listed), system))
     if service.get("to_do"):
         parts.append(line(f"to do: {service['to_do']}"))
     elif not listed and not service.get("unjudged"):
@@ -84,18 +85,20 @@ def one_service(service: ServiceFields, system: str = "fleet") -> RenderableType
 
 
 def notes(service: ServiceFields, *, with_problem: bool = True) -> Iterator[str]:
-    """The problem of a service, its cause, its pause and its deployment."""
+    """The problem of a service, its cause, a new normal, its pause and its deployment."""
     if with_problem and service.get("problem"):
         yield str(service["problem"])
     if service.get("cause"):
         yield str(service["cause"])
+    if new_normal := service.get("new_normal"):
+        yield new_normal["text"]
     if pause := service.get("pause"):
         yield f"paused until {when(pause, 'until')} by {actor(pause.get('by'))}: {pause.get('reason')}"
     if deployment := service.get("deployment"):
         text = f"deployment by {deployment.get('by')} until {when(deployment, 'until')}"
         reason = deployment.get("reason")
         text += "" if reason in {None, "deployment"} else f" ({reason})"  # the latter is the default of the command
-        yield f"{text}: servers that start now are not isolated"
+        yield f"{text}: servers that start now are not drained"
 
 
 def cluster_text(cluster: ClusterFields, gravity: str) -> str:

@@ -154,21 +154,22 @@ def _problems(state: StateFields) -> list[ProblemFields]:
 def _inactive(state: StateFields) -> Iterator[str]:
     """Why IACE isolates no server at present, and which settings have no effect."""
     phase = str(state.get("phase"))
+    isolated, isolates = ("drained", "drains") if state.get("system") == "fleet" else ("isolated", "isolates")
     if held_by := state.get("held_by"):
         yield f"This IACE only observes, because another one governs these servers ({held_by})"
     elif is_outdated(state):
         yield outdated(state)
     if held := state.get("safe_mode"):
         reason = held.get("text") or held.get("reason")
-        yield f"IACE has isolated no server since {when(held, 'since')} (SAFE_MODE): {reason}"
+        yield f"IACE has {isolated} no server since {when(held, 'since')} (SAFE_MODE): {reason}"
         yield f"  {held.get('way_out')}"
     if pause := state.get("pause"):
         yield f"{pause.get('by')} has paused IACE until {when(pause, 'until')}: {pause.get('reason')}"
     if state.get("dry_run"):
-        yield "This is a dry run: IACE judges the servers, but isolates none"
+        yield f"This is a dry run: IACE judges the servers, but {isolates} none"
     yield from state.get("settings_problems") or ()
     if phase in BEFORE_GOVERNING and not is_outdated(state):
-        yield "IACE has just started and checks its measurements first: it isolates no server yet"
+        yield f"IACE has just started and checks its measurements first: it {isolates} no server yet"
 
 
 def is_outdated(state: StateFields) -> bool:

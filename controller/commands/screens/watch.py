@@ -1,26 +1,28 @@
 """Shows every tick of a running daemon for `iace watch`: as a live view on a terminal, and as one line elsewhere.
 
-If the stream is interrupted, because the daemon restarts or the network fails, it continues after the last tick.
+If the daemon goes away, because it restarts or the network fails, this says so, waits, and continues after the last
+tick. A daemon that has never answered is an error, since its address may be wrong.
 """
 
 from __future__ import annotations
 
 import json
+import math
 import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Sequence
+from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
-from rich.console import Group
+from rich.console import Group, RenderableType
 from rich.live import Live
 
 from controller.commands import tables
+from controller.commands.screens.server_table import ServerTable, figures_text
 from controller.commands.screens.status import status
 from controller.commands.tables import number, plain
-from controller.views.api.client import ApiClient, ApiUnreachableError
-from controller.views.report.event_text import (
-    bad_shares,
-)
+from controller.views.api.client import ApiClient, ApiRefusedError, ApiUnreachableError
+from controller.views.report.event_text import bad_shares
 from controller.views.report.progress import rich_console
 from metrics.number_text import counted
 from metrics.time_text import date_time, unix_time
@@ -30,11 +32,12 @@ if TYPE_CHECKING:
     from controller.views.answers.status import StateFields
     from controller.views.answers.telemetry import Current
 
-ATTEMPTS_MAX = 5
+ATTEMPTS_MAX = 60  # with a limit of ticks, so that a script ends
 RETRY_S = 2.0
 WORST = 8
 _REDRAW_S = 0.5  # limits the queries that the daemon has to answer besides the stream
 _KPIS: Final = ("coherence", "gas", "rsi", "action_cost", "lambda_opt", "delta_lambda")
+_IN_JSON: Final = ("node", "service", "status", "requests_per_s", "error_ratio", "response_ms", "weight")
 
 
 def watch(client: ApiClient, *, ticks: int | None, as_json: bool) -> int:
@@ -44,20 +47,12 @@ def watch(client: ApiClient, *, ticks: int | None, as_json: bool) -> int:
     """
     console = rich_console(sys.stdout)
     if as_json or not console.is_terminal or console.is_dumb_terminal:
-        for tick in _ticks(client, ticks):
-            sys.stdout.write((json.dumps(tick) if as_json else tick_line(tick)) + "\n")
-            sys.stdout.flush()
+        lines = _Lines(client, as_json=as_json)
+        _follow(client, ticks, lines.show, lines.show_absence)
         return 0
-    drawn_s = -_REDRAW_S
     with Live(console=console, auto_refresh=False, screen=False) as live:
-        for tick in _ticks(client, ticks):
-            now_s = time.monotonic()
-            if now_s - drawn_s >= _REDRAW_S:
-                drawn_s = now_s
-                state: StateFields = client.get("api", "control", "state")["data"]
-                worst: list[NodeFields] = client.get("api", "nodes", limit=WORST)["nodes"]
-                nodes = tables.nodes(worst, len(worst), state.get("system", ""))
-                live.update(Group(plain(tick_line(tick)), status(state), nodes), refresh=True)
+        view = _LiveView(client, live)
+        _follow(client, ticks, view.show, view.show_absence)
     return 0
 
 
@@ -67,7 +62,7 @@ def tick_line(tick: Current) -> str:
     at = date_time(unix_time(str(tick.get("timestamp"))))
     if tick.get("outdated"):
         return plain(f"no measurements since {at}: {tick['outdated']}").plain
-    if "unseen_nodes" in tick and "coherence" not in tick:  # a fleet
+    if _is_fleet(tick):
         bad = f"{counted(int(tick.get('gravity_well_count') or 0), 'bad server')} in service"
         unseen = [f"{number(tick['unseen_nodes'])} without data"] if tick["unseen_nodes"] else []
         shares = bad_shares(tick, None, tick.get("blind_spot"))
@@ -77,23 +72,98 @@ def tick_line(tick: Current) -> str:
     return plain(f"{head}  {tick.get('system_health')}  {', '.join([*kpis, *counts])}").plain
 
 
-def _ticks(client: ApiClient, count: int | None) -> Iterator[Current]:
-    """The ticks as they arrive; the stream is reopened if it is interrupted."""
+class _Lines:
+    """Prints a line for each tick. A fleet's line ends with its worst servers, and its JSON has them in `nodes`."""
+
+    def __init__(self, client: ApiClient, *, as_json: bool) -> None:
+        self._client = client
+        self._as_json = as_json
+        self._servers: Sequence[NodeFields] = ()
+        self._read_s = -math.inf
+
+    def show(self, tick: Current) -> None:
+        if _is_fleet(tick) and (tick.get("outdated") or time.monotonic() - self._read_s >= _REDRAW_S):
+            self._servers = self._client.get("api", "nodes", limit=None if self._as_json else WORST)["nodes"]
+            self._read_s = time.monotonic()
+        if self._as_json:
+            servers = [{name: server.get(name) for name in _IN_JSON} for server in self._servers]
+            text = json.dumps({**tick, "nodes": servers} if _is_fleet(tick) else tick)
+        else:
+            figures = () if tick.get("outdated") else map(figures_text, _in_steady_order(self._servers))
+            text = plain(" | ".join([tick_line(tick), *figures])).plain
+        sys.stdout.write(f"{text}\n")
+        sys.stdout.flush()
+
+    def show_absence(self, text: str) -> None:
+        sys.stderr.write(f"iace: {plain(text).plain}\n")
+
+
+class _LiveView:
+    """Redraws the latest tick, the worst servers and the status."""
+
+    def __init__(self, client: ApiClient, live: Live) -> None:
+        self._client = client
+        self._live = live
+        self._drawn_s = -math.inf
+
+    def show(self, tick: Current) -> None:
+        if time.monotonic() - self._drawn_s < _REDRAW_S:
+            return
+        state: StateFields = self._client.get("api", "control", "state")["data"]
+        answer = self._client.get("api", "nodes", limit=WORST)
+        worst: list[NodeFields] = answer["nodes"]
+        parts: list[RenderableType]
+        if worst and state.get("system") == "fleet":  # a long status must not push the figures off the screen
+            more = answer["total"] - len(worst)
+            notes = [tables.styled(f"  and {more} more: iace nodes", "dim")] if more else []
+            parts = [ServerTable(_in_steady_order(worst)), *notes, status(state)]
+        else:
+            parts = [plain(tick_line(tick)), status(state), tables.nodes(worst, len(worst), state.get("system", ""))]
+        self._live.update(Group(*parts), refresh=True)
+        self._drawn_s = time.monotonic()
+
+    def show_absence(self, text: str) -> None:
+        """Replace the figures, which would look current."""
+        self._live.update(tables.styled(text, "yellow"), refresh=True)
+
+
+def _is_fleet(tick: Current) -> bool:
+    return "unseen_nodes" in tick and "coherence" not in tick
+
+
+def _in_steady_order(servers: Sequence[NodeFields]) -> list[NodeFields]:
+    """The servers with a problem first, and otherwise by name, so that rows keep their places."""
+    return sorted(servers, key=lambda server: (server.get("status") == "healthy", str(server.get("node"))))
+
+
+def _follow(
+    client: ApiClient, count: int | None, show: Callable[[Current], None], show_absence: Callable[[str], None]
+) -> None:
+    """Show the ticks as they arrive, and each absence of the daemon once."""
     last_id: str | None = None
-    printed = attempts = 0
-    while count is None or printed < count:
+    shown = 0
+    attempts = 0
+    while True:
+        problem = ApiUnreachableError(f"{client.url} keeps ending the event stream; see the daemon's log")
         try:
             for event_id, tick in client.events(last_id):
+                show(tick)
                 last_id = event_id
                 attempts = 0
-                printed += 1
-                yield tick
-                if printed == count:
+                shown += 1
+                if shown == count:
                     return
-        except ApiUnreachableError:
-            if last_id is None or attempts >= ATTEMPTS_MAX:
+        except ApiUnreachableError as error:
+            if last_id is None:
                 raise
+            problem = error
+        except ApiRefusedError as refusal:  # a daemon that starts or stops answers with 503
+            if last_id is None or refusal.status != HTTPStatus.SERVICE_UNAVAILABLE:
+                raise
+            problem = ApiUnreachableError(str(refusal))
+        if not attempts:
+            show_absence(f"the daemon at {client.url} has been away since {date_time(time.time())}; waiting for it")
         attempts += 1
-        if attempts > ATTEMPTS_MAX:
-            raise ApiUnreachableError(f"{client.url} keeps ending the event stream; see the daemon's log")
+        if count is not None and attempts > ATTEMPTS_MAX:
+            raise problem
         time.sleep(RETRY_S)

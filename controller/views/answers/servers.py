@@ -92,6 +92,10 @@ class NodeFields(OutFields, total=False):
     limited_by: Annotated[
         str | None, "If its status is reduced: the limit that prevents its isolation, in words.", None
     ]
+    requests_per_s: Annotated[float | None, "Of a fleet: its latest requests a second; null: not known.", 12.4]
+    error_ratio: Annotated[float | None, "The share of them that failed; null without requests, or not known.", 0.3]
+    response_ms: Annotated[float | None, "Their mean response time; null without answers, or not known.", 42.0]
+    weight: Annotated[float | None, "Of a fleet: the part of its configured weight that it has; null: not known.", 1.0]
     exemption: Annotated[ExemptionFields | None, "Its exemption from isolation; null without one.", None]
     stage: NotRequired[Annotated[StageFields, "Absent while it is simply serving."]]
     remaining_requests: NotRequired[

@@ -15,6 +15,8 @@ _RUN_DOCTOR = "Run `iace doctor`"
 
 def node(fields: NodeFields, reason: str) -> NodeFields:
     """A node as in `/api/nodes`; `reason` says why there are no new measurements."""
+    if "requests_per_s" in fields:
+        fields = {**fields, "requests_per_s": None, "error_ratio": None, "response_ms": None, "weight": None}
     if fields["status"] not in (NodeStatus.HEALTHY, NodeStatus.UNSEEN):
         return fields
     withdrawn: NodeFields = {

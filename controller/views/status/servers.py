@@ -21,11 +21,13 @@ from controller.views.status.server_texts import ServerTexts
 from controller.views.telemetry.counters import REASONS, fault_label
 from controller.views.telemetry.server_states import OUT_ELSEWHERE, shown_status
 from metrics.figures import Account, NodeFigure
+from metrics.fleet.server_load import request_rate, response_ms
 from metrics.observation import BalancerNote, NodeId
 from metrics.shell_text import iace_command
 from state.governor_inputs import NodeView
 from state.journal.records import POLICY, NodeStatus
 from state.machine.event import EventKind
+from state.nodes.guards.guards import Guard
 from state.status import HELD_OUT, ServerState
 
 FORKED = "its ledger has forked: its chain differs from the cluster's"
@@ -139,6 +141,8 @@ def node_fields(texts: ServerTexts) -> NodeFields:
         "why": texts.why(),
         "outlook": texts.outlook,
     }
+    if texts.is_fleet:
+        _add_figures(fields, texts)
     if _is_only_forked(texts):
         fields["status"] = NodeStatus.SUSPECT.value
         fields["why"] = FORKED
@@ -153,6 +157,29 @@ def node_fields(texts: ServerTexts) -> NodeFields:
     if texts.remaining is not None:
         fields["remaining_requests"] = account_fields(texts.remaining)
     return fields
+
+
+def _add_figures(fields: NodeFields, texts: ServerTexts) -> None:
+    """Add the requests, errors, response time and weight of a server behind a balancer."""
+    findings = texts.view.findings
+    rate = request_rate(findings, texts.index)
+    lacks_data = texts.is_active and findings.missing_data_of(texts.name) is not None
+    fields["requests_per_s"] = None if lacks_data and not rate.per_s else _number(round(rate.per_s, 2))
+    fields["error_ratio"] = _number(round(rate.failed_share, 4))
+    fields["response_ms"] = _number(round(response_ms(findings.counts, texts.index), 1)) if rate.per_s else None
+    fields["weight"] = _weight(texts)
+
+
+def _weight(texts: ServerTexts) -> float | None:
+    """The part of its configured weight that a server has now; None if no balancer shows that."""
+    servers = texts.view.servers
+    if Guard.CAPABILITY in texts.status.decided.stopped_by:
+        return None
+    if not texts.is_active:
+        return 0.0
+    if texts.name in servers.reduced:
+        return texts.server.weight_share
+    return servers.probation_shares.get(texts.name) if servers.gets_part(texts.index) else 1.0
 
 
 def account_fields(account: Account) -> AccountFields:

@@ -23,6 +23,7 @@ from controller.views.status.service_problems import (
     failures_problem,
     service_problems,
 )
+from controller.views.status.slowdowns import usual_fields
 from controller.views.telemetry.server_states import service_samples
 from metrics.export.snapshot import ServiceSample
 from metrics.figures import Account
@@ -63,6 +64,7 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
         fields["on_probation_total"] = len(on_probation[name])
         if account := view.findings.account(index):
             fields["account"] = account_fields(account)
+        fields = {**fields, **usual_fields(status, view, index)}
         if index in notes:
             fields["not_judged"] = note_fields(notes[index])
         errors = limits.get(name, {}).get(ERROR_RATIO)
@@ -284,18 +286,18 @@ def _has_relapsed(server: ServerStatus) -> bool:
 def _server_text(node: NodeFields, *, is_serving: bool) -> str:
     name = node["node"].rpartition(SEPARATOR)[2]
     if node["status"] == ServerState.REDUCED:
-        because = f", and is not isolated because {node['limited_by']}" if node["limited_by"] else ""
+        because = f", and is not drained because {node['limited_by']}" if node["limited_by"] else ""
         return f"{name} {reduced_node(node)} ({node['reason']}, when it was found){because}"
     if node["status"] == NodeStatus.ISOLATED and node["by"] == POLICY:
         repair = f"; {node['repair']['text']}" if "repair" in node else ""
         note = node["balancer_note"]
         reached = f"; {note['text']}" if note and ("remaining_requests" in node or is_serving) else ""
-        action = "isolated"
+        action = "drained"
         if node["disposable"]:
             action = "being replaced" if is_serving else "replaced"
         return f"{name} is {action} by IACE ({node['reason']}, when it was found){repair}{reached}"
     if node["status"] == NodeStatus.SUSPECT:
-        return f"{name} looks bad, and is not isolated ({node['why']})"
+        return f"{name} looks bad, and is not drained ({node['why']})"
     if node["status"] == NodeStatus.HEALTHY:
         return f"{name} (was bad a moment ago; now {node['why']})"
     return f"{name} ({node['why']})"

@@ -421,7 +421,7 @@ def test_watch_prints_a_line_for_each_tick(capsys):
 
 
 def test_watch_takes_a_broken_stream_up_again(monkeypatch, capsys):
-    """An interrupted stream continues after the last tick, up to a maximum number of attempts."""
+    """An interrupted stream continues after the last tick; with a limit of ticks, the attempts are limited too."""
     requested = []
 
     def events(last_id):
@@ -432,7 +432,7 @@ def test_watch_takes_a_broken_stream_up_again(monkeypatch, capsys):
     monkeypatch.setattr(watch, "RETRY_S", 0.0)
     client = SimpleNamespace(url="http://127.0.0.1:1", events=events)
     with pytest.raises(watch.ApiUnreachableError, match="keeps ending"):
-        watch.watch(client, ticks=None, as_json=True)
+        watch.watch(client, ticks=3, as_json=True)
     assert requested[:3] == [None, "1", "2"]
     assert [json.loads(line)["tick"] for line in capsys.readouterr().out.splitlines()] == [1, 2]
 

@@ -108,7 +108,7 @@ def test_a_server_is_explained_without_names_of_guards():
     refused = {"rule": "restore", "guard": "backoff", "because": "it can return in 46 s", "lasts": True}
     node = {**NODE, "status": "isolated", "by": "policy", "reason": "errors: 30 % of requests", "offences": 2}
     output = text(explanation_screen({"system": "fleet", "node": node, "not_done": [refused]}))
-    assert "s3 of shop: isolated by IACE errors: 30 % of requests it has been isolated at least 2 times" in output
+    assert "s3 of shop: drained by IACE errors: 30 % of requests it has been drained at least 2 times" in output
     assert "s3 not readmitted: it can return in 46 s" in output
     assert "backoff" not in output
     earlier = {"rule": "isolate", "because": "40 % of its group would be out of service", "lasts": False}
@@ -137,7 +137,10 @@ def test_a_shared_cause_is_named_once_instead_of_each_server():
 def test_advice_of_a_check_that_has_passed_comes_before_the_passed_checks():
     """It would be overlooked among them."""
     result = {"name": "fleet.balancer", "standing": "ok", "text": "level admin", "mend": "use roundrobin"}
-    assert text(tables.findings([result])) == "advice fleet.balancer use roundrobin passed fleet.balancer level admin"
+    assert (
+        text(tables.findings([result]))
+        == "No problem found in 1 check. advice fleet.balancer use roundrobin passed fleet.balancer level admin"
+    )
 
 
 def test_slow_periods_are_not_called_slow_requests():
@@ -153,3 +156,16 @@ def test_a_server_that_another_iace_has_isolated_is_not_called_drained_by_others
     for view in (explanation_screen({"system": "fleet", "node": node}), tables.nodes([node], 1, "fleet")):
         assert "not by IACE" not in text(view)
         assert note["text"] in text(view)
+
+
+@pytest.mark.parametrize(
+    ("standings", "verdict"),
+    [
+        (("ok", "ok"), "No problem found in 2 checks."),
+        (("ok", "finding", "skipped"), "Something is wrong: 1 of 2 checks failed, and 1 did not run."),
+    ],
+)
+def test_the_doctor_begins_with_its_verdict(standings, verdict):
+    """It counts the checks that failed, and those that did not run."""
+    results = [{"name": standing, "standing": standing, "text": "text", "mend": ""} for standing in standings]
+    assert text(tables.findings(results)).startswith(verdict)

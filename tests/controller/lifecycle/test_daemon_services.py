@@ -290,7 +290,7 @@ def test_service_with_missing_measurements_is_not_called_healthy(unseen, conditi
     assert condition in text(overview([service], {"total": 1}, 8))
 
 
-@pytest.mark.parametrize(("mode", "effect"), [("act", "with 2 servers IACE isolates none"), ("observe", "reported")])
+@pytest.mark.parametrize(("mode", "effect"), [("act", "with 2 servers IACE drains none"), ("observe", "reported")])
 def test_the_mode_of_a_small_service_promises_no_isolation(mode, effect):
     """If two servers differ, IACE cannot know which one is bad, but it reports that."""
     service = {"service": "shop", "nodes": 2, "out": 0, "unseen": 0, "too_few": True, "mode": mode}
@@ -555,7 +555,7 @@ def test_the_only_service_is_called_by_its_backend(governing):
     [
         (
             {"faults": [ServerFault(31, 5000, "errors", ["web-3"], share=0.3)]},
-            ["7 of 8", "web-3 is isolated by IACE", "Repair web-3"],
+            ["7 of 8", "web-3 is drained by IACE", "Repair web-3"],
         ),
         (
             {"faults": [ServerFault(31, 5000, "errors", [f"web-{number}" for number in range(1, 9)], share=0.6)]},
@@ -631,7 +631,7 @@ def test_a_server_that_has_recovered_is_not_called_bad(governing):
     """Nobody should repair it. It is not called like its peers while its figures still differ from theirs."""
     fault = ServerFault(60, 130, "errors", ["api/web-2"], share=0.5)
     fleet = governing("shop", "api", settings={"services": {"api": {"mode": "observe"}}}, faults=[fault], ticks=80)
-    assert "web-2 looks bad, and is not isolated (errors: " in fleet.daemon.services()[0]["problem"]
+    assert "web-2 looks bad, and is not drained (errors: " in fleet.daemon.services()[0]["problem"]
     fleet.until(lambda: fleet.daemon.services()[0]["to_do"] == "Nothing")
     assert re.fullmatch(RECOVERING, fleet.daemon.services()[0]["problem"])
     fleet.until(lambda: fleet.node("api/web-2")["why"] == "like its peers")
