@@ -497,6 +497,8 @@ class NotifySettings(Section):
     resolved: Literal["all", "needed"] | None = None
     """Which problems have a message when they end: `all`, or those that `needed` an operator. Not set: `all` for the
     format `json` and PagerDuty, otherwise `needed`."""
+    repeats: Literal["once", "all"] = "once"
+    """Whether a fault that repeats in a pattern, such as every night, is reported `once`, or in `all` incidents."""
     timeout_s: float = _number(10.0, "s", gt=0, le=60)
     """Total time for one message; governing does not wait for it."""
 

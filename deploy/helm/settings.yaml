@@ -169,6 +169,7 @@ NotifySettings:
   "format": {"type": "string", "enum": ["json", "slack", "mattermost", "teams", "discord", "google_chat"]}
   "command": {"type": "array", "items": {"type": "string"}}
   "resolved": {"type": "string", "enum": ["all", "needed"]}
+  "repeats": {"type": "string", "enum": ["once", "all"]}
   "timeout_s": {"type": "number", "maximum": 60, "exclusiveMinimum": 0}
 PlantSettings:
   "kind": {"type": "string", "enum": ["embedded", "http", "replay", "fleet"]}
