@@ -460,6 +460,8 @@ class ActivityEvidence:
                 shares = percent(proven.share[server]), percent(proven.peers_share[server])
                 waited = f"waited for over {LATE_TIMES:g} times the usual time"
                 texts[server] = f"requests piled up: {shares[0]} {waited}, peers {shares[1]}"
+                if own_ms > peers_ms:
+                    texts[server] += f" ({response_times(own_ms, peers_ms)})"
             elif own_ms > peers_ms:
                 texts[server] = response_times(own_ms, peers_ms)
         return changed(counts, descriptions=texts)

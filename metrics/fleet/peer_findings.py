@@ -23,6 +23,7 @@ from metrics.fleet.comparison import SignalComparison
 from metrics.fleet.detector.signals import response_times
 from metrics.fleet.failing_nodes import failing_nodes
 from metrics.fleet.group_failures import GroupFigures, failing_releases, outages
+from metrics.fleet.server_load import times_beside_peers
 from metrics.fleet.service_totals import ServiceTotals
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.number_text import percent
@@ -284,6 +285,8 @@ class PeerFindings(Findings):
         else:
             meaning = counts.meaning_in(self.topology.services[service])
             text = f"{percent(own)} of requests {meaning}, peers {percent(peers)}"
+            if counts.kpi == SLOW_RATIO and self.signal_scores[node, signal] > self.critical:
+                text += times_beside_peers(self.fleet, self.topology, node)
         bad, total = float(self.by_service.bad[service, signal]), float(self.by_service.total[service, signal])
         everyone, without = bad / total if total else math.nan, float(self.by_service.without[node, signal])
         is_clear = everyone - without >= CLEAR_EFFECT and counts.counts_requests
@@ -347,7 +350,8 @@ def _response_time(times: ResponseTimes, worse_by: PerNode, node: int, share: fl
     if own_ms >= 0.0 and peers_ms >= 0.0 and (own_ms > limit_ms or share <= np.max(worse_by)):
         return response_times(own_ms, peers_ms)
     # Beside slow peers, `peers_share` is about a higher limit.
-    peers = f"take {peers_ms:.0f} ms" if peers_ms > limit_ms else percent(peers_share)
+    shows_time = peers_ms > limit_ms or (peers_ms >= 0.0 and share > np.max(worse_by))
+    peers = f"take {peers_ms:.0f} ms" if shows_time else percent(peers_share)
     return f"slower than {limit_ms:.0f} ms for {percent(share)} of the time, peers {peers}"
 
 

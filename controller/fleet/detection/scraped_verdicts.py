@@ -152,7 +152,9 @@ def _text(fault: Fault, case: Case, counts: RequestCounts) -> str:
     meaning = "far slower than usual" if fault.symptom is Symptom.LATE else counts.meaning
     (own, peers), on_route = map(percent, fault.proof.shares), [*map(percent, fault.route_shares)]
     where = f", most of them on {fault.route} ({on_route[0]}, peers {on_route[1]})" if fault.route else ""
-    return f"{own} of requests {meaning}, peers {peers}{where}"
+    own_s, peers_s = case.examination.durations_s()[:, fault.server] if fault.symptom is Symptom.LATE else (0.0, 0.0)
+    times = f" ({_response_time(case, fault.server)})" if own_s > peers_s else ""
+    return f"{own} of requests {meaning}, peers {peers}{where}{times}"
 
 
 def _response_time(case: Case, server: int) -> str:

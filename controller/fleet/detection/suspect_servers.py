@@ -8,7 +8,7 @@ from metrics.observation import MissingData, NodeId
 
 _log = logging.getLogger(f"iace.{__name__}")
 
-_TO_DO = "Check the server. These are too few bad requests for IACE to drain it; `iace isolate` takes it out"
+_TO_DO = "Check the server. IACE drains it if the evidence keeps growing; `iace isolate` takes it out now"
 
 
 class SuspectReports:
