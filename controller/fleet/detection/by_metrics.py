@@ -62,7 +62,7 @@ class PrometheusEvidence(EvidenceSource):
         self._start_again()
         if self._shows_usual:
             past_ends_s = time.monotonic() + (ends_s - time.monotonic()) / 4.0
-            moment = Moment(self._prometheus, self.now_s(ends_s) - pace.delay_s, past_ends_s)
+            moment = Moment(self._prometheus, self.now_s(ends_s) - pace.delay_s - pace.interval_s, past_ends_s)
             self._services.usual.open(past_readings(self._source.scrape, self._services, moment), past_ends_s)
         return pace
 

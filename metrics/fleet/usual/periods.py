@@ -97,10 +97,14 @@ class Periods:
         by_day = sorted((slow_ms[days == day].max() for day in np.unique(days)), reverse=True)
         return float(by_day[len(by_day) // 2]) if len(by_day) > 1 else 0.0
 
-    def carried_rate(self, at_s: float) -> float:
-        """Return the most good answers a second that a typical server has lately given in calm time; else 0."""
-        number, calm_s, _, rates, _ = self._rows.T
+    def carried_rate(self, at_s: float, least_ms: float) -> float:
+        """Return the most good answers a second that a typical server has lately given in calm time; else 0.
+
+        The answers of a period that were quicker than `least_ms` were lighter work, and count only in part.
+        """
+        number, calm_s, time_ms, rates, _ = self._rows.T
         is_recent = number * PERIOD_S > at_s - CARRIED_DAYS * DAY_S
+        rates = rates * np.minimum(time_ms / least_ms, 1.0)
         return float(rates[is_recent & (calm_s >= CARRIED_MIN_S)].max(initial=0.0))
 
     def _row_at(self, at_s: float) -> Floats:

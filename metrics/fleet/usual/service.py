@@ -82,7 +82,7 @@ class ServiceMemory:
     def add(self, sample: Sample) -> Usual:
         """Take in a sample, and return what is usual at its time and load."""
         present = self.present
-        if not 0.0 <= sample.at_s - present.seen_at < OUTDATED_S:
+        if abs(sample.at_s - present.seen_at) > OUTDATED_S:
             present.evidence = 0.0
             present.slow_at = 0.0
         present.seen_at = sample.at_s
@@ -92,8 +92,8 @@ class ServiceMemory:
         self._weigh(sample, limit_ms)
         if present.slow_at:
             self.periods.add_slow(sample.at_s, sample.time_ms)
-        elif not sample.is_failing:
-            self._learn(sample, limit_ms)
+        elif sample.time_ms <= limit_ms and not sample.is_failing:
+            self._learn(sample, usual_ms)
         return self._figures(sample, usual_ms)
 
     def accept(self, at_s: float) -> bool:
@@ -115,13 +115,15 @@ class ServiceMemory:
         elif present.evidence == EVIDENCE_REQUIRED and not present.slow_at:
             present.slow_at = sample.at_s
 
-    def _learn(self, sample: Sample, limit_ms: float) -> None:
+    def _learn(self, sample: Sample, usual_ms: float) -> None:
         present = self.present
-        self.periods.add_calm(sample.at_s, sample.length_s, min(sample.time_ms, limit_ms), sample.rate)
+        self.periods.add_calm(sample.at_s, sample.length_s, sample.time_ms, sample.rate)
         if present.evidence:
             return
-        passed_s = sample.at_s - present.calm_at
-        present.calm_ms += min(abs(passed_s) / LATELY_S, 1.0) * (sample.time_ms - present.calm_ms)
+        if not math.isnan(usual_ms):
+            earlier_ms = present.calm_ms or usual_ms
+            part = min(abs(sample.at_s - present.calm_at) / LATELY_S, 1.0)
+            present.calm_ms = earlier_ms + part * (sample.time_ms - earlier_ms)
         present.calm_at = sample.at_s
 
     def _figures(self, sample: Sample, usual_ms: float) -> Usual:
@@ -133,10 +135,11 @@ class ServiceMemory:
         slowdown = None
         # The evidence takes a while to fade, and a service that has recovered is not called slow meanwhile.
         if present.slow_at and not is_allowed and sample.time_ms > ALIKE_TIMES * usual_ms:
-            slowdown = Slowdown(sample.at_s, sample.time_ms, present.slow_at, present.calm_ms, present.calm_at)
+            before_ms = present.calm_ms or usual_ms
+            slowdown = Slowdown(sample.at_s, sample.time_ms, present.slow_at, before_ms, present.calm_at)
         # Servers that take longer at the same load are smaller, or do heavier work.
-        are_alike = not present.slow_at and present.calm_ms <= ALIKE_TIMES * usual_ms
-        carried_rate = self.periods.carried_rate(sample.at_s) if are_alike else 0.0
+        are_alike = not present.slow_at and 0.0 < present.calm_ms <= ALIKE_TIMES * usual_ms
+        carried_rate = self.periods.carried_rate(sample.at_s, present.calm_ms / ALIKE_TIMES) if are_alike else 0.0
         return Usual(time_ms=usual_ms, allowed_ms=allowed_ms, carried_rate=carried_rate, slowdown=slowdown)
 
 

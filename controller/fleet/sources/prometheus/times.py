@@ -48,7 +48,7 @@ def past_readings(scrape: Scrape, services: Services, moment: Moment) -> Iterato
     queries = [promql.increase(selector, PAST_STEP_S, labels) for selector in (slow.measure, slow.sum, *errors[:1])]
     count = min(PART_STEPS_MAX, max(1, PART_VALUES_MAX // max(len(scrape.nodes.names), 1)))
     for end_s in np.arange(moment.now_s, moment.now_s - PAST_S, -count * PAST_STEP_S).tolist():
-        span = Span(end_s - (count - 1) * PAST_STEP_S, PAST_STEP_S, count)
+        span = Span(end_s - count * PAST_STEP_S, PAST_STEP_S, count + 1)
         requests, *others = moment.prometheus.ask(queries, span, moment.ends_s)
         pairs = services.of_series(requests.labels, slow)
         if not pairs:
@@ -56,10 +56,11 @@ def past_readings(scrape: Scrape, services: Services, moment: Moment) -> Iterato
         columns = [column for column, _ in pairs]
         names, service_of = np.unique([service for _, service in pairs], return_inverse=True)
         total = np.nan_to_num(requests.values[:, columns])
+        total[1:] *= total[:-1] > 0.0  # the first step of a server covers only a part of its time
         took, *failed = (_aligned(table, requests)[:, columns] for table in others)
         time_ms = 1000.0 * slow.unit_s * took / np.where(total > 0.0, total, np.nan)
         bad = np.minimum(np.nan_to_num(failed[0]), total) if failed else np.zeros_like(total)
-        for step in reversed(range(count)):
+        for step in range(count, 0, -1):
             servers = ServerTimes(time_ms[step], total[step] / PAST_STEP_S, bad[step] / PAST_STEP_S)
             at_s = span.start_s + step * PAST_STEP_S
             yield Reading(at_s, PAST_STEP_S, PAST_EVIDENCE_S, names.tolist(), service_of, servers)

@@ -1,0 +1,176 @@
+"""What is usual for a service is learned from its calm time, by its load and the time of day."""
+
+import math
+
+import numpy as np
+import pytest
+
+from metrics.fleet.usual.memory import Reading, ServerTimes, UsualMemory
+from metrics.fleet.usual.periods import KEPT_DAYS, PERIODS_A_DAY
+from metrics.time_text import DAY_S, HOUR_S
+
+MIDNIGHT_S = 1_767_744_000.0
+
+
+class Shop:
+    """Four servers whose response time and requests a second are numbers, or functions of the time."""
+
+    def __init__(self):
+        self.memory = UsualMemory()
+        self.now_s = 0.0
+        self.slow_at = []
+
+    def run(self, length_s, time_ms, rate=5.0, *, bad_rate=0.0, step_s=5.0, service="shop"):
+        """Return what is usual at the end."""
+        for _ in range(round(length_s / step_s)):
+            self.now_s += step_s
+            values = (value(self.now_s) if callable(value) else value for value in (time_ms, rate, bad_rate))
+            servers = ServerTimes(*(np.broadcast_to(np.array(value, float), 4) for value in values))
+            self.memory.add(Reading(MIDNIGHT_S + self.now_s, step_s, step_s, [service], np.zeros(4, int), servers))
+            usual = self.memory.figures.get(service)
+            if usual and usual.slowdown:
+                self.slow_at.append(self.now_s)
+        return usual
+
+
+def nightly(at_s):
+    return 400.0 if 2 * HOUR_S <= at_s % DAY_S < 2.5 * HOUR_S else 40.0
+
+
+def daily_rate(at_s):
+    return 10.0 - 8.0 * math.cos(2.0 * math.pi * at_s / DAY_S)
+
+
+@pytest.mark.parametrize(("time_ms", "within_s"), [(400.0, 15), (160.0, 30), (80.0, 160)])
+def test_slowness_is_found_and_stays(time_ms, within_s):
+    """Twenty hours later it still has its figures."""
+    shop = Shop()
+    shop.run(50, 40.0)
+    assert shop.run(within_s, time_ms).slowdown
+    slowdown = shop.run(20 * HOUR_S, time_ms, step_s=300.0).slowdown
+    assert (slowdown.time_ms, slowdown.before_ms) == pytest.approx((time_ms, 40.0))
+    assert slowdown.calm_until_s == MIDNIGHT_S + 50
+
+
+@pytest.mark.parametrize(
+    ("before_ms", "time_ms"),
+    [
+        pytest.param(40.0, 65.0, id="a small rise"),
+        pytest.param(2.0, 15.0, id="a few milliseconds"),
+        pytest.param(40.0, [40.0, 40.0, 900.0, 900.0], id="half of the servers"),
+    ],
+)
+def test_other_changes_are_no_slowdown(before_ms, time_ms):
+    """Users hardly notice them, or single servers are the cause."""
+    shop = Shop()
+    shop.run(120, before_ms)
+    shop.run(900, time_ms)
+    assert shop.slow_at == []
+
+
+def test_slowness_ends_with_the_first_usual_sample():
+    """Its time has taught nothing."""
+    shop = Shop()
+    shop.run(120, 40.0)
+    shop.run(1800, 400.0)
+    assert shop.run(5, 40.0).slowdown is None
+    assert shop.run(60, 40.0).time_ms == pytest.approx(40.0, rel=0.1)
+
+
+@pytest.mark.parametrize("hours", [1, 3])
+@pytest.mark.parametrize("from_hour", [0.25, 5, 15])
+def test_a_leak_of_all_servers_is_found(hours, from_hour):
+    """It is found before they take four times as long, also on the first morning, while the load rises."""
+    shop = Shop()
+    shop.run(from_hour * HOUR_S, 40.0, daily_rate, step_s=60.0)
+    from_s = shop.now_s
+
+    def leak(at_s):
+        return 40.0 + 360.0 * (at_s - from_s) / (hours * HOUR_S)
+
+    assert shop.run(hours * HOUR_S, leak, daily_rate, step_s=60.0).slowdown
+    assert leak(shop.slow_at[0]) < 160.0
+
+
+def test_a_queue_at_noon_is_usual_from_the_first_day():
+    """A single worker is busy for 9 % of the night and 81 % of noon, and then takes five times as long."""
+    shop = Shop()
+    shop.run(2 * DAY_S, lambda at_s: 45.0 / (1.0 - 0.045 * daily_rate(at_s)), daily_rate, step_s=120.0)
+    assert shop.slow_at == []
+    assert shop.run(300, 230.0, 2.0).slowdown, "at night, the time of noon is slow"
+
+
+def test_a_nightly_job_is_no_problem_once_it_has_recurred():
+    """The same slowness at another time still is one, and so is a far slower night."""
+    shop = Shop()
+    shop.run(3 * DAY_S + 2.25 * HOUR_S, nightly, step_s=150.0)
+    assert {at_s // DAY_S for at_s in shop.slow_at} == {0, 1}
+    assert shop.memory.figures["shop"].allowed_ms == 400.0
+    assert shop.run(60, 2000.0).slowdown
+    shop.run(5 * HOUR_S, 40.0, step_s=150.0)
+    assert shop.run(60, 400.0).slowdown
+
+
+def test_an_incident_of_yesterday_excuses_nothing():
+    """Only one of the earlier days had it."""
+    shop = Shop()
+    shop.run(DAY_S, 40.0, step_s=300.0)
+    shop.run(DAY_S + 2.25 * HOUR_S, nightly, step_s=300.0)
+    assert shop.memory.figures["shop"].slowdown
+
+
+def test_an_overload_with_failures_is_not_learned():
+    """What is usual stays unknown until the service is calm."""
+    shop = Shop()
+    assert math.isnan(shop.run(600, 5000.0, bad_rate=1.0).time_ms)
+    assert shop.run(60, 40.0).time_ms == pytest.approx(40.0)
+
+
+def test_accepted_slowness_is_the_new_normal():
+    """The acceptance does not cover later slowness."""
+    shop = Shop()
+    shop.run(120, 40.0)
+    accepted_at = shop.run(120, 400.0).slowdown.at_s
+    shop.memory.accept("shop", accepted_at)
+    usual = shop.run(60, 400.0)
+    assert (usual.slowdown, usual.time_ms, usual.allowed_ms) == (None, pytest.approx(400.0), 400.0)
+    shop.run(60, 4000.0)
+    shop.memory.accept("shop", accepted_at)
+    assert shop.run(5, 4000.0).slowdown.before_ms == pytest.approx(400.0)
+
+
+def test_the_carried_load_holds_for_the_same_kind_of_servers():
+    """It is the calm peak of the last two days, and is unknown for servers that take longer."""
+    shop = Shop()
+    shop.run(HOUR_S, 40.0, 2.0, step_s=60.0)
+    shop.run(HOUR_S, 40.0, 20.0, step_s=60.0)
+    shop.run(HOUR_S, 900.0, 30.0, step_s=60.0)
+    assert shop.run(HOUR_S, 40.0, 2.0, step_s=60.0).carried_rate == pytest.approx(20.0, rel=0.05)
+    assert shop.run(1200, 60.0, 2.0, step_s=60.0).carried_rate == 0.0
+    assert shop.run(2 * DAY_S, 40.0, 2.0, step_s=900.0).carried_rate == pytest.approx(2.0)
+
+
+def test_light_requests_show_little_of_the_capacity_for_heavy_ones():
+    """The night has always had few requests that take a second."""
+    shop = Shop()
+    shop.run(HOUR_S, 1000.0, 2.0, step_s=60.0)
+    shop.run(HOUR_S, 20.0, 50.0, step_s=60.0)
+    assert shop.run(HOUR_S, 1000.0, 2.0, step_s=60.0).carried_rate == pytest.approx(2.0, rel=0.1)
+
+
+@pytest.mark.parametrize(("rate", "inherits"), [(5.0, True), (50.0, False)])
+def test_another_colour_inherits_what_is_usual(rate, inherits):
+    """It does so only if it has taken over about the same requests."""
+    shop = Shop()
+    shop.run(300, 40.0)
+    assert bool(shop.run(30, 400.0, rate, service="green").slowdown) == inherits
+
+
+def test_the_memory_is_bounded():
+    """A service keeps a week, and one without requests is forgotten after that time."""
+    shop = Shop()
+    shop.run(60, 40.0, 0.1, service="preview")
+    shop.run(8 * DAY_S, 40.0, step_s=900.0)
+    shop.run(60, 40.0, 0.1, service="next preview")
+    assert shop.memory.services.keys() == {"shop", "next preview"}
+    assert len(shop.memory.services["shop"].periods.since(0.0)) == KEPT_DAYS * PERIODS_A_DAY + 1
