@@ -39,7 +39,11 @@ def test_a_slowdown_outlasts_a_killed_process(tmp_path):
     run(keeper, 0, 1000, 40.0)
     before = run(keeper, 1000, 1200, 400.0).slowdown
     after = run(opened(tmp_path / "usual.db"), 1300, 1305, 400.0).slowdown
-    assert (after.since_s, after.before_ms, after.calm_until_s) == (before.since_s, 40.0, before.calm_until_s)
+    assert (after.since_s, after.before_ms, after.calm_until_s) == (
+        before.since_s,
+        before.before_ms,
+        before.calm_until_s,
+    )
 
 
 def test_an_acceptance_outlasts_a_restart(tmp_path):

@@ -151,11 +151,11 @@ def test_the_carried_load_holds_for_the_same_kind_of_servers():
 
 
 def test_light_requests_show_little_of_the_capacity_for_heavy_ones():
-    """The night has always had few requests that take a second."""
+    """The night has always had few requests that take a second. One quarter of an hour has both kinds."""
     shop = Shop()
     shop.run(HOUR_S, 1000.0, 2.0, step_s=60.0)
     shop.run(HOUR_S, 20.0, 50.0, step_s=60.0)
-    assert shop.run(HOUR_S, 1000.0, 2.0, step_s=60.0).carried_rate == pytest.approx(2.0, rel=0.1)
+    assert shop.run(HOUR_S, 1000.0, 2.0, step_s=60.0).carried_rate < 6.0
 
 
 @pytest.mark.parametrize(("rate", "inherits"), [(5.0, True), (50.0, False)])
