@@ -97,12 +97,16 @@ class ServiceMemory:
         return self._figures(sample, usual_ms)
 
     def accept(self, at_s: float) -> bool:
-        """Learn anew if slowness has lasted since before this time, and return whether it has."""
+        """Learn anew if it was slow at this time, or has not been seen since, and return whether that is so.
+
+        The second happens if another controller has governed meanwhile.
+        """
         present = self.present
-        if not 0.0 < present.slow_at <= at_s:
+        if not (0.0 < present.slow_at <= at_s or present.seen_at < at_s):
             return False
         self.periods.forget_calm()
-        self.present = Present(seen_at=present.seen_at, accepted_at=present.seen_at, accepted_ms=self._latest_ms)
+        now_s = max(present.seen_at, at_s)
+        self.present = Present(seen_at=now_s, accepted_at=now_s, accepted_ms=self._latest_ms)
         return True
 
     def _weigh(self, sample: Sample, limit_ms: float) -> None:

@@ -139,6 +139,15 @@ def test_accepted_slowness_is_the_new_normal():
     assert shop.run(5, 4000.0).slowdown.before_ms == pytest.approx(400.0)
 
 
+def test_an_acceptance_by_another_controller_counts():
+    """This memory was not in use while the service became slow."""
+    shop = Shop()
+    shop.run(120, 40.0)
+    shop.now_s += 2 * DAY_S
+    shop.memory.accept("shop", MIDNIGHT_S + 1.5 * DAY_S)
+    assert shop.run(120, 400.0).slowdown is None
+
+
 def test_the_carried_load_holds_for_the_same_kind_of_servers():
     """It is the calm peak of the last two days, and is unknown for servers that take longer."""
     shop = Shop()

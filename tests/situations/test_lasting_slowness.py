@@ -1,0 +1,154 @@
+"""A service that has become slow as a whole stays a problem, with figures, until that is accepted. Time is virtual."""
+
+import re
+from contextlib import closing
+from functools import partial
+
+import pytest
+
+from controller.fleet.detection.by_metrics import PrometheusEvidence
+from controller.systems.fleet.plant import FleetPlant
+from state.action import Approve
+from state.nodes import slowness
+from testbed.real.writable_prometheus import WritablePrometheus
+from testbed.simulated.governed_queues import GovernedQueues
+from testbed.simulated.haproxy_backends import Backends
+from testbed.simulated.logging_servers import governed_by_log
+from testbed.simulated.queueing_servers import FAULTS, HEALTHY, Fault, Service
+from testbed.simulated.runtime_api import RuntimeApi
+from testbed.simulated.scraped_service import FROM_S, ScrapingPrometheus, by_prometheus
+from testbed.simulated.virtual_daemon import VirtualDaemon, virtual_machine
+
+pytestmark = pytest.mark.proof
+
+SERVICE = Service(1, 4, 2, 0.1, 5.0, "steady", faulty=0, length_s=3400.0)  # a request takes 40 ms
+SLOW = Fault(late_s=0.36)
+OLD = ("web1", "web2", "web3", "web4")
+
+
+class Site:
+    """Four servers behind a simulated HAProxy."""
+
+    def __init__(self):
+        self.second = 0
+        self.servers = Backends(SERVICE, "shop")
+        self.balancer = RuntimeApi([self.servers])
+        self.messages = []
+
+    def govern(self, daemon, seconds):
+        """Return what the daemon then says of the backend that gets the requests."""
+        for _ in range(seconds):
+            self.second += 1
+            self.servers.advance_to(float(self.second))
+            daemon.run_jobs(self.second)
+        return next(item for item in daemon.port.services() if item["service"] == self.servers.live_backend)
+
+    def slow_database(self):
+        self.servers.suffer(SLOW, *OLD)
+
+    def new_servers(self):
+        for name in OLD:
+            self.servers.add_server(f"new-{name}", "shop", SLOW)
+            self.servers.set_state(name, "maint")
+
+    def other_backend(self):
+        for name in OLD:
+            self.servers.add_server(f"new-{name}", "green", SLOW)
+        self.servers.live_backend = "green"
+
+
+@pytest.fixture
+def site():
+    site = Site()
+    with virtual_machine(lambda: site.second, site.balancer, site.messages.append):
+        yield site
+
+
+def assert_slow(service):
+    """Check the figures in its problem, and its account."""
+    now_ms, before_ms = map(int, re.search(r"takes (\d+) ms; until .* it took (\d+) ms", service["problem"]).groups())
+    assert (now_ms, before_ms) == pytest.approx((400, 40), rel=0.25)
+    assert service["account"]["slow"] > 0.9 * service["account"]["good"]
+    assert not service["is_healthy"]
+
+
+@pytest.mark.parametrize("change", [Site.slow_database, Site.new_servers, Site.other_backend])
+def test_slowness_outlasts_its_servers_and_the_daemon(site, tmp_path, change):
+    """Operators get one message about it, and no server is drained."""
+    with VirtualDaemon(tmp_path, {}) as daemon:
+        assert site.govern(daemon, 120)["usual_ms"] == pytest.approx(40, rel=0.25)
+        change(site)
+        assert_slow(site.govern(daemon, 45))
+        assert_slow(site.govern(daemon, 700))
+    with VirtualDaemon(tmp_path, {}) as daemon:
+        assert_slow(site.govern(daemon, 45))
+        assert_slow(site.govern(daemon, 90))
+    assert [message.fields["status"] for message in site.messages] == ["firing"]
+    assert not any(server.drained for server in site.servers.servers)
+
+
+@pytest.mark.parametrize("by", ["ann", "expiry"])
+def test_a_new_normal_is_said(site, tmp_path, monkeypatch, by):
+    """The status and the last message say who has accepted it. Here a day lasts two minutes."""
+    with VirtualDaemon(tmp_path, {}) as daemon:
+        site.govern(daemon, 90)
+        assert not daemon.port.command(Approve("shop"), by="ann", reason="too early", key=None).answer.accepted
+        site.slow_database()
+        assert "iace approve shop" in site.govern(daemon, 90)["to_do"]
+        if by == "ann":
+            assert daemon.port.command(Approve("shop"), by="ann", reason="a new search", key=None).answer.accepted
+        else:
+            monkeypatch.setattr(slowness, "ACCEPTED_AFTER_S", 120.0)
+        site.govern(daemon, 240)
+    with VirtualDaemon(tmp_path, {}) as daemon:
+        service = site.govern(daemon, 90)
+    assert (service["problem"], service["is_healthy"], service["new_normal"]["by"]) == (None, True, by)
+    assert service["usual_ms"] == pytest.approx(400, rel=0.25)
+    assert len(site.messages) == 2
+    assert service["new_normal"]["text"] in site.messages[-1].text
+    assert "Resolved" not in site.messages[-1].text
+
+
+@pytest.mark.parametrize("fault", [FAULTS["30 % errors"]._replace(late_s=SLOW.late_s), Fault(late_s=2.0)])
+def test_a_bad_server_is_drained_in_a_slow_service(site, tmp_path, fault):
+    """It is judged beside its peers, and the service's problem ends when they recover."""
+    with VirtualDaemon(tmp_path, {}) as daemon:
+        site.govern(daemon, 90)
+        site.slow_database()
+        site.govern(daemon, 600)
+        site.servers.suffer(fault, "web1")
+        site.govern(daemon, 50)
+        assert [node["node"] for node in daemon.port.out_nodes()] == ["shop/web1"]
+        site.servers.suffer(HEALTHY, *OLD)
+        assert "takes" not in (site.govern(daemon, 45)["problem"] or "")
+
+
+def assert_stays_slow(governed, from_s, lasts_s):
+    governed.run(from_s)
+    governed.servers.suffer(SLOW, *OLD)
+    for until_s in (from_s + 100.0, from_s + lasts_s):
+        findings = governed.run(until_s).latest.findings
+        (usual,) = findings.counts.usual.values()
+        assert (usual.slowdown.time_ms, usual.slowdown.before_ms) == pytest.approx((400, 40), rel=0.25)
+        assert findings.account(0).slow_share > 0.9
+
+
+def test_a_log_shows_lasting_slowness():
+    """Its requests are all like those of their peers."""
+    assert_stays_slow(governed_by_log(SERVICE), 100.0, 700.0)
+
+
+@pytest.mark.process
+def test_prometheus_shows_lasting_slowness(tmp_path):
+    """That outlasts the bound for single servers. A new process learns it from Prometheus' past."""
+    with WritablePrometheus(tmp_path) as server:
+        governed = GovernedQueues(SERVICE, partial(by_prometheus, server, 0, 15.0))
+        assert_stays_slow(governed, 900.0, 2400.0)
+        source = PrometheusEvidence(
+            ScrapingPrometheus(server, governed.servers, "fleet0", FROM_S + 1), governed.config.fleet
+        )
+        with closing(FleetPlant(source, governed.config.fleet, deadline_s=60.0)) as plant:
+            plant.connect(60.0)
+            (usual,) = plant.observe(60.0)[-1].fleet.counts.usual.values()
+        governed.close()
+    assert usual.slowdown.before_ms == pytest.approx(40, rel=0.25)
