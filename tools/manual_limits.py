@@ -10,7 +10,7 @@ from controller.backtest.rules import files as rule_files, traffic
 from controller.backtest.rules.formats import alerts
 from controller.commands import backtest, canary
 from controller.config import files as config_files
-from controller.fleet import nginx_config, readmission_process
+from controller.fleet import nginx_config, readmission_process, usual_store
 from controller.fleet.balancers.haproxy import runtime_api, variables
 from controller.fleet.balancers.kubernetes import pod_logs
 from controller.fleet.balancers.nginx import shared_folder
@@ -161,6 +161,7 @@ def stored_versions() -> str:
         ("the journal's note `findings`", findings.FORMAT, "`format`; with another one only failed probes are kept"),
         ("`telemetry.db`", len(sqlite._UPGRADES), in_sqlite),
         ("`servers.db`", len(activity_store._UPGRADES), in_sqlite),
+        ("`usual.db`", len(usual_store._UPGRADES), in_sqlite),
         ("`queue.db`", len(spool._UPGRADES), in_sqlite),
         ("`incidents/<event>.json.gz`, and the file of `iace explain --save`", incident.VERSION, in_json),
         ("`tokens.json`", tokens._SCHEMA_VERSION, in_json),

@@ -11,12 +11,14 @@ from controller.commands import release
 from controller.config.loader import load
 from controller.fleet.balancers.haproxy.variables import SavedNotes
 from controller.fleet.readmission_process import RELEASED, overwrite
+from controller.fleet.usual_store import UsualStore
 from controller.leadership.journal_access import note_place, shared_place
 from controller.proposals import builder
 from controller.system.format_version import NewerFormatError
 from controller.systems.fleet.readmission import ReadmissionProcess
 from controller.views.api.tokens import OWNER_FILE, Role, TokenFile, owner_token
 from metrics.errors import IaceError
+from metrics.fleet.usual.service import ServiceMemory
 from metrics.observation import Activity, Count
 from metrics.store.activity_store import ActivityStore
 from metrics.store.spool import Outbox
@@ -117,10 +119,16 @@ def record_counters(path):
         store.write([Activity(1.0, 1.0, ("s1",), np.ones((len(Count), 1), np.float32))])
 
 
+def remember_usual(path):
+    store = UsualStore(path, "balancer")
+    store.write(store.read() | {"shop": ServiceMemory()}, 0.0)
+
+
 DATABASES = {
     "queue.db": lambda path: Outbox(path.parents[1], lambda _: ()).close(),
     "servers.db": record_counters,
     "telemetry.db": lambda path: SqliteStore(path).close(),
+    "usual.db": remember_usual,
 }
 
 
