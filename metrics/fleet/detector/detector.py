@@ -290,7 +290,8 @@ class Detector(PerServerArrays):
             nats[:, rows.by_stops] = np.where(self.warm_ups.is_warming_up, -np.inf, of_stops)
         if rows.by_duration.size:
             factor = hypotheses.size.take(rows.by_duration, axis=0)
-            nats[:, rows.by_duration] = self._durations.evidence(factor, compared, interval, trust, self._is_new)
+            of_durations = self._durations.evidence(factor, compared, interval, trust, self._is_new)
+            nats[:, rows.by_duration] = _within_score_against_peers(of_durations, self.scores.nats[:, rows.by_duration])
             self.peers_duration = np.where(compared.timed > 0.0, np.exp(compared.peers_level), self.peers_duration)
         return nats
 
@@ -380,6 +381,17 @@ class Detector(PerServerArrays):
         # A server that has never been like its peers must learn its difference, so only a change stops it.
         suspicion_nats = np.where(was_alike[self.hypotheses.symptom], nats[AGAINST_PEERS], nats[AGAINST_OWN_PAST])
         return _weight_if_below(LEARNING_NATS, suspicion_nats[~self.hypotheses.by_stops])
+
+
+def _within_score_against_peers(nats: Floats, scores: Floats) -> Floats:
+    """Limit in place the evidence of a change, so that its score does not pass the one against the peers.
+
+    Both arrays are float64[TESTS, H, N]. Durations are noisy, so taking the weaker evidence of each single interval
+    would hold back the proof of a gradual change.
+    """
+    lead = np.maximum(scores[AGAINST_PEERS] - scores[AGAINST_OWN_PAST], 0.0)
+    np.minimum(nats[AGAINST_OWN_PAST], nats[AGAINST_PEERS] + lead, out=nats[AGAINST_OWN_PAST])
+    return nats
 
 
 def _weight_if_below(limit: float, nats: Floats) -> Floats:

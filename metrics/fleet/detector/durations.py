@@ -53,9 +53,10 @@ class Durations(PerServerArrays):
     def evidence(
         self, factor: Floats, compared: Comparison, interval: Interval, trust: Floats, is_new: Bools
     ) -> Floats:
-        """float64[TESTS, H, N], in nats: against the peers alone, and against these and the server's own past.
+        """float64[TESTS, H, N], in nats: against the peers alone, and against the server's own past.
 
-        `factor` is float64[H, 1]. This also updates the variances, so call it once, and then `learn`.
+        The caller keeps the second score below the first. `factor` is float64[H, 1]. This also updates the variances,
+        so call it once, and then `learn`.
         """
         timed = compared.timed
         faulty_lag = np.log(factor)
@@ -138,7 +139,7 @@ class Durations(PerServerArrays):
         self.was_alike |= habit + doubt <= HABIT_MAX
         hardware_lag = clipped(habit, 0.0, HABIT_MAX) + tolerated
         usual_lag = np.maximum(habit + np.hypot(doubt, tolerated), hardware_lag)  # two margins for chance
-        beyond_usual = self._lag - np.where(self.was_alike | is_new, hardware_lag, usual_lag)
+        beyond_usual = np.where(self.was_alike | is_new, np.inf, self._lag - usual_lag)
         behind_own_past = compared.past_lag + PAST_BENEFIT - tolerated
         return by_test(
             against_peers=self._lag - hardware_lag, against_own_past=np.minimum(beyond_usual, behind_own_past)

@@ -4,6 +4,9 @@ import numpy as np
 import pytest
 
 from metrics.fleet.activity import ActivityEvidence
+from metrics.fleet.detector.detector import Detector
+from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Symptom
+from metrics.fleet.detector.scores import AGAINST_OWN_PAST, AGAINST_PEERS
 from metrics.fleet.evidence import compare_counts
 from metrics.fleet.excused_signals import excused_signals
 from metrics.observation import Activity, Count
@@ -60,3 +63,23 @@ def test_a_smaller_difference_must_last_longer_at_every_scale(times, from_s, unt
 def test_slight_slowness_with_an_explanation_is_no_fault(periods):
     """The same difference is a fault in a server that has become slower, and stays so."""
     assert first_verdict_s(100.0, *periods) is None
+
+
+def test_noisy_peers_do_not_hold_back_the_proof_of_a_gradual_change():
+    """Once a server that used to be like its peers is proven slower, it is also proven to have changed."""
+    services = 30
+    group = np.arange(services, dtype=np.intp).repeat(4)
+    servers = np.arange(len(group))
+    detector = Detector([Symptom.SLOW])
+    detector.resize(len(group))
+    chance = np.random.default_rng(1)
+    proven_s = np.full((2, services), np.inf)
+    for second in range(-200, 300):
+        sums = np.zeros((ROWS, len(group)))
+        sums[Sum.REQUESTS] = 8.0
+        sums[Sum.TIMED] = 4.0 * (chance.random(len(group)) < 0.3)
+        levels = chance.normal(4.0, 0.8, len(group)) + (servers % 4 == 0) * max(second, 0) / 150.0
+        sums[Sum.LOG_DURATION] = sums[Sum.TIMED] * levels
+        detector.add(Interval(1.0, group, servers, np.full(len(group), NO_ROUTE), sums, sums))
+        proven_s[detector.scores.is_proven.any(axis=1)[:, ::4] & np.isinf(proven_s)] = second
+    assert np.mean(proven_s[AGAINST_OWN_PAST] - proven_s[AGAINST_PEERS]) < 5.0
