@@ -137,12 +137,18 @@ class _Tick:
         self.fleet, self.topology, self.nodes, self.at_s = findings.fleet, findings.topology, findings.nodes, at_s
         self._peers = self.fleet.servers.active() & ~(findings.score > 1.0)
 
-    def latest(self, counts: RequestCounts, index: int) -> tuple[Floats, Floats]:
-        """The bad and all requests in the shortest window: of the server at this index, and of its healthy peers."""
-        is_peer = self._peers & (self.topology.cluster_of == self.topology.cluster_of[index]) & (counts.of[0] > 0.0)
+    def latest(self, counts: RequestCounts, index: int, window: int = 0) -> tuple[Floats, Floats]:
+        """The bad and all requests in a window: of the server at this index, and of its healthy peers."""
+        is_peer = self._peers & (self.topology.cluster_of == self.topology.cluster_of[index])
+        is_peer &= counts.of[window] > 0.0
         is_peer[index] = False
-        window = np.array([counts.bad[0], counts.of[0]])
-        return np.nan_to_num(window[:, index], posinf=0.0), np.nan_to_num(window[:, is_peer], posinf=0.0).sum(axis=1)
+        sums = np.array([counts.bad[window], counts.of[window]])
+        return np.nan_to_num(sums[:, index], posinf=0.0), np.nan_to_num(sums[:, is_peer], posinf=0.0).sum(axis=1)
+
+    def peers_share(self, counts: RequestCounts, index: int) -> float:
+        """The bad share at the healthy peers of the server at this index, in the middle window; 0 without any."""
+        _, (bad, total) = self.latest(counts, index, counts.middle)
+        return float(bad / total) if total > 0.0 else 0.0
 
     def limit(self, limit: float | Floats, index: int) -> float:
         """A limit of all servers or of each, for the server at this index."""
@@ -244,23 +250,29 @@ class _Probation:
             self.result = self.result._replace(result=result)
 
     def _by_slow_seconds(self, tick: _Tick, counts: RequestCounts, index: int, began_s: float) -> _Verdict | None:
-        """The verdict of a signal that counts them. Quick seconds give none: other signals count their requests."""
+        """The verdict of a signal that counts them. Quick seconds give none: other signals count their requests.
+
+        A second is slow by what is usual for the service. So only those beyond the peers' share count, and if most of
+        theirs are slow too, the response times are compared.
+        """
         doubtful = Probation(ProbationResult.DOUBTFUL, 0.0)
         elapsed_s = tick.at_s - began_s
         if counts.in_doubt is not None and counts.in_doubt[index]:
             own = Measured(1.0, elapsed_s, elapsed_s)
             return _Verdict(doubtful, Basis(Check.TRIAL, own, Measured(0.0), Counted.TIME, elapsed_s))
         times = counts.response_times
-        if times is not None and math.isinf(times.limit_ms[index]):  # IACE has yet to learn which seconds are slow
+        peers_share = tick.peers_share(counts, index)
+        if times is not None and (math.isinf(times.limit_ms[index]) or peers_share > MOSTLY_SLOW):
             is_behind = times.own_ms[index] > alike_up_to_ms(times.peers_ms[index])
             self.behind_peers_s = tick.at_s if is_behind else self.behind_peers_s
         if tick.at_s - self.behind_peers_s < PATIENCE_MIN_S:
             return _Verdict(doubtful)
-        is_slow = counts.bad[0, index] > tick.limit(counts.worse_by, index) * counts.of[0, index]
+        is_slow = counts.bad[0, index] > (peers_share + tick.limit(counts.worse_by, index)) * counts.of[0, index]
+        mostly = peers_share + MOSTLY_SLOW * (1.0 - peers_share)
         # With a part of its requests, a server often has no answer in the shortest window.
         longest_s = elapsed_s if self.was_slow else tick.at_s - self.drained_s
         for window, window_s in enumerate(counts.windows_s):
-            is_slow |= window_s <= longest_s and counts.bad[window, index] > MOSTLY_SLOW * counts.of[window, index]
+            is_slow |= window_s <= longest_s and counts.bad[window, index] > mostly * counts.of[window, index]
         return _Verdict(doubtful) if is_slow else None
 
     def _begin_anew(self, tick: _Tick) -> None:

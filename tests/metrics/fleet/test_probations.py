@@ -7,7 +7,7 @@ from metrics.findings import Check, ProbationResult
 from metrics.fleet.peers import PeerComparison
 from metrics.fleet.probations import Probations
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
-from metrics.observation import Counts, Fleet, Observation, RequestCounts, Servers, Topology
+from metrics.observation import Counted, Counts, Fleet, Observation, RequestCounts, ResponseTimes, Servers, Topology
 
 TOPOLOGY = Topology(("web1", "web2", "web3", "web4"), ("shop",), np.zeros(4, np.int32))
 EACH_SECOND, EACH_MINUTE = (1.0, (5, 15, 60)), (60.0, (2, 4, 12))  # the length of a tick, and the windows in ticks
@@ -16,10 +16,11 @@ EACH_SECOND, EACH_MINUTE = (1.0, (5, 15, 60)), (60.0, (2, 4, 12))  # the length 
 class Returned:
     """Four servers, of which web1 was drained, by default for its errors, and returns at the next tick."""
 
-    def __init__(self, pace=EACH_SECOND, *, fault=(20, 0), peers=(20, 0, 0), bad_min=5.0):
+    def __init__(self, pace=EACH_SECOND, *, fault=(20, 0), peers=(20, 0, 0), bad_min=5.0, slow_by=None):
         (self._tick_s, self._windows), self.peers, self._bad_min = pace, peers, bad_min
         self._comparison, self._probations, self._history = PeerComparison(), Probations(), []
         self._since = -np.inf
+        self._slow_by = slow_by or {}
         self.restarted = frozenset()
         for _ in range(self._windows[0]):
             self.tick(20, *fault)
@@ -34,7 +35,7 @@ class Returned:
         windows_s, tick = tuple(self._tick_s * ticks for ticks in self._windows), len(self._history)
         signals = (
             RequestCounts("errors", "failed", ERROR_RATIO, windows_s, bad[0], of, 0.02),
-            RequestCounts("slow", "slow", SLOW_RATIO, windows_s, bad[1], of, 0.1),
+            RequestCounts("slow", "slow", SLOW_RATIO, windows_s, bad[1], of, 0.1, **self._slow_by),
         )
         serves = np.array([not is_drained, True, True, True])
         evidence_s = np.array([(tick - self._since) * self._tick_s, np.inf, np.inf, np.inf])
@@ -112,3 +113,17 @@ def test_a_server_that_is_as_slow_after_a_restart_earns_no_requests():
     server.restarted = frozenset(TOPOLOGY.nodes[:1])
     assert {server.tick(4, slow=4) for _ in range(150)} == {ProbationResult.DOUBTFUL}
     assert [server.tick(4) for _ in range(90)][-1] is ProbationResult.PASSED
+
+
+@pytest.mark.parametrize(
+    ("peers_slow", "own_ms", "passes"),
+    [(20, 400.0, True), (20, 1200.0, False), (0, 400.0, False)],
+    ids=["as slow as its peers", "slower still", "the only slow one"],
+)
+def test_slow_seconds_count_only_beyond_those_of_the_peers(peers_slow, own_ms, passes):
+    """The first server of a slow release passes once the others have that release too."""
+    times = ResponseTimes(np.full(4, 70.0), np.full(4, own_ms), np.full(4, 400.0 if peers_slow else 40.0))
+    server = Returned(fault=(0, 20), slow_by={"counted": Counted.TIME, "response_times": times})
+    server.peers = (20, 0, peers_slow)
+    results = [server.tick(20, slow=20) for _ in range(60)]
+    assert (ProbationResult.PASSED in results) == passes
