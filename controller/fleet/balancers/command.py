@@ -45,6 +45,7 @@ _UNMARKED_TO_DO = (
 _REFUSED = 77
 _LINE = "NAME STATE [ADDRESS] [MARK], with a state of " + ", ".join(_STATES)
 _TEXT_MAX = 500
+_OUTLASTED_MAX = 10_000
 _ADDRESS = re.compile(r".+:[0-9]+")
 
 
@@ -82,7 +83,13 @@ class CommandKind(BalancerKind):
 
 
 class Command(ListingDriver):
-    """The nodes of an operator's program; `ConfigInvalidError` without a program."""
+    """The nodes of an operator's program; `ConfigInvalidError` without a program.
+
+    A program may keep a mark after an operator has readmitted its node, and then lists the operator's next drain as
+    `isolated`. So a mark that may have outlasted its drain proves nothing, until IACE has written or deleted it.
+    """
+
+    removes_stale_marks = True
 
     def __init__(self, command: Sequence[str], environment: Mapping[str, str] | None = None) -> None:
         if not command:
@@ -90,6 +97,7 @@ class Command(ListingDriver):
         self._command = tuple(command)
         self._environment = environment
         self._unmarked: frozenset[str] = frozenset()  # held nodes that IACE had isolated
+        self._outlasted: dict[str, Mark] = {}  # by node, the marks that may have outlasted their drains
         self._listing: tuple[str, Mapping[str, ListedServer]] = "", {}  # the latest output, and the nodes in it
         self.held_reason = (
             f"it was not isolated by IACE, according to {self._called('nodes')}, or its mark was deleted: readmit it "
@@ -108,11 +116,20 @@ class Command(ListingDriver):
         note = BalancerNote(_UNMARKED, _UNMARKED_TO_DO, needs_action=False)
         return [replace(member, note=note) if member.name in self._unmarked else member for member in members]
 
+    def marks(self, deadline_s: float) -> Mapping[str, Mark]:
+        """The stored marks, without those on drains that may be an operator's."""
+        return {
+            node: mark
+            for node, mark in super().marks(deadline_s).items()
+            if mark != self._outlasted.get(node) or not self._servers[node].state.is_out
+        }
+
     def read(self, deadline: float) -> Mapping[str, ListedServer]:
         """Call the program with `nodes`."""
         output = self._run("to list the nodes", deadline, "nodes")
         if output != self._listing[0]:
             self._listing = output, self._parsed(output)
+            self._note_outlasted_marks(self._listing[1])
         return self._listing[1]
 
     def write(self, node: str, mark: Mark | None, deadline: float) -> None:
@@ -121,6 +138,7 @@ class Command(ListingDriver):
             self._run(f"to restore {node!r}", deadline, "restore", node)
         else:
             self._run(f"to isolate {node!r}", deadline, "isolate", node, mark.text)
+        self._outlasted.pop(node, None)
 
     def write_weights(self, weights: Mapping[str, Weight], deadline: float) -> None:
         """Call the program with `weigh`."""
@@ -128,6 +146,14 @@ class Command(ListingDriver):
             (name, str(weight.value), weight.note.text if weight.note else "-") for name, weight in weights.items()
         ]
         self._run("to set weights", deadline, "weigh", *(word for triple in triples for word in triple))
+
+    def _note_outlasted_marks(self, servers: Mapping[str, ListedServer]) -> None:
+        """Remember the marks of nodes in service, and of drains that others have ended: a program may hide these."""
+        for node, server in servers.items():
+            if not server.state.is_out and (mark := server.mark or self._servers.get(node, server).mark):
+                self._outlasted[node] = mark
+        for node in list(self._outlasted)[:-_OUTLASTED_MAX]:
+            del self._outlasted[node]
 
     def _parsed(self, output: str) -> Mapping[str, ListedServer]:
         lines = [line for line in output.splitlines() if line.strip()]
