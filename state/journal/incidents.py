@@ -34,6 +34,7 @@ class ServerFault:
     signal: str  # that showed it; "" for a node of a QECS cluster
     until_s: float | None = None
     left_s: float | None = None  # when its balancer stopped listing the server, unless it has come back
+    is_repaired: bool = False  # whether IACE has begun to restart or replace the server, which may make it leave
 
 
 @dataclass(slots=True, eq=False)
@@ -87,8 +88,8 @@ class IncidentHistory:
         """Whether a fault of this server at this plant time would belong to its latest incident."""
         return bool(self.current(server) or self._recently_ended(server, now_s))
 
-    def apply(self, event: Event) -> None:
-        """Add the next event."""
+    def apply(self, event: Event) -> set[str]:
+        """Add the next event, and return the servers whose incidents it may have changed."""
         move = self._servers.follow(event)
         servers = set() if move is None else {move.server}
         if move is not None and move.trigger in STEPS:
@@ -96,8 +97,13 @@ class IncidentHistory:
         if move is not None and move.stage is Stage.PROBATION and (fault := self.open_fault(move.server)):
             fault.left_s = None
         match event.kind:
+            case E.REPAIR_STARTED | E.POD_RELEASED | E.POD_EVICTED if fault := self.open_fault(
+                event.data.get("node", "")
+            ):
+                fault.is_repaired = True
             case E.NODE_LEFT if (fault := self.open_fault(event.data["node"])) and fault.left_s is None:
                 fault.left_s = event.at_s
+                return {event.data["node"]}
             case E.GRAVITY_WELL_CONFIRMED:
                 servers = {event.data["subject"]}
                 self._bad |= servers
@@ -116,6 +122,7 @@ class IncidentHistory:
             self._update(server, event)
         if event.kind is E.GRAVITY_WELL_CONFIRMED:
             self._note_fault(event)
+        return servers
 
     def forget_before(self, at_s: float) -> None:
         """Drop the incidents and the faults that have ended before this plant time."""

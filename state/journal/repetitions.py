@@ -160,7 +160,7 @@ def repetitions_in(
             since_s=converted(fault.since_s),
             until_s=converted(fault.left_s or fault.until_s or now_s),
             lasts=fault.until_s is None and fault.left_s is None,
-            has_left=fault.left_s is not None,
+            has_left=fault.left_s is not None and not fault.is_repaired,
             ends_with_proof=True,
             index=index,
         )

@@ -12,7 +12,7 @@ import time
 from abc import ABC, abstractmethod
 from bisect import bisect_left
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from dataclasses import replace
 from itertools import compress, islice
 from pathlib import Path
@@ -25,6 +25,7 @@ from controller.system.clock import SystemClock
 from controller.system.data_dir import PROPOSALS, TELEMETRY
 from controller.views.alerting.alerts import by_name
 from controller.views.alerting.notifications import Notifier
+from controller.views.alerting.patterns import JournalPatterns
 from controller.views.answers.events import AnomalyFields, EntryFields
 from controller.views.answers.explanation import ExplanationFields
 from controller.views.answers.proposals import ProposalFields
@@ -55,6 +56,7 @@ from controller.views.status.records import time_of_day
 from controller.views.status.service_report import service_report
 from controller.views.status.terms import explained_term
 from controller.views.telemetry.server_states import unseen_nodes
+from metrics.errors import IaceError
 from metrics.export.snapshot import ExportSnapshot
 from metrics.kpi import Kpi
 from metrics.shell_text import iace_command
@@ -65,6 +67,7 @@ from metrics.time_text import duration
 from state.action import Command, DecideProposal
 from state.journal.journal import Journal
 from state.journal.records import NodeStatus, ProposalRecord, ProposalStatus
+from state.journal.repetitions import Repetition
 from state.machine.event import Event
 
 _log = logging.getLogger(f"iace.{__name__}")
@@ -112,6 +115,7 @@ class DaemonQueries(ABC):
         self._journal = journal
         self._directory = directory
         self._detector = problems.ProblemDetector()
+        self._patterns = JournalPatterns()
 
     @property
     def catalogue(self) -> Mapping[str, Kpi]:
@@ -331,6 +335,17 @@ class DaemonQueries(ABC):
         unseen = unseen_nodes(status.assessment)
         blind = [sample.service for sample in self._metrics.services if 2 * sample.unmeasured > sample.servers]
         return {*with_incident, *unseen, *blind}
+
+    def repetitions(self) -> Sequence[Repetition]:
+        """The patterns in which faults have repeated in the last weeks. Only the notifier's thread may ask."""
+        status = self._status
+        if status.view is None:  # the services are not known yet
+            return ()
+        if self._patterns.seq < self._journal.tip.seq:
+            # Messages must go on if the journal cannot be read.
+            with suppress(IaceError), closing(self._journal.reader()) as journal:
+                self._patterns.add(journal.entries(self._patterns.seq + 1))
+        return self._patterns.at(status.now_s, status.service_of, status.calendar.unix_s)
 
     def explain(self, subject: str) -> ExplanationFields | None:
         """Explain the status of a node, cluster, KPI, proposal or service, an alert, a term, or an event."""

@@ -22,6 +22,7 @@ from metrics.shell_text import iace_command
 from metrics.time_text import duration
 from state.journal.incidents import RELAPSE_S
 from state.journal.records import OUT, POLICY
+from state.journal.repetitions import Repetition
 from state.machine.event import BEFORE_GOVERNING
 from state.nodes.guards.guards import Guard
 
@@ -73,6 +74,9 @@ class Source(Protocol):
     def unproven(self) -> Collection[str]:
         """The servers and services that may still be bad: with an open incident, or without measurements."""
 
+    def repetitions(self) -> Sequence[Repetition]:
+        """The patterns in which faults have repeated in the last weeks."""
+
 
 @dataclass(slots=True)
 class Notice:
@@ -92,6 +96,7 @@ class Notice:
     is_present: bool = True  # False if it has ended, or if that is only not certain yet
     servers: list[str] = field(default_factory=list)  # that it covers, so that they get no separate notices
     ended_after_s: float = ENDED_S  # longer for a server that has lately failed after a passed probation
+    is_repeat: bool = False  # whether it needs no message so far, since it only repeats a pattern; see `repeats.py`
 
     @property
     def is_known(self) -> bool:
@@ -198,7 +203,9 @@ class Notices:
             is_measured = not notice.is_of_controller
             is_unknown = is_measured and (not is_judging or not unproven.isdisjoint((notice.subject, *notice.servers)))
             notice.is_present = key in present
-            if notice.is_present or (is_unknown and notice.is_known):
+            # A restart of IACE is no reason to doubt an end that was measured.
+            may_last = notice.ended_s is None or (is_judging and not notice.is_over(now_s))
+            if notice.is_present or (is_unknown and notice.is_known and may_last):
                 notice.ended_s = None
             elif notice.ended_s is None:
                 notice.ended_s = now_s
@@ -308,7 +315,7 @@ class Notices:
             self._source.explain(notice.subject) or {} for notice in notices[:DESCRIBED_MAX] if not notice.text
         ]
         if first.ended_s:
-            lines, to_do = [*_ended(notices, answers), *self._reservation(services)], ""
+            lines, to_do = [*self._ended(notices, answers), *self._reservation(services)], ""
         elif first.text:
             texts, to_do = [notice.text for notice in notices[:DESCRIBED_MAX]], first.to_do
             lines = list(dict.fromkeys(line for text in texts for line in text.split("\n")))
@@ -319,6 +326,20 @@ class Notices:
         if to_do and "iace " not in to_do:
             to_do += ". More: iace status" if first.text else f". More: {iace_command('explain', first.subject)}"
         return [*lines, *(headline(item) for item in state["services"] if item["service"] in services), to_do]
+
+    def _ended(self, notices: Sequence[Notice], answers: Sequence[ExplanationFields]) -> Iterator[str]:
+        """The lines about an end. Slowness that was accepted as a new normal is not resolved."""
+        accepted = {}
+        for notice in (notice for notice in notices if notice.is_of_service):
+            service = (self._source.explain(notice.service) or {}).get("service")
+            if service and "new_normal" in service and service["new_normal"]["since_s"] >= notice.since_s:
+                accepted[notice.service] = f"{notice.service}: {service['new_normal']['text']}".removeprefix(": ")
+        resolved = [notice for notice in notices if not (notice.is_of_service and notice.service in accepted)]
+        if resolved:
+            yield from _resolved(resolved, answers)
+        if accepted:
+            lasted = duration(_lasted_s([notice for notice in notices if notice not in resolved]))
+            yield f"No longer reported after {lasted}: {'; '.join(list(accepted.values())[:DESCRIBED_MAX])}"
 
     def _reservation(self, services: Collection[str]) -> list[str]:
         """A line for the end of a problem, if the account of one of its services does not show what users get."""
@@ -469,10 +490,13 @@ def _advice(answer: ExplanationFields) -> tuple[str, str | None]:
     return ("waits", None) if subject is None else (subject.get("does", "waits"), subject.get("to_do"))
 
 
-def _ended(notices: Sequence[Notice], answers: Sequence[ExplanationFields]) -> Iterator[str]:
+def _lasted_s(notices: Sequence[Notice]) -> float:
+    return (notices[0].ended_s or notices[0].since_s) - min(notice.since_s for notice in notices)
+
+
+def _resolved(notices: Sequence[Notice], answers: Sequence[ExplanationFields]) -> Iterator[str]:
     """What has ended, after how long, and how."""
-    first = notices[0]
-    lasted_s = (first.ended_s or first.since_s) - min(notice.since_s for notice in notices)
+    lasted_s = _lasted_s(notices)
     problems = "; ".join(notice.text.partition("\n")[0] for notice in notices[:DESCRIBED_MAX] if notice.text)
     yield f"Resolved after {duration(lasted_s)}: {problems or named([notice.subject for notice in notices])}"
     for notice, answer in zip(notices, answers, strict=False):

@@ -2,6 +2,7 @@
 
 There is one message when a problem begins. Another one follows only if the situation changes, such as a bad server that
 IACE can no longer isolate. The end has a message if the problem needed an operator, or if a program reads them.
+A fault that repeats in a pattern has one message for all its incidents; `repeats.py` decides which these are.
 
 `Notifier` runs in its own thread, so governing never waits for a message. It updates the notices of `notices.py`, also
 if only Prometheus reads them, and sends what is new through `delivery.py`. The notices are stored with the journal. So
@@ -24,10 +25,13 @@ from controller.views.alerting.alerts import Severity, by_name
 from controller.views.alerting.delivery import deliver, format_of, obstacle, url_of
 from controller.views.alerting.messages import Delivery, Message, MessageFields
 from controller.views.alerting.notices import DESCRIBED_MAX, Notice, Notices, Source
+from controller.views.alerting.repeats import REMINDER_S, Repeats
 from controller.views.answers.status import StateFields
 from metrics.errors import ConfigInvalidError
 from metrics.export.snapshot import ProblemSample
-from metrics.time_text import iso_time
+from metrics.shell_text import iace_command
+from metrics.time_text import duration, iso_time
+from state.journal.repetitions import Repetition
 
 POLL_S = 3.0
 CPU_SHARE_MAX = 0.03  # of one processor, for comparing the status
@@ -75,8 +79,11 @@ class Notifier:
         self._source, self._settings, self._store = source, settings, store
         self._stored, self.failure = stored or json.dumps({"failure": "", "notices": {}, "reports": []}), ""
         self._notices = Notices(source, {})
+        self._repeats = Repeats()
         with suppress(ValueError, TypeError, LookupError, AttributeError):  # another version may have stored it
-            self._notices = Notices(source, json.loads(self._stored))
+            earlier = json.loads(self._stored)
+            self._notices = Notices(source, earlier)
+            self._repeats = Repeats(earlier.get("patterns", ()))
         self._destination: tuple[NotifySettings, str] | None = None  # the settings and the URL of the latest update
         self._refused: dict[_MessageId, str] = {}  # with the answers; these are not sent there again
         self._failures = Counter[_MessageId]()
@@ -116,8 +123,14 @@ class Notifier:
         if state["held_by"]:  # the other controller sends messages
             return
         self._notices.follow(state, now_s)
+        if settings.is_configured:
+            self._repeats.follow(self._source.repetitions(), now_s)
+            for notice in self._notices.by_key.values():
+                if notice.is_present:
+                    notice.is_repeat = settings.repeats == "once" and self._repeats.is_expected(notice, now_s)
         if settings.is_configured and now_s >= self._next_attempt_s:
             self._send(settings, state, now_s)
+            self._send_pattern(settings, state, now_s)
         self._notices.by_key = {
             key: notice
             for key, notice in self._notices.by_key.items()
@@ -125,7 +138,8 @@ class Notifier:
         }
         notices = {key: asdict(notice) for key, notice in self._notices.by_key.items()}
         reports = [asdict(report) for report in self._notices.reports]
-        content = json.dumps({"failure": self.failure, "notices": notices, "reports": reports})
+        patterns = {"patterns": announced} if (announced := self._repeats.to_json()) else {}
+        content = json.dumps({"failure": self.failure, "notices": notices, "reports": reports, **patterns})
         if content != self._stored and self._store(content):
             self._stored = content
 
@@ -157,7 +171,9 @@ class Notifier:
             sent = due if is_last else due[:1]
             messages = [self._message(notices, state) for notices in sent[:DESCRIBED_MAX]]
             notices, due = list(chain.from_iterable(sent)), due[len(sent) :]
-            message = self._with_incidents(_summary(messages, len(sent)) if is_last else messages[0], notices)
+            patterns = [] if is_last else self._repeats.patterns_of(notices, now_s)[:DESCRIBED_MAX]
+            message = _summary(messages, len(sent)) if is_last else self._with_patterns(messages[0], patterns, settings)
+            message = self._with_incidents(message, notices)
             delivery = deliver(settings, message)
             if delivery.delivered:
                 self.failure, self._attempts, self._allowed = (
@@ -167,6 +183,7 @@ class Notifier:
                 )
                 for notice in notices:
                     notice.sent_alerts.append(notice.alert if notice.ended_s is None else _END)
+                self._repeats.note_sent(patterns, now_s)
             elif delivery.is_final and is_last:  # each problem may be accepted by itself
                 due, may_summarise = sent, False
             elif delivery.is_final:
@@ -176,6 +193,25 @@ class Notifier:
                     notices, delivery, now_s + (time.monotonic() - began_s if delivery.retry_after_s else 0)
                 )
                 break
+
+    def _send_pattern(self, settings: NotifySettings, state: StateFields, now_s: float) -> None:
+        """Send a new pattern that no other message states. A pager has no place for it, since it would never end."""
+        if settings.repeats == "all" or self._allowed < 2 or now_s < self._next_attempt_s:  # noqa: PLR2004 - problems go first
+            return
+        repetition = next(self._repeats.unannounced(self._notices.by_key.values(), now_s), None)
+        if repetition is None or _is_pager(settings):
+            return
+        message = _about_pattern(repetition, dry_run=state["dry_run"])
+        delivery = deliver(settings, message)
+        if delivery.delivered:
+            self.failure, self._attempts = next(iter(self._refused.values()), ""), 0
+            self._allowed -= 1
+        elif delivery.is_final:
+            self._give_up((), message, delivery)
+        else:
+            self._retry_later((), delivery, now_s)
+            return
+        self._repeats.note_sent([repetition], now_s)
 
     def _give_up(self, notices: Sequence[Notice], message: Message, delivery: Delivery) -> None:
         _log.warning("the message %r was refused, and is not sent again: %s", message.subject, delivery.answer)
@@ -194,6 +230,18 @@ class Notifier:
         self._next_attempt_s = now_s + max(delivery.retry_after_s, RETRIES_S[min(self._attempts, len(RETRIES_S) - 1)])
         self._attempts += 1
 
+    def _with_patterns(self, message: Message, patterns: Sequence[Repetition], settings: NotifySettings) -> Message:
+        """Add the patterns of a message's problems below its headline; to a message about an end only new ones."""
+        new = [repetition for repetition in patterns if not self._repeats.is_announced(repetition)]
+        stated = new if message.fields["status"] == "resolved" else patterns
+        if not stated:
+            return message
+        headline, *others = message.lines
+        lines = [f"It repeats: {repetition.text}" for repetition in stated]
+        lines += [_silence_text(new[0])] if new and settings.repeats == "once" else []
+        fields: MessageFields = {**message.fields, "pattern": stated[0].pattern}
+        return replace(message, lines=[headline, *lines, *others], fields=fields)
+
     def _with_incidents(self, message: Message, notices: Sequence[Notice]) -> Message:
         """Add what a message means for a pager. Problems with the same alert and service share an incident."""
         ended = [notice for notice in notices if notice.ended_s is not None]
@@ -208,7 +256,7 @@ class Notifier:
         """The problems that need a message now, those that share a message together."""
 
         def is_new(_key: str, notice: Notice) -> bool:
-            return _id(notice) not in self._refused and notice.is_news()
+            return _id(notice) not in self._refused and notice.is_news() and not notice.is_repeat
 
         notices, ended = self._notices.by_key, dict[tuple[str, ...], list[Notice]]()
         for notice in notices.values():
@@ -257,11 +305,41 @@ def _wants_every_end(settings: NotifySettings) -> bool:
     return True
 
 
+def _is_pager(settings: NotifySettings) -> bool:
+    with suppress(ConfigInvalidError):  # the next delivery reports it
+        return not settings.command and format_of(settings) == "pagerduty://"
+    return False
+
+
 def _needs_end(notice: Notice, settings: NotifySettings, now_s: float) -> bool:
     """Whether the end of a problem still needs a message; it always does if that about its beginning was lost."""
     if not notice.sent_alerts:
-        return notice.has_lasted(now_s)
+        return notice.has_lasted(now_s) and not notice.is_repeat
     return _END not in notice.sent_alerts and (notice.needed_operator or _wants_every_end(settings))
+
+
+def _about_pattern(repetition: Repetition, *, dry_run: bool) -> Message:
+    service = repetition.service
+    fields: MessageFields = {
+        "status": "pattern",
+        "pattern": repetition.pattern,
+        "severity": Severity.WARNING.value,
+        "service": service,
+        "servers": repetition.subjects[-DESCRIBED_MAX:],
+        "since": iso_time(repetition.occurrences[0].since_s),
+        "until": None,
+        "dry_run": dry_run,
+    }
+    headline = f"{service}: {repetition.text}" if service else repetition.text
+    command = iace_command("report", service) if service else "iace report"
+    return Message(
+        [headline, _silence_text(repetition), f"To do: Remove the cause. Each time is in: {command}"], fields
+    )
+
+
+def _silence_text(repetition: Repetition) -> str:
+    pause = duration(REMINDER_S[repetition.pattern])
+    return f"IACE reports this again in {pause} if it goes on, or sooner if an incident lasts longer or is more urgent"
 
 
 def _summary(messages: Sequence[Message], count: int) -> Message:

@@ -252,6 +252,7 @@ def notifier(out, **notify):
         service_of=lambda name: name.partition("/")[0],
         unproven=tuple,
         bad_now=tuple,
+        repetitions=tuple,
     )
     return Notifier(source, lambda: settings(**notify), None, lambda _: True)
 

@@ -7,6 +7,7 @@ from collections import defaultdict
 from dataclasses import replace
 from http.server import BaseHTTPRequestHandler
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 from governed_fleet import SIGNALS, GoverningFleet
@@ -14,6 +15,7 @@ from virtual_fleet import ServerFault, with_weights
 
 from controller import cli
 from controller.config import loader as configuration
+from controller.views.alerting import notices
 from controller.views.alerting.delivery import deliver
 from controller.views.alerting.messages import Message
 from controller.views.alerting.notifications import TEST, Notifier
@@ -21,8 +23,10 @@ from controller.views.api.server import create_app
 from controller.views.api.tokens import FILE, TokenFile
 from metrics.shell_text import iace_command
 from state.action import Isolate, Restore, StartDeployment
+from state.journal.repetitions import Occurrence, Symptom, find_repetitions
 from testbed.real.served import ServedHttp
 
+NIGHT_S = 1_796_263_200  # 02:00 UTC
 PATH = "/services/T0001/SECRET"
 HOSTILE = "<!channel> @here *bold* <@7> [a](http://b)"
 
@@ -66,6 +70,7 @@ def isolated(*servers):
         service_of=lambda name: name.partition("/")[0],
         unproven=lambda: (),
         bad_now=lambda: (),
+        repetitions=lambda: (),
     )
 
 
@@ -131,6 +136,74 @@ def test_a_server_that_fails_between_passed_probations_has_one_incident(webhook)
         out[:] = [drained] if second % 300 < 100 and second < 1000 else []
         messages.update(1000 + second)
     assert [body["status"] for body in webhook.bodies] == ["problem", "resolved"]
+
+
+def test_a_restart_does_not_reopen_a_problem_that_has_ended(webhook):
+    """IACE stops before it announces the end, and judges nothing at first when it is back a day later."""
+    source = isolated("shop")
+    before = notifier(source, webhook)
+    for now_s in (1000, 1010):
+        before.update(now_s)
+    source.out_nodes().clear()
+    before.update(1100)
+    state = source.state() | {"tick": None}
+    source.state = lambda: state
+    notifier(source, webhook, before.kept[-1]).update(87_400)
+    assert webhook.bodies[-1]["text"].startswith("Resolved after 1 min 40 s")
+
+
+def test_accepted_slowness_is_not_called_resolved(webhook):
+    """The message about its end states the new normal."""
+    source = isolated()
+    service = {"service": "shop", "alert": "IaceSlowRatioUnhealthy", "problem": "slow", "cause": "", "to_do": ""}
+    state = source.state() | {"services": [service]}
+    source.state = lambda: state
+    with patch.multiple(notices, headline=lambda _: "", blind_spot=lambda _: None):
+        messages = notifier(source, webhook)
+        for now_s in (1000, 1040):
+            messages.update(now_s)
+        service["alert"] = None
+        source.explain = lambda _: {"service": {"new_normal": {"since_s": 1050, "text": "400 ms is its new normal"}}}
+        for now_s in (1060, 1130):
+            messages.update(now_s)
+    assert webhook.bodies[-1]["text"].startswith("No longer reported after 1 min: shop: 400 ms is its new normal")
+
+
+def messages_by_night(webhook, lengths_s, **settings):
+    """The number of messages in each night, with a restart of IACE before each."""
+    source = isolated("shop")
+    (drained,) = out = source.out_nodes()
+    faults, stored, counts = [], [None], []
+    for night, length_s in enumerate(lengths_s):
+        since_s = NIGHT_S + night * 86_400
+        messages = Notifier(
+            source, lambda: webhook.settings(**settings), stored[-1], lambda text: not stored.append(text)
+        )
+        for second in range(0, length_s + 100, 20):
+            lasts = second < length_s
+            out[:] = [drained] * lasts
+            faults[night:] = [
+                Occurrence("shop/web-1", "shop", Symptom.SLOW, since_s, since_s + min(second, length_s), lasts)
+            ]
+            source.repetitions = lambda now_s=since_s + second: find_repetitions(faults, now_s)
+            messages.update(since_s + second)
+        counts.append(len(webhook.bodies))
+        webhook.bodies.clear()
+    return counts
+
+
+@pytest.mark.parametrize(
+    ("lengths_s", "settings", "expected"),
+    [
+        ([100] * 11, {}, [2, 2, 2, 0, 0, 0, 0, 0, 0, 2, 0]),
+        ([100, 100, 100, 140, 400], {}, [2, 2, 2, 0, 2]),
+        ([100] * 4, {"repeats": "all"}, [2, 2, 2, 2]),
+    ],
+    ids=["a reminder after a week", "a longer night", "all repeats"],
+)
+def test_a_known_pattern_has_no_messages(webhook, lengths_s, settings, expected):
+    """Neither the beginning of its incident has one, nor the end."""
+    assert messages_by_night(webhook, lengths_s, **settings) == expected
 
 
 def all_of(service):

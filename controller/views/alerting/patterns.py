@@ -1,0 +1,53 @@
+"""Follows a daemon's journal, and keeps the patterns in which the faults of its last weeks repeat."""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
+
+from controller.system.clock import utc_offset_s
+from metrics.time_text import DAY_S, HOUR_S
+from state.journal.incidents import IncidentHistory, ServerIncident
+from state.journal.journal import Entry
+from state.journal.repetitions import Repetition, repetitions_in
+
+MEMORY_S = 29 * DAY_S
+INCIDENTS_MAX = 1000  # the latest ones of a service, in which patterns are searched
+
+
+class JournalPatterns:
+    """The patterns of all services. Only those of a service with a new event are searched again.
+
+    Attributes:
+        seq: the number of the latest event that it knows.
+    """
+
+    def __init__(self) -> None:
+        self.seq = 0
+        self._history = IncidentHistory()
+        self._changed: set[str] = set()  # the servers with faults that have begun or ended since the latest search
+        self._by_service: dict[str, list[Repetition]] = {}
+        self._searched_all_s: float | None = None
+
+    def add(self, entries: Iterable[Entry]) -> None:
+        """Add the next events."""
+        for entry in entries:
+            self._changed |= self._history.apply(entry.event)
+            self.seq = entry.seq
+
+    def at(
+        self, now_s: float, service_of: Callable[[str], str], unix_s: Callable[[float], float | None]
+    ) -> Sequence[Repetition]:
+        """The patterns at this plant time."""
+        is_outdated = self._searched_all_s is None or abs(now_s - self._searched_all_s) >= HOUR_S
+        if is_outdated:
+            self._history.forget_before(now_s - MEMORY_S)
+            self._by_service = {}
+            self._searched_all_s = now_s
+        if is_outdated or self._changed:
+            incidents = defaultdict[str, list[ServerIncident]](list)
+            for incident in self._history.incidents:
+                incidents[service_of(incident.server)].append(incident)
+            for service in incidents if is_outdated else set(map(service_of, self._changed)):
+                latest = incidents[service][-INCIDENTS_MAX:]
+                self._by_service[service] = repetitions_in(latest, service_of, unix_s, now_s, utc_offset_s)
+            self._changed = set()
+        return [repetition for repetitions in self._by_service.values() for repetition in repetitions]

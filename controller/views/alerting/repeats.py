@@ -1,0 +1,115 @@
+"""Decides which incidents need no message, because operators have been told the pattern that they repeat."""
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import asdict, dataclass
+from typing import Any
+
+from controller.views.alerting.notices import BAD, ISOLATED, OUT_LONG, REDUCED, Notice
+from metrics.time_text import DAY_S, HOUR_S
+from state.journal.incidents import RELAPSE_S
+from state.journal.repetitions import WEEK_S, Occurrence, Pattern, Repetition
+
+REMINDER_S = {Pattern.LEAVING: DAY_S, Pattern.FREQUENT: DAY_S, Pattern.DAILY: WEEK_S, Pattern.WEEKLY: 4 * WEEK_S}
+LONGER_TIMES, LONGER_BY_S = 1.5, 60.0  # an incident that outlasts the earlier ones by more is no mere repeat
+FRESH_S = HOUR_S  # after its latest fault, in which a pattern is worth a message of its own
+SAME_TIME_S = 10.0  # by which two processes may date a fault differently
+
+_ROUTINE = (ISOLATED, REDUCED, BAD, OUT_LONG)  # neither critical, nor a decision that waits for a person
+
+
+@dataclass(frozen=True, slots=True)
+class _Announcement:
+    """A message about a pattern, with the latest fault of that pattern then; times are Unix times."""
+
+    pattern: str
+    server: str
+    since_s: float
+    sent_s: float
+
+
+class Repeats:
+    """The present patterns, and those of which operators know.
+
+    Args:
+        stored: the result of `to_json` in an earlier process.
+    """
+
+    def __init__(self, stored: Iterable[Mapping[str, Any]] = ()) -> None:
+        announcements = (_Announcement(**fields) for fields in stored)
+        self._announcements = [item for item in announcements if item.pattern in REMINDER_S]
+        self._by_service: dict[str, list[Repetition]] = {}
+
+    def to_json(self) -> list[dict[str, Any]]:
+        """The announcements, for the next process."""
+        return [asdict(item) for item in self._announcements]
+
+    def follow(self, repetitions: Iterable[Repetition], now_s: float) -> None:
+        """Take the present patterns. One that was announced long ago counts as new again."""
+        self._by_service = {}
+        for repetition in repetitions:
+            self._by_service.setdefault(repetition.service, []).append(repetition)
+        self._announcements = [
+            item for item in self._announcements if now_s - item.sent_s < REMINDER_S[Pattern(item.pattern)] - HOUR_S
+        ]
+
+    def note_sent(self, repetitions: Iterable[Repetition], now_s: float) -> None:
+        """Note that a message has stated these patterns."""
+        for repetition in repetitions:
+            if not self.is_announced(repetition):
+                latest = repetition.occurrences[-1]
+                self._announcements.append(_Announcement(repetition.pattern, latest.subject, latest.since_s, now_s))
+
+    def is_expected(self, notice: Notice, now_s: float) -> bool:
+        """Whether a server's problem so far only repeats a pattern that was announced."""
+        if notice.sent_alerts or notice.alert not in _ROUTINE:
+            return False
+        for repetition in filter(self.is_announced, self.patterns_of([notice], now_s)):
+            fault = _fault_in(repetition, notice)
+            earlier_s = (item.length_s for item in repetition.occurrences if item is not fault and not item.lasts)
+            lasted_s = (notice.ended_s or now_s) - (notice.since_s if fault is None else fault.since_s)
+            if lasted_s <= LONGER_TIMES * max(earlier_s, default=0.0) + LONGER_BY_S:
+                return True
+        return False
+
+    def is_announced(self, repetition: Repetition) -> bool:
+        """Whether a recent message has stated this pattern."""
+        return any(
+            item.server == fault.subject and abs(item.since_s - fault.since_s) <= SAME_TIME_S
+            for item in self._announcements
+            if item.pattern == repetition.pattern
+            for fault in repetition.occurrences
+        )
+
+    def patterns_of(self, notices: Sequence[Notice], now_s: float) -> list[Repetition]:
+        """The patterns that these problems of servers belong to, or may belong to once their servers have left."""
+        of_servers = [notice for notice in notices if not notice.text]
+        return [
+            repetition
+            for service in dict.fromkeys(notice.service for notice in of_servers)
+            for repetition in self._by_service.get(service, ())
+            if any(_fault_in(repetition, notice) for notice in of_servers) or _may_strike_any_server(repetition, now_s)
+        ]
+
+    def unannounced(self, notices: Iterable[Notice], now_s: float) -> Iterator[Repetition]:
+        """The new patterns for which no message about one of these problems is to come."""
+        subjects = {notice.subject for notice in notices if not notice.is_repeat}
+        for repetition in (item for repetitions in self._by_service.values() for item in repetitions):
+            latest = repetition.occurrences[-1]
+            is_covered = latest.subject in subjects and not latest.has_left
+            if now_s - latest.until_s < FRESH_S and not is_covered and not self.is_announced(repetition):
+                yield repetition
+
+
+def _fault_in(repetition: Repetition, notice: Notice) -> Occurrence | None:
+    """The latest fault of a notice's server, if it is one of this pattern."""
+    fault = next((item for item in reversed(repetition.occurrences) if item.subject == notice.subject), None)
+    is_current = fault is not None and (
+        fault.lasts or fault.until_s >= (notice.ended_s or notice.changed_s) - RELAPSE_S
+    )
+    return fault if is_current else None
+
+
+def _may_strike_any_server(repetition: Repetition, now_s: float) -> bool:
+    """Whether it is a recent pattern of brief faults, which a fault joins only when it has ended."""
+    is_brief = repetition.pattern in (Pattern.LEAVING, Pattern.FREQUENT) and len(repetition.subjects) > 1
+    return is_brief and now_s - repetition.occurrences[-1].until_s < DAY_S
