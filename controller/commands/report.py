@@ -29,7 +29,8 @@ def add_commands(commands: cli.Commands) -> None:
 def _report(options: argparse.Namespace) -> int:
     """Show what IACE did, or would have done, in a service.
 
-    Show for each service which servers IACE isolated, which it would have isolated if it had been allowed to act, how
+    Begin with the totals: the incidents, and the failed and slow requests with IACE and with the balancer alone. Then
+    show for each service which servers IACE drained, which it would have drained if it had been allowed to act, how
     many bad requests that would have avoided, and whether a healthy server was among them.
 
     With --html, write a page with each incident: its evidence, the actions, and what users got before and after.
@@ -55,9 +56,10 @@ def _report(options: argparse.Namespace) -> int:
         raise
     problems = {service["service"]: service.get("problem") for service in services}
     names = list(problems) if chosen is None else [chosen]
-    documents = [
-        {**client.get("api", "report", service=name, last_s=options.last)["data"], "problem": problems.get(name)}
-        for name in names[:REPORTS_MAX]
-    ]
+    documents = []
+    for name in names[:REPORTS_MAX]:
+        document = client.get("api", "report", service=name, last_s=options.last)["data"]
+        totals = {"totals": document["totals"]} if "totals" in document else {}  # they come first
+        documents.append({**totals, **document, "problem": problems.get(name)})
     answer = documents if chosen is None else documents[0]
     return show(options, answer, "tables.reports", documents, len(names))

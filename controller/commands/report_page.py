@@ -15,7 +15,7 @@ from controller.system.suggestions import suggestion
 from controller.system.terminal import wrapped
 from controller.views.past.events import past_events
 from controller.views.past.review import review_of
-from controller.views.past.review_page import headline, review_html
+from controller.views.past.review_page import headline, period_totals, review_html
 from controller.views.past.service_counts import StoredCounts
 from controller.views.report.event_text import printable
 from controller.views.report.plant_calendar import calendar_of
@@ -61,11 +61,13 @@ def write_page(options: argparse.Namespace, service: str | None) -> int:
             return NOT_FOUND
         source = "iace govern" if run == DAEMON else f"run {run}"
         page = review_html(review, counts, f"{source}, service {service}" if service and services else source)
+        totals = period_totals(review, counts)
     with writing(options.html, "--html"):
         write_atomically(options.html, page.encode())
     if options.format == "json":
         numbers = {"incidents": len(review.incidents), "disturbances": len(review.disturbances)}
-        return cli.output(json.dumps({"file": str(options.html), "headline": headline(review), **numbers}) + "\n")
+        document = {"totals": totals, "file": str(options.html), "headline": headline(review), **numbers}
+        return cli.output(json.dumps(document) + "\n")
     return cli.output(wrapped(f"{headline(review)}\nThe page: {printable(str(options.html))}\n"))
 
 

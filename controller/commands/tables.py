@@ -20,6 +20,7 @@ from controller.commands.status_names import PARTLY_OUT, SERVER_STATUSES
 from controller.views.report.event_text import (
     by_hand,
     lines as proposal_lines,
+    named,
     printable,
     status_text,
     times,
@@ -27,6 +28,7 @@ from controller.views.report.event_text import (
     vocabulary,
 )
 from controller.views.report.fitted_text import FittedTable, text_grid
+from controller.views.report.request_totals import totals_notes, totals_rows
 from metrics.number_text import counted, moment, percent, quantity
 from metrics.shell_text import iace_command
 from metrics.time_text import date_time, date_time_and_age, duration, unix_time
@@ -232,7 +234,7 @@ def _action(request: ApprovalFields) -> str:
     if request.get("servers") or request.get("to_backup"):
         return "leave the zone" if request.get("servers") else "use the backup"
     share = request.get("weight_share")
-    return f"weight {percent(share)}" if share else "isolate"
+    return f"weight {percent(share)}" if share else "drain"
 
 
 def reports(documents: Sequence[ShownReport], services: int) -> RenderableType:
@@ -240,17 +242,39 @@ def reports(documents: Sequence[ShownReport], services: int) -> RenderableType:
     more = services - len(documents)
     note = [plain(f"{counted(more, 'more service')}: iace report --service NAME")] if more else []
     texts = [text for document in documents for text in (*_report_lines(document), "")]
-    return Group(*(line(text) if text.startswith(" ") else plain(text) for text in texts), *note)
+    lines = (line(text) if text.startswith(" ") else plain(text) for text in texts)
+    return Group(*_totals(documents, more), *lines, *note)
+
+
+def _totals(documents: Sequence[ShownReport], more: int) -> Iterator[RenderableType]:
+    """The incidents and the bad requests of these services together; there are `more` services."""
+    periods = [document["totals"] for document in documents if "totals" in document]
+    if not periods:
+        return
+    incidents = sum(totals["incidents"] for totals in periods)
+    count = counted(incidents, "incident") if incidents else "No incident"
+    scope = counted(len(documents), "service") if len(documents) > 1 else documents[0]["service"] or "the service"
+    scope = f"the first {scope}" if more else scope
+    yield styled(f"{count} in {scope} since {when(documents[0], 'since')}", "bold")
+    if rows := totals_rows(periods):
+        table = new_table(*rows[0], right=rows[0][1:])
+        for row in rows[1:]:
+            table.add_row(*row)
+        yield table
+    yield from map(plain, totals_notes(periods))
+    yield Text()
 
 
 def _report_lines(document: ShownReport) -> Iterator[str]:
     service, mode = document["service"], document["mode"]
     yield f"{service}, since {when(document, 'since')}; {_configured_mode_text(document)}"
     yield ""
+    yield from (f"Repeated: {repetition['text']}" for repetition in document.get("repetitions", ()))
     actions = list(_actions(document))
     lowered = [item for item, _ in actions if item.get("weight_share")]
     isolated = [item for item, _ in actions if not item.get("weight_share")]
-    yield f"IACE isolated {_servers(isolated)}" + (":" if isolated else "")
+    if isolated or not (document["isolated"] and document.get("repetitions")):
+        yield f"IACE drained {_servers(isolated)}" + (":" if isolated else "")
     yield from (text for item, text in actions if not item.get("weight_share"))
     if lowered:
         yield f"It lowered the weight of {_servers(lowered)}:"
@@ -278,7 +302,7 @@ def _not_isolated_lines(document: ShownReport) -> Iterator[str]:
     servers = _servers(would_isolate) + (":" if would_isolate else "")
     only_observes = document.get("only_observes", mode != "act")
     if only_observes:
-        yield f"If it had been allowed to act, it would have isolated {servers}"
+        yield f"If it had been allowed to act, it would have drained {servers}"
     else:
         yield f"For a time, it could not take action on {servers}"
     if not would_isolate:
@@ -296,7 +320,7 @@ def _not_isolated_lines(document: ShownReport) -> Iterator[str]:
     if healthy:
         yield f"For these servers it would have gained hardly anything, and they are not bad now: {', '.join(healthy)}."
     elif only_observes:
-        yield "It would have isolated no healthy server: each had more bad requests than its peers, or is still bad."
+        yield "It would have drained no healthy server: each had more bad requests than its peers, or is still bad."
     if mode != "act" and not healthy:
         yield f'To let IACE act: set mode = "act" below [services."{service}"] in the configuration, then: iace reload'
 
@@ -319,11 +343,17 @@ def _zone_line(item: ZoneShiftFields) -> str:
 
 
 def _actions(document: ShownReport) -> Iterator[tuple[IsolationFields, str]]:
-    """The isolations with their lines. One line stands for all of an incident, except those that have news."""
+    """The isolations with their lines. One line stands for an incident or a repetition, except for news."""
     isolations = document["isolated"]
     lines = dict(enumerate(map(_action_line, isolations)))
-    for incident in document.get("incidents", ()):
+    repeated = {number for repetition in document.get("repetitions", ()) for number in repetition["incidents"]}
+    for number, incident in enumerate(document.get("incidents", ())):
         places = incident["isolations"]
+        if number in repeated:
+            for place in places:
+                if isolations[place]["by"] == POLICY and not _has_failed(isolations[place]):
+                    lines.pop(place, None)
+            continue
         if len(places) > 1:
             end = f"until {when(incident, 'until')}" if incident["until"] else "which goes on"
             lines[places[0]] += f"; one incident with {len(places)} isolations, {end}"
@@ -331,6 +361,10 @@ def _actions(document: ShownReport) -> Iterator[tuple[IsolationFields, str]]:
             if _is_repetition(isolations[place], isolations[places[0]]):
                 lines.pop(place, None)
     return ((isolations[place], text) for place, text in lines.items())
+
+
+def _has_failed(item: IsolationFields) -> bool:
+    return item["helped"] is False or "harm" in item
 
 
 def _is_repetition(item: IsolationFields, first: IsolationFields) -> bool:
@@ -354,9 +388,10 @@ def _benefit_lines(document: ShownReport) -> Iterator[str]:
     """What the isolations have gained, how often operators undid them, and which ones a limit prevented."""
     repairs = document.get("repairs", [])
     if avoided := document.get("avoided"):
-        servers = ", ".join(f"{item['requests']:.0f} at {item['node']}" for item in avoided)
+        ranked = sorted(avoided, key=lambda item: -item["requests"])
+        servers = named([f"{item['requests']:.0f} at {item['node']}" for item in ranked])
         total = counted(round(document["avoided_requests"]), "bad request")
-        yield f"This spared clients about {total} ({servers}), assuming that these servers had stayed bad"
+        yield f"This spared clients about {total} ({servers})"
     elif document.get("isolated") and not any(item.get("helped") for item in (*document["isolated"], *repairs)):
         yield "The service as a whole has shown no benefit of that so far"
     if harmful := [item for item in document.get("isolated", ()) if "harm" in item and not item.get("helped")]:

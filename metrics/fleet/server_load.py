@@ -11,7 +11,7 @@ import numpy as np
 from metrics.findings import Findings
 from metrics.fleet.detector.signals import response_times
 from metrics.kpi import ERROR_RATIO
-from metrics.observation import Bools, Counts, Fleet, Topology
+from metrics.observation import Bools, Counts, Fleet, Indices, Topology
 
 ROUNDINGS_MIN = 4.0  # a sum of durations must be this multiple of its rounding error, or a longer window is used
 
@@ -38,7 +38,7 @@ def request_rate(findings: Findings, node: int) -> RequestRate:
     return RequestRate(float(counts.traffic.started[node]))
 
 
-def response_ms(counts: Counts, nodes: int | Bools) -> float:
+def response_ms(counts: Counts, nodes: int | Bools | Indices) -> float:
     """The mean response time of the server at an index, or of several together; NaN without a timed answer."""
     if counts.traffic is None or counts.traffic.durations is None:
         return math.nan

@@ -40,7 +40,7 @@ class AvoidedFields(TypedDict):
     """The bad requests that the isolations of a server have avoided."""
 
     node: Annotated[str, "The server.", SERVER]
-    requests: Annotated[float, "Their number, at the server's last rate.", 860.0]
+    requests: Annotated[float, "An estimate of their number.", 860.0]
 
 
 class UndoneReason(TypedDict):
@@ -94,11 +94,38 @@ class RepairStepFields(TypedDict):
     lasting_s: Annotated[float | None, "The median time since the runs that still help; null without any.", 5400.0]
 
 
+class RequestsFields(TypedDict):
+    """An estimate of the failed, or of the slow, requests that bad servers have caused."""
+
+    with_iace: Annotated[int, "Those that users got.", 50]
+    spared: Annotated[int, "Those that IACE has spared them.", 550]
+    balancer_alone: Annotated[int, "Those that they would have got without IACE.", 600]
+
+
+class TotalsFields(TypedDict):
+    """The totals of a period."""
+
+    incidents: Annotated[int, "The incidents of servers.", 1]
+    failed: Annotated[RequestsFields, "The failed requests."]
+    slow: Annotated[RequestsFields, "The slow requests."]
+    not_estimated: Annotated[list[str], "Isolated servers for which IACE cannot tell what it has spared.", []]
+
+
+class RepetitionFields(TypedDict):
+    """Incidents that form a pattern."""
+
+    pattern: Annotated[str, "leaving, daily, weekly or frequent.", "frequent"]
+    text: Annotated[str, "The finding in words.", "web3 has failed 18 times in 1 h"]
+    nodes: Annotated[list[str], "The servers.", [SERVER]]
+    incidents: Annotated[list[int], "The positions of its incidents in `incidents`.", [0]]
+
+
 class ServiceActions(TypedDict):
     """What IACE did in a service, and what further isolations would have gained."""
 
+    totals: NotRequired[Annotated[TotalsFields, "The incidents, and the bad requests with and without IACE."]]
     only_observes: Annotated[bool, "Whether IACE may not act there, by the mode, a dry run or the lack of a balancer."]
-    avoided_requests: Annotated[float, "Bad requests that the isolations avoided, at each server's last rate.", 860.0]
+    avoided_requests: Annotated[float, "An estimate of the bad requests that the isolations avoided.", 860.0]
     avoided: Annotated[list[AvoidedFields], "`avoided_requests` by server."]
     undone: Annotated[UndoneFields, "IACE's isolations that operators soon ended."]
     kept_in_service: Annotated[list[KeptFields], "Bad servers that a limit kept in service."]
@@ -110,6 +137,7 @@ class ServiceActions(TypedDict):
     isolated: Annotated[list[IsolationFields], "Each isolation."]
     zones: Annotated[list[ZoneShiftFields], "Each zone that requests were moved away from."]
     incidents: NotRequired[Annotated[list[IncidentFields], "Each incident, oldest first."]]
+    repetitions: NotRequired[Annotated[list[RepetitionFields], "The patterns in which incidents repeat."]]
     repairs: NotRequired[Annotated[list[RepairStepFields], "Each step of the repairs; absent if none has run."]]
 
 

@@ -7,6 +7,7 @@ from dataclasses import dataclass, field
 from itertools import pairwise
 from typing import NamedTuple
 
+from controller.system.clock import utc_offset_s
 from controller.views.past.counter_sums import service_of_server
 from controller.views.past.disturbances import BadTime, bad_times, failing_times
 from controller.views.past.episodes import ROUTINE, Episode, episodes_by_server
@@ -18,6 +19,7 @@ from controller.views.report.page import Span
 from controller.views.report.plant_calendar import PlantCalendar
 from state.journal.incidents import RELAPSE_S
 from state.journal.repair_records import FailedProgram
+from state.journal.repetitions import Occurrence, Symptom, find_repetitions, repetitions_in
 from state.machine.event import EventKind
 
 E = EventKind
@@ -86,10 +88,18 @@ class Disturbance:
     evidence: list[str]
     events: list[PastEvent] = field(default_factory=list)
     is_counted: bool = False  # whether the counts show its end, and not the journal
+    symptom: Symptom = Symptom.OTHER
 
     def overlaps(self, other: "Disturbance") -> bool:
         """Whether both lasted at some time."""
         return (other.end is None or self.start <= other.end) and (self.end is None or other.start <= self.end)
+
+
+class Repeated(NamedTuple):
+    """Incidents or disturbances that form a pattern, which `text` states."""
+
+    text: str
+    items: Sequence[Incident | Disturbance]
 
 
 class IsolatedSpan(NamedTuple):
@@ -117,6 +127,7 @@ class Review:
         other_events: those that belong to no incident and no disturbance.
         instants: the events' plant times with their Unix times.
         failed_programs: the programs of repairs that have failed, also before the period, and have not worked since.
+        repetitions: the patterns in which incidents and disturbances repeat.
     """
 
     start: Instant
@@ -133,6 +144,7 @@ class Review:
     other_events: Sequence[PastEvent]
     instants: Mapping[float, Instant]
     failed_programs: Sequence[FailedProgram] = ()
+    repetitions: Sequence[Repeated] = ()
 
     def instant(self, plant_s: float | None) -> Instant:
         """The time of an event of the history; for None, which has not happened, the end of the records."""
@@ -214,7 +226,34 @@ def review_of(
         ],
         instants={past.event.at_s: instant_of(past) for past in reversed(events)},
         failed_programs=[program for program in failed_programs(events) if is_shown(program.service, end)],
+        repetitions=list(_repetitions(incidents, disturbances, calendar, recorded_until)),
     )
+
+
+def _repetitions(
+    incidents: Sequence[Incident], disturbances: Sequence[Disturbance], calendar: PlantCalendar, now: Instant
+) -> Iterator[Repeated]:
+    """The patterns of the servers' incidents, and those of whole services."""
+    with_faults = [(item, whole) for item in incidents if (whole := item.episodes[0].incident) is not None]
+    services = {item.server: item.service for item in incidents}
+    wholes = [whole for _, whole in with_faults]
+    for repetition in repetitions_in(wholes, services.__getitem__, calendar.unix_s, now.plant_s, utc_offset_s):
+        yield Repeated(repetition.text, [with_faults[index][0] for index in repetition.indices])
+    occurrences = (
+        Occurrence(
+            item.service or "the service",
+            item.service or "",
+            item.symptom,
+            item.start.unix_s,
+            (item.end or now).unix_s,
+            lasts=item.end is None,
+            is_server=False,
+            index=index,
+        )
+        for index, item in enumerate(disturbances)
+    )
+    for repetition in find_repetitions(occurrences, now.unix_s, utc_offset_s):
+        yield Repeated(repetition.text, [disturbances[index] for index in repetition.indices])
 
 
 def _is_about_group(past: PastEvent) -> bool:
@@ -295,10 +334,11 @@ def _of_counts(
         for bad_time in bad_times(course):
             if any(_explains(incident, bad_time.from_s, bad_time.until_s, margin_s) for incident in candidates):
                 continue
-            from_s, until_s, text, _ = _in_detail(bad_time, service, counts)
+            from_s, until_s, text, is_failing = _in_detail(bad_time, service, counts)
             is_over = bad_time.until_s + course.step_s < recorded_until.unix_s
             end = counts.instant(until_s) if is_over else None
-            yield Disturbance(service, counts.instant(from_s), end, [text], is_counted=True)
+            symptom = Symptom.FAILING if is_failing else Symptom.OTHER if course.requests is None else Symptom.SLOW
+            yield Disturbance(service, counts.instant(from_s), end, [text], is_counted=True, symptom=symptom)
 
 
 def _in_detail(bad_time: BadTime, service: str, counts: StoredCounts) -> BadTime:

@@ -1,10 +1,11 @@
 """Formats a `Review` as the page of `iace report --html`."""
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
 import numpy as np
 
+from controller.views.answers.service_report import TotalsFields
 from controller.views.past.events import PastEvent
 from controller.views.past.explanation import finding_rows
 from controller.views.past.repairs import repair_outcome, repair_sentences
@@ -13,6 +14,7 @@ from controller.views.past.review_charts import milliseconds, timeline_svg
 from controller.views.past.service_counts import Course, Instant, Served, StoredCounts
 from controller.views.report.event_text import by_hand, named, texts, times, vocabulary
 from controller.views.report.page import Rows, elements, filled, html_text, table
+from controller.views.report.request_totals import totals_fields, totals_notes, totals_rows
 from metrics.findings import Finding
 from metrics.fleet.detector.signals import ERRORS
 from metrics.number_text import counted, percent
@@ -51,12 +53,41 @@ def review_html(review: Review, counts: StoredCounts, source: str) -> str:
         "review_page.html",
         source=html_text(f"{source}, {date_time(review.start.unix_s)} to {date_time(review.end.unix_s)}"),
         headline=html_text(headline(review)),
+        totals=_totals_html(period_totals(review, counts)),
         caveats=elements("p", _caveats(review, counts)),
         summary=_summary(review, items),
         overview="\n".join(_overview(review)),
         sections="\n".join(sections),
         other_events=_event_list(review.other_events) or "<p>There are none.</p>",
     )
+
+
+def period_totals(review: Review, counts: StoredCounts) -> TotalsFields:
+    """The incidents of the period, and the bad requests that they have caused with and without IACE."""
+    servers = {incident.server for incident in review.incidents}
+    by_server = {server: counts.totals(server, review.start, review.end) for server in servers}
+    return totals_fields(len(review.incidents), by_server, _may_have_helped(review, review.incidents))
+
+
+def _may_have_helped(review: Review, incidents: Iterable[Incident]) -> Iterator[str]:
+    """The servers with an isolation that is not known to have failed. A QECS cluster has no requests to spare."""
+    for incident in incidents if review.system == "fleet" else ():
+        yield from (isolation.node for isolation in incident.isolations if isolation.helped is not False)
+
+
+def _totals_html(totals: TotalsFields) -> str:
+    rows = totals_rows([totals])
+    notes = " ".join(totals_notes([totals]))
+    text = f'<div class="totals">{table(rows)}</div>' if rows else ""
+    return text + (f'<p class="note">{html_text(notes)}</p>' if notes else "")
+
+
+def _incident_totals(review: Review, counts: StoredCounts, incident: Incident) -> str:
+    """The bad requests of one incident, in a sentence; "" if IACE has spared none."""
+    totals = counts.totals(incident.server, incident.start.plus(-1.0), incident.end or review.end)
+    kinds = {"failed": totals.spared_failed, "slow": totals.spared_slow}
+    spared = " and ".join(f"{count:,.0f} {kind}" for kind, count in kinds.items() if round(count))
+    return f" IACE spared users about {spared} requests." if spared else ""
 
 
 def headline(review: Review) -> str:
@@ -70,11 +101,13 @@ def headline(review: Review) -> str:
     drained = {isolation.node for isolation in by_policy if isolation.weight_share is None}
     by_operators = {isolation.node for isolation in isolations if isolation.by != POLICY}
     kept = {incident.server for incident in review.incidents if not incident.isolations}
-    sentences = [f"IACE isolated {counted(len(drained), noun)}." if drained else f"IACE isolated no {noun}."]
+    verb = _isolated(review)
+    sentences = [f"{counted(len(review.incidents), 'incident')}."] if review.incidents else []
+    sentences.append(f"IACE {verb} {counted(len(drained), noun)}." if drained else f"IACE {verb} no {noun}.")
     if lowered := isolated - drained:
         sentences.append(f"It lowered the weight of {counted(len(lowered), noun)}.")
     if by_operators:
-        sentences.append(f"Operators isolated {counted(len(by_operators), noun)}.")
+        sentences.append(f"Operators {verb} {counted(len(by_operators), noun)}.")
     if kept:
         sentences.append(f"{counted(len(kept), noun)} looked bad and stayed in service.")
     if not review.incidents:
@@ -85,6 +118,10 @@ def headline(review: Review) -> str:
         incident.server: outcome for incident in review.incidents if (outcome := repair_outcome(incident.events))
     }
     return " ".join([*sentences, *repair_sentences(repairs, review.failed_programs)])
+
+
+def _isolated(review: Review) -> str:
+    return "drained" if review.system == "fleet" else "isolated"
 
 
 def _caveats(review: Review, counts: StoredCounts) -> Iterator[str]:
@@ -109,15 +146,27 @@ def _caveats(review: Review, counts: StoredCounts) -> Iterator[str]:
 def _summary(review: Review, items: Sequence[Incident | Disturbance]) -> str:
     if not items:
         return ""
-    rows = [f"<tr>{elements('th', ['incident', 'began', 'lasted', 'what happened'])}</tr>"]
+    rows = {}
     for number, item in enumerate(items, start=1):
         name = html_text(f"{number}. {_subject(review, item)}")
         link = f'<a href="#incident-{number}">{name}</a>' if number > len(items) - DETAILS_MAX else name
         outcome = _outcome(review, item) if isinstance(item, Incident) else item.evidence[0]
         cells = elements("td", [date_time(item.start.unix_s), _lasted(review, item), outcome])
-        rows.append(f"<tr><td>{link}</td>{cells}</tr>")
+        rows[id(item)] = f"<tr><td>{link}</td>{cells}</tr>"
+    repeated = {id(item) for repetition in review.repetitions for item in repetition.items}
+    parts = [
+        f"<details>{elements('summary', [text])}{_summary_table(rows[id(item)] for item in members)}</details>"
+        for text, members in review.repetitions
+    ]
+    if others := [row for key, row in rows.items() if key not in repeated]:
+        parts.append(_summary_table(others))
     note = f'<p class="note">Only the latest {DETAILS_MAX} have a section.</p>' if len(items) > DETAILS_MAX else ""
-    return f'<div class="wide summary"><table>{"".join(rows)}</table></div>{note}'
+    return "".join(parts) + note
+
+
+def _summary_table(rows: Iterable[str]) -> str:
+    headings = elements("th", ["incident", "began", "lasted", "what happened"])
+    return f'<div class="wide summary"><table><tr>{headings}</tr>{"".join(rows)}</table></div>'
 
 
 def _subject(review: Review, item: Incident | Disturbance) -> str:
@@ -141,7 +190,7 @@ def _outcome(review: Review, incident: Incident) -> str:
     last = isolations[-1]
     if not any(step.verified or step.applied_at_s is not None for item in isolations for step in item.steps):
         return f"its isolation was decided{by_hand(last.by)}, but is not confirmed"
-    done = "drained" if review.system == "fleet" else "isolated"
+    done = _isolated(review)
     if last.weight_share is not None:
         done = f"limited to {percent(last.weight_share)} of its requests"
     done += by_hand(last.by)
@@ -187,6 +236,7 @@ def _section(review: Review, counts: StoredCounts, item: Incident | Disturbance,
     end = item.end or review.recorded_until
     if isinstance(item, Incident):
         lead = f"From {date_time(item.start.unix_s)}, for {_lasted(review, item)}: {_outcome(review, item)}."
+        lead += _incident_totals(review, counts, item)
         evidence = _evidence(item)
         windows = _windows(review, item)
         actions = _event_list(item.events) + elements("p", _why_kept(item))
@@ -249,7 +299,7 @@ def _reaction(review: Review, disturbance: Disturbance) -> str:
         if span.from_s < until_s and span.until_s > disturbance.start.unix_s
     ]
     sentences = []
-    for heading, is_out in (("Isolated", True), ("With a lower weight", False)):
+    for heading, is_out in ((_isolated(review).capitalize(), True), ("With a lower weight", False)):
         if servers := list(dict.fromkeys(span.server for span in spans if span.is_out == is_out)):
             sentences.append(f"{heading} for some or all of this time: {named(servers)}.")
     return " ".join(sentences) or f"IACE kept no {vocabulary(review.system).node} out of service in this time."

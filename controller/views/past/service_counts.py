@@ -3,12 +3,14 @@
 import math
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
+from functools import cached_property
 from typing import NamedTuple, Self
 
 import numpy as np
 
 from controller.views.past.counter_sums import CounterSums, Sums
 from controller.views.report.plant_calendar import PlantCalendar
+from controller.views.report.request_totals import RequestTotals, servers_with_totals, stored_totals
 from controller.views.report.service_series import series_name, service_in
 from metrics.errors import IaceError
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
@@ -160,6 +162,20 @@ class StoredCounts:
         if failed_share is None and slow_share is None:
             return None
         return Served(failed_share, slow=slow_share, is_worst_service=self._is_worst_service(service))
+
+    def totals(self, server: str, start: Instant, end: Instant) -> RequestTotals:
+        """The bad requests that a server has caused in that time, and those that IACE has spared."""
+        if self._telemetry is None or server not in self._with_totals:
+            return RequestTotals()
+        try:
+            return stored_totals(self._telemetry, server, start.plant_s, end.plant_s)
+        except IaceError as error:
+            self._note(error)
+            return RequestTotals()
+
+    @cached_property
+    def _with_totals(self) -> frozenset[str]:
+        return frozenset(servers_with_totals(self._series))
 
     def _measured_course(self, service: str, start: Instant, end: Instant, step_s: float) -> Course | None:
         times_s = np.arange(start.unix_s, end.unix_s, step_s, dtype=np.float64) + step_s / 2

@@ -1,11 +1,13 @@
 """Summarises the isolations of one service, and what further isolations would have gained.
 
 The journal has the isolations with their benefit, and why servers were judged bad. The telemetry has the bad requests
-at servers that IACE had to leave in service, as in a dry run or while it waited (`AvoidableRequests`).
+at servers that IACE had to leave in service, as in a dry run or while it waited (`AvoidableRequests`), and the
+estimates of `SparedRequests`.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
 
+from controller.system.clock import utc_offset_s
 from controller.views.answers.service_report import (
     IncidentFields,
     IsolationFields,
@@ -15,18 +17,19 @@ from controller.views.answers.service_report import (
 )
 from controller.views.report.isolation_history import Isolation, IsolationHistory
 from controller.views.report.repair_history import repairs_in, step_results
+from controller.views.report.request_totals import PREFIX, servers_with_totals, stored_totals, totals_fields
 from controller.views.report.timeline import kept_in_service, undone_isolations
 from controller.views.status.daemon_status import DaemonStatus, Idleness
-from controller.views.telemetry.counters import AVOIDED_END, SERIES_END
+from controller.views.telemetry.counters import SERIES_END
 from metrics.store.rollups import Aggregate, Reader
 from metrics.store.writer import NS_PER_S
 from state.journal.incidents import IncidentHistory, ServerIncident
+from state.journal.repetitions import repetitions_in
 from state.machine.event import Event, EventKind
 from state.nodes.isolation import Mode
 
 HEALTHY_MAX = 5.0  # with fewer avoidable bad requests an isolation counts as needless, as for `fleet.bad_min`
 STEP_S = 60.0
-_PREFIX = "node."
 _NOT_ALLOWED = (Idleness.DRY_RUN, Idleness.NO_BALANCER, Idleness.CAPABILITY, Idleness.OTHER_CONTROLLER)
 
 Samples = list[tuple[float, float]]  # the plant time of a minute, and its requests
@@ -40,19 +43,18 @@ def service_report(
     server_events, zones = _events_of(status, service, events)
     history = IsolationHistory.of(server_events)
     isolations = [isolation for isolation in history.isolations if isolation.had_effect]
-    # Only the service as a whole shows a benefit, and none is claimed for a server whose isolation has done harm.
-    helped = {isolation.node for isolation in isolations if isolation.helped}
-    helped -= {isolation.node for isolation in isolations if isolation.harm is not None and not isolation.helped}
-    avoided = {
-        node: _total(samples)
-        for node, samples in _samples_by_server(status, service, store, AVOIDED_END, from_s)
-        if node in helped
+    incidents = IncidentHistory.of(server_events).incidents
+    totals = {
+        node: stored_totals(store, node, from_s, status.now_s)
+        for node in servers_with_totals(store.series())
+        if status.service_of(node) == service
     }
-    would_isolate = _would_isolate(
-        status, _samples_by_server(status, service, store, SERIES_END, from_s), server_events
-    )
+    avoided = {node: round(total.spared, 1) for node, total in totals.items()}
+    repetitions = repetitions_in(incidents, status.service_of, status.calendar.unix_s, status.now_s, utc_offset_s)
+    would_isolate = _would_isolate(status, _samples_by_server(status, service, store, from_s), server_events)
     known_bad = status.decided.confirmed.union(isolation.node for isolation in history.isolations)
     report: ServiceActions = {
+        "totals": totals_fields(len(incidents), totals, (item.node for item in isolations if item.helped is not False)),
         "only_observes": status.decided.services[service].mode is not Mode.ACT or status.idleness in _NOT_ALLOWED,
         "avoided_requests": round(sum(avoided.values()), 1),
         "avoided": [{"node": node, "requests": requests} for node, requests in avoided.items() if requests],
@@ -67,7 +69,11 @@ def service_report(
         ],
         "isolated": [_isolation_fields(isolation, iso) for isolation in isolations],
         "zones": zones,
-        "incidents": [_incident_fields(item, isolations, iso) for item in IncidentHistory.of(server_events).incidents],
+        "incidents": [_incident_fields(item, isolations, iso) for item in incidents],
+        "repetitions": [
+            {"pattern": item.pattern.value, "text": item.text, "nodes": item.subjects, "incidents": item.indices}
+            for item in repetitions
+        ],
     }
     if repairs := repairs_in(server_events):
         report["repairs"] = step_results(repairs, status.now_s)
@@ -148,12 +154,12 @@ def _isolation_fields(isolation: Isolation, iso: Callable[[float], str | None]) 
 
 
 def _samples_by_server(
-    status: DaemonStatus, service: str, store: Reader, suffix: str, from_s: float
+    status: DaemonStatus, service: str, store: Reader, from_s: float
 ) -> Iterator[tuple[str, Samples]]:
-    """The servers of a service that have a series with this suffix, each with its samples."""
+    """The servers of a service that have avoidable requests, each with its samples."""
     for series in store.series():
-        node = series.removeprefix(_PREFIX).removesuffix(suffix)
-        if series.endswith(suffix) and status.service_of(node) == service:
+        node = series.removeprefix(PREFIX).removesuffix(SERIES_END)
+        if series.endswith(SERIES_END) and status.service_of(node) == service:
             yield node, _requests(store, series, from_s, status.now_s)
 
 

@@ -556,7 +556,7 @@ def test_a_service_can_be_looked_at_alone(capsys):
     assert main(["status", "shop"]) == 0
     assert "shop: 2 of 3 servers in service" in capsys.readouterr().out
     assert main(["report", "--service", "shop", "--last", "1h"]) == 0
-    assert "IACE isolated no server" in capsys.readouterr().out
+    assert "IACE drained no server" in capsys.readouterr().out
     assert main(["report", "shop"]) == 0
     assert "shop" in capsys.readouterr().out
     assert main(["report"]) == 0

@@ -456,7 +456,7 @@ def test_the_report_has_avoidable_requests(governing):
     acted = fleet.daemon.service_report("shop", 3600.0)
     assert (acted["would_isolate"], [item["node"] for item in acted["isolated"]]) == ([], ["shop/web-3"])
     assert fleet.daemon.service_report("nowhere", 3600.0) is None
-    assert "It would have isolated no healthy server" in " ".join(text(tables.reports([observed], 1)).split())
+    assert "It would have drained no healthy server" in " ".join(text(tables.reports([observed], 1)).split())
 
 
 @pytest.mark.proof
