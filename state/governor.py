@@ -6,13 +6,13 @@ A stimulus is one of the inputs in `governor_inputs.py`. The caller journals the
 its actions, and passes the plant's replies back as stimuli. All times are plant time, passed in by the caller.
 """
 
-from collections.abc import Callable, Mapping
-from dataclasses import asdict, dataclass, replace
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import asdict, dataclass, field, replace
 from functools import cache, partial
 from typing import Self
 
 from metrics.assessment import Assessment
-from metrics.observation import Capability, ServiceId
+from metrics.observation import Capability, Observation, ServiceId
 from state import governor_inputs as inputs
 from state.action import RELOAD, ExemptionKind, Isolate, ProbeServer, Refusal, Restore
 from state.exit_codes import PhaseVerdict
@@ -25,7 +25,9 @@ from state.machine.event import BEFORE_GOVERNING, EventKind, Phase
 from state.machine.return_causes import ReturnCause
 from state.machine.state_machine import EXCURSIONS, PhaseMachine
 from state.nodes.actions.intents import restore
+from state.nodes.changes.watch import HealthyShares, ServiceWatch
 from state.nodes.evidence.start_watch import StartWatch
+from state.nodes.evidence.workload import Workload
 from state.nodes.guards.guards import SAFETY_GUARDS, AllowedActions, Conditions, Guard, stopping_guards
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
 from state.nodes.node_governance import NodeGovernance
@@ -63,6 +65,8 @@ class GovernorSettings:
         has_parameters: False for a plant that has nothing to tune, such as a fleet; healing is not even loaded then.
         errors_max: the share of failed requests from which a service has an outage; only for its status.
         service_name: the name of a fleet's single service at its balancer; only for its status.
+        healthy_shares: up to which the users of a service are fine; only for its status.
+        follows_changes: whether the status says what others have changed in a fleet.
     """
 
     isolation: IsolationPolicy
@@ -74,6 +78,8 @@ class GovernorSettings:
     errors_max: float = 1.0
     has_parameters: bool = True
     service_name: ServiceId = ""
+    healthy_shares: HealthyShares = field(default_factory=HealthyShares)
+    follows_changes: bool = True
 
     def with_isolation(self, **changes: object) -> Self:
         """The same settings with changes to every isolation policy."""
@@ -83,11 +89,13 @@ class GovernorSettings:
 
 
 class Governor:
-    """Turns stimuli into decisions."""
+    """Turns stimuli into decisions. Its `watch` has the changes of a fleet's services, which a daemon stores."""
 
     def __init__(self, settings: GovernorSettings, state: DurableState | None = None) -> None:
         self.state = state or DurableState(PhaseMachine(daemon=settings.daemon))
         self._starts = StartWatch()  # what has started or crashed does not depend on the settings
+        self._workload = Workload()  # nor does the work that the servers had
+        self.watch = ServiceWatch()
         self.configure(settings)
         self._assessment: Assessment | None = None
         self._lag_s = 0.0
@@ -101,7 +109,9 @@ class Governor:
         """Replace the settings; the caller must follow up with ConfigReloaded or Restarted, which resets the rest."""
         self._settings = settings
         self.policies = ServicePolicies(settings.isolation, settings.own_isolation)
-        self._nodes = NodeGovernance(self.policies, self._starts)
+        self.watch.limits = settings.healthy_shares
+        watch = self.watch if settings.follows_changes else None
+        self._nodes = NodeGovernance(self.policies, self._starts, self._workload, watch)
         self._trials = _trials(settings)
         self._proposals = ProposalGovernance(self._trials)
         self._operators = OperatorCommands(self._nodes, self._trials, self._proposals)
@@ -129,6 +139,15 @@ class Governor:
         self._react(draft, stimulus)
         self._show_repairs(draft)
         return draft.finish()
+
+    @property
+    def needs_past_work(self) -> bool:
+        """Whether it acts on a fleet, and has not measured the work of its servers yet."""
+        return self.policy.judges_benefit and not self._workload.has_history
+
+    def recall_work(self, past: Sequence[Observation], tick_s: float) -> None:
+        """Learn the work of a fleet's servers from the ticks before this process began, and decide nothing."""
+        self._workload.recall(past, tick_s)
 
     def skip(self, ticks: int) -> None:
         """Count further ticks with the nodes' latest evidence, and decide nothing; for a replay of idle times."""
@@ -241,6 +260,7 @@ class Governor:
         assessment = assessed.assessment
         self._assessment, self._lag_s = assessment, assessed.lag_s
         self._nodes.count(assessment, self._under_maintenance(draft))
+        self._nodes.note_changes(draft)
         if self._lag_s <= EVIDENCE_MAX_S:
             # The ticks of a backlog are older than our latest actions, so they cannot show their effect.
             self._nodes.settle(draft, assessment)

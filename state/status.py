@@ -14,6 +14,7 @@ from metrics.observation import NodeId, ServiceId, ServiceNaming
 from state.action import Refusal
 from state.journal.records import POLICY, Actor, Exemption, IsolationRequest, PauseRecord, ZoneShift
 from state.journal.repair_records import UNDER_WAY, FailedProgram, RepairRecord
+from state.nodes.changes.change import Change
 from state.nodes.isolation import Mode
 
 
@@ -142,6 +143,10 @@ class ServiceStatus:
         mode: what is done about a bad server; it is only observed if all of its servers are.
         has_too_few: whether it has too few servers to know which one is bad.
         pause, deployment: its pause and its announced deployment; None without one.
+        troubled_since_s: since when too many requests fail or are slow, or most servers are down; else None.
+        is_harmed: whether its users are harmed, or about to be; only known if it has a problem.
+        is_idle: whether it has no server in service, and no user needs one.
+        failing_at_stops: the servers that were stopped, if its requests fail only there.
     """
 
     service: ServiceId
@@ -156,6 +161,10 @@ class ServiceStatus:
     has_too_few: bool = False
     pause: PauseRecord | None = None
     deployment: PauseRecord | None = None
+    troubled_since_s: float | None = None
+    is_harmed: bool = True
+    is_idle: bool = False
+    failing_at_stops: tuple[NodeId, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -174,6 +183,7 @@ class Status:
         zones: the zones that requests are moved away from.
         exemptions: the exemptions from isolation, by server or zone; they may begin later.
         failed_programs: the configured programs of repairs that have failed, and have not worked since.
+        changes: the latest changes by others in each service that has any, oldest first.
     """
 
     servers: Mapping[NodeId, ServerStatus] = field(default_factory=dict)
@@ -187,6 +197,7 @@ class Status:
     zones: Mapping[str, ZoneShift] = field(default_factory=dict)
     exemptions: Mapping[str, Exemption] = field(default_factory=dict)
     failed_programs: tuple[FailedProgram, ...] = ()
+    changes: Mapping[ServiceId, tuple[Change, ...]] = field(default_factory=dict)
 
     def in_state(self, *states: ServerState) -> dict[NodeId, ServerStatus]:
         """The servers that have one of these states, which must be neither HEALTHY nor NO_DATA."""

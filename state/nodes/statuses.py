@@ -4,13 +4,14 @@ The refusals are those of the latest tick. Where a server was no candidate in it
 of guards is asked. Healthy servers are only passed over in arrays.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import replace
 from functools import lru_cache
 
 import numpy as np
 
 from metrics.findings import Finding, Verdict
+from metrics.kpi import SLOW_RATIO
 from metrics.observation import NodeId, ServiceId, ServiceNaming
 from state.action import MOVE_SESSIONS, Refusal
 from state.governor_inputs import Draft, NodeView
@@ -18,6 +19,7 @@ from state.journal import incidents
 from state.journal.records import POLICY, DurableState, NodeRecord
 from state.journal.repair_records import UNDER_WAY, FailedProgram, RepairRecord, RepairStage
 from state.nodes.actions.intents import APPROVAL_MAX_S
+from state.nodes.changes.watch import ServiceWatch
 from state.nodes.evidence.evidence import Evidence
 from state.nodes.guards.guards import AllowedActions, Guard
 from state.nodes.isolation import Mode, ServicePolicies
@@ -48,9 +50,15 @@ _BY_VERDICT = {
 }
 
 
-def observed_status(state: DurableState, view: NodeView | None, policies: ServicePolicies, errors_max: float) -> Status:
+def observed_status(
+    state: DurableState,
+    view: NodeView | None,
+    policies: ServicePolicies,
+    errors_max: float,
+    watch: ServiceWatch | None = None,
+) -> Status:
     """The status at a tick that the governor has not decided on, and so without refusals of servers."""
-    keeper = StatusKeeper(policies, None)
+    keeper = StatusKeeper(policies, None, watch)
     allowed = AllowedActions(armed=False)
     return keeper.status(Draft(state, 0.0), view, allowed, errors_max, foresee=lambda _server: None)
 
@@ -72,8 +80,9 @@ def with_service_name(status: Status, name: ServiceId) -> Status:
 class StatusKeeper:
     """Keeps the refusals of the latest tick, and makes statuses on demand; volatile."""
 
-    def __init__(self, policies: ServicePolicies, evidence: Evidence | None) -> None:
+    def __init__(self, policies: ServicePolicies, evidence: Evidence | None, watch: ServiceWatch | None = None) -> None:
         self._policies = policies
+        self._watch = watch or ServiceWatch()
         self._detector = None if evidence is None else evidence.detector
         self._of_isolations: dict[str, Refusal] = {}  # by server or group
         self._of_returns: dict[NodeId, Refusal] = {}
@@ -118,18 +127,40 @@ class StatusKeeper:
                     repair=_open_repair(state, server),
                 )
                 servers[server] = _with_record(missing, state)
+        excused = frozenset[str]() if view is None else self._excused_groups(state, view)
         return Status(
             servers=servers,
-            services={} if view is None else self._services(draft, view, allowed, errors_max),
+            services={} if view is None else self._services(draft, view, allowed, errors_max, excused),
             naming=ServiceNaming() if view is None else view.topology.naming,
-            confirmed=frozenset(state.wells),
-            blocked=dict(state.blocked),
-            groups_looking_bad=frozenset() if view is None else self._groups_looking_bad(view),
+            confirmed=frozenset(state.wells) - excused,
+            blocked={subject: guard for subject, guard in state.blocked.items() if subject not in excused},
+            groups_looking_bad=frozenset() if view is None else self._groups_looking_bad(view) - excused,
             requests={**_repair_requests(servers, view), **state.requests},
             zones=dict(state.zones),
             exemptions=dict(state.exemptions),
             failed_programs=tuple(item for item in state.failed_programs.values() if self._is_configured(item, view)),
+            changes=self._watch.changes,
         )
+
+    def _excused_groups(self, state: DurableState, view: NodeView) -> frozenset[str]:
+        """The groups that are confirmed to be bad, but only because servers are stopped.
+
+        Either their users are fine, or the requests fail only at the stopped servers. That is no outage.
+        """
+        watch, topology = self._watch, view.topology
+        if not (watch.short_groups_s or watch.failing_at_stops):
+            return frozenset()
+        at_fault = {*state.wells, *state.blocked} - topology.index.keys()
+        slow_signals = _slow_signals(view)
+        excused = set()
+        for number, group in enumerate(topology.clusters):
+            if group not in at_fault or view.findings.cluster_signal(number) in slow_signals:
+                continue
+            service = topology.cluster_service(number)
+            is_harmless = group in watch.short_groups_s and not watch.is_harmed(view, service)
+            if is_harmless or topology.services[service] in watch.failing_at_stops:
+                excused.add(group)
+        return frozenset(excused)
 
     def _is_configured(self, program: FailedProgram, view: NodeView | None) -> bool:
         """Whether the service of a program still exists, and has such a step; that is assumed before the first tick."""
@@ -202,13 +233,16 @@ class StatusKeeper:
         return kept if refusal.guard == kept.guard else refusal
 
     def _services(
-        self, draft: Draft, view: NodeView, allowed: AllowedActions, errors_max: float
+        self, draft: Draft, view: NodeView, allowed: AllowedActions, errors_max: float, excused: Collection[str]
     ) -> dict[ServiceId, ServiceStatus]:
         topology = view.topology
-        outages = {fault.service: fault for fault in view.findings.outages(errors_max)}
-        releases = {fault.service: fault for fault in view.findings.releases()}
-        bad_groups = self._bad_groups(draft, view)
-        storms = self._storms(view)
+        watch = self._watch
+        at_stops = watch.failing_at_stops
+        outages = {fault.service: fault for fault in view.findings.outages(errors_max) if fault.service not in at_stops}
+        releases = {fault.service: fault for fault in view.findings.releases() if fault.service not in at_stops}
+        bad_groups = self._bad_groups(draft, view, excused)
+        storms = {service: servers for service, servers in self._storms(view).items() if service not in at_stops}
+        notable = {*watch.troubled_since_s, *watch.idle, *at_stops}
         problems: dict[ServiceState, Mapping[ServiceId, object]] = {
             ServiceState.OUTAGE: outages,
             ServiceState.RELEASE_FAILING: releases,
@@ -229,7 +263,7 @@ class StatusKeeper:
                 guard = Guard.OBSERVE_ONLY
             mode = Mode.OBSERVE if number in watched else mode
             has_too_few = self._policies.has_too_few(service, totals[number])
-            if guard is None and record is None and service not in states:
+            if guard is None and record is None and service not in states and service not in notable:
                 statuses[service] = _quiet_service(service, mode, has_too_few=has_too_few)
                 continue
             state = states.get(service, ServiceState.HEALTHY)
@@ -246,6 +280,10 @@ class StatusKeeper:
                 has_too_few=has_too_few,
                 pause=None if record is None else record.pause,
                 deployment=None if record is None else record.deployment,
+                troubled_since_s=watch.troubled_since_s.get(service),
+                is_harmed=service not in states or watch.is_harmed(view, number),
+                is_idle=service in watch.idle,
+                failing_at_stops=at_stops.get(service, ()),
             )
         self._problems = {service: status for service, status in statuses.items() if status.since_s is not None}
         return statuses
@@ -261,10 +299,12 @@ class StatusKeeper:
         numbers = np.flatnonzero(view.findings.cluster_score > limit)
         return frozenset(view.topology.clusters[number] for number in numbers.tolist())
 
-    def _bad_groups(self, draft: Draft, view: NodeView) -> dict[ServiceId, dict[str, Refusal | None]]:
+    def _bad_groups(
+        self, draft: Draft, view: NodeView, excused: Collection[str]
+    ) -> dict[ServiceId, dict[str, Refusal | None]]:
         topology = view.topology
         by_service = dict[ServiceId, dict[str, Refusal | None]]()
-        at_fault = {*draft.state.wells, *draft.state.blocked}
+        at_fault = {*draft.state.wells, *draft.state.blocked}.difference(excused)
         for number, group in enumerate(topology.clusters if at_fault else ()):
             if group in at_fault:
                 service = topology.services[topology.cluster_service(number)]
@@ -280,6 +320,10 @@ class StatusKeeper:
         for index in worst_first(in_storm, view.findings.score):
             by_service.setdefault(topology.services[topology.service_of[index]], []).append(topology.nodes[index])
         return by_service
+
+
+def _slow_signals(view: NodeView) -> set[str]:
+    return {counts.name for counts in view.findings.counts.requests if counts.kpi == SLOW_RATIO}
 
 
 @lru_cache(maxsize=4096)  # most services are the same in every tick

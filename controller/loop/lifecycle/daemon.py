@@ -13,6 +13,7 @@ the plant at the start, it waits.
 from __future__ import annotations
 
 import logging
+import math
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -45,6 +46,7 @@ from controller.views.report import report_files
 from controller.views.report.plant_calendar import RESTART_S
 from controller.views.report.progress import RunConsole
 from controller.views.report.run_record import Recorded
+from controller.views.status.change_texts import log_lines
 from controller.views.status.daemon_status import DaemonStatus
 from controller.views.status.event_index import EventIndex
 from controller.views.telemetry.counters import TICK
@@ -70,6 +72,8 @@ VERIFIED_WAIT_S = 3.0  # with COMMAND_WAIT_S less than a client waits
 STOP_TIMEOUT_S = 0.5  # for calls to the plant during the shutdown
 UNDO_TIMEOUT_S = 1.5  # the same if changes of a test must be undone
 NOTIFY_NOTE = "notifications"  # the problems that were notified
+CHANGES_NOTE = "service_changes"
+LOG_CHANGES_EVERY_S = 10.0  # so that the servers of a rollout share a line
 
 _log = logging.getLogger(f"iace.{__name__}")
 
@@ -141,6 +145,10 @@ class Daemon(DaemonQueries):
                 self._controller.interrupted = "another controller led before"
         self.connection.publisher.on_forecast = self.report_asked.set  # its proposal must not wait for minutes
         self._governor = self.connection.governor
+        self._stored_changes = journal.noted(CHANGES_NOTE) or self._governor.watch.stored()
+        self._governor.watch.resume(self._stored_changes)
+        self._logged_changes = self._governor.watch.changes
+        self._changes_logged_s = -math.inf
         self._clock = self.connection.clock
         self._meter = self.connection.meter
         self.telemetry = self.connection.telemetry
@@ -316,6 +324,14 @@ class Daemon(DaemonQueries):
                 self._journal.note(CLOCK_NOTE, note)
             if self._space.problem is None:
                 self._journal.reserve()
+            self._store_changes()
+
+    def _store_changes(self) -> None:
+        """Store the changes of the services, so that the next process can name them too."""
+        if (text := self._governor.watch.stored()) != self._stored_changes:
+            with suppress(errors.StoreFailedError):  # a full disk must not stop governing because of this
+                self._journal.note(CHANGES_NOTE, text)
+                self._stored_changes = text
 
     def write_report(self, directory: Path) -> None:
         """Write the report and new proposals now; a failed write is reported and retried.
@@ -399,6 +415,7 @@ class Daemon(DaemonQueries):
             if self._runner is not None and not isinstance(self.error, errors.NotLeaderError):
                 self._attempt(self._runner.undo_tests)
             if self.error is None and not self._undecided:
+                self._attempt(self._store_changes)
                 self._attempt(lambda: self._submit(inputs.Stopped(int(code), reason)))
             self.ended.set()
             self._attempt(self.connection.close)
@@ -587,6 +604,11 @@ class Daemon(DaemonQueries):
         if at_once or is_due or last.tip != self._status.tip:
             self._metrics = self._snapshot()
             self._detect_problems()
+        changes = self._status.decided.changes
+        if changes is not self._logged_changes and now_s - self._changes_logged_s >= LOG_CHANGES_EVERY_S:
+            for line in log_lines(self._status, self._logged_changes):
+                self._console.say(line)
+            self._logged_changes, self._changes_logged_s = changes, now_s
 
     def _new_status(self, last: DaemonStatus | None, *, is_routine: bool = False) -> DaemonStatus:
         loop = self._loop

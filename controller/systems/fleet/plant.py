@@ -230,6 +230,10 @@ class FleetPlant(Plant):
         if self._actuator is not None:
             self._actuator.note_placement(placement)
 
+    def accept_slowness(self, accepted_at: Mapping[ServiceId, float]) -> None:
+        """Tell the source that the slowness of these services at these times is their new normal."""
+        self._source.accept_slowness({self._fleet.naming.full(name): at_s for name, at_s in accepted_at.items()})
+
     def begin_batch(self, nodes: frozenset[NodeId]) -> bool:
         """Let the balancer make the changes of these nodes together, with one reading and at most one reload."""
         if self._actuator is None:

@@ -1,7 +1,8 @@
 """Defines the answers on problems, and on the actions that guards have refused."""
 
-from typing import Annotated, TypedDict
+from typing import Annotated, NotRequired, TypedDict
 
+from controller.views.answers.changes import ServiceChangeFields
 from controller.views.answers.common import AT, NODE
 from controller.views.answers.events import ChangeFields
 
@@ -63,3 +64,6 @@ class ProblemFields(AdviceFields):
     did: Annotated[list[ChangeFields], "Actions by IACE since the start."]
     held_back: Annotated[list[HeldBackFields], "Actions refused in the latest ticks."]
     before: Annotated[list[ChangeFields], "Changes shortly before the start."]
+    service_changes: NotRequired[
+        Annotated[list[ServiceChangeFields], "What others have changed in its service just before.", []]
+    ]

@@ -125,6 +125,9 @@ class ControllerFields(TypedDict):
     blocked: Annotated[list[BlockedFields], "Bad servers and groups that a safety guard keeps in service.", []]
     reduced: NotRequired[Annotated[list[ReducedFields], "Servers with a reduced weight.", []]]
     zones: NotRequired[Annotated[list[ZoneFields], "Zones that requests are moved away from.", []]]
+    idle_services: NotRequired[
+        Annotated[list[str], "Services that have no server in service and need none, such as an idle colour.", []]
+    ]
     exemptions: Annotated[list[ExemptNodeFields], "Exemptions from isolation, including those that begin later.", []]
     isolation_tokens: Annotated[float, "How many isolations the rate limit allows now.", 3.0]
     nodes: Annotated[int, "All nodes.", 20]

@@ -340,6 +340,7 @@ def state(status: DaemonStatus) -> ControllerFields:
             for name, server in sorted(decided.in_state(ServerState.REDUCED).items())
         ],
         "zones": [zone_fields(zone, shift, calendar) for zone, shift in sorted(decided.zones.items())],
+        "idle_services": [name for name, service in decided.services.items() if service.is_idle],
         "exemptions": [
             {"node": node, **exemption_fields(exemption, calendar)}
             for node, exemption in sorted(decided.exemptions.items())

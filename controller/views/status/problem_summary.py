@@ -18,6 +18,7 @@ from controller.views.answers.status import SummaryFields
 from controller.views.api.telemetry import limit_fields
 from controller.views.report.event_text import shown_kind, why_refused
 from controller.views.report.run_record import Refused
+from controller.views.status.change_texts import before_faults, before_problem, change_fields
 from controller.views.status.daemon_status import DaemonStatus, dated_events
 from controller.views.status.event_index import ACTS, CHANGES, TRIALS
 from controller.views.status.groups import clusters
@@ -30,6 +31,7 @@ from metrics.shell_text import with_name
 from metrics.time_text import iso_time
 from state.journal.records import OUT
 from state.machine.event import EventKind
+from state.nodes.changes.change import Change
 from state.nodes.guards.guards import SAFETY_GUARDS
 
 EVENTS_MAX = 5  # of each kind beside a problem
@@ -201,7 +203,19 @@ def _problem(
         "did": _between(status, since_s - TICK_S, until_s, kinds),
         "held_back": [] if problem.until_s else held_back,
         "before": _between(status, since_s - BEFORE_S, since_s),
+        "service_changes": change_fields(status, _service_changes(problem, status)),
     }
+
+
+def _service_changes(problem: Problem, status: DaemonStatus) -> Sequence[Change]:
+    """The changes just before a lasting problem of one server or one service."""
+    if not status.decided.changes or problem.until_s is not None or not by_name()[problem.alert].remedies:
+        return ()
+    if problem.server:
+        return before_faults(status, status.service_of(problem.server), [problem.server])
+    services = status.decided.services
+    service = next(iter(services)) if len(services) == 1 else problem.subject
+    return before_problem(status, service) if service in services else ()
 
 
 def _between(

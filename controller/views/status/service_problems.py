@@ -1,13 +1,15 @@
 """Describes the problem that a service has as a whole, from its `ServiceStatus` and the limits of its requests."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from enum import Enum, auto
 
 from controller.views.alerting.alerts import kpi_alert
 from controller.views.report.event_text import named
+from controller.views.status.change_texts import before_problem, change_text, changes_text, server_names
 from controller.views.status.daemon_status import SEPARATOR, DaemonStatus
 from controller.views.status.servers import bad_nodes
+from controller.views.status.slowdowns import SlowService, slowdown_of
 from metrics.export.snapshot import ServiceSample
 from metrics.fleet.detector.signals import REJECTED
 from metrics.fleet.service_limits import OverLimit, over_limits
@@ -17,13 +19,19 @@ from metrics.observation import ServiceId
 from metrics.shell_text import iace_command, shell_command
 from state.governor_inputs import NodeView
 from state.machine.event import BEFORE_GOVERNING
+from state.nodes.changes.change import NOTICED_S, Change, ChangeKind
 from state.status import HELD_OUT, ServiceStatus
 
 OUTAGE, WAITING, TRAFFIC_REDUCED = "IaceOutage", "IaceApprovalWaiting", "IaceTrafficReduced"
 COMMON_CAUSE = "IaceCommonCause"
+BAD_SERVERS = "IaceGravityWell"  # a warning, for servers that differ from the best while their users are fine
 _REPAIR_ONLY_SERVER = "Repair it, or let a backup or a new server take over"
 _STOP_RELEASE = "Stop the deployment and roll back"
-_FIND_SHARED_CAUSE = "Look for a cause that {} share: the last release, a database, the network, the load"
+_FIND_SHARED_CAUSE = "Look for a cause that {} share: a database, the network, the load, or new code or settings"
+_DRAIN_BEFORE_STOP = (
+    "Take each server out of its load balancer before it stops, or let the balancer retry at another server. "
+    "If nobody stops these servers, find out why they go down"
+)
 _CHECK_BALANCER = (
     "The balancer refused them, they timed out, or their clients gave up. "
     "Check its queue, its limits of connections, and whether the servers can take the load"
@@ -35,6 +43,7 @@ class Cause(Enum):
 
     SHARED = auto()  # all of its servers have it
     RELEASE = auto()  # its newest servers have it
+    STOPS = auto()  # requests fail only at servers that are being stopped
     OTHER = auto()
 
 
@@ -47,6 +56,7 @@ class ServiceProblem:
         text, to_do: the problem and the advice, without full stops.
         cause: what is known about its cause.
         shared_with: all services that `to_do` names, because they fail at the same time; empty for a single one.
+        is_slowness: whether it is about slow requests.
     """
 
     alert: str
@@ -54,6 +64,7 @@ class ServiceProblem:
     to_do: str
     cause: Cause = Cause.OTHER
     shared_with: tuple[str, ...] = ()
+    is_slowness: bool = False
 
 
 def exceeded_limits(
@@ -84,15 +95,22 @@ def service_problems(
     limits = exceeded_limits(status, view, samples) if limits is None else limits
     with_suspects = {status.decided.servers[name].service for name in bad_nodes(status)}
     problems = {}
-    for name, sample in samples.items():
+    for index, (name, sample) in enumerate(samples.items()):
         service, over = status.decided.services[name], limits.get(name, {})
+        if service.failing_at_stops and ERROR_RATIO in over:
+            problems[name] = _failures_at_stops(service, over)
+            continue
         problem = _most_servers_bad(status, view, service, sample, over.get(ERROR_RATIO))
         if problem is None and over:
             problem = _over_limit(view, over, sample, has_suspect=name in with_suspects)
+            problem = problem and replace(problem, is_slowness=ERROR_RATIO not in over)
         if not is_starting:
             problem = _storm(status, view, service, sample, is_described=problem is not None) or problem
-        if problem is not None:
-            problems[name] = problem
+        slow = None if is_starting else slowdown_of(status, view, index)
+        if slow is not None and (problem is None or problem.is_slowness):
+            problems[name] = _with_slowdown(status, name, problem, slow)
+        elif problem is not None:
+            problems[name] = _with_changes(status, problem, before_problem(status, name))
     problems |= {service: problem for _, service, problem in zone_problems(status)}
     for server, request in status.decided.requests.items():
         if request.to_backup and request.service in samples:
@@ -107,6 +125,53 @@ def service_problems(
         to_do = _FIND_SHARED_CAUSE.format(f"the services {named(failing)}")
         problems |= {name: replace(problems[name], to_do=to_do, shared_with=failing) for name in failing}
     return problems
+
+
+def _failures_at_stops(service: ServiceStatus, by_kpi: Mapping[str, OverLimit]) -> ServiceProblem:
+    """Too many failed requests at servers that were stopped while they got requests."""
+    errors, servers = by_kpi[ERROR_RATIO], service.failing_at_stops
+    text = f"{_limit_text(replace(errors, main_source=None, is_at_balancer=False, meaning='fail'))}, "
+    text += f"because {server_names(servers)} went down while {'they' if len(servers) > 1 else 'it'} got requests"
+    others = [_limit_text(over) for kpi, over in by_kpi.items() if kpi != ERROR_RATIO]
+    return ServiceProblem(_alert_of(by_kpi), "; besides, ".join([text, *others]), _DRAIN_BEFORE_STOP, Cause.STOPS)
+
+
+def _with_slowdown(
+    status: DaemonStatus, service: ServiceId, problem: ServiceProblem | None, slow: SlowService
+) -> ServiceProblem:
+    """The problem of a service that is slower than usual, which may have another `problem` about slowness."""
+    changes = before_problem(status, service, slow.calm_until_s)
+    first_s = slow.calm_until_s - NOTICED_S
+    at_onset = [own for own in changes if own.kind.may_be_release and own.until_s >= first_s]
+    cause = max(at_onset, key=lambda change: change.kind is not ChangeKind.ANNOUNCED, default=None)
+    text = slow.text("" if cause is None else change_text(status, cause))
+    if problem is None:
+        problem = ServiceProblem(slow.alert, text, slow.to_do, Cause.SHARED, is_slowness=True)
+    else:
+        to_do = slow.to_do if problem.cause is Cause.SHARED else problem.to_do
+        problem = replace(problem, text=f"{text}; {problem.text}", to_do=to_do)
+    return _with_changes(status, problem, changes, named_already=cause)
+
+
+def _with_changes(
+    status: DaemonStatus, problem: ServiceProblem, changes: Sequence[Change], named_already: Change | None = None
+) -> ServiceProblem:
+    """A problem with the changes just before it. If all servers have it, these are the first thing to undo."""
+    if others := [change for change in changes if change is not named_already]:
+        problem = replace(problem, text=f"{problem.text}. {changes_text(status, others)}")
+    if problem.cause is not Cause.SHARED or not (undo := _how_to_undo(changes)):
+        return problem
+    return replace(problem, to_do=f"{undo}. Otherwise: {problem.to_do}")
+
+
+def _how_to_undo(changes: Sequence[Change]) -> str:
+    """The advice for changes that may have caused a problem of all servers; "" if there is none."""
+    moves = [change for change in changes if change.kind in (ChangeKind.REQUESTS_CAME, ChangeKind.REQUESTS_LEFT)]
+    if moves and moves[-1].kind is ChangeKind.REQUESTS_CAME:
+        return f"If {moves[-1].other} still works, move the requests back there"
+    if any(change.kind.may_be_release for change in changes):
+        return "If that was a release, roll it back"
+    return "Bring these servers back, or add others" if any(change.servers for change in changes) else ""
 
 
 def _host_problems(status: DaemonStatus) -> Iterator[tuple[ServiceId, ServiceProblem]]:
@@ -180,20 +245,24 @@ def _bad_group(
     is_slow = any(counts.name == signal and counts.kpi == SLOW_RATIO for counts in view.findings.counts.requests)
     besides = f"; besides, {_limit_text(errors)}" if errors is not None and is_slow else ""
     if sample.servers == 1:
-        return ServiceProblem(OUTAGE, f"its only server is bad ({reason}){besides}", _REPAIR_ONLY_SERVER)
+        return ServiceProblem(
+            OUTAGE, f"its only server is bad ({reason}){besides}", _REPAIR_ONLY_SERVER, is_slowness=is_slow
+        )
     of_group = "" if name == sample.service or len(topology.clusters) == 1 else f" of {name}"
     isolated = status.decided.in_state(*HELD_OUT)
     has_isolated = any(status.service_of(server) == sample.service for server in isolated)
     state, which = "slow" if is_slow else "bad", "no further server" if has_isolated else "none"
-    return _shared(OUTAGE, f"most servers{of_group} are {state}, so IACE isolates {which} ({reason}){besides}")
+    alert = OUTAGE if signal or status.decided.services[sample.service].is_harmed else BAD_SERVERS
+    problem = _shared(alert, f"most servers{of_group} are {state}, so IACE isolates {which} ({reason}){besides}")
+    return replace(problem, is_slowness=is_slow)
 
 
 def _over_limit(
     view: NodeView, by_kpi: Mapping[str, OverLimit], sample: ServiceSample, *, has_suspect: bool
 ) -> ServiceProblem | None:
     """Too many failed or slow requests; None if a single server that looks bad explains them."""
-    text, worst = "; ".join(map(_limit_text, by_kpi.values())), max(by_kpi.values(), key=lambda own: own.is_critical)
-    alert = kpi_alert(worst.kpi, "Critical" if worst.is_critical else "Unhealthy")
+    text, worst = "; ".join(map(_limit_text, by_kpi.values())), _worst(by_kpi)
+    alert = _alert_of(by_kpi)
     if sample.deploying:  # IACE isolates none of the new servers
         end = iace_command("deploy-ended", sample.service)
         to_do = f"{_STOP_RELEASE}. To let IACE isolate new servers that are bad: {end}"
@@ -209,6 +278,15 @@ def _over_limit(
         return ServiceProblem(alert, text, _look_at(server))
     has_single_cause = any(own.is_at_balancer or own.main_source is not None for own in by_kpi.values())
     return _shared(alert, text if has_single_cause else f"{text}, and no single server is the cause")
+
+
+def _worst(by_kpi: Mapping[str, OverLimit]) -> OverLimit:
+    return max(by_kpi.values(), key=lambda own: own.is_critical)
+
+
+def _alert_of(by_kpi: Mapping[str, OverLimit]) -> str:
+    worst = _worst(by_kpi)
+    return kpi_alert(worst.kpi, "Critical" if worst.is_critical else "Unhealthy")
 
 
 def _look_at(server: str) -> str:
@@ -246,4 +324,4 @@ def _storm(
     )
     to_do = "Look for what the bad servers share, such as a release or a setting, and roll it back. "
     to_do += f"To take one out now: {iace_command('isolate', servers[0])} --reason TEXT"
-    return ServiceProblem(OUTAGE, text, to_do)
+    return ServiceProblem(OUTAGE if service.is_harmed or worst.signal == REJECTED else BAD_SERVERS, text, to_do)

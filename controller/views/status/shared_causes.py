@@ -85,7 +85,10 @@ def with_cause(service: ServiceFields, all_causes: Sequence[CauseFields]) -> Ser
 
 
 def _bad_and_healthy(status: DaemonStatus, view: NodeView) -> tuple[list[NodeId], list[NodeId]]:
-    """Servers without measurements are neither, and nor are those that are out of service for other reasons."""
+    """Servers without measurements are neither, and nor are those that are out of service for other reasons.
+
+    Nor is a server whose requests have failed because it was stopped.
+    """
     topology, decided = view.topology, status.decided
     is_judged = view.active & ~np.isnan(status.scores)
     is_bad = is_judged & view.among(name for name, server in decided.servers.items() if server.looks_bad)
@@ -95,6 +98,8 @@ def _bad_and_healthy(status: DaemonStatus, view: NodeView) -> tuple[list[NodeId]
     has_bad = np.bincount(topology.cluster_of, is_bad, len(topology.clusters)) > 0
     is_group_bad = np.array([group in decided.groups_looking_bad for group in topology.clusters])
     is_bad |= is_judged & (is_group_bad & ~has_bad)[topology.cluster_of]
+    stopped = view.among(name for service in decided.services.values() for name in service.failing_at_stops)
+    is_bad, is_judged = is_bad & ~stopped, is_judged & ~stopped
     bad, healthy = (np.flatnonzero(selected).tolist() for selected in (is_bad, is_judged & ~is_bad))
     return [topology.nodes[index] for index in bad], [topology.nodes[index] for index in healthy]
 

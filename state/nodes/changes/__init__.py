@@ -1,0 +1,1 @@
+"""Follows what others change in each service, and whether its users are harmed. It decides no action."""

@@ -1,0 +1,73 @@
+"""Keeps a bounded list of the latest changes of each service."""
+
+import math
+from collections import Counter
+from collections.abc import Collection, Mapping
+from dataclasses import replace
+
+from metrics.observation import ServiceId
+from state.nodes.changes.change import Change, just_before
+
+CHANGES_MAX = 16  # of a service
+NAMES_MAX = 20  # of a change
+GONE_SERVICES_MAX = 100  # that keep their lists, since a service may be scaled to zero for a while
+TOGETHER_S = 120.0  # changes of one kind that are closer are one change, such as the restarts of a rollout
+LENGTH_MAX_S = 1800.0  # of such a change
+
+
+class ChangeLog:
+    """The changes of all services.
+
+    Attributes:
+        by_service: the changes of each service that has any, oldest first. It is replaced, and never changed.
+    """
+
+    def __init__(self) -> None:
+        self.by_service: Mapping[ServiceId, tuple[Change, ...]] = {}
+
+    def add(self, new: Collection[tuple[ServiceId, Change]], troubled_since_s: Mapping[ServiceId, float]) -> None:
+        """Add changes. A full list keeps those from just before its service's trouble, however long that lasts."""
+        if not new:
+            return
+        by_service = dict(self.by_service)
+        for service, change in new:
+            changes = _with_change(by_service.pop(service, ()), change)
+            if len(changes) > CHANGES_MAX:
+                changes.remove(_least_needed(changes, troubled_since_s.get(service, math.inf)))
+            by_service[service] = tuple(changes)
+        self.by_service = by_service
+
+    def forget_gone(self, present: Collection[ServiceId]) -> None:
+        """Forget the services that no longer exist, except those with the latest changes."""
+        gone = [service for service in self.by_service if service not in present]
+        if forgotten := set(gone[:-GONE_SERVICES_MAX]):
+            self.by_service = {name: changes for name, changes in self.by_service.items() if name not in forgotten}
+
+
+def _least_needed(changes: list[Change], troubled_since_s: float) -> Change:
+    """The oldest change of the most frequent kind, so that autoscaling does not displace the last release."""
+    needed = just_before(changes, troubled_since_s)
+    counts = Counter(change.kind for change in changes)
+    return min(changes[:-1], key=lambda change: (change in needed, -counts[change.kind]))
+
+
+def _with_change(earlier: tuple[Change, ...], change: Change) -> list[Change]:
+    changes = list(earlier)
+    position = next((index for index in reversed(range(len(changes))) if changes[index].kind is change.kind), None)
+    if position is None or not _continues(changes[position], change):
+        return [*changes, change]
+    previous = changes[position]
+    added = [server for server in change.servers if server not in previous.servers]
+    changes[position] = replace(
+        previous,
+        from_s=min(previous.from_s, change.from_s),
+        until_s=max(previous.until_s, change.until_s),
+        servers=(*previous.servers, *added)[:NAMES_MAX],
+        count=previous.count + len(added),
+    )
+    return changes
+
+
+def _continues(previous: Change, change: Change) -> bool:
+    is_close = change.from_s - previous.until_s <= TOGETHER_S and change.until_s - previous.from_s <= LENGTH_MAX_S
+    return is_close and bool(change.servers)

@@ -1,0 +1,183 @@
+"""Keeps the changes of all services, and says whose users are harmed.
+
+A service is *troubled* while too many of its requests fail or are slow, while it is slower than usual, or while most of
+its servers are down. The changes from just before the trouble began are its likely causes.
+"""
+
+import json
+import math
+from collections.abc import Iterator, Mapping
+from contextlib import suppress
+from dataclasses import astuple
+from itertools import starmap
+from typing import NamedTuple
+
+import numpy as np
+
+from metrics.figures import FAILURES_MIN, Account, BlindSpot
+from metrics.kpi import ERROR_RATIO, SLOW_RATIO
+from metrics.observation import ServiceId, Topology
+from metrics.small_arrays import has_all, has_any
+from state.governor_inputs import NodeView
+from state.journal.records import DurableState
+from state.nodes.changes.change import Change, ChangeKind
+from state.nodes.changes.change_log import ChangeLog
+from state.nodes.changes.request_moves import RequestMoves
+from state.nodes.changes.server_changes import ServerChanges
+from state.nodes.changes.stop_failures import StopFailures
+
+CALM_S = 60.0  # after which trouble has ended
+FULL_LOAD = 0.9  # of the remaining servers, from which their users are about to be harmed
+STORED_VERSION = 1
+_MOVES = (ChangeKind.REQUESTS_CAME, ChangeKind.REQUESTS_LEFT)
+
+
+class HealthyShares(NamedTuple):
+    """The shares of failed and of slow requests up to which the users of a service are fine."""
+
+    errors: float = 0.02
+    slow: float = 0.1
+
+
+class ServiceWatch:
+    """The changes and the trouble of the services of a fleet. All times are plant seconds.
+
+    Attributes:
+        limits: up to which users are fine.
+        troubled_since_s: the troubled services, each with the time at which that began.
+        short_groups_s: the groups in which most servers are down or have just been, each with the latest such time.
+        idle: the services whose servers are all down, and that no user needs.
+    """
+
+    def __init__(self) -> None:
+        self.limits = HealthyShares()
+        self.troubled_since_s: dict[ServiceId, float] = {}
+        self.short_groups_s: dict[str, float] = {}
+        self.idle: frozenset[ServiceId] = frozenset()
+        self._log = ChangeLog()
+        self._servers = ServerChanges()
+        self._moves = RequestMoves()
+        self._stops = StopFailures()
+        self._troubled_s: dict[ServiceId, float] = {}  # the latest time
+        self._needed_s: dict[ServiceId, float] = {}  # when a service last lacked servers, after a request for it
+        self._deployments_s: Mapping[str, float] = {}  # when each began, by the short name of its service
+        self._services: tuple[ServiceId, ...] = ()
+        self._at_s = math.inf
+
+    @property
+    def changes(self) -> Mapping[ServiceId, tuple[Change, ...]]:
+        """The latest changes of each service that has any, oldest first. It is replaced, and never changed."""
+        return self._log.by_service
+
+    @property
+    def failing_at_stops(self) -> Mapping[ServiceId, tuple[str, ...]]:
+        """The services whose requests fail only at servers that are being stopped, each with these servers."""
+        return self._stops.explained
+
+    def update(self, view: NodeView, state: DurableState, now_s: float) -> None:
+        """Take in a tick."""
+        topology = view.topology
+        passed_s = max(0.0, now_s - self._at_s)
+        self._at_s = now_s
+        new = [*self._servers.update(view, state, now_s), *self._moves.update(view, now_s, passed_s)]
+        self._log.add([*new, *self._announcements(topology, state)], self.troubled_since_s)
+        if topology.services != self._services:
+            self._services = topology.services
+            self._log.forget_gone(set(topology.services))
+        self._stops.update(view, self._servers.stopped, now_s, self.limits.errors)
+        self._note_trouble({*self._note_down_servers(view), *self._over_limits(view)})
+
+    def is_harmed(self, view: NodeView, service: int) -> bool:
+        """Whether the users of the service at this index are harmed, or about to be. Missing data shows no health."""
+        if view.topology.services[service] in self.idle:
+            return False
+        is_serving = view.active & (view.topology.service_of == service)
+        load = view.findings.load()
+        if not has_any(is_serving) or (load is not None and has_all(load[is_serving] > FULL_LOAD)):
+            return True
+        accounts = (view.findings.account(service, window) for window in (None, -1))
+        return any(account is None or self._shows_harm(account) for account in accounts)
+
+    def stored(self) -> str:
+        """The changes as JSON, for the next process."""
+        changes = {service: [astuple(change) for change in own] for service, own in self.changes.items()}
+        trouble = {"troubled_since_s": self.troubled_since_s, "needed": sorted(self._needed_s)}
+        return json.dumps({"version": STORED_VERSION, "changes": changes, **trouble})
+
+    def resume(self, text: str) -> None:
+        """Continue with what `stored` has returned; any other text is ignored."""
+        with suppress(ValueError, TypeError, LookupError, AttributeError):
+            stored = json.loads(text)
+            if stored["version"] == STORED_VERSION:
+                changes = {name: tuple(starmap(_stored_change, rows)) for name, rows in stored["changes"].items()}
+                self.troubled_since_s = {service: float(at_s) for service, at_s in stored["troubled_since_s"].items()}
+                self._needed_s = dict.fromkeys(stored["needed"], math.inf)
+                self._log.by_service = changes
+
+    def _announcements(self, topology: Topology, state: DurableState) -> Iterator[tuple[ServiceId, Change]]:
+        previous_s = self._deployments_s
+        self._deployments_s = {name: own.deployment.since_s for name, own in state.services.items() if own.deployment}
+        for name, since_s in self._deployments_s.items():
+            if previous_s.get(name) != since_s:
+                service, change = topology.naming.full(name), Change(ChangeKind.ANNOUNCED, since_s, since_s)
+                if change not in self.changes.get(service, ()):  # an earlier process may have noted it
+                    yield service, change
+
+    def _shows_harm(self, account: Account) -> bool:
+        if not account.requests:
+            return not account.sees_users or account.waiting > FAILURES_MIN
+        has_failures = account.bad + account.overdue > max(FAILURES_MIN, self.limits.errors * account.requests)
+        is_slow = account.slow_share > self.limits.slow and account.slow_share * account.slow_samples > FAILURES_MIN
+        return has_failures or is_slow or account.blind_spot in (BlindSpot.LATE_ANSWERS, BlindSpot.SILENT_SERVER)
+
+    def _over_limits(self, view: NodeView) -> Iterator[ServiceId]:
+        limits = {ERROR_RATIO: self.limits.errors, SLOW_RATIO: self.limits.slow}
+        for kpi, shares in (view.findings.service_shares() or {}).items():
+            for index in (shares > limits[kpi]).nonzero()[0].tolist():
+                yield view.topology.services[index]
+        yield from (service for service, usual in view.findings.counts.usual.items() if usual.slowdown)
+
+    def _note_down_servers(self, view: NodeView) -> set[ServiceId]:
+        """Note the groups that lack most servers, and return those of their services that are not idle."""
+        topology, servers, now_s = view.topology, view.servers, self._at_s
+        self.short_groups_s = {name: at_s for name, at_s in self.short_groups_s.items() if now_s - at_s <= CALM_S}
+        self._needed_s = {name: min(at_s, now_s) for name, at_s in self._needed_s.items() if now_s - at_s <= CALM_S}
+        if has_all(view.active):
+            self.idle = frozenset()
+            return set()
+        is_down = servers.admitted & ~servers.held & ~servers.serving
+        down, up = (np.bincount(topology.cluster_of, own, len(topology.clusters)) for own in (is_down, view.active))
+        short_groups = np.flatnonzero(down > up).tolist()
+        self.short_groups_s |= {topology.clusters[group]: now_s for group in short_groups}
+        serving = np.bincount(topology.service_of, view.active, len(topology.services))
+        without_servers = np.flatnonzero(serving == 0).tolist()
+        self.idle = frozenset(topology.services[index] for index in without_servers if self._is_idle(view, index))
+        return {topology.services[topology.cluster_service(group)] for group in short_groups} - self.idle
+
+    def _is_idle(self, view: NodeView, service: int) -> bool:
+        """Whether no user needs a service that has no server.
+
+        One that has stopped while it got requests stays needed, since its balancer may then send them to an error page.
+        """
+        name = view.topology.services[service]
+        latest, recent, overall = (view.findings.account(service, window) for window in (0, None, -1))
+        if latest is None or recent is None or overall is None:
+            return False
+        moves = [change.kind for change in self.changes.get(name, ()) if change.kind in _MOVES]
+        has_moved = moves[-1:] == [ChangeKind.REQUESTS_LEFT]
+        has_requests = overall.sees_users and (latest.requests > 0.0 or latest.waiting > 0.0)
+        if name in self._needed_s or (has_requests and not has_moved):
+            self._needed_s[name] = self._at_s
+            return False
+        # After a move, a monitor may still ask, and the stop cuts open connections.
+        return not (recent.bad and overall.bad > FAILURES_MIN) if has_moved else overall.sees_users
+
+    def _note_trouble(self, troubled: set[ServiceId]) -> None:
+        now_s = self._at_s
+        latest_s = dict.fromkeys(self.troubled_since_s, now_s) | self._troubled_s | dict.fromkeys(troubled, now_s)
+        self._troubled_s = {service: at_s for service, at_s in latest_s.items() if now_s - at_s <= CALM_S}
+        self.troubled_since_s = {service: self.troubled_since_s.get(service, now_s) for service in self._troubled_s}
+
+
+def _stored_change(kind: str, from_s: float, until_s: float, servers: list[str], count: int, other: str) -> Change:
+    return Change(ChangeKind(kind), float(from_s), float(until_s), tuple(map(str, servers)), int(count), str(other))
