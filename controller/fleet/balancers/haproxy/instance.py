@@ -41,6 +41,7 @@ _SLACK_S = 5.0  # HAProxy reports whole seconds, and answers may be late
 _SAME_S = 2.0  # two times that HAProxy reports for the same event may differ by this much
 _TIMEOUTS = (CheckStatus.NO_CONNECTION, CheckStatus.NO_ANSWER)
 _SETTABLE = attrgetter("name", "address", "admin", "weight")  # what an operator can change
+_OWN_STATES = {answers.DRAIN: "drains", answers.MAINTENANCE: "maintenances"}
 DRAINS_SAVED = 10  # this many drains of each server are remembered, to recognise them in an old state file
 AGENT_S = 600.0  # a server with an agent-check that is back this soon after a drain is not drained again
 STATISTICS_S = 60.0  # how often to read the statistics, which show backups and servers that track others
@@ -90,7 +91,7 @@ class Balancer:
         self._once_ours: set[str] = set()
         self._old_drains: set[str] = set()
         self._drained_s: dict[str, float] = {}  # monotonic time of our latest drain of a server, until it returns
-        self._unsaved: dict[str, str] = {}  # what identifies each of our drains, until it has ended
+        self._unsaved: dict[str, str] = {}  # by `_saved_key`, what identifies a change of ours until it has ended
         self._backends = backends
         self._marks = ServerVariables(self.socket, "iace", backends)
         self._keeps_marks: bool | None = None  # None until one was written
@@ -336,17 +337,33 @@ class Balancer:
             self._note_drain(server)
         return ""
 
+    def begin_maintenance(self, server: str, ends_s: float) -> None:
+        """Turn a drain of ours into maintenance."""
+        self.maintenance.begin(server, ends_s)
+        if self.servers[server].manual != answers.MAINTENANCE:
+            self._remember_change(server, answers.MAINTENANCE)
+
     def _note_drain(self, server: str) -> None:
-        """Remember what identifies a drain of ours, and count it for the servers that track others."""
+        """Remember a drain of ours, and count it for the servers that track others."""
         self._drained_s[server] = time.monotonic()
+        self._unsaved.pop(self._saved_key(server, answers.MAINTENANCE), None)  # an operator has ended that one
+        self._remember_change(server, answers.DRAIN)
+        if self._has_tracking:
+            self._statistics = answers.after_drain(self._statistics, self._backends.path(server))
+            self._drain_problems = answers.drain_problems(self._statistics)
+
+    def _remember_change(self, server: str, state: int) -> None:
+        """Remember what identifies the drain or the maintenance that IACE has just begun."""
         changing = {server} if self._batch is None else self._batch.nodes
         if self._oldest is None or self._oldest.name in changing:
             self._oldest = min(self.servers.values(), key=lambda other: (other.name in changing, other.changed_s))
         oldest = self._oldest
-        self._unsaved[server] = f"{time.time():.1f},{time.monotonic() - oldest.changed_s:.1f},{oldest.name}"
-        if self._has_tracking:
-            self._statistics = answers.after_drain(self._statistics, self._backends.path(server))
-            self._drain_problems = answers.drain_problems(self._statistics)
+        change = f"{time.time():.1f},{time.monotonic() - oldest.changed_s:.1f},{oldest.name}"
+        self._unsaved[self._saved_key(server, state)] = change
+
+    def _saved_key(self, server: str, state: int) -> str:
+        """The key of the saved times at which IACE has put a server into a state of `_OWN_STATES`."""
+        return f"{_OWN_STATES[state]} of {self._backends.path(server)}"
 
     def write_mark(self, server: str, mark: Mark | None, ends_s: float) -> None:
         """Set a server's mark, with None an empty one, if this HAProxy supports variables."""
@@ -356,10 +373,9 @@ class Balancer:
             self._note_change(server, mark="" if mark is None else mark.text)
         if mark is None:
             self.maintenance.forget(server, ends_s)
-        if mark is None and server in self._unsaved:
-            key = f"drains of {self._backends.path(server)}"
-            drains = [*self.saved.get(key, "").split(), self._unsaved.pop(server)]
-            self.saved.save(key, " ".join(drains[-DRAINS_SAVED:]))
+            for key in self._unsaved.keys() & {self._saved_key(server, state) for state in _OWN_STATES}:
+                changes = [*self.saved.get(key, "").split(), self._unsaved.pop(key)]
+                self.saved.save(key, " ".join(changes[-DRAINS_SAVED:]))
 
     def read_marks(self, ends_s: float) -> Mapping[str, Mark | None]:
         """The marks of all servers that have had one since HAProxy was started; None for an empty one."""
@@ -471,13 +487,17 @@ class Balancer:
         ended if the server was in service at our last reading, `before`, and either the file is older than that reading
         or the server has changed since the drain. HAProxy 3.0 does not count drains as changes.
         """
-        drained = {name for name, server in self.servers.items() if server.admin and server.drained}
-        returned = set(filter(self._is_saved_drain, drained - before.keys()))
-        self._old_drains, self._once_ours = (self._old_drains & drained) | returned, self._once_ours | returned
-        new = [name for name in drained & before.keys() if before[name].admitted]
-        if not new:
+        out = {name for name, server in self.servers.items() if server.admin and server.manual in _OWN_STATES}
+        self._old_drains = {name for name in self._old_drains & out if self.servers[name].manual == before[name].manual}
+        newly_out = [name for name in out if name not in before or before[name].admitted]
+        saved = list(filter(self._is_saved_drain, newly_out))
+        new = [name for name in newly_out if name in before and self.servers[name].drained]
+        if not (saved or new):
             return
         started_s = time.monotonic() - self.socket.uptime_s(ends_s)
+        returned = {name for name in saved if self.servers[name].changed_s < started_s + _SAME_S}
+        self._old_drains |= returned
+        self._once_ours |= returned
         delays_s = [
             server.changed_s - before[name].changed_s
             for name, server in self.servers.items()
@@ -493,13 +513,15 @@ class Balancer:
                 self._old_drains.add(name)
 
     def _is_saved_drain(self, name: str) -> bool:
-        """Whether a drain from before this controller's start is one that IACE has made and ended.
+        """Whether a drain or a maintenance is one that IACE has made and ended, possibly before its own restart.
 
         A state file delays all changes by its age, so it keeps the time between the drain and the latest change of
         another server. That time identifies the drain, if HAProxy counts it as a change.
         """
         server = self.servers[name]
-        for drain in self.saved.get(f"drains of {self._backends.path(name)}", "").split():
+        if server.is_disabled_in_file:
+            return False
+        for drain in self.saved.get(self._saved_key(name, server.manual), "").split():
             with suppress(ValueError, KeyError):
                 drained_at, later_by_s, other = drain.split(",")
                 is_delayed = time.time() - server.unchanged_s > float(drained_at) + _SLACK_S

@@ -3,6 +3,7 @@
 A variable beside each server contains a `WeightNote`, which shows that its weight is IACE's; an empty one means that it
 is not. A restart of HAProxy deletes the variables, and its state file may be older than the end of a reduction. So the
 latest note of each server is saved in a file too, also after its end. It counts only while the variable is missing.
+So do the weights that IACE had set before that one, since the state file may be from any step of a probation.
 
 Earlier releases noted a probation in another variable, as "WEIGHT/TIME LIMIT". IACE reads it, and empties it at the
 next write.
@@ -21,6 +22,7 @@ from controller.fleet.balancers.kind import BalancerRefusedError, Mark, Weight, 
 from controller.fleet.balancers.plan import PROBATION, PROBATION_S
 
 WEIGHT_MAX = 256
+WEIGHTS_SAVED = 10  # of each server, to recognise them in an old state file
 
 
 class ServerWeights:
@@ -64,17 +66,24 @@ class ServerWeights:
                 note = _former_probation(server, probations[name])
                 is_stored = False
             elif saved is not None and name not in texts:
-                note = _after_reload(server, saved)
+                note = _after_reload(server, saved, self._earlier_weights(name))
                 is_stored = False
             elif saved is not None and saved.original != server.weight:
                 copies[self._path(name)] = ""  # the weight is an operator's, also after the next reload
+                copies[self._earlier_key(name)] = ""
             weights[name] = Weight(server.weight, note, server.serving, is_stored, is_automatic=server.has_dns_record)
         self._saved.save_all(copies)
         return weights
 
     def write(self, weights: Mapping[str, Weight], deadline: float) -> None:
         """Set weights, each with its note in one request; raises `BalancerRefusedError` if HAProxy refuses one."""
-        self._saved.save_all({self._path(name): weight.note.text for name, weight in weights.items() if weight.note})
+        copies = {}
+        for name, weight in weights.items():
+            if weight.note:
+                earlier = [*self._earlier_weights(name), _weight_text(weight.note.original, weight.value)]
+                copies[self._earlier_key(name)] = " ".join([*dict.fromkeys(earlier[::-1])][:WEIGHTS_SAVED][::-1])
+                copies[self._path(name)] = weight.note.text
+        self._saved.save_all(copies)
         for name, weight in weights.items():
             path = self._path(name)
             text = weight.note.text if weight.note else ""
@@ -94,9 +103,22 @@ class ServerWeights:
         if is_lowered and not self._saved.get(self._path(server.name)):
             self._former_probations.write(server.name, f"{server.weight}/{time.time() + PROBATION_S:.0f}", deadline)
 
+    def _earlier_weights(self, name: str) -> list[str]:
+        """The latest weights that IACE has given a server, the oldest first."""
+        return self._saved.get(self._earlier_key(name), "").split()
 
-def _after_reload(server: Server, saved: WeightNote) -> WeightNote:
+    def _earlier_key(self, name: str) -> str:
+        return f"weights of {self._path(name)}"
+
+
+def _weight_text(original: int, weight: int) -> str:
+    return f"{original}/{weight}"
+
+
+def _after_reload(server: Server, saved: WeightNote, earlier_weights: Collection[str]) -> WeightNote:
     """The note of a server whose variable is gone. Its weight is IACE's only if a state file has kept it."""
+    if server.weight != server.configured and _weight_text(saved.original, server.weight) in earlier_weights:
+        return replace(saved, weight=server.weight)
     is_kept = saved.weight == server.weight and (saved.mark is not None or server.weight != server.configured)
     return saved if is_kept else replace(saved, original=server.weight, weight=server.weight)
 
