@@ -10,6 +10,7 @@ from metrics.observation import NodeId, ServiceId
 from state.nodes.changes.change import Change, ChangeKind, just_before
 
 NAMED_MAX = 3  # changes beside a problem; the latest ones
+LISTED_MAX = 5  # with a service
 _TEXTS: Mapping[ChangeKind, str] = {
     ChangeKind.WENT_DOWN: "{servers} went down",
     ChangeKind.RESTARTED: "{servers} {were} restarted",
@@ -41,6 +42,23 @@ def before_faults(status: DaemonStatus, service: ServiceId, servers: Iterable[No
             recent = just_before(changes, status.now_s if server.isolated_s is None else server.isolated_s)
             causes.update(change for change in recent if name in change.servers or not change.servers)
     return [change for change in changes if change in causes][-NAMED_MAX:]
+
+
+def change_summary(
+    status: DaemonStatus, service: ServiceId, bad_servers: Iterable[NodeId]
+) -> tuple[list[ServiceChangeFields], str | None]:
+    """The latest changes of a service as JSON values, and a sentence on those just before these servers went bad."""
+    if not (changes := status.decided.changes.get(service)):
+        return [], None
+    sentence = changes_text(status, before_faults(status, service, bad_servers))
+    return change_fields(status, _without_ended(changes)[-LISTED_MAX:]), sentence or None
+
+
+def why_unused(status: DaemonStatus, service: ServiceId) -> str:
+    """Why a service without servers has no problem."""
+    moves = [change for change in status.decided.changes.get(service, ()) if change.other]
+    has_moved = bool(moves) and moves[-1].kind is ChangeKind.REQUESTS_LEFT
+    return f"no server runs, and {change_text(status, moves[-1]) if has_moved else 'no request arrives'}"
 
 
 def changes_text(status: DaemonStatus, changes: Sequence[Change]) -> str:
