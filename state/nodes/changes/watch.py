@@ -15,7 +15,7 @@ from typing import NamedTuple
 import numpy as np
 
 from metrics.figures import FAILURES_MIN, Account, BlindSpot
-from metrics.kpi import ERROR_RATIO, SLOW_RATIO
+from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi
 from metrics.observation import ServiceId, Topology
 from metrics.small_arrays import has_all, has_any
 from state.governor_inputs import NodeView
@@ -37,6 +37,12 @@ class HealthyShares(NamedTuple):
 
     errors: float = 0.02
     slow: float = 0.1
+
+    @classmethod
+    def of(cls, catalogue: Mapping[str, Kpi]) -> "HealthyShares":
+        """The healthy limits of a fleet's KPIs; no share is above a missing one."""
+        limits = (catalogue[name].alert_limit if name in catalogue else None for name in (ERROR_RATIO, SLOW_RATIO))
+        return cls(*(1.0 if limit is None else limit.healthy for limit in limits))
 
 
 class ServiceWatch:
