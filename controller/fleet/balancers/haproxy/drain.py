@@ -215,7 +215,7 @@ class HAProxy(Actuator):
         self._isolated[node] = mark
         for balancer in answering:
             balancer.write_mark(node, mark, order.deadline)
-            balancer.maintenance.begin(node, order.deadline)
+            balancer.begin_maintenance(node, order.deadline)
 
     def restore(self, node: str, mark: Mark, deadline_s: float) -> None:
         """End the drain at every balancer that has one."""
