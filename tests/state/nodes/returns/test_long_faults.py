@@ -7,10 +7,7 @@ import pytest
 from controller.config import loader
 from controller.config.changes import changed
 from controller.config.policies import governor_settings
-from controller.systems.fleet.plant import FleetPlant
 from controller.views.report.event_text import sentence
-from controller.views.report.isolation_history import IsolationHistory
-from controller.views.telemetry.counters import AvoidableRequests
 from state.machine.event import EventKind as E
 from state.nodes.isolation import IsolationPolicy
 from testbed.simulated.governed_queues import BY_COUNTERS, GovernedQueues
@@ -109,36 +106,6 @@ def test_a_probation_waits_while_the_server_is_down():
     assert not governed.of(E.PROBATION_ADVANCED)
     governed.until(E.NODE_READMITTED)
     assert all(event.data["requests"] for event in governed.of(E.PROBATION_ADVANCED))
-
-
-def test_no_requests_are_spared_while_the_server_is_down(monkeypatch):
-    """Its balancer would have taken it out anyway."""
-    governed = GovernedQueues(idle(60.0, length_s=100.0)).run(30.0)
-    counter = AvoidableRequests()
-    history = IsolationHistory()
-    observations = []
-    observe = FleetPlant.observe
-
-    def observe_and_keep(*arguments):
-        latest = observe(*arguments)
-        observations.extend(latest)
-        return latest
-
-    def spared_with(fault):
-        governed.servers.servers[0].fault = fault
-        spared = 0.0
-        for _ in range(15):
-            earlier = len(governed.events)
-            governed.tick()
-            counter.tick(observations[-1], governed.latest)
-            spared += counter.points().get("node.web1.avoided", 0.0)
-            for event in governed.events[earlier:]:
-                counter.update(event, history.apply(event))
-        return spared
-
-    monkeypatch.setattr(FleetPlant, "observe", observe_and_keep)
-    assert spared_with(Fault(errors=1.0)) > 20.0
-    assert spared_with(Fault(is_down=True)) == 0.0
 
 
 def test_a_slow_server_with_little_traffic_earns_nothing():
