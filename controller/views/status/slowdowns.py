@@ -55,8 +55,8 @@ def slowdown_of(status: DaemonStatus, view: NodeView, index: int) -> SlowService
         return None
     slowdown = usual.slowdown
     to_do = (
-        "Look for a cause that its servers share: the last release, a database, the network, the load. IACE accepts "
-        f"this as the new normal after a day. To accept it now: {iace_command('approve', service or UNNAMED)}"
+        "Look for a cause that its servers share: a database, the network, the load, or new code or settings. IACE "
+        f"accepts this as the new normal after a day. To accept it now: {iace_command('approve', service or UNNAMED)}"
     )
     alert = _alert(status, view, index, slowdown)
     return SlowService(alert, to_do, slowdown.since_s, slowdown.calm_until_s, usual.time_ms, slowdown)
