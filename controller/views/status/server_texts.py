@@ -42,6 +42,13 @@ Row = Mapping[str, Any]
 _DELAYING_RETURN = frozenset(
     {Guard.RETURN_FAILED, Guard.PROBATION_UNSAFE, Guard.HOST_TRIAL, Guard.RETURN_DEPLOYMENT, Guard.STILL_DOWN}
 )
+_DRAIN_WORDS = {
+    "isolate": "drain",
+    "isolates": "drains",
+    "isolated": "drained",
+    "isolating": "draining",
+    "isolation": "drain",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -370,6 +377,8 @@ class _Fields(dict[str, object]):
         self._subject = subject
 
     def __missing__(self, name: str) -> object:
+        if name in _DRAIN_WORDS:
+            return _DRAIN_WORDS[name] if self._subject.is_fleet else name
         return _FIELDS[name](self._subject)
 
 

@@ -212,7 +212,7 @@ def test_an_operators_isolation_has_no_measured_reason(governing):
     fleet = governing("shop", "api")
     assert fleet.submit(Isolate("shop/web-4", None), reason="new disk").accepted
     fleet.ticks(3)
-    assert fleet.daemon.service("shop")["problem"] == "web-4 (isolated by ann: new disk)"
+    assert fleet.daemon.service("shop")["problem"] == "web-4 (drained by ann: new disk)"
 
 
 def test_another_balancer_can_join(governing):

@@ -23,7 +23,7 @@ def test_the_minute_rate_is_the_reason_everywhere(tmp_path, monkeypatch):
         for node in waiting:
             assert node["why"].endswith("the limit is 10 (isolation.minute_share_max)")
             assert "isolation.minute_share_max" in run.daemon.service(node["service"])["problem"]
-            assert run.daemon.explain(node["node"])["node"]["does"] == "waits, and isolates it as soon as it may"
+            assert run.daemon.explain(node["node"])["node"]["does"] == "waits, and drains it as soon as it may"
         assert run.daemon.metrics().isolations_refused == {"minute_rate": 4}
 
 
@@ -40,7 +40,7 @@ def test_every_guard_has_its_texts(tmp_path, monkeypatch):
         assert node["guard"] == guard
         assert node["outlook"].startswith("IACE leaves it in service: ")
         assert "forbids it" not in why_refused(refusal) + node["why"]
-        assert node["does"] != "isolates it if it stays bad"
+        assert node["does"] != "drains it if it stays bad"
 
 
 def test_a_repeated_command_has_the_same_refusal(tmp_path, monkeypatch):

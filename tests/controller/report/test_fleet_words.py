@@ -143,7 +143,7 @@ def test_nodes_have_their_reason_as_a_sentence():
     """A bad node has the reason, a node without evidence too, and each signal is shown with the peers' value."""
     state = state_of(assessment_after(40, faults=[SLOW, (5, 1000, "silent", ["s5"], None)], held=[("s7", 3)]))
     by_name = {node["node"]: node for node in servers.nodes(state)}
-    assert by_name["s3"]["why"] == "slow: 98 % of requests over 100 ms, peers 0.4 %; IACE isolates it if this lasts"
+    assert by_name["s3"]["why"] == "slow: 98 % of requests over 100 ms, peers 0.4 %; IACE drains it if this lasts"
     assert by_name["s5"]["why"] == "no data: no requests"
     assert by_name["s7"]["why"] == "drained, not by IACE"
     assert by_name["s1"]["why"] == "like its peers"
@@ -201,7 +201,7 @@ def test_the_balancers_note_on_a_node_has_a_remedy():
     assert (by_others["why"], by_others["balancer_note"]["to_do"]) == (notes["s6"].text, notes["s6"].to_do)
     assert by_others["to_do"] == notes["s6"].to_do
     assert "iace restore s7" in by_iace["to_do"]
-    assert by_iace["why"].startswith("isolated by IACE")
+    assert by_iace["why"].startswith("drained by IACE")
     for text in (notes["s7"].text, notes["s7"].to_do):
         assert text in drawn(explanation_screen({"node": by_iace, "system": "fleet"}))
         assert text in drawn(status_screen({"out_nodes": [by_others, by_iace]}))
