@@ -199,7 +199,7 @@ def _outcome(review: Review, incident: Incident) -> str:
     if len(last.steps) > 1:
         done += f" in {len(last.steps)} steps"
     if len(isolations) > 1:
-        done += f" ({len(isolations)} isolations in a row)"
+        done += f" ({len(isolations)} times in a row)"
     if repair := repair_outcome(incident.events):
         done += f"; {repair}"
     return f"{done}; {texts()['endings'][last.ending or 'none']}"

@@ -21,6 +21,7 @@ import numpy as np
 
 from controller.views.report.isolation_history import Isolation
 from controller.views.report.request_totals import RequestTotals
+from metrics.figures import FAILURES_MIN
 from metrics.findings import Findings
 from metrics.fleet.server_load import response_ms
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
@@ -35,6 +36,7 @@ EARLIER_REQUESTS_MAX = 50.0  # the weight of a server's earlier requests beside 
 SLOW_SCALE = 3.0  # a mean of twice the peers' response time then means 28 % slow requests, and five times 74 %
 TIME_CONSTANT_S = 10.0  # of the mean response time, so that one long request does not set it
 SLOW_TIMES = 2.0  # the response time of a failing server, relative to its peers', from which its errors are slow
+RECOUNTED_PART = 0.75  # of the bad requests in the window of a new fault, which the next windows show again
 TIMEOUT_MS = 30_000.0  # for which a request is taken to wait at a server that gives no answers
 # Even while no server is idle, a server waits for its turn: a quick one for this part of a peer's response time, and a
 # slow one for this part of the time between two requests to a server.
@@ -54,11 +56,8 @@ class SparedRequests:
 
     def tick(self, at_s: float, topology: Topology, servers: Servers, findings: Findings) -> dict[str, float]:
         """Return the requests since the last tick, by series of the telemetry store."""
-        # Requests in a gap longer than the window are unknown.
-        window_s = min((signal.windows_s[0] for signal in findings.counts.requests), default=0.0)
-        passed_s = 0.0 if self._at_s is None else min(max(at_s - self._at_s, 0.0), window_s)
+        tick = _Tick(at_s, 0.0 if self._at_s is None else at_s - self._at_s, topology, servers, findings)
         self._at_s = at_s
-        tick = _Tick(at_s, passed_s, topology, servers, findings)
         for index in (tick.is_limited | tick.looks_bad).nonzero()[0].tolist():
             node = topology.nodes[index]
             if node not in self._faults:
@@ -94,7 +93,8 @@ class _Tick:
 
     def __init__(self, at_s: float, passed_s: float, topology: Topology, servers: Servers, findings: Findings) -> None:
         self.at_s = at_s
-        self.passed_s = passed_s
+        self.window_s = min((signal.windows_s[0] for signal in findings.counts.requests), default=0.0)
+        self.passed_s = min(max(passed_s, 0.0), self.window_s)  # the requests of a longer gap are unknown
         self.topology = topology
         self.servers = servers
         self.findings = findings
@@ -194,11 +194,10 @@ class _Share:
         index = reading.index
         evidence = [_evidence(signal, index) for signal in _signals(reading.counts, kpi)]
         bad, requests, in_window = max(evidence, default=(0.0, 0.0, 0.0))
-        # The evidence begins and ends with a bad request, which makes its share too high.
-        self.value = (bad - 1.0) / (requests - 1.0) if bad > 1.0 and requests >= bad else 0.0
+        self.value = min(bad / requests, 1.0) if requests else 0.0
         self._weight = min(requests, EARLIER_REQUESTS_MAX)
         self._bad = self._requests = 0.0
-        return max(bad - in_window / 2.0, 0.0)
+        return max(bad - RECOUNTED_PART * in_window, 0.0)
 
 
 class _Fault:
@@ -211,6 +210,7 @@ class _Fault:
     def __init__(self, noticed_s: float) -> None:
         self.noticed_s = noticed_s
         self._is_measured = False
+        self._counts_from_s = -math.inf  # until then, a window has requests from before its fault
         self._failed = _Share()
         self._slow = _Share()
         self._times = 1.0  # its recent response time relative to the peers'
@@ -268,6 +268,8 @@ class _Fault:
 
     def _count(self, reading: _Reading) -> None:
         """Count the requests of this tick towards its shares."""
+        if reading.tick.at_s < self._counts_from_s:
+            return
         passed_s = reading.tick.passed_s
         self._failed.count(reading.excess(reading.tick.failures) * passed_s, reading.requests * passed_s)
         if _counts_slow_requests(reading):
@@ -280,8 +282,8 @@ class _Fault:
         failed = reading.excess(tick.failures) * tick.passed_s
         if failed and (account := tick.findings.account(reading.service, 0)):
             tries_failed = tick.failures.bad[reading.members].sum().item()
-            self._users_failed += min(account.bad / account.window_s, tries_failed)
-            self._tries_failed += tries_failed
+            self._users_failed += min(account.bad / account.window_s, tries_failed) * tick.passed_s
+            self._tries_failed += tries_failed * tick.passed_s
         slow = 0.0
         if looks_bad:
             self._time(reading)
@@ -289,6 +291,7 @@ class _Fault:
                 failed += self._failed.begin(reading, ERROR_RATIO)
                 slow += self._slow.begin(reading, SLOW_RATIO)
                 self._is_measured = True
+                self._counts_from_s = tick.at_s + tick.window_s
             self._failed.confirm()
             self._slow.confirm()
             slow += self._slow_share(reading) * reading.requests * tick.passed_s
@@ -302,7 +305,11 @@ class _Fault:
             self._own_ms = TIMEOUT_MS if math.isnan(own_ms) else max(own_ms, self._failed.value * TIMEOUT_MS)
         elif not math.isnan(own_ms):
             self._own_ms = own_ms
-        is_slow = any(signal.kpi == SLOW_RATIO for signal in proven)
+        is_slow = any(  # a probation fails without a proof
+            signal.kpi == SLOW_RATIO
+            and (signal in proven or 2.0 * signal.bad[0, reading.index] > signal.of[0, reading.index] > 0.0)
+            for signal in reading.counts.requests
+        )
         if is_slow and not math.isnan(times := own_ms / reading.peers_ms):
             part = min(reading.tick.passed_s / TIME_CONSTANT_S, 1.0) if self._times != 1.0 else 1.0
             self._times += part * (times - self._times)
@@ -316,7 +323,9 @@ class _Fault:
         return good_share * -math.expm1((1.0 - self._worst_times) / SLOW_SCALE)
 
     def _visible(self) -> float:
-        """The part of the failed tries that reach users."""
+        """The part of the failed tries that reach users. If retries hide most, a few exceptions show no rate."""
+        if self._users_failed <= FAILURES_MIN and 2.0 * self._users_failed < self._tries_failed:
+            return 0.0
         return self._users_failed / self._tries_failed if self._tries_failed else 1.0
 
     def _is_down(self, reading: _Reading) -> bool:
@@ -355,8 +364,9 @@ def _rates(counts: Counts, kpi: str) -> _Rates:
     rates = np.zeros((2, len(counts.evidence_s)))
     for signal in _signals(counts, kpi):
         total = signal.of[0] / signal.windows_s[0]
-        rates = np.fmax(rates, [np.where(total > 0.0, signal.bad[0] / signal.windows_s[0], 0.0), total])
-    return _Rates(np.minimum(*rates), rates[1])
+        bad = np.where(total > 0.0, np.minimum(signal.bad[0] / signal.windows_s[0], total), 0.0)
+        rates = np.fmax(rates, [bad, bad if signal.is_waiting else total])  # the window of waiting requests is older
+    return _Rates(*rates)
 
 
 def _is_proven(signal: RequestCounts, index: int) -> bool:
