@@ -90,6 +90,8 @@ def notes(service: ServiceFields, *, with_problem: bool = True) -> Iterator[str]
         yield str(service["problem"])
     if service.get("cause"):
         yield str(service["cause"])
+    if service.get("changed"):
+        yield str(service["changed"])
     if new_normal := service.get("new_normal"):
         yield new_normal["text"]
     if pause := service.get("pause"):

@@ -2,6 +2,7 @@
 
 from typing import Annotated, NotRequired, TypedDict
 
+from controller.views.answers.changes import ServiceChangeFields
 from controller.views.answers.common import (
     AT,
     BAD,
@@ -72,6 +73,10 @@ class ServiceFields(ServiceAdviceFields, UsualFields):
     ]
     cause: NotRequired[
         Annotated[str | None, "What its bad servers share, as in the state's `causes`; else null.", None]
+    ]
+    changes: NotRequired[Annotated[list[ServiceChangeFields], "What others have lately changed, oldest first.", []]]
+    changed: NotRequired[
+        Annotated[str | None, "What changed just before its servers went bad, unless `problem` says it.", None]
     ]
     servers: NotRequired[
         Annotated[list[NodeFields], "Only for one service: up to 20 servers that are not healthy.", []]

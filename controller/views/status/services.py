@@ -10,6 +10,7 @@ from controller.views.answers.records import ApprovalFields
 from controller.views.answers.servers import NodeFields
 from controller.views.answers.services import BadNodeFields, NotJudgedFields, ServiceAdviceFields, ServiceFields
 from controller.views.report.event_text import reduced_node, slow_share_of, vocabulary
+from controller.views.status.change_texts import change_summary, why_unused
 from controller.views.status.daemon_status import SEPARATOR, DaemonStatus
 from controller.views.status.records import approval_fields, pause_fields
 from controller.views.status.server_texts import ServerTexts, start_advice, why_idle
@@ -69,13 +70,18 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
             fields["not_judged"] = note_fields(notes[index])
         errors = limits.get(name, {}).get(ERROR_RATIO)
         doubt = _doubt(status, view, index, account) if account else None
-        if name in problems or sample.has_problem or name in with_relapse or errors or doubt:
+        if status.decided.services[name].is_idle and name not in problems:
+            fields["unjudged"] = why_unused(status, name)
+        elif name in problems or sample.has_problem or name in with_relapse or errors or doubt:
             members = np.flatnonzero(view.topology.service_of == index).tolist()
             fields = _with_problem(fields, status, view, members, sample, problems.get(name))
             failures = failures_problem(errors) if errors else doubt
             if failures and name not in problems and not _needs_action(status, view, members):
                 fields = _with_failures(fields, failures)
-        if not fields["problem"] and incomparable[index]:
+        fields["changes"], fields["changed"] = change_summary(
+            status, name, () if name in problems else fields["worst_nodes"]
+        )
+        if not fields["problem"] and not fields["unjudged"] and incomparable[index]:
             fields["unjudged"] = "too few requests" if sample.servers > 1 else "a single server, which has no peers"
         elif not fields["problem"] and sample.unmeasured == sample.servers:
             fields = {**fields, **advice_fields(["Run `iace doctor`: it says how to get measurements of its servers"])}
