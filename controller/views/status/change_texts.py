@@ -1,7 +1,6 @@
 """Words the changes of a service, and selects those that came just before one of its problems."""
 
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import replace
 
 from controller.views.answers.changes import ServiceChangeFields
 from controller.views.report.event_text import named
@@ -107,19 +106,3 @@ def log_lines(status: DaemonStatus, logged: Mapping[ServiceId, Sequence[Change]]
         for change in _without_ended(changes):
             if change.kind is not ChangeKind.REQUESTS_CAME and (change.kind, change.from_s, change.count) not in known:
                 yield f"{service}: {change_text(status, change)}".removeprefix(": ")
-
-
-def _without_ended(changes: Sequence[Change]) -> list[Change]:
-    """The changes without the servers that went down or left and are back, since their returns say both."""
-    returns = [change for change in changes if change.kind in _RETURNS]
-    remaining = []
-    for change in changes:
-        is_absence = change.kind in (ChangeKind.WENT_DOWN, ChangeKind.LEFT)
-        later = [own for own in returns if is_absence and own.until_s >= change.from_s]
-        back = {server for own in later if own.from_s <= change.until_s for server in own.servers}
-        away = tuple(server for server in change.servers if server not in back)
-        if len(away) == len(change.servers):
-            remaining.append(change)
-        elif away:
-            remaining.append(replace(change, servers=away, count=change.count - len(change.servers) + len(away)))
-    return remaining

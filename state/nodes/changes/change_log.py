@@ -6,13 +6,15 @@ from collections.abc import Collection, Mapping
 from dataclasses import replace
 
 from metrics.observation import ServiceId
-from state.nodes.changes.change import Change, just_before
+from state.nodes.changes.change import Change, ChangeKind, just_before
 
 CHANGES_MAX = 16  # of a service
 NAMES_MAX = 20  # of a change
 GONE_SERVICES_MAX = 100  # that keep their lists, since a service may be scaled to zero for a while
 TOGETHER_S = 120.0  # changes of one kind that are closer are one change, such as the restarts of a rollout
 LENGTH_MAX_S = 1800.0  # of such a change
+_ABSENCES = (ChangeKind.WENT_DOWN, ChangeKind.LEFT)
+_RETURNS = (ChangeKind.RESTARTED, ChangeKind.RETURNED)
 
 
 class ChangeLog:
@@ -52,22 +54,32 @@ def _least_needed(changes: list[Change], troubled_since_s: float) -> Change:
 
 
 def _with_change(earlier: tuple[Change, ...], change: Change) -> list[Change]:
-    changes = list(earlier)
+    changes = _without_absence(earlier, change) if change.kind in _RETURNS else list(earlier)
     position = next((index for index in reversed(range(len(changes))) if changes[index].kind is change.kind), None)
     if position is None or not _continues(changes[position], change):
         return [*changes, change]
     previous = changes[position]
-    added = [server for server in change.servers if server not in previous.servers]
     changes[position] = replace(
         previous,
         from_s=min(previous.from_s, change.from_s),
         until_s=max(previous.until_s, change.until_s),
-        servers=(*previous.servers, *added)[:NAMES_MAX],
-        count=previous.count + len(added),
+        servers=(*previous.servers, *change.servers)[:NAMES_MAX],
+        count=previous.count + change.count,
     )
     return changes
 
 
+def _without_absence(changes: tuple[Change, ...], back: Change) -> list[Change]:
+    """The changes without the absence that a return ends, since the return says both."""
+    remaining = []
+    for change in changes:
+        is_absence = change.kind in _ABSENCES and change.from_s <= back.until_s and back.from_s <= change.until_s
+        away = tuple(server for server in change.servers if not is_absence or server not in back.servers)
+        if away or not change.servers:
+            remaining.append(replace(change, servers=away, count=change.count - len(change.servers) + len(away)))
+    return remaining
+
+
 def _continues(previous: Change, change: Change) -> bool:
     is_close = change.from_s - previous.until_s <= TOGETHER_S and change.until_s - previous.from_s <= LENGTH_MAX_S
-    return is_close and bool(change.servers)
+    return is_close and bool(change.servers) and set(change.servers).isdisjoint(previous.servers)

@@ -61,7 +61,7 @@ class RequestMoves:
                 (SequenceMatcher(a=names[source], b=names[own]).ratio(), -abs(times[own] - 1.0)) for own in candidates
             ]
             target = int(candidates[likeness.index(max(likeness))])
-            usual[source], usual[target] = rates[source], rates[target]
+            usual[source], usual[target] = 0.0, rates[target]
             at_s = now_s - window_s
             yield names[source], Change(ChangeKind.REQUESTS_LEFT, at_s, at_s, other=names[target])
             yield names[target], Change(ChangeKind.REQUESTS_CAME, at_s, at_s, other=names[source])
