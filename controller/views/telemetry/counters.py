@@ -18,6 +18,7 @@ from controller.config.settings import Config
 from controller.system.clock import Clock
 from controller.views.report.isolation_history import Isolation, IsolationHistory
 from controller.views.report.repair_history import OUTCOMES, outcome_of
+from controller.views.telemetry.spared_requests import SparedRequests
 from metrics.assessment import Assessment
 from metrics.errors import PlantUnavailableError
 from metrics.export.snapshot import Durations
@@ -225,8 +226,6 @@ def _changed(old: object, new: object) -> tuple[str, ...]:
 
 
 SERIES_END = ".avoidable"  # of the series in the telemetry store: "node.<id>.avoidable", requests in each tick
-AVOIDED_END = ".avoided"  # the same for a server that is isolated
-CHECK_MAX_S = 15.0  # for which a health check that hangs may show no result
 _ONLY_FORBIDDEN = WATCHING_GUARDS | {Guard.APPROVAL}
 _ENDS = frozenset({EventKind.GRAVITY_WELL_GONE, EventKind.ISOLATION_VERIFIED})
 
@@ -236,8 +235,7 @@ class AvoidableRequests:
 
     That is the gain to expect from `mode = "act"`, or from ending a dry run. Counted is what exceeds the share of the
     server's peers, which would answer the requests instead. A server counts from the decision against it until it has
-    recovered or is isolated. From then on its last rate counts as avoided, until it returns or turns out not to be the
-    cause. Nothing is avoided while it fails its health check, as the balancer then takes it out anyway.
+    recovered or is isolated. `SparedRequests` estimates what an isolation then gains.
 
     Attributes:
         totals: service to the requests since the start.
@@ -246,11 +244,8 @@ class AvoidableRequests:
     def __init__(self) -> None:
         self.totals: dict[ServiceId, float] = {}
         self._would_be_out: set[NodeId] = set()
-        self._isolated: dict[NodeId, float] = {}  # the bad requests a second that each had
-        self._weight_shares: dict[NodeId, float] = {}  # the part of these that still happens
-        self._hangs_until_s: dict[NodeId, float] = {}
+        self._spared = SparedRequests()
         self._latest: dict[str, float] = {}
-        self._tick: tuple[Observation, Assessment] | None = None
         self._at_s: float | None = None
 
     def refuse(self, refusals: Iterable[Refusal]) -> None:
@@ -262,23 +257,14 @@ class AvoidableRequests:
         """Stop counting at a server that has recovered or is out, and count what the event's `isolation` avoids."""
         if event.kind in _ENDS:
             self._would_be_out.discard(str(event.data.get("node") or event.data.get("subject")))
-        if isolation is None:
-            return
-        node = isolation.node
-        step = isolation.steps[-1]
-        if isolation.ending is not None or step.helped is False:
-            self._isolated.pop(node, None)
-            self._weight_shares.pop(node, None)
-            self._hangs_until_s.pop(node, None)
-        elif event.kind is EventKind.ISOLATION_INTENDED:
-            rate = 0.0 if self._tick is None else _excess_rate(node, *self._tick, as_judged=True)
-            self._isolated[node] = max(rate, self._isolated.get(node, 0.0))  # a drain may follow a reduction
-            self._weight_shares[node] = step.weight_share or 0.0
+        if isolation is not None:
+            self._spared.note(isolation)
 
     def tick(self, observation: Observation, assessment: Assessment) -> None:
         """Count the requests since the last tick."""
         passed_s = 0.0 if self._at_s is None else observation.plant_time_s - self._at_s
-        self._at_s, self._latest, self._tick = observation.plant_time_s, {}, (observation, assessment)
+        self._at_s = observation.plant_time_s
+        self._latest = {}
         fleet, topology = observation.fleet, assessment.topology
         if fleet is None or topology is None or assessment.findings is None:
             return
@@ -290,36 +276,22 @@ class AvoidableRequests:
             service = topology.services[topology.service_of[topology.index[node]]]
             self._latest[f"node.{node}{SERIES_END}"] = requests
             self.totals[service] = self.totals.get(service, 0.0) + requests
-        for node, rate in self._isolated.items():
-            if node in fleet.servers.hanging_check:
-                self._hangs_until_s[node] = observation.plant_time_s + CHECK_MAX_S
-            hangs = observation.plant_time_s < self._hangs_until_s.get(node, 0.0)
-            if hangs or node in fleet.servers.failing_check or node not in topology.index:
-                continue
-            self._isolated[node] = max(rate, _excess_rate(node, observation, assessment))
-            avoided_s = (1.0 - self._weight_shares[node]) * passed_s
-            self._latest[f"node.{node}{AVOIDED_END}"] = self._isolated[node] * avoided_s
+        self._latest |= self._spared.tick(observation.plant_time_s, topology, fleet.servers, assessment.findings)
 
     def points(self) -> dict[str, float]:
         """The requests of the latest tick, by series of the telemetry store."""
         return self._latest
 
 
-def _excess_rate(node: NodeId, observation: Observation, assessment: Assessment, *, as_judged: bool = False) -> float:
-    """The bad requests a second of a server above the share of its peers; 0 if that is unknown.
-
-    `as_judged` takes the share by which it looks bad, since a new fault fills only a part of the shortest window.
-    """
+def _excess_rate(node: NodeId, observation: Observation, assessment: Assessment) -> float:
+    """The bad requests a second of a server above the share of its peers; 0 if that is unknown."""
     fleet, topology, reading = observation.fleet, assessment.topology, assessment.findings
     if fleet is None or topology is None or reading is None or (index := topology.index.get(node)) is None:
         return 0.0
     # In a bad zone its peers are as bad, and the service as a whole is the better reference.
     peers = {figure.signal: np.fmin(figure.peers, figure.everyone) for figure in reading.figures(index)}
-    shares = {figure.signal: figure.own for figure in reading.figures(index)}
     rates = []  # a request may be both slow and an error, so the signals are not added up
     for counts in (own for own in fleet.counts.requests if own.name in peers):
         bad, total = counts.bad[0, index], counts.of[0, index]
-        rates.append(
-            ((shares[counts.name] * total if as_judged else bad) - peers[counts.name] * total) / counts.windows_s[0]
-        )
+        rates.append((bad - peers[counts.name] * total) / counts.windows_s[0])
     return float(np.nan_to_num(rates).max(initial=0.0))
