@@ -15,6 +15,7 @@ from metrics.observation import ServiceId
 from metrics.store.rollups import Retention
 from state.governor import GovernorSettings
 from state.healing import SUPPLY_KPI, HealingPolicy, Limits
+from state.nodes.changes.watch import HealthyShares
 from state.nodes.isolation import IsolationPolicy, Mode
 from state.nodes.repair_policy.policy import RepairPolicy
 
@@ -70,6 +71,7 @@ def governor_settings(
         has_parameters=system.has_parameters,
         own_isolation=own_isolation if system.has_services else None,
         errors_max=critical_errors(config.catalogue()),
+        healthy_shares=HealthyShares.of(config.catalogue()),
         service_name=config.only_service,
     )
 
