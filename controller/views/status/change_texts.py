@@ -20,14 +20,13 @@ _TEXTS: Mapping[ChangeKind, str] = {
     ChangeKind.REQUESTS_CAME: "the requests moved here from {other}",
     ChangeKind.REQUESTS_LEFT: "the requests moved to {other}",
 }
-_RETURNS = (ChangeKind.RESTARTED, ChangeKind.RETURNED)
 
 
 def before_problem(status: DaemonStatus, service: ServiceId, began_s: float | None = None) -> list[Change]:
     """The changes just before a problem of a whole service; by default it began with the service's trouble."""
     if began_s is None and service in status.decided.services:
         began_s = status.decided.services[service].troubled_since_s
-    changes = _without_ended(status.decided.changes.get(service, ()))
+    changes = status.decided.changes.get(service, ())
     return just_before(changes, status.now_s if began_s is None else began_s)[-NAMED_MAX:]
 
 
@@ -50,7 +49,7 @@ def change_summary(
     if not (changes := status.decided.changes.get(service)):
         return [], None
     sentence = changes_text(status, before_faults(status, service, bad_servers))
-    return change_fields(status, _without_ended(changes)[-LISTED_MAX:]), sentence or None
+    return change_fields(status, changes[-LISTED_MAX:]), sentence or None
 
 
 def why_unused(status: DaemonStatus, service: ServiceId) -> str:
@@ -66,14 +65,14 @@ def changes_text(status: DaemonStatus, changes: Sequence[Change]) -> str:
 
 
 def change_text(status: DaemonStatus, change: Change) -> str:
-    """A change with its time, such as "web1 and web2 were restarted from 2026-01-31 12:00:00Z to 12:00:40Z"."""
+    """A change with its time, such as "web1, web2 were restarted between 2026-01-31 12:00:00Z and 12:00:40Z"."""
     were = "was" if change.count == 1 else "were"
     text = _TEXTS[change.kind].format(servers=server_names(change.servers, change.count), were=were, other=change.other)
     began, ended = status.calendar.text(change.from_s), status.calendar.text(change.until_s)
-    if began == ended or (change.count == 1 and change.kind is not ChangeKind.RETURNED):
-        return f"{text} at {began}"
+    if began == ended or (change.count == 1 and change.kind is ChangeKind.RESTARTED):
+        return f"{text} at {ended}"
     day = began.partition(" ")[0]
-    return f"{text} from {began} to {ended.removeprefix(f'{day} ') if '-' in day else ended}"
+    return f"{text} between {began} and {ended.removeprefix(f'{day} ') if '-' in day else ended}"
 
 
 def server_names(servers: Sequence[NodeId], count: int | None = None) -> str:
@@ -102,7 +101,7 @@ def log_lines(status: DaemonStatus, logged: Mapping[ServiceId, Sequence[Change]]
         earlier = logged.get(service, ())
         if changes is earlier:
             continue
-        known = {(change.kind, change.from_s, change.count) for change in earlier}
-        for change in _without_ended(changes):
-            if change.kind is not ChangeKind.REQUESTS_CAME and (change.kind, change.from_s, change.count) not in known:
+        known = {(change.kind, change.until_s) for change in earlier}
+        for change in changes:
+            if change.kind is not ChangeKind.REQUESTS_CAME and (change.kind, change.until_s) not in known:
                 yield f"{service}: {change_text(status, change)}".removeprefix(": ")

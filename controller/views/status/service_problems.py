@@ -9,7 +9,7 @@ from controller.views.report.event_text import named
 from controller.views.status.change_texts import before_problem, change_text, changes_text, server_names
 from controller.views.status.daemon_status import SEPARATOR, DaemonStatus
 from controller.views.status.servers import bad_nodes
-from controller.views.status.slowdowns import SlowService, slowdown_of
+from controller.views.status.slowdowns import HARMFUL_MS, SlowService, slowdown_of
 from metrics.export.snapshot import ServiceSample
 from metrics.fleet.detector.signals import REJECTED
 from metrics.fleet.service_limits import OverLimit, over_limits
@@ -108,7 +108,7 @@ def service_problems(
             problem = _storm(status, view, service, sample, is_described=problem is not None) or problem
         slow = None if is_starting else slowdown_of(status, view, index)
         if slow is not None and (problem is None or problem.is_slowness):
-            problems[name] = _with_slowdown(status, name, problem, slow)
+            problems[name] = _with_slowdown(status, name, problem, slow, has_failures=ERROR_RATIO in over)
         elif problem is not None:
             problems[name] = _with_changes(status, problem, before_problem(status, name))
     problems |= {service: problem for _, service, problem in zone_problems(status)}
@@ -137,7 +137,7 @@ def _failures_at_stops(service: ServiceStatus, by_kpi: Mapping[str, OverLimit]) 
 
 
 def _with_slowdown(
-    status: DaemonStatus, service: ServiceId, problem: ServiceProblem | None, slow: SlowService
+    status: DaemonStatus, service: ServiceId, problem: ServiceProblem | None, slow: SlowService, *, has_failures: bool
 ) -> ServiceProblem:
     """The problem of a service that is slower than usual, which may have another `problem` about slowness."""
     changes = before_problem(status, service, slow.calm_until_s)
@@ -149,7 +149,9 @@ def _with_slowdown(
         problem = ServiceProblem(slow.alert, text, slow.to_do, Cause.SHARED, is_slowness=True)
     else:
         to_do = slow.to_do if problem.cause is Cause.SHARED else problem.to_do
-        problem = replace(problem, text=f"{text}; {problem.text}", to_do=to_do)
+        is_harmless = not slow.alert or slow.slowdown.time_ms - slow.slowdown.before_ms < HARMFUL_MS
+        alert = slow.alert if is_harmless and not has_failures else problem.alert
+        problem = replace(problem, alert=alert, text=f"{text}; {problem.text}", to_do=to_do)
     return _with_changes(status, problem, changes, named_already=cause)
 
 
@@ -252,7 +254,8 @@ def _bad_group(
     isolated = status.decided.in_state(*HELD_OUT)
     has_isolated = any(status.service_of(server) == sample.service for server in isolated)
     state, which = "slow" if is_slow else "bad", "no further server" if has_isolated else "none"
-    alert = OUTAGE if signal or status.decided.services[sample.service].is_harmed else BAD_SERVERS
+    warning = kpi_alert(SLOW_RATIO, "Unhealthy") if is_slow else BAD_SERVERS
+    alert = OUTAGE if errors or status.decided.services[sample.service].is_harmed else warning
     problem = _shared(alert, f"most servers{of_group} are {state}, so IACE isolates {which} ({reason}){besides}")
     return replace(problem, is_slowness=is_slow)
 

@@ -5,6 +5,7 @@ itself is no change: its drains, its repairs and the replacements that it has or
 resets the counters of all servers together, and may show a dead server as up until its next health check.
 """
 
+import math
 from collections import deque
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -34,7 +35,7 @@ _Found = Iterator[tuple[ServiceId, Change]]
 class _Absence:
     """A server that is out of service, or may be."""
 
-    since_s: float
+    since_s: float  # minus infinity if it was away at the first tick
     is_certain: bool = False
     is_held: bool = False
     is_new: bool = False  # it was added, and has not served yet
@@ -131,7 +132,7 @@ class ServerChanges:
         is_away = is_held or is_down or refused > 0.0 or server in servers.stopped
         if not is_away and server not in self._absences:
             return None  # drained by IACE, or ejected for its errors
-        absence = self._absences.setdefault(server, _Absence(now_s))
+        absence = self._absences.setdefault(server, _Absence(-math.inf if self._topology is None else now_s))
         if is_away:
             absence.back_s = None
             absence.refusals += refused
@@ -151,9 +152,9 @@ class ServerChanges:
         is_news = is_certain and (not absence.is_certain or is_held > absence.is_held)
         absence.is_certain |= is_certain
         absence.is_held |= is_held
-        if not is_news or self._topology is None:  # the first tick does not show since when
+        at_s = now_s if is_held and self._topology is not None else absence.since_s
+        if not is_news or math.isinf(at_s):
             return None
-        at_s = now_s if is_held else absence.since_s
         return Change(ChangeKind.LEFT if is_held else ChangeKind.WENT_DOWN, at_s, at_s, (server,), 1)
 
     def _find_starts(self, view: NodeView, now_s: float) -> _Found:

@@ -102,12 +102,12 @@ def test_errors_during_restarts_name_the_stopped_servers(site, is_announced):
 def test_a_bad_release_is_named_also_after_a_restart_of_iace(site):
     site.restart_in_turn(FAILS, is_abrupt=False)
     site.govern(60)
-    assert "web1, web2, web3 were restarted from 2026-01-07 00:00:31Z to 00:01:08Z" in site.service()["problem"]
+    assert "web1, web2, web3 were restarted between 2026-01-07 00:00:31Z and 00:01:08Z" in site.service()["problem"]
     assert any("were restarted" in page and "roll it back" in page for page in site.pages())
     site.stop()
     site.start()
     site.govern(40)
-    assert "were restarted from 2026-01-07 00:00:31Z" in site.service()["problem"]
+    assert "were restarted between 2026-01-07 00:00:31Z" in site.service()["problem"]
     problems = site.port.state()["problems"]
     assert {change["kind"] for problem in problems for change in problem["service_changes"]} == {"restarted"}
 
@@ -135,7 +135,7 @@ def test_lasting_slowness_names_the_release(site):
     site.restart_in_turn(Fault(late_s=0.4), is_abrupt=False)
     site.govern(600)
     problem = site.service()["problem"]
-    assert re.match(r"it takes 4\d\d ms; until web1, web2, web3 were restarted from .* it took 2\d ms", problem), (
+    assert re.match(r"it takes 4\d\d ms; until web1, web2, web3 were restarted between .* it took 2\d ms", problem), (
         problem
     )
 
@@ -173,7 +173,7 @@ def test_routine_pages_nobody_and_is_in_the_log(site, monkeypatch):
     site.servers.remove_server("web4")
     site.govern(30)
     assert site.messages == []
-    assert [line.partition(" at ")[0].partition(" from ")[0] for line in lines] == [
+    assert [line.partition(" at ")[0].partition(" between ")[0] for line in lines] == [
         "shop: web1, web2 went down",
         "shop: web4 came into service",
         "shop: web1, web2 were restarted",

@@ -156,6 +156,16 @@ def of_server(kind, at_s, server):
     return Change(kind, at_s, at_s, (server,), 1)
 
 
+def test_a_return_ends_the_absence_of_its_server():
+    """A second restart of the same server is another change."""
+    log = ChangeLog()
+    restart = Change(ChangeKind.RESTARTED, 10.0, 20.0, ("web1",), 1)
+    again = replace(restart, from_s=40.0, until_s=50.0)
+    down = of_server(ChangeKind.WENT_DOWN, 30.0, "web2")
+    log.add([("shop", change) for change in (of_server(ChangeKind.WENT_DOWN, 10.0, "web1"), restart, down, again)], {})
+    assert log.by_service["shop"] == (restart, down, again)
+
+
 def test_a_rollout_is_one_change():
     log = ChangeLog()
     log.add([("shop", of_server(ChangeKind.RESTARTED, 10.0 * number, f"web{number}")) for number in range(50)], {})
