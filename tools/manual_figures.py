@@ -9,8 +9,9 @@ KEY is one of:
 """
 
 import json
+import re
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parents[1] / "benchmarks"))
@@ -40,7 +41,9 @@ def block(root: Path, key: str) -> str:
     if part == "origin":
         return origin
     try:
-        return _SUMMARIES[key](tables) if key in _SUMMARIES else _table_text(tables[part])
+        if key in _SUMMARIES:
+            return _SUMMARIES[key](tables) + _other_product(result["command"])
+        return _table_text(tables[part])
     except KeyError as error:
         raise MissingBlockError(f"{file} lacks {error}: run its benchmark with that, or change the page") from error
 
@@ -52,6 +55,12 @@ def _table_text(rows: Sequence[Sequence[str]]) -> str:
 def _origin_text(origin: Origin) -> str:
     command = f"`{origin.command}`" if origin.command else "**Not reproducible from this repository.** Measured"
     return f"{command} at commit {origin.commit[:8]}, on {origin.date}, with {origin.hardware}."
+
+
+def _other_product(command: str) -> str:
+    """A summary stands without its origin, so it must say if the benchmark has run another commit's product."""
+    match = re.search(r"--commit[ =](\S+)", command or "")
+    return f"\n\nThese figures are for commit {match[1]}." if match else ""
 
 
 def _cells(rows: Sequence[Sequence[str]]) -> dict[str, dict[str, str]]:
@@ -92,20 +101,35 @@ def _healing_headline(tables: Tables) -> str:
     )
 
 
-def _scoreboard_headline(tables: Tables) -> str:
-    cells = _cells(tables["totals"])
-    fleets = cells["fleets"]
-    audit = cells["audit"]
-    header = ["simulated services", "cases", "share of an oracle's gain", "made worse", "by at most"]
-    columns = ("cases", "gain", "worse off", "worst")
-    rows = [
-        ["at any load", *(fleets[column] for column in columns)],
-        ["with sessions, unusual clients and restarts", *(audit[column] for column in columns)],
-    ]
+def _scoreboard_harm(tables: Tables) -> str:
+    """Sum all samples. Only some of them are audited for untrue claims."""
+    samples = _cells(tables["totals"]).values()
+    audited = [sample for sample in samples if sample["untrue"].isdecimal()]
+    worse_off = _total(samples, "worse off")
+    worst = max((sample["worst"] for sample in samples), key=lambda cell: float(cell.removesuffix("%")))
+    harm = f"{worse_off} worse, by up to {worst}" if worse_off else "none worse"
     return (
-        f"{markdown([header, *rows])}\n\nThe clients' own records contradicted a figure or verdict in IACE's API in "
-        f"{audit['untrue']} of those {audit['cases']} cases."
+        f"Of {_total(samples, 'cases'):,} short random simulations, IACE made {harm}. It made an untrue claim in "
+        f"{_total(audited, 'untrue') or 'none'} of the {_total(audited, 'cases'):,} that were audited."
     )
+
+
+def _total(rows: Iterable[Mapping[str, str]], column: str) -> int:
+    return sum(int(row[column].replace(",", "")) for row in rows)
+
+
+def _days_headline(tables: Tables) -> str:
+    totals = dict(zip(*tables["totals"], strict=True))
+    rows = [
+        [f"in {totals['service-days']} service-days", "result"],
+        ["share of the oracle's gain, at up to 60 % load", f"**{totals['gain']}**"],
+        ["services made worse", totals["services worse off"]],
+        ["healthy servers left out", totals["stranded"]],
+        ["missed problems", totals["missed"]],
+        ["needless pages", totals["needless pages"]],
+        ["untrue claims", totals["untrue"]],
+    ]
+    return markdown(rows)
 
 
 def _rivals_pairs(table: Sequence[Sequence[str]], title: str) -> str:
@@ -150,9 +174,10 @@ _SUMMARIES = {
     "canary.summary": _canary_summary,
     "cluster.headline": _cluster_headline,
     "cluster.isolated": _cluster_isolated,
+    "days.headline": _days_headline,
     "healing.collapsed": _healing_collapsed,
     "healing.headline": _healing_headline,
     "rivals.headline": _rivals_headline,
     "rivals.ranges": _rivals_ranges,
-    "scoreboard.headline": _scoreboard_headline,
+    "scoreboard.harm": _scoreboard_harm,
 }

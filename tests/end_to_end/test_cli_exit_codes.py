@@ -16,7 +16,7 @@ from controller.systems.cluster.plants.embedded import load_scenario
 from state.exit_codes import ExitCode
 from testbed.real.real_servers import small_disk, without_root_privileges
 from testbed.real.waiting import until
-from testbed.repository import DOCS, ROOT
+from testbed.repository import DOCS
 
 pytestmark = pytest.mark.process
 
@@ -234,7 +234,7 @@ DAMAGE = {  # the check that finds it
     "entropy-spike": "kpi.delta_entropy",
 }
 
-# The rows of the README's table of features, by their scenario: a word of the row, and what the screen must show.
+# The rows of the tutorial's table of features, by their scenario: a word of the row, and what the screen must show.
 FEATURES = {
     "ledger-fork": ("Audit the ledger", r"ledger\.fork"),
     "byzantine-node": ("gravity well", r"\nIsolations.*Still isolated"),
@@ -252,7 +252,7 @@ def test_a_scenario_ends_as_the_page_says(name, end, tmp_path, capsys):
     """Exit code, time to the isolation, and whether it was healed are what a run of 50 nodes with seed 0 gives.
 
     A bad node is isolated with evidence, a fault of all nodes isolates none, and that of a cluster only as many as the
-    budget allows. Damage to the ledger is found by the check for it. The screen shows what the README promises.
+    budget allows. Damage to the ledger is found by the check for it. The screen shows what the tutorial promises.
     """
     report = tmp_path / "report"
     code = main(["run", "--scenario", name, "--data-dir", str(tmp_path / "data"), "--report", str(report)])
@@ -276,13 +276,13 @@ def test_a_scenario_ends_as_the_page_says(name, end, tmp_path, capsys):
             assert not re.search("See the proposals|proposal p-|Change nothing", screen + page)
 
 
-def test_every_feature_of_the_readme_is_checked():
+def test_every_feature_of_the_tutorial_is_checked():
     """Each row of its table has the command of one of these scenarios."""
-    readme = (ROOT / "README.md").read_text(encoding="utf-8")
-    rows = {name: row for row, name in re.findall(r"^\|([^|]*)\| `iace run --scenario ([\w-]+)`", readme, re.MULTILINE)}
+    page = (DOCS / "qecs" / "README.md").read_text(encoding="utf-8")
+    rows = {name: row for row, name in re.findall(r"^\|([^|]*)\| `iace run --scenario ([\w-]+)`", page, re.MULTILINE)}
     assert rows.keys() == FEATURES.keys() <= {row[0] for row in ROWS}
     assert all(word in rows[name] for name, (word, _) in FEATURES.items())
-    codes = dict(re.findall(r"--scenario ([\w-]+)` \|.*\| (\d+) \|$", readme, re.MULTILINE))
+    codes = dict(re.findall(r"--scenario ([\w-]+)` \|.*\| (\d+) \|$", page, re.MULTILINE))
     assert codes == {row[0]: row[2].partition(":")[0] for row in ROWS if row[0] in FEATURES}
 
 

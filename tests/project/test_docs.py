@@ -4,12 +4,15 @@ import argparse
 import doctest
 import importlib
 import importlib.util
+import io
+import json
 import os
 import re
 import shlex
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import redirect_stderr, redirect_stdout
 from pathlib import Path
 
 import pytest
@@ -38,6 +41,10 @@ CODE_ROW = re.compile(r"^\| (\d+) \| ([A-Z_]+) \|", re.MULTILINE)
 FILE = re.compile(r"`((?:benchmarks|controller|deploy|examples|metrics|qecs|state|testbed|tests)/[\w./-]*)`")
 CITED = re.compile(r"docs/((?:[a-z]+/)?[a-z0-9-]+\.(?:md|schema\.json))(?: section (\d+))?")
 SHELL = re.compile(r"```sh\n(.*?)```", re.DOTALL)
+PROMPTED = re.compile(r"^(?:\$ | {4}[\w/]*?)(iace .+)$", re.MULTILINE)  # in a screen, or in an indented example
+IN_A_SENTENCE = re.compile(r"`(?:sudo -u iace )?(iace\s[^`]+)`")
+INCOMPLETE = re.compile(r"required|expected one argument")
+EXAMPLES = {"N": "1", "DURATION": "1h", "KIND": "units", "URL": "http://example.org"}
 NOT_PROSE = re.compile(r"```.*?```|`[^`]+`|\]\([^)]+\)", re.DOTALL)
 
 # One word for one thing: each pattern, and what to write instead.
@@ -76,20 +83,39 @@ def anchors(page):
 
 
 def commands():
-    """Yield the iace commands of all shell examples, each as its page and its arguments."""
+    """Yield the iace commands of all shell examples and screens, each as its page and its arguments."""
     for page in PAGES:
-        for block in SHELL.findall(page.read_text(encoding="utf-8")):
-            for line in block.splitlines():
-                lexer = shlex.shlex(line, posix=True, punctuation_chars=";&|>")
-                lexer.whitespace_split = True
-                arguments = list(lexer)
-                while "iace" in arguments:
-                    arguments = arguments[arguments.index("iace") + 1 :]
-                    operators = [at for at, word in enumerate(arguments) if set(word) <= set(";&|>")]
-                    yield pytest.param(
-                        arguments[: operators[0] if operators else None],
-                        id=f"{page.name}: {line.split('#')[0].strip()}",
-                    )
+        content = page.read_text(encoding="utf-8")
+        lines = [line for block in SHELL.findall(content) for line in block.splitlines()]
+        for line in [*lines, *PROMPTED.findall(content)]:
+            for arguments in _iace_arguments(line):
+                yield pytest.param(arguments, id=f"{page.name}: {line.split('#')[0].strip()}")
+
+
+def _iace_arguments(line):
+    """Yield the arguments of each iace command in a line of a shell."""
+    lexer = shlex.shlex(line, posix=True, punctuation_chars=";&|>")
+    lexer.whitespace_split = True
+    arguments = list(lexer)
+    while "iace" in arguments:
+        arguments = arguments[arguments.index("iace") + 1 :]
+        operators = [at for at, word in enumerate(arguments) if set(word) <= set(";&|>")]
+        yield arguments[: operators[0] if operators else None]
+
+
+def refusal(command):
+    """Why the parser refuses a command in a sentence, or "". It may lack arguments, or have placeholders."""
+    arguments = next(_iace_arguments(command))
+    message = io.StringIO()
+    try:
+        with redirect_stderr(message), redirect_stdout(io.StringIO()):
+            PARSER.parse_args([EXAMPLES.get(word, word) for word in arguments])
+    except SystemExit as end:
+        usage = message.getvalue()
+        flags = {word for word in arguments if word.startswith("--")}
+        is_only_incomplete = INCOMPLETE.search(usage) and flags <= set(re.findall(r"--[\w-]+", usage))
+        return usage if end.code and not is_only_incomplete else ""
+    return ""
 
 
 @pytest.mark.parametrize("page", PAGES, ids=name_of)
@@ -167,11 +193,22 @@ def test_the_picture_of_the_states_is_that_of_the_table(monkeypatch):
     assert {*picture.CONNECTED, *picture.APART} == set(Phase) - {Phase.IDLE}
 
 
-def test_the_life_cycle_in_the_readme_is_part_of_the_real_one():
+def test_the_life_cycle_of_the_incident_is_part_of_the_real_one():
     """Each of its arrows is in the diagram that is generated from the table."""
-    simple, whole = (set(re.findall(r"\w+ --> \w+", text(page))) for page in ("README.md", "docs/isolation.md"))
+    pages = ("docs/incident.md", "docs/isolation.md")
+    simple, whole = (set(re.findall(r"\w+ --> \w+", text(page))) for page in pages)
     assert simple
     assert simple <= whole
+
+
+@pytest.mark.proof
+@pytest.mark.process
+def test_the_screens_of_the_incident_can_be_made_again(tmp_path):
+    """The incident still has two messages, and the page asks for each of its screens."""
+    code = "import json, manual_incident; print(json.dumps(manual_incident.record()))"
+    environment = {**os.environ, "PYTHONPATH": str(ROOT / "tools")}
+    output = subprocess.check_output([sys.executable, "-c", code], cwd=tmp_path, env=environment, timeout=1200)
+    assert json.loads(output).keys() == set(re.findall(r"<!-- screen: (\S+) -->", text("docs/incident.md")))
 
 
 def test_every_guard_is_explained():
@@ -198,6 +235,19 @@ def test_documented_commands_are_understood(arguments):
     assert callable(PARSER.parse_args(arguments).command)
 
 
+@pytest.mark.parametrize("page", PAGES, ids=name_of)
+def test_commands_in_sentences_are_understood(page):
+    """The parser knows each `iace` command in a sentence or a table, with its flags and their values."""
+    shown_commands = set(IN_A_SENTENCE.findall(page.read_text(encoding="utf-8")))
+    assert {command: reason for command in shown_commands if (reason := refusal(command))} == {}
+
+
+@pytest.mark.parametrize("command", ["iace nodes --json", "iace node", "iace nodes --format xml", "iace exempt --json"])
+def test_a_wrong_command_in_a_sentence_is_found(command):
+    """A missing argument does not hide an unknown flag."""
+    assert refusal(command)
+
+
 def test_the_readme_begins_with_targets_of_make():
     """Each `make` command of the README exists, and those that need only Python come first."""
     lines = [line for block in SHELL.findall(text("README.md"))[:2] for line in block.splitlines()]
@@ -217,8 +267,8 @@ def test_the_demonstration_needs_no_test_tools():
 
 
 def test_the_commands_of_the_features_exist():
-    """Each `iace` command in the README's table of features is understood, and names a shipped scenario."""
-    table = text("README.md").partition("| feature | command |")[2].partition("\n\n")[0]
+    """Each `iace` command in the tutorial's table of features is understood, and names a shipped scenario."""
+    table = text("docs/qecs/README.md").partition("| feature | command |")[2].partition("\n\n")[0]
     parsed = [PARSER.parse_args(shlex.split(command)) for command in re.findall(r"`iace ([^`]+)`", table)]
     scenarios = {options.scenario for options in parsed if getattr(options, "scenario", None)}
     assert scenarios
@@ -227,22 +277,22 @@ def test_the_commands_of_the_features_exist():
 
 @pytest.mark.process
 @pytest.mark.xdist_group("punctual")
-def test_the_readme_leads_to_a_governed_fleet(need_programs, tmp_path):
-    """With servers behind a real HAProxy its commands propose a complete configuration, and change no server."""
+def test_the_first_steps_lead_to_a_governed_fleet(need_programs, tmp_path):
+    """With servers behind a real HAProxy the commands propose a complete configuration, and change no server."""
     need_programs("haproxy", "prometheus")
     with FleetStack(tmp_path, {"shop": KEEPS_STATE}, servers=6, rate=60.0, seconds=900) as stack:
         # A server is called slow by its own past, which takes a hundred requests.
         answered = "sum by (instance) (increase(http_request_duration_seconds_count[1h])) > 150"
         until(lambda: len(stack.query(answered)) == 6)
         (tmp_path / "haproxy" / "state").write_text(stack.ask_haproxy("show servers state"), encoding="utf-8")
-        counters_alone = _iace_lines("--dry-run --haproxy")[-2]
-        governing = _iace_lines("tee iace.toml", "docs/servers.md")
+        counters_alone = _iace_lines("--dry-run --haproxy")[0]
+        governing = _iace_lines("tee iace.toml")
         block = "\n".join([counters_alone.replace("iace run", "iace run --ticks 60"), *governing])
         block = block.replace("--ticks 60", "--ticks 20")
         block = block.replace("http://127.0.0.1:9090", stack.prometheus_url)
         *lines, last = block.replace("/run/haproxy/admin.sock", stack.socket).splitlines()
         assert last.startswith("iace govern ")  # never ends; `iace run` has the same phases
-        # The README's command needs no iace.toml, so it runs meanwhile in a directory that has none.
+        # The first command needs no iace.toml, so it runs meanwhile in a directory that has none.
         (tmp_path / "alone").mkdir()
         with ThreadPoolExecutor() as pool:
             alone = pool.submit(_succeed, lines[0], tmp_path / "alone")
@@ -272,9 +322,9 @@ def test_examples_in_docstrings_work():
         assert doctest.testmod(module).failed == 0, path
 
 
-def _iace_lines(word, page="README.md"):
-    """The lines of the page's shell example that has a word."""
-    (block,) = (block for block in SHELL.findall(text(page)) if word in block)
+def _iace_lines(word):
+    """The lines of the shell example in the first steps that has a word."""
+    (block,) = (block for block in SHELL.findall(text("docs/servers.md")) if word in block)
     return block.splitlines()
 
 
