@@ -2,8 +2,9 @@
 
 A server, a service as a whole, or a cause that bad servers share has one `Notice`, however many symptoms it shows. The
 notice outlasts short recoveries, missing measurements and restarts of IACE. A server's notice lasts as long as its
-incident, which `state/journal/incidents.py` defines. `notifications.py` sends messages about it, and Prometheus' rules
-alert on its `Report`, the metric `iace_problem`.
+incident, which `state/journal/incidents.py` defines. A problem that its service has while the bad server gets requests
+belongs to that incident. `notifications.py` sends messages about a notice, and Prometheus' rules alert on its `Report`,
+the metric `iace_problem`.
 """
 
 from collections import defaultdict
@@ -31,7 +32,10 @@ LASTING_S = 30.0  # other problems often end by themselves before
 DOWN_S = 120.0  # a server that fails its health check for a shorter time may be restarting
 OUT_LONG_S = 3600.0  # an operator who drained a server may have forgotten it after this time
 ENDED_S = 60.0  # a problem that returns within this time has not ended
+AFTER_EFFECT_S = 120.0  # for which a service may still look bad after a bad server has stopped getting requests
+SHARED_S = 2 * OUT_LONG_S  # for which a server's incident and the problem of its service share their messages
 GAP_S = 10.0  # the same for a problem that was too short to be reported
+ENDS_APART_S = 15.0  # problems of one kind that end within this time share a message
 DESCRIBED_MAX = 5  # servers that are described in a message; the others are only counted
 EVENTS_MAX = 4  # of a server, if there was no message when its problem began
 REPORTS_MAX = 200  # limits the size of a scrape; further problems are reported when these end
@@ -43,6 +47,7 @@ COMMON_CAUSE = "IaceCommonCause"
 REPAIR_FAILED = "IaceRepairFailed"
 SESSIONS_STUCK = "IaceSessionsStuck"
 PROGRAM_FAILED = "IaceRepairProgramFailed"
+END = "ended"  # among the sent alerts of a notice, if its end was sent
 UNCONFIRMED_END = "That is what IACE has measured. It cannot see whether all users get their answers"
 _NO_DATA = "there is no data about it"
 _HELD_BACK = " held back"  # ends the key of a cause with bad servers that stay in service
@@ -97,6 +102,10 @@ class Notice:
     servers: list[str] = field(default_factory=list)  # that it covers, so that they get no separate notices
     ended_after_s: float = ENDED_S  # longer for a server that has lately failed after a passed probation
     is_repeat: bool = False  # whether it needs no message so far, since it only repeats a pattern; see `repeats.py`
+    suspects: list[str] = field(default_factory=list)  # of a service's problem: the bad servers that had requests in it
+    suspected_s: float | None = None  # when that was last so
+    shared_alerts: list[str] = field(default_factory=list)  # sent about its suspects, or about the service of a suspect
+    is_back: bool = False  # whether a service's problem has returned without its suspects, and before its end was sent
 
     @property
     def is_known(self) -> bool:
@@ -128,13 +137,16 @@ class Notice:
 
     def is_long(self, now_s: float) -> bool:
         """Whether to say that its server is still out. That comes later if operators have had several messages."""
-        return now_s - self.since_s >= OUT_LONG_S * max(1, len(set(self.sent_alerts) - {OUT_LONG}))
+        return now_s - self.since_s >= OUT_LONG_S * max(1, len({*self.sent_alerts, *self.shared_alerts} - {OUT_LONG}))
 
     def is_news(self) -> bool:
         """Whether its alert needs a message. A further step in a server's incident does only if it is more urgent."""
-        is_step = self.alert in (ISOLATED, REDUCED, BAD)
-        if self.is_of_service or is_step:
+        if self.is_back:
+            return True
+        if self.alert in (ISOLATED, REDUCED) and len(self.shared_alerts) < 2:  # noqa: PLR2004 - the end is the third
             return not self.is_covered_by(self.sent_alerts)
+        if self.is_of_service or self.alert in (ISOLATED, REDUCED, BAD, BLOCKED):
+            return not self.is_covered_by([*self.sent_alerts, *self.shared_alerts])
         return self.alert not in self.sent_alerts
 
     def is_covered_by(self, alerts: Iterable[str]) -> bool:
@@ -146,7 +158,8 @@ class Notice:
     def upholds(self, alert: str, now_s: float) -> bool:
         """Whether an alert that was reported for it still applies."""
         is_as_urgent = _urgency(self.alert) >= _urgency(alert) or now_s - self.changed_s < ENDED_S
-        return is_as_urgent and not self.is_over(now_s)
+        ended_after_s = ENDED_S if self.suspects else self.ended_after_s  # only the messages wait for its suspects
+        return is_as_urgent and (self.ended_s is None or now_s - self.ended_s < ended_after_s)
 
 
 def _urgency(alert: str) -> int:
@@ -184,6 +197,7 @@ class Notices:
         is_judging = state["connected"] and state["tick"] is not None and state["phase"] not in BEFORE_GOVERNING
         present = dict(_of_controller(state, now_s))
         out_nodes = self._source.out_nodes() if is_judging else ()
+        alerts: dict[str, tuple[str, float]] = {}
         if is_judging:
             present |= _of_services(state, self._source.service_of, now_s)
             alerts = self._alerts_of_servers(state, out_nodes, now_s)
@@ -199,17 +213,56 @@ class Notices:
             if node.get("offences", 0) > 1 and node["node"] in self.by_key:
                 self.by_key[node["node"]].ended_after_s = RELAPSE_S
         unproven = set(self._source.unproven())
+        if is_judging:
+            self._join_incidents(present, alerts.keys(), unproven, {node["node"] for node in out_nodes}, now_s)
         for key, notice in self.by_key.items():
             is_measured = not notice.is_of_controller
             is_unknown = is_measured and (not is_judging or not unproven.isdisjoint((notice.subject, *notice.servers)))
             notice.is_present = key in present
             # A restart of IACE is no reason to doubt an end that was measured.
-            may_last = notice.ended_s is None or (is_judging and not notice.is_over(now_s))
+            may_last = notice.ended_s is None or (
+                is_judging and now_s - notice.ended_s < min(notice.ended_after_s, RELAPSE_S)
+            )
             if notice.is_present or (is_unknown and notice.is_known and may_last):
                 notice.ended_s = None
             elif notice.ended_s is None:
                 notice.ended_s = now_s
         self._report(state, now_s)
+
+    def _join_incidents(
+        self,
+        present: Collection[str],
+        bad: Collection[str],
+        unproven: Collection[str],
+        out: Collection[str],
+        now_s: float,
+    ) -> None:
+        """Let the problem of a service share the messages and the end of the bad servers that get its requests."""
+        of_services = {key: notice for key, notice in self.by_key.items() if notice.alert in _OF_SERVICES}
+        if not of_services:
+            return
+        of_servers = {key: notice for key, notice in self.by_key.items() if not notice.text}
+        serving = defaultdict[str, list[str]](list)
+        for name in sorted({*bad, *(key for key in of_servers if key in unproven)}.difference(out)):
+            serving[self._source.service_of(name)].append(name)
+        for key, notice in of_services.items():
+            if serving[notice.service] and (key in present or notice.suspects):
+                notice.suspected_s = now_s - now_s % GAP_S  # each change is written to the disk
+            if serving[notice.service] and key in present:
+                notice.suspects = list(dict.fromkeys([*serving[notice.service], *notice.suspects]))[:DESCRIBED_MAX]
+            is_explained = notice.suspected_s is not None and now_s - notice.suspected_s < AFTER_EFFECT_S
+            if key in present and notice.ended_s is not None and now_s - notice.ended_s >= ENDED_S:
+                notice.is_back = bool(notice.sent_alerts) and not is_explained
+                notice.changed_s = now_s
+            suspects = [of_servers[name] for name in notice.suspects if name in of_servers]
+            if key in present:
+                recent = [suspect for suspect in suspects if is_explained and now_s - suspect.since_s < SHARED_S]
+                notice.shared_alerts = [alert for suspect in recent for alert in suspect.sent_alerts if alert != END]
+            for suspect in suspects:
+                suspect.shared_alerts = [alert for alert in notice.sent_alerts if alert != END]
+            is_open = any(name in bad or name in unproven for name in notice.suspects)
+            is_open |= any(not suspect.is_over(now_s + ENDS_APART_S) for suspect in suspects)
+            notice.ended_after_s = SHARED_S if is_open and notice.sent_alerts else ENDED_S
 
     def _of_servers(
         self, alerts: Mapping[str, tuple[str, float]], present: Mapping[str, Notice], now_s: float
@@ -496,9 +549,13 @@ def _lasted_s(notices: Sequence[Notice]) -> float:
 
 def _resolved(notices: Sequence[Notice], answers: Sequence[ExplanationFields]) -> Iterator[str]:
     """What has ended, after how long, and how."""
-    lasted_s = _lasted_s(notices)
     problems = "; ".join(notice.text.partition("\n")[0] for notice in notices[:DESCRIBED_MAX] if notice.text)
-    yield f"Resolved after {duration(lasted_s)}: {problems or named([notice.subject for notice in notices])}"
-    for notice, answer in zip(notices, answers, strict=False):
+    of_servers = [notice for notice in notices if not notice.text]
+    servers = named([notice.subject for notice in of_servers]) if of_servers else ""
+    if problems:
+        yield f"Resolved after {duration(_lasted_s([notice for notice in notices if notice.text]))}: {problems}"
+    if servers:
+        yield f"Resolved after {duration(_lasted_s(of_servers))}: {servers}"
+    for notice, answer in zip(of_servers, answers, strict=False):
         # Without a message about the beginning, the reason is needed as well.
         yield from (event["text"] for event in answer.get("events", ())[-1 if notice.sent_alerts else -EVENTS_MAX :])

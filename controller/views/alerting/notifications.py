@@ -24,7 +24,7 @@ from controller.config.settings import NotifySettings
 from controller.views.alerting.alerts import Severity, by_name
 from controller.views.alerting.delivery import deliver, format_of, obstacle, url_of
 from controller.views.alerting.messages import Delivery, Message, MessageFields
-from controller.views.alerting.notices import DESCRIBED_MAX, Notice, Notices, Source
+from controller.views.alerting.notices import DESCRIBED_MAX, END, ENDS_APART_S, Notice, Notices, Source
 from controller.views.alerting.repeats import REMINDER_S, Repeats
 from controller.views.answers.status import StateFields
 from metrics.errors import ConfigInvalidError
@@ -37,8 +37,6 @@ POLL_S = 3.0
 CPU_SHARE_MAX = 0.03  # of one processor, for comparing the status
 BURST, REFILL_S = 5, 60.0  # messages in quick succession, and the time after which one more may follow
 RETRIES_S = (5.0, 15.0, 60.0, 300.0)
-ENDS_APART_S = 15.0  # problems of one kind that end within this time share a message
-_END = "ended"
 _MessageId = tuple[str, str, float]  # the subject, alert and start of a problem
 
 _log = logging.getLogger(f"iace.{__name__}")
@@ -182,7 +180,8 @@ class Notifier:
                     self._allowed - 1,
                 )
                 for notice in notices:
-                    notice.sent_alerts.append(notice.alert if notice.ended_s is None else _END)
+                    notice.sent_alerts.append(notice.alert if notice.ended_s is None else END)
+                    notice.is_back = False
                 self._repeats.note_sent(patterns, now_s)
             elif delivery.is_final and is_last:  # each problem may be accepted by itself
                 due, may_summarise = sent, False
@@ -198,7 +197,7 @@ class Notifier:
         """Send a new pattern that no other message states. A pager has no place for it, since it would never end."""
         if settings.repeats == "all" or self._allowed < 2 or now_s < self._next_attempt_s:  # noqa: PLR2004 - problems go first
             return
-        repetition = next(self._repeats.unannounced(self._notices.by_key.values(), now_s), None)
+        repetition = next(iter(self._repeats.unannounced(self._notices.by_key.values(), now_s)), None)
         if repetition is None or _is_pager(settings):
             return
         message = _about_pattern(repetition, dry_run=state["dry_run"])
@@ -220,7 +219,7 @@ class Notifier:
             if notice.ended_s is None:
                 self._refused[_id(notice)] = delivery.answer
             else:
-                notice.sent_alerts.append(_END)
+                notice.sent_alerts.append(END)
 
     def _retry_later(self, notices: Sequence[Notice], delivery: Delivery, now_s: float) -> None:
         if delivery.answer != self.failure:
@@ -249,7 +248,7 @@ class Notifier:
         opens = {_incident(notice, notice.alert): by_name()[notice.alert].severity.value for notice in begun}
         done = set(map(_id, ended))
         others = [notice for notice in self._notices.by_key.values() if _id(notice) not in done]
-        closes = _incidents(ended) - _incidents(notice for notice in others if _END not in notice.sent_alerts)
+        closes = _incidents(ended) - _incidents(notice for notice in others if END not in notice.sent_alerts)
         return replace(message, opens=opens, closes=sorted(closes))
 
     def _due(self, settings: NotifySettings, now_s: float) -> list[list[Notice]]:
@@ -259,9 +258,12 @@ class Notifier:
             return _id(notice) not in self._refused and notice.is_news() and not notice.is_repeat
 
         notices, ended = self._notices.by_key, dict[tuple[str, ...], list[Notice]]()
-        for notice in notices.values():
-            if notice.is_over(now_s + ENDS_APART_S) and _needs_end(notice, settings, now_s):
-                ended.setdefault(() if notice.is_of_service else (notice.service, notice.text), []).append(notice)
+        ending = [notice for notice in notices.values() if notice.is_over(now_s + ENDS_APART_S)]
+        ending = [notice for notice in ending if _needs_end(notice, settings, now_s)]
+        suspects = {name for notice in ending for name in notice.suspects}
+        for notice in sorted(ending, key=lambda notice: not notice.is_of_service):
+            is_shared = notice.is_of_service or (notice.subject in suspects and not notice.text)
+            ended.setdefault(() if is_shared else (notice.service, notice.text), []).append(notice)
         over = [group for group in ended.values() if all(notice.is_over(now_s) for notice in group)]
         return [*([notices[key] for key in keys] for keys in self._notices.due(is_new, now_s)), *over]
 
@@ -293,7 +295,7 @@ def _incident(notice: Notice, alert: str) -> str:
 
 def _incidents(notices: Iterable[Notice]) -> set[str]:
     """The incidents that messages about these problems have opened."""
-    return {_incident(notice, alert) for notice in notices for alert in notice.sent_alerts if alert != _END}
+    return {_incident(notice, alert) for notice in notices for alert in notice.sent_alerts if alert != END}
 
 
 def _wants_every_end(settings: NotifySettings) -> bool:
@@ -314,8 +316,9 @@ def _is_pager(settings: NotifySettings) -> bool:
 def _needs_end(notice: Notice, settings: NotifySettings, now_s: float) -> bool:
     """Whether the end of a problem still needs a message; it always does if that about its beginning was lost."""
     if not notice.sent_alerts:
-        return notice.has_lasted(now_s) and not notice.is_repeat
-    return _END not in notice.sent_alerts and (notice.needed_operator or _wants_every_end(settings))
+        is_known = notice.is_repeat or (bool(notice.shared_alerts) and not notice.is_news())
+        return notice.has_lasted(now_s) and not is_known
+    return END not in notice.sent_alerts and (notice.needed_operator or _wants_every_end(settings))
 
 
 def _about_pattern(repetition: Repetition, *, dry_run: bool) -> Message:
@@ -346,6 +349,9 @@ def _summary(messages: Sequence[Message], count: int) -> Message:
     """One message instead of too many."""
     more = [f"and {count - len(messages)} more"] if count > len(messages) else []
     lines = [f"{count} more problems have begun or ended:", *(message.lines[0] for message in messages), *more]
-    severity = min((Severity(message.fields["severity"]) for message in messages), key=list(Severity).index)
+    severities = (
+        Severity(message.fields["severity"]) for message in messages if message.fields["status"] != "resolved"
+    )
+    severity = min(severities, key=list(Severity).index, default=Severity.INFO)
     fields: MessageFields = {"status": "summary", "count": count, "severity": severity.value}
     return Message([*lines, "To do: See all of them with `iace status`"], fields)

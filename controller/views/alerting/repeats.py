@@ -1,6 +1,6 @@
 """Decides which incidents need no message, because operators have been told the pattern that they repeat."""
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
 
@@ -38,6 +38,7 @@ class Repeats:
         announcements = (_Announcement(**fields) for fields in stored)
         self._announcements = [item for item in announcements if item.pattern in REMINDER_S]
         self._by_service: dict[str, list[Repetition]] = {}
+        self._side_effects: set[tuple[str, float]] = set()  # the server and the start of some patterns' latest faults
 
     def to_json(self) -> list[dict[str, Any]]:
         """The announcements, for the next process."""
@@ -90,14 +91,31 @@ class Repeats:
             if any(_fault_in(repetition, notice) for notice in of_servers) or _may_strike_any_server(repetition, now_s)
         ]
 
-    def unannounced(self, notices: Iterable[Notice], now_s: float) -> Iterator[Repetition]:
-        """The new patterns for which no message about one of these problems is to come."""
+    def unannounced(self, notices: Collection[Notice], now_s: float) -> list[Repetition]:
+        """The new patterns that need a message of their own, beside these problems.
+
+        A message about its latest server states a pattern too. Faults during another problem of their service may be
+        its effect, as when a peer's requests overload a server.
+        """
         subjects = {notice.subject for notice in notices if not notice.is_repeat}
+        due = []
+        side_effects = set()
         for repetition in (item for repetitions in self._by_service.values() for item in repetitions):
             latest = repetition.occurrences[-1]
-            is_covered = latest.subject in subjects and not latest.has_left
-            if now_s - latest.until_s < FRESH_S and not is_covered and not self.is_announced(repetition):
-                yield repetition
+            if now_s - latest.until_s >= FRESH_S or self.is_announced(repetition):
+                continue
+            key = latest.subject, latest.since_s
+            if not latest.has_left and (key in self._side_effects or _has_other_problem(repetition, notices)):
+                side_effects.add(key)
+            elif latest.has_left or latest.subject not in subjects:
+                due.append(repetition)
+        self._side_effects = side_effects
+        return due
+
+
+def _has_other_problem(repetition: Repetition, notices: Iterable[Notice]) -> bool:
+    sent = (notice for notice in notices if notice.sent_alerts and notice.service == repetition.service)
+    return any(notice.subject not in repetition.subjects for notice in sent)
 
 
 def _fault_in(repetition: Repetition, notice: Notice) -> Occurrence | None:

@@ -15,7 +15,7 @@ from virtual_fleet import ServerFault, with_weights
 
 from controller import cli
 from controller.config import loader as configuration
-from controller.views.alerting import notices
+from controller.views.alerting import notices, notifications
 from controller.views.alerting.delivery import deliver
 from controller.views.alerting.messages import Message
 from controller.views.alerting.notifications import TEST, Notifier
@@ -204,6 +204,68 @@ def messages_by_night(webhook, lengths_s, **settings):
 def test_a_known_pattern_has_no_messages(webhook, lengths_s, settings, expected):
     """Neither the beginning of its incident has one, nor the end."""
     assert messages_by_night(webhook, lengths_s, **settings) == expected
+
+
+def harmed_service(webhook, step_at, is_failing_at):
+    """The messages about a server that is "blocked", "reduced", "drained" or "healthy", and about its service."""
+    source = isolated("shop")
+    (drained,) = out = source.out_nodes()
+    service = {"service": "shop", "problem": "most servers are slow", "cause": "", "to_do": ""}
+    state = source.state() | {"services": [service]}
+    source.state = lambda: state
+    messages = notifier(source, webhook)
+    with patch.multiple(notices, headline=lambda _: "", blind_spot=lambda _: None):
+        for second in range(0, 4400, 10):
+            step = step_at(second) if second < 4000 else "healthy"
+            out[:] = [drained] * (step == "drained")
+            state["reduced"] = [{"node": "shop/web-1", "weight_share": 0.5}] * (step == "reduced")
+            state["blocked"] = [{"subject": "shop/web-1"}] * (step == "blocked")
+            source.bad_now = lambda step=step: ["shop/web-1"] * (step == "blocked")
+            source.unproven = lambda step=step: ["shop/web-1"] * (step != "healthy")
+            service["alert"] = "IaceOutage" if is_failing_at(second) else None
+            messages.update(1000 + second)
+    return [body["alert"] if body["status"] == "problem" else "resolved" for body in webhook.bodies]
+
+
+def in_turn(*steps):
+    return lambda second: steps[second // 150 % len(steps)]
+
+
+@pytest.mark.parametrize(
+    ("step_at", "is_failing_at", "expected"),
+    [
+        (in_turn("reduced"), lambda second: 100 < second < 150, ["IaceTrafficReduced", "IaceOutage"]),
+        (
+            in_turn("reduced", "blocked"),
+            lambda second: second < 3600 and second % 500 > 400,
+            ["IaceTrafficReduced", "IaceIsolationBlocked"],
+        ),
+        (
+            in_turn("blocked", "reduced"),
+            lambda second: second < 3600 and second % 200 < 60,
+            ["IaceOutage", "IaceTrafficReduced"],
+        ),
+    ],
+    ids=["once", "after a page", "from the start"],
+)
+def test_a_bad_server_that_harms_its_service_has_three_messages(webhook, step_at, is_failing_at, expected):
+    """The service's problem comes and goes with the same fault, and one message announces the end of both."""
+    assert harmed_service(webhook, step_at, is_failing_at) == [*expected, "resolved"]
+    assert "shop/web-1" in webhook.bodies[-1]["text"]
+
+
+def test_an_outage_while_the_bad_server_is_drained_is_news(webhook):
+    """That server cannot be its cause, although it has caused the one before."""
+    alerts = harmed_service(
+        webhook, lambda second: "reduced" if second < 200 else "drained", lambda second: second // 100 in (1, 20)
+    )
+    assert alerts == ["IaceTrafficReduced", "IaceOutage", "IaceOutage", "resolved"]
+
+
+def test_a_summary_of_ends_pages_nobody():
+    """Its severity is that of the problems that begin."""
+    ended = Message(["Resolved"], {"status": "resolved", "severity": "critical"})
+    assert notifications._summary([ended, ended], 2).fields["severity"] == "info"
 
 
 def all_of(service):
