@@ -7,6 +7,7 @@ import statistics
 from array import array
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set as AbstractSet
+from dataclasses import replace
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -79,6 +80,7 @@ class ShadowGovernor:
         self._settings = settings
         # Only a past that reacts can show whether an isolation has helped. No operator approves any.
         governor_settings = settings.governor.with_isolation(judges_benefit=reacts, mode=Mode.ACT)
+        governor_settings = replace(governor_settings, follows_changes=False)  # a backtest shows no status
         outputs = Callbacks(self._note_events, self._note_refusals)
         self._clock = PastClock()
         time = PlantTime(live=False, clock=lambda: self._clock.unix_time_s)

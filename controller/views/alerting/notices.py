@@ -304,7 +304,7 @@ class Notices:
             if node["status"] in OUT:  # a flapping server returns only if an operator readmits it
                 needs_operator = node["flapping"] or is_long or node.get("guard") == Guard.RETURN_FAILED
                 alerts[name] = OUT_LONG if needs_operator else ISOLATED, TOGETHER_S
-            else:
+            elif self._source.service_of(name) not in state.get("idle_services", ()):  # such as an idle colour
                 alerts[name] = (ISOLATED, DOWN_S) if node["down"] else (OUT_LONG, OUT_LONG_S)
         alerts |= {item["node"]: (APPROVAL, TOGETHER_S) for item in state["approvals"] if "repair_step" in item}
         failed = (problem["subject"] for problem in state["problems"] if problem["alert"] == REPAIR_FAILED)
@@ -378,7 +378,9 @@ class Notices:
             *lines, to_do = _begun(notices, list(map(_anonymous, answers)) if anonymous else answers, shares)
         if to_do and "iace " not in to_do:
             to_do += ". More: iace status" if first.text else f". More: {iace_command('explain', first.subject)}"
-        return [*lines, *(headline(item) for item in state["services"] if item["service"] in services), to_do]
+        concerned = [item for item in state["services"] if item["service"] in services]
+        changed = [text for item in concerned if not first.ended_s and (text := item.get("changed"))]
+        return [*lines, *changed, *map(headline, concerned), to_do]
 
     def _ended(self, notices: Sequence[Notice], answers: Sequence[ExplanationFields]) -> Iterator[str]:
         """The lines about an end. Slowness that was accepted as a new normal is not resolved."""
