@@ -10,6 +10,7 @@ import math
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
+from itertools import pairwise
 
 from controller.leadership.plant_lease import PlantLease
 from controller.loop.executor import ActionExecutor
@@ -29,6 +30,7 @@ from state.governor import Governor, GovernorSettings
 from state.governor_inputs import ConfigReloaded, Decision, PhaseEnded, PlantLost, Restarted, Started, Stimulus
 from state.journal.records import DurableState
 from state.machine.event import BEFORE_GOVERNING, Phase
+from state.nodes.evidence.workload import HISTORY_TICKS
 
 HISTORY_VALUES_MAX = 50_000  # nodes times ticks, which a daemon reads before it begins to observe
 LOST = "the plant was lost"
@@ -50,7 +52,7 @@ class Connection:
     facts: Mapping[str, object] = field(default_factory=dict)  # are journaled with the start
     deadline_s: float = math.inf  # for an observation
     patience_s: float = math.inf  # without a tick, until the plant counts as lost
-    history_ticks: int = 0  # of the plant's past, which initialise the assessor
+    history_ticks: int = 0  # of the plant's past, which initialise the assessor; with 0 no past is read
     history_deadline_s: float = math.inf
     claims: bool = True  # whether the plant learns the epoch before the first action
     lease: PlantLease | None = None  # None if no other controller can act there
@@ -119,6 +121,7 @@ class Controller:
         self.time.rebase()
         loop = self._new_loop(connection)
         self._load_history(loop, connection)
+        self._recall_work(connection)
         cause = self.interrupted
         self.interrupted = RESTART
         capabilities = connection.info.capabilities
@@ -244,6 +247,21 @@ class Controller:
             loop.load_history(connection.plant.past(span_s, connection.history_deadline_s))
         except PlantUnavailableError as error:
             _log.warning("averages start empty, because the history could not be read: %s", error)
+
+    def _recall_work(self, connection: Connection) -> None:
+        """Tell the governor of a fleet what work the servers had lately, from which it forecasts their capacity."""
+        info = connection.info
+        if not connection.history_ticks or not info.nodes or not self.governor.needs_past_work:
+            return
+        ticks = min(HISTORY_TICKS, HISTORY_VALUES_MAX // info.nodes)
+        try:
+            past = connection.plant.past(ticks * info.interval_s, connection.history_deadline_s)
+        except PlantUnavailableError as error:
+            _log.warning("the servers' capacity is learned anew, because the history could not be read: %s", error)
+            return
+        # Where the past has other ticks than the present, it comes from another source, which measures differently.
+        if any(later.tick == earlier.tick + 1 for earlier, later in pairwise(past)):
+            self.governor.recall_work(past, info.interval_s)
 
     def _claim(self, connection: Connection) -> None:
         """Send the epoch to the plant, so that it refuses late requests of an earlier controller.
