@@ -119,6 +119,7 @@ def _options() -> argparse.Namespace:
     add("--commit", type=_commit, help="score the product of this commit (default: the working tree)")
     add("--against", type=_commit, metavar="COMMIT", help="compare with this commit, at its default settings")
     add("--set", action="append", default=[], metavar="NAME=VALUE", help="such as isolation.checks_capacity=false")
+    add("--nights", action="store_true", help="run only small fleets, with their fault in the quiet time after a peak")
     add("--dry-run", action="store_true", help="score an IACE that does not act")
     add("--jobs", type=_count, default=os.cpu_count(), help="processes (default %(default)s)")
     add("--cache", type=Path, default=DEFAULT_FOLDER, help="keeps results; it may be deleted (default %(default)s)")
@@ -153,6 +154,8 @@ def _check_days(parser: argparse.ArgumentParser, options: argparse.Namespace) ->
         parser.error("--days, --hours and --per-daemon expect at least 1")
     if options.fleets is not None or options.situations is not None:
         parser.error("--fleets and --situations select short cases: leave them out with --days")
+    if options.nights:
+        parser.error("--nights changes short cases: leave it out with --days")
     services, hours = _size_of_days(options)
     seeds = range(options.seed, options.seed + services)
     if not set(seeds).issuperset([*(options.only or ()), *(options.show or ())]):
@@ -185,12 +188,13 @@ def _sites(options: argparse.Namespace) -> list[Site]:
 def _cases(options: argparse.Namespace) -> list[Case]:
     counts = zip((options.fleets, options.situations), SAMPLE if options.sample else FULL, strict=True)
     seeds = [range(options.seed, options.seed + (default if count is None else count)) for count, default in counts]
-    return draw_cases(*(sorted(set(options.only)) if options.only and part else part for part in seeds))
+    cases = draw_cases(*(sorted(set(options.only)) if options.only and part else part for part in seeds))
+    return [*kinds.at_night(cases)] if options.nights else cases
 
 
 def _copies(cases: list[Case], options: argparse.Namespace) -> list[Case]:
     """The cases that run a second time in another form. A sample has too few restarts to compare them."""
-    if options.only:
+    if options.only or options.nights:
         return []
     return [*kinds.with_long_faults(cases), *([] if options.sample else kinds.without_restarts(cases))]
 

@@ -50,8 +50,8 @@ class IsolationSettings(Section):
     """Number of nodes that may be out of service. Not set: only the shares apply."""
     quorum: int = _number(3, "nodes", ge=1)
     """Active nodes that every cluster keeps, to do the work and to be compared with each other. Not set: 2 for a
-    service of up to four servers. Set 1 to let IACE drain one of two servers. Set 2 to forbid that even where
-    its users stay with it at any weight."""
+    service of up to four servers. Set 1 to let IACE drain one of two servers in any case. Set 2 to forbid that even
+    where a lower weight would not keep users away from it."""
     evidence_nodes_min: int = _number(EVIDENCE_NODES_MIN, "nodes", ge=1)
     """Nodes with trusted measurements that IACE needs to tell a bad one from its peers. Not set: 4 for a service of
     five servers, 3 for three or four, and 2 for two."""

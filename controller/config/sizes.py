@@ -8,7 +8,7 @@ EVIDENCE_NODES_MIN = 5  # unless it is configured
 def for_size(nodes: int, quorum: int | None = None) -> dict[str, float]:
     """Budgets that allow one isolation among few nodes, where the defaults allow none.
 
-    One of two nodes gets a lower weight, unless a `quorum` of 1 is configured or its sessions must move.
+    One of two nodes gets a lower weight, unless a `quorum` of 1 is configured or `may_leave_one` allows an exception.
     """
     if nodes == PAIR and quorum == 1:
         return {"evidence_nodes_min": 2, "cluster_fraction_max": 0.5, "fraction_max": 0.5}

@@ -1,22 +1,50 @@
 """Shows kinds of cases in rows of their own, since a mean over all of them hides what each gets.
 
 Two rows need further runs: of fleets with a long fault, and of situations without their restart. These are copies of
-drawn cases with daemons of their own, so they change no other figure.
+drawn cases with daemons of their own, so they change no other figure. `at_night` makes cases for a run of their own.
 """
 
+import random
 from collections.abc import Sequence
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from testbed.audit.situations import Situation
 from testbed.scoreboard.cases import Case
 from testbed.scoreboard.scores import Score
 from testbed.scoreboard.totals import parts
+from testbed.simulated.queueing_servers import Service
 from testbed.simulated.random_fleets import Fleet
 
 LONG_FAULT_S = 1800.0
 FLEETS_PER_LONG_FAULT = 16
 LONG_SERVERS_MAX = 10  # larger fleets take long to simulate
 CALM_LOAD_MAX = 0.5
+PEAK_S = 900.0
+NIGHT_FAULT_S = (1080.0, 1280.0)  # the forecast has forgotten the peak by then
+NIGHT_SHARES = (0.3, 0.6)
+
+
+@dataclass(frozen=True)
+class AfterPeak(Service):
+    """A service that has its load until `PEAK_S`, and then only `night_share` of its requests."""
+
+    night_share: float = NIGHT_SHARES[0]
+
+    def requests(self) -> list[tuple[float, float, float]]:
+        draw = random.Random(self.seed)
+        return [request for request in super().requests() if request[0] < PEAK_S or draw.random() < self.night_share]
+
+
+def at_night(cases: Sequence[Case]) -> list[Fleet]:
+    """The small fleets with a fault and HAProxy's counters. Their load becomes a peak, and the fault follows it."""
+    fleets = []
+    for fleet in cases:
+        service = fleet.service
+        if isinstance(fleet, Fleet) and service.fault and service.servers <= LONG_SERVERS_MAX and not fleet.scrape_s:
+            service = replace(service, quiet_s=0.0, fault_s=NIGHT_FAULT_S, length_s=NIGHT_FAULT_S[1] + 50.0)
+            night_share = NIGHT_SHARES[service.seed % len(NIGHT_SHARES)]
+            fleets.append(Fleet(AfterPeak(**vars(service), night_share=night_share), fleet.scrape_s))
+    return fleets
 
 
 def with_long_faults(cases: Sequence[Case]) -> list[Fleet]:

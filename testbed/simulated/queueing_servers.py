@@ -560,6 +560,7 @@ class QueueingServers(Actuator, ServerCounters):
     def nodes(self, *_) -> Sequence[Member]:
         """All servers."""
         has_limit = self._service.balance == "tuned" and hasattr(Member, "request_limit")  # earlier releases lack it
+        goes_by_load = self._service.balance != "roundrobin" and hasattr(Member, "goes_by_load")
         return [
             Member(
                 server.name,
@@ -575,6 +576,7 @@ class QueueingServers(Actuator, ServerCounters):
                 keeps_clients=self._service.is_sticky,
                 turns=0.0 if self._service.is_sticky else self._weight(server),
                 **({"request_limit": self._service.workers} if has_limit else {}),
+                **({"goes_by_load": True} if goes_by_load else {}),
             )
             for server in self.servers
         ]

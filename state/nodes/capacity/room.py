@@ -31,7 +31,7 @@ SHARES = np.append(np.linspace(0.0, 0.8, 17).round(2), 1.0)  # a smaller step is
 class Limit(StrEnum):
     """What limits the room of some peers."""
 
-    NONE = "none"  # they are idle, or IACE does not check their capacity
+    NONE = "none"  # they are idle or known to have room, or IACE does not check their capacity
     QUEUES = "queues"
     NEARLY_FULL = "nearly full"
     UNKNOWN_LOAD = "unknown load"
@@ -79,13 +79,21 @@ def lasting(rooms: Sequence[Room]) -> Room:
     return _with_queues(*np.quantile(shares, 1.0 - DOUBT, axis=0, method="higher").tolist())
 
 
-def with_unknown_load(peers: int, missing: float, failed: float | None, *, has_weight: bool) -> Room:
+def with_unknown_load(
+    peers: int, missing: float, failed: float | None, *, has_weight: bool, keeps_clients: bool = False
+) -> Room:
     """Return the room of so many peers whose load is unknown: they may get only a little more than usual.
 
     They already do the work of `missing` other servers, and get the second tries of the share that has `failed` at
     this one; that is None if it is only slow, or healthy. The highest rise is only for a server without a weight,
     where the alternative is to do nothing.
+
+    A balancer that `keeps_clients` with their server does not even out the load, so one peer fills up well before the
+    others. IACE would not see that, and any step can begin it. The peers then only take a server that they hardly miss.
     """
+    if keeps_clients:
+        share = 0.0 if 1.0 + missing <= RISE_MIN * (peers + 1) + ROUNDING else 1.0
+        return Room(Limit.UNKNOWN_LOAD, share, share, share)
     rise = RISE_USUAL
     if failed is not None:
         rise = float(np.interp(failed, list(RISE_BY_FAILED_SHARE), list(RISE_BY_FAILED_SHARE.values())))

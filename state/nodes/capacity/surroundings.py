@@ -96,6 +96,22 @@ class Surroundings:
         return self.usual.duration_s * rate / int(np.count_nonzero(self.peers))
 
     @cached_property
+    def peers_have_carried_load(self) -> bool:
+        """Whether its peers have calmly answered more requests than they would get without it.
+
+        A queue at the peers ends that, so that the forecast can undo the drain.
+        """
+        topology = self.view.topology
+        workload = self.evidence.workload
+        service = topology.service_of[self.index]
+        usual = self.view.findings.counts.usual.get(topology.services[service])
+        # The memory is that of a typical server of the service, which says little about a group with another role.
+        if usual is None or not usual.carried_rate or not self._members[topology.service_of == service].all():
+            return False
+        rate = workload.busiest_rate(self.peers, self._members)
+        return rate <= room.BUSY_MAX * usual.carried_rate and workload.above_quiet(self.peers) <= HARM_TIMES
+
+    @cached_property
     def work(self) -> Work | None:
         """The server's latest work, in which wrong answers count as errors; None if it is unknown."""
         workload = self.evidence.workload
@@ -192,7 +208,13 @@ class Surroundings:
         parts = self.view.findings.parts(self.index)
         is_only_slow = bool(parts) and max(parts, key=parts.__getitem__) not in self._failure_signals
         peers = int(np.count_nonzero(self.peers))
-        return room.with_unknown_load(peers, self._missing(), None if is_only_slow else failed, has_weight=has_weight)
+        return room.with_unknown_load(
+            peers,
+            self._missing(),
+            None if is_only_slow else failed,
+            has_weight=has_weight,
+            keeps_clients=self.view.keeps_clients(self.node),
+        )
 
     def may_restart_with_unknown_load(self) -> bool:
         """Whether it has so many peers that it may leave for the time of a restart."""

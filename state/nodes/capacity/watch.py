@@ -4,7 +4,7 @@ The first of five cases that applies decides a bad server's share, and `Capacity
 
 | case | when | the server gets |
 |---|---|---|
-| idle peers | they would hardly queue with all requests, or capacity is not checked | the lowest share |
+| idle peers | they would hardly queue, have carried that load, or capacity is not checked | the lowest share |
 | gauge | `load_max` is set, so the guard `load` reads a gauge | the lowest share |
 | short queue | it loses requests, and even single workers would keep up | the lowest share |
 | unknown load | the peers' work is not known well enough for a forecast | what adds only a little to their load |
@@ -128,9 +128,28 @@ class CapacityWatch:
             is_ours = record.by == POLICY and draft.state.is_withheld(node) and not record.to_backup
             if not is_ours or not part.has(node) or node in fixed or view.is_held_by_others(node):
                 continue
-            server = Surroundings(draft, view, self._evidence, view.topology.index[node])
+            index = view.topology.index[node]
+            if draft.state.stage_of(node) is Stage.REDUCED and not view.active[index]:
+                continue  # it is down, so no weight gives it requests
+            server = Surroundings(draft, view, self._evidence, index)
             if server.share < 1.0 and not self._has_no_limit(server) and (shortage := self._shortage(server)):
                 yield shortage
+
+    def may_leave_one(self, draft: Draft, view: NodeView, index: int) -> bool:
+        """Whether one of two servers may be drained, because a lower weight would not keep users away from it.
+
+        Unless it attracts requests, its peer must be idle or have carried that load. Where the balancer follows the
+        weights, a low one gives users as much as a drain, and keeps the server at hand.
+        """
+        if not self.policy.may_leave_one:
+            return False
+        server = Surroundings(draft, view, self._evidence, index)
+        if server.attracts_requests:
+            return True
+        follows_weight = server.node in view.servers.adjustable and server.node not in view.servers.chosen_by_load
+        if follows_weight or not self.applies:
+            return False
+        return server.open_with(0.0) <= IDLE_MAX or server.peers_have_carried_load
 
     def may_serve_a_broken_client(self, draft: Draft, view: NodeView, index: int) -> bool:
         """Whether a server's errors may be a client's, and a drain to find that out is costly or was in vain."""
@@ -237,10 +256,10 @@ class CapacityWatch:
         return share if is_due or share_choice.is_risk_without_gain(tracked.steady(outlook), share) else None
 
     def _has_no_limit(self, server: Surroundings) -> bool:
-        """Whether the peers are idle even with all requests, or their capacity is not in question."""
+        """Whether the peers are idle with all requests, have carried as many, or their capacity is not in question."""
         if not self.applies or server.node in server.view.servers.has_backup:
             return True
-        return server.open_with(0.0) < MAY_QUEUE
+        return server.open_with(0.0) < MAY_QUEUE or server.peers_have_carried_load
 
     def _needs_no_forecast(self, server: Surroundings, share: float) -> bool:
         """Whether even single workers keep up if a failing server has this share. A short queue beats a failure."""

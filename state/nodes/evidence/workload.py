@@ -279,6 +279,12 @@ class Workload:
         """The requests a second of these nodes together, in the last minute."""
         return float(np.nansum(self._usual[_Row.STARTED, nodes]))
 
+    def busiest_rate(self, peers: Bools, group: Bools) -> float:
+        """The requests a second of the busiest of these peers if they get all requests of a group, or of its surge."""
+        rates = np.nan_to_num(self._usual[_Row.STARTED, peers])
+        total = float(np.nansum(self._latest[_Row.STARTED, group])) if self.is_surging(group) else self.demand(group)
+        return total * float(rates.max() / rates.sum()) if rates.any() else math.inf
+
     def is_surging(self, nodes: Bools) -> bool:
         """Whether these nodes together get more requests than usual, beyond chance, and work off no backlog.
 
