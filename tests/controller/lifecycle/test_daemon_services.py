@@ -461,7 +461,7 @@ def test_the_report_has_avoidable_requests(governing):
 
 @pytest.mark.proof
 def test_the_report_has_avoided_requests_objections_and_limits(governing, monkeypatch):
-    """An isolated server counts with its last rate until an operator restores it; a limit keeps a second one in."""
+    """A drain counts in full if the server is still bad after it; a limit keeps a second one in."""
     monkeypatch.setattr(ServingChanges, "quiet_s", lambda *_: 60.0)  # which real time would take too long to reach
     faults = [
         ServerFault(60, 5000, "errors", ["shop/web-3"], share=0.3),
@@ -471,7 +471,8 @@ def test_the_report_has_avoided_requests_objections_and_limits(governing, monkey
     fleet.until(lambda: fleet.node("shop/web-3")["status"] == "isolated")
     fleet.ticks(30)
     fleet.submit(Restore("shop/web-3"), reason="a load test")
-    fleet.ticks(3)
+    fleet.until(lambda: fleet.node("shop/web-3")["status"] == "suspect")
+    fleet.ticks(1)
     fleet.daemon.flush()
     report = fleet.daemon.service_report("shop", 3600.0)
     assert report["avoided"][0] == {"node": "shop/web-3", "requests": pytest.approx(0.296 * 10 * 32, rel=0.1)}
