@@ -165,7 +165,7 @@ class _Reading:
         idle_ms = (math.sqrt(max(linear**2 - 4.0 * constant, 0.0)) - linear) / 2.0
         wait_ms = SLOW_WAIT * peers / rate_per_ms if own_ms > self.peers_ms else QUICK_WAIT * self.peers_ms
         idle_ms = max(idle_ms, wait_ms)
-        return (self.peers_ms + idle_ms) / (own_ms + idle_ms)
+        return float((self.peers_ms + idle_ms) / (own_ms + idle_ms))
 
 
 @dataclass(slots=True)
@@ -347,7 +347,7 @@ class _Fault:
             own_ms = self._own_ms if is_slow else (1.0 - self._failed.value) * reading.peers_ms
             pull = reading.pull_by_load(own_ms)
         would_get = tick.failures.total[reading.members].sum().item() * pull / (pull + reading.in_use - 1)
-        return max(would_get - reading.requests, 0.0) * tick.passed_s
+        return float(max(would_get - reading.requests, 0.0) * tick.passed_s)
 
 
 def _signals(counts: Counts, kpi: str) -> list[RequestCounts]:

@@ -471,7 +471,7 @@ def test_the_report_has_avoided_requests_objections_and_limits(governing, monkey
     fleet.until(lambda: fleet.node("shop/web-3")["status"] == "isolated")
     fleet.ticks(30)
     fleet.submit(Restore("shop/web-3"), reason="a load test")
-    fleet.until(lambda: fleet.node("shop/web-3")["status"] == "suspect")
+    fleet.until(lambda: (fleet.node("shop/web-3")["gravity"] or 0.0) > 1.5)
     fleet.ticks(1)
     fleet.daemon.flush()
     report = fleet.daemon.service_report("shop", 3600.0)
