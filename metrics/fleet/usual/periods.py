@@ -14,6 +14,7 @@ PERIODS_A_DAY = round(DAY_S / PERIOD_S)
 CALM_MIN_S = 30.0  # a period with less calm time shows no response time
 ANSWERS_MIN = 10.0  # nor does one in which a server gave fewer answers
 SIMILAR_LOAD = math.log(1.25)
+QUIETER_WEIGHT = 1.0 / 3.0  # so periods with half the load are still similar, and a leak shows on a busy morning
 USUAL_QUANTILE = 0.25  # of the periods with a similar load; a higher one would follow a leak
 CARRIED_MIN_S = 300.0  # for which servers must have carried a load
 CARRIED_DAYS = 2
@@ -80,7 +81,7 @@ class Periods:
         if not is_known.any():
             return math.nan
         busier = rate / rates[is_known]
-        distance = np.abs(np.log(busier))
+        distance = np.maximum(QUIETER_WEIGHT * np.log(busier), -np.log(busier))
         expected_ms = (time_ms[is_known] * np.maximum(busier, 1.0))[distance <= distance.min() + SIMILAR_LOAD]
         expected_ms.sort()
         return expected_ms.item(int(USUAL_QUANTILE * (len(expected_ms) - 1)))

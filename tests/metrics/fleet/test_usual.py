@@ -77,7 +77,7 @@ def test_slowness_ends_with_the_first_usual_sample():
     assert shop.run(60, 40.0).time_ms == pytest.approx(40.0, rel=0.1)
 
 
-@pytest.mark.parametrize("hours", [1, 3])
+@pytest.mark.parametrize("hours", [1, 3, 6])
 @pytest.mark.parametrize("from_hour", [0.25, 5, 15])
 def test_a_leak_of_all_servers_is_found(hours, from_hour):
     """It is found before they take four times as long, also on the first morning, while the load rises."""
