@@ -393,10 +393,9 @@ def test_budgets_fit_the_servers_that_could_serve(governing):
 
 
 def test_a_bad_server_of_two_is_explained(governing):
-    """Without weights IACE can do nothing about one of two servers, and says how to allow an isolation."""
-    fleet = governing(
-        "shop", "api", size=2, faults=[ServerFault(5, 5000, "errors", ["shop/web-1"], share=0.9)], ticks=60
-    )
+    """With a quorum and no weights IACE can do nothing about one of two servers, and says how to allow a drain."""
+    faults = [ServerFault(5, 5000, "errors", ["shop/web-1"], share=0.9)]
+    fleet = governing("shop", "api", size=2, settings={"isolation": {"quorum": 2}}, faults=faults, ticks=60)
     node = fleet.daemon.explain("shop/web-1")["node"]
     assert (node["status"], node["active"]) == ("suspect", True)
     assert "drain it at the load balancer" in node["to_do"]
