@@ -389,8 +389,8 @@ def _benefit_lines(document: ShownReport) -> Iterator[str]:
     repairs = document.get("repairs", [])
     if avoided := document.get("avoided"):
         ranked = sorted(avoided, key=lambda item: -item["requests"])
-        servers = named([f"{item['requests']:.0f} at {item['node']}" for item in ranked])
-        total = counted(round(document["avoided_requests"]), "bad request")
+        servers = named([f"{item['requests']:,.0f} at {item['node']}" for item in ranked])
+        total = f"{document['avoided_requests']:,.0f} bad requests"
         yield f"This spared clients about {total} ({servers})"
     elif document.get("isolated") and not any(item.get("helped") for item in (*document["isolated"], *repairs)):
         yield "The service as a whole has shown no benefit of that so far"

@@ -38,8 +38,11 @@ def request_rate(findings: Findings, node: int) -> RequestRate:
     return RequestRate(float(counts.traffic.started[node]))
 
 
-def response_ms(counts: Counts, nodes: int | Bools | Indices) -> float:
-    """The mean response time of the server at an index, or of several together; NaN without a timed answer."""
+def response_ms(counts: Counts, nodes: int | Bools | Indices, tolerated_ms: float = math.inf) -> float:
+    """The mean response time of the server at an index, or of several together; NaN without a timed answer.
+
+    It is also NaN if the source's rounding may be a large part of it, and more than `tolerated_ms`.
+    """
     if counts.traffic is None or counts.traffic.durations is None:
         return math.nan
     durations = counts.traffic.durations
@@ -47,7 +50,9 @@ def response_ms(counts: Counts, nodes: int | Bools | Indices) -> float:
     error_ms = 0.0 if counts.traits is None else counts.traits.took_error_ms
     precise = ((answers, took_ms) for answers, took_ms in sums if answers and took_ms >= ROUNDINGS_MIN * error_ms)
     answers, took_ms = next(precise, sums[-1])
-    return float(took_ms / answers) if answers and took_ms else math.nan
+    if not (answers and took_ms) or (took_ms < ROUNDINGS_MIN * error_ms and error_ms / answers > tolerated_ms):
+        return math.nan
+    return float(took_ms / answers)
 
 
 def times_beside_peers(fleet: Fleet, topology: Topology, node: int) -> str:

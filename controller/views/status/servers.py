@@ -31,6 +31,7 @@ from state.nodes.guards.guards import Guard
 from state.status import HELD_OUT, ServerState
 
 FORKED = "its ledger has forked: its chain differs from the cluster's"
+ROUNDING_MAX_MS = 10.0  # of a response time that is shown
 UNUSED = "not in use"  # status of a waiting backup, a free slot or a server disabled by configuration
 
 
@@ -166,7 +167,8 @@ def _add_figures(fields: NodeFields, texts: ServerTexts) -> None:
     lacks_data = texts.is_active and findings.missing_data_of(texts.name) is not None
     fields["requests_per_s"] = None if lacks_data and not rate.per_s else _number(round(rate.per_s, 2))
     fields["error_ratio"] = _number(round(rate.failed_share, 4))
-    fields["response_ms"] = _number(round(response_ms(findings.counts, texts.index), 1)) if rate.per_s else None
+    time_ms = response_ms(findings.counts, texts.index, ROUNDING_MAX_MS)
+    fields["response_ms"] = _number(round(time_ms, 1)) if rate.per_s else None
     fields["weight"] = _weight(texts)
 
 

@@ -292,6 +292,9 @@ class _Fault:
                 slow += self._slow.begin(reading, SLOW_RATIO)
                 self._is_measured = True
                 self._counts_from_s = tick.at_s + tick.window_s
+            elif tick.at_s < self._counts_from_s:  # the fault fills more of the window now
+                self._failed.begin(reading, ERROR_RATIO)
+                self._slow.begin(reading, SLOW_RATIO)
             self._failed.confirm()
             self._slow.confirm()
             slow += self._slow_share(reading) * reading.requests * tick.passed_s

@@ -474,7 +474,8 @@ def test_the_report_has_avoided_requests_objections_and_limits(governing, monkey
     fleet.ticks(1)
     fleet.daemon.flush()
     report = fleet.daemon.service_report("shop", 3600.0)
-    assert report["avoided"][0] == {"node": "shop/web-3", "requests": pytest.approx(0.296 * 10 * 32, rel=0.1)}
+    # This fleet gives its peers no further requests, so its part is an eighth of 70 a second.
+    assert report["avoided"][0] == {"node": "shop/web-3", "requests": pytest.approx(0.296 * 70 / 8 * 31, rel=0.1)}
     assert report["undone"]["reasons"] == [{"reason": "a load test", "times": 1}]
     assert ("shop/web-4", "quorum") in [(item["node"], item["guard"]) for item in report["kept_in_service"]]
     assert fleet.daemon.service_report("api", 3600.0)["avoided"] == []

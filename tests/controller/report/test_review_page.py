@@ -17,6 +17,7 @@ from controller.views.past.review import review_of
 from controller.views.past.review_page import review_html
 from controller.views.past.service_counts import StoredCounts
 from controller.views.report.plant_calendar import PlantCalendar
+from controller.views.report.request_totals import RequestTotals
 from metrics.observation import Activity, Count
 from metrics.store.activity_store import ActivityStore
 from metrics.time_text import iso_time
@@ -197,3 +198,16 @@ def test_a_directory_without_a_journal_is_an_error(tmp_path):
     """No page claims that nothing happened."""
     assert main(["report", "--html", str(tmp_path / "a.html"), "--data-dir", str(tmp_path)]) == 65
     assert not (tmp_path / "a.html").exists()
+
+
+def test_the_page_begins_with_totals_and_states_a_repetition_once(tmp_path, monkeypatch):
+    """The incidents of a pattern are folded below its sentence."""
+    faults = [ServerFault(at_s, at_s + 20, "errors", ["web-2"], share=1.0) for at_s in (50, 250, 450, 650)]
+    stage = FleetStage(8, plant=NamedFleet(["shop"], nodes=NAMES, faults=faults))
+    stage.tick(700)
+    monkeypatch.setattr(StoredCounts, "totals", lambda *_: RequestTotals(spared_failed=1200.0, failed=30.0))
+    review, page = reviewed(stage, ActivityStore(tmp_path / SERVERS, retention_s=3600.0))
+    assert rows_of(page)["failed requests"] == ["30", "1,230", "1,200"]
+    (repetition,) = review.repetitions
+    assert page.index("balancer alone") < page.index(f"<details><summary>{repetition.text}")
+    assert page.count('href="#incident-') == len(review.incidents)
