@@ -1,11 +1,15 @@
 """One fault is one incident, in the journal's history and in the report."""
 
+from types import SimpleNamespace
+from unittest.mock import Mock
+
 import pytest
 from rich.console import Console
 
 from controller.commands import tables
 from state.journal.incidents import RELAPSE_S, IncidentHistory
 from state.machine.event import Event, EventKind as E
+from state.nodes.evidence.departures import Departures
 
 WEB1 = {"node": "web1"}
 
@@ -80,3 +84,12 @@ def test_the_report_has_one_line_for_an_incident():
     first, other = (line for line in console.export_text().splitlines() if "web1" in line)
     assert "one incident with 4 isolations" in first
     assert "did not help" in other
+
+
+def test_only_a_listed_server_with_an_incident_leaves():
+    """It is journaled once. A healthy server and a bad group are not."""
+    draft = Mock(state=SimpleNamespace(stages={"web1": None}, wells={"shop"}))
+    departures = Departures()
+    for listed in (["web1", "web2"], [], []):
+        departures.update(draft, SimpleNamespace(topology=SimpleNamespace(index=listed)))
+    draft.record.assert_called_once_with(E.NODE_LEFT, node="web1")
