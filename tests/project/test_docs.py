@@ -195,7 +195,7 @@ def test_the_picture_of_the_states_is_that_of_the_table(monkeypatch):
 
 def test_the_life_cycle_of_the_incident_is_part_of_the_real_one():
     """Each of its arrows is in the diagram that is generated from the table."""
-    pages = ("docs/incident.md", "docs/isolation.md")
+    pages = ("docs/incident.md", "docs/reference/stages.md")
     simple, whole = (set(re.findall(r"\w+ --> \w+", text(page))) for page in pages)
     assert simple
     assert simple <= whole
