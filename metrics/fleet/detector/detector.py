@@ -37,7 +37,7 @@ from metrics.fleet.detector.scores import (
     Evidence,
     Scores,
 )
-from metrics.fleet.detector.server_state import PerServerArrays
+from metrics.fleet.detector.server_state import PerServerArrays, sums_by
 from metrics.fleet.detector.stops import Stops
 from metrics.fleet.detector.warm_ups import WarmUps
 from metrics.fleet.model import nats_between
@@ -156,7 +156,7 @@ class Detector(PerServerArrays):
     def add(self, interval: Interval) -> None:
         """Take in the next interval; `resize` or `regroup` must have made room for its servers."""
         self._group = interval.group.copy()
-        requests = np.bincount(interval.server, interval.sums[Sum.REQUESTS], len(interval.group))
+        (requests,) = sums_by(interval.server, interval.sums[None, Sum.REQUESTS], len(interval.group))
         self._running.add(interval.seconds, requests, interval.group)
         trust = self._trust(interval.group)
         compared = self._references.compare(interval, trust, has_past=self._durations.was_alike | ~self._is_new)
