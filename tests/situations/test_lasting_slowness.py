@@ -83,7 +83,7 @@ def test_slowness_outlasts_its_servers_and_the_daemon(site, tmp_path, change):
     with VirtualDaemon(tmp_path, {}) as daemon:
         assert_slow(site.govern(daemon, 45))
         assert_slow(site.govern(daemon, 90))
-    assert [message.fields["status"] for message in site.messages] == ["firing"]
+    assert [message.fields["status"] for message in site.messages] == ["problem"]
     assert not any(server.drained for server in site.servers.servers)
 
 

@@ -9,6 +9,7 @@ from controller.views.alerting.alerts import kpi_alert
 from controller.views.answers.usual import UsualFields
 from controller.views.status.daemon_status import DaemonStatus
 from metrics.figures import Slowdown
+from metrics.fleet.detector.warm_ups import WARM_UP_S
 from metrics.fleet.usual.service import ALIKE_TIMES
 from metrics.kpi import SLOW_RATIO, KpiStatus
 from metrics.shell_text import iace_command
@@ -25,7 +26,7 @@ class SlowService:
     """The slowdown of a service, in words.
 
     Attributes:
-        alert: the name of its alert; "" while most of its servers warm up after a start.
+        alert: the name of its alert; "" in its first minutes, while most of its servers warm up after a start.
         to_do: the advice, without a full stop.
         since_s, calm_until_s: the Unix times since which it is known to be slow, and until which it was not.
         usual_ms: the response time in calm time with the present load.
@@ -83,8 +84,11 @@ def usual_fields(status: DaemonStatus, view: NodeView, index: int) -> UsualField
 def _alert(status: DaemonStatus, view: NodeView, index: int, slowdown: Slowdown) -> str:
     counts = view.findings.counts
     members = view.active & (view.topology.service_of == index)
-    if counts.up_s is not None and 2 * np.count_nonzero(members & (counts.up_s < counts.warm_up_s)) > members.sum():
-        return ""
+    # Restarts during lasting slowness must not end its alert.
+    if counts.up_s is not None and slowdown.at_s - slowdown.since_s < WARM_UP_S:
+        warming_up = np.count_nonzero(members & (counts.up_s < counts.warm_up_s))
+        if 2 * warming_up > np.count_nonzero(members):
+            return ""
     kpi = status.record.catalogue.get(SLOW_RATIO)
     account = view.findings.account(index, -1)
     is_critical = False
