@@ -117,9 +117,10 @@ def test_the_idle_colour_is_an_outage_only_once_it_gets_requests(site):
     site.switch_to_green()
     site.govern(30)
     site.servers.suffer(STOPPED, *NAMES)
-    site.govern(60, reload_every=20)
+    site.govern(130, reload_every=20)
     state = site.port.state()
-    assert (site.pages(), site.port.metrics().problems, state["idle_services"]) == ([], (), ["shop"])
+    assert (site.service()["problem"], site.service()["is_healthy"]) == (None, False)
+    assert (site.messages, site.port.metrics().problems, state["idle_services"]) == ([], (), ["shop"])
     assert [problem["alert"] for problem in state["problems"] if problem["severity"] == "critical"] == []
     assert site.changes() == [("green", "requests_came"), ("shop", "requests_left"), ("shop", "went_down")]
     site.servers.live_backend = "shop"
@@ -150,6 +151,15 @@ def test_a_backend_that_stops_in_use_is_an_outage_although_its_requests_move(sit
     site.start()
     site.govern(30)
     assert (len(site.pages()), site.service()["alert"]) == (1, "IaceOutage")
+
+
+def test_a_bad_server_names_its_restart(site):
+    site.servers.suffer(STOPPED, "web1")
+    site.govern(10)
+    site.servers.suffer(Fault(errors=0.6), "web1")
+    site.govern(30)
+    assert "Just before, web1 was restarted" in site.messages[0].text
+    assert [change["kind"] for change in site.service()["changes"]] == ["restarted"]
 
 
 def test_a_bad_colour_names_the_switch(site):
