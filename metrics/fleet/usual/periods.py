@@ -84,7 +84,7 @@ class Periods:
         distance = np.maximum(QUIETER_WEIGHT * np.log(busier), -np.log(busier))
         expected_ms = (time_ms[is_known] * np.maximum(busier, 1.0))[distance <= distance.min() + SIMILAR_LOAD]
         expected_ms.sort()
-        return expected_ms.item(int(USUAL_QUANTILE * (len(expected_ms) - 1)))
+        return float(expected_ms[int(USUAL_QUANTILE * (len(expected_ms) - 1))])
 
     def recurring_ms(self, at_s: float) -> float:
         """Return how slow the service was around this time of day on most earlier days, and on at least two; else 0."""
