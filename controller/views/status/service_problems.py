@@ -95,6 +95,7 @@ def service_problems(
     limits = exceeded_limits(status, view, samples) if limits is None else limits
     with_suspects = {status.decided.servers[name].service for name in bad_nodes(status)}
     problems = {}
+    acceptances = {}
     for index, (name, sample) in enumerate(samples.items()):
         service, over = status.decided.services[name], limits.get(name, {})
         if service.failing_at_stops and ERROR_RATIO in over:
@@ -109,6 +110,7 @@ def service_problems(
         slow = None if is_starting else slowdown_of(status, view, index)
         if slow is not None and (problem is None or problem.is_slowness):
             problems[name] = _with_slowdown(status, name, problem, slow, has_failures=ERROR_RATIO in over)
+            acceptances[name] = slow.acceptance
         elif problem is not None:
             problems[name] = _with_changes(status, problem, before_problem(status, name))
     problems |= {service: problem for _, service, problem in zone_problems(status)}
@@ -120,10 +122,20 @@ def service_problems(
     for name, problem in _host_problems(status):
         if name in samples and name not in with_suspects:
             problems.setdefault(name, problem)
+    return _with_shared_advice(problems, acceptances)
+
+
+def _with_shared_advice(
+    problems: dict[ServiceId, ServiceProblem], acceptances: Mapping[ServiceId, str]
+) -> dict[ServiceId, ServiceProblem]:
+    """Name all services that fail as a whole in their advice, and say how to accept the slowness of each."""
     failing = tuple(sorted(name for name, problem in problems.items() if problem.cause is Cause.SHARED))
     if len(failing) > 1:
         to_do = _FIND_SHARED_CAUSE.format(f"the services {named(failing)}")
         problems |= {name: replace(problems[name], to_do=to_do, shared_with=failing) for name in failing}
+    for name, acceptance in acceptances.items():
+        if problems[name].cause is Cause.SHARED:
+            problems[name] = replace(problems[name], to_do=f"{problems[name].to_do}. {acceptance}")
     return problems
 
 
@@ -146,12 +158,13 @@ def _with_slowdown(
     cause = max(at_onset, key=lambda change: change.kind is not ChangeKind.ANNOUNCED, default=None)
     text = slow.text("" if cause is None else change_text(status, cause))
     if problem is None:
-        problem = ServiceProblem(slow.alert, text, slow.to_do, Cause.SHARED, is_slowness=True)
+        problem = ServiceProblem(
+            slow.alert, text, _FIND_SHARED_CAUSE.format("its servers"), Cause.SHARED, is_slowness=True
+        )
     else:
-        to_do = slow.to_do if problem.cause is Cause.SHARED else problem.to_do
         is_harmless = not slow.alert or slow.slowdown.time_ms - slow.slowdown.before_ms < HARMFUL_MS
         alert = slow.alert if is_harmless and not has_failures else problem.alert
-        problem = replace(problem, alert=alert, text=f"{text}; {problem.text}", to_do=to_do)
+        problem = replace(problem, alert=alert, text=f"{text}; {problem.text}")
     return _with_changes(status, problem, changes, named_already=cause)
 
 

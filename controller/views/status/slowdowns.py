@@ -27,13 +27,13 @@ class SlowService:
 
     Attributes:
         alert: the name of its alert; "" in its first minutes, while most of its servers warm up after a start.
-        to_do: the advice, without a full stop.
+        acceptance: says how it becomes the new normal, without a full stop.
         since_s, calm_until_s: the Unix times since which it is known to be slow, and until which it was not.
         usual_ms: the response time in calm time with the present load.
     """
 
     alert: str
-    to_do: str
+    acceptance: str
     since_s: float
     calm_until_s: float
     usual_ms: float
@@ -55,12 +55,10 @@ def slowdown_of(status: DaemonStatus, view: NodeView, index: int) -> SlowService
     if usual is None or usual.slowdown is None or service not in slowdowns(status.durable, view):
         return None
     slowdown = usual.slowdown
-    to_do = (
-        "Look for a cause that its servers share: a database, the network, the load, or new code or settings. IACE "
-        f"accepts this as the new normal after a day. To accept it now: {iace_command('approve', service or UNNAMED)}"
-    )
+    approve = iace_command("approve", service or UNNAMED)
+    acceptance = f"IACE accepts this as the new normal after a day. To accept it now: {approve}"
     alert = _alert(status, view, index, slowdown)
-    return SlowService(alert, to_do, slowdown.since_s, slowdown.calm_until_s, usual.time_ms, slowdown)
+    return SlowService(alert, acceptance, slowdown.since_s, slowdown.calm_until_s, usual.time_ms, slowdown)
 
 
 def usual_fields(status: DaemonStatus, view: NodeView, index: int) -> UsualFields:

@@ -9,18 +9,18 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.figures import Usual
+from metrics.fleet.request_moves import RequestMoves
 from metrics.fleet.statistics import group_quantile
 from metrics.fleet.usual.periods import KEPT_DAYS
 from metrics.fleet.usual.service import Sample, ServiceMemory
+from metrics.fleet.windows import USUAL_WINDOWS_S
 from metrics.observation import Floats, PerNode, ServiceId
 from metrics.time_text import DAY_S
 
 FAILING_SHARE = 0.1  # of a service's requests; while more fail, its response time does not show what is usual
 TIME_MIN_MS = 0.1
-BUSY_RATE = 1.0  # requests a second; a service with fewer may only get those of a monitor
-DEMAND_KEPT = 0.9  # of a service's highest recent rate, from one reading to the next
-LEFT_SHARE = 0.05  # of that rate; a service with less has lost its requests
-TAKE_OVER_S = 90.0  # within which a service must have become busy to be the successor of another
+RATE_WINDOW_S = USUAL_WINDOWS_S[1]  # the time behind the rates of a reading, at least
+YOUNG_S = 120.0  # of its present requests; a service that has calmly answered fewer has no past of its own
 
 
 class ServerTimes(NamedTuple):
@@ -61,8 +61,7 @@ class UsualMemory:
         self.services = dict(services or {})
         self.figures: Mapping[ServiceId, Usual] = {}
         self.rewritten: set[ServiceId] = set()
-        self._busy_at = dict.fromkeys(self.services, -math.inf)  # when each service first was busy
-        self._demand: dict[ServiceId, float] = {}  # the highest recent rate of the services that are busy now
+        self._moves = RequestMoves()
 
     def add(self, reading: Reading) -> None:
         """Take in a reading. A service without answers keeps its figures, and is not called slow."""
@@ -74,7 +73,9 @@ class UsualMemory:
         totals, bad = (np.bincount(service_of, values, count).tolist() for values in (rate, bad_rate))
         tolerated_ms = np.zeros(count)
         tolerated_ms[service_of] = reading.tolerated_ms
-        self._follow_moves(dict(zip(reading.services, totals, strict=True)), reading.at_s)
+        window_s = max(RATE_WINDOW_S, reading.length_s)
+        for move in self._moves.update(reading.services, [window_s], window_s * np.array([totals]), reading.length_s):
+            self._inherit(move.source, move.target, typical_rate[reading.services.index(move.target)])
         figures = {}
         for index, name in enumerate(reading.services):
             if not totals[index] > 0.0 or math.isnan(typical_ms[index]):
@@ -103,30 +104,15 @@ class UsualMemory:
             self.rewritten.add(service)
             self.figures = {**self.figures, service: Usual(allowed_ms=memory.present.accepted_ms)}
 
-    def _follow_moves(self, rates: Mapping[ServiceId, float], at_s: float) -> None:
-        """Let a new service inherit the memory of the one whose requests it has taken over, as another colour does."""
-        stopped = []
-        for name in self._demand.keys() | rates.keys():
-            rate = rates.get(name, 0.0)
-            demand = DEMAND_KEPT * self._demand.pop(name, 0.0)
-            if rate < LEFT_SHARE * demand:
-                stopped.append((name, demand))
-            elif max(rate, demand) >= BUSY_RATE:
-                self._busy_at.setdefault(name, at_s)
-                self._demand[name] = max(rate, demand)
-        for name, demand in stopped:
-            is_similar = {other: demand / 2.0 < rate < 2.0 * demand for other, rate in self._demand.items()}
-            new = [other for other in is_similar if is_similar[other] and at_s - self._busy_at[other] < TAKE_OVER_S]
-            if len(new) != 1 or name not in self.services:
-                continue
-            self.services[new[0]] = self.services[name].copy()
-            self._busy_at[new[0]] = -math.inf
-            self.rewritten.add(new[0])
+    def _inherit(self, source: ServiceId, target: ServiceId, rate: float) -> None:
+        """Give a service without a past that of the one whose requests it has taken over, as another colour does."""
+        has_past = target in self.services and self.services[target].periods.calm_answers() > YOUNG_S * rate
+        if source in self.services and not has_past:
+            self.services[target] = self.services[source].copy()
+            self.rewritten.add(target)
 
     def _forget_old(self, at_s: float) -> None:
         for name, memory in list(self.services.items()):
             if at_s - memory.present.seen_at > KEPT_DAYS * DAY_S:
                 del self.services[name]
-                self._busy_at.pop(name, None)
-                self._demand.pop(name, None)
                 self.rewritten.add(name)

@@ -71,6 +71,10 @@ class Periods:
         """Forget all calm time, and keep when the service was slow."""
         self._rows[:, _CALM_S : _RATE + 1] = 0.0
 
+    def calm_answers(self) -> float:
+        """Return how many good answers a typical server has given in all calm time."""
+        return float(self._rows[:, _CALM_S] @ self._rows[:, _RATE])
+
     def usual_ms(self, rate: float) -> float:
         """Return the response time of the calm periods whose load was nearest to `rate`; NaN without any.
 

@@ -15,6 +15,7 @@ from typing import NamedTuple
 import numpy as np
 
 from metrics.figures import FAILURES_MIN, Account, BlindSpot
+from metrics.fleet.request_moves import RequestMoves
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi
 from metrics.observation import ServiceId, Topology
 from metrics.small_arrays import has_all, has_any
@@ -22,7 +23,7 @@ from state.governor_inputs import NodeView
 from state.journal.records import DurableState
 from state.nodes.changes.change import Change, ChangeKind
 from state.nodes.changes.change_log import ChangeLog
-from state.nodes.changes.request_moves import RequestMoves
+from state.nodes.changes.moved_requests import moved_requests
 from state.nodes.changes.server_changes import ServerChanges
 from state.nodes.changes.stop_failures import StopFailures
 
@@ -85,7 +86,7 @@ class ServiceWatch:
         topology = view.topology
         passed_s = max(0.0, now_s - self._at_s)
         self._at_s = now_s
-        new = [*self._servers.update(view, state, now_s), *self._moves.update(view, now_s, passed_s)]
+        new = [*self._servers.update(view, state, now_s), *moved_requests(self._moves, view, now_s, passed_s)]
         self._log.add([*new, *self._announcements(topology, state)], self.troubled_since_s)
         if topology.services != self._services:
             self._services = topology.services

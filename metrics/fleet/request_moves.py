@@ -3,22 +3,28 @@
 No balancer reports that. But one service loses nearly all of its requests, while another one gains about as many.
 """
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from difflib import SequenceMatcher
+from typing import NamedTuple
 
 import numpy as np
 
-from metrics.fleet.detector.server_state import sums_by
 from metrics.observation import Floats, ServiceId, columns_of
 from metrics.small_arrays import has_any
-from state.governor_inputs import NodeView
-from state.nodes.changes.change import Change, ChangeKind
 
 USUAL_S = 600.0  # time constant of a service's usual requests
 EXPECTED_MIN = 20.0  # requests that must be missing in a window
 REMAINING_SHARE = 0.05  # of its usual requests, which a service may keep, such as those of monitors
 SIMILAR_TIMES = 2.0  # by which the gain of the other service may differ from the loss
 GAIN_SHARE_MIN = 0.4  # of its requests, so that chance at a busy service is no gain
+
+
+class Move(NamedTuple):
+    """The requests of `source` have gone to `target` within the last `window_s`."""
+
+    source: ServiceId
+    target: ServiceId
+    window_s: float
 
 
 class RequestMoves:
@@ -28,25 +34,35 @@ class RequestMoves:
         self._services: tuple[ServiceId, ...] = ()
         self._usual_rates: Floats = np.zeros(0)  # requests a second
         self._counted_s = 0.0
+        self._gone_s: dict[ServiceId, float] = {}  # for how long; their successors need a window to show their requests
 
-    def update(self, view: NodeView, now_s: float, passed_s: float) -> list[tuple[ServiceId, Change]]:
-        """Take in a tick, and return two changes for each move, each with its service."""
-        services = view.topology.services
-        if (counted := _requests(view)) is None:
-            return []
-        if services != self._services:
-            self._usual_rates = np.nan_to_num(columns_of(self._usual_rates[None], self._services, services)[0])
-            self._services = services
-        windows_s, requests = counted
-        changes: list[tuple[ServiceId, Change]] = []
+    def update(
+        self, services: Sequence[ServiceId], windows_s: Sequence[float], requests: Floats, passed_s: float
+    ) -> list[Move]:
+        """Take in float64[W, S], the requests of each service in windows of ascending lengths, and return the moves."""
+        requests = self._with_gone_services(tuple(services), requests, passed_s, kept_s=2.0 * windows_s[-1])
+        moves: list[Move] = []
         for window in range(len(windows_s) // 2, len(windows_s)):
-            changes += self._moves(requests[window] / windows_s[window], windows_s[window], now_s)
+            moves += self._moves(requests[window] / windows_s[window], windows_s[window])
         self._counted_s = min(self._counted_s + passed_s, USUAL_S)
         if passed_s:
             self._usual_rates += min(1.0, passed_s / self._counted_s) * (requests[0] / windows_s[0] - self._usual_rates)
-        return changes
+        return moves
 
-    def _moves(self, rates: Floats, window_s: float, now_s: float) -> Iterator[tuple[ServiceId, Change]]:
+    def _with_gone_services(
+        self, services: tuple[ServiceId, ...], requests: Floats, passed_s: float, kept_s: float
+    ) -> Floats:
+        """Follow the services, and add empty columns for those that the balancer has just dropped."""
+        if services == self._services:
+            return requests
+        gone_s = {name: self._gone_s.get(name, 0.0) + passed_s for name in set(self._services).difference(services)}
+        self._gone_s = {name: gone_s[name] for name in sorted(gone_s) if gone_s[name] <= kept_s}
+        known = (*services, *self._gone_s)
+        self._usual_rates = np.nan_to_num(columns_of(self._usual_rates[None], self._services, known)[0])
+        self._services = known
+        return np.hstack([requests, np.zeros((len(requests), len(self._gone_s)))])
+
+    def _moves(self, rates: Floats, window_s: float) -> Iterator[Move]:
         usual, names = self._usual_rates, self._services
         has_lost = (usual * window_s >= EXPECTED_MIN) & (rates <= REMAINING_SHARE * usual)
         if not has_any(has_lost) or not has_any(has_gained := (rates - usual) > GAIN_SHARE_MIN * rates):
@@ -61,19 +77,5 @@ class RequestMoves:
                 (SequenceMatcher(a=names[source], b=names[own]).ratio(), -abs(times[own] - 1.0)) for own in candidates
             ]
             target = int(candidates[likeness.index(max(likeness))])
-            usual[source], usual[target] = 0.0, rates[target]
-            at_s = now_s - window_s
-            yield names[source], Change(ChangeKind.REQUESTS_LEFT, at_s, at_s, other=names[target])
-            yield names[target], Change(ChangeKind.REQUESTS_CAME, at_s, at_s, other=names[source])
-
-
-def _requests(view: NodeView) -> tuple[tuple[float, ...], Floats] | None:
-    """The length of each window, and float64[W, S], the requests of each service; None if nothing counts them."""
-    topology, counts = view.topology, view.findings.counts
-    users = counts.service_requests
-    if users is not None and len(users.queued) == len(topology.services):
-        return users.windows_s, np.fmax(users.requests, 0.0)
-    signal = next((own for own in counts.requests if own.counts_requests), None)
-    if signal is None:
-        return None
-    return signal.windows_s, sums_by(topology.service_of, np.fmax(signal.of, 0.0), len(topology.services))
+            usual[source], usual[target] = rates[source], rates[target]
+            yield Move(names[source], names[target], window_s)

@@ -1,0 +1,35 @@
+"""Makes changes of the requests that have moved from one service to another."""
+
+from collections.abc import Iterator
+
+import numpy as np
+
+from metrics.fleet.detector.server_state import sums_by
+from metrics.fleet.request_moves import RequestMoves
+from metrics.observation import Floats, ServiceId
+from state.governor_inputs import NodeView
+from state.nodes.changes.change import Change, ChangeKind
+
+
+def moved_requests(
+    moves: RequestMoves, view: NodeView, now_s: float, passed_s: float
+) -> Iterator[tuple[ServiceId, Change]]:
+    """Give `moves` a tick, and yield two changes for each move, each with its service."""
+    if (counted := _requests(view)) is None:
+        return
+    for move in moves.update(view.topology.services, *counted, passed_s):
+        at_s = now_s - move.window_s
+        yield move.source, Change(ChangeKind.REQUESTS_LEFT, at_s, at_s, other=move.target)
+        yield move.target, Change(ChangeKind.REQUESTS_CAME, at_s, at_s, other=move.source)
+
+
+def _requests(view: NodeView) -> tuple[tuple[float, ...], Floats] | None:
+    """The length of each window, and float64[W, S], the requests of each service; None if nothing counts them."""
+    topology, counts = view.topology, view.findings.counts
+    users = counts.service_requests
+    if users is not None and len(users.queued) == len(topology.services):
+        return users.windows_s, np.fmax(users.requests, 0.0)
+    signal = next((own for own in counts.requests if own.counts_requests), None)
+    if signal is None:
+        return None
+    return signal.windows_s, sums_by(topology.service_of, np.fmax(signal.of, 0.0), len(topology.services))
