@@ -251,11 +251,11 @@ class Controller:
     def _recall_work(self, connection: Connection) -> None:
         """Tell the governor of a fleet what work the servers had lately, from which it forecasts their capacity."""
         info = connection.info
-        if not connection.history_ticks or not info.nodes or not self.governor.needs_past_work:
+        is_short = 0 < info.nodes * HISTORY_TICKS <= HISTORY_VALUES_MAX  # a longer one would delay the first tick
+        if not connection.history_ticks or not is_short or not self.governor.needs_past_work:
             return
-        ticks = min(HISTORY_TICKS, HISTORY_VALUES_MAX // info.nodes)
         try:
-            past = connection.plant.past(ticks * info.interval_s, connection.history_deadline_s)
+            past = connection.plant.past(HISTORY_TICKS * info.interval_s, connection.history_deadline_s)
         except PlantUnavailableError as error:
             _log.warning("the servers' capacity is learned anew, because the history could not be read: %s", error)
             return

@@ -109,6 +109,7 @@ class Repeating(Follower):
 def test_each_problem_has_the_products_setting(line, late_s, remedy):
     """The formats that IACE advises have no problem."""
     log = LiveLog(Repeating(line))
+    log.read(NOW_S + late_s - 1.0)  # the first reading may be late because of IACE's own start
     requests = log.read(NOW_S + late_s)
     if remedy is None:
         assert (log.problem, len(requests["proxy"])) == (None, 30)

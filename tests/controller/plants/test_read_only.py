@@ -9,7 +9,16 @@ from controller.plant import Plant
 from metrics.errors import UnsupportedError
 
 PASSED_ON = {
-    *("info", "next_tick_in_s", "remember", "note_repairs", "note_placement", "begin_batch", "service_settings"),
+    *(
+        "info",
+        "next_tick_in_s",
+        "remember",
+        "note_repairs",
+        "note_placement",
+        "accept_slowness",
+        "begin_batch",
+        "service_settings",
+    ),
     "close",
 }
 
