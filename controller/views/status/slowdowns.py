@@ -16,6 +16,7 @@ from metrics.shell_text import iace_command
 from metrics.time_text import DAY_S, date_time
 from state.governor_inputs import NodeView
 from state.journal.records import EXPIRY
+from state.nodes.changes.change import NOTICED_S
 from state.nodes.slowness import UNNAMED, slowdowns
 
 HARMFUL_MS = 100.0  # a smaller rise of the response time is a warning, however many times the usual one it is
@@ -84,7 +85,8 @@ def _alert(status: DaemonStatus, view: NodeView, index: int, slowdown: Slowdown)
     members = view.active & (view.topology.service_of == index)
     # Restarts during lasting slowness must not end its alert.
     if counts.up_s is not None and slowdown.at_s - slowdown.since_s < WARM_UP_S:
-        warming_up = np.count_nonzero(members & (counts.up_s < counts.warm_up_s))
+        has_started_since = counts.up_s < slowdown.at_s - slowdown.calm_until_s + NOTICED_S
+        warming_up = np.count_nonzero(members & has_started_since & (counts.up_s < counts.warm_up_s))
         if 2 * warming_up > np.count_nonzero(members):
             return ""
     kpi = status.record.catalogue.get(SLOW_RATIO)
