@@ -122,10 +122,7 @@ def test_hard_situations(title):
 
 
 @pytest.mark.proof
-@pytest.mark.parametrize(
-    "has_stored_counts",
-    [False, pytest.param(True, marks=pytest.mark.xfail(reason="the status omits web2 from 217 to 227 s", strict=True))],
-)
+@pytest.mark.parametrize("has_stored_counts", [False, True])
 def test_a_server_that_returns_while_still_slow_stays_in_the_status(has_stored_counts, monkeypatch):
     """Its only peer is too busy, so it gets its weight back. Its fault is confirmed again two seconds later."""
     if not has_stored_counts:
@@ -150,7 +147,7 @@ def test_the_status_shows_the_users_who_stay_right_after_a_drain():
     with_cookies = replace(COOKIES, service=short, changes=(BROKEN._replace(fault="30 % errors"),))
     without = Situation(Setup.HAPROXY, replace(short, is_sticky=False), with_cookies.changes)
     for record, is_reached in zip(audited([with_cookies, without]), (True, False), strict=True):
-        drained_s = next(claim.at_s for claim in record.claims if "is isolated" in (claim.problem or ""))
+        drained_s = next(claim.at_s for claim in record.claims if "is drained" in (claim.problem or ""))
         problems = [claim.problem for claim in record.claims if claim.at_s >= drained_s + 2.0]
         assert {"still gets requests" in problem for problem in problems} == {is_reached}
 

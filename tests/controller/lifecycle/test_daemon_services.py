@@ -337,7 +337,7 @@ def test_an_approval_that_a_limit_forbids_is_not_recommended(governing):
         fleet.ticks(5)
     service = fleet.daemon.service("api")
     assert "leaves it in service: 3 of 8 servers of its group would be out" in service["problem"]
-    assert service["to_do"].startswith(f"Repair {bad[2]}, {bad[0]}, {bad[1]}. IACE isolates {bad[2]} once")
+    assert service["to_do"].startswith(f"Repair {bad[2]}, {bad[0]}, {bad[1]}. IACE drains {bad[2]} once")
     assert not fleet.submit(Approve(bad[2])).accepted
 
 
@@ -403,8 +403,8 @@ def test_a_bad_server_of_two_is_explained(governing):
 
 
 def test_one_of_two_servers_is_isolated_if_that_is_allowed(governing):
-    """In a service whose quorum is a single server, the other one takes all requests."""
-    settings = {"services": {"shop": {"isolation": {"quorum": 1}}}}
+    """In a service whose quorum is a single server, the other one takes all requests. A quorum of two forbids that."""
+    settings = {"services": {"shop": {"isolation": {"quorum": 1}}, "api": {"isolation": {"quorum": 2}}}}
     bad = ["shop/web-1", "api/web-1"]
     fleet = governing(
         "shop", "api", size=2, settings=settings, faults=[ServerFault(60, 5000, "errors", bad, share=0.9)], ticks=100
@@ -560,7 +560,7 @@ def test_the_only_service_is_called_by_its_backend(governing):
         ),
         (
             {"faults": [ServerFault(31, 5000, "errors", [f"web-{number}" for number in range(1, 9)], share=0.6)]},
-            ["all 8 servers fail", "isolates no further server", "the last release, a database"],
+            ["all 8 servers fail", "isolates no further server", "a database, the network"],
         ),
         (
             {"held": [("web-5", 31)]},
