@@ -304,7 +304,10 @@ class _Fault:
         """Follow its response time while it looks bad."""
         own_ms = response_ms(reading.counts, reading.index)
         proven = [signal for signal in reading.counts.requests if _is_proven(signal, reading.index)]
-        if any(signal.is_waiting for signal in proven):
+        # A server that keeps its requests open and answers none hangs, whichever signal has found that.
+        traffic = reading.counts.traffic
+        keeps_requests = math.isnan(own_ms) and traffic is not None and traffic.open[reading.index] >= 1.0
+        if keeps_requests or any(signal.is_waiting for signal in proven):
             self._own_ms = TIMEOUT_MS if math.isnan(own_ms) else max(own_ms, self._failed.value * TIMEOUT_MS)
         elif not math.isnan(own_ms):
             self._own_ms = own_ms
