@@ -127,7 +127,7 @@ def test_a_drain_is_explained_with_its_counts_and_what_followed(data_of, iace):
     ("scenario", "server", "at", "decision", "refused"),
     [
         ("counted-lower-weight", "web2", "00:00", "lower_weight", []),
-        ("scraped-pair", "web-1", "00:00", "kept_in_service", ["ISOLATION_BLOCKED"]),
+        ("scraped-load", "web-3", "00:00", "kept_in_service", ["ISOLATION_BLOCKED"]),
         ("scraped-deployment", "web-1", "00:01", "drain", ["DEPLOYMENT_STARTED"]),
         ("qecs-byzantine", "node-0003", "00:00", "drain", ["COMMAND_REFUSED"]),
         ("counted-errors", "web1", "00:00", "none", []),
