@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 
 import numpy as np
@@ -15,6 +15,7 @@ from metrics.observation import BalancerNote, Floats, NodeId, Obstacle, Prevente
 
 PATIENCE_S = 15.0  # how long a balancer may need to take a node out: 3 checks at intervals of 5 s
 MEMORY_S = 60.0  # after which a check that fails again is a new failure
+LOOP_STOPS = 3  # in a row, which show a crash loop; a release and its rollback are two
 
 Bools = NDArray[np.bool_]
 
@@ -63,6 +64,37 @@ class Admission:
 
 
 @dataclass(slots=True)
+class _Stops:
+    """The latest times at which a health check has found no process of a server; times of day, s."""
+
+    stopped_s: float = -math.inf
+    started_s: float = -math.inf  # when its check has passed again
+    is_stopped: bool = False
+    count: int = 0  # of stops in a row, with less than `MEMORY_S` of running between them
+
+    def add(self, now_s: float, peers: Iterable[_Stops]) -> bool:
+        """Note a stop, and return whether the server crashes in a loop.
+
+        If most of its `peers` have stopped since its last stop, they are all being restarted in turn.
+        """
+        running_s = now_s - self.started_s
+        is_repeated = running_s < MEMORY_S
+        if is_repeated:
+            have_stopped = [peer.stopped_s >= self.stopped_s for peer in peers]
+            is_repeated = 2 * sum(have_stopped) <= len(have_stopped)
+        self.count = self.count + 1 if is_repeated else 1
+        self.stopped_s = now_s
+        self.is_stopped = True
+        return is_repeated and (running_s < PATIENCE_S or self.count >= LOOP_STOPS)
+
+    def end(self, now_s: float) -> None:
+        """Note that the server passes its check."""
+        if self.is_stopped:
+            self.started_s = now_s
+            self.is_stopped = False
+
+
+@dataclass(slots=True)
 class _History:
     """What is remembered of a server; all times are times of day, s."""
 
@@ -72,9 +104,10 @@ class _History:
     # Its latest failure of a health check while it was in service or isolated; None without one.
     failed_s: float | None = None
     passed_s: float | None = None  # the end of that
-    fails_again: bool = False  # it has passed for a short time only
+    fails_again: bool = False  # its check keeps failing and passing, or it crashes in a loop
     has_stopped: bool = False  # a check of that failure has found no process
     has_restarted: bool = False  # it has stopped since it was isolated, and its check passes again
+    stops: _Stops = field(default_factory=_Stops)
 
     def is_unchanged(self, member: Member) -> bool:
         """Whether the server is fully in service as before, and has nothing to note or to remember."""
@@ -88,13 +121,14 @@ class _History:
             and not (member.held or member.partly or self.is_readmitted or self.has_restarted)
         )
 
-    def check(self, member: Member, *, is_isolated: bool, now_s: float) -> float:
+    def check(self, member: Member, peers: Iterable[_Stops], *, is_isolated: bool, now_s: float) -> float:
         """Take the latest health check in, and return from which time on there is evidence of the server.
 
         A load balancer takes a node out after several failed checks in a row. Meanwhile a node that is being restarted
         refuses all requests, and would be isolated although its balancer is about to take it out, and to readmit it
         after the restart. So there is no evidence while the balancer may need time, and none from before the end of the
         failure. A check that fails repeatedly has no influence, because the balancer may never take that node out.
+        Each stop is a new restart, whatever failed before, unless the node crashes in a loop.
 
         A node that `still_runs` is not being restarted: it hangs or is overloaded, and its check passes again as soon
         as it gets no requests. If its check hangs like its requests, and it has not stopped before, that is no reason
@@ -102,10 +136,16 @@ class _History:
         """
         passes, still_runs = member.passes_check, member.still_runs
         passes = None if member.check_hangs and not self.has_stopped else passes
-        if self.failed_s is not None and self.passed_s is not None and now_s - self.failed_s >= MEMORY_S:
+        if passes:
+            self.stops.end(now_s)
+        is_old = self.failed_s is not None and now_s - self.failed_s >= MEMORY_S
+        if is_old and self.passed_s is not None and not self.stops.is_stopped:
             self.failed_s, self.passed_s, self.fails_again, self.has_stopped = None, None, False, False
-        if passes is False and not still_runs and not self.has_stopped:  # a restart, whatever failed before
-            self.failed_s, self.passed_s, self.fails_again, self.has_stopped = None, None, False, True
+        if passes is False and not still_runs and not self.stops.is_stopped:
+            self.has_stopped = True
+            self.fails_again = self.stops.add(now_s, peers)
+            if not self.fails_again:
+                self.failed_s, self.passed_s = None, None
         is_over = bool(passes) and self.failed_s is not None and self.passed_s is None
         self.has_restarted = is_isolated and (self.has_restarted or (is_over and self.has_stopped))
         if is_over:
@@ -171,7 +211,9 @@ class Admissions:
             server.is_readmitted |= is_paused
             server.is_readmitted &= name not in replaced and (member.serving or is_isolated or is_paused)
             server.is_readmitted &= name not in repaired
-            measured_from_s = server.check(member, is_isolated=is_isolated, now_s=now_s)
+            measured_from_s = server.check(
+                member, self._stops_of_peers(member, members), is_isolated=is_isolated, now_s=now_s
+            )
             in_service_s = max(server.since_s, now_s - member.unchanged_s)
             since_s[number] = max(in_service_s, measured_from_s)
             let_in_s[number] = -math.inf if server.is_readmitted else in_service_s
@@ -186,6 +228,12 @@ class Admissions:
         restarted = frozenset(name for name, server in self._servers.items() if server.has_restarted)
         standing = admitted, serving, held, partly, since_s, let_in_s
         return Admission(*standing, notes, frozenset(replaced), restarted, members)
+
+    def _stops_of_peers(self, member: Member, members: Sequence[Member]) -> Iterator[_Stops]:
+        """The stops of the other servers that its service uses."""
+        for peer, history in zip(members, self._in_order, strict=True):
+            if peer is not member and peer.service == member.service and not (peer.waiting or peer.held):
+                yield history.stops
 
 
 def all_admitted(nodes: Sequence[Member] | int) -> Admission:

@@ -144,15 +144,15 @@ def test_a_health_check_that_begins_to_fail_ends_the_evidence():
 
 
 def test_a_health_check_that_passes_again_begins_new_evidence_once():
-    """So a restart is over. A check that fails again within a minute does not protect a node that fails again."""
+    """So a restart is over. A node that stops again at once is not protected, until it has run for a minute."""
     admissions = Admissions()
     since_s = [
         admissions.look([member("a", passes_check=passes)], frozenset(), at_s).since_s.item()
         for at_s, passes in enumerate([True, False, False, True, True, False, True])
     ]
     assert since_s == [-math.inf, 1.0, 2.0, 3.0, 3.0, -math.inf, -math.inf]
-    later = admissions.look([member("a", passes_check=False)], frozenset(), 62.0)
-    assert later.since_s.tolist() == [62.0]
+    later = admissions.look([member("a", passes_check=False)], frozenset(), 66.0)
+    assert later.since_s.tolist() == [66.0]
 
 
 def test_a_restart_of_an_isolated_node_is_noticed():
