@@ -37,7 +37,7 @@ class UsualKeeper:
         self._is_open = False
         self._saved_at = -math.inf
         self._tried_at = -math.inf  # to save
-        self._problem = ""
+        self._has_warned = False  # since the latest successful write
 
     @property
     def figures(self) -> Mapping[ServiceId, Usual]:
@@ -52,7 +52,7 @@ class UsualKeeper:
         try:
             self._memory = UsualMemory(None if self._store is None else self._store.read())
         except IaceError as error:
-            self._warn(error)
+            self._warn("is learned anew, and may not outlast a restart", error)
         if self._memory.services or not self._reads_past:
             self._saved_at = max((item.present.seen_at for item in self._memory.services.values()), default=-math.inf)
             return
@@ -89,13 +89,13 @@ class UsualKeeper:
             if self._store is not None and self._is_open:
                 self._store.write(self._memory.services, self._saved_at, self._memory.rewritten)
         except IaceError as error:
-            self._warn(error)
+            self._warn("will not outlast a restart", error)
             return False
         self._memory.rewritten.clear()
-        self._problem = ""
+        self._has_warned = False
         return True
 
-    def _warn(self, error: IaceError) -> None:
-        if not self._problem:
-            _log.warning("what is usual for each service will not outlast a restart: %s", error)
-        self._problem = str(error)
+    def _warn(self, consequence: str, error: IaceError) -> None:
+        if not self._has_warned:
+            _log.warning("what is usual for each service %s: %s", consequence, error)
+        self._has_warned = True

@@ -1,11 +1,13 @@
 """Stores what is usual for each service in one SQLite file, with a row for each of its quarters of an hour."""
 
+import math
 from collections import defaultdict
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import closing
 from dataclasses import astuple
 from pathlib import Path
 
+from metrics.errors import StoreFailedError
 from metrics.fleet.usual.periods import KEPT_DAYS, PERIOD_S, Period, Periods
 from metrics.fleet.usual.service import Present, ServiceMemory
 from metrics.observation import ServiceId
@@ -61,13 +63,18 @@ class UsualStore:
 
     def read(self) -> dict[ServiceId, ServiceMemory]:
         """Return the stored memories; none without a file."""
-        if not self.path.exists() or not self.path.stat().st_size:
-            return {}
+        with errors_explained(self.path):
+            if not self.path.exists() or not self.path.stat().st_size:
+                return {}
         with reading(self.path, len(_UPGRADES)) as connection:
             services = connection.execute("SELECT * FROM services WHERE source = ?", (self._source,)).fetchall()
             periods = defaultdict[int, list[Period]](list)
             for service_id, *values in connection.execute("SELECT * FROM periods ORDER BY number"):
                 periods[service_id].append(Period(*values))
+        # SQLite has no checksums, so it returns a damaged value like any other.
+        are_valid = all(_are_numbers(present) for _, _, _, *present in services)
+        if not are_valid or not all(_is_valid(period) for stored in periods.values() for period in stored):
+            raise StoreFailedError(f"{self.path}: the file is damaged, as it has impossible values: move it aside")
         return {
             name: ServiceMemory(Periods(periods[service_id]), Present(*present))
             for service_id, name, _, *present in services
@@ -102,3 +109,11 @@ class UsualStore:
                     periods = memory.periods.since(0.0 if name in rewritten else since_s)
                     rows = [(service_id, *period) for period in periods]
                     connection.executemany("INSERT OR REPLACE INTO periods VALUES (?, ?, ?, ?, ?, ?)", rows)
+
+
+def _is_valid(period: Period) -> bool:
+    return _are_numbers(period) and (period.calm_s <= 0.0 or min(period.time_ms, period.rate) > 0.0)
+
+
+def _are_numbers(values: Iterable[object]) -> bool:
+    return all(isinstance(value, int | float) and math.isfinite(value) for value in values)

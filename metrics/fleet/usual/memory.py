@@ -75,7 +75,9 @@ class UsualMemory:
         tolerated_ms[service_of] = reading.tolerated_ms
         window_s = max(RATE_WINDOW_S, reading.length_s)
         for move in self._moves.update(reading.services, [window_s], window_s * np.array([totals]), reading.length_s):
-            self._inherit(move.source, move.target, typical_rate[reading.services.index(move.target)])
+            # Its servers may have requests before they have a response time, or are seen to be in service.
+            rates = rate[(service_of == reading.services.index(move.target)) & (rate > 0.0)]
+            self._inherit(move.source, move.target, float(np.median(rates)))
         figures = {}
         for index, name in enumerate(reading.services):
             if not totals[index] > 0.0 or math.isnan(typical_ms[index]):
@@ -105,7 +107,10 @@ class UsualMemory:
             self.figures = {**self.figures, service: Usual(allowed_ms=memory.present.accepted_ms)}
 
     def _inherit(self, source: ServiceId, target: ServiceId, rate: float) -> None:
-        """Give a service without a past that of the one whose requests it has taken over, as another colour does."""
+        """Give a service without a past that of the one whose requests it has taken over, as another colour does.
+
+        `rate` has the requests a second of a typical server of the target.
+        """
         has_past = target in self.services and self.services[target].periods.calm_answers() > YOUNG_S * rate
         if source in self.services and not has_past:
             self.services[target] = self.services[source].copy()

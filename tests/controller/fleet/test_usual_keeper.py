@@ -1,11 +1,17 @@
 """What is usual outlasts a restart, and an empty memory is filled from the stored counts."""
 
 import math
+import sqlite3
+from contextlib import closing
+from functools import partial
 
 import numpy as np
 import pytest
 
+from controller.config import loader
+from controller.fleet.detection.by_counters import BalancerEvidence
 from controller.fleet.detection.stored_times import stored_readings
+from controller.fleet.services import Services
 from controller.fleet.usual_keeper import UsualKeeper
 from controller.fleet.usual_store import UsualStore
 from metrics.fleet.usual.memory import Reading, ServerTimes
@@ -14,6 +20,8 @@ from metrics.fleet.usual.service import Present, ServiceMemory
 from metrics.observation import Activity, Count, Topology
 from metrics.store.activity_store import ActivityStore
 from metrics.time_text import DAY_S, HOUR_S
+from testbed.simulated.governed_queues import BY_COUNTERS, GovernedQueues
+from testbed.simulated.queueing_servers import idle
 
 MIDNIGHT_S = 1_767_744_000.0
 NAME = "shop'; DROP TABLE services; --"
@@ -73,6 +81,64 @@ def test_a_damaged_file_costs_only_the_stored_memory(tmp_path, caplog):
     assert len(caplog.records) == 1
     assert str(path) in caplog.text
     assert path.read_bytes() == b"no database" * 100
+
+
+def cut_short(path, _monkeypatch):
+    path.write_bytes(path.read_bytes()[:5000])
+
+
+def with_text_for_numbers(path, _monkeypatch, statement="UPDATE periods SET time_ms = 'slow'"):
+    with closing(sqlite3.connect(path)) as database, database:
+        database.execute(statement)
+
+
+def replace_by_folder(path, _monkeypatch):
+    path.unlink()
+    path.mkdir()
+
+
+def open_only_as(mode, path, monkeypatch):
+    """Root may use any file, so SQLite's own modes stand for permissions."""
+    connect = sqlite3.connect
+    uri = f"{path.as_uri()}?mode=ro" if mode == "ro" else f"{path.as_uri()}.hidden?mode=rw"
+    monkeypatch.setattr(sqlite3, "connect", lambda _name, **options: connect(uri, **options | {"uri": True}))
+
+
+@pytest.mark.parametrize(
+    ("spoil", "reason"),
+    [
+        pytest.param(cut_short, "damaged", id="cut short"),
+        pytest.param(with_text_for_numbers, "damaged", id="text in a period"),
+        pytest.param(
+            partial(with_text_for_numbers, statement="UPDATE services SET seen_at = 'x'"),
+            "damaged",
+            id="no time",
+        ),
+        pytest.param(
+            partial(with_text_for_numbers, statement="UPDATE periods SET time_ms = 0"), "damaged", id="no response time"
+        ),
+        pytest.param(replace_by_folder, "usual.db", id="a folder"),
+        pytest.param(partial(open_only_as, "none"), "cannot be opened", id="unreadable"),
+        pytest.param(partial(open_only_as, "ro"), "must be readable and writable", id="read-only"),
+    ],
+)
+def test_a_daemon_governs_without_its_file(tmp_path, monkeypatch, caplog, spoil, reason):
+    """It drains a failing server, and warns once, with the file and the reason."""
+    path = tmp_path / "usual.db"
+    memory = ServiceMemory(Periods([Period(-1.0, 900.0, 20.0, 8.0)]), Present(seen_at=-1.0))
+    UsualStore(path, "balancer").write({"": memory}, -PERIOD_S)
+    spoil(path, monkeypatch)
+
+    def source(servers):
+        config = loader.load(None, BY_COUNTERS)
+        services = Services(config.fleet, usual=UsualKeeper(UsualStore(path, "balancer")))
+        return BalancerEvidence(servers, services, now_s=lambda: servers.now_s + 0.5), config
+
+    service = idle(20, servers=3, length_s=75.0, fault="only errors", fault_s=(60.0, 75.0))
+    stage = GovernedQueues(service, source).run()
+    assert stage.servers.named["web1"].drained
+    (warning,) = (record.message for record in caplog.records if str(path) in record.message)
+    assert reason in warning
 
 
 def test_the_file_stops_growing_after_a_week(tmp_path):

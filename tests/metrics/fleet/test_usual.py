@@ -175,6 +175,17 @@ def test_another_colour_inherits_what_is_usual(rate, inherits):
     assert bool(shop.run(30, 400.0, rate, service="green").slowdown) == inherits
 
 
+def test_a_colour_keeps_its_own_past_before_its_first_response_time():
+    """Its requests are counted before its servers have a response time, as after a restart of IACE."""
+    shop = Shop()
+    shop.run(HOUR_S, 400.0, service="green")
+    shop.memory = UsualMemory(shop.memory.services)
+    shop.run(300, 40.0)
+    shop.run(10, math.nan, service="green")
+    usual = shop.run(60, 400.0, service="green")
+    assert (usual.slowdown, usual.time_ms) == (None, pytest.approx(400.0))
+
+
 def test_the_memory_is_bounded():
     """A service keeps a week, and one without requests is forgotten after that time."""
     shop = Shop()
