@@ -28,9 +28,10 @@ class Move(NamedTuple):
 
 
 class RequestMoves:
-    """Compares the requests of each service with its usual ones."""
+    """Compares the requests of each service with its usual ones, which are averaged over `usual_s`."""
 
-    def __init__(self) -> None:
+    def __init__(self, usual_s: float = USUAL_S) -> None:
+        self._usual_s = usual_s
         self._services: tuple[ServiceId, ...] = ()
         self._usual_rates: Floats = np.zeros(0)  # requests a second
         self._counted_s = 0.0
@@ -44,7 +45,7 @@ class RequestMoves:
         moves: list[Move] = []
         for window in range(len(windows_s) // 2, len(windows_s)):
             moves += self._moves(requests[window] / windows_s[window], windows_s[window])
-        self._counted_s = min(self._counted_s + passed_s, USUAL_S)
+        self._counted_s = min(self._counted_s + passed_s, self._usual_s)
         if passed_s:
             self._usual_rates += min(1.0, passed_s / self._counted_s) * (requests[0] / windows_s[0] - self._usual_rates)
         return moves

@@ -10,6 +10,7 @@ from dataclasses import dataclass, field, replace
 
 import numpy as np
 
+from metrics.fleet.request_moves import RequestMoves
 from metrics.observation import Fleet, MissingData, Observation, ServiceId, Topology, fleet_of
 from metrics.time_text import duration
 
@@ -17,8 +18,7 @@ LOOK_EVERY_S = 5.0
 SILENT_S = 15.0  # for which the middle window must have been empty
 RATE_MIN = 2.0  # requests a second; fewer may pause by chance
 LEFT_SHARE = 0.02  # of the earlier rate, such as the requests of a monitor
-MOVED_SHARE = 0.5  # of the earlier rate, by which that of another service must have risen
-RISEN_TIMES = 1.5  # a smaller rise of a large service may be chance
+RECENT_S = 60.0  # a silence is measured against the latest requests, so a move that explains it is too
 REPORTED_S = 3600.0  # after which a service counts as idle, if others have requests
 PAUSES_S = 2 * 86_400.0  # for which a pause is remembered
 _TO_DO = (
@@ -36,6 +36,7 @@ class _Service:
     silent_at: float = 0.0
     pause_s: float = 0.0  # its longest recent silence that has ended
     paused_at: float = -math.inf
+    moved_at: float = -math.inf  # when its requests last went to another service
 
     @property
     def earlier_rate(self) -> float:
@@ -58,15 +59,13 @@ class _Service:
                 self.pause_s = max(self.pause_s, at_s - self.silent_at)
                 self.paused_at = at_s
 
-    def has_taken_over(self, rate: float) -> bool:
-        return self.rate >= max(self.earlier_rate + MOVED_SHARE * rate, RISEN_TIMES * self.earlier_rate)
-
 
 class VanishedRequests:
     """Follows the request rate of each service."""
 
     def __init__(self) -> None:
         self._services: dict[ServiceId, _Service] = {}
+        self._moves = RequestMoves(RECENT_S)
         self._looked_at = -math.inf
         self._reports: list[MissingData] = []
 
@@ -74,8 +73,8 @@ class VanishedRequests:
         """The latest observation, with a report on each silent service for which its source gives no reason."""
         fleet, topology = fleet_of(observation)
         if not 0.0 <= observation.plant_time_s - self._looked_at < LOOK_EVERY_S:
-            self._looked_at = observation.plant_time_s
             self._reports = self._look(fleet, topology, observation.plant_time_s)
+            self._looked_at = observation.plant_time_s
         if not self._reports:
             return observation
         known = fleet.counts.missing_data
@@ -89,7 +88,10 @@ class VanishedRequests:
         window_s = signals[0].windows_s[signals[0].middle]
         of_servers = np.fmax.reduce([signal.of[signal.middle] / signal.windows_s[signal.middle] for signal in signals])
         rates = np.bincount(topology.service_of, np.fmax(of_servers, 0.0), len(topology.services))
-        self._follow(dict(zip(topology.services, rates.tolist(), strict=True)), at_s, window_s)
+        passed_s = min(abs(at_s - self._looked_at), window_s)
+        moves = self._moves.update(topology.services, [window_s], window_s * rates[None], passed_s)
+        moved = {move.source for move in moves}
+        self._follow(dict(zip(topology.services, rates.tolist(), strict=True)), moved, at_s, window_s)
         reports = []
         for number, service in enumerate(self._services.values()):
             silent_s = at_s - service.silent_at
@@ -108,15 +110,17 @@ class VanishedRequests:
                 reports.append(MissingData(nodes, text, _TO_DO))
         return reports
 
-    def _follow(self, rates: dict[ServiceId, float], at_s: float, window_s: float) -> None:
-        """Take in the rates, and note which services have fallen silent."""
+    def _follow(self, rates: dict[ServiceId, float], moved: set[ServiceId], at_s: float, window_s: float) -> None:
+        """Take in the rates, and note which services have fallen silent, unless their requests have `moved`."""
         self._services = {name: self._services.get(name) or _Service(deque([(at_s, 0.0)])) for name in rates}
         for name, service in self._services.items():
             service.add(rates[name], at_s, window_s)
-        for service in self._services.values():
+            if name in moved:
+                service.moved_at = at_s
+                service.lost_rate = 0.0
             earlier = service.earlier_rate
             has_stopped = not service.lost_rate and earlier >= RATE_MIN and service.rate <= LEFT_SHARE * earlier
-            if has_stopped and not any(other.has_taken_over(earlier) for other in self._services.values()):
+            if has_stopped and at_s - service.moved_at > 2.0 * window_s:  # a move may show a window before the silence
                 service.lost_rate = earlier
                 service.silent_at = at_s
             elif has_stopped:
