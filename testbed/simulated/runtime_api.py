@@ -5,6 +5,7 @@ It follows HAProxy 2.6, and has only the commands and columns that IACE uses. An
 
 import math
 from collections.abc import Iterator, Sequence
+from functools import lru_cache
 from operator import itemgetter
 
 from controller.fleet.balancers.haproxy.durations import SAMPLES
@@ -132,9 +133,10 @@ class RuntimeApi:
                 )
 
 
-def _host(service: Backends, server: ListedServer) -> str:
+@lru_cache(maxsize=4096)
+def _host(seed: int, name: str) -> str:
     """An address that no other server of the site has. Nothing connects to it."""
-    return f"2001:db8:{service.service.seed % 65536:x}::{server.name.removeprefix('web')}"
+    return f"2001:db8:{seed % 65536:x}::{name.removeprefix('web')}"
 
 
 def _check(server: ListedServer) -> str:
@@ -156,7 +158,7 @@ def _state_row(service: Backends, server: ListedServer) -> str:
     operation = 2 if passes and not server.held else 0
     admin = 8 if server.drained else int(server.held)
     return (
-        f"{server.backend} {server.name} {_host(service, server)} {operation} {admin} "
+        f"{server.backend} {server.name} {_host(service.service.seed, server.name)} {operation} {admin} "
         f"{service.table[server.name].value} {WEIGHT} {int(service.now_s - server.changed_s)} "
         f"{_CHECK_NUMBERS[_check(server)]} {3 if passes else 2} 0 - 80"
     )
@@ -171,10 +173,11 @@ def _server_row(service: Backends, server: ListedServer) -> str:
     idle_s = -1 if server.used_s is None else int(service.now_s - server.used_s)
     down_s = server.down_s if server.passes_check else server.down_s + service.now_s - server.changed_s
     limit = service.service.workers if service.service.balance == "tuned" else ""
+    host = _host(service.service.seed, server.name)
     return (
         f"{server.backend},{server.name},2,http,,0,{answered - bad_answers},{bad_answers},{started - ended},{started},"
         f"{started},{refused},{timed_out},{server.retried},{average_ms},{average_ms},{_status(server)},"
-        f"{service.table[server.name].value},{_check(server)},[{_host(service, server)}]:80,{idle_s},{int(down_s)},"
+        f"{service.table[server.name].value},{_check(server)},[{host}]:80,{idle_s},{int(down_s)},"
         f"{limit},{_UNUSED_CELLS}"
     )
 
