@@ -350,7 +350,8 @@ class NodeView:
         """bool[N], the nodes with these names."""
         index = self.topology.index
         mask = np.zeros(len(self.topology.nodes), dtype=np.bool_)
-        mask[[index[node] for node in nodes if node in index]] = True
+        if indices := [index[node] for node in nodes if node in index]:
+            mask[indices] = True
         return mask
 
     def group_of(self, index: int) -> NDArray[np.bool_]:

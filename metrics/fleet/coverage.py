@@ -7,7 +7,7 @@ import numpy as np
 
 from metrics.fleet.statistics import has_requests
 from metrics.observation import Bools, Fleet, Floats, RequestCounts, Topology
-from metrics.small_arrays import has_any
+from metrics.small_arrays import has_any, nan_as_zero
 
 COMPARED_MIN = 3  # nodes with evidence, beside which others may be passed over; the smallest service with a drain
 RECENT_MIN = 3.0  # requests in the shortest window that a node gets on average, so that none of them is no chance
@@ -81,7 +81,7 @@ def idle_by_chance(fleet: Fleet, topology: Topology) -> Bools:
         return np.zeros(len(fleet.servers.serving), np.bool_)
     services = len(topology.services)
     requests = (
-        np.where(fleet.servers.serving, np.nan_to_num(counts.of[-1]), 0.0) * counts.windows_s[0] / counts.windows_s[-1]
+        np.where(fleet.servers.serving, nan_as_zero(counts.of[-1]), 0.0) * counts.windows_s[0] / counts.windows_s[-1]
     )
     serving = np.bincount(topology.service_of[fleet.servers.serving], minlength=services)
     expected = np.bincount(topology.service_of, requests, services) / np.maximum(serving, 1)

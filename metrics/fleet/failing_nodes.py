@@ -5,9 +5,10 @@ from functools import lru_cache
 
 import numpy as np
 
-from metrics.fleet.coverage import served
+from metrics.fleet.coverage import served, valid_counts
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import Fleet
+from metrics.small_arrays import has_any
 
 MOST = 0.5  # share of failed requests above which a node is never called healthy
 
@@ -20,6 +21,9 @@ def failing_nodes(fleet: Fleet, share_min: float = MOST) -> Mapping[int, float]:
     """
     shares: dict[int, float] = {}
     for counts in (counts for counts in fleet.counts.requests if counts.kpi == ERROR_RATIO):
+        valid = valid_counts(counts)
+        if not has_any(valid.bad > share_min * valid.total):
+            continue
         (latest_bad, latest), (bad, total) = served(fleet, counts, 0), served(fleet, counts)
         is_enough = latest * share_min >= fleet.counts.bad_min
         bad, total = np.where(is_enough, latest_bad, bad), np.where(is_enough, latest, total)

@@ -26,7 +26,7 @@ from metrics.fleet.statistics import TINY, group_limits, group_quantile
 from metrics.kpi import ERROR_RATIO
 from metrics.number_text import percent
 from metrics.observation import Fleet, Floats, Indices, RequestCounts, Topology, in_both
-from metrics.small_arrays import has_any
+from metrics.small_arrays import clipped, has_any
 
 USUAL_S = 3600.0  # time constant of a group's usual share, and how long a failure lasts before it counts as usual
 KNOWN_AFTER_S = 600.0  # of evidence before its usual share counts
@@ -126,7 +126,7 @@ class GroupFailures:
             known_count = sum(np.count_nonzero(past.known_s >= 0.0) for past in self._pasts.values())
             chance = limit_nats(max(known_count, np.count_nonzero(has_data), 1))
             limits = (share - usual) / np.where(is_known, worse_by, unusual), nats / chance, bad / bad_min
-            excess = np.clip(np.minimum.reduce(limits), 0.0, EXCESS_MAX)
+            excess = clipped(np.minimum.reduce(limits), 0.0, EXCESS_MAX)
 
         learning = has_data
         if has_bad or has_any(failing_s):
@@ -161,7 +161,10 @@ def failing_releases(fleet: Fleet, topology: Topology) -> list[SharedFault]:
         if counts.warms_up:
             continue  # new servers are slow for a while
         bad, total = served(fleet, counts)
-        new, older = (total > 0.0) & (fleet.counts.up_s < NEW_S), (total > 0.0) & (fleet.counts.up_s >= NEW_S)
+        new = (total > 0.0) & (fleet.counts.up_s < NEW_S)
+        if not has_any(bad[new]):
+            continue
+        older = (total > 0.0) & (fleet.counts.up_s >= NEW_S)
         with np.errstate(invalid="ignore", divide="ignore"):
             share, usual = (by_service(bad * nodes) / by_service(total * nodes) for nodes in (new, older))
             worse = new & (bad / total - usual[topology.service_of] > counts.worse_by)
@@ -186,13 +189,15 @@ def outages(fleet: Fleet, topology: Topology, share_max: float, accounts: Accoun
     """
     faults: dict[int, SharedFault] = {}
     by_service = partial(np.bincount, topology.service_of, minlength=len(topology.services))
-    servers = np.bincount(topology.service_of, minlength=len(topology.services))
-    servers_min = np.clip(servers, 1, SERVERS_MIN)  # the only one may fail as well
     for counts in fleet.counts.requests:
         if counts.warms_up:
             continue
         bad, total = served(fleet, counts)
-        count, failing, failed = (by_service(values) for values in (total > 0.0, bad > share_max * total, bad))
+        is_failing = bad > share_max * total
+        if not has_any(is_failing):
+            continue
+        count, failing, failed = (by_service(values) for values in (total > 0.0, is_failing, bad))
+        servers_min = clipped(by_service(), 1, SERVERS_MIN)  # the only one may fail as well
         is_outage = (count >= servers_min) & (failed >= group_limits(fleet.counts.bad_min, topology.service_of))
         for service in np.flatnonzero(is_outage & (failing >= MOST * count)).tolist():
             share = float(failed[service] / by_service(total)[service])

@@ -38,6 +38,7 @@ from metrics.observation import (
     ResponseTimes,
     Topology,
 )
+from metrics.small_arrays import has_any, indices_of
 
 CLEAR_EFFECT = 0.001  # smallest effect of a node on the share of all requests that is mentioned
 
@@ -182,8 +183,11 @@ class PeerFindings(Findings):
 
     def unmeasured(self) -> Bools:
         """bool[N], nodes without evidence that should have some, unless it is normal that they got no requests."""
-        is_idle = coverage.idle_by_chance(self.fleet, self.topology) | self.passed_over()
-        return self.unseen() & ~self.incomparable() & ~is_idle
+        unseen = self.unseen()
+        if not has_any(unseen):
+            return unseen
+        is_passed_over = coverage.passed_over(self.fleet, self.topology, ~unseen)
+        return unseen & ~(self.incomparable() | coverage.idle_by_chance(self.fleet, self.topology) | is_passed_over)
 
     def is_quiet(self) -> bool:
         """Whether each serving node gets too few requests to be bad, even if all of them failed."""
@@ -199,7 +203,7 @@ class PeerFindings(Findings):
 
     def figures(self, node: int) -> tuple[NodeFigure, ...]:
         """The figures of the node at this index, one for each signal with evidence."""
-        signals = np.flatnonzero(np.isfinite(self.signal_scores[node])).tolist()
+        signals = indices_of(np.isfinite(self.signal_scores[node])).tolist()
         return tuple(self._figure(node, signal) for signal in signals)
 
     def own_values(self, signal: str, /) -> Floats:
@@ -270,7 +274,7 @@ class PeerFindings(Findings):
         return outages(self.fleet, self.topology, share_max, self.accounts)
 
     def _worst_signal(self, node: int) -> int:
-        return int(np.nanargmax(self.signal_scores[node]))
+        return int(np.fmax(self.signal_scores[node], -np.inf).argmax())  # `np.nanargmax` takes ten times as long
 
     def _figure(self, node: int, signal: int) -> NodeFigure:
         name, comparison = self.names[signal], self.nodes.comparisons[signal]

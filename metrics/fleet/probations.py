@@ -143,7 +143,8 @@ class _Tick:
         is_peer &= counts.of[window] > 0.0
         is_peer[index] = False
         sums = np.array([counts.bad[window], counts.of[window]])
-        return np.nan_to_num(sums[:, index], posinf=0.0), np.nan_to_num(sums[:, is_peer], posinf=0.0).sum(axis=1)
+        sums[~np.isfinite(sums)] = 0.0
+        return sums[:, index], sums[:, is_peer].sum(axis=1)
 
     def peers_share(self, counts: RequestCounts, index: int) -> float:
         """The bad share at the healthy peers of the server at this index, in the middle window; 0 without any."""
@@ -152,7 +153,7 @@ class _Tick:
 
     def limit(self, limit: float | Floats, index: int) -> float:
         """A limit of all servers or of each, for the server at this index."""
-        return float(np.broadcast_to(limit, len(self._peers))[index])
+        return float(limit[index] if isinstance(limit, np.ndarray) and limit.ndim else limit)
 
 
 @dataclass(slots=True)

@@ -45,8 +45,8 @@ def response_ms(counts: Counts, nodes: int | Bools | Indices, tolerated_ms: floa
     """
     if counts.traffic is None or counts.traffic.durations is None:
         return math.nan
-    durations = counts.traffic.durations
-    sums = np.nansum(durations[:, :, nodes].reshape(len(durations), 2, -1), axis=2).tolist()
+    durations = counts.traffic.durations[:, :, nodes]
+    sums = np.where(np.isnan(durations), 0.0, durations).reshape(len(durations), 2, -1).sum(axis=2).tolist()
     error_ms = 0.0 if counts.traits is None else counts.traits.took_error_ms
     precise = ((answers, took_ms) for answers, took_ms in sums if answers and took_ms >= ROUNDINGS_MIN * error_ms)
     answers, took_ms = next(precise, sums[-1])

@@ -301,6 +301,8 @@ def compared(
 
 def visible(text: str) -> str:
     """`text` without control characters, like `printable`, but with all spaces, which keeps columns aligned."""
+    if text.isprintable():
+        return text
     return "".join(character if character.isprintable() else " " for character in text)
 
 

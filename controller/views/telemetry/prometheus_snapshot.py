@@ -41,8 +41,9 @@ def worst_nodes(node_view: NodeView, series_max: int) -> NDArray[np.intp]:
         return np.arange(len(node_view.active))
     gravity = node_view.findings.shown_scores()
     sort_keys = np.where(np.isnan(gravity), -1.0, gravity)  # an unknown |g| sorts last
-    worst = np.argpartition(-sort_keys, series_max)[:series_max]
-    return np.union1d(worst, np.flatnonzero(~node_view.active))
+    is_listed = ~node_view.active
+    is_listed[np.argpartition(-sort_keys, series_max)[:series_max]] = True
+    return np.flatnonzero(is_listed)
 
 
 PERSON, OTHERS = "person", "others"  # the cause of a drain, besides the policy

@@ -79,9 +79,9 @@ def service_samples(
         return counts
 
     # In a bad group no single server is confirmed.
-    bad_groups = [index for index, group in enumerate(topology.clusters) if group in status.confirmed]
+    is_bad_group = np.array([group in status.confirmed for group in topology.clusters], np.bool_)
     looks_bad = view.among(name for name, server in status.servers.items() if server.looks_bad)
-    is_bad = view.among(status.confirmed) | (looks_bad & np.isin(topology.cluster_of, bad_groups))
+    is_bad = view.among(status.confirmed) | (looks_bad & is_bad_group[topology.cluster_of])
     is_reduced, active = view.among(status.in_state(ServerState.REDUCED)), view.active
     servers, out, unmeasured = count(np.ones_like(active)), count(~active), count(active & view.findings.unmeasured())
     reduced, bad = count(active & is_reduced), count(active & is_bad & ~is_reduced)

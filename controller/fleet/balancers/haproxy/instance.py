@@ -191,11 +191,13 @@ class Balancer:
             )
             if not serves or server.passes_check is False or name in backups or name in self.down_by_design:
                 returns_by_weight = has_weight and name not in backups and self._keeps_marks is not False
-                member = self._with_outage(member, server, in_journal=name in ours, by_weight=returns_by_weight)
-            members[name] = replace(member, note=_BACKUP) if name in backups else member
+                self._add_outage(member, server, in_journal=name in ours, by_weight=returns_by_weight)
+            if name in backups:
+                member.note = _BACKUP
+            members[name] = member
         self._isolated_before = {name for name in self._isolated_before | ours if name in members}
         for name in self._isolated_before:
-            members[name] = replace(members[name], session_command=self._session_command(name))
+            members[name].session_command = self._session_command(name)
         return members
 
     def _session_command(self, node: str) -> str:
@@ -216,26 +218,23 @@ class Balancer:
         with_backup = {self.servers[name].backend for name in backups if self.servers[name].serving}
         return backups, {backend for backend in with_backup if sizes[backend] == 1}
 
-    def _with_outage(self, member: Member, server: Server, *, in_journal: bool, by_weight: bool) -> Member:
-        """Add why a server is out of service, or about to be; `by_weight` if it could return with a lower weight."""
+    def _add_outage(self, member: Member, server: Server, *, in_journal: bool, by_weight: bool) -> None:
+        """Add to a new member why it is out of service, or about to be; `by_weight` if it could return with less."""
         name = server.name
         is_held = server.state.is_held_by_others(is_ours=in_journal)
         is_ours = server.drained and not is_held
         if is_held and name not in self._old_drains:
             self._once_ours.discard(name)
-        return replace(
-            member,
-            admitted=server.admitted,
-            held=is_held,
-            drained=server.drained,
-            note=self._still_served(server) if is_ours else self.note(name),
-            still_runs=server.passes_check is False and server.check_status != CheckStatus.REFUSED,
-            check_hangs=server.passes_check is False and server.check_status in _TIMEOUTS,
-            returns_by_weight=is_ours and by_weight,
-            open_requests=self._open_requests(name) if is_ours else 0,
-            keeps_sessions=is_ours and server.own_bit == answers.DRAIN,
-            is_in_maintenance=is_ours and server.own_bit == answers.MAINTENANCE,
-        )
+        member.admitted = server.admitted
+        member.held = is_held
+        member.drained = server.drained
+        member.note = self._still_served(server) if is_ours else self.note(name)
+        member.still_runs = server.passes_check is False and server.check_status != CheckStatus.REFUSED
+        member.check_hangs = server.passes_check is False and server.check_status in _TIMEOUTS
+        member.returns_by_weight = is_ours and by_weight
+        member.open_requests = self._open_requests(name) if is_ours else 0
+        member.keeps_sessions = is_ours and server.own_bit == answers.DRAIN
+        member.is_in_maintenance = is_ours and server.own_bit == answers.MAINTENANCE
 
     def weight_tables(self, nodes: Collection[str], ends_s: float) -> list[WeightTable]:
         """The weights in the backends of these servers, as of the latest read."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
+from functools import lru_cache
 from itertools import chain, islice, zip_longest
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -64,9 +65,14 @@ def open_sessions(
     sessions = {}
     for session, client, backend, server, age in listed:
         if backend in backends and (name := backends.node(backend, server)) in servers:
-            age_s = sum(int(number) * _UNITS_S[unit] for number, unit in _AGE.findall(age))
-            sessions[session, client] = Session(name, age_s)
+            sessions[session, client] = Session(name, _age_s(age))
     return sessions
+
+
+@lru_cache(maxsize=4096)  # most sessions are a few seconds old
+def _age_s(age: str) -> int:
+    """The seconds in an age such as "2m5s"."""
+    return sum(int(number) * _UNITS_S[unit] for number, unit in _AGE.findall(age))
 
 
 def next_to_examine(waiting: Mapping[SessionKey, Session]) -> list[SessionKey]:

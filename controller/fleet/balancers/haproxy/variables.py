@@ -3,6 +3,7 @@
 import re
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 
 from controller.fleet.balancers.backends import GovernedBackends
@@ -35,9 +36,14 @@ class ServerVariables:
         return read_variables(self._socket, {server: self._name(server) for server in servers}, ends_s)
 
     def _name(self, server: str) -> str:
-        """The name of its variable, in which HAProxy allows letters, digits, `.` and `_`."""
-        path = re.sub(r"[^A-Za-z0-9/]", lambda letter: f"_{ord(letter[0]):02x}", self._backends.path(server))
-        return f"proc.{self._prefix}.{path.replace('/', '.')}"
+        return _variable_name(self._prefix, self._backends.path(server))
+
+
+@lru_cache(maxsize=4096)  # the same variables are read in each tick
+def _variable_name(prefix: str, path: str) -> str:
+    """The name of a server's variable, in which HAProxy allows letters, digits, `.` and `_`."""
+    escaped = re.sub(r"[^A-Za-z0-9/]", lambda letter: f"_{ord(letter[0]):02x}", path)
+    return f"proc.{prefix}.{escaped.replace('/', '.')}"
 
 
 NOTES_VERSION = 1
