@@ -14,6 +14,7 @@ class BlindSpot(StrEnum):
     SERVERS_ONLY = "servers_only"  # a request that no server has answered is missing, and so is a user who has left
     SILENT_SERVER = "silent_server"  # besides that, a server in service reports hardly any requests
     LATE_ANSWERS = "late_answers"  # requests wait unusually long, and the source does not show whose user has left
+    RELOADS = "reloads"  # the balancer is reloaded before a server ends most requests, so their results are not counted
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -27,6 +28,7 @@ class Account:
         overdue: those of them that have waited unusually long, and may still be answered.
         late: the good answers that came so late that their users may have left.
         too_late: those of them that came later than most users wait.
+        has_unseen: whether reloads have lately hidden the results of many requests.
         past: the bad requests that were sent to a server before it went out of service.
         rejected: the good answers with a 4xx. They are usually the client's fault, but servers also shed load so.
         blind_spot: why users may have met more failures; None if the source sees what they got.
@@ -50,6 +52,7 @@ class Account:
     slow_share: float = math.nan
     slow_samples: float = 0.0
     has_just_begun: bool = False
+    has_unseen: bool = False
 
     @property
     def requests(self) -> float:
@@ -62,13 +65,17 @@ class Account:
         return self.blind_spot is None
 
     @property
+    def lacks_requests(self) -> bool:
+        """Whether some requests seem to be missing in it, or may have lost their users."""
+        return self.blind_spot not in (None, BlindSpot.SERVERS_ONLY)
+
+    @property
     def share(self) -> float:
         """The share of failed requests; NaN without requests.
 
         If some requests seem to be missing, it is also NaN in place of about 0, and in the first seconds of counting.
         """
-        lacks_requests = self.blind_spot in (BlindSpot.SILENT_SERVER, BlindSpot.LATE_ANSWERS)
-        if not self.requests or (lacks_requests and (self.bad <= FAILURES_MIN or self.has_just_begun)):
+        if not self.requests or (self.lacks_requests and (self.bad <= FAILURES_MIN or self.has_just_begun)):
             return math.nan
         # In the first seconds, a few failures may be timeouts of much older requests, and a backlog may hide many.
         if self.has_just_begun and (0.0 < self.bad <= FAILURES_MIN or self.waiting > self.requests):

@@ -334,6 +334,8 @@ class ServiceRequests:
         too_late: float64[W, S], those of `failed` that were answered, but later than most users wait; None for none.
         delayed: float64[W, S], slow requests that no signal of a server shows; None for none.
         cached: float64[W, S], the requests that the balancer has answered from its cache; None if that is unknown.
+        unseen: float64[W, S], requests whose results reloads have hidden, at the servers where they hide most results;
+            None for none.
     """
 
     windows_s: tuple[float, ...]
@@ -352,6 +354,7 @@ class ServiceRequests:
     too_late: Floats | None = None
     delayed: Floats | None = None
     cached: Floats | None = None
+    unseen: Floats | None = None
 
     @property
     def middle(self) -> int:
@@ -808,6 +811,8 @@ class Activity:
     length_s: float
     servers: tuple[str, ...]
     counts: NDArray[np.float32]  # float32[len(Count), N]; NaN for a server of which there was no earlier reading
+    # float64[N], the requests that a reload has left to a process that the source cannot read. They are not stored.
+    unseen: Floats | None = None
 
     @classmethod
     def of(

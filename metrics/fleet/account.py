@@ -142,6 +142,7 @@ class Accounts:
             slow_share=slow.share.item(service),
             slow_samples=slow.samples.item(service),
             has_just_begun=self._counted_s < self.windows_s[0],
+            has_unseen=self._has_unseen.item(service),
         )
 
     def slowness(self, window: int | None = None) -> Slowness:
@@ -159,7 +160,7 @@ class Accounts:
         spots = self._blind_spots
         if not has_any(spots) and self._counted_s >= self.windows_s[0]:
             return bad, requests
-        is_in_doubt = (spots == BlindSpot.SILENT_SERVER) | (spots == BlindSpot.LATE_ANSWERS)
+        is_in_doubt = spots.astype(np.bool_) & (spots != BlindSpot.SERVERS_ONLY)
         for service in np.flatnonzero(is_in_doubt | (self._counted_s < self.windows_s[0])).tolist():
             if (account := self.of_service(service)) and np.isnan(account.share):
                 bad[service] = requests[service] = 0.0
@@ -330,10 +331,20 @@ class Accounts:
             hanging = self._by_service(self._stuck()[None] * (self._fleet.servers.serving | has_users))[0]
             late = np.maximum(late, hanging) + users.late[self.middle]
         is_late = late > np.maximum(FAILURES_MIN, LATE_SHARE_MAX * users.requests[self.middle])
+        spots[self._has_unseen] = [BlindSpot.RELOADS]
         spots[is_late] = [BlindSpot.LATE_ANSWERS]
         if users.by_servers is not None:
             spots[users.by_servers] = [BlindSpot.SERVERS_ONLY]
         return spots
+
+    @cached_property
+    def _has_unseen(self) -> Bools:
+        """bool[S], whether reloads have hidden many results. Users leave later, so the longest window counts too."""
+        users = self._users
+        if users is None or users.unseen is None:
+            return np.zeros(len(self._topology.services), np.bool_)
+        are_many = users.unseen > np.maximum(FAILURES_MIN, LATE_SHARE_MAX * users.requests)
+        return np.asarray(are_many[self.middle :].any(axis=0))
 
     def _stuck(self) -> Floats:
         """Return float64[N], the requests that have waited for too long at each server.

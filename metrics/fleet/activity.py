@@ -73,7 +73,8 @@ PATIENCE_MS = 10_000.0  # if the balancer cannot see clients leave, they are ass
 # Some clients may have left if the mean duration exceeds both `DOUBT_MS` and `DOUBT_TIMES` the usual duration.
 DOUBT_MS = 1000.0 * ANSWER_S
 DOUBT_TIMES = 2.0
-_SLOW_BY_USUAL, _MEASURED_BY_USUAL, _DELAYED, _LONG_QUEUED, _TOO_LATE = range(-5, 0)  # the last rows of `_slow`
+# The last rows of `_slow`.
+_SLOW_BY_USUAL, _MEASURED_BY_USUAL, _DELAYED, _LONG_QUEUED, _TOO_LATE, _UNSEEN = range(-6, 0)
 
 
 class ActivityEvidence:
@@ -97,7 +98,8 @@ class ActivityEvidence:
         self._judge, self._open, self._durations = CounterJudge(), OpenRequests(), Durations(took_error_ms)
         self._counts = RecentReadings(WINDOWS_S[-1] + ANSWER_S, divides=not judges)
         # Its rows are the slow seconds and all seconds with answers, by the peers and by what is usual. Then come the
-        # delayed answers, the requests with a long wait in the balancer's queue, and the answers that came too late.
+        # delayed answers, the requests with a long wait in the balancer's queue, the answers that came too late, and
+        # the requests whose results a reload has hidden.
         self._slow = RecentReadings(WINDOWS_S[-1], divides=not judges)
         self._service_of = self._group_of = np.zeros(0, np.intp)
         self._since_s = np.zeros(0)  # when the counts of each server begin, in wall-clock time
@@ -156,7 +158,8 @@ class ActivityEvidence:
         # The durations of answers lack the wait in the balancer's own queue, which follows from the queue's length.
         service_rate = self._counts.totals(WINDOWS_S)[0, Count.SERVICE_REQUESTS] / WINDOWS_S[0]
         long_queued = np.maximum(counts[Count.SERVICE_QUEUED] - ANSWER_S * service_rate, 0.0)
-        rows = [*durations.seconds, *self._seconds_by_usual(), self._delayed_answers(), long_queued, late]
+        unseen = np.zeros(len(self.servers)) if activity.unseen is None else activity.unseen
+        rows = [*durations.seconds, *self._seconds_by_usual(), self._delayed_answers(), long_queued, late, unseen]
         self._slow.add(activity.at_s, length_s, np.array(rows, np.float32))
 
     def note_usual(self, usual: Sequence[Usual]) -> None:
@@ -292,8 +295,10 @@ class ActivityEvidence:
         may_be_late = windows[:, Count.TOOK_MS] > answered * doubt_ms
         doubtful_at_servers = answered * may_be_late + windows[:, _LONG_QUEUED]
         rejections = windows[:, Count.REJECTED] + windows[:, Count.SERVICE_REJECTED]
-        answers = np.array([rejections, doubtful_at_servers, windows[:, _DELAYED]])
-        rejected, doubtful, delayed = self._by_service(answers, services)
+        # Some requests are open at every reload. While most of a server's are seen to end, they stand for the others.
+        unseen = windows[:, _UNSEEN] * (windows[:, _UNSEEN] > windows[:, Count.ENDED])
+        answers = np.array([rejections, doubtful_at_servers, windows[:, _DELAYED], unseen])
+        rejected, doubtful, delayed, unseen = self._by_service(answers, services)
         return ServiceRequests(
             WINDOWS_S,
             requests,
@@ -306,6 +311,7 @@ class ActivityEvidence:
             by_servers=~is_counted & (requests[-1] > 0.0),
             too_late=too_late,
             delayed=delayed,
+            unseen=unseen if has_any(unseen) else None,
         )
 
     def _by_service(self, counts: Floats, services: int) -> Floats:

@@ -40,12 +40,14 @@ def slowness(fleet: Fleet, topology: Topology, tries: Floats | None, window: int
 
     share = np.full(services, np.nan)
     samples = np.zeros(services)
+    counts_seconds = False
     for counts in (*fleet.counts.requests, fleet.counts.slow_by_usual):
         if counts is not None and counts.kpi == SLOW_RATIO:
             slow, measured = (total(row if counts.counts_requests else row * weights) for row in seen(counts, window))
             by_signal = slow / np.where(measured > 0.0, measured, np.nan)
             samples = np.where((measured > 0.0) & ~(by_signal < share), measured, samples)
             share = np.fmax(share, by_signal)
+            counts_seconds |= not counts.counts_requests
 
     users = fleet.counts.service_requests
     if users is not None and len(users.queued) == services:
@@ -54,5 +56,7 @@ def slowness(fleet: Fleet, topology: Topology, tries: Floats | None, window: int
         if users.cached is not None:
             share *= np.maximum(1.0 - users.cached[row] / requests, 0.0)
         if users.delayed is not None:
-            share += (1.0 - share) * np.minimum(users.delayed[row] / requests, 1.0)
+            delayed = np.minimum(users.delayed[row] / requests, 1.0)
+            # A queue forms while the servers are slow, so the slow seconds mostly have the same requests.
+            share = np.maximum(share, delayed) if counts_seconds else share + (1.0 - share) * delayed
     return Slowness(share, samples)

@@ -33,6 +33,6 @@ class AccountFields(TypedDict):
     waiting: Annotated[int | None, "Requests without an answer yet; null if the source cannot see them.", 2]
     blind_spot: Annotated[
         str | None,
-        "Why users may have met more failures: servers_only, silent_server or late_answers; else null.",
+        "Why users may have met more failures: servers_only, silent_server, late_answers or reloads; else null.",
         None,
     ]

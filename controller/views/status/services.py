@@ -241,6 +241,10 @@ def _doubt(status: DaemonStatus, view: NodeView, service: int, account: Account)
     if account.blind_spot and answers_too_late(view.findings, service, status.record.catalogue):
         text = "many answers come so late that their users may have left"
         return ServiceProblem("", text, "Look for an overload, or a queue at the load balancer")
+    if account.has_unseen:
+        text = "many requests are still waiting when the balancer is reloaded, so IACE cannot see whether they fail"
+        to_do = "Look for an overload or a slow server: iace nodes. To see all results, let IACE read the access log"
+        return ServiceProblem("", text, to_do)
     if account.past and has_failed_until_now(view.findings, service, status.record.catalogue):
         text = "requests have failed until a moment ago"
         return ServiceProblem("", text, "Check again in a minute that the failures have ended")

@@ -14,7 +14,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from metrics.figures import FAILURES_MIN, Account, BlindSpot
+from metrics.figures import FAILURES_MIN, Account
 from metrics.fleet.request_moves import RequestMoves
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi
 from metrics.observation import ServiceId, Topology
@@ -135,7 +135,7 @@ class ServiceWatch:
             return not account.sees_users or account.waiting > FAILURES_MIN
         has_failures = account.bad + account.overdue > max(FAILURES_MIN, self.limits.errors * account.requests)
         is_slow = account.slow_share > self.limits.slow and account.slow_share * account.slow_samples > FAILURES_MIN
-        return has_failures or is_slow or account.blind_spot in (BlindSpot.LATE_ANSWERS, BlindSpot.SILENT_SERVER)
+        return has_failures or is_slow or account.lacks_requests
 
     def _over_limits(self, view: NodeView) -> Iterator[ServiceId]:
         limits = {ERROR_RATIO: self.limits.errors, SLOW_RATIO: self.limits.slow}

@@ -85,6 +85,22 @@ def test_requests_of_old_processes_stay_open_only_at_a_server_that_hangs(site, f
     assert (counts[Count.WAITING] > 40).tolist() == [hangs, False, False, False]
 
 
+@pytest.mark.parametrize(
+    ("late_s", "names", "blind_spot"),
+    [(0.0, NODES, None), (12.0, NODES, "reloads"), (12.0, NODES[:3], "reloads")],
+    ids=["healthy", "all servers are late", "most servers are late"],
+)
+def test_results_that_reloads_hide_are_no_sign_of_health(site, tmp_path, late_s, names, blind_spot):
+    """Users leave while their requests wait in old processes, and no counter shows that."""
+    with VirtualDaemon(tmp_path, {}, dry_run=True) as daemon:
+        site.govern(daemon, 10)
+        site.servers.suffer(Fault(late_s=late_s), *(name.removeprefix("shop/") for name in names))
+        site.govern(daemon, 25, reload_every=2)
+        (service,) = daemon.port.services()
+    assert service["account"]["blind_spot"] in ((blind_spot, "late_answers") if blind_spot else (None,))
+    assert (service["error_ratio"] == 0.0, service["steps"] == []) == (blind_spot is None,) * 2
+
+
 def counted(monkeypatch, *readings):
     """Read a server's answers and their average, each time with HAProxy's process id and its own requests."""
     counters = HAProxyCounters(["/none"], EVERY_BACKEND)

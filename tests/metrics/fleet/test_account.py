@@ -261,6 +261,7 @@ def test_a_late_answer_is_no_known_failure():
         pytest.param(50, balancer(200, 0), 0.25, id="it keeps its users"),
         pytest.param(10, balancer(160, 0), 10 / 160, id="it keeps a few"),
         pytest.param(0, balancer(150, 0, delayed=60 * LONGER), 0.4, id="requests wait in the balancer"),
+        pytest.param(50, balancer(200, 0, delayed=50 * LONGER), 0.25, id="those of the slow seconds wait there too"),
         pytest.param(50, balancer(400, 0, cached=200 * LONGER), 0.125, id="a cache answers half"),
     ],
 )

@@ -49,6 +49,23 @@ class HangingRequests:
         counts[Count.WAITING] += inherited * (is_silent & peers_answer[backend])
 
 
+class OpenAtReload:
+    """Counts the requests that each reload leaves to the old process, without long polls."""
+
+    def __init__(self) -> None:
+        self._servers: tuple[str, ...] = ()
+        self._open = np.zeros((1, 0))
+
+    def note(self, servers: tuple[str, ...], counts: Floats, sessions: Floats) -> None:
+        """Take in a reading, float64[len(Count), N]. The `sessions` of each server lack those of earlier processes."""
+        self._servers = servers
+        self._open = (np.minimum(counts[Count.WAITING], sessions) + counts[Count.SERVICE_QUEUED])[None]
+
+    def of(self, servers: tuple[str, ...]) -> Floats:
+        """float64[N], the requests that were open or queued at the latest reading."""
+        return np.asarray(np.nan_to_num(columns_of(self._open, self._servers, servers))[0])
+
+
 class RestartedAverages:
     """Refines the first averages of a process that has loaded a `stats-file`.
 

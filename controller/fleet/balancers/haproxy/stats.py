@@ -29,7 +29,7 @@ from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.fan_out import FanOut
 from controller.fleet.balancers.haproxy.connections import ConnectionCounts
 from controller.fleet.balancers.haproxy.durations import SAMPLES, total_duration_ms
-from controller.fleet.balancers.haproxy.handover import HangingRequests, RestartedAverages
+from controller.fleet.balancers.haproxy.handover import HangingRequests, OpenAtReload, RestartedAverages
 from controller.fleet.balancers.haproxy.long_waits import LongWaits
 from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
 from controller.fleet.balancers.haproxy.sessions import OPEN_MAX
@@ -171,7 +171,9 @@ class HAProxyCounters(ServerCounters):
         # A server that one balancer does not have, or has not counted before, is counted by the others.
         unknown = np.isnan(counts).all(axis=0)
         total = np.where(unknown, np.nan, np.nansum(counts, axis=0))
-        return Activity(at_s, length_s, tuple(servers), total.astype(np.float32))
+        unseen = [balancer.unseen for balancer in answers if balancer.unseen is not None]
+        all_unseen = np.sum(unseen, axis=0) if unseen else None
+        return Activity(at_s, length_s, tuple(servers), total.astype(np.float32), all_unseen)
 
 
 class _Balancer:
@@ -182,11 +184,13 @@ class _Balancer:
         self._backends = backends
         self.addresses: frozenset[str] = frozenset()  # of all sockets of this process
         self.reading: Reading | None = None  # the latest
+        self.unseen: Floats | None = None  # float64[N], the requests that a reload before it has hidden
         self._is_late = False  # it did not answer the latest request
         self._since_s = 0.0  # monotonic time of the first reading without a gap since
         self._connections = ConnectionCounts(socket, backends)
         self._long_waits = LongWaits(socket, backends)
         self._hanging = HangingRequests()
+        self._open = OpenAtReload()
         self._averages = RestartedAverages()
         self._sticky_until: dict[str, float] = {}  # monotonic time, for the sticky servers of earlier processes
 
@@ -221,6 +225,7 @@ class _Balancer:
             self.addresses = self.socket.all_addresses(ends_s)
             return np.full((len(Count), len(servers)), np.nan)
         is_reloaded = previous.process != reading.process or reading.uptime_s < previous.uptime_s
+        self.unseen = self._open.of(tuple(servers)) if is_reloaded else None
         if is_reloaded:
             previous = self._take_over(previous, reading)
         before = self._values(previous, tuple(servers))
@@ -250,6 +255,7 @@ class _Balancer:
             self._hanging.add_to(requests, tuple(backend_of), backend_of, is_reloaded=is_reloaded)
             self._long_waits.remove(requests, backend_of, open_count, reading.at_s, ends_s)
             counts[:, in_http_mode] = requests
+        self._open.note(tuple(servers), counts, now[_COLUMNS.index("scur")] * ~in_tcp_mode)
         return counts
 
     def _take_over(self, last: Reading, first: Reading) -> Reading:
