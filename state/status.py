@@ -144,7 +144,7 @@ class ServiceStatus:
         has_too_few: whether it has too few servers to know which one is bad.
         pause, deployment: its pause and its announced deployment; None without one.
         troubled_since_s: since when too many requests fail or are slow, or most servers are down; else None.
-        is_harmed: whether its users are harmed, or about to be; only known if it has a problem.
+        is_harmed: whether its users are harmed, or about to be; only known if it has a problem or a bad server.
         is_idle: whether it has no server in service, and no user needs one.
         failing_at_stops: the servers that were stopped, if its requests fail only there.
     """
@@ -202,6 +202,14 @@ class Status:
     def in_state(self, *states: ServerState) -> dict[NodeId, ServerStatus]:
         """The servers that have one of these states, which must be neither HEALTHY nor NO_DATA."""
         return {name: server for name, server in self.servers.items() if server.state in states}
+
+    def harms_users(self, subject: str) -> bool:
+        """Whether the users of a bad server's or group's service are harmed, or about to be; True if unknown."""
+        if subject in self.servers:
+            service = self.services.get(self.servers[subject].service)
+        else:
+            service = next((service for service in self.services.values() if subject in service.bad_groups), None)
+        return service is None or service.is_harmed
 
     def isolated_by_policy(self) -> set[NodeId]:
         """The servers that the policy has drained or reduced."""

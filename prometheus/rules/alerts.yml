@@ -373,6 +373,25 @@ groups:
           to_do: '{{ $labels.to_do }}'
           command: 'iace status'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceCommonCause.md'
+      - alert: IaceCommonCauseContained
+        expr: |-
+          problem:iace_problem:held{job="iace",alert="IaceCommonCauseContained"}
+        for: 0s
+        keep_firing_for: 0s
+        labels:
+          severity: 'warning'
+          scope: 'plant'
+          alert: ''
+          command: ''
+          description: ''
+          instance: ''
+          to_do: ''
+        annotations:
+          summary: 'Several bad servers have something in common, but they are isolated or users are fine.'
+          description: '{{ $labels.description }}'
+          to_do: '{{ $labels.to_do }}'
+          command: 'iace status'
+          runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceCommonCauseContained.md'
       - alert: IaceErrorRatioCritical
         expr: |-
           problem:iace_problem:held{job="iace",alert="IaceErrorRatioCritical"}

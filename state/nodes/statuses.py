@@ -130,7 +130,7 @@ class StatusKeeper:
         excused = frozenset[str]() if view is None else self._excused_groups(state, view)
         return Status(
             servers=servers,
-            services={} if view is None else self._services(draft, view, allowed, errors_max, excused),
+            services={} if view is None else self._services(draft, view, allowed, errors_max, excused, servers),
             naming=ServiceNaming() if view is None else view.topology.naming,
             confirmed=frozenset(state.wells) - excused,
             blocked={subject: guard for subject, guard in state.blocked.items() if subject not in excused},
@@ -233,7 +233,13 @@ class StatusKeeper:
         return kept if refusal.guard == kept.guard else refusal
 
     def _services(
-        self, draft: Draft, view: NodeView, allowed: AllowedActions, errors_max: float, excused: Collection[str]
+        self,
+        draft: Draft,
+        view: NodeView,
+        allowed: AllowedActions,
+        errors_max: float,
+        excused: Collection[str],
+        servers: Mapping[NodeId, ServerStatus],
     ) -> dict[ServiceId, ServiceStatus]:
         topology = view.topology
         watch = self._watch
@@ -242,7 +248,8 @@ class StatusKeeper:
         releases = {fault.service: fault for fault in view.findings.releases() if fault.service not in at_stops}
         bad_groups = self._bad_groups(draft, view, excused)
         storms = {service: servers for service, servers in self._storms(view).items() if service not in at_stops}
-        notable = {*watch.troubled_since_s, *watch.idle, *at_stops}
+        with_bad = {own.service for own in servers.values() if own.looks_bad or own.blocked_by or own.weight_share}
+        notable = {*watch.troubled_since_s, *watch.idle, *at_stops, *with_bad}
         problems: dict[ServiceState, Mapping[ServiceId, object]] = {
             ServiceState.OUTAGE: outages,
             ServiceState.RELEASE_FAILING: releases,
@@ -281,7 +288,7 @@ class StatusKeeper:
                 pause=None if record is None else record.pause,
                 deployment=None if record is None else record.deployment,
                 troubled_since_s=watch.troubled_since_s.get(service),
-                is_harmed=service not in states or watch.is_harmed(view, number),
+                is_harmed=(service not in states and service not in with_bad) or watch.is_harmed(view, number),
                 is_idle=service in watch.idle,
                 failing_at_stops=at_stops.get(service, ()),
             )

@@ -484,12 +484,17 @@ def shared_cause(groups: Sequence[str]) -> str:
 
 
 def _blocked(now: LiveStatus) -> Matches:
-    blocked = sorted(now.decided.blocked)
+    blocked = sorted(filter(now.decided.harms_users, now.decided.blocked))
     groups = [name for name in blocked if name in now.groups]
     names = [f"most servers of {name}" if name in groups else name for name in blocked]
     cause = now.likely_cause() if groups else ""
     because = LIKELY_CAUSE + cause if cause else ""
     return when(blocked, servers=named(names), cause=because, to_do=shared_cause(groups) if groups else "")
+
+
+def _causes(now: LiveStatus, *, harm_users: bool) -> Matches:
+    causes = (cause for cause in now.causes if cause.get("harms_users", True) == harm_users)
+    return [{**cause, "subject": cause["value"]} for cause in causes]
 
 
 def _waiting(now: LiveStatus) -> Matches:
@@ -617,7 +622,8 @@ CHECKS: Mapping[str, Callable[[LiveStatus], Matches]] = {
     "IaceGravityWell": _bad,
     "IaceNodeIsolated": _out,
     "IaceTrafficReduced": _reduced,
-    "IaceCommonCause": lambda now: [{**cause, "subject": cause["value"]} for cause in now.causes],
+    "IaceCommonCause": partial(_causes, harm_users=True),
+    "IaceCommonCauseContained": partial(_causes, harm_users=False),
     "IaceEvidenceMissing": _unseen,
     "IaceIsolationBlocked": _blocked,
     "IaceSessionsStuck": _stuck_sessions,

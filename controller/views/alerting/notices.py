@@ -32,6 +32,7 @@ LASTING_S = 30.0  # other problems often end by themselves before
 DOWN_S = 120.0  # a server that fails its health check for a shorter time may be restarting
 OUT_LONG_S = 3600.0  # an operator who drained a server may have forgotten it after this time
 ENDED_S = 60.0  # a problem that returns within this time has not ended
+RELAPSES_MAX = 3  # after each one, a server must stay healthy for another `RELAPSE_S` before its end is announced
 AFTER_EFFECT_S = 120.0  # for which a service may still look bad after a bad server has stopped getting requests
 SHARED_S = 2 * OUT_LONG_S  # for which a server's incident and the problem of its service share their messages
 GAP_S = 10.0  # the same for a problem that was too short to be reported
@@ -43,7 +44,7 @@ LINE_MAX = 1000  # characters of a line in a message; enough for advice with a l
 
 BAD, BLOCKED, APPROVAL = "IaceGravityWell", "IaceIsolationBlocked", "IaceApprovalWaiting"
 ISOLATED, OUT_LONG, REDUCED = "IaceNodeIsolated", "IaceNodeOutLong", "IaceTrafficReduced"
-COMMON_CAUSE = "IaceCommonCause"
+COMMON_CAUSE, CONTAINED = "IaceCommonCause", "IaceCommonCauseContained"
 REPAIR_FAILED = "IaceRepairFailed"
 SESSIONS_STUCK = "IaceSessionsStuck"
 PROGRAM_FAILED = "IaceRepairProgramFailed"
@@ -51,7 +52,8 @@ END = "ended"  # among the sent alerts of a notice, if its end was sent
 UNCONFIRMED_END = "That is what IACE has measured. It cannot see whether all users get their answers"
 _NO_DATA = "there is no data about it"
 _HELD_BACK = " held back"  # ends the key of a cause with bad servers that stay in service
-_OF_SERVERS = (BAD, BLOCKED, APPROVAL, ISOLATED, OUT_LONG, REDUCED, COMMON_CAUSE, REPAIR_FAILED, SESSIONS_STUCK)
+_OF_CAUSES = (COMMON_CAUSE, CONTAINED)
+_OF_SERVERS = (BAD, BLOCKED, APPROVAL, ISOLATED, OUT_LONG, REDUCED, *_OF_CAUSES, REPAIR_FAILED, SESSIONS_STUCK)
 _OF_SERVICES = (
     *("IaceOutage", "IaceReleaseFailing", "IaceErrorRatioCritical", "IaceErrorRatioUnhealthy"),
     *("IaceSlowRatioCritical", "IaceSlowRatioUnhealthy"),
@@ -106,6 +108,7 @@ class Notice:
     suspected_s: float | None = None  # when that was last so
     shared_alerts: list[str] = field(default_factory=list)  # sent about its suspects, or about the service of a suspect
     is_back: bool = False  # whether a service's problem has returned without its suspects, and before its end was sent
+    is_harmless: bool = False  # whether a guard keeps its server in service, and users are fine
 
     @property
     def is_known(self) -> bool:
@@ -143,6 +146,8 @@ class Notice:
         """Whether its alert needs a message. A further step in a server's incident does only if it is more urgent."""
         if self.is_back:
             return True
+        if self.is_harmless or self.alert == CONTAINED:
+            return not (self.sent_alerts or self.shared_alerts)
         if self.alert in (ISOLATED, REDUCED) and len(self.shared_alerts) < 2:  # noqa: PLR2004 - the end is the third
             return not self.is_covered_by(self.sent_alerts)
         if self.is_of_service or self.alert in (ISOLATED, REDUCED, BAD, BLOCKED):
@@ -203,15 +208,16 @@ class Notices:
             alerts = self._alerts_of_servers(state, out_nodes, now_s)
             # A cause that was reported lasts as long as several of its servers are bad, whatever happens to others.
             for key, notice in self.by_key.items():
-                if notice.alert == COMMON_CAUSE and notice.is_known and len(alerts.keys() & notice.servers) > 1:
+                if notice.alert in _OF_CAUSES and notice.is_known and len(alerts.keys() & notice.servers) > 1:
                     present[key] = notice
             present |= _of_causes(state, {key for key, notice in self.by_key.items() if notice.is_known}, now_s)
-            present |= self._of_servers(alerts, present, now_s)
+            present |= self._of_servers(alerts, present, _harmless(state), now_s)
         for key, current in present.items():
             self.by_key[key] = _continued(self.by_key.get(key, current), current)
         for node in out_nodes:
-            if node.get("offences", 0) > 1 and node["node"] in self.by_key:
-                self.by_key[node["node"]].ended_after_s = RELAPSE_S
+            if (own := self.by_key.get(node["node"])) is not None:
+                relapses = min(node.get("offences", 0) - 1, RELAPSES_MAX)
+                own.ended_after_s = max(own.ended_after_s, relapses * RELAPSE_S)
         unproven = set(self._source.unproven())
         if is_judging:
             self._join_incidents(present, alerts.keys(), unproven, {node["node"] for node in out_nodes}, now_s)
@@ -265,10 +271,14 @@ class Notices:
             notice.ended_after_s = SHARED_S if is_open and notice.sent_alerts else ENDED_S
 
     def _of_servers(
-        self, alerts: Mapping[str, tuple[str, float]], present: Mapping[str, Notice], now_s: float
+        self,
+        alerts: Mapping[str, tuple[str, float]],
+        present: Mapping[str, Notice],
+        harmless: Collection[str],
+        now_s: float,
     ) -> dict[str, Notice]:
         """The servers with a problem that no other notice covers, and the bad clusters of a QECS system."""
-        of_services = (notice for notice in present.values() if notice.alert != COMMON_CAUSE)
+        of_services = (notice for notice in present.values() if notice.alert not in _OF_CAUSES)
         failing = {notice.service for notice in of_services if by_name()[notice.alert].remedies}
         reported = [notice for notice in self.by_key.values() if notice.is_known and not notice.is_over(now_s)]
         explained = {name for notice in (*reported, *present.values()) for name in notice.servers}
@@ -279,6 +289,7 @@ class Notices:
             # Isolations and requests for approval have the short wait, and are news even if their service fails.
             is_symptom = wait_s > TOGETHER_S and alert != SESSIONS_STUCK and not failing.isdisjoint({service, ""})
             current = Notice(alert, name, service, now_s, now_s, wait_s=wait_s)
+            current.is_harmless = alert == BAD and name in harmless
             if earlier is not None and earlier.is_known:
                 notices[name] = earlier if is_explained else current
             elif is_symptom or is_explained:
@@ -295,7 +306,8 @@ class Notices:
         exempt = {item["node"] for item in state["exemptions"]}  # operators know about these
         # A server stays confirmed for a while after it has recovered.
         bad = sorted({*state["wells"], *blocked}.intersection(self._source.bad_now()) - exempt)
-        alerts = {name: (BLOCKED if name in blocked else BAD, LASTING_S) for name in bad}
+        harmful = blocked - _harmless(state)
+        alerts = {name: (BLOCKED if name in harmful else BAD, LASTING_S) for name in bad}
         alerts |= {item["node"]: (REDUCED, TOGETHER_S) for item in state["reduced"]}
         alerts |= {item["node"]: (APPROVAL, TOGETHER_S) for item in state["approvals"] if not _is_for_service(item)}
         for node in out_nodes:
@@ -414,7 +426,13 @@ def _continued(notice: Notice, current: Notice) -> Notice:
     if notice.alert != current.alert or not notice.is_known:
         notice.text, notice.to_do = current.text, current.to_do
     notice.alert, notice.wait_s, notice.servers = current.alert, current.wait_s, current.servers
+    notice.is_harmless = current.is_harmless
     return notice
+
+
+def _harmless(state: StateFields) -> set[str]:
+    """The bad servers and groups that a guard keeps in service, while the users of their service are fine."""
+    return {item["subject"] for item in state["blocked"] if not item.get("harms_users", True)}
 
 
 def _of_controller(state: StateFields, now_s: float) -> Iterator[tuple[str, Notice]]:
@@ -464,10 +482,11 @@ def _of_causes(state: StateFields, known: Collection[str], now_s: float) -> dict
         if not reported.issuperset(cause["services"]):
             text = f"{cause['text']}: {named(cause['servers'])}\n{cause['reason']}\nIACE {cause['does']}"
             service = next(iter(cause["services"])) if len(cause["services"]) == 1 else ""
-            notice = Notice(COMMON_CAUSE, cause["value"], service, now_s, now_s, text, cause["to_do"])
+            alert = COMMON_CAUSE if cause.get("harms_users", True) else CONTAINED
+            notice = Notice(alert, cause["value"], service, now_s, now_s, text, cause["to_do"])
             notice.servers, notice.wait_s = cause["servers"], TOGETHER_S if cause["isolated"] else LASTING_S
             key = f"{cause['attribute']} {cause['value']}"
-            if cause.get("held_back") and key in known:
+            if key in known:  # a probation that fails is no reason to page
                 notice.wait_s = LASTING_S
             notices[key + _HELD_BACK if cause.get("held_back") or key + _HELD_BACK in known else key] = notice
     return notices

@@ -104,6 +104,9 @@ class CauseFields(TypedDict):
     held_back: NotRequired[
         Annotated[str, "Why some of them are still in service, and what to do; empty if none is.", ""]
     ]
+    harms_users: NotRequired[
+        Annotated[bool, "Whether one of them gets requests in a service whose users are harmed, or about to be.", False]
+    ]
     chance: Annotated[float, "Upper bound of the probability that unrelated servers share anything so clearly.", 0.001]
 
 

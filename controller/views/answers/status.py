@@ -42,6 +42,7 @@ class BlockedFields(TypedDict):
 
     subject: Annotated[str, "The server or group.", NODE]
     guard: Annotated[str, "The guard that last refused its isolation.", "budget_cluster"]
+    harms_users: NotRequired[Annotated[bool, "Whether the users of its service are harmed, or about to be.", True]]
 
 
 class ReducedFields(TypedDict):

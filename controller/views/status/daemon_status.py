@@ -334,7 +334,10 @@ def state(status: DaemonStatus) -> ControllerFields:
         "trial": None if durable.trial is None else trial_fields(durable.trial, calendar),
         "in_flight": [intent_fields(intent, calendar) for intent in durable.intents.values()],
         "wells": sorted(decided.confirmed),
-        "blocked": [{"subject": subject, "guard": guard} for subject, guard in sorted(decided.blocked.items())],
+        "blocked": [
+            {"subject": subject, "guard": guard, "harms_users": decided.harms_users(subject)}
+            for subject, guard in sorted(decided.blocked.items())
+        ],
         "reduced": [
             {"node": name, "service": status.service_of(name), "weight_share": server.weight_share, "zone": server.zone}
             for name, server in sorted(decided.in_state(ServerState.REDUCED).items())

@@ -23,7 +23,7 @@ from state.nodes.changes.change import NOTICED_S, Change, ChangeKind
 from state.status import HELD_OUT, ServiceStatus
 
 OUTAGE, WAITING, TRAFFIC_REDUCED = "IaceOutage", "IaceApprovalWaiting", "IaceTrafficReduced"
-COMMON_CAUSE = "IaceCommonCause"
+CONTAINED = "IaceCommonCauseContained"
 BAD_SERVERS = "IaceGravityWell"  # a warning, for servers that differ from the best while their users are fine
 _REPAIR_ONLY_SERVER = "Repair it, or let a backup or a new server take over"
 _STOP_RELEASE = "Stop the deployment and roll back"
@@ -190,7 +190,10 @@ def _how_to_undo(changes: Sequence[Change]) -> str:
 
 
 def _host_problems(status: DaemonStatus) -> Iterator[tuple[ServiceId, ServiceProblem]]:
-    """Each bad node of Kubernetes, as a problem of the service in which it was found."""
+    """Each bad node of Kubernetes, as a problem of the service in which it was found.
+
+    It is only a warning: a service whose users are harmed has another problem.
+    """
     for host, record in status.durable.hosts.items():
         service = status.decided.naming.full(record.service)
         text = f"the node {host} is bad ({record.reason})"
@@ -199,10 +202,10 @@ def _host_problems(status: DaemonStatus) -> Iterator[tuple[ServiceId, ServicePro
             to_do = f"To cordon it: {iace_command('approve', host)}"
             yield service, ServiceProblem(WAITING, f"{text}, and waits for your decision", to_do)
         elif record.is_cordoned:
-            yield service, ServiceProblem(COMMON_CAUSE, f"{text}, and IACE has cordoned it", to_do)
+            yield service, ServiceProblem(CONTAINED, f"{text}, and IACE has cordoned it", to_do)
         else:
             to_do = f"Check the node. To keep all new pods away: {shell_command('kubectl', 'cordon', host)}"
-            yield service, ServiceProblem(COMMON_CAUSE, f"{text}, so replacements avoid it", to_do)
+            yield service, ServiceProblem(CONTAINED, f"{text}, so replacements avoid it", to_do)
 
 
 def zone_problems(status: DaemonStatus) -> Iterator[tuple[str, ServiceId, ServiceProblem]]:

@@ -159,6 +159,7 @@ def _described(
     done = " and ".join(f"{action} {'all' if count == len(servers) else count}" for action, count in counts.items())
     does = f"has {done} of them" if isolated else example["does"]
     held_back = _held_back([server for server in servers if server not in held_out], status, view)
+    serving = [server for server in servers if view.servers.serving[view.topology.index[server]]]
     return {
         "attribute": attribute,
         "value": cause.value,
@@ -171,6 +172,7 @@ def _described(
         "isolated": len(isolated),
         "services": Counter(map(status.service_of, servers)),
         "healthy": alike,
+        "harms_users": any(map(status.decided.harms_users, serving)),
         "chance": cause.chance,
     }
 

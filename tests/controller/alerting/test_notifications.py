@@ -138,6 +138,40 @@ def test_a_server_that_fails_between_passed_probations_has_one_incident(webhook)
     assert [body["status"] for body in webhook.bodies] == ["problem", "resolved"]
 
 
+def test_a_server_that_keeps_relapsing_must_stay_healthy_for_longer(webhook):
+    """Its pauses grow from three to twelve minutes, and none of them is announced as its end."""
+    source = isolated("shop")
+    out = source.out_nodes()
+    (drained,) = out
+    starts_s = (0, 200, 480, 1000, 1820)
+    messages = notifier(source, webhook)
+    for second in range(0, 3000, 10):
+        offences = sum(start_s <= second for start_s in starts_s)
+        length_s = 100 if offences > 1 else 170
+        out[:] = [drained | {"offences": offences}] if second - starts_s[offences - 1] < length_s else []
+        messages.update(1000 + second)
+    assert [body["status"] for body in webhook.bodies] == ["problem", "resolved"]
+
+
+def test_a_known_server_that_a_guard_keeps_in_service_is_news_once_users_are_harmed(webhook):
+    """Until then it needs no second message, so that its incident has three."""
+    source = isolated("shop")
+    blocked = {"subject": "shop/web-1", "guard": "capacity", "harms_users": False}
+    state = source.state()
+    source.state = lambda: state
+    messages = notifier(source, webhook)
+    sent = {}
+    for second in range(0, 300, 5):
+        if second == 50:
+            source.out_nodes().clear()
+            source.bad_now = lambda: ["shop/web-1"]
+            state["blocked"] = [blocked]
+        blocked["harms_users"] = second >= 200
+        messages.update(1000 + second)
+        sent.setdefault(webhook.bodies[-1]["alert"] if webhook.bodies else None, second)
+    assert sent == {None: 0, "IaceNodeIsolated": 10, "IaceIsolationBlocked": 230}
+
+
 def test_a_restart_does_not_reopen_a_problem_that_has_ended(webhook):
     """IACE stops before it announces the end, and judges nothing at first when it is back a day later."""
     source = isolated("shop")
@@ -330,6 +364,10 @@ EVENTS = {  # what happens, and each report: its alert, what it is about, and a 
         {"faults": [ServerFault(40, 110, "errors", ["api/web-2"], share=0.9)], "isolation": {"quorum": 8}},
         [("IaceIsolationBlocked", "api/web-2", "iace explain")],
     ),
+    "at the limit, while users are fine": (
+        {"faults": [ServerFault(40, 110, "errors", ["api/web-2"], share=0.12)], "isolation": {"quorum": 8}},
+        [("IaceGravityWell", "api/web-2", "isolation.quorum")],
+    ),
 }
 
 
@@ -478,12 +516,26 @@ def test_servers_on_a_bad_node_have_one_alert(night, webhook):
     with_attributes(fleet, kubernetes_node=lambda name: "node-17" if name in ON_NODE_17 else f"node-{name[-1]}")
     spans = reports(fleet, 330)
     assert sorted(sample.about for sample in spans) == ["api, shop", "node-17", "shop/web-5"]
-    (shared,) = [sample for sample in spans if sample.alert == "IaceCommonCause"]
+    (shared,) = [sample for sample in spans if sample.about == "node-17"]
     assert shared.description.startswith("4 of 5 bad servers run on node-17, none of the 11 healthy ones: api/web-1")
     assert "kubectl drain node-17" in shared.to_do
     assert 110 < spans[shared][1] < 327
-    messages = [(body["status"], body["servers"]) for body in webhook.bodies if body["alert"] == "IaceCommonCause"]
+    messages = [(body["status"], body["servers"]) for body in webhook.bodies if "CommonCause" in body["alert"]]
     assert messages == [("problem", ON_NODE_17), ("resolved", messages[1][1])]
+
+
+@pytest.mark.parametrize(
+    ("quorum", "share", "severity"),
+    [(2, 0.5, "warning"), (7, 0.5, "critical"), (8, 0.06, "warning")],
+    ids=["all are isolated", "some still fail requests", "few requests fail"],
+)
+def test_a_common_cause_is_critical_only_if_users_are_harmed(night, webhook, quorum, share, severity):
+    """The warning names the cause as well."""
+    fleet = night({"fraction_max": 0.4, "quorum": quorum}, faults=[ServerFault(40, 900, "errors", ON_NODE_17, share)])
+    with_attributes(fleet, kubernetes_node=lambda name: "node-17" if name in ON_NODE_17 else f"node-{name[-1]}")
+    reports(fleet, 90 if quorum == 8 else 66)
+    assert min(body["severity"] for body in webhook.bodies) == severity
+    assert all("node-17" in body["text"] for body in webhook.bodies)
 
 
 @pytest.mark.parametrize(

@@ -68,6 +68,7 @@ WRONG = {
     "IaceAnomalyCritical": {"anomalies": {("gas", "critical"): 1}},
     "IaceClusterCheckFailed": {"checks": RepeatedChecks(failures={"plant.modules": "ledger offline"})},
     "IaceCommonCause": {},
+    "IaceCommonCauseContained": {},
     "IaceDiskFilling": {"disk_free_bytes": 3e6, "disk_free_min_bytes": 1e6},
     "IaceDiskFull": {"disk_free_bytes": 5e5, "disk_free_min_bytes": 1e6},
     "IaceEvidenceMissing": {"nodes": {"unseen": 2}},
@@ -160,7 +161,8 @@ def test_a_problem_is_reported_while_it_exists(alert):
         state = {"nodes": {"web-1": NodeRecord(5.0)}, "repairs": {"web-1": repair}}
     if alert == "IaceRepairProgramFailed":
         state = {"failed_programs": {"1/": FailedProgram("", 1, "web-1", "it ended with exit code 1", "", 5.0)}}
-    causes = [{"value": "a", "text": "All 3 bad servers are in the zone a"}] if alert == "IaceCommonCause" else []
+    cause = {"value": "a", "text": "All 3 bad servers are in the zone a", "harms_users": alert == "IaceCommonCause"}
+    causes = [cause] if alert.startswith("IaceCommonCause") else []
     still = alert == "IaceObservationStale"
     assert detector.detect(status_after(0), replace(WELL, stores=stored()), NOON) == ()
     # A backlog shows once nothing was written for five minutes, a halt once ten ticks are missing.
