@@ -9,7 +9,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from enum import StrEnum
-from functools import cached_property
+from functools import cache, cached_property
 from importlib.metadata import version
 from typing import Any
 
@@ -48,6 +48,7 @@ from state.status import ServerState, ServerStatus, Status
 SEPARATOR = "/"
 EVENTS_LISTED = 20
 UNSEEN_LISTED = 100  # names; GET /api/nodes?status=unseen has them all
+_version = cache(version)  # each call would search and parse the package's metadata
 _OVERRULED = (E.STORM_DETECTED, E.SENSORS_DOUBTED)  # causes of SAFE_MODE that an operator may overrule
 _ABOUT = ("node", "subject", "cluster", "zone", "id", "proposal")  # fields of an event that name its subject
 
@@ -313,7 +314,7 @@ def state(status: DaemonStatus) -> ControllerFields:
     for item in status.refused():
         refusals[item.latest.rule, item.latest.guard] += item.count
     return {
-        "version": version("iace"),
+        "version": _version("iace"),
         "phase": phase.value,
         "phase_number": phase.number,
         "meaning": vocabulary(record.system).meaning(phase),
