@@ -8,8 +8,9 @@ from contextlib import ExitStack, closing
 
 from controller.commands import parser as cli
 from controller.commands.progress import progress_bar
+from controller.fleet.usual_store import BY_BALANCER, UsualStore
 from controller.leadership.journal_access import open_stored
-from controller.system.data_dir import DAEMON, SERVERS, TELEMETRY, has_journal, journal_path, run_numbers
+from controller.system.data_dir import DAEMON, SERVERS, TELEMETRY, USUAL, has_journal, journal_path, run_numbers
 from controller.system.files import write_atomically
 from controller.system.suggestions import suggestion
 from controller.system.terminal import wrapped
@@ -48,7 +49,8 @@ def write_page(options: argparse.Namespace, service: str | None) -> int:
         except IaceError as error:
             problems.append(str(error))
         counters = ActivityStore(options.data_dir / SERVERS, retention_s=0.0)
-        counts = StoredCounts(counters, telemetry, calendar, stack.enter_context(progress_bar(total=1.0)))
+        usual = UsualStore(options.data_dir / USUAL, BY_BALANCER)
+        counts = StoredCounts(counters, telemetry, calendar, stack.enter_context(progress_bar(total=1.0)), usual)
         counts.problems += problems
         review = review_of(
             events, counts, calendar, (now_s - options.last, now_s), daemon=run == DAEMON, service=service

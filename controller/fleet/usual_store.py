@@ -15,6 +15,7 @@ from metrics.store.sqlite import DiskSpace, errors_explained, open_database, rea
 from metrics.time_text import DAY_S
 
 APPLICATION_ID = 0x49414355  # "IACU", in the header of every such file
+BY_BALANCER, BY_METRICS = "balancer", "metrics"  # the kinds of sources
 _TABLES = (
     """CREATE TABLE services (
         id INTEGER PRIMARY KEY,

@@ -15,7 +15,7 @@ from controller.fleet.detection.combined import CombinedEvidence
 from controller.fleet.evidence_source import EvidenceSource
 from controller.fleet.services import Services
 from controller.fleet.usual_keeper import UsualKeeper
-from controller.fleet.usual_store import UsualStore
+from controller.fleet.usual_store import BY_BALANCER, BY_METRICS, UsualStore
 from controller.loop.system_kind import PlantOptions
 from controller.system.clock import SystemClock, VirtualClock
 from controller.system.data_dir import SERVERS, USUAL
@@ -64,7 +64,7 @@ def make_evidence(config: Config, data_dir: Path | None, *, is_daemon: bool = Fa
     usual_store = None
     if is_daemon and data_dir:
         usual_store = UsualStore(
-            data_dir / USUAL, "balancer" if fleet.counts_at_balancer else "metrics", free_min_bytes
+            data_dir / USUAL, BY_BALANCER if fleet.counts_at_balancer else BY_METRICS, free_min_bytes
         )
     services = Services(fleet, config.fleet_of, UsualKeeper(usual_store, reads_past=is_daemon))
     if fleet.sources and fleet.actuator.balancer is not None:

@@ -6,6 +6,8 @@ from typing import NamedTuple
 import numpy as np
 
 from controller.views.past.service_counts import Course
+from controller.views.past.usual_times import usual_times_s
+from metrics.fleet.usual.service import ServiceMemory
 from metrics.kpi import ERROR_RATIO, FLEET_CATALOGUE, SLOW_RATIO, Limit
 from metrics.number_text import percent, quantity
 from metrics.observation import Bools, Floats
@@ -28,14 +30,17 @@ class BadTime(NamedTuple):
     counts_failures: bool = False
 
 
-def bad_times(course: Course) -> Iterator[BadTime]:
-    """The periods with too many failed requests by the default limits, then those with slow ones."""
+def bad_times(course: Course, stored: ServiceMemory | None = None) -> Iterator[BadTime]:
+    """The periods with too many failed requests by the default limits, then those with slow ones.
+
+    `stored` is the daemon's memory of the service.
+    """
     if course.requests is None:
         yield from _above_limit(course, course.failed, _limit(ERROR_RATIO), "failed")
         yield from _above_limit(course, course.slowness, _limit(SLOW_RATIO), "were slow")
     else:
         yield from failing_times(course)
-        yield from _slow(course, np.nan_to_num(course.requests))
+        yield from _slow(course, np.nan_to_num(course.requests), stored)
 
 
 def failing_times(course: Course) -> Iterator[BadTime]:
@@ -60,17 +65,17 @@ def _beyond_chance(failed: Floats, tolerated: Floats) -> Bools:
     return failed >= tolerated + DEVIATIONS * np.sqrt(tolerated) + FAILED_MIN
 
 
-def _slow(course: Course, requests: Floats) -> Iterator[BadTime]:
+def _slow(course: Course, requests: Floats, stored: ServiceMemory | None) -> Iterator[BadTime]:
     has_mean = np.isfinite(course.slowness) & (requests >= REQUESTS_MIN)
-    if not has_mean.any():
+    if not (course.slowness[has_mean] > SLOWER_BY_S).any():
         return
-    usual_s = float(np.quantile(course.slowness[has_mean], 0.25))
+    usual_s = usual_times_s(course.from_s, course.step_s, np.where(has_mean, course.slowness, np.nan), stored)
     is_slow = has_mean & (course.slowness > SLOWER_TIMES * usual_s + SLOWER_BY_S)
     for steps in _periods(course, is_slow):
         slow_s = course.slowness[steps][is_slow[steps]]
         if len(slow_s) * course.step_s >= LASTING_S and 2 * len(slow_s) >= np.count_nonzero(has_mean[steps]):
-            means = f"{quantity(1000.0 * float(slow_s.mean()))} ms instead of the usual {quantity(1000.0 * usual_s)} ms"
-            yield _bad_time(course, steps, f"requests took {means}")
+            took_ms, usual_ms = (quantity(1000.0 * float(time_s)) for time_s in (slow_s.mean(), usual_s[steps.start]))
+            yield _bad_time(course, steps, f"requests took {took_ms} ms instead of the usual {usual_ms} ms")
 
 
 def _above_limit(course: Course, shares: Floats, limit: Limit, verb: str) -> Iterator[BadTime]:

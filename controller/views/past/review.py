@@ -331,7 +331,7 @@ def _of_counts(
     for service, course in courses.items():
         candidates = [incident for incident in incidents if not service or incident.service == service]
         margin_s = LEAD_S + course.step_s if course.requests is None else 2 * course.step_s
-        for bad_time in bad_times(course):
+        for bad_time in bad_times(course, counts.memory(service)):
             if any(_explains(incident, bad_time.from_s, bad_time.until_s, margin_s) for incident in candidates):
                 continue
             from_s, until_s, text, is_failing = _in_detail(bad_time, service, counts)

@@ -1,20 +1,22 @@
 """Reads what the users of each service got, from a balancer's stored counters or else from the telemetry."""
 
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from functools import cached_property
 from typing import NamedTuple, Self
 
 import numpy as np
 
+from controller.fleet.usual_store import UsualStore
 from controller.views.past.counter_sums import CounterSums, Sums
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.request_totals import RequestTotals, servers_with_totals, stored_totals
 from controller.views.report.service_series import series_name, service_in
 from metrics.errors import IaceError
+from metrics.fleet.usual.service import ServiceMemory
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
-from metrics.observation import Floats
+from metrics.observation import Floats, ServiceId
 from metrics.store.activity_store import ActivityStore
 from metrics.store.rollups import NS_PER_S, Aggregate, Reader, Sample
 
@@ -78,6 +80,7 @@ class StoredCounts:
         telemetry: the store beside the journal; None without one.
         calendar: converts the telemetry's times.
         on_progress: gets the share of the counters that `courses` has read.
+        usual: the daemon's memory of what is usual; None without one.
 
     Attributes:
         problems: why stores could not be read.
@@ -89,10 +92,12 @@ class StoredCounts:
         telemetry: Reader | None,
         calendar: PlantCalendar,
         on_progress: Callable[[float], None] = lambda _share: None,
+        usual: UsualStore | None = None,
     ) -> None:
         self.problems: list[str] = []
         self._counters = CounterSums(counters, self._note)
         self._on_progress = on_progress
+        self._usual = usual
         self._telemetry = telemetry
         self._calendar = calendar
         self._series: frozenset[str] = frozenset()
@@ -172,6 +177,20 @@ class StoredCounts:
         except IaceError as error:
             self._note(error)
             return RequestTotals()
+
+    def memory(self, service: str) -> ServiceMemory | None:
+        """What the daemon remembers of a service; "" is the only one that it governs."""
+        if service:
+            return self._memories.get(service)
+        return max(self._memories.values(), key=lambda memory: memory.present.seen_at, default=None)
+
+    @cached_property
+    def _memories(self) -> Mapping[ServiceId, ServiceMemory]:
+        try:
+            return {} if self._usual is None else self._usual.read()
+        except IaceError as error:
+            self._note(error)
+            return {}
 
     @cached_property
     def _with_totals(self) -> frozenset[str]:
