@@ -27,11 +27,13 @@ def usual_times_s(from_s: float, step_s: float, mean_s: Floats, stored: ServiceM
     usual_s = np.full(len(mean_s), np.nan)
     steps = np.flatnonzero(mean_s > 0.0)
     stride = max(1, math.ceil(len(steps) / SAMPLES_MAX))
-    for step in steps[::stride].tolist():
+    for first in range(0, len(steps), stride):
+        step = steps.item(first)
+        time_ms = 1000.0 * float(np.median(mean_s[steps[first : first + stride]]))
         at_s = from_s + (step + 1) * step_s
         if max(from_s, memory.present.seen_at) < accepted_at <= at_s:
             memory.accept(accepted_at)
-        sample = Sample(at_s, stride * step_s, stride * step_s, 1000.0 * mean_s.item(step), _RATE)
+        sample = Sample(at_s, stride * step_s, stride * step_s, time_ms, _RATE)
         usual_s[step:] = memory.add(sample).time_ms / 1000.0
     return usual_s
 
