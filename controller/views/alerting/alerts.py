@@ -22,6 +22,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
 
 from controller.system import shipped_files
+from controller.views.report.drain_words import in_words_of
 from controller.views.report.event_text import LIKELY_CAUSE, failed_program_text, named, refused_action, times
 from metrics.kpi import CATALOGUE, EVERY_KPI, Kpi, KpiStatus, Limit, Side
 from metrics.number_text import percent, quantity
@@ -197,7 +198,22 @@ class Alert:
 
     def in_system(self, *, is_fleet: bool) -> Alert:
         """The alert with the texts for servers behind a balancer, or for a QECS cluster."""
-        return self if is_fleet or not self.qecs_does else replace(self, does=self.qecs_does)
+        if is_fleet:
+            return _for_servers(self)
+        return replace(self, does=self.qecs_does) if self.qecs_does else self
+
+
+@cache
+def _for_servers(alert: Alert) -> Alert:
+    """The alert in the words for servers. Its summary stays that of Prometheus' rule, which serves both systems."""
+    worded = partial(in_words_of, is_fleet=True)
+    return replace(
+        alert,
+        does=worded(alert.does),
+        does_not=worded(alert.does_not),
+        to_do=worded(alert.to_do),
+        sentence=worded(alert.sentence),
+    )
 
 
 @cache
@@ -510,7 +526,7 @@ def _waiting(now: LiveStatus) -> Matches:
 
 def waiting_action(are_repairs: Iterable[bool]) -> str:
     """What some requests for approval are for."""
-    return " or ".join(sorted({"repair" if is_repair else "isolation" for is_repair in are_repairs}))
+    return " or ".join(sorted({"repair" if is_repair else "drain" for is_repair in are_repairs}))
 
 
 def _failed_repairs(now: LiveStatus) -> Matches:

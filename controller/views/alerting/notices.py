@@ -17,6 +17,7 @@ from controller.views.answers.explanation import ExplanationFields
 from controller.views.answers.records import ApprovalFields
 from controller.views.answers.servers import NodeFields
 from controller.views.answers.status import StateFields
+from controller.views.report.drain_words import in_words_of
 from controller.views.report.event_text import blind_spot, headline, named, printable, refused_action
 from metrics.export.snapshot import ProblemSample
 from metrics.shell_text import iace_command
@@ -387,7 +388,9 @@ class Notices:
             lines += [f"and {len(notices) - len(texts)} more services"] if len(notices) > len(texts) else []
         else:
             shares = {item["node"]: item["weight_share"] or 0.0 for item in state["reduced"]}
-            *lines, to_do = _begun(notices, list(map(_anonymous, answers)) if anonymous else answers, shares)
+            is_fleet = state["system"] == "fleet"
+            answers = [_anonymous(answer, is_fleet=is_fleet) for answer in answers] if anonymous else answers
+            *lines, to_do = _begun(notices, answers, shares, is_fleet=is_fleet)
         if to_do and "iace " not in to_do:
             to_do += ". More: iace status" if first.text else f". More: {iace_command('explain', first.subject)}"
         concerned = [item for item in state["services"] if item["service"] in services]
@@ -492,17 +495,18 @@ def _of_causes(state: StateFields, known: Collection[str], now_s: float) -> dict
     return notices
 
 
-def _anonymous(answer: ExplanationFields) -> ExplanationFields:
+def _anonymous(answer: ExplanationFields, *, is_fleet: bool) -> ExplanationFields:
     """An explanation without the operator who isolated the server."""
     node = answer.get("node")
     if node is None or node["status"] not in OUT or node["by"] == POLICY:
         return answer
     to_do = f"Ask the operator, whose name is in: {iace_command('explain', node['node'])}"
-    return {**answer, "node": {**node, "why": "isolated by an operator", "does": "keeps it isolated", "to_do": to_do}}
+    out = in_words_of("isolated", is_fleet=is_fleet)
+    return {**answer, "node": {**node, "why": f"{out} by an operator", "does": f"keeps it {out}", "to_do": to_do}}
 
 
 def _begun(
-    notices: Sequence[Notice], answers: Sequence[ExplanationFields], shares: Mapping[str, float]
+    notices: Sequence[Notice], answers: Sequence[ExplanationFields], shares: Mapping[str, float], *, is_fleet: bool
 ) -> Iterator[str]:
     """What is wrong with servers, why, what IACE does, and last what to do; `shares` has the reduced weights."""
     alert = notices[0].alert
@@ -511,14 +515,14 @@ def _begun(
     first_node = answers[0].get("node")
     if alert == BAD and all(item and item["guard"] == Guard.DRY_RUN for item in refusals):
         action = "lower the weight of" if all(item and item["rule"] == "reduce" for item in refusals) else "isolate"
-        yield f"IACE would {action} {named(names)}, but this is a dry run"
+        yield f"IACE would {in_words_of(action, is_fleet=is_fleet)} {named(names)}, but this is a dry run"
         refusals = []
     elif first_node is not None and first_node.get("partly_out"):
         yield f"{servers_are(len(names), names)} out at one load balancer or more"
     elif alert == REDUCED:
         yield reduced_text({name: shares[name] for name in names})
     else:
-        sentence = by_name()[{BLOCKED: BAD, OUT_LONG: ISOLATED}.get(alert, alert)].sentence
+        sentence = by_name()[{BLOCKED: BAD, OUT_LONG: ISOLATED}.get(alert, alert)].in_system(is_fleet=is_fleet).sentence
         text = sentence.format(
             names=named(names),
             servers=servers_are(len(names), names),
@@ -531,23 +535,25 @@ def _begun(
         elif alert == OUT_LONG and (lasted_s := notices[0].changed_s - notices[0].since_s) >= OUT_LONG_S:
             text = f"{servers_are(len(names), names)} still out of service after {duration(lasted_s)}"
         yield text
-    yield from (f"{name}: {_reason(answer)}" for name, answer in zip(names, answers, strict=False))
+    yield from (f"{name}: {_reason(answer, is_fleet=is_fleet)}" for name, answer in zip(names, answers, strict=False))
     does, to_do = _advice(answers[0])
     if alert in (BAD, BLOCKED):
         for name, item in zip(names, refusals, strict=False):
             if item is not None:
-                yield f"{refused_action(item['rule'], [name])}: {item['because']}"
+                refused = in_words_of(refused_action(item["rule"], ["{}"]), is_fleet=is_fleet).format(name)
+                yield f"{refused}: {in_words_of(item['because'], is_fleet=is_fleet)}"
     elif alert != APPROVAL:
         yield f"IACE {does}"
     yield to_do or "See `iace status`"
 
 
-def _reason(answer: ExplanationFields) -> str:
+def _reason(answer: ExplanationFields, *, is_fleet: bool) -> str:
     """What is wrong with the server, service or group of an explanation."""
     if node := answer.get("node"):
         reason = node.get("reason")
         if node["status"] in OUT:
-            return f"isolated by IACE: {reason}" if reason and node["by"] == POLICY else node["why"]
+            out = in_words_of("isolated", is_fleet=is_fleet)
+            return f"{out} by IACE: {reason}" if reason and node["by"] == POLICY else node["why"]
         return reason or node["why"]
     if service := answer.get("service"):
         return service["problem"] or _NO_DATA

@@ -11,6 +11,7 @@ from typing import Any
 from controller.config.sizes import PAIR
 from controller.system.toml_text import toml_key
 from controller.views.alerting.alerts import by_name
+from controller.views.report.drain_words import DRAIN_WORDS
 from controller.views.report.event_text import (
     errors_moved,
     lack_of_room,
@@ -42,13 +43,6 @@ Row = Mapping[str, Any]
 _DELAYING_RETURN = frozenset(
     {Guard.RETURN_FAILED, Guard.PROBATION_UNSAFE, Guard.HOST_TRIAL, Guard.RETURN_DEPLOYMENT, Guard.STILL_DOWN}
 )
-_DRAIN_WORDS = {
-    "isolate": "drain",
-    "isolates": "drains",
-    "isolated": "drained",
-    "isolating": "draining",
-    "isolation": "drain",
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -377,8 +371,8 @@ class _Fields(dict[str, object]):
         self._subject = subject
 
     def __missing__(self, name: str) -> object:
-        if name in _DRAIN_WORDS:
-            return _DRAIN_WORDS[name] if self._subject.is_fleet else name
+        if name in DRAIN_WORDS:
+            return DRAIN_WORDS[name] if self._subject.is_fleet else name
         return _FIELDS[name](self._subject)
 
 

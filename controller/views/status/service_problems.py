@@ -152,8 +152,8 @@ def _with_slowdown(
     status: DaemonStatus, service: ServiceId, problem: ServiceProblem | None, slow: SlowService, *, has_failures: bool
 ) -> ServiceProblem:
     """The problem of a service that is slower than usual, which may have another `problem` about slowness."""
-    changes = before_problem(status, service, slow.calm_until_s)
-    first_s = slow.calm_until_s - NOTICED_S
+    changes = before_problem(status, service, slow.slowdown.calm_until_s)
+    first_s = slow.slowdown.calm_until_s - NOTICED_S
     at_onset = [own for own in changes if own.kind.may_be_release and own.until_s >= first_s]
     cause = max(at_onset, key=lambda change: change.kind is not ChangeKind.ANNOUNCED, default=None)
     text = slow.text("" if cause is None else change_text(status, cause))
@@ -239,7 +239,7 @@ def _most_servers_bad(
         requests = f"{percent(outage.share)} of requests {outage.meaning}"
         if outage.busy == 1:
             return ServiceProblem(OUTAGE, f"its only server fails ({requests})", _REPAIR_ONLY_SERVER)
-        return _shared(OUTAGE, f"{outage.extent} fail ({requests}), so IACE isolates no further server")
+        return _shared(OUTAGE, f"{outage.extent} fail ({requests}), so IACE drains no further server")
     if (release := service.release) is not None:
         shares = f"{percent(release.share)} of requests {release.meaning}"
         text = f"the {release.servers} newest servers fail: {shares}, on older servers {percent(release.older_share)}"
@@ -272,7 +272,7 @@ def _bad_group(
     state, which = "slow" if is_slow else "bad", "no further server" if has_isolated else "none"
     warning = kpi_alert(SLOW_RATIO, "Unhealthy") if is_slow else BAD_SERVERS
     alert = OUTAGE if errors or status.decided.services[sample.service].is_harmed else warning
-    problem = _shared(alert, f"most servers{of_group} are {state}, so IACE isolates {which} ({reason}){besides}")
+    problem = _shared(alert, f"most servers{of_group} are {state}, so IACE drains {which} ({reason}){besides}")
     return replace(problem, is_slowness=is_slow)
 
 
@@ -284,7 +284,7 @@ def _over_limit(
     alert = _alert_of(by_kpi)
     if sample.deploying:  # IACE isolates none of the new servers
         end = iace_command("deploy-ended", sample.service)
-        to_do = f"{_STOP_RELEASE}. To let IACE isolate new servers that are bad: {end}"
+        to_do = f"{_STOP_RELEASE}. To let IACE drain new servers that are bad: {end}"
         return ServiceProblem(alert, f"{text}, during a deployment", to_do)
     if sample.bad or sample.waiting or sample.reduced or has_suspect:
         return None
@@ -338,7 +338,7 @@ def _storm(
     names = [server.rpartition(SEPARATOR)[2] for server in servers]
     text = (
         f"{named(sorted(names))} {'look' if len(names) > 1 else 'looks'} bad ({names[0]}: {worst.text}). "
-        f"IACE isolates none of them, because too many of the {sample.servers} servers look bad at once, and the "
+        f"IACE drains none of them, because too many of the {sample.servers} servers look bad at once, and the "
         "others might not take the load"
     )
     to_do = "Look for what the bad servers share, such as a release or a setting, and roll it back. "

@@ -155,7 +155,7 @@ def _described(
     held_out = status.decided.in_state(*HELD_OUT)
     isolated = [server for server in servers if server in held_out]
     example = described(status, view, view.topology.index[(isolated or servers)[0]])
-    counts = Counter("lowered the weight of" if held_out[name].weight_share else "isolated" for name in isolated)
+    counts = Counter("lowered the weight of" if held_out[name].weight_share else "drained" for name in isolated)
     done = " and ".join(f"{action} {'all' if count == len(servers) else count}" for action, count in counts.items())
     does = f"has {done} of them" if isolated else example["does"]
     held_back = _held_back([server for server in servers if server not in held_out], status, view)

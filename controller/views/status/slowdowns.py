@@ -29,14 +29,11 @@ class SlowService:
     Attributes:
         alert: the name of its alert; "" in its first minutes, while most of its servers warm up after a start.
         acceptance: says how it becomes the new normal, without a full stop.
-        since_s, calm_until_s: the Unix times since which it is known to be slow, and until which it was not.
         usual_ms: the response time in calm time with the present load.
     """
 
     alert: str
     acceptance: str
-    since_s: float
-    calm_until_s: float
     usual_ms: float
     slowdown: Slowdown
 
@@ -44,7 +41,7 @@ class SlowService:
         """Return the problem without a full stop. `change` names what ended the calm time, with its time."""
         before_ms = self.slowdown.before_ms
         text = f"it takes {self.slowdown.time_ms:,.0f} ms; "
-        text += f"until {change or date_time(self.calm_until_s)} it took {before_ms:,.0f} ms"
+        text += f"until {change or date_time(self.slowdown.calm_until_s)} it took {before_ms:,.0f} ms"
         has_crept_up = before_ms > ALIKE_TIMES * self.usual_ms
         return f"{text}, and usually it takes {self.usual_ms:,.0f} ms" if has_crept_up else text
 
@@ -59,7 +56,7 @@ def slowdown_of(status: DaemonStatus, view: NodeView, index: int) -> SlowService
     approve = iace_command("approve", service or UNNAMED)
     acceptance = f"IACE accepts this as the new normal after a day. To accept it now: {approve}"
     alert = _alert(status, view, index, slowdown)
-    return SlowService(alert, acceptance, slowdown.since_s, slowdown.calm_until_s, usual.time_ms, slowdown)
+    return SlowService(alert, acceptance, usual.time_ms, slowdown)
 
 
 def usual_fields(status: DaemonStatus, view: NodeView, index: int) -> UsualFields:

@@ -98,7 +98,7 @@ def test_a_server_has_one_message_when_it_is_isolated_and_one_when_it_is_well(tm
         fleet.daemon.notifier.update(now_s)
     begun, ended = webhook.bodies
     assert (begun["status"], begun["servers"], ended["status"]) == ("problem", ["web-3"], "resolved")
-    assert "isolated by IACE: errors: 30 % of requests answered with an error" in begun["text"]
+    assert "drained by IACE: errors: 30 % of requests answered with an error" in begun["text"]
     assert "7 of 8 servers in service" in begun["text"]
     assert "iace restore web-3" in begun["text"]
     assert "SECRET" not in f"{fleet.journal.notes()}{fleet.daemon.state()}"
@@ -354,7 +354,7 @@ EVENTS = {  # what happens, and each report: its alert, what it is about, and a 
     ),
     "still bad at its return": (
         {"faults": [ServerFault(40, 90, "errors", ["api/web-2"], share=0.5)], "isolation": {"backoff_base_s": 25}},
-        [("IaceNodeIsolated", "api/web-2", "isolated by IACE: errors")],
+        [("IaceNodeIsolated", "api/web-2", "drained by IACE: errors")],
     ),
     "recovered while it was held back": (
         {"faults": [ServerFault(40, 52, "errors", ["api/web-2"], share=0.9)], "isolation": {"quorum": 8}},
@@ -554,7 +554,7 @@ def test_events_name_the_operator_and_metrics_do_not(night, tmp_path):
     fleet = night()
     assert fleet.submit(Isolate("api/web-2"), reason="INC-7").accepted
     (sample,) = reports(fleet, 15)
-    assert "isolated by an operator" in sample.description
+    assert "drained by an operator" in sample.description
     assert not {"ann", "INC-7"} & set(re.findall(r"[\w-]+", str(sample)))
     client = create_app(fleet.daemon, fleet.load().api, TokenFile(tmp_path / FILE)).test_client()
     query = "kind=ISOLATION_VERIFIED&service=api&node=web-2&by=ann"

@@ -355,7 +355,7 @@ def test_each_kind_of_problem_has_its_step(wells):
 def test_a_bad_group_does_not_deny_an_earlier_isolation(nodes, which):
     """The line of a service says that IACE isolates none only if none is isolated."""
     (service,) = services(with_three_out(nodes=nodes, wells=["shop"]))
-    assert f"so IACE isolates {which} (" in service["problem"]
+    assert f"so IACE drains {which} (" in service["problem"]
 
 
 def test_a_server_is_not_called_healthy_while_most_requests_fail():
