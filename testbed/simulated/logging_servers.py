@@ -9,11 +9,13 @@ from __future__ import annotations
 
 import math
 import random
+from collections import deque
 from dataclasses import replace
+from weakref import WeakKeyDictionary
 
 from controller.config import loader
 from controller.fleet.detection.by_counters import BalancerEvidence
-from controller.fleet.detection.by_log import LogEvidence
+from controller.fleet.detection.by_log import EARLIER_BYTES, LogEvidence
 from controller.fleet.live_log.follower import Follower, NewLines
 from controller.fleet.live_log.lines import LiveLog, LiveLogs
 from controller.fleet.services import Services
@@ -26,6 +28,9 @@ BY_LOG = {
     "plant": {"kind": "fleet"},
     "fleet": {"actuator": {"kind": "command", "command": ["/none"]}, "log": {"sources": ["/none.log"]}},
 }
+LINE_BYTES = 100  # of a usual line
+
+_FILES = WeakKeyDictionary()  # by the servers that write it, the last lines of a log that have been read
 
 
 def log_line(at_s, address, status, took_s, client="192.0.2.1", path="/", service="shop"):
@@ -146,11 +151,16 @@ class LeastTime(LoggingServers):
 class _Follower(Follower):
     name = "the log"
 
-    def __init__(self, servers):
+    def __init__(self, servers, *, is_file):
         self._servers = servers
+        self._file = _FILES.setdefault(servers, deque(maxlen=EARLIER_BYTES // LINE_BYTES)) if is_file else deque((), 0)
+        self._earlier = list(self._file)
 
     def read(self):
-        lines, self._servers.lines = self._servers.lines, []
+        new_lines, self._servers.lines = self._servers.lines, []
+        self._file.extend(new_lines)
+        lines = self._earlier + new_lines
+        self._earlier = []
         return self._servers.deliver(lines)
 
     def close(self):
@@ -158,9 +168,12 @@ class _Follower(Follower):
 
 
 def by_log(servers, settings, *, with_counters=False, store=None):
-    """The log as the only evidence, or beside the balancer's counters. A `store` keeps the counts."""
+    """The log as the only evidence, or beside the balancer's counters.
+
+    A `store` keeps the counts. The log is then a file, so a later process reads its last lines again.
+    """
     config = loader.load(None, (BY_COUNTERS if with_counters else BY_LOG) | settings)
-    services, logs = Services(config.fleet), LiveLogs([LiveLog(_Follower(servers))])
+    services, logs = Services(config.fleet), LiveLogs([LiveLog(_Follower(servers, is_file=store is not None))])
     servers.read((), servers.now_s, 0.0)  # a first reading of counters has no earlier requests
     counters = BalancerEvidence(servers, services, store, now_s=lambda: servers.now_s + 0.5) if with_counters else None
     clocks = {"now_s": lambda: servers.now_s, "wall_s": lambda: START_S + servers.now_s}
