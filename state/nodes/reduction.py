@@ -140,7 +140,10 @@ class ReductionWatch:
 
     def _others_problem(self, draft: Draft, part: ServicePart, node: NodeId) -> ReturnCause | None:
         view, record = part.view, draft.state.nodes[node]
-        in_service, is_bad = part.of(view.active), bad_too(view, fault_of(record))
+        in_service = part.of(view.active)
+        is_bad = bad_too(view, fault_of(record))
+        if is_bad.any():
+            is_bad &= ~self._far_better(view, node)
         reduced = view.among(draft.state.reduced())
         if record.zone is None:
             in_service = in_service & view.group_of(view.topology.index[node])
@@ -153,6 +156,19 @@ class ReductionWatch:
         load = view.findings.load()
         loads = np.zeros(0) if load is None else load[in_service & ~reduced & np.isfinite(load)]
         return ReturnCause.LOAD if loads.size and loads.mean() > (self.policy.load_max or math.inf) else None
+
+    def _far_better(self, view: NodeView, node: NodeId) -> Bools:
+        """bool[N], the nodes whose requests cost their users far less than those of this one.
+
+        Their share of bad requests cannot show that, if they are slow too.
+        """
+        workload = self._evidence.workload
+        if not workload.covers(view):
+            return np.zeros_like(view.active)
+        harms_s = workload.harms_s()
+        usual = workload.usual(view.among([node]))  # with its low weight, it may have no request open just now
+        own_s = np.fmax(harms_s[view.topology.index[node]], usual.harm_s if usual else 0.0)
+        return np.asarray(harms_s < CLEARLY_BETTER * own_s)
 
 
 def find_fault(view: NodeView, nodes: Bools, peers: Bools) -> Fault | None:
@@ -236,22 +252,23 @@ def remaining_fault(draft: Draft, view: NodeView, node: NodeId) -> float | None:
 def recovery(view: NodeView, nodes: Bools, peers: Bools, fault: Fault) -> Recovery:
     """How far reduced nodes have recovered from a fault, compared with their peers.
 
-    A hang lasts until requests get good answers. Once as many time out as begin, they only count as errors.
+    A fault can change its signal. Once as many requests time out as begin, a hang only counts as errors, and a lower
+    weight turns these into slow answers. So the nodes have not recovered while any signal shows them to be bad.
     Slowness lasts as long as its proof, since a few quick answers are too little for a second to count as slow.
     """
 
-    def by_signal(counts: RequestCounts | None) -> Recovery:
+    def by_signal(counts: RequestCounts | None, fault_share: float) -> Recovery:
         share, requests = _share(view, counts, nodes & view.active, -1)
         peers_share, _ = _share(view, counts, peers & view.active & ~view.reduced, -1)
         proven = None if counts is None or counts.counts_requests else counts.proven
         if proven is not None and (proven.excess[nodes] > 1.0).any():
             share = 1.0
-        return Recovery(requests, share, peers_share + RECOVERED * fault.share)
+        return Recovery(requests, share, peers_share + RECOVERED * fault_share)
 
     counts = _counts(view, fault.signal)
-    is_hang = counts is not None and counts.is_waiting
-    by_errors = (by_signal(other) for other in view.findings.counts.requests if is_hang and other.kpi == ERROR_RATIO)
-    return next((result for result in by_errors if result.has_evidence and not result.is_proven), by_signal(counts))
+    others = (by_signal(other, 1.0) for other in view.findings.counts.requests if other is not counts)
+    still_bad = (result for result in others if result.has_evidence and not result.is_proven)
+    return next(still_bad, by_signal(counts, fault.share))
 
 
 def window_s(view: NodeView, fault: Fault) -> float:

@@ -244,6 +244,10 @@ class Workload:
         """The latest work of the node at this index; None if it is unknown."""
         return _typical(self._latest[:, [index]])
 
+    def harms_s(self) -> Floats:
+        """float64[N], what a request has cost its user at each node in its latest work; NaN where unknown."""
+        return _harm_s(self._latest)
+
     def least_error_share(self, work: Work) -> float:
         """The share of errors in this latest work, less what chance may have added among so few requests."""
         return least_share(work.error_share, work.errors * self._window_s, CAUTION)

@@ -12,6 +12,7 @@ from state.machine.return_causes import ReturnCause
 from state.nodes.guards.guards import Guard
 from state.nodes.isolation import Mode
 from testbed.simulated.idle_service import BROKEN, FAILING, LEARNED_S, SLOW, WeightedStage
+from testbed.simulated.queueing_servers import Fault
 
 pytestmark = pytest.mark.proof
 
@@ -70,6 +71,24 @@ def test_both_bad_share_equally_at_once(fault, other):
     assert (stage.servers.values(), return_reasons(stage)) == ([1, 1], [ReturnCause.OTHERS_BAD.row.text])
     stage.suffer(40, web1=other, web2=fault)
     assert set(stage.isolated()[1:]) <= ({"web1"} if fault is not other else set())
+
+
+@pytest.mark.quick
+def test_a_far_slower_server_stays_reduced_when_its_peer_slows_down():
+    """Every second is slow at both, but users still wait a sixth as long at the peer."""
+    stage = WeightedStage(2, healthy_s=LEARNED_S)
+    stage.suffer(30, web2=Fault(late_s=1.9))
+    stage.suffer(20, web1=SLOW, web2=Fault(late_s=1.9))
+    assert (stage.state.reduced(), return_reasons(stage)) == ({"web2"}, [])
+
+
+@pytest.mark.quick
+def test_a_server_with_another_symptom_has_not_recovered():
+    """It was reduced for its errors, and is now slow instead."""
+    stage = WeightedStage(2, healthy_s=LEARNED_S)
+    stage.suffer(30, web2=FAILING)
+    stage.suffer(100, web2=SLOW)
+    assert (stage.state.reduced(), return_reasons(stage)) == ({"web2"}, [])
 
 
 @pytest.mark.parametrize(("other", "reduced"), [(SLOW, {"web4"}), (FAILING, set())])
