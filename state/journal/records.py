@@ -127,7 +127,8 @@ class NodeRecord:
         target_share: the share that it is to get once its peers have room; None if their room does not limit it.
         zone: the zone with which it was reduced; None if the fault is its own.
         to_backup: True if it served alone, and was drained in favour of a backup; else None.
-        earned_share: the share of its usual requests that it has earned on probation; None before the first step.
+        earned_share: the share of its usual requests that it has earned on probation, or that its peers need of it;
+            None before the first step.
         for_repair_of: the other server whose repair it was drained for; None if it was isolated for itself.
         was_starting: True if a start may have caused this isolation; else None.
         replaces_first: whether it serves until its replacement is ready; None if it gets no replacement.

@@ -137,6 +137,8 @@ def _return_intended(state: DurableState, event: Event) -> None:
     node = data["node"]
     if "share" in data:
         state.spared[node].after = data["share"]
+    if "earned_share" in data:
+        state.nodes[node].earned_share = data["earned_share"]
     if data.get("is_withdrawn"):  # the isolation was a mistake, and does not count
         state.nodes[node].withdraw_isolation()
 

@@ -71,6 +71,12 @@ class ReturnCause(StrEnum):
         is_withdrawn=True,
     )
     NEEDED = Row("needed", "the other servers are about to become too busy", is_withdrawn=True)
+    PARTLY_NEEDED = Row(
+        "partly_needed",
+        "the other servers are too busy without a part of its work",
+        is_withdrawn=True,
+        meaning="users fare best if it gets a part of its requests, so its probation begins with that part",
+    )
     STILL_NEEDED = Row(
         "still_needed",
         "its part of the requests on probation does not relieve the other servers enough",

@@ -38,7 +38,7 @@ class Ending(StrEnum):
     ABANDONED = "abandoned"  # IACE gave up the latest step
 
 
-_SHORTAGES = (ReturnCause.OVERLOAD, ReturnCause.PEER_LOST, ReturnCause.NEEDED)
+_SHORTAGES = (ReturnCause.OVERLOAD, ReturnCause.PEER_LOST, ReturnCause.NEEDED, ReturnCause.PARTLY_NEEDED)
 # The ending that the cause of an isolation's last move is, whatever its verdict.
 _ENDINGS: Mapping[str, Ending] = {
     ReturnCause.OPERATOR: Ending.BY_OPERATOR,

@@ -145,7 +145,7 @@ def is_risk_without_gain(steady: Outlook, share: float) -> bool:
 
 
 def is_worth_ending(outlook: Outlook, *, is_demand_rising: bool) -> bool:
-    """Whether a server that needs a part of its requests back should get all of them, because it cannot get a part.
+    """Whether a drained server, or one on probation, should get more requests, which may soon be all of them.
 
     Its weight can be lowered again later. Until then, users must not fare far worse than now. While the demand rises,
     the forecast lags behind it, so the first sign of a shortage is enough.

@@ -247,12 +247,13 @@ class CapacityWatch:
             # A step would only delay the return of a server that is recovering, unless its peers are short of room.
             if not (server.shows_fault or outlook.room.unnoticed > server.share):
                 return None
-        elif share < 1.0:  # a drain, a probation and the shift of a zone can only end as a whole
-            if not share_choice.is_worth_ending(
-                outlook, is_demand_rising=server.is_surging and tracked.is_demand_rising
-            ):
+        elif share < 1.0:
+            is_demand_rising = server.is_surging and tracked.is_demand_rising
+            if not share_choice.is_worth_ending(outlook, is_demand_rising=is_demand_rising):
                 return None
-            share = 1.0
+            # The shift of a zone ends as a whole, and the forecast lags behind a sudden load.
+            if is_urgent or is_demand_rising or state.nodes[server.node].zone:
+                share = 1.0
         return share if is_due or share_choice.is_risk_without_gain(tracked.steady(outlook), share) else None
 
     def _has_no_limit(self, server: Surroundings) -> bool:

@@ -37,7 +37,7 @@ def is_possible(draft: Draft, part: ServicePart, evidence: Evidence, early: Earl
 
 
 def carry_out(draft: Draft, returns: Iterable[EarlyReturn]) -> None:
-    """Start these returns, each for its first cause. A server on probation gets its full weight, and stays on it."""
+    """Start these returns, each for its first cause. A server on probation gets more weight, and stays on it."""
     done = set[NodeId]()
     for server, cause, facts in sorted(returns, key=lambda early: early.cause.rank):
         if server in done:
@@ -46,7 +46,9 @@ def carry_out(draft: Draft, returns: Iterable[EarlyReturn]) -> None:
         record = draft.state.nodes[server]
         reason = cause.row.text.format_map(facts)
         if draft.state.stage_of(server) is Stage.PROBATION:
-            if not draft.state.is_needed(server):
+            if cause is ReturnCause.PARTLY_NEEDED:
+                draft.record(EventKind.PROBATION_ADVANCED, node=server, needed_because=reason, **facts)
+            elif not draft.state.is_needed(server):
                 details = {"earned_share": 1.0, "reason": reason, "cause": ReturnCause.STILL_NEEDED.value, **facts}
                 draft.record(EventKind.PROBATION_ADVANCED, node=server, **details)
             continue

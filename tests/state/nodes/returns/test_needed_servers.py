@@ -1,4 +1,8 @@
-"""A failing server returns because an operator has drained one of its four busy peers."""
+"""A bad server returns because its busy peers need it."""
+
+from dataclasses import replace
+
+import pytest
 
 from controller.views.report.event_text import sentence
 from controller.views.report.isolation_history import Ending, IsolationHistory
@@ -64,3 +68,17 @@ def test_a_server_that_is_needed_during_its_probation_stays_on_it():
     assert "stays on probation: a peer has left" in sentence(raised)
     assert governed.state.stage_record("web1").cause == ReturnCause.STILL_NEEDED
     assert governed.state.nodes["web1"].earned_share is None
+
+
+def test_a_server_that_is_partly_needed_returns_with_that_part():
+    """It could not keep up with all of its requests, and its backlog would outlast the queue at its peers."""
+    service = Service(3, 3, 2, 0.62, 4.0, "steady", fault="five times as slow", fault_s=(70.0, 300.0), patience_s=20.0)
+    governed = GovernedQueues(replace(service, length_s=220.0))
+    returned = governed.until(E.RESTORATION_INTENDED)
+    assert returned.data["cause"] == ReturnCause.PARTLY_NEEDED
+    assert sentence(returned).endswith("the other servers are too busy without a part of its work")
+    governed.tick(2)
+    weights = [weight.value for weight in governed.servers.table.values()]
+    assert 3 * weights[0] / sum(weights) == pytest.approx(returned.data["earned_share"], abs=0.05)
+    assert 0.1 < returned.data["earned_share"] < 0.5
+    assert IsolationHistory.of(governed.events).isolations[0].ending is Ending.NEEDED
