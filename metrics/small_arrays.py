@@ -9,17 +9,22 @@ from typing import Any, TypeVar
 import numpy as np
 from numpy.typing import NDArray
 
+_BOOL = np.dtype(np.bool_)
 _Floats = NDArray[np.float64]
 _AnyFloat = TypeVar("_AnyFloat", bound=np.floating[Any])
 
 
 def has_any(values: NDArray[Any] | np.bool_) -> bool:
     """Return `values.any()`."""
+    if getattr(values, "dtype", None) is _BOOL:  # each value is a byte, 0 or 1
+        return 1 in values.tobytes("A")
     return bool(np.count_nonzero(values))
 
 
 def has_all(values: NDArray[Any]) -> bool:
     """Return `values.all()`."""
+    if values.dtype is _BOOL:
+        return 0 not in values.tobytes("A")
     return int(np.count_nonzero(values)) == values.size
 
 

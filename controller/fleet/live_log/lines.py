@@ -219,7 +219,7 @@ class LiveLog:
         if formats and not any(own.names_servers for own in formats):
             to_do = self.remedies.no_server or "Add that to the format, as `iace doctor` shows"
             return LogProblem("its lines do not name the server", to_do)
-        _, total, _, late, unread, skipped = np.sum(self._latest, axis=0).tolist()
+        _, total, _, late, unread, skipped = map(sum, zip(*self._latest, strict=True))
         enough = max(LINES_MIN, REPORTED_SHARE * total)
         if unread >= enough:
             return LogProblem(f"{percent(unread / total)} of its lines are in no known format", self._if_off(_UNREAD))

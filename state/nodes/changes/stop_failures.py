@@ -95,6 +95,8 @@ class StopFailures:
         )
         are_failing = failures > np.maximum(FAILURES_MIN, share_max * requests)
         self._note_failing({topology.services[index] for index in np.flatnonzero(are_failing).tolist()}, now_s)
+        if not by_service:
+            return {}
         are_stopped = view.among(server for server, stop in self._stops.items() if stop.at_s == now_s)
         has_running = np.bincount(topology.service_of, view.active & ~are_stopped, len(topology.services)) > 0.0
         explained = {}

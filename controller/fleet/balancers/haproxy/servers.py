@@ -149,10 +149,11 @@ def read_servers(backends: GovernedBackends, answer: str, read_s: float) -> dict
         raise ValueError("a line does not match the header")
     place_of = itemgetter(at["be_name"], at["srv_fqdn"], at["srv_port"])
     hosts = Counter(map(place_of, rows))
+    governed = {backend for backend in {place[0] for place in hosts} if backend in backends}
     servers = {}
     for row in rows:
         backend, host, port = place_of(row)
-        if backend in backends:
+        if backend in governed:
             name = sys.intern(backends.node(backend, row[at["srv_name"]]))
             servers[name] = Server(
                 name,

@@ -13,6 +13,7 @@ import re
 import time
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import replace
+from functools import lru_cache
 
 from controller.fleet.balancers.backends import GovernedBackends
 from controller.fleet.balancers.haproxy.runtime_api import StatsSocket
@@ -23,6 +24,8 @@ from controller.fleet.balancers.plan import PROBATION, PROBATION_S
 
 WEIGHT_MAX = 256
 WEIGHTS_SAVED = 10  # of each server, to recognise them in an old state file
+
+_read_note = lru_cache(maxsize=4096)(WeightNote.read)  # the same texts are read twice in each tick
 
 
 class ServerWeights:
@@ -56,8 +59,8 @@ class ServerWeights:
         copies = {}
         for server in servers:
             name = server.name
-            saved = WeightNote.read(self._saved.get(self._path(name), ""))
-            note = WeightNote.read(texts.get(name, ""))
+            saved = _read_note(self._saved.get(self._path(name), ""))
+            note = _read_note(texts.get(name, ""))
             is_stored = True
             if note is not None:
                 copies[self._path(name)] = note.text
