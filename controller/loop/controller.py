@@ -120,8 +120,8 @@ class Controller:
         self.loop = None
         self.time.rebase()
         loop = self._new_loop(connection)
+        self._recall_work(connection)  # first, as a plant may take the shorter history from this one
         self._load_history(loop, connection)
-        self._recall_work(connection)
         cause = self.interrupted
         self.interrupted = RESTART
         capabilities = connection.info.capabilities

@@ -13,7 +13,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from operator import attrgetter
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -64,6 +64,13 @@ _RARE_FIELDS = attrgetter(
     *("has_backup", "drain_problem", "open_requests", "request_limit", "session_command", "keeps_clients"),
     *("drain_moves_clients", "returns_by_weight", "partly"),
 )
+
+
+class _Past(NamedTuple):
+    """All ticks from a time of day on."""
+
+    start_s: float
+    observations: Sequence[Observation]
 
 
 class FleetPlant(Plant):
@@ -123,6 +130,7 @@ class FleetPlant(Plant):
         self._is_live = False
         self._renumbered = 0
         self._latest_tick = -1
+        self._early_past: _Past | None = None  # between the connection and the first tick
 
     @property
     def info(self) -> PlantInfo:
@@ -161,6 +169,7 @@ class FleetPlant(Plant):
             nodes=pace.nodes,
         )
         self._last = None
+        self._early_past = None
         # Ticks never go back, not even where the interval is another one than before, or a clock was set.
         self._renumbered = max(0, self._latest_tick + 1 - self._latest(now_s))
         return self._info
@@ -179,6 +188,7 @@ class FleetPlant(Plant):
         Raises:
             PlantError: the source or a balancer does not answer, or not as expected; or there is no other tick.
         """
+        self._early_past = None
         ends_s = time.monotonic() + deadline_s
         now_s = self._source.now_s(ends_s)
         source_ahead_s = now_s - self._monotonic_s()
@@ -324,7 +334,14 @@ class FleetPlant(Plant):
         ticks = math.floor(span_s / interval_s + 1e-9)
         step = max(1, math.ceil(ticks * self._nodes / PAST_VALUES_MAX))
         first = math.floor(latest_s / interval_s) - ticks // step * step
-        return [*self._history(Span(first * interval_s, step * interval_s, ticks // step + 1), ends_s)]
+        span = Span(first * interval_s, step * interval_s, ticks // step + 1)
+        # Stored counts take seconds to judge. A start asks for them twice, and adds none before its first tick.
+        is_final = self._last is None and self._is_live and span.step_s == self.info.interval_s
+        if is_final and self._early_past is not None and self._early_past.start_s <= span.start_s:
+            return [earlier for earlier in self._early_past.observations if earlier.plant_time_s >= span.start_s]
+        observations = [*self._history(span, ends_s)]
+        self._early_past = _Past(span.start_s, observations) if is_final else None
+        return observations
 
     def history(self, from_s: float, to_s: float, step: int = 1) -> Iterator[Observation]:
         """The ticks between two times of day, s, as `observe` would have returned them; only every `step`th one.

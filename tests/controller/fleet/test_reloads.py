@@ -2,6 +2,7 @@
 
 import math
 import time
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -14,6 +15,7 @@ from controller.fleet.prometheus.prometheus_client import Moment, Prometheus
 from controller.fleet.settings import FleetSettings
 from controller.fleet.setup.survey import survey
 from metrics.observation import Count
+from metrics.store.activity_store import ActivityStore
 from testbed.real.writable_prometheus import WritablePrometheus, encode_series
 from testbed.simulated.haproxy_backends import Backends
 from testbed.simulated.queueing_servers import FAULTS, HEALTHY, Fault, Service
@@ -203,3 +205,13 @@ def test_only_a_servers_own_counter_in_prometheus_shows_its_restart(tmp_path):
             restarts = survey(settings, None, Moment(client, now_s, time.monotonic() + 60.0)).restarts
             assert (restarts.counter is not None) == shows_restarts, metric
         client.close()
+
+
+def test_a_restart_of_iace_reads_the_stored_counts_at_most_twice(site, tmp_path):
+    """One pass gives the detector its past, and one gives the averages and the servers' work."""
+    with VirtualDaemon(tmp_path, {}) as daemon:
+        site.govern(daemon, 30)
+    reading = mock.patch.object(ActivityStore, "read", autospec=True, side_effect=ActivityStore.read)
+    with reading as read, VirtualDaemon(tmp_path, {}) as daemon:
+        site.govern(daemon, 1)
+    assert 1 <= read.call_count <= 2
