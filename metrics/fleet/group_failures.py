@@ -197,7 +197,7 @@ def outages(fleet: Fleet, topology: Topology, share_max: float, accounts: Accoun
         if not has_any(is_failing):
             continue
         count, failing, failed = (by_service(values) for values in (total > 0.0, is_failing, bad))
-        servers_min = clipped(by_service(), 1, SERVERS_MIN)  # the only one may fail as well
+        servers_min = np.clip(by_service(), 1, SERVERS_MIN)  # the only one may fail as well
         is_outage = (count >= servers_min) & (failed >= group_limits(fleet.counts.bad_min, topology.service_of))
         for service in np.flatnonzero(is_outage & (failing >= MOST * count)).tolist():
             share = float(failed[service] / by_service(total)[service])
