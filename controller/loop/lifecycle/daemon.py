@@ -73,6 +73,7 @@ STOP_TIMEOUT_S = 0.5  # for calls to the plant during the shutdown
 UNDO_TIMEOUT_S = 1.5  # the same if changes of a test must be undone
 NOTIFY_NOTE = "notifications"  # the problems that were notified
 CHANGES_NOTE = "service_changes"
+SPARED_NOTE = "spared_requests"
 LOG_CHANGES_EVERY_S = 10.0  # so that the servers of a rollout share a line
 
 _log = logging.getLogger(f"iace.{__name__}")
@@ -151,6 +152,7 @@ class Daemon(DaemonQueries):
         self._changes_logged_s = -math.inf
         self._clock = self.connection.clock
         self._meter = self.connection.meter
+        self._resume_spared()
         self.telemetry = self.connection.telemetry
         self._runner: PhaseRunner | None = None
         self._started_s = self._clock.monotonic_s()
@@ -325,6 +327,7 @@ class Daemon(DaemonQueries):
             if self._space.problem is None:
                 self._journal.reserve()
             self._store_changes()
+            self._store_spared(is_final=False)
 
     def _store_changes(self) -> None:
         """Store the changes of the services, so that the next process can name them too."""
@@ -332,6 +335,21 @@ class Daemon(DaemonQueries):
             with suppress(errors.StoreFailedError):  # a full disk must not stop governing because of this
                 self._journal.note(CHANGES_NOTE, text)
                 self._stored_changes = text
+
+    def _resume_spared(self) -> None:
+        """Continue the estimate of spared requests where the previous process has left it."""
+        self._stored_spared = self._journal.noted(SPARED_NOTE) or ""
+        self._meter.avoidable.spared.resume(self._stored_spared, self._steady.now_s())
+        self._store_spared(is_final=False)  # or a crash would let the next process count the same downtime again
+
+    def _store_spared(self, *, is_final: bool) -> None:
+        """Store the estimate of spared requests, so that the next process continues it."""
+        if (
+            text := self._meter.avoidable.spared.stored(self._steady.now_s(), is_final=is_final)
+        ) != self._stored_spared:
+            with suppress(errors.StoreFailedError):
+                self._journal.note(SPARED_NOTE, text)
+                self._stored_spared = text
 
     def write_report(self, directory: Path) -> None:
         """Write the report and new proposals now; a failed write is reported and retried.
@@ -416,6 +434,7 @@ class Daemon(DaemonQueries):
                 self._attempt(self._runner.undo_tests)
             if self.error is None and not self._undecided:
                 self._attempt(self._store_changes)
+                self._attempt(lambda: self._store_spared(is_final=True))
                 self._attempt(lambda: self._submit(inputs.Stopped(int(code), reason)))
             self.ended.set()
             self._attempt(self.connection.close)

@@ -239,12 +239,13 @@ class AvoidableRequests:
 
     Attributes:
         totals: service to the requests since the start.
+        spared: that estimate.
     """
 
     def __init__(self) -> None:
         self.totals: dict[ServiceId, float] = {}
         self._would_be_out: set[NodeId] = set()
-        self._spared = SparedRequests()
+        self.spared = SparedRequests()
         self._latest: dict[str, float] = {}
         self._at_s: float | None = None
 
@@ -258,7 +259,7 @@ class AvoidableRequests:
         if event.kind in _ENDS:
             self._would_be_out.discard(str(event.data.get("node") or event.data.get("subject")))
         if isolation is not None:
-            self._spared.note(isolation)
+            self.spared.note(isolation)
 
     def tick(self, observation: Observation, assessment: Assessment) -> None:
         """Count the requests since the last tick."""
@@ -276,7 +277,7 @@ class AvoidableRequests:
             service = topology.services[topology.service_of[topology.index[node]]]
             self._latest[f"node.{node}{SERIES_END}"] = requests
             self.totals[service] = self.totals.get(service, 0.0) + requests
-        self._latest |= self._spared.tick(observation.plant_time_s, topology, fleet.servers, assessment.findings)
+        self._latest |= self.spared.tick(observation.plant_time_s, topology, fleet.servers, assessment.findings)
 
     def points(self) -> dict[str, float]:
         """The requests of the latest tick, by series of the telemetry store."""

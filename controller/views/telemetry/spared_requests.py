@@ -6,16 +6,21 @@ gets. They count with the server's share of bad requests, beyond that of its pee
 - A drained server gets no requests, so nobody knows when its fault ends. Half of what it lacks counts at once, and the
   other half when it looks bad again or goes down. On probation, nothing counts until then.
 - Nothing counts while it fails its health check, or for errors that the balancer hides by retries.
+- Requests that become slow at the busier peers are subtracted.
 - A balancer that prefers idle servers would send a slow one fewer requests, and one that fails quickly more.
 - Nothing counts for an operator's drain, or for one that did not help or overloaded the peers.
+- A drain outlasts a restart of IACE. So the next process continues the estimate, and counts the time in between.
 
 Source: docs/screens.md.
 """
 
+import json
 import math
-from dataclasses import dataclass
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field
 from functools import cached_property
-from typing import NamedTuple
+from typing import Any, NamedTuple, Self
 
 import numpy as np
 
@@ -23,18 +28,26 @@ from controller.views.report.isolation_history import Isolation
 from controller.views.report.request_totals import RequestTotals
 from metrics.figures import FAILURES_MIN
 from metrics.findings import Findings
+from metrics.fleet.activity import PATIENCE_MS
 from metrics.fleet.server_load import response_ms
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Bools, Counts, Floats, Indices, NodeId, RequestCounts, Servers, Topology
 from state.journal.incidents import RELAPSE_S
 from state.journal.records import POLICY
 
+STORED_VERSION = 1
+DOWNTIME_MAX_S = 900.0  # after a longer one, nothing is known of the load or the faults
+TIME_CONSTANT_S = 30.0  # of the peers' response time, and of the rate at which a server lacks requests
 UNSEEN_PART = 0.5  # of the time without requests, for which a fault is taken to last
 VERDICT_S = 30.0  # within which an isolation that does not help is found out
 CHECK_MAX_S = 15.0  # for which a health check that hangs may show no result
-EARLIER_REQUESTS_MAX = 50.0  # the weight of a server's earlier requests beside its latest ones
+# A server's earlier requests have at most this weight beside its latest ones. A rare fault needs more of them.
+EARLIER_REQUESTS_MAX, EARLIER_BAD_MAX = 50.0, 30.0
 SLOW_SCALE = 3.0  # a mean of twice the peers' response time then means 28 % slow requests, and five times 74 %
-TIME_CONSTANT_S = 10.0  # of the mean response time, so that one long request does not set it
+TIMED_REQUESTS_MAX = 15.0  # behind its mean response time, so that one long request does not set it
+TIMED_FOR_S = 60.0  # after which these have faded, since a fault may grow during a drain
+LOAD_TIMES = 2.0  # the most by which further load explains longer response times of the peers, in relative terms
+PEERS_CHANCE = 0.1  # by which these vary anyway
 SLOW_TIMES = 2.0  # the response time of a failing server, relative to its peers', from which its errors are slow
 RECOUNTED_PART = 0.75  # of the bad requests in the window of a new fault, which the next windows show again
 TIMEOUT_MS = 30_000.0  # for which a request is taken to wait at a server that gives no answers
@@ -49,6 +62,30 @@ class SparedRequests:
     def __init__(self) -> None:
         self._faults: dict[NodeId, _Fault] = {}
         self._at_s: float | None = None
+        self._downtime_s = 0.0  # that the next tick counts
+
+    def stored(self, unix_s: float, *, is_final: bool) -> str:
+        """The faults as JSON, for the next process; "" without any. `is_final` if no tick follows."""
+        if not self._faults:
+            return ""
+        faults = {node: asdict(fault) for node, fault in self._faults.items()}
+        counted_until_s = unix_s - self._downtime_s
+        return json.dumps({"version": STORED_VERSION, "until_s": counted_until_s, "final": is_final, "faults": faults})
+
+    def resume(self, text: str, unix_s: float) -> None:
+        """Continue with what `stored` has returned; any other text is ignored, and so is an old one."""
+        with suppress(ValueError, TypeError, LookupError, AttributeError):
+            stored = json.loads(text)
+            downtime_s = max(unix_s - stored["until_s"], 0.0)
+            if stored["version"] != STORED_VERSION or downtime_s > DOWNTIME_MAX_S:
+                return
+            is_final = stored["final"]
+            self._faults = {node: _Fault.from_json(fault) for node, fault in stored["faults"].items()}
+            if is_final:
+                self._downtime_s = downtime_s
+                return
+            for fault in self._faults.values():  # the process has counted on until it crashed
+                fault.forget_pending()
 
     def note(self, isolation: Isolation) -> None:
         """Take in the latest state of an isolation: who has ordered it, and its verdict."""
@@ -57,6 +94,8 @@ class SparedRequests:
     def tick(self, at_s: float, topology: Topology, servers: Servers, findings: Findings) -> dict[str, float]:
         """Return the requests since the last tick, by series of the telemetry store."""
         tick = _Tick(at_s, 0.0 if self._at_s is None else at_s - self._at_s, topology, servers, findings)
+        tick.downtime_s = self._downtime_s
+        self._downtime_s = 0.0
         self._at_s = at_s
         for index in (tick.is_limited | tick.looks_bad).nonzero()[0].tolist():
             node = topology.nodes[index]
@@ -95,6 +134,7 @@ class _Tick:
         self.at_s = at_s
         self.window_s = min((signal.windows_s[0] for signal in findings.counts.requests), default=0.0)
         self.passed_s = min(max(passed_s, 0.0), self.window_s)  # the requests of a longer gap are unknown
+        self.downtime_s = 0.0  # before this tick, in which IACE did not run
         self.topology = topology
         self.servers = servers
         self.findings = findings
@@ -143,6 +183,14 @@ class _Reading:
         peers_share = rates.bad[self.peers].sum() / max(rates.total[self.peers].sum(), 1e-9)
         return max(float(rates.bad[self.index] - peers_share * rates.total[self.index]), 0.0)
 
+    def peers_long_ms(self) -> float:
+        """The mean response time of the peers in the longest window; NaN without one."""
+        traffic = self.counts.traffic
+        if traffic is None or traffic.durations is None:
+            return math.nan
+        answers, took_ms = np.nansum(traffic.durations[-1][:, self.peers], axis=1).tolist()
+        return took_ms / answers if answers and took_ms else math.nan
+
     def usual_pull(self) -> float:
         """Its requests in the longest window relative to a peer's, which shows configured weights."""
         signal = next((signal for signal in self.counts.requests if signal.kpi == ERROR_RATIO), None)
@@ -186,8 +234,7 @@ class _Share:
         requests = self._weight + self._requests
         if requests > 0.0:
             self.value = min((self.value * self._weight + self._bad) / requests, 1.0)
-        self._weight = min(requests, EARLIER_REQUESTS_MAX)
-        self._bad = self._requests = 0.0
+        self._remember(requests)
 
     def begin(self, reading: _Reading, kpi: str) -> float:
         """Start with the evidence against the server; returns its bad requests that later ticks will not count."""
@@ -195,11 +242,16 @@ class _Share:
         evidence = [_evidence(signal, index) for signal in _signals(reading.counts, kpi)]
         bad, requests, in_window = max(evidence, default=(0.0, 0.0, 0.0))
         self.value = min(bad / requests, 1.0) if requests else 0.0
-        self._weight = min(requests, EARLIER_REQUESTS_MAX)
-        self._bad = self._requests = 0.0
+        self._remember(requests)
         return max(bad - RECOUNTED_PART * in_window, 0.0)
 
+    def _remember(self, requests: float) -> None:
+        weight_max = max(EARLIER_REQUESTS_MAX, EARLIER_BAD_MAX / self.value if self.value else 0.0)
+        self._weight = min(requests, weight_max)
+        self._bad = self._requests = 0.0
 
+
+@dataclass(slots=True)
 class _Fault:
     """What is known about the fault of one server.
 
@@ -207,32 +259,48 @@ class _Fault:
         noticed_s: when it last looked bad or lacked requests.
     """
 
-    def __init__(self, noticed_s: float) -> None:
-        self.noticed_s = noticed_s
-        self._is_measured = False
-        self._counts_from_s = -math.inf  # until then, a window has requests from before its fault
-        self._failed = _Share()
-        self._slow = _Share()
-        self._times = 1.0  # its recent response time relative to the peers'
-        self._worst_times = 1.0  # a lower weight shortens its queue, so the latest value would be too low
-        self._own_ms = math.nan
-        self._usual_pull = math.nan
-        self._users_failed = 0.0
-        self._tries_failed = 0.0
-        self._owed = 0.0  # requests that it has lacked, and that count if it still has its fault
-        self._has_been_down = False
-        self._hangs_until_s = -math.inf
-        self._unproven = np.zeros(2)  # spared failed and slow requests that wait for a verdict
-        self._limited_s = 0.0
-        self._has_helped = False
-        self._is_excluded = False
+    noticed_s: float
+    _is_measured: bool = False
+    _counts_from_s: float = -math.inf  # until then, a window has requests from before its fault
+    _failed: _Share = field(default_factory=_Share)
+    _slow: _Share = field(default_factory=_Share)
+    _slow_ms: float = 0.0  # its recent mean response time while it was slow
+    _timed_requests: float = 0.0  # behind that
+    # The highest such mean relative to the peers'. A lower weight shortens its queue, so the latest would be too low.
+    _worst_times: float = 1.0
+    _peers_ms: float = math.nan  # their recent mean response time
+    _first_peers_ms: float = math.nan  # the same before they got its requests
+    _own_ms: float = math.nan
+    _usual_pull: float = math.nan
+    _users_failed: float = 0.0
+    _tries_failed: float = 0.0
+    _owed: float = 0.0  # requests that it has lacked, and that count if it still has its fault
+    _lacking_rate: float = 0.0  # its recent mean, in requests a second
+    _has_been_down: bool = False
+    _hangs_until_s: float = -math.inf
+    _unproven_failed: float = 0.0  # spared requests that wait for a verdict
+    _unproven_slow: float = 0.0
+    _limited_s: float = 0.0
+    _has_helped: bool = False
+    _is_excluded: bool = False
+
+    @classmethod
+    def from_json(cls, stored: Mapping[str, Any]) -> Self:
+        """The fault that `asdict` has described."""
+        shares = {name: _Share(*map(float, stored[name].values())) for name in ("_failed", "_slow")}
+        numbers = {name: value + 0.0 for name, value in stored.items() if not isinstance(value, dict | bool)}
+        return cls(**{**stored, **numbers, **shares})
+
+    def forget_pending(self) -> None:
+        """Drop the requests that wait to be counted."""
+        self._owed = self._unproven_failed = self._unproven_slow = 0.0
 
     def note(self, isolation: Isolation) -> None:
         self._has_helped |= bool(isolation.helped)
         has_harmed = isolation.harm is not None and not self._has_helped
         self._is_excluded = isolation.by != POLICY or isolation.helped is False or has_harmed
         if self._is_excluded:
-            self._unproven[:] = 0.0
+            self._unproven_failed = self._unproven_slow = 0.0
             self._limited_s = 0.0
             self._has_helped = False
 
@@ -244,9 +312,10 @@ class _Fault:
         if math.isnan(self._usual_pull):
             self._usual_pull = 1.0 if not tick.servers.admitted[reading.index] else reading.usual_pull()
         self._count(reading)
+        self._time_peers(reading)
         failed, slow = self._measure(reading, looks_bad=looks_bad) if looks_bad or is_limited else (0.0, 0.0)
         is_down = self._is_down(reading)
-        lacking = self._lacking(reading) if is_limited and not is_down and not self._is_excluded else 0.0
+        lacking = self._count_lacking(reading) if is_limited and not is_down and not self._is_excluded else 0.0
         if looks_bad or (is_down and not self._has_been_down):
             counted = lacking + self._owed
             self._owed = 0.0
@@ -257,14 +326,14 @@ class _Fault:
             )
             counted = 0.0 if is_tried or self._has_been_down or not self._is_measured else UNSEEN_PART * lacking
             self._owed += lacking - counted
-        self._unproven += [counted * self._failed.value * self._visible(), counted * self._slow_share(reading)]
-        self._limited_s += tick.passed_s * (lacking > 0.0)
+        self._unproven_failed += counted * self._failed.value * self._visible()
+        self._unproven_slow += counted * max(self._slow_share(reading) - self._slowed_at_peers(reading), 0.0)
         sees_users = reading.counts.service_requests is not None
         if not (self._has_helped or (sees_users and self._limited_s >= VERDICT_S)):
             return RequestTotals(failed=failed, slow=slow)
-        spared_failed, spared_slow = self._unproven.tolist()
-        self._unproven[:] = 0.0
-        return RequestTotals(spared_failed, spared_slow, failed, slow)
+        totals = RequestTotals(self._unproven_failed, self._unproven_slow, failed, slow)
+        self._unproven_failed = self._unproven_slow = 0.0
+        return totals
 
     def _count(self, reading: _Reading) -> None:
         """Count the requests of this tick towards its shares."""
@@ -275,6 +344,15 @@ class _Fault:
         if _counts_slow_requests(reading):
             slow = reading.tick.slowness
             self._slow.count(reading.excess(slow) * passed_s, slow.total[reading.index].item() * passed_s)
+
+    def _time_peers(self, reading: _Reading) -> None:
+        """Follow the response time of its peers."""
+        passed_s = reading.tick.passed_s
+        self._timed_requests *= math.exp(-passed_s / TIMED_FOR_S)
+        if math.isnan(self._peers_ms):
+            self._peers_ms = self._first_peers_ms = reading.peers_long_ms()
+        elif reading.peers_ms > 0.0:
+            self._peers_ms += min(passed_s / TIME_CONSTANT_S, 1.0) * (reading.peers_ms - self._peers_ms)
 
     def _measure(self, reading: _Reading, *, looks_bad: bool) -> tuple[float, float]:
         """Update what its fault does to a request; returns the failed and slow requests that users got from it."""
@@ -311,22 +389,37 @@ class _Fault:
             self._own_ms = TIMEOUT_MS if math.isnan(own_ms) else max(own_ms, self._failed.value * TIMEOUT_MS)
         elif not math.isnan(own_ms):
             self._own_ms = own_ms
-        is_slow = any(  # a probation fails without a proof
-            signal.kpi == SLOW_RATIO
-            and (signal in proven or 2.0 * signal.bad[0, reading.index] > signal.of[0, reading.index] > 0.0)
-            for signal in reading.counts.requests
-        )
-        if is_slow and not math.isnan(times := own_ms / reading.peers_ms):
-            part = min(reading.tick.passed_s / TIME_CONSTANT_S, 1.0) if self._times != 1.0 else 1.0
-            self._times += part * (times - self._times)
-            self._worst_times = max(self._worst_times, self._times)
+        slow = [signal for signal in reading.counts.requests if signal.kpi == SLOW_RATIO]
+        is_slow = any(signal in proven for signal in slow)
+        # A probation fails without a proof. But a few slow seconds of a server that only has errors are chance.
+        if self._worst_times > 1.0 or not self._failed.value:
+            is_slow |= any(2.0 * signal.bad[0, reading.index] > signal.of[0, reading.index] > 0.0 for signal in slow)
+        answers = reading.requests * reading.tick.passed_s
+        if is_slow and answers and own_ms > 0.0 and self._peers_ms > 0.0:
+            self._timed_requests = min(self._timed_requests, TIMED_REQUESTS_MAX) + answers
+            self._slow_ms += answers / self._timed_requests * (own_ms - self._slow_ms)
+            self._worst_times = max(self._worst_times, self._slow_ms / self._peers_ms)
 
     def _slow_share(self, reading: _Reading) -> float:
         """Its share of slow requests. Counters have only means, so there it grows with the response time."""
         good_share = 1.0 - self._failed.value
         if _counts_slow_requests(reading):
             return min(self._slow.value, good_share)
-        return good_share * -math.expm1((1.0 - self._worst_times) / SLOW_SCALE)
+        return good_share * _slow_share_at(self._worst_times)
+
+    def _slowed_at_peers(self, reading: _Reading) -> float:
+        """The requests that have become slow at its peers, for each one that they have taken over.
+
+        They do not count against requests that would have waited until their users left.
+        """
+        if self._worst_times * self._first_peers_ms > PATIENCE_MS:
+            return 0.0
+        peers_rate = reading.tick.failures.total[reading.peers].sum().item()
+        if not (peers_rate and self._lacking_rate and self._first_peers_ms > 0.0):
+            return 0.0
+        added_load = self._lacking_rate / peers_rate
+        times = min(self._peers_ms / self._first_peers_ms, 1.0 + LOAD_TIMES * added_load)
+        return _slow_share_at(max(times - PEERS_CHANCE, 1.0)) / added_load
 
     def _visible(self) -> float:
         """The part of the failed tries that reach users. If retries hide most, a few exceptions show no rate."""
@@ -341,8 +434,19 @@ class _Fault:
         is_unused = tick.servers.admitted[reading.index] and not tick.servers.serving[reading.index]
         return bool(is_unused) or reading.name in tick.servers.failing_check or tick.at_s < self._hangs_until_s
 
+    def _count_lacking(self, reading: _Reading) -> float:
+        """The requests that it has lacked in this tick, and in a downtime before it."""
+        tick = reading.tick
+        in_downtime = self._lacking_rate * tick.downtime_s
+        rate = self._lacking(reading)
+        self._limited_s += tick.passed_s * (rate > 0.0)
+        remembered_s = max(min(self._limited_s, TIME_CONSTANT_S), tick.passed_s)
+        if remembered_s:
+            self._lacking_rate += (rate - self._lacking_rate) * tick.passed_s / remembered_s
+        return rate * tick.passed_s + in_downtime
+
     def _lacking(self, reading: _Reading) -> float:
-        """The requests of this tick that it would also have got without IACE."""
+        """The requests a second that it would also have got without IACE."""
         tick = reading.tick
         if not reading.peers.size:
             return 0.0
@@ -353,7 +457,12 @@ class _Fault:
             own_ms = self._own_ms if is_slow else (1.0 - self._failed.value) * reading.peers_ms
             pull = reading.pull_by_load(own_ms)
         would_get = tick.failures.total[reading.members].sum().item() * pull / (pull + reading.in_use - 1)
-        return float(max(would_get - reading.requests, 0.0) * tick.passed_s)
+        return float(max(would_get - reading.requests, 0.0))
+
+
+def _slow_share_at(times: float) -> float:
+    """The share of slow requests at a mean response time of so many times the usual one."""
+    return -math.expm1((1.0 - times) / SLOW_SCALE)
 
 
 def _signals(counts: Counts, kpi: str) -> list[RequestCounts]:

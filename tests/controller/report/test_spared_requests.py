@@ -1,10 +1,14 @@
 """The estimate of spared requests follows the run without IACE, and reports begin with it."""
 
 import io
+import json
+import math
 from collections import Counter
 from contextlib import closing
 from dataclasses import replace
+from types import SimpleNamespace
 
+import numpy as np
 import pytest
 from rich.console import Console
 
@@ -12,13 +16,20 @@ from controller.commands import tables
 from controller.views.report.isolation_history import IsolationHistory
 from controller.views.report.request_totals import RequestTotals, stored_totals, totals_fields
 from controller.views.telemetry.spared_requests import SparedRequests
+from metrics.kpi import SLOW_RATIO
+from metrics.observation import Counted, ServiceRequests, Traffic
 from metrics.store.rollups import NS_PER_S, Point
 from metrics.store.sqlite import SqliteStore
 from state.machine.event import EventKind
+from testbed.real.fleet_nodes import WINDOWS_S, errors, seen
 from testbed.simulated.governed_queues import GovernedQueues
+from testbed.simulated.haproxy_backends import Backends
 from testbed.simulated.logging_servers import LoggingServers, governed_by_log
 from testbed.simulated.queueing_servers import Fault, QueueingServers, idle
+from testbed.simulated.runtime_api import RuntimeApi
+from testbed.simulated.virtual_daemon import VirtualDaemon, virtual_machine
 
+NOON = 1_796_299_200.0
 SERVICE = idle(60.0, servers=4, rate=10.0, length_s=250.0, fault_s=(25.0, 1000.0), retry_share=0.0)
 
 
@@ -127,6 +138,139 @@ def test_nothing_is_spared_before_a_verdict_or_while_the_server_is_down():
     until_down = estimated.run(63.0)["avoided"]
     assert until_down == pytest.approx(10.0 * 33.0, rel=0.2)
     assert estimated.run(80.0)["avoided"] == until_down
+
+
+class Scripted:
+    """Four servers with 40 requests a second together, of which the peers answer each in 100 ms."""
+
+    def __init__(self, *, by_load=False):
+        self.estimate = SparedRequests()
+        self.second = 0
+        self.spared = 0.0
+        self._by_load = by_load
+
+    def run(self, seconds, *, rate=0.0, failing=0.0, took_ms=100.0, open_requests=0.0, looks_bad=False, peers_ms=100.0):
+        """The first server gets this `rate`, and is drained without one. It answers nothing if `took_ms` is NaN."""
+        rates = np.array([rate, *[(40.0 - rate) / 3.0] * 3])
+        failed = np.array([failing * rate, 0.0, 0.0, 0.0])
+        lengths_s = np.array(WINDOWS_S)[:, None]
+        signal = replace(errors([0] * 4, [0] * 4), bad=failed * lengths_s, of=rates * lengths_s)
+        answers = rates * lengths_s * [not math.isnan(took_ms), 1, 1, 1]
+        times_ms = np.nan_to_num([took_ms, peers_ms, peers_ms, peers_ms])
+        durations = np.stack([answers, answers * times_ms], axis=1)
+        traffic = Traffic(5.0, rates, rates, failed, np.array([open_requests, 1, 1, 1]), durations=durations)
+        users = ServiceRequests(WINDOWS_S, 40.0 * lengths_s, failed[0] * lengths_s, np.zeros(1), failed[0] * lengths_s)
+        is_slow = np.array([took_ms > 2.0 * peers_ms, 0, 0, 0])
+        slow = replace(signal, name="slow", kpi=SLOW_RATIO, counted=Counted.TIME, bad=is_slow * lengths_s)
+        slow = replace(slow, of=np.ones(4) * lengths_s)
+        observation = seen(signal, slow)
+        topology = observation.topology
+        is_in = rates > 0.0
+        fleet = observation.fleet.with_counts(traffic=traffic, service_requests=users).with_servers(
+            admitted=is_in, serving=is_in, chosen_by_load=frozenset(topology.nodes if self._by_load else ())
+        )
+        score = np.array([2.0 * looks_bad, 0.0, 0.0, 0.0])
+        findings = SimpleNamespace(counts=fleet.counts, score=score, critical=1.0, account=lambda *_: None)
+        for _ in range(seconds):
+            self.second += 1
+            points = self.estimate.tick(float(self.second), topology, fleet.servers, findings)
+            self.spared += sum(value for series, value in points.items() if series.endswith(".avoided"))
+
+
+@pytest.mark.parametrize(("open_requests", "least", "most"), [(5.0, 1.0, 10.0), (0.0, 300.0, 2000.0)])
+def test_a_silent_server_with_open_requests_hangs(open_requests, least, most):
+    """`leastconn` would avoid it. One that refuses its requests at once has none open, and would attract more."""
+    service = Scripted(by_load=True)
+    service.run(3, rate=1.0, failing=1.0, took_ms=math.nan, open_requests=open_requests, looks_bad=True)
+    service.run(100)
+    assert least < service.spared < most
+
+
+@pytest.mark.parametrize(("peers_ms", "share"), [(100.0, 0.74), (130.0, 0.52)], ids=["idle peers", "busy peers"])
+def test_requests_that_become_slow_at_the_peers_are_subtracted(peers_ms, share):
+    """The server is five times as slow, and has lacked 3,000 requests."""
+    service = Scripted()
+    service.run(3, rate=10.0, took_ms=500.0, looks_bad=True)
+    service.run(300, peers_ms=peers_ms)
+    service.run(1, rate=10.0, took_ms=500.0, looks_bad=True, peers_ms=peers_ms)
+    assert service.spared == pytest.approx(3000 * share, rel=0.1)
+
+
+def test_a_slow_second_of_a_server_that_only_has_errors_is_chance():
+    """Only its errors count."""
+    service = Scripted()
+    service.run(10, rate=10.0, failing=0.05, looks_bad=True)
+    service.run(1, rate=10.0, failing=0.05, took_ms=400.0, looks_bad=True)
+    service.run(100)
+    assert service.spared == pytest.approx(25, rel=0.1)
+
+
+def test_a_short_probation_shows_that_a_server_has_become_slower():
+    """It leaks during its drain, from twice to ten times its peers' response time."""
+    service = Scripted()
+    service.run(10, rate=10.0, took_ms=210.0, looks_bad=True)
+    service.run(200)
+    service.run(2, rate=1.0, took_ms=1000.0, looks_bad=True)
+    earlier = service.spared
+    service.run(100)
+    assert service.spared - earlier == pytest.approx(0.95 * 500, rel=0.1)
+
+
+def test_a_rare_fault_keeps_its_share_when_a_probation_fails_early():
+    """One request in 20 fails. Six of 20 in a probation are bad luck."""
+    service = Scripted()
+    service.run(60, rate=10.0, failing=0.05, looks_bad=True)
+    service.run(2, rate=10.0, failing=0.3, looks_bad=True)
+    service.run(100)
+    assert service.spared == pytest.approx(25, rel=1 / 3)
+
+
+@pytest.mark.parametrize(
+    ("downtime_s", "unstored_s", "spared"),
+    [(0.0, 0, 1000), (200.0, 0, 3000), (220.0, 20, 600), (3600.0, 0, 250)],
+    ids=["no downtime", "a downtime", "a crash", "a long downtime"],
+)
+def test_the_next_process_continues_the_estimate(downtime_s, unstored_s, spared):
+    """It counts a short downtime. After a crash, nothing counts that may have been counted already."""
+    service = Scripted()
+    service.run(3, rate=10.0, failing=1.0, looks_bad=True)
+    service.run(50 if downtime_s > 1000.0 else 100)
+    stored = service.estimate.stored(NOON, is_final=not unstored_s)
+    service.run(unstored_s)
+    service.estimate = SparedRequests()
+    service.estimate.resume(stored, NOON + downtime_s)
+    service.run(1)
+    service.run(1, rate=10.0, failing=1.0, looks_bad=True)
+    assert service.spared == pytest.approx(spared, rel=0.05)
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [{"version": 2}, {"until_s": None}, {"faults": []}, {"faults": {"a": {"noticed_s": "x"}}}],
+    ids=json.dumps,
+)
+def test_an_estimate_that_cannot_be_read_is_ignored(damage):
+    """The next process begins without one."""
+    service = Scripted()
+    service.run(3, rate=10.0, failing=1.0, looks_bad=True)
+    estimate = SparedRequests()
+    estimate.resume(json.dumps(json.loads(service.estimate.stored(NOON, is_final=True)) | damage), NOON)
+    assert estimate.stored(NOON, is_final=True) == ""
+
+
+def test_a_daemon_reports_what_a_drain_has_spared_across_its_restart(tmp_path):
+    """The server has lacked ten requests a second for a minute, of which half count so far."""
+    servers = Backends(replace(SERVICE, fault="only errors", fault_s=(12.0, 1000.0)), "shop")
+    with virtual_machine(lambda: servers.now_s, RuntimeApi([servers]), lambda _: None):
+        for seconds in (range(1, 36), range(65, 75)):
+            servers.advance_to(seconds[0] - 1.0)
+            with VirtualDaemon(tmp_path, {}) as daemon:
+                for second in seconds:
+                    servers.advance_to(float(second))
+                    daemon.run_jobs(second)
+        with VirtualDaemon(tmp_path, {}) as daemon:
+            daemon.run_jobs(75)
+            assert daemon.port.service_report("shop", 100.0)["avoided_requests"] == pytest.approx(300, rel=1 / 3)
 
 
 def test_stored_totals_are_those_of_the_period(tmp_path):
