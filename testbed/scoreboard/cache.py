@@ -24,13 +24,25 @@ def cached_map(
     function: Callable[[_Input], _Result], inputs: Sequence[_Input], folder: Path, pool: Executor
 ) -> list[_Result]:
     """The function's result for each input. The pool computes those that the folder lacks, and each is kept at once."""
+    return begin_cached_map(function, inputs, folder, pool)()
+
+
+def begin_cached_map(
+    function: Callable[[_Input], _Result], inputs: Sequence[_Input], folder: Path, pool: Executor
+) -> Callable[[], list[_Result]]:
+    """Give the pool the work of `cached_map`, and return a function that waits for the results."""
     folder.mkdir(parents=True, exist_ok=True)
     files = [folder / f"{digest([repr(item).encode()])}.pickle" for item in inputs]
     missing = [(item, file) for item, file in zip(inputs, files, strict=True) if not file.exists()]
-    for future in as_completed([pool.submit(_compute, function, item, file) for item, file in missing]):
-        future.result()
-        print(end=".", file=sys.stderr, flush=True)  # noqa: T201 - progress, for people and for the gate
-    return [pickle.loads(file.read_bytes()) for file in files]  # noqa: S301 - written by `_compute`
+    futures = [pool.submit(_compute, function, item, file) for item, file in missing]
+
+    def results() -> list[_Result]:
+        for future in as_completed(futures):
+            future.result()
+            print(end=".", file=sys.stderr, flush=True)  # noqa: T201 - progress, for people and for the gate
+        return [pickle.loads(file.read_bytes()) for file in files]  # noqa: S301 - written by `_compute`
+
+    return results
 
 
 def code_digest(modules: Iterable[str], root: Path = ROOT / "testbed") -> str:

@@ -3,7 +3,6 @@
 import tempfile
 from collections import Counter
 from collections.abc import Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import partial
@@ -14,7 +13,7 @@ import numpy as np
 
 from testbed.audit.checks import Rule
 from testbed.harm import tolerated_s
-from testbed.scoreboard.cache import cached_map, code_digest, digest
+from testbed.scoreboard.cache import begin_cached_map, cached_map, code_digest, digest
 from testbed.scoreboard.days import claims, counts
 from testbed.scoreboard.days.counts import Finding
 from testbed.scoreboard.days.lives import AFTERMATH_S, Episode
@@ -119,13 +118,13 @@ def score_sites(sites: Sequence[Site], product: Product, cache: Path, jobs: int)
             [*map(product_digest, filter(None, (earlier, folder))), digest([repr(product.variant).encode()])]
         )
         run_folder = cache / "days" / code_digest(RUN_CODE) / name
-        beside = stack.enter_context(ThreadPoolExecutor(1))  # a site takes one process, and the references another
         pool = stack.enter_context(processes_with(folder, jobs))
         pool.submit(int).result()  # Python 3.11 hangs if a process cannot start while a large task waits for it
-        runs = beside.submit(cached_map, partial(_govern, product.variant, earlier), sites, run_folder, pool)
-        references = {life: cached_map(reference_of, [life], reference_folder, pool)[0] for life in lives}
+        # The sites take longest, so they begin first. The references fill each process that is free.
+        runs = begin_cached_map(partial(_govern, product.variant, earlier), sites, run_folder, pool)
+        references = dict(zip(lives, cached_map(reference_of, lives, reference_folder, pool), strict=True))
         scores = []
-        for site, run in zip(sites, runs.result(), strict=True):
+        for site, run in zip(sites, runs(), strict=True):
             messages = [counts.without_advice(message) for message in run.messages]
             for day in run.days:
                 day.messages = [message for message in messages if day.life.name in message.services]
