@@ -89,7 +89,7 @@ class VanishedRequests:
         of_servers = np.fmax.reduce([signal.of[signal.middle] / signal.windows_s[signal.middle] for signal in signals])
         rates = np.bincount(topology.service_of, np.fmax(of_servers, 0.0), len(topology.services))
         passed_s = min(abs(at_s - self._looked_at), window_s)
-        moves = self._moves.update(topology.services, [window_s], window_s * rates[None], passed_s)
+        moves = self._moves.update(topology.services, [window_s], np.array([window_s * rates], np.float64), passed_s)
         moved = {move.source for move in moves}
         self._follow(dict(zip(topology.services, rates.tolist(), strict=True)), moved, at_s, window_s)
         reports = []
