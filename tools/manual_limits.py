@@ -38,6 +38,7 @@ from controller.systems.cluster.phases import findings
 from controller.systems.fleet.repair import runner
 from controller.views.api import tokens
 from controller.views.report import report_files
+from controller.views.telemetry import spared_requests
 from metrics.anomaly import detector
 from metrics.store import activity_store, spool, sqlite
 from state.journal import journal, records
@@ -159,6 +160,7 @@ def stored_versions() -> str:
         ("the state in a journal's snapshots", records.STATE_VERSION, "`version` in the event `SNAPSHOT`"),
         ("the journal's note `ledger_audit`", ledger_audit.FORMAT, "`format`; with another one the audit starts again"),
         ("the journal's note `findings`", findings.FORMAT, "`format`; with another one only failed probes are kept"),
+        ("the journal's note `spared_requests`", spared_requests.STORED_VERSION, "`version`; another one is ignored"),
         ("`telemetry.db`", len(sqlite._UPGRADES), in_sqlite),
         ("`servers.db`", len(activity_store._UPGRADES), in_sqlite),
         ("`usual.db`", len(usual_store._UPGRADES), in_sqlite),
