@@ -109,6 +109,7 @@ def answers_too_late(findings: Findings, service: int, catalogue: Mapping[str, K
 def is_too_slow(findings: Findings, service: int, catalogue: Mapping[str, Kpi]) -> bool:
     """Return whether a service's account has too many slow requests in the longest window, and that has not ended.
 
+    That raises no alert, and only keeps IACE from calling the service healthy, so half of the usual evidence is enough.
     The middle window varies much by chance, so slowness has ended only once that is below half of the limit.
     After many late answers, it must also be below `MANY_LATE`.
     """
@@ -118,7 +119,7 @@ def is_too_slow(findings: Findings, service: int, catalogue: Mapping[str, Kpi]) 
         return False
     overall = findings.account(service, -1) or recent
     samples = np.array([overall.slow_samples])
-    has_lasted = bool(_excess(overall.slow_share * samples, samples, limit.healthy).item() > DEVIATIONS)
+    has_lasted = bool(_excess(overall.slow_share * samples, samples, limit.healthy).item() > DEVIATIONS / 2.0)
     return overall.has_many_late or (has_lasted and recent.slow_share > limit.healthy / 2.0)
 
 

@@ -11,7 +11,7 @@ from metrics.figures import Account, BlindSpot
 from metrics.fleet.account import Accounts
 from metrics.fleet.peers import PeerComparison
 from metrics.fleet.service_limits import answers_too_late, has_failed_until_now, is_too_slow
-from metrics.kpi import FLEET_CATALOGUE
+from metrics.kpi import FLEET_CATALOGUE, SLOW_TIME
 from metrics.observation import Activity, Count, Counted, CounterTraits, ServiceRequests, Traffic
 from testbed.real.fleet_nodes import WINDOWS_S, errors, seen, slow
 
@@ -280,6 +280,14 @@ def test_slowness_must_last_and_ends_well_below_its_limit(recent, overall, expec
     signal = slow([NONE, [recent, 0, 0, 0], [overall, 0, 0, 0]], LONGER * EVEN)
     findings = PeerComparison().update(seen(errors(NONE, EVEN), signal, serving=FIRST_IS_OUT))
     assert is_too_slow(findings, 0, FLEET_CATALOGUE) is expected
+
+
+def test_a_service_is_not_healthy_while_one_of_three_servers_is_always_slow():
+    """A minute has too few seconds to prove that the limit is exceeded, but makes that likely."""
+    seconds = np.array([[5] * 3, [15] * 3, [60] * 3])
+    signal = slow(seconds * [1, 0, 0], seconds, counted=Counted.TIME)
+    findings = PeerComparison().update(seen(errors([0] * 3, [50] * 3), signal))
+    assert is_too_slow(findings, 0, {SLOW_TIME.name: SLOW_TIME})
 
 
 @pytest.mark.parametrize(
