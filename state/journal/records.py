@@ -133,6 +133,7 @@ class NodeRecord:
         was_starting: True if a start may have caused this isolation; else None.
         replaces_first: whether it serves until its replacement is ready; None if it gets no replacement.
         lacks_room: True if its service may not cope without it even until a replacement has started; else None.
+        is_own_fault: True if its fault was proven to be no client's at its latest step; else None.
         baseline: the figures from before the first step, until its probation ends; None unless the policy judges them.
     """
 
@@ -163,6 +164,7 @@ class NodeRecord:
     lacks_room: bool | None = None
     baseline: Baseline | None = None
     relapses: int | None = None
+    is_own_fault: bool | None = None
 
     @property
     def isolations(self) -> int:

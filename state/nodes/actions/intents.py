@@ -60,6 +60,7 @@ def isolate(candidate: Candidate, benefit: EffectWatch) -> None:
         **known(to_backup=candidate.has_backup or None),
         **known(replaces_first=candidate.replaces_first if candidate.is_replaceable else None),
         **known(lacks_room=candidate.lacks_room or None),
+        **known(is_own_fault=situation.evidence.own_faults.is_proven(node) or None),
         **known(for_repair_of=order.for_repair_of, was_starting=is_starting or None),
         **known(is_excused=count.is_excused or None, relapses=count.relapses or None),
         **({} if order.for_s is None else draft.on_clock(until=order.for_s)),

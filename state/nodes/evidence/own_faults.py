@@ -49,7 +49,7 @@ class _Suspicion:
 
 
 class OwnFaults:
-    """The proofs of all servers. After a restart of IACE, only a server in maintenance still has its proof."""
+    """The proofs of all servers. An isolated server cannot give its proof again, so the journal keeps it."""
 
     def __init__(self, starts: StartWatch, added_errors: AddedErrors) -> None:
         self._starts = starts
@@ -77,6 +77,7 @@ class OwnFaults:
         suspects = {node for node in suspects - view.replaced if node in view.topology.index}
         self._proven &= suspects
         self._proven |= suspects & view.servers.in_maintenance
+        self._proven |= {node for node in suspects & withheld if records[node].is_own_fault}
         self._proven |= {node for node in suspects if self._starts.fails_probe(node, draft.now_s)}
         self._isolated_at = _recent(self._isolated_at, withheld, draft.now_s)
         self._emptied_at = _recent(self._emptied_at, view.servers.in_maintenance, draft.now_s)

@@ -59,6 +59,15 @@ def test_counters_alone_prove_a_large_fault(fault, servers):
     assert site.servers.results().ended(END_S - 5.0, END_S)[0] == 0
 
 
+def test_the_proof_of_a_fault_outlasts_a_restart():
+    """The drained server could not give it again, since it has fewer good answers anyway."""
+    site = cookie_site("60 % errors", servers=5)
+    site.until(EventKind.ISOLATION_VERIFIED)
+    assert not site.of(EventKind.MAINTENANCE_INTENDED)
+    site.restart()
+    assert site.run().servers.in_maintenance == {"web1"}
+
+
 @pytest.mark.parametrize(("servers", "sticky_share", "rate"), [(2, 1.0, 10.0), (3, 0.0, 3.0), (5, 0.5, 80.0)])
 def test_a_broken_client_moves_no_session(servers, sticky_share, rate):
     """That holds although most requests that still reach the isolated server fail."""
