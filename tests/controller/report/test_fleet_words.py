@@ -240,7 +240,7 @@ def test_server_that_will_be_deleted_is_not_said_to_return():
         assert (words in text, "healthy" in text) == (True, False)
     refusal = {"rule": "restore", "because": "it can return in 46 s"}
     assert "can return" not in drawn(explanation_screen({"node": node, "not_done": [refusal]}))
-    vars(state)["isolations"] = {"shop/gone": {"reason": "errors"}}
+    state.index.isolations["shop/gone"] = {"reason": "errors"}
     assert state.node("gone") == "shop/gone"
 
 
