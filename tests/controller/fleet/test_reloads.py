@@ -103,6 +103,19 @@ def test_results_that_reloads_hide_are_no_sign_of_health(site, tmp_path, late_s,
     assert (service["error_ratio"] == 0.0, service["steps"] == []) == (blind_spot is None,) * 2
 
 
+def test_requests_between_a_reload_and_the_repeated_drain_are_no_sessions(site, tmp_path):
+    """HAProxy has chosen the server for each of them, so maintenance would move no user."""
+    with VirtualDaemon(tmp_path, {}) as daemon:
+        site.govern(daemon, 25)
+        site.servers.suffer(FAULTS["only errors"], "web1")
+        site.govern(daemon, 10)
+        assert site.drained() == ["web1"]
+        for _ in range(20):
+            site.govern(daemon, 2, reload_every=2)
+            assert "session" not in str(daemon.port.services())
+        assert "MAINTENANCE_INTENDED" not in {str(event["kind"]) for event in daemon.port.journal(0, 200)}
+
+
 def counted(monkeypatch, *readings):
     """Read a server's answers and their average, each time with HAProxy's process id and its own requests."""
     counters = HAProxyCounters(["/none"], EVERY_BACKEND)

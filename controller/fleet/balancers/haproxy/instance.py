@@ -45,7 +45,7 @@ _OWN_STATES = {answers.DRAIN: "drains", answers.MAINTENANCE: "maintenances"}
 DRAINS_SAVED = 10  # this many drains of each server are remembered, to recognise them in an old state file
 AGENT_S = 600.0  # a server with an agent-check that is back this soon after a drain is not drained again
 STATISTICS_S = 60.0  # how often to read the statistics, which show backups and servers that track others
-DRAINING_STATISTICS_S = 5.0  # how often to read them while a drained server has open requests
+DRAINING_STATISTICS_S = 5.0  # how often to read them while a drained server may have requests
 HASHED_WEIGHT_MIN = 10  # the smallest weight that can be lowered without multiplying the others
 _BACKUP = BalancerNote(
     "a backup server, which gets requests only if no other server can take them", "Nothing", needs_action=False
@@ -89,6 +89,7 @@ class Balancer:
         # Names of servers whose latest isolation here was by IACE, and of those with an ended drain that HAProxy has
         # loaded from an old state file.
         self._once_ours: set[str] = set()
+        self._drained_late: set[str] = set()  # their drains had to be repeated, so HAProxy has chosen them meanwhile
         self._old_drains: set[str] = set()
         self._drained_s: dict[str, float] = {}  # monotonic time of our latest drain of a server, until it returns
         self._unsaved: dict[str, str] = {}  # by `_saved_key`, what identifies a change of ours until it has ended
@@ -195,6 +196,7 @@ class Balancer:
             if name in backups:
                 member.note = _BACKUP
             members[name] = member
+        self._drained_late &= ours
         self._isolated_before = {name for name in self._isolated_before | ours if name in members}
         for name in self._isolated_before:
             members[name].session_command = self._session_command(name)
@@ -233,7 +235,7 @@ class Balancer:
         member.check_hangs = server.passes_check is False and server.check_status in _TIMEOUTS
         member.returns_by_weight = is_ours and by_weight
         member.open_requests = self._open_requests(name) if is_ours else 0
-        member.keeps_sessions = is_ours and server.own_bit == answers.DRAIN
+        member.keeps_sessions = is_ours and server.own_bit == answers.DRAIN and not self._lacks_sessions(name)
         member.is_in_maintenance = is_ours and server.own_bit == answers.MAINTENANCE
 
     def weight_tables(self, nodes: Collection[str], ends_s: float) -> list[WeightTable]:
@@ -403,6 +405,8 @@ class Balancer:
                     continue  # refused, and repeated next time
                 if mark is None:
                     self.write_mark(node, None, ends_s)
+                elif is_due:
+                    self._drained_late.add(node)
             del self.missed[node]
 
     def _is_unmarked_manual_drain(self, server: Server, ends_s: float) -> bool:
@@ -545,9 +549,15 @@ class Balancer:
             self._unweighted = {name for name, backend in backends.items() if backend.ignores_weights}
             self.routing.update(self._statistics, backends, ends_s)
             is_draining = any(server.drained and self._open_requests(name) for name, server in self.servers.items())
+            is_draining |= any(map(self._lacks_sessions, self._drained_late))  # a new process may have had none yet
             self._serving = serving
             self._statistics_at = time.monotonic()
             self._statistics_until_s = time.monotonic() + (DRAINING_STATISTICS_S if is_draining else STATISTICS_S)
+
+    def _lacks_sessions(self, node: str) -> bool:
+        """Whether requests reach a drained server only because reloads interrupt its drain."""
+        statistics = self._statistics.get(self._backends.path(node))
+        return node in self._drained_late and statistics is not None and statistics.requests <= statistics.chosen
 
     def _open_requests(self, node: str) -> int:
         statistics = self._statistics.get(self._backends.path(node))
