@@ -414,7 +414,7 @@ class _Fault:
         """
         if self._worst_times * self._first_peers_ms > PATIENCE_MS:
             return 0.0
-        peers_rate = reading.tick.failures.total[reading.peers].sum().item()
+        peers_rate = float(reading.tick.failures.total[reading.peers].sum())
         if not (peers_rate and self._lacking_rate and self._first_peers_ms > 0.0):
             return 0.0
         added_load = self._lacking_rate / peers_rate
