@@ -80,6 +80,8 @@ class UsualMemory:
             self._inherit(move.source, move.target, float(np.median(rates)))
         figures = {}
         for index, name in enumerate(reading.services):
+            if totals[index] == 0.0 and name in self.services:
+                self.services[name].note_idle(reading.at_s)
             if not totals[index] > 0.0 or math.isnan(typical_ms[index]):
                 if name in self.figures:
                     figures[name] = replace(self.figures[name], slowdown=None)

@@ -52,7 +52,7 @@ class Present:
 
     Attributes:
         seen_at: its latest sample.
-        calm_at, calm_ms: the latest sample without any sign of slowness, and the response time in the minutes before.
+        calm_at, calm_ms: the latest time without any sign of slowness, and the response time in the minutes before.
         evidence: that it is slow; at most `EVIDENCE_REQUIRED`.
         slow_at: since when it is known to be slow; 0 if it is not.
         accepted_at, accepted_ms: when slowness was last accepted as the new normal, and the response time then.
@@ -95,6 +95,11 @@ class ServiceMemory:
         elif sample.time_ms <= limit_ms and not sample.is_failing:
             self._learn(sample, usual_ms)
         return self._figures(sample, usual_ms)
+
+    def note_idle(self, at_s: float) -> None:
+        """Take in that it has no requests. If it is slow when they return, that has not begun before."""
+        if not self.present.evidence:
+            self.present.calm_at = at_s
 
     def accept(self, at_s: float) -> bool:
         """Learn anew if it was slow at this time, or has not been seen since, and return whether that is so.

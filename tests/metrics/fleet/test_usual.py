@@ -186,6 +186,15 @@ def test_a_colour_keeps_its_own_past_before_its_first_response_time():
     assert (usual.slowdown, usual.time_ms) == (None, pytest.approx(400.0))
 
 
+def test_an_idle_colour_is_not_slow_before_its_requests_return():
+    """The problem names what changed at that time, and not at the end of the colour's previous turn."""
+    shop = Shop()
+    shop.run(300, 40.0)
+    shop.run(1000, math.nan, 0.0)
+    slowdown = shop.run(30, 400.0).slowdown
+    assert (slowdown.calm_until_s, slowdown.before_ms) == (MIDNIGHT_S + 1300, pytest.approx(40.0))
+
+
 def test_the_memory_is_bounded():
     """A service keeps a week, and one without requests is forgotten after that time."""
     shop = Shop()
