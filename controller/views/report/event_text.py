@@ -190,7 +190,8 @@ def benefit(data: Mapping[str, Any]) -> str:
     share_before, share_after = percent(data["before"]), percent(data["after"])
     # The window may begin before the fault. Events of earlier releases do not name it.
     period = f"in the {duration(data['window_s'])} before" if "window_s" in data else "before"
-    figures = f"{data['signal']}: {share_before} of its service's requests {period}, {share_after} after"
+    whole = "the time at its service's servers" if data.get("is_share_of_time") else "its service's requests"
+    figures = f"{data['signal']}: {share_before} of {whole} {period}, {share_after} after"
     if data["helped"] is None:
         return f"has improved the servers' figures ({figures}), but IACE cannot tell whether users gained"
     if not data["helped"] and data["after"] < _UNCHANGED * data["before"]:

@@ -136,7 +136,7 @@ class LogJudge:
     def slow_requests(self) -> RequestCounts:
         """The requests that took clearly longer than the peers' on the same route."""
         slow, tries = (self.windows[:, row] for row in (Tally.SLOW, Tally.TRIES))
-        meaning = "slower than at its peers"
+        meaning = "unusually slow"
         return RequestCounts(SLOW_REQUESTS, meaning, SLOW_RATIO, WINDOWS_S, slow, tries, SLOW_WORSE_BY, warms_up=True)
 
     def unanswered(self) -> RequestCounts:

@@ -195,6 +195,8 @@ class EffectWatch:
         if before is None:
             return
         index = topology.index[verdict.moved_to or node]
+        counts = part.view.findings.counts.named(before.signal)
+        is_share_of_time = counts is not None and not counts.counts_requests and verdict.window_s is None
         sparing: dict[str, object] = {}
         if verdict.moved_to or verdict.effect.helped is False:
             bad_peers = np.flatnonzero(self._evidence.detector.looking_bad & part.view.group_of(index)).tolist()
@@ -215,7 +217,7 @@ class EffectWatch:
             window_s=verdict.window_s or measured.window_s(part.view, before.signal),
             without=before.share_without,
             after=verdict.after,
-            **known(moved_to=verdict.moved_to),
+            **known(moved_to=verdict.moved_to, is_share_of_time=is_share_of_time or None),
             **record.reduction,
             **verdict.facts,
             **sparing,

@@ -6,6 +6,7 @@ import pytest
 
 from controller.fleet.balancers.kind import Weight, WeightTable
 from controller.fleet.balancers.plan import planned_weights
+from controller.views.report.event_text import sentence
 from state.action import Approve, Exempt, ExemptionKind, Pause, Restore, Resume, StartDeployment
 from state.machine.event import EventKind as E
 from state.machine.return_causes import ReturnCause
@@ -80,6 +81,16 @@ def test_a_far_slower_server_stays_reduced_when_its_peer_slows_down():
     stage.suffer(30, web2=Fault(late_s=1.9))
     stage.suffer(20, web1=SLOW, web2=Fault(late_s=1.9))
     assert (stage.state.reduced(), return_reasons(stage)) == ({"web2"}, [])
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(("fault", "whole"), [(SLOW, "of the time"), (FAILING, "of its service's requests")])
+def test_a_verdict_says_what_its_shares_count(fault, whole):
+    """Counters show slow seconds, and no slow requests."""
+    stage = WeightedStage(2, healthy_s=LEARNED_S if fault is SLOW else 15)
+    stage.suffer(35, web2=fault)
+    (verdict,) = stage.of(E.ISOLATION_JUDGED)
+    assert whole in sentence(verdict)
 
 
 @pytest.mark.quick
