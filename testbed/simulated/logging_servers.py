@@ -153,7 +153,9 @@ class _Follower(Follower):
 
     def __init__(self, servers, *, is_file):
         self._servers = servers
-        self._file = _FILES.setdefault(servers, deque(maxlen=EARLIER_BYTES // LINE_BYTES)) if is_file else deque((), 0)
+        self._file = deque(maxlen=0)
+        if is_file:
+            self._file = _FILES.setdefault(servers, deque(maxlen=EARLIER_BYTES // LINE_BYTES))
         self._earlier = list(self._file)
 
     def read(self):
