@@ -129,7 +129,7 @@ class CapacityWatch:
             if not is_ours or not part.has(node) or node in fixed or view.is_held_by_others(node):
                 continue
             index = view.topology.index[node]
-            if draft.state.stage_of(node) is Stage.REDUCED and not view.active[index]:
+            if draft.state.stage_of(node) in (Stage.REDUCED, Stage.PROBATION) and not view.active[index]:
                 continue  # it is down, so no weight gives it requests
             server = Surroundings(draft, view, self._evidence, index)
             if server.share < 1.0 and not self._has_no_limit(server) and (shortage := self._shortage(server)):

@@ -10,7 +10,7 @@ from state.machine.event import EventKind as E
 from state.machine.return_causes import ReturnCause
 from state.machine.server_machine import Stage
 from testbed.simulated.governed_queues import GovernedQueues
-from testbed.simulated.queueing_servers import Service
+from testbed.simulated.queueing_servers import Fault, Service
 
 
 def after_a_drain_that_helped(seed, workers):
@@ -82,3 +82,14 @@ def test_a_server_that_is_partly_needed_returns_with_that_part():
     assert 3 * weights[0] / sum(weights) == pytest.approx(returned.data["earned_share"], abs=0.05)
     assert 0.1 < returned.data["earned_share"] < 0.5
     assert IsolationHistory.of(governed.events).isolations[0].ending is Ending.NEEDED
+
+
+def test_a_probation_does_not_advance_while_the_needed_server_is_down():
+    """No weight would give it requests."""
+    governed = after_a_drain_that_helped(seed=1, workers=8)
+    governed.until(E.RESTORATION_VERIFIED)
+    governed.servers.suffer(Fault(is_down=True), "web1")
+    governed.tick(2)
+    drain_peer(governed)
+    governed.tick(10)
+    assert not governed.of(E.PROBATION_ADVANCED)
