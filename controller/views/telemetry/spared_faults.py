@@ -88,6 +88,7 @@ class Fault:
     _peers_ms: float = math.nan  # their recent mean response time
     _first_peers_ms: float = math.nan  # the same before they got its requests
     _own_ms: float = math.nan
+    _hangs: bool = False  # whether its failed requests wait for a timeout, which its response time leaves out
     _usual_pull: float = math.nan
     _users_failed: float = 0.0
     _tries_failed: float = 0.0
@@ -204,9 +205,11 @@ class Fault:
         traffic = reading.counts.traffic
         keeps_requests = math.isnan(own_ms) and traffic is not None and traffic.open[reading.index] >= 1.0
         if keeps_requests or any(signal.is_waiting for signal in proven):
-            self._own_ms = TIMEOUT_MS if math.isnan(own_ms) else max(own_ms, self._failed.value * TIMEOUT_MS)
+            self._own_ms = TIMEOUT_MS if math.isnan(own_ms) else own_ms
+            self._hangs = True
         elif not math.isnan(own_ms):
             self._own_ms = own_ms
+            self._hangs = False
         slow = [signal for signal in reading.counts.requests if signal.kpi == SLOW_RATIO]
         is_slow = any(signal in proven for signal in slow)
         # A probation fails without a proof. But a few slow seconds of a server that only has errors are chance.
@@ -271,9 +274,9 @@ class Fault:
         pull = self._usual_pull
         if reading.name in tick.servers.chosen_by_load or reading.name in tick.servers.chosen_by_times:
             # Its mean may still include answers from before its fault, so errors that are not slow count as instant.
-            is_slow = self._own_ms > SLOW_TIMES * reading.peers_ms or self._worst_times > 1.0
-            own_ms = self._own_ms if is_slow else (1.0 - self._failed.value) * reading.peers_ms
-            pull = reading.pull_by_load(own_ms)
+            own_ms = max(self._own_ms, self._failed.value * TIMEOUT_MS) if self._hangs else self._own_ms
+            is_slow = own_ms > SLOW_TIMES * reading.peers_ms or self._worst_times > 1.0
+            pull = reading.pull_by_load(own_ms if is_slow else (1.0 - self._failed.value) * reading.peers_ms)
         would_get = tick.failures.total[reading.members].sum().item() * pull / (pull + reading.in_use - 1)
         return float(max(would_get - reading.requests, 0.0))
 

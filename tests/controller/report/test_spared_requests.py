@@ -17,7 +17,7 @@ from controller.views.report.isolation_history import IsolationHistory
 from controller.views.report.request_totals import RequestTotals, stored_totals, totals_fields
 from controller.views.telemetry.spared_requests import SparedRequests
 from metrics.kpi import SLOW_RATIO
-from metrics.observation import Counted, ServiceRequests, Traffic
+from metrics.observation import Counted, ProvenFaults, ServiceRequests, Traffic
 from metrics.store.rollups import NS_PER_S, Point
 from metrics.store.sqlite import SqliteStore
 from state.machine.event import EventKind
@@ -143,11 +143,12 @@ def test_nothing_is_spared_before_a_verdict_or_while_the_server_is_down():
 class Scripted:
     """Four servers with 40 requests a second together, of which the peers answer each in 100 ms."""
 
-    def __init__(self, *, by_load=False):
+    def __init__(self, *, by_load=False, errors_wait=False):
         self.estimate = SparedRequests()
         self.second = 0
         self.spared = 0.0
         self._by_load = by_load
+        self._errors_wait = errors_wait
 
     def run(self, seconds, *, rate=0.0, failing=0.0, took_ms=100.0, open_requests=0.0, looks_bad=False, peers_ms=100.0):
         """The first server gets this `rate`, and is drained without one. It answers nothing if `took_ms` is NaN."""
@@ -163,7 +164,11 @@ class Scripted:
         is_slow = np.array([took_ms > 2.0 * peers_ms, 0, 0, 0])
         slow = replace(signal, name="slow", kpi=SLOW_RATIO, counted=Counted.TIME, bad=is_slow * lengths_s)
         slow = replace(slow, of=np.ones(4) * lengths_s)
-        observation = seen(signal, slow)
+        signals = [signal, slow]
+        if self._errors_wait:
+            proven = ProvenFaults(2.0 * (failed > 0.0), 5.0 * failed, failing * (failed > 0.0), np.zeros(4), np.ones(4))
+            signals.append(replace(signal, name="unanswered", is_waiting=True, proven=proven))
+        observation = seen(*signals)
         topology = observation.topology
         is_in = rates > 0.0
         fleet = observation.fleet.with_counts(traffic=traffic, service_requests=users).with_servers(
@@ -184,6 +189,15 @@ def test_a_silent_server_with_open_requests_hangs(open_requests, least, most):
     service.run(3, rate=1.0, failing=1.0, took_ms=math.nan, open_requests=open_requests, looks_bad=True)
     service.run(100)
     assert least < service.spared < most
+
+
+def test_a_hang_counts_from_the_tick_that_finds_it():
+    """Its few answers are quick, but `leastconn` would avoid a server whose other requests wait for their timeout."""
+    service = Scripted(by_load=True, errors_wait=True)
+    service.run(2, rate=10.0)
+    service.run(1, rate=2.0, failing=0.5, looks_bad=True)
+    service.run(100)
+    assert 0.0 < service.spared < 10.0
 
 
 @pytest.mark.parametrize(("peers_ms", "share"), [(100.0, 0.74), (130.0, 0.52)], ids=["idle peers", "busy peers"])
