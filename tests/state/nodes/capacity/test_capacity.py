@@ -91,6 +91,14 @@ def test_in_doubt_the_weight_is_lowered_in_steps():
     assert undone_isolations(governed.events)["of"] == 1
 
 
+def test_a_next_step_quotes_no_figures_of_a_server_that_does_not_look_bad():
+    """With its lower weight, the server has too few requests to show either its fault or a recovery."""
+    service = Service(workers=32, rate=20.0, load=0.55, work="steady", fault="30 % errors", fault_s=(60, 85), seed=9)
+    governed = GovernedQueues(replace(service, length_s=135.0)).run(135.0)
+    reasons = [event.data["reason"] for event in governed.of(EventKind.ISOLATION_INTENDED)]
+    assert reasons[1:] == ["errors: it has not recovered with its lower weight"]
+
+
 @pytest.mark.quick
 def test_a_weight_rises_again_within_the_same_isolation():
     """More users come than the only peer can serve, so the failing server gets a part of its requests back."""
