@@ -36,6 +36,7 @@ class Account:
         slow_share: the share of requests that were slow; NaN if no signal shows that.
         slow_samples: the requests or seconds that this share rests on.
         has_just_begun: whether IACE has counted for less than the shortest window.
+        has_patient_users: whether users may still wait at a drained server. Screens say so, but no verdict waits.
     """
 
     window_s: float
@@ -53,6 +54,7 @@ class Account:
     slow_samples: float = 0.0
     has_just_begun: bool = False
     has_unseen: bool = False
+    has_patient_users: bool = False
 
     @property
     def requests(self) -> float:

@@ -25,7 +25,7 @@ from metrics.fleet.first_remaining import FirstRequests, add_reading
 from metrics.fleet.slow_requests import Slowness, slowness
 from metrics.fleet.windows import USUAL_WINDOWS_S, WINDOW_SCRAPES
 from metrics.kpi import ERROR_RATIO
-from metrics.observation import ANSWER_S, Bools, Count, Fleet, Floats, NodeId, Topology
+from metrics.observation import ANSWER_S, Bools, Count, Fleet, Floats, NodeId, ServiceRequests, Topology
 from metrics.small_arrays import clipped, has_all, has_any
 
 HANGING_SHARE = 0.5  # of a server's requests; if more are overdue, they count as failed before they time out
@@ -143,6 +143,7 @@ class Accounts:
             slow_samples=slow.samples.item(service),
             has_just_begun=self._counted_s < self.windows_s[0],
             has_unseen=self._has_unseen.item(service),
+            has_patient_users=self._has_patient_users.item(service),
         )
 
     def slowness(self, window: int | None = None) -> Slowness:
@@ -323,19 +324,29 @@ class Accounts:
             spots[:] = [BlindSpot.SERVERS_ONLY]
             spots[self._has_silent()] = [BlindSpot.SILENT_SERVER]
             return spots
+        spots[self._has_unseen] = [BlindSpot.RELOADS]
+        spots[self._is_late(users, PATIENCE_S)] = [BlindSpot.LATE_ANSWERS]
+        if users.by_servers is not None:
+            spots[users.by_servers] = [BlindSpot.SERVERS_ONLY]
+        return spots
+
+    def _is_late(self, users: ServiceRequests, patience_s: float) -> Bools:
+        """bool[S], whether many requests are late. Those at a drained server count while users wait for so long."""
         late = self._services.overdue[self.middle]
         if users.late is not None:  # the balancer does not show when the users of a server that hangs leave
-            has_users = self._fleet.counts.evidence_s < PATIENCE_S + self.windows_s[self.middle]
+            has_users = self._fleet.counts.evidence_s < patience_s + self.windows_s[self.middle]
             if moved := self._fleet.servers.in_maintenance:  # their last requests came later than their drains
                 has_users |= np.isin(self._topology.nodes, list(moved))
             hanging = self._by_service(self._stuck()[None] * (self._fleet.servers.serving | has_users))[0]
             late = np.maximum(late, hanging) + users.late[self.middle]
-        is_late = late > np.maximum(FAILURES_MIN, LATE_SHARE_MAX * users.requests[self.middle])
-        spots[self._has_unseen] = [BlindSpot.RELOADS]
-        spots[is_late] = [BlindSpot.LATE_ANSWERS]
-        if users.by_servers is not None:
-            spots[users.by_servers] = [BlindSpot.SERVERS_ONLY]
-        return spots
+        return np.asarray(late > np.maximum(FAILURES_MIN, LATE_SHARE_MAX * users.requests[self.middle]))
+
+    @cached_property
+    def _has_patient_users(self) -> Bools:
+        """bool[S], whether many requests are late if users wait until a timeout."""
+        if self._users is None or has_all(self._fleet.servers.serving):
+            return np.zeros(len(self._topology.services), np.bool_)
+        return self._is_late(self._users, TIMEOUT_S)
 
     @cached_property
     def _has_unseen(self) -> Bools:

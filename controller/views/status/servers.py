@@ -20,7 +20,7 @@ from controller.views.status.repairs import repair_fields
 from controller.views.status.server_texts import ServerTexts
 from controller.views.telemetry.counters import REASONS, fault_label
 from controller.views.telemetry.server_states import OUT_ELSEWHERE, shown_status
-from metrics.figures import Account, NodeFigure
+from metrics.figures import Account, BlindSpot, NodeFigure
 from metrics.fleet.server_load import request_rate, response_ms
 from metrics.observation import BalancerNote, NodeId
 from metrics.shell_text import iace_command
@@ -193,7 +193,7 @@ def account_fields(account: Account) -> AccountFields:
         "bad": round(account.bad * account.measured_share),
         "slow": round(slow * account.measured_share) if math.isfinite(slow) else None,
         "waiting": round(account.waiting) if math.isfinite(account.waiting) else None,
-        "blind_spot": account.blind_spot,
+        "blind_spot": account.blind_spot or (BlindSpot.LATE_ANSWERS if account.has_patient_users else None),
     }
 
 

@@ -164,9 +164,10 @@ def test_failures_that_continue_after_a_drain_have_lasted(at_peer, expected):
 
 
 @pytest.mark.parametrize(
-    ("good_rate", "out_for_s", "blind_spot"), [(0, 20, BlindSpot.LATE_ANSWERS), (5, 20, None), (0, 40, None)]
+    ("good_rate", "out_for_s", "blind_spot", "has_patient_users"),
+    [(0, 20, BlindSpot.LATE_ANSWERS, True), (5, 20, None, False), (0, 40, None, True), (0, 50, None, False)],
 )
-def test_users_may_still_wait_at_a_drained_server(good_rate, out_for_s, blind_spot):
+def test_users_may_still_wait_at_a_drained_server(good_rate, out_for_s, blind_spot, has_patient_users):
     """No window shows its 30 open requests as overdue. They count until it answers, or their users have long left."""
     rates = np.array([good_rate, 10.0, 10.0, 10.0])
     waiting = np.array([30.0, 1.0, 1.0, 1.0])
@@ -175,7 +176,8 @@ def test_users_may_still_wait_at_a_drained_server(good_rate, out_for_s, blind_sp
         service_requests=balancer(200, 0, late=0 * LONGER),
         traffic=Traffic(5.0, rates, rates, np.zeros(4), waiting, waiting),
     )
-    assert Accounts(fleet, observation.topology).of_service(0).blind_spot is blind_spot
+    account = Accounts(fleet, observation.topology).of_service(0)
+    assert (account.blind_spot, account.has_patient_users) == (blind_spot, has_patient_users)
 
 
 @pytest.mark.parametrize(
