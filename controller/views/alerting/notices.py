@@ -30,10 +30,12 @@ from state.nodes.guards.guards import Guard
 
 TOGETHER_S = 6.0  # servers that are isolated within this time share a message
 LASTING_S = 30.0  # other problems often end by themselves before
+SLOW_LASTING_S = 180.0  # the queues of a busy service come and go by chance, in waves of up to this length
 DOWN_S = 120.0  # a server that fails its health check for a shorter time may be restarting
 OUT_LONG_S = 3600.0  # an operator who drained a server may have forgotten it after this time
 ENDED_S = 60.0  # a problem that returns within this time has not ended
 RELAPSES_MAX = 3  # after each one, a server must stay healthy for another `RELAPSE_S` before its end is announced
+RETURN_S = 1800.0  # a problem that is back within this time will probably come and go, so its next end waits longer
 AFTER_EFFECT_S = 120.0  # for which a service may still look bad after a bad server has stopped getting requests
 SHARED_S = 2 * OUT_LONG_S  # for which a server's incident and the problem of its service share their messages
 GAP_S = 10.0  # the same for a problem that was too short to be reported
@@ -53,6 +55,7 @@ END = "ended"  # among the sent alerts of a notice, if its end was sent
 UNCONFIRMED_END = "That is what IACE has measured. It cannot see whether all users get their answers"
 _NO_DATA = "there is no data about it"
 _HELD_BACK = " held back"  # ends the key of a cause with bad servers that stay in service
+_TOO_BUSY = (Guard.CAPACITY, Guard.CAPACITY_UNDONE)
 _OF_CAUSES = (COMMON_CAUSE, CONTAINED)
 _OF_SERVERS = (BAD, BLOCKED, APPROVAL, ISOLATED, OUT_LONG, REDUCED, *_OF_CAUSES, REPAIR_FAILED, SESSIONS_STUCK)
 _OF_SERVICES = (
@@ -110,6 +113,25 @@ class Notice:
     shared_alerts: list[str] = field(default_factory=list)  # sent about its suspects, or about the service of a suspect
     is_back: bool = False  # whether a service's problem has returned without its suspects, and before its end was sent
     is_harmless: bool = False  # whether a guard keeps its server in service, and users are fine
+    is_only_slow: bool = False  # whether a passing queue would look the same
+    worsened_s: float = 0.0  # when that last stopped being so
+    pause_s: float = 0.0  # the longest time for which it had gone before it came back
+
+    @property
+    def end_wait_s(self) -> float:
+        """For how long it must have gone before its end is announced."""
+        return max(self.ended_after_s, self.return_wait_s)
+
+    @property
+    def return_wait_s(self) -> float:
+        """The pause after which a return is a new problem."""
+        return min(max(2.0 * self.pause_s, RELAPSE_S), RETURN_S) if self.pause_s else ENDED_S
+
+    @property
+    def may_return(self) -> bool:
+        """Whether a return would need messages again. `repeats.py` joins those about routine drains."""
+        is_urgent = self.needed_operator or _urgency(self.alert) > 0
+        return self.is_known and not self.is_of_controller and (self.is_of_service or is_urgent)
 
     @property
     def is_known(self) -> bool:
@@ -133,11 +155,14 @@ class Notice:
 
     def has_lasted(self, now_s: float) -> bool:
         """Whether its alert has applied long enough to report it."""
-        return (self.ended_s or now_s) - self.changed_s >= self.wait_s
+        until_s = self.ended_s or now_s
+        if until_s - self.changed_s >= max(self.wait_s, SLOW_LASTING_S):
+            return True
+        return not self.is_only_slow and until_s - max(self.changed_s, self.worsened_s) >= self.wait_s
 
     def is_over(self, now_s: float) -> bool:
         """Whether it has ended, and has not returned for a while."""
-        return self.ended_s is not None and now_s - self.ended_s >= self.ended_after_s
+        return self.ended_s is not None and now_s - self.ended_s >= self.end_wait_s
 
     def is_long(self, now_s: float) -> bool:
         """Whether to say that its server is still out. That comes later if operators have had several messages."""
@@ -164,8 +189,8 @@ class Notice:
     def upholds(self, alert: str, now_s: float) -> bool:
         """Whether an alert that was reported for it still applies."""
         is_as_urgent = _urgency(self.alert) >= _urgency(alert) or now_s - self.changed_s < ENDED_S
-        ended_after_s = ENDED_S if self.suspects else self.ended_after_s  # only the messages wait for its suspects
-        return is_as_urgent and (self.ended_s is None or now_s - self.ended_s < ended_after_s)
+        wait_s = self.return_wait_s if self.suspects else self.end_wait_s  # only the messages wait for its suspects
+        return is_as_urgent and (self.ended_s is None or now_s - self.ended_s < wait_s)
 
 
 def _urgency(alert: str) -> int:
@@ -188,7 +213,10 @@ class Notices:
 
     Args:
         source: the daemon.
-        stored: both as an earlier process has stored them.
+        stored: the attributes as an earlier process has stored them.
+
+    Attributes:
+        ends: when each problem that may return has ended, by its key.
     """
 
     def __init__(self, source: Source, stored: Mapping[str, Any]) -> None:
@@ -197,6 +225,7 @@ class Notices:
         reports = [Report(ProblemSample(**item["sample"]), item["keys"]) for item in stored.get("reports", ())]
         self.by_key = {key: notice for key, notice in notices.items() if notice.alert in by_name()}
         self.reports = [report for report in reports if report.sample.alert in by_name()]
+        self.ends: dict[str, float] = {key: float(ended_s) for key, ended_s in stored.get("ends", {}).items()}
 
     def follow(self, state: StateFields, now_s: float) -> None:
         """Note new problems, changed ones, and the ends of problems, and update the reports."""
@@ -212,7 +241,7 @@ class Notices:
                 if notice.alert in _OF_CAUSES and notice.is_known and len(alerts.keys() & notice.servers) > 1:
                     present[key] = notice
             present |= _of_causes(state, {key for key, notice in self.by_key.items() if notice.is_known}, now_s)
-            present |= self._of_servers(alerts, present, _harmless(state), now_s)
+            present |= self._of_servers(alerts, present, state, now_s)
         for key, current in present.items():
             self.by_key[key] = _continued(self.by_key.get(key, current), current)
         for node in out_nodes:
@@ -222,19 +251,30 @@ class Notices:
         unproven = set(self._source.unproven())
         if is_judging:
             self._join_incidents(present, alerts.keys(), unproven, {node["node"] for node in out_nodes}, now_s)
+        self._note_returns(present, now_s)
         for key, notice in self.by_key.items():
             is_measured = not notice.is_of_controller
             is_unknown = is_measured and (not is_judging or not unproven.isdisjoint((notice.subject, *notice.servers)))
             notice.is_present = key in present
             # A restart of IACE is no reason to doubt an end that was measured.
             may_last = notice.ended_s is None or (
-                is_judging and now_s - notice.ended_s < min(notice.ended_after_s, RELAPSE_S)
+                is_judging and now_s - notice.ended_s < min(notice.end_wait_s, RELAPSE_S)
             )
             if notice.is_present or (is_unknown and notice.is_known and may_last):
                 notice.ended_s = None
             elif notice.ended_s is None:
                 notice.ended_s = now_s
         self._report(state, now_s)
+
+    def _note_returns(self, present: Collection[str], now_s: float) -> None:
+        """Note the pause of each problem that is back after its end could be announced, and remember the ends."""
+        for key, notice in self.by_key.items():
+            if key not in present and notice.ended_s is not None and notice.may_return:
+                self.ends[key] = notice.ended_s
+            elif key in present and key in self.ends and notice.is_known:
+                pause_s = (now_s if notice.since_s < self.ends[key] else notice.since_s) - self.ends.pop(key)
+                notice.pause_s = max(notice.pause_s, pause_s if pause_s >= ENDED_S else 0.0)
+        self.ends = {key: ended_s for key, ended_s in self.ends.items() if now_s - ended_s < RETURN_S}
 
     def _join_incidents(
         self,
@@ -258,7 +298,7 @@ class Notices:
             if serving[notice.service] and key in present:
                 notice.suspects = list(dict.fromkeys([*serving[notice.service], *notice.suspects]))[:DESCRIBED_MAX]
             is_explained = notice.suspected_s is not None and now_s - notice.suspected_s < AFTER_EFFECT_S
-            if key in present and notice.ended_s is not None and now_s - notice.ended_s >= ENDED_S:
+            if key in present and notice.ended_s is not None and now_s - notice.ended_s >= notice.return_wait_s:
                 notice.is_back = bool(notice.sent_alerts) and not is_explained
                 notice.changed_s = now_s
             suspects = [of_servers[name] for name in notice.suspects if name in of_servers]
@@ -275,7 +315,7 @@ class Notices:
         self,
         alerts: Mapping[str, tuple[str, float]],
         present: Mapping[str, Notice],
-        harmless: Collection[str],
+        state: StateFields,
         now_s: float,
     ) -> dict[str, Notice]:
         """The servers with a problem that no other notice covers, and the bad clusters of a QECS system."""
@@ -283,6 +323,9 @@ class Notices:
         failing = {notice.service for notice in of_services if by_name()[notice.alert].remedies}
         reported = [notice for notice in self.by_key.values() if notice.is_known and not notice.is_over(now_s)]
         explained = {name for notice in (*reported, *present.values()) for name in notice.servers}
+        harmless = _harmless(state)
+        too_busy = {item["subject"] for item in state["blocked"] if item["guard"] in _TOO_BUSY}
+        only_slow = {service["service"] for service in state["services"] if service.get("is_only_slow")}
         notices = {}
         for name, (alert, wait_s) in alerts.items():
             service, earlier = self._source.service_of(name), self.by_key.get(name)
@@ -291,6 +334,7 @@ class Notices:
             is_symptom = wait_s > TOGETHER_S and alert != SESSIONS_STUCK and not failing.isdisjoint({service, ""})
             current = Notice(alert, name, service, now_s, now_s, wait_s=wait_s)
             current.is_harmless = alert == BAD and name in harmless
+            current.is_only_slow = alert in (BAD, BLOCKED) and name in too_busy and service in only_slow
             if earlier is not None and earlier.is_known:
                 notices[name] = earlier if is_explained else current
             elif is_symptom or is_explained:
@@ -430,6 +474,9 @@ def _continued(notice: Notice, current: Notice) -> Notice:
         notice.text, notice.to_do = current.text, current.to_do
     notice.alert, notice.wait_s, notice.servers = current.alert, current.wait_s, current.servers
     notice.is_harmless = current.is_harmless
+    if notice.is_only_slow and not current.is_only_slow and notice.wait_s == LASTING_S:
+        notice.worsened_s = current.changed_s
+    notice.is_only_slow = current.is_only_slow
     return notice
 
 
@@ -466,6 +513,7 @@ def _of_services(state: StateFields, service_of: Callable[[str], str], now_s: fl
             text = "\n".join(filter(None, (f"{name}: {service['problem']}".removeprefix(": "), service["cause"])))
             notice = Notice(alert, name, name, now_s, now_s, text, to_do, servers=servers[name])
             notice.wait_s = TOGETHER_S if alert == APPROVAL else LASTING_S
+            notice.is_only_slow = alert in _OF_SERVICES and service.get("is_only_slow", False)
             yield f"service {name}", notice
 
 

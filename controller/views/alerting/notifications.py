@@ -137,7 +137,8 @@ class Notifier:
         notices = {key: asdict(notice) for key, notice in self._notices.by_key.items()}
         reports = [asdict(report) for report in self._notices.reports]
         patterns = {"patterns": announced} if (announced := self._repeats.to_json()) else {}
-        content = json.dumps({"failure": self.failure, "notices": notices, "reports": reports, **patterns})
+        ends = {"ends": self._notices.ends} if self._notices.ends else {}
+        content = json.dumps({"failure": self.failure, "notices": notices, "reports": reports, **patterns, **ends})
         if content != self._stored and self._store(content):
             self._stored = content
 

@@ -71,6 +71,9 @@ class ServiceFields(ServiceAdviceFields, UsualFields):
     alert: NotRequired[
         Annotated[str | None, "The alert for a problem of the service as a whole; else null.", "IaceOutage"]
     ]
+    is_only_slow: NotRequired[
+        Annotated[bool, "Whether its problem may be a passing queue: some slowness, and no failures or release.", False]
+    ]
     cause: NotRequired[
         Annotated[str | None, "What its bad servers share, as in the state's `causes`; else null.", None]
     ]

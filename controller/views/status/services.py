@@ -24,7 +24,7 @@ from controller.views.status.service_problems import (
     failures_problem,
     service_problems,
 )
-from controller.views.status.slowdowns import usual_fields
+from controller.views.status.slowdowns import slowdown_of, usual_fields
 from controller.views.telemetry.server_states import service_samples
 from metrics.export.snapshot import ServiceSample
 from metrics.figures import Account
@@ -78,6 +78,8 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
             failures = failures_problem(errors) if errors else doubt
             if failures and name not in problems and not _needs_action(status, view, members):
                 fields = _with_failures(fields, failures)
+            if fields["problem"] and not errors and _is_only_slow(status, view, index, problems.get(name)):
+                fields["is_only_slow"] = True
         fields["changes"], fields["changed"] = change_summary(
             status, name, () if name in problems else fields["worst_nodes"]
         )
@@ -252,6 +254,18 @@ def _doubt(status: DaemonStatus, view: NodeView, service: int, account: Account)
         to_do = "If that lasts, look for an overload, a queue at the load balancer, or a slow server: iace nodes"
         return ServiceProblem("", "many of its requests are slow", to_do)
     return None
+
+
+def _is_only_slow(status: DaemonStatus, view: NodeView, service: int, shared: ServiceProblem | None) -> bool:
+    """Whether a service's problem is slowness that neither its usual response time nor a deployment confirms."""
+    name = view.topology.services[service]
+    if status.decided.services[name].deployment or slowdown_of(status, view, service):
+        return False
+    if shared is not None:
+        return shared.is_slowness
+    slow_signals = {counts.name for counts in view.findings.counts.requests if counts.kpi == SLOW_RATIO}
+    bad = [server for server in status.decided.servers.values() if server.service == name and server.looks_bad]
+    return bool(bad) and all(server.finding.signal in slow_signals for server in bad)
 
 
 def _bad_node(node: NodeFields) -> BadNodeFields:

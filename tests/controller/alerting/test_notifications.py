@@ -253,7 +253,7 @@ def harmed_service(webhook, step_at, is_failing_at):
             step = step_at(second) if second < 4000 else "healthy"
             out[:] = [drained] * (step == "drained")
             state["reduced"] = [{"node": "shop/web-1", "weight_share": 0.5}] * (step == "reduced")
-            state["blocked"] = [{"subject": "shop/web-1"}] * (step == "blocked")
+            state["blocked"] = [{"subject": "shop/web-1", "guard": "quorum"}] * (step == "blocked")
             source.bad_now = lambda step=step: ["shop/web-1"] * (step == "blocked")
             source.unproven = lambda step=step: ["shop/web-1"] * (step != "healthy")
             service["alert"] = "IaceOutage" if is_failing_at(second) else None
@@ -294,6 +294,57 @@ def test_an_outage_while_the_bad_server_is_drained_is_news(webhook):
         webhook, lambda second: "reduced" if second < 200 else "drained", lambda second: second // 100 in (1, 20)
     )
     assert alerts == ["IaceTrafficReduced", "IaceOutage", "IaceOutage", "resolved"]
+
+
+def service_messages(webhook, problem_at, length_s, restart_at=None):
+    """The second and the status of each message about a service whose servers are all in service."""
+    source = isolated()
+    service = {"service": "shop", "problem": "most servers are slow", "cause": "", "to_do": ""}
+    state = source.state() | {"services": [service]}
+    source.state = lambda: state
+    messages = notifier(source, webhook)
+    sent = []
+    with patch.multiple(notices, headline=lambda _: "", blind_spot=lambda _: None):
+        for second in range(0, length_s, 10):
+            if second == restart_at:
+                messages = notifier(source, webhook, messages.kept[-1])
+            problem = problem_at(second)
+            service |= {"alert": "IaceOutage" if problem else None, "is_only_slow": problem == "slow"}
+            messages.update(1000 + second)
+            sent += [(second, body["status"]) for body in webhook.bodies[len(sent) :]]
+    return sent
+
+
+@pytest.mark.parametrize(
+    ("problem_at", "reported_at"),
+    [
+        (lambda second: "failing" * (second < 150), [30]),
+        (lambda second: "slow" * (second < 150), []),
+        (lambda second: "slow" * (second < 300), [180]),
+        (lambda second: "slow" if second < 100 else "failing" * (second < 200), [130]),
+        (lambda second: "slow" if second < 100 else "failing" * (second < 110), []),
+    ],
+    ids=["failures", "a passing queue", "lasting slowness", "a queue, then failures", "a queue with a few failures"],
+)
+def test_mere_slowness_is_reported_after_three_minutes(webhook, problem_at, reported_at):
+    """The queues of a busy service come and go by chance. Failures are reported after 30 s."""
+    sent = service_messages(webhook, problem_at, 600)
+    assert [second for second, status in sent if status == "problem"] == reported_at
+
+
+@pytest.mark.parametrize("restart_at", [None, 500, 1500])
+def test_a_problem_that_comes_and_goes_is_reported_twice(webhook, restart_at):
+    """After its first return, its end waits for twice the pause. IACE remembers that when it restarts."""
+    sent = service_messages(
+        webhook, lambda second: "failing" * (second < 3600 and second % 600 < 200), 5000, restart_at
+    )
+    assert sent == [(30, "problem"), (260, "resolved"), (630, "problem"), (4000, "resolved")]
+
+
+def test_a_problem_that_is_back_after_half_an_hour_is_a_new_one(webhook):
+    """Its end waits for a minute, like the first one."""
+    sent = service_messages(webhook, lambda second: "failing" * (second % 2400 < 200), 3000)
+    assert sent == [(30, "problem"), (260, "resolved"), (2430, "problem"), (2660, "resolved")]
 
 
 def test_a_summary_of_ends_pages_nobody():
