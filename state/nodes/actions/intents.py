@@ -125,7 +125,7 @@ def _figures_to_judge(candidate: Candidate, benefit: EffectWatch, *, is_next_ste
 def _fault_text(candidate: Candidate) -> str | None:
     """Describe the node's fault. The only active server before a backup has no peers, so its group is described."""
     findings = candidate.view.findings
-    looks_bad = findings.score[candidate.index] > findings.critical
-    if candidate.origin is Origin.NEXT_STEP and not looks_bad:  # too few requests show its fault now
+    shows_fault = candidate.score > 0.0
+    if candidate.origin is Origin.NEXT_STEP and not shows_fault:  # it has too few requests now
         return f"{candidate.state.nodes[candidate.server].fault_signal}: it has not recovered with its lower weight"
     return findings.cluster_reason(candidate.group) if candidate.has_backup else findings.reason(candidate.index)

@@ -16,6 +16,7 @@ from state.machine.return_causes import ReturnCause
 from state.nodes.capacity.room import Limit
 from state.nodes.capacity.tracking import CAUTION_S
 from state.nodes.capacity.watch import CapacityWatch, Choice
+from state.nodes.guards.candidate import Candidate
 from state.nodes.guards.guards import Guard
 from testbed.harm import tolerated_s
 from testbed.scoreboard.cases import draw_cases
@@ -91,12 +92,16 @@ def test_in_doubt_the_weight_is_lowered_in_steps():
     assert undone_isolations(governed.events)["of"] == 1
 
 
-def test_a_next_step_quotes_no_figures_of_a_server_that_does_not_look_bad():
-    """With its lower weight, the server has too few requests to show either its fault or a recovery."""
-    service = Service(workers=32, rate=20.0, load=0.55, work="steady", fault="30 % errors", fault_s=(60, 85), seed=9)
-    governed = GovernedQueues(replace(service, length_s=135.0)).run(135.0)
-    reasons = [event.data["reason"] for event in governed.of(EventKind.ISOLATION_INTENDED)]
-    assert reasons[1:] == ["errors: it has not recovered with its lower weight"]
+@pytest.mark.quick
+def test_a_next_step_quotes_no_figures_that_look_healthy(monkeypatch):
+    """With a lower weight, a server can have so few requests that they are no worse than its peers'."""
+    governed = GovernedQueues(Service(workers=32, rate=20.0, load=0.2, work="steady", fault="30 % errors", **SHORT))
+    while not shares(governed):
+        governed.tick()
+    monkeypatch.setattr(Candidate, "score", 0.0)
+    first, *others = (event.data["reason"] for event in governed.run(135.0).of(EventKind.ISOLATION_INTENDED))
+    assert first.endswith("peers 0 %")
+    assert set(others) == {"errors: it has not recovered with its lower weight"}
 
 
 @pytest.mark.quick
