@@ -28,8 +28,8 @@ from controller.recordings.recording import Recording
 from controller.replay.settings import ReplaySettings
 from metrics.fleet.detector.interval import Symptom
 from metrics.fleet.detector.signals import rejected_signal, unusual_rejections
+from metrics.fleet.difference import Difference
 from metrics.fleet.evidence import LONGER_MAX
-from metrics.fleet.excused_signals import Difference
 from metrics.fleet.model import limit_nats
 from metrics.fleet.statistics import group_median
 from metrics.kpi import ERROR_RATIO

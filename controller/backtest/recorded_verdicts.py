@@ -13,7 +13,7 @@ from metrics.fleet.detector.references import PRESENT_REQUESTS
 from metrics.fleet.detector.scores import AGAINST_PEERS
 from metrics.fleet.detector.signals import PROVEN_MIN, UNPROVEN_MAX, signal_of
 from metrics.fleet.detector.starts import Starts
-from metrics.fleet.excused_signals import Difference
+from metrics.fleet.difference import Difference
 from metrics.fleet.statistics import group_quantile
 from metrics.observation import (
     Bools,

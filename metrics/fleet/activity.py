@@ -41,7 +41,7 @@ from metrics.fleet.detector.signals import (
     unusual_rejections,
 )
 from metrics.fleet.detector.starts import PAUSE_S, Starts
-from metrics.fleet.excused_signals import Difference
+from metrics.fleet.difference import Difference
 from metrics.fleet.positions import previous_positions, rearranged
 from metrics.fleet.recent_readings import RecentReadings
 from metrics.fleet.statistics import TINY, group_quantile, sum_of_others

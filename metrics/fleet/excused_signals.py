@@ -6,34 +6,15 @@ judged by its other signals alone, so that no drain is explained or verified by 
 
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import replace
-from typing import NamedTuple
 
 import numpy as np
 
-from metrics.excuses import EXCUSED, Excuse, Excused
+from metrics.excuses import Excuse, Excused
 from metrics.fleet.detector.signals import ERRORS, REJECTED, SLOW, UNANSWERED
+from metrics.fleet.difference import Difference
 from metrics.fleet.peers import look_bad
 from metrics.kpi import SLOW_RATIO
 from metrics.observation import Fleet, Floats, NodeId, RequestCounts, Topology
-
-
-class Difference(NamedTuple):
-    """A server is proven to be worse than its peers.
-
-    Attributes:
-        node: the server.
-        signal: the kind of signal that shows it, as by `kind_of`; or the name of a gauge.
-        excused: why that may be no fault; None if it is one.
-    """
-
-    node: NodeId
-    signal: str
-    excused: Excused | None
-
-    @classmethod
-    def of(cls, node: NodeId, signal: str, excuse: Excuse | None) -> "Difference":
-        """Return a difference with the usual sentence for its excuse."""
-        return cls(node, signal, None if excuse is None else EXCUSED[excuse])
 
 
 def kind_of(counts: RequestCounts) -> str:

@@ -38,7 +38,8 @@ from metrics.fleet.activity import WINDOWS_S
 from metrics.fleet.detector.proofs import since_return
 from metrics.fleet.detector.references import PAST_S
 from metrics.fleet.detector.signals import ERRORS, REJECTED, UNANSWERED
-from metrics.fleet.excused_signals import Difference, apply_excuses, excused_differences
+from metrics.fleet.difference import Difference
+from metrics.fleet.excused_signals import apply_excuses, excused_differences
 from metrics.fleet.logged.judge import LogJudge
 from metrics.fleet.logged.recent import Tally, answers_promptly
 from metrics.fleet.logged.servers import LoggedServers

@@ -15,7 +15,8 @@ from controller.system.http_client import NoAnswerError
 from metrics.errors import NotPermittedError, PlantError, PlantUnavailableError, UnsupportedError
 from metrics.excuses import Excuse
 from metrics.fleet.detector.signals import AT_BALANCER, SLOW
-from metrics.fleet.excused_signals import Difference, apply_excuses, excused_differences
+from metrics.fleet.difference import Difference
+from metrics.fleet.excused_signals import apply_excuses, excused_differences
 from metrics.fleet.logged.judge import SLOW_REQUESTS
 from metrics.fleet.peers import look_bad
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO

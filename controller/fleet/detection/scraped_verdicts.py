@@ -18,7 +18,8 @@ from controller.fleet.sources.prometheus.scrape import Scrape
 from metrics.fleet.detector.interval import Sum, Symptom
 from metrics.fleet.detector.proofs import proven_faults, since_return
 from metrics.fleet.detector.signals import REJECTED, UNPROVEN_MAX, rejected_signal, unusual_rejections
-from metrics.fleet.excused_signals import Difference, apply_excuses, kind_of
+from metrics.fleet.difference import Difference
+from metrics.fleet.excused_signals import apply_excuses, kind_of
 from metrics.fleet.requests.faults import milliseconds
 from metrics.fleet.scraped.examination import Fault
 from metrics.number_text import percent

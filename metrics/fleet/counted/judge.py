@@ -13,7 +13,7 @@ from metrics.fleet.detector.interval import NO_ROUTE, ROWS, Interval, Sum, Sympt
 from metrics.fleet.detector.proofs import Proof, proven_faults
 from metrics.fleet.detector.scores import AGAINST_PEERS
 from metrics.fleet.detector.signals import ERRORS, SLOW, UNPROVEN_MAX, signal_of
-from metrics.fleet.excused_signals import Difference
+from metrics.fleet.difference import Difference
 from metrics.fleet.statistics import sum_of_others, without_lone_servers
 from metrics.observation import Bools, Count, Floats, Indices, PerNode, RequestCounts
 from metrics.small_arrays import clipped, has_any, indices_of

@@ -8,7 +8,8 @@ import pytest
 from metrics.excuses import Excuse
 from metrics.fleet.detector.starts import Starts
 from metrics.fleet.detector.warm_ups import WARM_UP_S, WarmUps
-from metrics.fleet.excused_signals import Difference, apply_excuses
+from metrics.fleet.difference import Difference
+from metrics.fleet.excused_signals import apply_excuses
 from metrics.kpi import SLOW_RATIO
 from metrics.observation import ProvenFaults
 from testbed.real.fleet_nodes import errors, seen
