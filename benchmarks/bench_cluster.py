@@ -204,7 +204,7 @@ def wrong_table(finished: Sequence[Finished]) -> Iterator[Sequence[object]]:
     yield "wrong run", "what was wrong"
     for case, result, _ in finished:
         if found := [*mistakes(case, result)]:
-            yield case, "; ".join(found)
+            yield case.description, "; ".join(found)
 
 
 def compare_with_oracle(options: argparse.Namespace) -> int:

@@ -1,6 +1,7 @@
-"""Measures the CPU time of a quiet tick beside another commit, and of a log whose servers come and go.
+"""Measures the CPU time of a quiet tick, and of a log whose servers come and go.
 
-    python benchmarks/bench_ticks.py --against bcb7b26a
+    python benchmarks/bench_ticks.py
+    python benchmarks/bench_ticks.py --against main    # the ticks beside another commit's
 
 The servers and the logs are simulated. Both sides of each ratio take turns, so that a busy machine slows both alike.
 """
@@ -39,19 +40,20 @@ LOG_RUNS = {"text": 3, "json": 1}
 PATHS = ("/", "/cart", "/search", "/items/1")
 
 
-def tick_rows(commit: str, seed: int) -> Iterator[tuple[str, ...]]:
-    """Yield the table of quiet ticks, with a process for this commit and one for the other."""
-    yield "a quiet tick with six servers", "this commit", commit, "ratio"
+def tick_rows(commit: str | None, seed: int) -> Iterator[tuple[str, ...]]:
+    """Yield the table of quiet ticks, with a process for this commit and one for the other, if there is one."""
+    yield "a quiet tick with six servers", *(("this commit", commit, "ratio") if commit else ("CPU time",))
     with ExitStack() as stack:
         processes = []
-        for product in (None, commit):
+        for product in (None, commit) if commit else (None,):
             process = stack.enter_context(processes_with(stack.enter_context(product_of(product)), jobs=1))
             process.submit(time.time).result()  # it must start before the next product is on the path
             processes.append(process)
         for source in SOURCES:
             turns = [[process.submit(_tick_ms, source, seed).result() for process in processes] for _ in range(TURNS)]
-            now_ms, before_ms = map(statistics.mean, zip(*turns, strict=True))
-            yield f"by {source}", f"{now_ms:.1f} ms", f"{before_ms:.1f} ms", f"{now_ms / before_ms:.2f}"
+            times_ms = [statistics.mean(times) for times in zip(*turns, strict=True)]
+            ratios = [f"{times_ms[0] / other_ms:.2f}" for other_ms in times_ms[1:]]
+            yield f"by {source}", *(f"{time_ms:.1f} ms" for time_ms in times_ms), *ratios
 
 
 def log_rows(seed: int) -> Iterator[tuple[str, ...]]:
@@ -117,7 +119,7 @@ def _backtest_s(log: Path, output: str) -> float:
 def main() -> None:
     """Print both tables."""
     parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n")[0])
-    parser.add_argument("--against", metavar="COMMIT", default="HEAD", help="compare the ticks with this commit's")
+    parser.add_argument("--against", metavar="COMMIT", help="compare the ticks with this commit's")
     parser.add_argument("--seed", type=int, default=1, help="of the requests")
     figures.add_save_option(parser)
     options = parser.parse_args()

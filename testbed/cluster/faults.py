@@ -142,7 +142,12 @@ class Case:
 
     def __str__(self) -> str:
         """The case in a line."""
-        return f"{self.title}, {self.strength}, {self.time}, {self.nodes} nodes, iace {self.command}, seed {self.seed}"
+        return f"{self.description}, seed {self.seed}"
+
+    @property
+    def description(self) -> str:
+        """Its fault, cluster and command."""
+        return f"{self.title}, {self.strength}, {self.time}, {self.nodes} nodes, iace {self.command}"
 
     @property
     def title(self) -> str:
