@@ -1,6 +1,6 @@
-"""Measures a daemon while one host fails under hundreds of services, beside another commit.
+"""Measures a daemon while one host fails under hundreds of services, alone or beside another commit.
 
-    python benchmarks/bench_bad_day.py --against c1f7cb0b
+    python benchmarks/bench_bad_day.py --against main
     python benchmarks/bench_bad_day.py --balancers nginx --services 200
 
 IACE and the balancer are real, and run in real time. The requests are generated: see `testbed/real/large_site.py`.
@@ -102,7 +102,10 @@ def _memory_mb(iace: ChildProcess) -> float:
 
 
 def _column(result: Result, reference: Result) -> Mapping[str, object]:
-    cpu_ratio = result.quiet_cpu_s / reference.quiet_cpu_s
+    cpu_ratio = memory_ratio = ""
+    if result is not reference:
+        cpu_ratio = f" ({result.quiet_cpu_s / reference.quiet_cpu_s:.2f})"
+        memory_ratio = f" ({result.memory_mb / reference.memory_mb:.2f})"
     return {
         "bad servers drained": result.drained,
         "the last one after": f"over {FAULT_S:.0f} s"
@@ -111,8 +114,8 @@ def _column(result: Result, reference: Result) -> Mapping[str, object]:
         "bad servers put back, or healthy ones drained": result.mistakes,
         "longest tick, in quiet ticks: elapsed time": f"{result.longest_s / result.quiet_s:.1f}",
         "longest tick, in quiet ticks: CPU time": f"{result.longest_cpu_s / result.quiet_cpu_s:.1f}",
-        "CPU time of a quiet tick": f"{1000 * result.quiet_cpu_s:.0f} ms ({cpu_ratio:.2f})",
-        "memory before the fault": f"{result.memory_mb:.0f} MB ({result.memory_mb / reference.memory_mb:.2f})",
+        "CPU time of a quiet tick": f"{1000 * result.quiet_cpu_s:.0f} ms{cpu_ratio}",
+        "memory before the fault": f"{result.memory_mb:.0f} MB{memory_ratio}",
     }
 
 
