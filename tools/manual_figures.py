@@ -70,9 +70,10 @@ def _cells(rows: Sequence[Sequence[str]]) -> dict[str, dict[str, str]]:
 
 
 def _cluster_isolated(tables: Tables) -> str:
+    runs = tables["isolation"][0][0]
     _, isolated, delay, others, _ = tables["isolation"][1]
     return (
-        f"In simulated clusters, IACE isolated {isolated} bad nodes, after a median of {delay} ticks, and "
+        f"In {runs} of simulated clusters, IACE isolated {isolated} bad nodes, after a median of {delay} ticks, and "
         f"{'no' if others == '0' else others} other nodes."
     )
 
