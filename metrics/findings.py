@@ -427,6 +427,10 @@ class Findings(ABC):
         del window
         return None
 
+    def counted_slowness(self, _service: int, /) -> tuple[float, float]:
+        """A service's share of slow requests and all its requests in the longest window, by a log or a histogram."""
+        return math.nan, 0.0
+
     def server_account(self, _node: int, /, window: int | None = None) -> Account | None:
         """The tries at the node at this index, in service or not; None if nothing counts failures."""
         del window

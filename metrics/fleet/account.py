@@ -154,6 +154,11 @@ class Accounts:
         return self._slowness[window]
 
     @cached_property
+    def counted_slowness(self) -> Slowness:
+        """The slow requests of all services in the longest window, by the signals that count each request."""
+        return slowness(self._fleet, self._topology, None, -1, only_requests=True)
+
+    @cached_property
     def known(self) -> tuple[Floats, Floats]:
         """float64[S] each: the bad and all requests behind each `Account.share`; 0 where that is unknown."""
         bad = self._services.bad[self.middle].copy()

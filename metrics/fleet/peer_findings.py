@@ -253,6 +253,11 @@ class PeerFindings(Findings):
         """What the users of a service got in the middle window or another; None if nothing counts failures."""
         return self.accounts.of_service(service, window)
 
+    def counted_slowness(self, service: int, /) -> tuple[float, float]:
+        """A service's share of slow requests and all its requests in the longest window, by a log or a histogram."""
+        share, samples = self.accounts.counted_slowness
+        return share.item(service), samples.item(service)
+
     def server_account(self, node: int, /, window: int | None = None) -> Account | None:
         """The tries at the node at this index, in service or not; None if nothing counts failures."""
         return self.accounts.of_server(node, window)

@@ -118,8 +118,9 @@ def is_too_slow(findings: Findings, service: int, catalogue: Mapping[str, Kpi]) 
     if limit is None or recent is None or not recent.slow_share > min(limit.healthy / 2.0, MANY_LATE):
         return False
     overall = findings.account(service, -1) or recent
-    samples = np.array([overall.slow_samples])
-    has_lasted = bool(_excess(overall.slow_share * samples, samples, limit.healthy).item() > DEVIATIONS / 2.0)
+    # If the worst signal counts seconds, it may have too few of them to show what the requests show.
+    shares, samples = np.array([(overall.slow_share, overall.slow_samples), findings.counted_slowness(service)]).T
+    has_lasted = bool((_excess(shares * samples, samples, limit.healthy) > DEVIATIONS / 2.0).any())
     return overall.has_many_late or (has_lasted and recent.slow_share > limit.healthy / 2.0)
 
 

@@ -17,12 +17,15 @@ class Slowness(NamedTuple):
     samples: Floats
 
 
-def slowness(fleet: Fleet, topology: Topology, tries: Floats | None, window: int | None = None) -> Slowness:
+def slowness(
+    fleet: Fleet, topology: Topology, tries: Floats | None, window: int | None = None, *, only_requests: bool = False
+) -> Slowness:
     """Return the slowness by the worst signal, in the middle window or another one; NaN where no signal shows any.
 
     `tries` are the requests of each server in that window, float64[N]. Where a signal counts seconds, a drained or
     reduced server has as many as the others, so it counts by its part of the tries. The balancer adds the requests that
-    it has delayed, and those that it has answered from its cache.
+    it has delayed, and those that it has answered from its cache. `only_requests` leaves out the signals that count
+    seconds.
     """
     services = len(topology.services)
 
@@ -42,7 +45,7 @@ def slowness(fleet: Fleet, topology: Topology, tries: Floats | None, window: int
     samples = np.zeros(services)
     counts_seconds = False
     for counts in (*fleet.counts.requests, fleet.counts.slow_by_usual):
-        if counts is not None and counts.kpi == SLOW_RATIO:
+        if counts is not None and counts.kpi == SLOW_RATIO and (counts.counts_requests or not only_requests):
             slow, measured = (total(row if counts.counts_requests else row * weights) for row in seen(counts, window))
             by_signal = slow / np.where(measured > 0.0, measured, np.nan)
             samples = np.where((measured > 0.0) & ~(by_signal < share), measured, samples)

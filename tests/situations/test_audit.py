@@ -121,12 +121,8 @@ def test_hard_situations(title):
     audited([written_out(**fields) for fields in HARD_SITUATIONS[title]])
 
 
-@pytest.mark.proof
-@pytest.mark.parametrize("has_stored_counts", [False, True])
-def test_a_server_that_returns_while_still_slow_stays_in_the_status(has_stored_counts, monkeypatch):
-    """Its only peer is too busy, so it gets its weight back. Its fault is confirmed again two seconds later."""
-    if not has_stored_counts:
-        monkeypatch.setattr("metrics.store.activity_store.ActivityStore.write", lambda *_: None)
+def slow_client_across_a_restart():
+    """The record of three servers, of which one is in maintenance and one has a slow client."""
     service = {"seed": 800103, "servers": 3, "workers": 4, "load": 0.1, "rate": 8.0, "work": "steady"}
     service |= {"patience_s": 20.0, "retry_share": 0.8}
     changes = [
@@ -136,8 +132,27 @@ def test_a_server_that_returns_while_still_slow_stays_in_the_status(has_stored_c
     ]
     fields = {"sticky_share": 1.0, "restarts_iace": True, "down_s": 20.0}
     (record,) = audited([written_out(Setup.NGINX, service, changes, Affinity.HASH, **fields)])
+    return record
+
+
+@pytest.mark.proof
+@pytest.mark.parametrize("has_stored_counts", [False, True])
+def test_a_server_that_returns_while_still_slow_stays_in_the_status(has_stored_counts, monkeypatch):
+    """Its only peer is too busy, so it gets its weight back. Its fault is confirmed again two seconds later."""
+    monkeypatch.setattr("testbed.simulated.logging_servers.EARLIER_BYTES", 0)  # the log is rotated during the restart
+    if not has_stored_counts:
+        monkeypatch.setattr("metrics.store.activity_store.ActivityStore.write", lambda *_: None)
+    record = slow_client_across_a_restart()
     assert untrue_claims_of_speed(record) == []
     assert all("web2" in claim.problem for claim in record.claims if 205.0 <= claim.at_s <= 265.0)
+
+
+@pytest.mark.proof
+def test_a_service_with_a_slow_client_is_not_called_healthy():
+    """IACE reads the end of the log again after its restart, and leaves the client's server in service."""
+    record = slow_client_across_a_restart()
+    assert untrue_claims_of_speed(record) == []
+    assert all(event.at_s > 300.0 for event in record.events if event.kind is EventKind.ISOLATION_INTENDED)
 
 
 @pytest.mark.proof

@@ -284,6 +284,16 @@ def test_slowness_must_last_and_ends_well_below_its_limit(recent, overall, expec
     assert is_too_slow(findings, 0, FLEET_CATALOGUE) is expected
 
 
+@pytest.mark.parametrize(("slow_requests", "expected"), [(174, True), (120, False)])
+def test_few_slow_seconds_do_not_hide_many_slow_requests(slow_requests, expected):
+    """The seconds have the higher share, 30 %, but only the 29 % of the requests are clearly above the limit."""
+    seconds = np.array([[5] * 3, [15] * 3, [40] * 3])
+    by_time = slow(seconds * 0.3, seconds, counted=Counted.TIME)
+    by_log = slow([[10] * 3, [30] * 3, [slow_requests] * 3], [[50] * 3, [150] * 3, [600] * 3], name="slow requests")
+    findings = PeerComparison().update(seen(errors([0] * 3, [50] * 3), by_time, by_log))
+    assert is_too_slow(findings, 0, {SLOW_TIME.name: SLOW_TIME}) is expected
+
+
 def test_a_service_is_not_healthy_while_one_of_three_servers_is_always_slow():
     """A minute has too few seconds to prove that the limit is exceeded, but makes that likely."""
     seconds = np.array([[5] * 3, [15] * 3, [60] * 3])
