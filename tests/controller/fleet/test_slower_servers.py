@@ -154,6 +154,7 @@ def test_pages_beside_health_checks_are_not_slow(tmp_path):
         series_labels=lambda _signal: ("job",),
         of_series=lambda series, _signal: [(number, labels["job"]) for number, labels in enumerate(series)],
         slower_by_s=lambda *_: None,
+        allowed_s=lambda _: 0.0,
     )
     signal = replace(make_signal("slow", settings), node=("instance",))
     with fleet.serve() as served, closing(Prometheus(served.url)) as prometheus:
