@@ -12,7 +12,7 @@ Source: docs/account.md.
 
 from collections.abc import Iterable
 from functools import cached_property, reduce
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 from numpy.typing import NDArray
@@ -91,6 +91,7 @@ class Accounts:
             counts for counts in signals if counts not in self._reported and counts.windows_s == self.windows_s
         ]
         self._slowness: dict[int | None, Slowness] = {}  # by window
+        self._fields: dict[int | None, list[dict[str, Any]]] = {}  # of each service's account, by window
         self._departures: list[Departure] = []
         if previous is not None and self._users is None and self.windows_s and previous.windows_s == self.windows_s:
             self._departures = previous.departures(topology, at_s)
@@ -123,28 +124,40 @@ class Accounts:
         """The account of the service at this index; None if nothing counts failed requests."""
         if not self.windows_s:
             return None
+        if window not in self._fields:
+            self._fields[window] = self._service_fields(window)
+        return Account(**self._fields[window][service])
+
+    def _service_fields(self, window: int | None) -> list[dict[str, Any]]:
+        """The fields of all services' accounts. Reading the arrays once is quicker than reading each number."""
         slow = self.slowness(window)
         window = self.middle if window is None else window
         counts = self._services
         users = self._users
-        return Account(
-            window_s=self.windows_s[window],
-            good=counts.good.item(window, service),
-            bad=counts.bad.item(window, service),
-            waiting=self._waiting.item(service),
-            overdue=counts.overdue.item(window, service),
-            late=0.0 if users is None or users.late is None else users.late.item(window, service),
-            too_late=0.0 if users is None or users.too_late is None else users.too_late.item(window, service),
-            past=counts.past.item(window, service),
-            rejected=counts.rejected.item(window, service),
-            blind_spot=self._blind_spots[service],
-            measured_share=self._measured_share if window == self.middle else 1.0,
-            slow_share=slow.share.item(service),
-            slow_samples=slow.samples.item(service),
-            has_just_begun=self._counted_s < self.windows_s[0],
-            has_unseen=self._has_unseen.item(service),
-            has_patient_users=self._has_patient_users.item(service),
-        )
+        common = {
+            "window_s": self.windows_s[window],
+            "measured_share": self._measured_share if window == self.middle else 1.0,
+            "has_just_begun": self._counted_s < self.windows_s[0],
+        }
+        columns = {
+            "good": counts.good[window],
+            "bad": counts.bad[window],
+            "waiting": self._waiting,
+            "overdue": counts.overdue[window],
+            "past": counts.past[window],
+            "rejected": counts.rejected[window],
+            "blind_spot": self._blind_spots,
+            "slow_share": slow.share,
+            "slow_samples": slow.samples,
+            "has_unseen": self._has_unseen,
+            "has_patient_users": self._has_patient_users,
+        }
+        if users is not None and users.late is not None:
+            columns["late"] = users.late[window]
+        if users is not None and users.too_late is not None:
+            columns["too_late"] = users.too_late[window]
+        rows = zip(*(column.tolist() for column in columns.values()), strict=True)
+        return [dict(zip(columns, row, strict=True), **common) for row in rows]
 
     def slowness(self, window: int | None = None) -> Slowness:
         """The slow requests of all services in the middle window or another one."""

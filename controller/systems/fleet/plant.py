@@ -484,8 +484,9 @@ class FleetPlant(Plant):
         self._present = {"reduced": reduced, "reweighted": reweighted, "has_backup": has_backup}
         self._drain_problems = {own.name: own.drain_problem for own in marked if own.drain_problem}
         self._open_requests = {own.name: own.open_requests for own in marked if own.open_requests and not own.held}
-        failing = [member for member in in_use if member.passes_check is False and not member.held]
-        not_admitted = [member for member in in_use if not member.admitted]
+        troubled = [member for member in in_use if member.passes_check is False or not member.admitted]
+        failing = [member for member in troubled if member.passes_check is False and not member.held]
+        not_admitted = [member for member in troubled if not member.admitted]
         self._present |= {
             "addresses": {member.name: member.address for member in in_use if member.address},
             "open_requests": self._open_requests if self._actuator.reports_open_requests else None,

@@ -6,6 +6,7 @@ The test is in `metrics/fleet/common_causes.py`, and the attributes come from `c
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from functools import lru_cache
+from itertools import compress
 
 import numpy as np
 
@@ -61,9 +62,9 @@ def causes(status: DaemonStatus) -> Sequence[CauseFields]:
     # Only the services with a bad server are tested.
     topology = view.topology
     is_affected = np.isin(topology.service_of, topology.service_of[view.among(bad)])
-    affected = {topology.nodes[index] for index in np.flatnonzero(is_affected).tolist()}
+    affected = set(compress(topology.nodes, is_affected.tolist()))
     service_of = {server: status.service_of(server) for server in processes.values() if server in affected}
-    values = _by_attribute(attributes, [server for server in (*healthy, *bad) if server in affected], status)
+    values = _by_attribute(attributes, [*filter(affected.__contains__, healthy), *bad], status)
     shared = common_causes(values, bad, service_of)[:CAUSES_MAX]
     if shared:
         values = _by_attribute(attributes, [*healthy, *bad], status)
@@ -100,8 +101,8 @@ def _bad_and_healthy(status: DaemonStatus, view: NodeView) -> tuple[list[NodeId]
     is_bad |= is_judged & (is_group_bad & ~has_bad)[topology.cluster_of]
     stopped = view.among(name for service in decided.services.values() for name in service.failing_at_stops)
     is_bad, is_judged = is_bad & ~stopped, is_judged & ~stopped
-    bad, healthy = (np.flatnonzero(selected).tolist() for selected in (is_bad, is_judged & ~is_bad))
-    return [topology.nodes[index] for index in bad], [topology.nodes[index] for index in healthy]
+    is_healthy = is_judged & ~is_bad
+    return list(compress(topology.nodes, is_bad.tolist())), list(compress(topology.nodes, is_healthy.tolist()))
 
 
 def _by_attribute(
