@@ -47,7 +47,7 @@ class Directive:
 
     def children(self, name: str) -> list["Directive"]:
         """The directives of this name directly in its block."""
-        return [item for item in self.block or () if item.name == name]
+        return [directive for directive in self.block or () if directive.name == name]
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,10 +78,10 @@ class Configuration:
     def log_formats(self, section: str = "http") -> dict[str, LogFormat]:
         """The formats of the section "http" or "stream" by their names; the first has the built-in "combined"."""
         formats = {"combined": LogFormat("combined", COMBINED)} if section == "http" else {}
-        for item, blocks in self.walk():
+        for directive, blocks in self.walk():
             is_in_stream = bool(blocks) and blocks[0].name == "stream"
-            if item.name == "log_format" and item.arguments[1:] and is_in_stream == (section == "stream"):
-                name, *strings = item.arguments
+            if directive.name == "log_format" and directive.arguments[1:] and is_in_stream == (section == "stream"):
+                name, *strings = directive.arguments
                 escape = strings.pop(0).removeprefix("escape=") if strings[0].startswith("escape=") else "default"
                 formats[name] = LogFormat(name, "".join(strings), escape)
         return formats
@@ -179,7 +179,7 @@ def parse_file(text: str, file: str = "", *, is_exact: bool = True) -> tuple[Dir
     """The directives of one file. Unless `is_exact`, words that no semicolon ends are left out, and are no error."""
     pattern, position = _TOKEN if is_exact else _TOKEN_IN_TEXT, 0
     blocks: list[list[Directive]] = [[]]
-    words: list[re.Match[str]] = []
+    tokens: list[re.Match[str]] = []
 
     def mistake(problem: str, at: int) -> DocumentError:
         return DocumentError(f"{problem} ({_place(file, text, at)}): check it with `nginx -t`")
@@ -187,35 +187,35 @@ def parse_file(text: str, file: str = "", *, is_exact: bool = True) -> tuple[Dir
     while match := pattern.search(text, position):
         position, symbol = match.end(), match[0]
         if symbol in (";", "{"):
-            blocks[-1].append(_directive(words or [match], file, position))
-            words = []
+            blocks[-1].append(_directive(tokens or [match], file, position))
+            tokens = []
             if symbol == "{" and blocks[-1][-1].name.endswith("_by_lua_block"):
                 position = _end_of_lua(text, position)
                 blocks[-1][-1] = replace(blocks[-1][-1], block=(), end=position)
             elif symbol == "{":
                 blocks.append([])
         elif symbol == "}":
-            if words and is_exact:
-                raise mistake("a directive has no semicolon", words[0].start())
-            block, words = tuple(blocks.pop()), []
+            if tokens and is_exact:
+                raise mistake("a directive has no semicolon", tokens[0].start())
+            block, tokens = tuple(blocks.pop()), []
             if blocks:
                 blocks[-1][-1] = replace(blocks[-1][-1], block=block, end=position)
         elif not symbol.startswith("#"):
-            words.append(match)
-        if not 0 < len(blocks) <= DEPTH_MAX or len(blocks[-1]) + len(words) > STEPS_MAX:
+            tokens.append(match)
+        if not 0 < len(blocks) <= DEPTH_MAX or len(blocks[-1]) + len(tokens) > STEPS_MAX:
             break
-    if blocks and len(blocks[-1]) + len(words) > STEPS_MAX:
+    if blocks and len(blocks[-1]) + len(tokens) > STEPS_MAX:
         raise LimitError(f"it has more than {STEPS_MAX:,} directives, which is the limit")
     if len(blocks) != 1:
         raise mistake(f"its braces do not match, or are over {DEPTH_MAX} deep", position)
-    if words and is_exact:
-        raise mistake("a directive has no semicolon", words[0].start())
+    if tokens and is_exact:
+        raise mistake("a directive has no semicolon", tokens[0].start())
     return tuple(blocks[0])
 
 
-def _directive(words: Sequence[re.Match[str]], file: str, end: int) -> Directive:
-    name, *arguments = (_value(word[0]) for word in words)
-    return Directive(name, tuple(arguments), None, file, tuple(word.span() for word in words), end)
+def _directive(tokens: Sequence[re.Match[str]], file: str, end: int) -> Directive:
+    name, *arguments = (_value(word[0]) for word in tokens)
+    return Directive(name, tuple(arguments), None, file, tuple(word.span() for word in tokens), end)
 
 
 def _value(word: str) -> str:
@@ -242,10 +242,10 @@ def _place(file: str, text: str, position: int) -> str:
 def _walk(
     directives: Sequence[Directive], blocks: tuple[Directive, ...]
 ) -> Iterator[tuple[Directive, tuple[Directive, ...]]]:
-    for item in directives:
-        yield item, blocks
-        if item.block:
-            yield from _walk(item.block, (*blocks, item))
+    for directive in directives:
+        yield directive, blocks
+        if directive.block:
+            yield from _walk(directive.block, (*blocks, directive))
 
 
 @dataclass(slots=True)
@@ -258,18 +258,22 @@ class _Expansion:
     patterns: dict[str, list[Sequence[Directive]] | None] = field(default_factory=dict)
 
     def expand(self, block: Sequence[Directive], depth: int) -> Iterator[Directive]:
-        for item in block:
-            is_include = item.name == "include" and item.block is None and bool(item.arguments)
+        for directive in block:
+            is_include = directive.name == "include" and directive.block is None and bool(directive.arguments)
             self.steps += 1 + (self.steps_per_include if is_include else 0)
             if depth > DEPTH_MAX or self.steps > STEPS_MAX:
                 raise LimitError(
                     f"its files include each other too often: at most {STEPS_MAX:,} directives and {DEPTH_MAX} levels "
                     "are read"
                 )
-            if is_include and item.arguments[0] not in self.patterns:
-                self.patterns[item.arguments[0]] = self.resolve(item.arguments[0])
-            if is_include and (files := self.patterns[item.arguments[0]]) is not None:
+            if is_include and directive.arguments[0] not in self.patterns:
+                self.patterns[directive.arguments[0]] = self.resolve(directive.arguments[0])
+            if is_include and (files := self.patterns[directive.arguments[0]]) is not None:
                 for directives in files:
                     yield from self.expand(directives, depth + 1)
             else:
-                yield replace(item, block=tuple(self.expand(item.block, depth + 1))) if item.block else item
+                yield (
+                    replace(directive, block=tuple(self.expand(directive.block, depth + 1)))
+                    if directive.block
+                    else directive
+                )

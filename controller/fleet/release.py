@@ -335,11 +335,11 @@ class LeftIsolations:
         self._marks = dict(self._actuator.marks(deadline_s))
         return self._marks.values()
 
-    def look(self, members: Sequence[Member], ours: Collection[NodeId]) -> Mapping[NodeId, BalancerNote]:
-        """Forget nodes that are in service again or in the journal (`ours`); return notes on the others."""
-        drained = {member.name for member in members if member.drained and member.name not in ours}
+    def look(self, members: Sequence[Member], isolated_nodes: Collection[NodeId]) -> Mapping[NodeId, BalancerNote]:
+        """Forget nodes that are in service again or in the journal (`isolated_nodes`); return notes on the others."""
+        drained = {member.name for member in members if member.drained and member.name not in isolated_nodes}
         new = drained - self._drained - self._marks.keys()
-        if new and set(ours).difference(member.name for member in members):
+        if new and set(isolated_nodes).difference(member.name for member in members):
             self._may_be_renamed |= new
         if new and self._actuator.removes_stale_marks:
             self._may_be_marked |= new.difference(member.name for member in members if member.is_disposable)

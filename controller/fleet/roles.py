@@ -64,41 +64,47 @@ def find_roles(names: Sequence[str], signals: Sequence[Levels]) -> list[str] | N
     if _differ_by_name(patterns, signals):
         return [str(pattern) for pattern in patterns]
     durations = [signal.usual for signal in signals if signal.is_duration]
-    others = _opposite(np.array(durations)) if len(durations) > 1 else None
-    others = _on_own_level(signals) if others is None else others
-    if others is None:
+    is_second_kind = _opposite(np.array(durations)) if len(durations) > 1 else None
+    is_second_kind = _on_own_level(signals) if is_second_kind is None else is_second_kind
+    if is_second_kind is None:
         return None
     is_known = np.isfinite([signal.usual for signal in signals]).any(axis=0)
-    if set(patterns[others]).isdisjoint(patterns[~others & is_known]):
-        kinds = [set(patterns[members]) for members in (others, ~others & is_known)]
+    if set(patterns[is_second_kind]).isdisjoint(patterns[~is_second_kind & is_known]):
+        kinds = [set(patterns[members]) for members in (is_second_kind, ~is_second_kind & is_known)]
         if all(len(kind) == 1 for kind in kinds):
             return [str(pattern) for pattern in patterns]
-    return ["kind 2" if is_other else "kind 1" for is_other in others]
+    return ["kind 2" if is_other else "kind 1" for is_other in is_second_kind]
 
 
 def _differ_by_name(patterns: NDArray[np.str_], signals: Sequence[Levels]) -> bool:
     """Whether all servers with some name are well above the usual server with another name."""
     roles = [patterns == pattern for pattern, count in Counter(patterns.tolist()).items() if count >= SERVERS_MIN]
     for signal in (signal for signal in signals if signal.by_name):
-        known = [own for role in roles if (own := signal.usual[role & np.isfinite(signal.usual)]).size >= SERVERS_MIN]
-        lowest = min((float(np.median(own)) for own in known), default=np.inf)
-        if (lowest > 0.0 or signal.is_duration) and any(own.min() > signal.times * lowest for own in known):
+        role_levels = [
+            levels for role in roles if (levels := signal.usual[role & np.isfinite(signal.usual)]).size >= SERVERS_MIN
+        ]
+        lowest = min((float(np.median(levels)) for levels in role_levels), default=np.inf)
+        if (lowest > 0.0 or signal.is_duration) and any(levels.min() > signal.times * lowest for levels in role_levels):
             return True
     return False
 
 
 def _opposite(durations: Floats) -> NDArray[np.bool_] | None:
     """bool[N], the servers that are both far slower and far faster than the others, by float64[K, N]; None for none."""
-    known = np.flatnonzero(np.isfinite(durations).all(axis=0))
-    if known.size < SERVERS_MIN:
+    measured_servers = np.flatnonzero(np.isfinite(durations).all(axis=0))
+    if measured_servers.size < SERVERS_MIN:
         return None
-    typical = durations[:, known[np.argsort(durations[0, known], kind="stable")[known.size // 2]], np.newaxis]
+    typical = durations[
+        :,
+        measured_servers[np.argsort(durations[0, measured_servers], kind="stable")[measured_servers.size // 2]],
+        np.newaxis,
+    ]
     is_slower, is_faster = durations > OPPOSITE_TIMES * typical, OPPOSITE_TIMES * durations < typical
-    others = is_slower.any(axis=0) & is_faster.any(axis=0)
-    if not others.any():
+    is_opposite = is_slower.any(axis=0) & is_faster.any(axis=0)
+    if not is_opposite.any():
         return None
     # The names of the kinds must not depend on which has more servers.
-    return np.asarray(others if is_faster[:, others].any(axis=1).argmax() == 0 else ~others)
+    return np.asarray(is_opposite if is_faster[:, is_opposite].any(axis=1).argmax() == 0 else ~is_opposite)
 
 
 def _on_own_level(signals: Sequence[Levels]) -> NDArray[np.bool_] | None:
@@ -107,16 +113,18 @@ def _on_own_level(signals: Sequence[Levels]) -> NDArray[np.bool_] | None:
         if signal.is_errors or signal.least is None or not np.isfinite(signal.usual).any():
             continue
         lower = float(np.nanquantile(signal.usual, KIND_SHARE_MIN, method="lower"))
-        others = signal.least > signal.times * lower
-        upper, count = signal.usual[others], np.count_nonzero(np.isfinite(signal.usual))
+        is_upper = signal.least > signal.times * lower
+        upper, count = signal.usual[is_upper], np.count_nonzero(np.isfinite(signal.usual))
         has_both = max(SERVERS_MIN, KIND_SHARE_MIN * count) <= upper.size <= count - SERVERS_MIN
         if not has_both or not (lower > 0.0 or signal.is_duration) or upper.max() > ALIKE_TIMES * upper.min():
             continue
-        is_apart = upper.min() > signal.times * np.nanmedian(signal.usual[~others])
+        is_apart = upper.min() > signal.times * np.nanmedian(signal.usual[~is_upper])
         if signal.first is not None:  # the rest may have become quicker since, because their requests fail at once
-            first_upper, first_lower = (np.median(signal.first[kind]) for kind in (others, ~others))
+            first_upper, first_lower = (np.median(signal.first[kind]) for kind in (is_upper, ~is_upper))
             is_apart &= not first_upper < np.sqrt(signal.times) * first_lower
-        errors = [np.nan_to_num(own.usual) for own in signals if own.is_errors]
-        if is_apart and not any(np.median(own[others]) > ALIKE_TIMES * own[~others].max() for own in errors):
-            return np.asarray(others)
+        errors = [np.nan_to_num(error_signal.usual) for error_signal in signals if error_signal.is_errors]
+        if is_apart and not any(
+            np.median(ratios[is_upper]) > ALIKE_TIMES * ratios[~is_upper].max() for ratios in errors
+        ):
+            return np.asarray(is_upper)
     return None

@@ -56,7 +56,7 @@ def _read_notes(scrape: Scrape, moment: Moment) -> Iterator[tuple[NodeId, Balanc
             for node, labels, value in _of_nodes(query, scrape, moment):
                 facts.setdefault(node, {}).setdefault(labels.get("gpu", ""), []).append(text.format(value))
         for node, gpus in facts.items():
-            text = "; ".join(f"GPU {gpu}: {', '.join(own)}" for gpu, own in sorted(gpus.items()))
+            text = "; ".join(f"GPU {gpu}: {', '.join(gpu_facts)}" for gpu, gpu_facts in sorted(gpus.items()))
             yield node, BalancerNote(text, _GPU_TO_DO)
     if any(name.startswith(_MESH) for name in names):
         for node, _, proxies in _of_nodes(_EJECTED, scrape, moment):
@@ -67,9 +67,9 @@ def _read_notes(scrape: Scrape, moment: Moment) -> Iterator[tuple[NodeId, Balanc
 def _of_nodes(query: str, scrape: Scrape, moment: Moment) -> Iterator[tuple[NodeId, Labels, float]]:
     """Each series of an answer with its value, for the nodes with the same pod or address, or else on the same host."""
     nodes: dict[str, set[NodeId]] = {}
-    for own in scrape.series.values():
-        for number, position in zip(own.series.tolist(), own.positions.tolist(), strict=True):
-            for address in _places(own.labels[number]):
+    for node_series in scrape.series.values():
+        for number, position in zip(node_series.series.tolist(), node_series.positions.tolist(), strict=True):
+            for address in _places(node_series.labels[number]):
                 nodes.setdefault(address, set()).add(scrape.nodes.names[position])
     (table,) = moment.ask(query)
     for labels, value in zip(table.labels, table.values[0].tolist(), strict=True):

@@ -115,8 +115,8 @@ class Services:
             topology = replace(topology, services=tuple(map(group_name, service_names)), service_of=service_of)
         else:
             topology = topology.as_single_service(self.naming)
-        wider = _numbered([group[:-1] for group in groups])[1] if group_at else None
-        self._latest, self._latest_of = (topology, wider), (nodes, services)
+        parent_groups = _numbered([group[:-1] for group in groups])[1] if group_at else None
+        self._latest, self._latest_of = (topology, parent_groups), (nodes, services)
         remaining = {node: self._values[node] for node in nodes if node in self._values}
         self.changes += len(self._values) - len(remaining)
         self._values = remaining

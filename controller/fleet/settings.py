@@ -129,8 +129,8 @@ class FleetSettings(Section):
     @property
     def kpis(self) -> set[str]:
         """The KPIs that the signals measure."""
-        own = {ERROR_RATIO} if self.counts_at_balancer else set()
-        return own | {signal.kind.kpi for signal in self.signals.values() if signal.kind and signal.kind.kpi}
+        balancer_kpis = {ERROR_RATIO} if self.counts_at_balancer else set()
+        return balancer_kpis | {signal.kind.kpi for signal in self.signals.values() if signal.kind and signal.kind.kpi}
 
     @property
     def naming(self) -> "ServiceNaming":

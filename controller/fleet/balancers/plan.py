@@ -94,13 +94,13 @@ class Refusal(Enum):
 
 
 @overload
-def plan(actual: DrainState, wanted: Goal, *, is_ours: bool = False) -> Step | Refusal: ...
+def plan(actual: DrainState, target: Goal, *, is_ours: bool = False) -> Step | Refusal: ...
 @overload
-def plan(actual: WeightTable, wanted: Lower) -> dict[str, Weight] | Refusal: ...
+def plan(actual: WeightTable, target: Lower) -> dict[str, Weight] | Refusal: ...
 @overload
-def plan(actual: WeightTable, wanted: End | Keep) -> dict[str, Weight]: ...
+def plan(actual: WeightTable, target: End | Keep) -> dict[str, Weight]: ...
 def plan(
-    actual: DrainState | WeightTable, wanted: Goal | Lower | End | Keep, *, is_ours: bool = False
+    actual: DrainState | WeightTable, target: Goal | Lower | End | Keep, *, is_ours: bool = False
 ) -> Step | dict[str, Weight] | Refusal:
     """Return what a driver has to write to get from the actual state to the wanted one, or a `Refusal`.
 
@@ -108,7 +108,7 @@ def plan(
     `is_ours` says that the caller's journal lists the server. A readmission needs only the mark, because
     `iace release` must work without a journal.
     """
-    match actual, wanted:
+    match actual, target:
         case DrainState() as state, Goal() as goal:
             return _step(state, goal, is_ours=is_ours)
         case WeightTable() as table, Lower() as lower:
@@ -117,7 +117,7 @@ def plan(
             return _changes(table, {name: share for name, share in shares_in(table).items() if name != node})
         case WeightTable() as table, Keep(shares):
             return _kept(table, shares)
-    raise TypeError(f"expected a state and a goal, or a table and shares, got {actual} and {wanted}")
+    raise TypeError(f"expected a state and a goal, or a table and shares, got {actual} and {target}")
 
 
 def shares_in(table: WeightTable) -> Shares:
@@ -145,9 +145,9 @@ def planned_weights(table: WeightTable, shares: Mapping[str, float]) -> dict[str
     full_weights = sum(weight for node, weight in serving.items() if node not in shares)
     if not shares or not full_weights:
         return usual
-    kept = {node: share * usual[node] for node, share in shares.items()}
-    scale = full_weights / (sum(serving.values()) - sum(kept.values()))
-    exact = {node: weight * scale for node, weight in kept.items()}
+    reduced_weights = {node: share * usual[node] for node, share in shares.items()}
+    scale = full_weights / (sum(serving.values()) - sum(reduced_weights.values()))
+    exact = {node: weight * scale for node, weight in reduced_weights.items()}
 
     largest = max(1, table.maximum // max(weight for node, weight in usual.items() if node not in shares))
     for factor in range(1, (largest if table.may_multiply else 1) + 1):
@@ -169,16 +169,16 @@ def _step(state: DrainState, goal: Goal, *, is_ours: bool) -> Step | Refusal:
     return Step.REMOVE_MARK if state.is_marked else Step.NOTHING
 
 
-def _lowered(table: WeightTable, wanted: Lower) -> dict[str, Weight] | Refusal:
-    node = wanted.node
-    if wanted.returns and node in table.held:
+def _lowered(table: WeightTable, lowering: Lower) -> dict[str, Weight] | Refusal:
+    node = lowering.node
+    if lowering.returns and node in table.held:
         return Refusal.HELD
     if is_reweighted(table):
         return Refusal.REWEIGHTED
     if not table.weights[node].value:
         return Refusal.NO_WEIGHT
-    changes = _changes(table, {**shares_in(table), node: (wanted.share, wanted.mark)})
-    if wanted.returns and node in changes:
+    changes = _changes(table, {**shares_in(table), node: (lowering.share, lowering.mark)})
+    if lowering.returns and node in changes:
         changes[node] = replace(changes[node], serves=True)
     return changes
 
@@ -215,4 +215,4 @@ def _changes(table: WeightTable, shares: Shares) -> dict[str, Weight]:
     # The controller may crash between two writes, and only a mark tells its successor why the other weights were
     # changed. So a mark is written first, and removed last.
     present = shares_in(table)
-    return dict(sorted(changes.items(), key=lambda item: (item[0] not in shares, item[0] in present)))
+    return dict(sorted(changes.items(), key=lambda change: (change[0] not in shares, change[0] in present)))

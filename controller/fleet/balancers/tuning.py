@@ -56,11 +56,11 @@ class Tuning:
 
     def having(self, defence: Defence) -> list[str]:
         """The services that have a defence."""
-        return sorted(name for name, own in self.services.items() if own.get(defence))
+        return sorted(name for name, defences in self.services.items() if defences.get(defence))
 
     def lacking(self, defence: Defence) -> list[str]:
         """The services that a defence would help."""
-        return sorted(name for name, own in self.services.items() if not own.get(defence, True))
+        return sorted(name for name, defences in self.services.items() if not defences.get(defence, True))
 
     def text(self) -> str:
         """The defences in use, with advice in further lines."""

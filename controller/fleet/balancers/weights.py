@@ -158,27 +158,27 @@ class Reductions:
         for table in self._tables_of(node, timeout_s) if self._is_lowered(node, timeout_s) else ():
             _write(table, plan(table, End(node)), deadline)
 
-    def keep(self, ours: Collection[str], timeout_s: float, *, renew: bool = True) -> None:
-        """End the lower weights of all servers but `ours`, and repeat those that a balancer has missed or forgotten.
+    def keep(self, isolated_nodes: Collection[str], timeout_s: float, *, renew: bool = True) -> None:
+        """End the lower weights of all but `isolated_nodes`, and repeat those that a balancer has missed or forgotten.
 
         With `renew`, probations get a later time limit once half of it has passed.
         """
         deadline = time.monotonic() + timeout_s
         with suppress(PlantError):  # repeated at the next call
-            due = self._due(self._read((), timeout_s), ours, renew=renew)
+            due = self._due(self._read((), timeout_s), isolated_nodes, renew=renew)
             if backends := dict.fromkeys(frozenset(table.weights) for table, changes in due if changes):
                 with self.batch({node for nodes in backends for node in nodes}, timeout_s):
                     for nodes in backends:
                         tables = self._read(nodes, deadline - time.monotonic())  # the first reading may be a tick old
-                        self._keep_backend(tables, ours, deadline, renew=renew)
+                        self._keep_backend(tables, isolated_nodes, deadline, renew=renew)
 
     def _keep_backend(
-        self, tables: Sequence[WeightTable], ours: Collection[str], deadline: float, *, renew: bool
+        self, tables: Sequence[WeightTable], isolated_nodes: Collection[str], deadline: float, *, renew: bool
     ) -> None:
         """Write what is due in one backend, which has a table at each balancer."""
         for table in filter(is_reweighted, tables):
             self._interrupted_probations.update(probations_in(shares_in(table)))
-        for table, changes in self._due(tables, ours, renew=renew):
+        for table, changes in self._due(tables, isolated_nodes, renew=renew):
             with suppress(PlantRefusedError):  # which concerns only this table
                 _write(table, changes, deadline)
 
@@ -198,11 +198,13 @@ class Reductions:
         self._refused_at[node] = now_s
 
     def _due(
-        self, tables: Sequence[WeightTable], ours: Collection[str], *, renew: bool
+        self, tables: Sequence[WeightTable], isolated_nodes: Collection[str], *, renew: bool
     ) -> list[tuple[WeightTable, Mapping[str, Weight]]]:
-        """Each table with the changes that give it the latest shares of `ours` that any balancer has."""
-        everywhere = [item for table in tables for item in shares_in(table).items() if item[0] in ours]
-        shares = dict(sorted(everywhere, key=lambda item: item[1][1].until_s or 0.0))
+        """Each table with the changes that give it the latest shares of `isolated_nodes` that any balancer has."""
+        everywhere = [
+            node_share for table in tables for node_share in shares_in(table).items() if node_share[0] in isolated_nodes
+        ]
+        shares = dict(sorted(everywhere, key=lambda node_share: node_share[1][1].until_s or 0.0))
         for node, (share, mark) in probations_in(shares).items():
             if node in self._interrupted_probations:
                 del shares[node]
@@ -213,13 +215,13 @@ class Reductions:
             for table in tables
         ]
 
-    def _lower(self, wanted: Lower, timeout_s: float) -> None:
+    def _lower(self, lowering: Lower, timeout_s: float) -> None:
         """Write the weights at all balancers, or at none if the plan refuses one."""
         deadline = time.monotonic() + timeout_s
-        request = f"to lower the weight of {wanted.node!r}"
+        request = f"to lower the weight of {lowering.node!r}"
         writes = []
-        for table in self._tables_of(wanted.node, timeout_s):
-            changes = plan(table, wanted)
+        for table in self._tables_of(lowering.node, timeout_s):
+            changes = plan(table, lowering)
             if isinstance(changes, Refusal):
                 error = BalancerRefusedError if changes is Refusal.NO_WEIGHT else HeldByOthersError
                 raise error(request, changes.value)

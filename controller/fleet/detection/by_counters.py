@@ -151,7 +151,9 @@ class BalancerEvidence(EvidenceSource):
         ejected, errors = {member.name for member in members if member.is_ejected}, fleet.counts.requests[0]
         reports = self._suspects.of(self._ejected.suspects(ejected, activity, errors, group_of, fleet.counts.bad_min))
         # A lower weight does not move the clients that stay with their server.
-        signs = {node: own for node, own in self._evidence.early_signs().items() if node not in traits.with_own_clients}
+        signs = {
+            node: sign for node, sign in self._evidence.early_signs().items() if node not in traits.with_own_clients
+        }
         fleet = fleet.with_counts(
             activity=activity,
             traits=traits,
@@ -230,7 +232,7 @@ class BalancerEvidence(EvidenceSource):
     ) -> Observation:
         """The observation at the time of the latest counts."""
         errors, *other_signals = evidence.signals()
-        topology, wider = self._services.of_members(members)
+        topology, parent_groups = self._services.of_members(members)
         meanings = {topology.naming.full(short): text for short, text in self._counters.failures.items()}
         counts = (replace(errors, meanings=meanings), *other_signals)
         traffic = evidence.traffic()
@@ -241,7 +243,7 @@ class BalancerEvidence(EvidenceSource):
             evidence.evidence_s,
             requests=counts,
             gauges=(),
-            wider=wider,
+            wider=parent_groups,
             bad_min=self._services.bad_min(topology),
             warm_up_s=self._services.warm_up_s(topology, dict.fromkeys(topology.services, self._warm_up_s)),
             missing=self._counters.missing,
@@ -310,5 +312,5 @@ def _until(ends_s: float, activities: Iterable[Activity]) -> Iterator[Activity]:
 
 def _in_order(activities: Iterable[Activity], names: tuple[str, ...]) -> Iterator[Activity]:
     """Yield each activity with its columns in the order of `names`. A missing server gets NaN."""
-    for own in activities:
-        yield Activity(own.at_s, own.length_s, names, columns_of(own.counts, own.servers, names))
+    for activity in activities:
+        yield Activity(activity.at_s, activity.length_s, names, columns_of(activity.counts, activity.servers, names))

@@ -245,10 +245,12 @@ class LogEvidence(EvidenceSource):
         key = next((key for key in self._arrived_s if key[0] == node), None)
         with self._judging:
             sample = self._judge.sample(key)
-        counted = self._counted.recent_requests(node)
+        counted_requests = self._counted.recent_requests(node)
         # The log may have stopped, while the counters go on.
-        if sample is None or (counted is not None and counted.until_s > sample.requests.at_s[-1] + WINDOWS_S[-1]):
-            return counted
+        if sample is None or (
+            counted_requests is not None and counted_requests.until_s > sample.requests.at_s[-1] + WINDOWS_S[-1]
+        ):
+            return counted_requests
         return sample.summary(self._finder.route_name)
 
     def publish_problems(self) -> None:
@@ -339,7 +341,7 @@ class LogEvidence(EvidenceSource):
         if is_alone:  # else the counters have already shortened it
             fleet = fleet.with_counts(warm_up_s=remaining_s)
         signals = fleet.counts
-        counts = {own.name: own for own in signals.requests}
+        counts = {signal.name: signal for signal in signals.requests}
         is_covered = np.ones(len(topology.nodes), np.bool_) if is_alone else self._covered(counts[ERRORS], topology)
         by_model = dict.fromkeys([*counts, REJECTED], is_covered)
         if is_alone:
@@ -347,19 +349,25 @@ class LogEvidence(EvidenceSource):
         else:
             # A log does not show the server of a try that HAProxy has repeated elsewhere, nor an open request.
             by_model[ERRORS] = is_covered & _has_most(judge.windows[1, Tally.ERRORS], counts[ERRORS].bad[1], 1.0)
-            excused = [topology.index[node] for node, own in fleet.excuses.items() if own.excuse is Excuse.ONE_CLIENT]
+            excused = [
+                topology.index[node] for node, excusal in fleet.excuses.items() if excusal.excuse is Excuse.ONE_CLIENT
+            ]
             by_model[UNANSWERED] = is_covered & np.isin(np.arange(len(is_covered)), excused)
         if (rejected := judge.rejected()) is not None:
-            counted = counts.get(REJECTED, rejected)
+            counted_rejections = counts.get(REJECTED, rejected)
             counts[REJECTED] = replace(
-                counted, bad=np.minimum(np.fmax(rejected.bad, counted.bad), rejected.of), of=rejected.of
+                counted_rejections,
+                bad=np.minimum(np.fmax(rejected.bad, counted_rejections.bad), rejected.of),
+                of=rejected.of,
             )
         slow = judge.slow_requests()
         counts[slow.name] = replace(slow, bad=slow.bad * is_covered, of=slow.of * is_covered)
         valid_s = np.where(is_covered, np.minimum(signals.evidence_s, self._clock_s() - self._gap_s), 0.0)
-        judged = tuple(
-            since_return(judge.judged(own, by_model.get(name, is_covered), valid_s, self._finder.route_name), signals)
-            for name, own in counts.items()
+        judged_signals = tuple(
+            since_return(
+                judge.judged(signal, by_model.get(name, is_covered), valid_s, self._finder.route_name), signals
+            )
+            for name, signal in counts.items()
         )
         problems = self._problems(reading, is_covered)
         self._warn(problems)
@@ -368,25 +376,27 @@ class LogEvidence(EvidenceSource):
         # Servers without data are not reported during the start, which a log that has never worked would prolong.
         is_missing = not is_blind or self._known_s == -math.inf
         differences = [
-            item for item in excused_differences(fleet, topology) if not is_covered[topology.index[item.node]]
+            difference
+            for difference in excused_differences(fleet, topology)
+            if not is_covered[topology.index[difference.node]]
         ]
         differences += [
             Difference.of(topology.nodes[fault.server], fault.kind.signal, fault.excuse)
             for fault in judge.faults()
             if is_covered[fault.server]
         ]
-        signs = {node: own for node, own in signals.early_signs.items() if not by_model[own][topology.index[node]]}
+        signs = {node: sign for node, sign in signals.early_signs.items() if not by_model[sign][topology.index[node]]}
         # A lower weight does not move the clients that stay with their server.
         sticky = signals.traits.with_own_clients if signals.traits else ()
         by_log = _by_best_source({}, judge.early_signs(), is_covered, topology)
-        signs |= {node: own for node, own in by_log.items() if node not in sticky}
-        missing = [MissingSource.because(name, own.text) for name, own in problems.items()]
+        signs |= {node: sign for node, sign in by_log.items() if node not in sticky}
+        missing = [MissingSource.because(name, problem.text) for name, problem in problems.items()]
         suspects = self._suspects.of(_by_best_source({}, judge.suspects(), is_covered, topology))
         traffic = judge.traffic(signals.evidence_s) if is_alone else signals.traffic
         if traffic is not None:
             traffic = replace(traffic, is_prompt=answers_promptly(judge.windows[0]) & is_covered)
         fleet = fleet.with_counts(
-            requests=judged,
+            requests=judged_signals,
             early_signs=signs,
             slower=_by_best_source(signals.slower, judge.slower_servers(), is_covered, topology),
             traffic=traffic,
@@ -407,18 +417,22 @@ class LogEvidence(EvidenceSource):
     def _covered(self, errors: RequestCounts, topology: Topology) -> Bools:
         """bool[N], the servers of the services whose counted requests are in the log."""
         service_of, services = topology.service_of, len(topology.services)
-        logged, counted = (
+        logged, counter_totals = (
             np.array([np.bincount(service_of, np.nan_to_num(window), services) for window in windows[:2]])
             for windows in (self._judge.windows[:, Tally.TRIES], errors.of - errors.bad)
         )
-        is_covered = _has_most(logged, counted, COVERED_BY_CHANCE).all(axis=0) & (logged[1] > 0.0)
+        is_covered = _has_most(logged, counter_totals, COVERED_BY_CHANCE).all(axis=0) & (logged[1] > 0.0)
         return np.asarray(is_covered[service_of] & (self._clock_s() - self._gap_s >= WINDOWS_S[0]))
 
     def _problems(self, reading: LogReading, is_covered: Bools) -> Mapping[str, LogProblem]:
         """Why lines are missing, by log."""
-        named = {log.name for log in self._logs.sources}  # a gateway that IACE has found may serve only others
+        configured_logs = {
+            log.name for log in self._logs.sources
+        }  # a gateway that IACE has found may serve only others
         problems = {
-            log: problem for log, problem in reading.problems.items() if log in named or self._coverage.may_matter(log)
+            log: problem
+            for log, problem in reading.problems.items()
+            if log in configured_logs or self._coverage.may_matter(log)
         }
         first = next((log.name for log in self._logs.logs), self.name)
         if self._unknown >= UNKNOWN_MIN and self._clock_s() - self._known_s >= 4 * REMEMBERED_S:
@@ -431,7 +445,8 @@ class LogEvidence(EvidenceSource):
     def _warn(self, problems: Mapping[str, LogProblem]) -> None:
         """Log each problem once, when it has outlasted a rotation."""
         self._readings = {
-            (name, own.to_do): self._readings.get((name, own.to_do), 0) + 1 for name, own in problems.items()
+            (name, problem.to_do): self._readings.get((name, problem.to_do), 0) + 1
+            for name, problem in problems.items()
         }
         self._latest_problems = problems
         for name, problem in problems.items():
@@ -452,12 +467,12 @@ class LogEvidence(EvidenceSource):
 
 
 def _by_best_source(
-    counted: Mapping[str, _Value], logged: Mapping[int, _Value], is_covered: Bools, topology: Topology
+    by_counters: Mapping[str, _Value], logged: Mapping[int, _Value], is_covered: Bools, topology: Topology
 ) -> dict[str, _Value]:
     """What the log says of the servers that it covers, and what the counters say of the others."""
-    others = {node: value for node, value in counted.items() if not is_covered[topology.index[node]]}
-    return others | {topology.nodes[server]: value for server, value in logged.items() if is_covered[server]}
+    uncovered = {node: value for node, value in by_counters.items() if not is_covered[topology.index[node]]}
+    return uncovered | {topology.nodes[server]: value for server, value in logged.items() if is_covered[server]}
 
 
-def _has_most(logged: Floats, counted: Floats, by_chance: float) -> Bools:
-    return np.asarray(logged >= COVERED * counted - by_chance)
+def _has_most(logged: Floats, counter_totals: Floats, by_chance: float) -> Bools:
+    return np.asarray(logged >= COVERED * counter_totals - by_chance)

@@ -95,7 +95,7 @@ class PrometheusEvidence(EvidenceSource):
         ends_s = min(ends_s, time.monotonic() + WARM_UP_MAX_S)
         moment = Moment(self._prometheus, observations[-1].plant_time_s, ends_s)
         latest = self._missing_data.added_to(observations.pop(), self._source.scrape, moment)
-        observations = [self._hung.added_to(own, admission, ()) for own in observations]
+        observations = [self._hung.added_to(observation, admission, ()) for observation in observations]
         latest = self._hung.added_to(latest, admission, self._missing_data.lost)
         latest = self._source.described(latest, moment, has_balancer=admission is not None)
         return [*observations, self._with_usual(latest, span.step_s, moment) if self._shows_usual else latest]
@@ -141,7 +141,7 @@ class PrometheusEvidence(EvidenceSource):
         signals = [signal for signal in self._source.scrape.signals if isinstance(signal, Slow)]
 
         def of_service(service: ServiceId) -> float:
-            return 1000.0 * max((self._services.slower_by_s(item, service) or 0.0 for item in signals), default=0.0)
+            return 1000.0 * max((self._services.slower_by_s(signal, service) or 0.0 for signal in signals), default=0.0)
 
         return self._services.limits(topology, of_service)
 

@@ -184,7 +184,9 @@ class CombinedEvidence(EvidenceSource):
         if self._latest is not None and at_s <= self._latest.plant_time_s:
             return
         sticky = self._with_own_clients
-        members = [replace(own, keeps_clients=True) if own.name in sticky else own for own in admission.members]
+        members = [
+            replace(member, keeps_clients=True) if member.name in sticky else member for member in admission.members
+        ]
         by_its_clock = replace(admission.later(now_s - at_s_by_counters), members=members)
         latest = self._metrics.latest(Span(at_s, pace.interval_s), by_its_clock, ends_s)[-1]
         fleet, topology = fleet_of(latest)
@@ -222,7 +224,9 @@ class CombinedEvidence(EvidenceSource):
             if not counts.is_waiting
         ]
         has_histogram = _have_data([counts for counts in by_metrics if counts.kpi == SLOW_RATIO], topology)
-        own_errors = [own for own in by_metrics if own.kpi == ERROR_RATIO and own.name not in self._by_balancer]
+        own_errors = [
+            counts for counts in by_metrics if counts.kpi == ERROR_RATIO and counts.name not in self._by_balancer
+        ]
         has_errors = _have_data(own_errors, topology)
         not_judged = fleet.counts.not_judged
         combined = observe(
@@ -242,7 +246,10 @@ class CombinedEvidence(EvidenceSource):
             slow_by_usual=fleet.counts.slow_by_usual,
             warm_up_s=metrics.warm_up_s,
             missing=tuple(missing),
-            missing_data=(*fleet.counts.missing_data, *(item for item in metrics.missing_data if not item.may_hang)),
+            missing_data=(
+                *fleet.counts.missing_data,
+                *(report for report in metrics.missing_data if not report.may_hang),
+            ),
             not_judged={
                 node: note
                 for node, note in not_judged.items()
@@ -254,8 +261,8 @@ class CombinedEvidence(EvidenceSource):
             *_remaining_excuses(fleet, topology, has_histogram),
         ]
         # A server that takes longer also has more requests in flight.
-        slow = [item for item in differences if item.signal == SLOW]
-        differences += [item._replace(signal=gauge.name) for item in slow for gauge in metrics.gauges]
+        slow = [difference for difference in differences if difference.signal == SLOW]
+        differences += [difference._replace(signal=gauge.name) for difference in slow for gauge in metrics.gauges]
         both = fleet_of(combined)[0].with_servers(
             attributes=scraped.servers.attributes,
             unavailable=fleet.servers.unavailable,
@@ -266,8 +273,12 @@ class CombinedEvidence(EvidenceSource):
         both = apply_excuses(both, topology_of_metrics, differences)
         # Where a histogram judges slowness, no proof would follow in time.
         signs = fleet.counts.early_signs
-        signs = {node: own for node, own in signs.items() if own != SLOW or not has_histogram[topology.index[node]]}
-        slower = {node: own for node, own in fleet.counts.slower.items() if not has_histogram[topology.index[node]]}
+        signs = {node: sign for node, sign in signs.items() if sign != SLOW or not has_histogram[topology.index[node]]}
+        slower = {
+            node: description
+            for node, description in fleet.counts.slower.items()
+            if not has_histogram[topology.index[node]]
+        }
         return replace(combined, fleet=both.with_counts(early_signs=signs, slower={**slower, **metrics.slower}))
 
 
@@ -304,9 +315,9 @@ def _remaining_excuses(fleet: Fleet, topology: Topology, has_histogram: Bools) -
             yield difference
 
 
-def _excuses_of_metrics(scraped: Fleet, counted: Fleet, topology: Topology) -> Iterator[Difference]:
+def _excuses_of_metrics(scraped: Fleet, counter_fleet: Fleet, topology: Topology) -> Iterator[Difference]:
     """Yield the excuses of the metrics. One client is none if a log, which knows the clients, proves slowness too."""
-    logged = counted.counts.named(SLOW_REQUESTS)
+    logged = counter_fleet.counts.named(SLOW_REQUESTS)
     proven = logged.proven if logged else None
     for difference in excused_differences(scraped, topology):
         node = difference.node

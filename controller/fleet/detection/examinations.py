@@ -54,9 +54,9 @@ class Case:
     def places(self, topology: Topology) -> Indices:
         """The index of each server in a tick; -1 if it is absent, or no longer judged here."""
         if self._places[0] != (topology, len(self.services)):
-            judged = {node for members in self.services.values() for node in members}
-            places = [topology.index.get(node, -1) if node in judged else -1 for node in self.nodes]
-            self._places = (topology, len(self.services)), np.array(places, np.intp)
+            judged_nodes = {node for members in self.services.values() for node in members}
+            positions = [topology.index.get(node, -1) if node in judged_nodes else -1 for node in self.nodes]
+            self._places = (topology, len(self.services)), np.array(positions, np.intp)
         return self._places[1]
 
 
@@ -91,14 +91,16 @@ class Examinations:
             is_current = abs(first_s - case.at_s) <= longest_s + step_s and first_s < case.expires_s
             if not (is_current and service in members and members[service].items() <= case.services[service].items()):
                 del self._cases[service], case.services[service]
-        waiting = {service: own for service, own in members.items() if service not in self._cases}
+        waiting = {
+            service: service_members for service, service_members in members.items() if service not in self._cases
+        }
         self._begin(waiting, observations[0], details, (time.monotonic() + ends_s) / 2.0)
         cases = [*dict.fromkeys(self._cases.values())]
         if not cases:
             yield from (() for _ in observations)
             return
         # During a drain a case keeps its proof, and reads nothing unless another server is suspicious.
-        resting = {own for own in drained if last_s - self._suspicious_s.get(own, -np.inf) > LOOK_EVERY_S}
+        resting = {service for service in drained if last_s - self._suspicious_s.get(service, -np.inf) > LOOK_EVERY_S}
         nodes = [node for service in self._cases if service not in resting for node in members[service]]
         scrapes = details.scrapes(self.kind, nodes, span, ends_s)
         for case in cases:
@@ -119,7 +121,7 @@ class Examinations:
         services = set[ServiceId]()
         for observation in observations if self.kind is not Symptom.REJECTED else ():
             fleet, topology = fleet_of(observation)
-            counts = next(own for own in fleet.counts.requests if own.name == details.signal.name)
+            counts = next(signal for signal in fleet.counts.requests if signal.name == details.signal.name)
             bad, total = counts.bad[-1:], counts.of[-1:] * fleet.servers.active()
             excess = surplus(bad, total, _peer_groups(fleet, topology), counts.worse_by, counts.windows_s[-1])[0]
             services |= _services_of(topology, np.flatnonzero(excess > 1.0))
@@ -130,30 +132,31 @@ class Examinations:
     def _with_proofs(self, observation: Observation) -> tuple[set[ServiceId], set[ServiceId]]:
         """The services with a proof against a server in service, and those with one against a server that is out."""
         (fleet, topology), cases = fleet_of(observation), dict.fromkeys(self._cases.values())
-        places = (place for case in cases for place in case.places(topology)[case.examination.has_proof()])
-        nodes = np.array([place for place in places if place >= 0], np.intp)
+        positions = (position for case in cases for position in case.places(topology)[case.examination.has_proof()])
+        nodes = np.array([position for position in positions if position >= 0], np.intp)
         is_active = fleet.servers.active()[nodes]
         return _services_of(topology, nodes[is_active]), _services_of(topology, nodes[~is_active])
 
     def _by_details(self, observations: Sequence[Observation], details: Details, ends_s: float) -> Indices:
         """The servers of the last tick with other statuses or mean durations than their peers, if a look is due."""
         (fleet, topology), last_s = fleet_of(observations[-1]), observations[-1].plant_time_s
-        counts = next(own for own in fleet.counts.requests if own.name == details.signal.name)
+        counts = next(signal for signal in fleet.counts.requests if signal.name == details.signal.name)
         if 0.0 < last_s - self._looked_s < min(LOOK_EVERY_S, counts.windows_s[0]):
             return np.zeros(0, np.intp)
         window_s, group = counts.windows_s[counts.middle], _peer_groups(fleet, topology)
         earlier = int((last_s - observations[0].plant_time_s) / window_s)
-        span, places = (
+        span, positions = (
             Span(last_s - earlier * window_s, window_s, earlier + 1),
             details.scrape.nodes.places(topology.nodes),
         )
         if self.kind is Symptom.SLOW and isinstance(details.signal, Slow):
-            means = details.mean_durations(details.signal, span, ends_s)[:, places]
+            means = details.mean_durations(details.signal, span, ends_s)[:, positions]
             differs = [
-                takes_longer(np.where(fleet.servers.active(), own, np.nan), counts.of[-1], group) for own in means
+                takes_longer(np.where(fleet.servers.active(), tick_means, np.nan), counts.of[-1], group)
+                for tick_means in means
             ]
         else:
-            shares = details.rejected_shares(span, ends_s)[:, places]
+            shares = details.rejected_shares(span, ends_s)[:, positions]
             # A rarer status is not read, so only what lies above that share can be compared between two looks.
             frequent = np.flatnonzero(shares[-1] > SHARE_MIN).tolist()
             self.rejected_shares = {topology.nodes[node]: shares[-1, node] - SHARE_MIN for node in frequent}
@@ -196,22 +199,23 @@ class Examinations:
 
     def _standing(self, case: Case, observation: Observation, details: Details) -> Standing:
         fleet, topology = fleet_of(observation)
-        places, counts = case.places(topology), fleet.counts
-        services = (topology.services[number] for number in topology.service_of[places].tolist())
-        tolerated_s = np.array([self._services.slower_by_s(details.signal, own) or 0.0 for own in services])
+        positions, counts = case.places(topology), fleet.counts
+        services = (topology.services[number] for number in topology.service_of[positions].tolist())
+        tolerated_s = np.array([self._services.slower_by_s(details.signal, service) or 0.0 for service in services])
         times_s = (counts.evidence_s, np.inf if counts.up_s is None else counts.up_s, counts.warm_up_s)
         evidence_s, up_s, warm_up_s = (
-            np.where(places < 0, np.inf, np.broadcast_to(own, len(topology.nodes))[places]) for own in times_s
+            np.where(positions < 0, np.inf, np.broadcast_to(time_s, len(topology.nodes))[positions])
+            for time_s in times_s
         )
-        is_active = fleet.servers.active()[places] & (places >= 0)
+        is_active = fleet.servers.active()[positions] & (positions >= 0)
         has_own_clients = np.array([node in self.with_own_clients for node in case.nodes])
         return Standing(is_active, evidence_s, up_s, warm_up_s, tolerated_s, has_own_clients)
 
 
 def _peer_groups(fleet: Fleet, topology: Topology) -> Indices:
     """intp[N], the group of each server."""
-    group, wider = topology.cluster_of.astype(np.intp), fleet.counts.wider
-    return group if wider is None else without_lone_servers(group, wider)
+    group, parent_groups = topology.cluster_of.astype(np.intp), fleet.counts.wider
+    return group if parent_groups is None else without_lone_servers(group, parent_groups)
 
 
 def _services_of(topology: Topology, nodes: Indices) -> set[ServiceId]:
@@ -223,7 +227,7 @@ def _members(services: Iterable[ServiceId], observations: Sequence[Observation])
     members: dict[ServiceId, dict[NodeId, str]] = {}
     for topology, fleet in {topology: fleet for fleet, topology in map(fleet_of, observations)}.items():
         group = _peer_groups(fleet, topology)
-        for service in sorted(own for own in services if own in topology.services):
+        for service in sorted(candidate for candidate in services if candidate in topology.services):
             nodes = np.flatnonzero(topology.service_of == topology.services.index(service)).tolist()
             groups = {topology.nodes[node]: topology.clusters[group[node]] for node in nodes}
             members.setdefault(service, {}).update(groups)

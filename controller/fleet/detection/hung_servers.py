@@ -47,10 +47,10 @@ class HungServers:
 
     def _signal(self, fleet: Fleet, topology: Topology, turns: Floats, at_s: float) -> RequestCounts:
         counts, group, evidence_s = fleet.counts.requests[0], topology.cluster_of, fleet.counts.evidence_s
-        answered = np.fmax.reduce([own.of for own in fleet.counts.requests if own.counts_requests])
+        answered = np.fmax.reduce([signal.of for signal in fleet.counts.requests if signal.counts_requests])
         windows_s, is_peer = np.array(counts.windows_s), (answered[0] > 0.0) & (turns > 0.0)
         peers_turns, *peers_answers = (
-            group_quantile(np.where(is_peer, own, np.nan), group, 0.5)[group] for own in (turns, *answered)
+            group_quantile(np.where(is_peer, amounts, np.nan), group, 0.5)[group] for amounts in (turns, *answered)
         )
         shares, in_doubt = np.zeros(len(group)), np.zeros(len(group), np.bool_)
         for node, history in list(self._shares.items()):
@@ -59,12 +59,12 @@ class HungServers:
                 del self._shares[node]
             elif turns[index] > 0.0:
                 # The lowest recent weight counts: a window may lie before a rise, more so as a tick is read late.
-                recent = {time_s: own for time_s, own in history.items() if at_s - time_s <= windows_s[-1]}
+                recent = {time_s: share for time_s, share in history.items() if at_s - time_s <= windows_s[-1]}
                 self._shares[node] = recent | {at_s: np.fmin(turns[index] / peers_turns[index], 1.0)}
                 shares[index], in_doubt[index] = min(self._shares[node].values()), not is_peer[index]
         expected = np.nan_to_num(peers_answers) * shares * (windows_s[:, None] <= evidence_s)
         is_silent = np.logical_and.accumulate(answered == 0.0) & (expected > 0.0)
-        missed, age_s = ((own * is_silent).max(axis=0) for own in (expected, windows_s[:, None]))
+        missed, age_s = ((amounts * is_silent).max(axis=0) for amounts in (expected, windows_s[:, None]))
         hangs = EVEN * missed >= limit_nats(group_sizes(group))
         bad = np.fmax(expected - answered, 0.0) * hangs
         is_taken = fleet.counts.named(UNANSWERED) or any(gauge.name == UNANSWERED for gauge in fleet.counts.gauges)

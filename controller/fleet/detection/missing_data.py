@@ -49,24 +49,26 @@ def silent_periods(requests: Floats, server: int) -> int | None:
         requests: float64[T, n], the requests that each server of a group has answered in each period, NaN if unknown.
         server: the index of the server.
     """
-    own, peers = np.nan_to_num(requests[:, server]), np.nan_to_num(np.delete(requests, server, axis=1))
+    server_requests, peers = np.nan_to_num(requests[:, server]), np.nan_to_num(np.delete(requests, server, axis=1))
     peers[np.isnan(requests[:, server])] = 0.0  # then nothing is known of the server
     # The lower median: one of two peers may answer far more, because it fails at once or works off a backlog.
     usual = np.quantile(peers, 0.5, axis=1, method="lower")
-    last = max(np.flatnonzero(own > FEW * usual).tolist(), default=0)  # it stopped during this period
+    last = max(np.flatnonzero(server_requests > FEW * usual).tolist(), default=0)  # it stopped during this period
     before = slice(max(0, last - BEFORE), last)
-    if not own[before].any():
+    if not server_requests[before].any():
         return None
     if np.median(peers[last + 1 :].sum(axis=0)) * EVEN < limit_nats(requests.shape[1]):
         return 0
-    if own[-1] > EVEN * own[before].mean():  # it has not stopped: its peers get more
+    if server_requests[-1] > EVEN * server_requests[before].mean():  # it has not stopped: its peers get more
         return None
     is_busy = usual[before] >= BUSY_MIN
-    was_steady = np.count_nonzero((own[before] > FEW * usual[before])[is_busy]) >= STEADY * np.count_nonzero(is_busy)
-    had_share = _is_even(own[before].sum(), np.median(peers[before].sum(axis=0)))
+    was_steady = np.count_nonzero(
+        (server_requests[before] > FEW * usual[before])[is_busy]
+    ) >= STEADY * np.count_nonzero(is_busy)
+    had_share = _is_even(server_requests[before].sum(), np.median(peers[before].sum(axis=0)))
     totals = peers[before.start :].sum(axis=0)
     peers_are_even = np.count_nonzero(_is_even(totals, np.median(totals))) > len(totals) / 2
-    return len(own) - 1 - last if was_steady and had_share and peers_are_even else None
+    return len(server_requests) - 1 - last if was_steady and had_share and peers_are_even else None
 
 
 def are_requests_lost(requests: Floats, server: int, periods: int) -> bool:
@@ -148,11 +150,11 @@ class MissingDataFinder:
         suspects = [node for node in suspects if idle_until_s[topology.nodes[node]] <= moment.now_s]
         period_s = scrape.survey.scraped[-1].windows_s[1]
         for group in np.unique(group_of[suspects]).tolist():
-            own = [node for node in suspects if group_of[node] == group]
-            peers = np.setdiff1d(np.flatnonzero(is_known & (group_of == group)), own).tolist()
-            names = [topology.nodes[node] for node in (*own, *peers)][:NODES_MAX]
+            group_suspects = [node for node in suspects if group_of[node] == group]
+            peers = np.setdiff1d(np.flatnonzero(is_known & (group_of == group)), group_suspects).tolist()
+            names = [topology.nodes[node] for node in (*group_suspects, *peers)][:NODES_MAX]
             answered = _answered(names, signal, period_s, scrape, moment)
-            for number, node in enumerate(own[:NODES_MAX]):
+            for number, node in enumerate(group_suspects[:NODES_MAX]):
                 periods = silent_periods(answered, number)
                 if periods is None or periods * period_s > fleet.counts.evidence_s[node]:
                     idle_until_s[names[number]] = moment.now_s + IDLE_S
@@ -190,11 +192,11 @@ def _answered(names: Sequence[NodeId], signal: Signal, period_s: float, scrape: 
 
 def _has_all_series(node: NodeId, signal: Signal, since_s: float, scrape: Scrape, moment: Moment) -> bool:
     """Whether a server has as many counters as so long ago. Else only its idle ones may be left."""
-    place, window_s = scrape.nodes.places([node]), scrape.survey.scraped[-1].windows_s[0]
-    counters = signal.among(scrape.series[signal.name].of(place)).measure
+    positions, window_s = scrape.nodes.places([node]), scrape.survey.scraped[-1].windows_s[0]
+    counters = signal.among(scrape.series[signal.name].of(positions)).measure
     query = promql.current(counters, window_s, signal.node, how="count")
     (table,) = moment.prometheus.ask([query], Span(moment.now_s - since_s, since_s, 2), moment.ends_s)
-    earlier, latest = _by_node(table, signal, scrape.nodes)[:, place[0]]
+    earlier, latest = _by_node(table, signal, scrape.nodes)[:, positions[0]]
     return bool(latest >= earlier)
 
 

@@ -63,8 +63,8 @@ class RoleFinder:
             groups[self._services.configured_group(node)].append(position)
         for members in groups.values():
             names = [re.sub(r":\d+$", "", nodes[position].rpartition("/")[2]) for position in members]
-            own = [signal.of(members) for signal in levels]
-            for position, name, role in zip(members, names, find_roles(names, own) or (), strict=False):
+            group_levels = [signal.of(members) for signal in levels]
+            for position, name, role in zip(members, names, find_roles(names, group_levels) or (), strict=False):
                 roles[nodes[position]] = (role.rstrip("#-_.") or role) if role == name_pattern(name) else role
         return roles
 

@@ -55,11 +55,13 @@ class ScrapedVerdicts:
         """Consecutive ticks with their verdicts; raises `PlantError` like a query that times out at `ends_s`."""
         ticks = [_Verdicts(*fleet_of(observation)) for observation in observations]
         questions: list[tuple[Symptom, Signal]] = [
-            (Symptom.ERRORS, own) for own in scrape.signals if isinstance(own, Errors)
+            (Symptom.ERRORS, signal) for signal in scrape.signals if isinstance(signal, Errors)
         ]
-        questions += [(Symptom.SLOW, own) for own in scrape.signals if isinstance(own, Slow)]
-        questions += [(Symptom.REJECTED, own) for _, own in questions if own.status][:1]
-        sticky = {own.name for own in members if own.keeps_clients and not own.goes_by_times and not own.partly}
+        questions += [(Symptom.SLOW, signal) for signal in scrape.signals if isinstance(signal, Slow)]
+        questions += [(Symptom.REJECTED, signal) for _, signal in questions if signal.status][:1]
+        sticky = {
+            member.name for member in members if member.keeps_clients and not member.goes_by_times and not member.partly
+        }
         for kind, signal in questions if observations else ():
             examinations = self._examinations.setdefault((kind, signal.name), Examinations(kind, self._services))
             examinations.with_own_clients = sticky
@@ -74,7 +76,9 @@ class ScrapedVerdicts:
                     tick.judge(rejected, np.max(rejected.worse_by), cases)
             if examinations.rejected_shares:
                 ticks[-1].note_rejections(examinations.rejected_shares)
-        return [replace(own, fleet=tick.result()) for own, tick in zip(observations, ticks, strict=True)]
+        return [
+            replace(observation, fleet=tick.result()) for observation, tick in zip(observations, ticks, strict=True)
+        ]
 
 
 class _Verdicts:
@@ -92,26 +96,26 @@ class _Verdicts:
         worse_by, excess_max = np.broadcast_to(counts.worse_by, len(nodes)), np.full(len(nodes), UNPROVEN_MAX)
         faults, texts, in_doubt = dict[int, Fault](), dict[int, str](), np.zeros(len(nodes), np.bool_)
         for case in cases:
-            examination, places = case.examination, case.places(self.topology)
-            self._shorten_warm_ups(places, examination.warm_up_s)
-            is_judged = (places >= 0) & (examination.totals[Sum.REQUESTS] > 0.0)
-            excess_max[places[is_judged]] *= examination.suspicion()[is_judged]
+            examination, positions = case.examination, case.places(self.topology)
+            self._shorten_warm_ups(positions, examination.warm_up_s)
+            is_judged = (positions >= 0) & (examination.totals[Sum.REQUESTS] > 0.0)
+            excess_max[positions[is_judged]] *= examination.suspicion()[is_judged]
             is_suspect = is_judged & examination.detector.is_suspect.any(axis=0)
-            excess_max[places[is_suspect & (worse_by[places] < usual_worse_by)]] = np.inf
-            in_doubt[places[(places >= 0) & examination.has_changed()]] = counts.warms_up
+            excess_max[positions[is_suspect & (worse_by[positions] < usual_worse_by)]] = np.inf
+            in_doubt[positions[(positions >= 0) & examination.has_changed()]] = counts.warms_up
             for fault in examination.faults():
-                place = int(places[fault.server])
+                position = int(positions[fault.server])
                 surplus = np.divide(fault.proof.bad - fault.proof.explained, fault.proof.requests)
-                if place >= 0 and not max(surplus, usual_worse_by) < worse_by[place]:
-                    faults[place], texts[place] = fault, _text(fault, case, counts)
-                    self._differences.append(Difference.of(nodes[place], kind_of(counts), fault.excuse))
+                if position >= 0 and not max(surplus, usual_worse_by) < worse_by[position]:
+                    faults[position], texts[position] = fault, _text(fault, case, counts)
+                    self._differences.append(Difference.of(nodes[position], kind_of(counts), fault.excuse))
             for server in examination.detector.recent_lags.slower(*(examination.durations_s() * is_judged)):
-                self._slower[nodes[places[server]]] = _response_time(case, server)
+                self._slower[nodes[positions[server]]] = _response_time(case, server)
         counts = replace(counts, excess_max=excess_max, in_doubt=in_doubt if in_doubt.any() else None)
-        if proven := proven_faults(counts, {place: fault.proof for place, fault in faults.items()}):
+        if proven := proven_faults(counts, {position: fault.proof for position, fault in faults.items()}):
             if counts.warms_up and proven.counts:  # a mean may rise without any request in a slower bucket
                 proven = proven._replace(bad=proven.counts.total)
-            routes = {place: fault.route for place, fault in faults.items() if fault.route}
+            routes = {position: fault.route for position, fault in faults.items() if fault.route}
             counts = replace(counts, proven=proven, descriptions=texts, routes=routes)
         self.signals[counts.name] = since_return(counts, self._fleet.counts)
 
@@ -125,12 +129,12 @@ class _Verdicts:
         fleet = self._fleet.with_counts(requests=tuple(self.signals.values()), slower=self._slower)
         return apply_excuses(fleet, self.topology, self._differences)
 
-    def _shorten_warm_ups(self, places: Indices, remaining_s: PerNode) -> None:
+    def _shorten_warm_ups(self, positions: Indices, remaining_s: PerNode) -> None:
         """Give the servers at these places no more than the warm-up that an examination has left to them."""
         warm_up_s = np.broadcast_to(self._fleet.counts.warm_up_s, len(self.topology.nodes))
-        if (is_shorter := (places >= 0) & (remaining_s < warm_up_s[places])).any():
+        if (is_shorter := (positions >= 0) & (remaining_s < warm_up_s[positions])).any():
             warm_up_s = warm_up_s.copy()
-            warm_up_s[places[is_shorter]] = np.broadcast_to(remaining_s, len(places))[is_shorter]
+            warm_up_s[positions[is_shorter]] = np.broadcast_to(remaining_s, len(positions))[is_shorter]
             self._fleet = self._fleet.with_counts(warm_up_s=warm_up_s)
 
 
@@ -139,16 +143,19 @@ def _rejected(signal: Signal, scrape: Scrape, tick: _Verdicts, cases: Sequence[C
     counts = tick.signals[signal.name]
     shares = np.zeros_like(counts.of)
     for case in cases:
-        places, examination = case.places(tick.topology), case.examination
+        positions, examination = case.places(tick.topology), case.examination
         windows = np.array(
-            [sum(own for at_s, own in case.totals if at_s > case.at_s - window_s) for window_s in counts.windows_s]
+            [
+                sum(totals for at_s, totals in case.totals if at_s > case.at_s - window_s)
+                for window_s in counts.windows_s
+            ]
         )
         rejected, requests = windows[:, [Symptom.REDIRECTS, Symptom.REJECTED]].sum(axis=1), windows[:, Sum.REQUESTS]
         unusual = unusual_rejections(rejected, requests, examination.group) / np.maximum(requests, 1.0)
-        has_proof = (places >= 0) & examination.has_proof()
-        shares[:, places[has_proof]] = unusual[:, has_proof]
+        has_proof = (positions >= 0) & examination.has_proof()
+        shares[:, positions[has_proof]] = unusual[:, has_proof]
     rejected_counts = rejected_signal(counts.windows_s, shares * counts.of, counts.of)
-    is_taken = any(own.name == REJECTED for own in scrape.signals)
+    is_taken = any(scraped.name == REJECTED for scraped in scrape.signals)
     return replace(rejected_counts, name=f"{REJECTED} by status") if is_taken else rejected_counts
 
 
@@ -158,13 +165,13 @@ def _text(fault: Fault, case: Case, counts: RequestCounts) -> str:
         text = f"{_response_time(case, fault.server)}, for {duration(fault.proof.age_s)}"
         return f"{text}, mostly on {fault.route}" if fault.route else text
     meaning = "far slower than usual" if fault.symptom is Symptom.LATE else counts.meaning
-    (own, peers), on_route = map(percent, fault.proof.shares), [*map(percent, fault.route_shares)]
-    where = f", most of them on {fault.route} ({on_route[0]}, peers {on_route[1]})" if fault.route else ""
+    (server_share, peers), on_route = map(percent, fault.proof.shares), [*map(percent, fault.route_shares)]
+    route_text = f", most of them on {fault.route} ({on_route[0]}, peers {on_route[1]})" if fault.route else ""
     own_s, peers_s = case.examination.durations_s()[:, fault.server] if fault.symptom is Symptom.LATE else (0.0, 0.0)
     times = f" ({_response_time(case, fault.server)})" if own_s > peers_s else ""
-    return f"{own} of requests {meaning}, peers {peers}{where}{times}"
+    return f"{server_share} of requests {meaning}, peers {peers}{route_text}{times}"
 
 
 def _response_time(case: Case, server: int) -> str:
-    own, peers = (milliseconds(1000.0 * own_s) for own_s in case.examination.durations_s()[:, server].tolist())
-    return f"response time {own}, peers {peers}"
+    server_time, peers = (milliseconds(1000.0 * own_s) for own_s in case.examination.durations_s()[:, server].tolist())
+    return f"response time {server_time}, peers {peers}"

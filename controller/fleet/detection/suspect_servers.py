@@ -22,4 +22,7 @@ class SuspectReports:
         for node in sorted(suspects.keys() - self._logged):
             _log.warning("%s: %s. %s", node, suspects[node].text(), _TO_DO)
         self._logged = frozenset(suspects)
-        return [MissingData(frozenset({node}), own.text(), _TO_DO, may_be_wrong=True) for node, own in suspects.items()]
+        return [
+            MissingData(frozenset({node}), suspect.text(), _TO_DO, may_be_wrong=True)
+            for node, suspect in suspects.items()
+        ]

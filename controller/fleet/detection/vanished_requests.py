@@ -77,9 +77,13 @@ class VanishedRequests:
             self._looked_at = observation.plant_time_s
         if not self._reports:
             return observation
-        known = fleet.counts.missing_data
-        reports = [report for report in self._reports if all(report.nodes.isdisjoint(item.nodes) for item in known)]
-        return replace(observation, fleet=fleet.with_counts(missing_data=(*known, *reports)))
+        existing_reports = fleet.counts.missing_data
+        reports = [
+            report
+            for report in self._reports
+            if all(report.nodes.isdisjoint(existing.nodes) for existing in existing_reports)
+        ]
+        return replace(observation, fleet=fleet.with_counts(missing_data=(*existing_reports, *reports)))
 
     def _look(self, fleet: Fleet, topology: Topology, at_s: float) -> list[MissingData]:
         signals = [signal for signal in fleet.counts.requests if signal.counts_requests]

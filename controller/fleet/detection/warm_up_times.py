@@ -95,9 +95,9 @@ class WarmUpTimes:
         service, after_starts = slow.among(series), []
         for at_s, labels in sorted(started, key=lambda start: start[0])[-STARTS_MAX:]:
             span = Span(at_s + STEP_S, STEP_S, int(SETTLE_S / STEP_S))
-            own, everyone = _slow_shares((slow.among([labels]), service), bound, WINDOW_S, span, moment)
+            server_shares, everyone = _slow_shares((slow.among([labels]), service), bound, WINDOW_S, span, moment)
             # Without requests, a start shows nothing, like one after which the server stayed slow.
-            after_starts.append((own - everyone > slow.worse_by) | ~np.isfinite(own).any())
+            after_starts.append((server_shares - everyone > slow.worse_by) | ~np.isfinite(server_shares).any())
         return longest_warm_up_s(after_starts, WINDOW_S)
 
 

@@ -209,11 +209,11 @@ class FollowedFiles(Follower):
             return 0
         return file.skip_hole(size) if size else 0
 
-    def _read_end(self, file: _File, size: int, kept: int) -> bytes:
-        """The lines in the last `kept` of a file's `size` new bytes."""
-        if kept < size:
-            file.seek(file.position + size - kept)
+    def _read_end(self, file: _File, size: int, tail_bytes: int) -> bytes:
+        """The lines in the last `tail_bytes` of a file's `size` new bytes."""
+        if tail_bytes < size:
+            file.seek(file.position + size - tail_bytes)
         file.active_s = self._monotonic_s()
         if self._earlier_bytes == 0:
             self._written_paths.add(file.path)
-        return file.read(kept)
+        return file.read(tail_bytes)

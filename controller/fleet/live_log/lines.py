@@ -180,7 +180,7 @@ class LiveLog:
     def lines_missing(self, from_s: float) -> tuple[float, float]:
         """The lines that are known to be missing since then, and all lines."""
         latest = [lines for lines in self._latest if lines.at_s > from_s]
-        return sum(own.lost + own.late + own.unread for own in latest), sum(own.total for own in latest)
+        return sum(lines.lost + lines.late + lines.unread for lines in latest), sum(lines.total for lines in latest)
 
     def has_gap(self, now_s: float) -> bool:
         """Whether so many of its latest lines are missing that the others are no evidence."""
@@ -226,12 +226,12 @@ class LiveLog:
         while self._latest[0].at_s <= lines.at_s - REMEMBERED_S:
             self._latest.popleft()
         if lines.total > lines.unread:  # a gateway prints other lines even if its access log is off
-            self._line_s, self._rate = lines.at_s, sum(own.total for own in self._latest) / REMEMBERED_S
+            self._line_s, self._rate = lines.at_s, sum(batch.total for batch in self._latest) / REMEMBERED_S
 
     def _problem(self, now_s: float) -> LogProblem | None:
         """The most important problem of the latest lines."""
         formats = self._parser.counts.formats
-        if formats and not any(own.names_servers for own in formats):
+        if formats and not any(log_format.names_servers for log_format in formats):
             to_do = self.remedies.no_server or "Add that to the format, as `iace doctor` shows"
             return LogProblem("its lines do not name the server", to_do)
         _, total, _, late, unread, skipped = map(sum, zip(*self._latest, strict=True))
@@ -239,7 +239,7 @@ class LiveLog:
         if unread >= enough:
             return LogProblem(f"{percent(unread / total)} of its lines are in no known format", self._if_off(_UNREAD))
         if late - skipped >= enough:
-            flush = next((_FLUSH[own.name] for own in formats if own.name in _FLUSH), _FLUSH_ANY)
+            flush = next((_FLUSH[log_format.name] for log_format in formats if log_format.name in _FLUSH), _FLUSH_ANY)
             text = f"{percent(late / total)} of its lines arrive {duration(self._late_s)} late"
             return LogProblem(text, f"{self.remedies.late or flush}. {_SYNCHRONISE}")
         if self._lost is not None and now_s - self._lost[0] < REMEMBERED_S:

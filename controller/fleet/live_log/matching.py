@@ -40,7 +40,9 @@ class ServerMatcher:
 
     def follow(self, members: Sequence[Member]) -> None:
         """Use these servers from now on."""
-        keys = [(own.name, own.service, own.address, own.alias, own.other_addresses) for own in members]
+        keys = [
+            (member.name, member.service, member.address, member.alias, member.other_addresses) for member in members
+        ]
         if keys == self._keys:
             return
         self._keys, self._services = keys, [self._naming.full(member.service) for member in members]
@@ -58,13 +60,13 @@ class ServerMatcher:
         """All pairs of a row and a server that it is about: the row, and the server's index."""
         numbers, inverse = np.unique(requests.server, return_inverse=True)
         new = [number for number in numbers.tolist() if number != NO_SERVER and number not in self._members]
-        named = {self._service_name(self.names.servers[number].service) for number in new}
-        if named := named.intersection(self._services) - self._named_services - {""}:
-            self._named_services |= named
+        new_services = {self._service_name(self.names.servers[number].service) for number in new}
+        if new_services := new_services.intersection(self._services) - self._named_services - {""}:
+            self._named_services |= new_services
             self._members.clear()
         members = [() if number == NO_SERVER else self._members_of(number) for number in numbers.tolist()]
-        sizes = np.array([len(own) for own in members], np.intp)
-        flat, repeats = np.array([index for own in members for index in own], np.intp), sizes[inverse]
+        sizes = np.array([len(indices) for indices in members], np.intp)
+        flat, repeats = np.array([index for indices in members for index in indices], np.intp), sizes[inverse]
         rows = np.repeat(np.arange(len(requests)), repeats)
         within = np.arange(len(rows)) - (np.cumsum(repeats) - repeats)[rows]
         return rows, flat[(np.cumsum(sizes) - sizes)[inverse[rows]] + within]
@@ -103,8 +105,8 @@ class ServerMatcher:
     def _search(self, service: str, name: str) -> Sequence[int]:
         by_address = self._by_address.get(normalised_address(name)) or self._by_address.get(host_of(name), [])
         candidates = sorted({*by_address, *self._by_name.get(name, ())})
-        if own := [index for index in candidates if service and _is_service(service, self._services[index])]:
-            return own
+        if in_service := [index for index in candidates if service and _is_service(service, self._services[index])]:
+            return in_service
         # Names such as web1 recur in other services. Of an address, the log's name for the service may be unknown.
         return [
             index

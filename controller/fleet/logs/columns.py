@@ -46,11 +46,13 @@ _NO_NAMES = frozenset({"http", "https", "on", "off", "gzip", "p", "unknown", "lo
 @lru_cache(4096)
 def plain_name(name: str) -> tuple[str, str]:
     """A name in lower case with _ between its words, and apart from it the unit at its end."""
-    words = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name[:200])
-    words = re.sub(r"[\W_]+", "_", words).strip("_").lower().replace("microseconds", "us").replace("micros", "us")
-    match = _UNIT.fullmatch(words)
-    if match is None or words == "us":
-        return words, ""
+    snake_name = re.sub(r"(?<=[a-z])(?=[A-Z])", "_", name[:200])
+    snake_name = (
+        re.sub(r"[\W_]+", "_", snake_name).strip("_").lower().replace("microseconds", "us").replace("micros", "us")
+    )
+    match = _UNIT.fullmatch(snake_name)
+    if match is None or snake_name == "us":
+        return snake_name, ""
     return match[1] or "", f"{match[2] or match[3] or match[4] or ''}s".replace("µ", "u")
 
 
@@ -138,22 +140,24 @@ class Meanings:
     def sources(self) -> dict[str, str]:
         """The column of each field as users know it: its name, else its number."""
         numbers = {name: re.fullmatch(r"\((\d+)\.\)", column) for name, column in self.columns.items()}
-        return {name: f"field {int(own[1]) + 1}" if own else self.columns[name] for name, own in numbers.items()}
+        return {
+            name: f"field {int(number[1]) + 1}" if number else self.columns[name] for name, number in numbers.items()
+        }
 
     def by_options(self) -> None:
         """Assign the columns that the user has named."""
         for name, column in self._options.columns.items():
-            for own in self._samples:
-                if own.casefold() == column.casefold():
-                    self.assign(own, Field(name))
+            for candidate in self._samples:
+                if candidate.casefold() == column.casefold():
+                    self.assign(candidate, Field(name))
 
     def by_names(self) -> None:
         """Assign the columns with usual names; that of a nested key counts also without its first parts."""
         self.by_options()
         is_nginx = has_nginx_names(self._samples)
         tables = [
-            {column: plain_name(short) for column in self._samples if (short := ".".join(column.split(".")[kept]))}
-            for kept in (slice(None), slice(1, None), slice(-3, None), slice(-2, None), slice(-1, None))
+            {column: plain_name(short) for column in self._samples if (short := ".".join(column.split(".")[key_parts]))}
+            for key_parts in (slice(None), slice(1, None), slice(-3, None), slice(-2, None), slice(-1, None))
         ]
         for name, pattern, names in product(["server"], TABLE["names"]["server"][:1], tables):
             self._assign_named(name, pattern, names, is_nginx=is_nginx)
@@ -174,7 +178,9 @@ class Meanings:
                     is_days = SPREADSHEET_DAYS[0] < self._times.time(values[0]) < SPREADSHEET_DAYS[1]
                     is_days &= any(re.search(r"[.,]\d{5}", value) for value in values)
                     self.assign(column, Field("time", "days" if is_days else ""))
-        self._assign_named("total_time", "time", {own: plain_name(own) for own in self._samples}, is_nginx=is_nginx)
+        self._assign_named(
+            "total_time", "time", {column: plain_name(column) for column in self._samples}, is_nginx=is_nginx
+        )
 
     @cached_property
     def _is_by_balancer(self) -> bool:
@@ -206,33 +212,33 @@ class Meanings:
     def _assign_named(self, name: str, pattern: str, names: Mapping[str, tuple[str, str]], *, is_nginx: bool) -> None:
         is_duration = name.endswith("_time")
         matches = re.compile(pattern).fullmatch
-        for column, (words, unit) in names.items():
+        for column, (stem, unit) in names.items():
             if name in self.columns or column in self.fields:
                 continue
             if is_duration and unit:  # "ms" and "server_ms" are durations too
-                is_named = any(matches(own) for own in (words, f"{words}_time".lstrip("_")))
+                is_named = any(matches(candidate) for candidate in (stem, f"{stem}_time".lstrip("_")))
             else:
-                is_named = bool(matches(words)) and (not unit or name in {"time", "start"})
-            if not is_named or (is_nginx and name == "server" and re.fullmatch(_WORDS["host_names"], words)):
+                is_named = bool(matches(stem)) and (not unit or name in {"time", "start"})
+            if not is_named or (is_nginx and name == "server" and re.fullmatch(_WORDS["host_names"], stem)):
                 continue
             values = self._samples[column]
-            if name in {"time", "start"} and not any(self._times.time(own) > EARLIEST_S for own in values[:10]):
+            if name in {"time", "start"} and not any(self._times.time(stamp) > EARLIEST_S for stamp in values[:10]):
                 continue
-            if name == "server" and re.fullmatch(_WORDS["server_if_address"], words) and not self._is_address(column):
+            if name == "server" and re.fullmatch(_WORDS["server_if_address"], stem) and not self._is_address(column):
                 continue
-            if name == "server" and words.endswith("port") and all(map(is_number, self._present[column])):
+            if name == "server" and stem.endswith("port") and all(map(is_number, self._present[column])):
                 continue
-            if name in {"server", "host"} and words == "host" and self._has_clients(column):
+            if name in {"server", "host"} and stem == "host" and self._has_clients(column):
                 self.assign(column, Field("client"))
             elif fits(name, values, self._times):
-                self.assign(column, Field(name, (unit or self._unit(column, words)) if is_duration else ""))
+                self.assign(column, Field(name, (unit or self._unit(column, stem)) if is_duration else ""))
 
     def _is_address(self, column: str) -> bool:
         return _are(self._present[column], _ADDRESS.fullmatch)
 
     def _has_clients(self, column: str) -> bool:
         """Whether `host` is meant as in the common log format, and so in Fluentd's records, where it is the client."""
-        names = [plain_name(own.rpartition(".")[2])[0] for own in self._samples]
+        names = [plain_name(key.rpartition(".")[2])[0] for key in self._samples]
         if any(re.fullmatch(pattern, name) for pattern in TABLE["names"]["client"] for name in names):
             return False
         addresses = list(filter(_IP.fullmatch, self._samples[column]))
@@ -241,17 +247,17 @@ class Meanings:
             return False  # it is the site, which some clients call by its address
         return bool(addresses) and (is_common_log or not all(map(_PRIVATE_IP.match, addresses)))
 
-    def _unit(self, column: str, words: str) -> str:
+    def _unit(self, column: str, stem: str) -> str:
         """The unit of a column of durations whose name has none."""
         values = [first for value in self._samples[column] if duration_ms(first := first_try(value)) >= 0]
         usual = statistics.median(map(duration_ms, values)) if values else 0
         has_decimals = any(re.search("[.,]", value) for value in values)
         if any(value.endswith("s") for value in values):
             return "ms"
-        if re.fullmatch(_WORDS["in_seconds"], words) and (has_decimals or not usual):
+        if re.fullmatch(_WORDS["in_seconds"], stem) and (has_decimals or not usual):
             return "s"
         unit = "s" if has_decimals and usual < 1 else "ns" if usual > NANOSECONDS_MIN else "ms"
-        self.notes.append(f"{words} is taken to be in {unit}; a name such as {words}_ms or {words}_s states the unit")
+        self.notes.append(f"{stem} is taken to be in {unit}; a name such as {stem}_ms or {stem}_s states the unit")
         return unit
 
     def by_values(self) -> None:
@@ -270,15 +276,19 @@ class Meanings:
             self.assign(column, Field("forwarded" if is_list else "client"))
         self._assign_addresses()
         codes = self._having(re.compile(r"[1-5]\d\d").fullmatch)
-        for column in sorted(codes, key=lambda own: not all(map(str.isdecimal, self._samples[own]))):  # lists last
+        for column in sorted(
+            codes, key=lambda column: not all(map(str.isdecimal, self._samples[column]))
+        ):  # lists last
             statuses = self._samples[self.columns.get("status", column)]
-            same = [own[-3:] in {"-", status} for own, status in zip(self._samples[column], statuses, strict=False)]
+            same = [code[-3:] in {"-", status} for code, status in zip(self._samples[column], statuses, strict=False)]
             if sum(same) >= FITTING_SHARE_MIN * len(same):
                 self.assign(column, Field("server_status" if "status" in self.columns else "status"))
         self._assign_seconds(self._having(re.compile(r"\d{1,6}\.\d{3}s?").fullmatch))
         with_unit = self._having(re.compile(r"[\d.]+[nuµm]?s").fullmatch)
         if with_unit and self.columns.keys().isdisjoint({"server_time", "total_time"}):
-            longest = max(with_unit, key=lambda column: sum(max(0, duration_ms(own)) for own in self._present[column]))
+            longest = max(
+                with_unit, key=lambda column: sum(max(0, duration_ms(text)) for text in self._present[column])
+            )
             self.assign(longest, Field("total_time", "ms"))
         for column in self._having(re.compile(r"[a-z][\w.-]*(?::\d+)?").fullmatch):
             if "service" not in self.columns and self._groups_servers(column, order):
@@ -302,7 +312,9 @@ class Meanings:
     def _assign_addresses(self, servers_min: int = 1) -> None:
         """Clients have ever new ports. Hosts with a port each may be clients too, unless another column has those."""
         for column in self._having(_ADDRESS.fullmatch):
-            hosts, _, ports = map(set, zip(*(own.rpartition(":") for own in self._present[column]), strict=True))
+            hosts, _, ports = map(
+                set, zip(*(address.rpartition(":") for address in self._present[column]), strict=True)
+            )
             is_client = len(ports) > max(PORTS_MAX, len(self._present[column]) * FITTING_SHARE_MIN)
             if is_client or column == next(iter(self._samples)):
                 self.fields[column] = Field("any" if "client" in self.columns else "client")
@@ -312,7 +324,7 @@ class Meanings:
         sizes = {column: len(set(self._present[column])) for column in reversed(self._having(_ADDRESS.fullmatch))}
         # The last one that varies. Few lines have a value in a column that only some clients fill.
         most = max((self._filled(column) for column in sizes), default=0)
-        for column in sorted(sizes, key=lambda own: (2 * self._filled(own) < most, sizes[own] == 1)):
+        for column in sorted(sizes, key=lambda column: (2 * self._filled(column) < most, sizes[column] == 1)):
             if sizes[column] >= servers_min:
                 self.assign(column, Field("server"))
         for column in reversed(self._having(_SERVER_URL.fullmatch)):
@@ -348,7 +360,7 @@ class Meanings:
             is_single = all(duration_ms(value) >= 0 for value in self._samples[column])
             if is_single and total_s(column) >= FITTING_SHARE_MIN * longest_s:
                 self.assign(column, Field("total_time", "s"))
-        for column in sorted(columns, key=lambda own: (total_s(own), columns.index(own)), reverse=True):
+        for column in sorted(columns, key=lambda column: (total_s(column), columns.index(column)), reverse=True):
             if total_s(column) >= longest_s / 4:  # else it is the time to connect
                 self.assign(column, Field("server_time", "s"))
 
@@ -359,11 +371,16 @@ class Meanings:
         is_user |= len(set(values)) == 1 and "." not in values[0]
         is_user |= not _are([value for value in values if "." in value], re.compile(_WORDS["domains"]).fullmatch)
         is_user |= self._is_personal(column)
-        own: dict[str, set[str]] = defaultdict(set)
+        server_values: dict[str, set[str]] = defaultdict(set)
         for server, value in zip(servers, values, strict=False):
             if _ADDRESS.fullmatch(server) or _SERVER_URL.fullmatch(server):
-                own[server].add(value)
-        return bool(own) and not is_user and _NO_NAMES.isdisjoint(values) and all(len(v) == 1 for v in own.values())
+                server_values[server].add(value)
+        return (
+            bool(server_values)
+            and not is_user
+            and _NO_NAMES.isdisjoint(values)
+            and all(len(v) == 1 for v in server_values.values())
+        )
 
     def _is_personal(self, column: str) -> bool:
         """Whether each value has its own client and one server, as the name of a user has in a sticky session."""

@@ -93,7 +93,9 @@ class LogFiles:
         self.names, self.counts = self._parser.names, self._parser.counts
         self.source = _title(paths[0]) + (f" and {len(paths) - 1} more" if paths[1:] else "")
         scout = LogParser(self._options)
-        self._files = sorted((self._examine(*own, scout) for own in _listed(paths)), key=lambda file: file.first_s)
+        self._files = sorted(
+            (self._examine(*listed_file, scout) for listed_file in _listed(paths)), key=lambda file: file.first_s
+        )
         if len({file.names_servers for file in self._files if file.first_s < math.inf}) > 1:
             self._files = _without_repeated([self._with_end(file, scout) for file in self._files])
         sizes = [file.size_bytes for file in self._files if not (file.problem or file.is_other)]
@@ -112,7 +114,9 @@ class LogFiles:
     @property
     def problem(self) -> str:
         """Why no file can be read, if one is known to be a log of another kind; else ""."""
-        problems = (f"{_title(own.path)} {own.problem or own.doubt}" for own in self._files if own.problem or own.doubt)
+        problems = (
+            f"{_title(file.path)} {file.problem or file.doubt}" for file in self._files if file.problem or file.doubt
+        )
         return "" if self.has_requests else next(problems, "")
 
     def blocks(self, progress: Callable[[int], None] = lambda _bytes: None) -> Iterator[Requests]:
@@ -150,7 +154,9 @@ class LogFiles:
             for _, _, reader in started:
                 reader.close()
         if not self.counts.read:
-            example = "".join(f"; line {own.number} is like: {own.text}" for own in self.counts.unread_samples[:1])
+            example = "".join(
+                f"; line {sample.number} is like: {sample.text}" for sample in self.counts.unread_samples[:1]
+            )
             raise BadDataError(self.problem or f"{self.source} has no requests in a known format{example}")
 
     def _requests(self, file: _File, block_bytes: Callable[[], int]) -> _Blocks:
@@ -252,7 +258,7 @@ def _is_unknown_log(text: str, *, is_named: bool) -> bool:
 
 
 def _lines_with_servers(parser: LogParser) -> int:
-    return sum(lines for own, lines in parser.counts.formats.items() if own.names_servers)
+    return sum(lines for log_format, lines in parser.counts.formats.items() if log_format.names_servers)
 
 
 def _without_repeated(files: Sequence[_File]) -> list[_File]:
@@ -281,14 +287,14 @@ def _listed(paths: Sequence[Path]) -> list[tuple[Path, bool]]:
             files[os.path.realpath(path)] = (path, True)
             continue
         within = (Path(folder, name) for folder, _, names in os.walk(path) for name in names)
-        for own in sorted(islice(within, FILES_MAX + 1)):
-            is_hidden = any(part.startswith(".") for part in own.relative_to(path).parts)
+        for file in sorted(islice(within, FILES_MAX + 1)):
+            is_hidden = any(part.startswith(".") for part in file.relative_to(path).parts)
             if (
-                own.is_file()
+                file.is_file()
                 and not is_hidden
-                and not (own.suffix == ".gz" and own.with_suffix("").exists() and own.stem[-1:].isdecimal())
+                and not (file.suffix == ".gz" and file.with_suffix("").exists() and file.stem[-1:].isdecimal())
             ):
-                files.setdefault(os.path.realpath(own), (own, False))
+                files.setdefault(os.path.realpath(file), (file, False))
         if len(files) > FILES_MAX:
             raise BadDataError(f"{_title(path)} has more than {FILES_MAX:,} files: name a folder within it")
     return list(files.values())

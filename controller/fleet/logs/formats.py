@@ -56,7 +56,7 @@ class Dialect:
 
     def format(self, fields: Sequence[Field], destination: str = "") -> Format:
         """What users are told about lines with these fields; `destination` is as in `LogOptions`."""
-        names = {own.name for own in fields}
+        names = {field.name for field in fields}
         names_servers = "server" in names
         has_durations = not names.isdisjoint(_DURATIONS)
         if names_servers and has_durations:
@@ -142,20 +142,20 @@ class Recognised:
     @property
     def hides_retries(self) -> bool:
         """Whether a duration may span several tries, without a sign of that in its line."""
-        names = {own.name for own in self.layout.fields}
+        names = {field.name for field in self.layout.fields}
         return bool(self.dialect.retry_advice) and names.isdisjoint({"attempts", "try_time", "retries_elsewhere"})
 
     @property
     def has_only_final_path(self) -> bool:
         """Whether an internal redirect replaces the path that the client asked for."""
-        names = {own.name for own in self.layout.fields}
+        names = {field.name for field in self.layout.fields}
         return "final_path" in names and names.isdisjoint({"request", "path"})
 
     def format(self, destination: str = "") -> Format:
         """What users are told about these lines; `destination` is as in `LogOptions`."""
-        names = {own.name for own in self.layout.fields}
+        names = {field.name for field in self.layout.fields}
         sources = self.sources or self.dialect.labels
-        best = {question: next(filter(names.__contains__, own), "") for question, own in _READING.items()}
+        best = {question: next(filter(names.__contains__, candidates), "") for question, candidates in _READING.items()}
         advice = {
             self.dialect.retry_advice: self.hides_retries,
             TABLE["advice"]["final_path"]: self.has_only_final_path,

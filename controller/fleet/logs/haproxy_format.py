@@ -98,7 +98,7 @@ def is_haproxy_format(text: str) -> bool:
 def formats_in(config: Iterable[str]) -> list[str]:
     """The text of each `log-format` in a configuration; the longest first, since it may begin with another."""
     lines = (_words(line) for line in config if "log-format" in line)
-    texts = dict.fromkeys(words[1] for words in lines if words[1:] and words[0] == "log-format")
+    texts = dict.fromkeys(tokens[1] for tokens in lines if tokens[1:] and tokens[0] == "log-format")
     return sorted(filter(is_haproxy_format, texts), key=len, reverse=True)
 
 
@@ -130,10 +130,10 @@ def parse(text: str) -> HAProxyFormat:
 
 def _unquoted(text: str) -> str:
     """The format itself, if the text is a line of the configuration or the last word of that line."""
-    words = _words(text)
-    is_line = words[:1] == ["log-format"]
-    is_word = len(words) == 1 and " " in text and (text.startswith(("'", '"')) or "\\ " in text)
-    return words[-1] if is_line or is_word else text
+    tokens = _words(text)
+    is_line = tokens[:1] == ["log-format"]
+    is_word = len(tokens) == 1 and " " in text and (text.startswith(("'", '"')) or "\\ " in text)
+    return tokens[-1] if is_line or is_word else text
 
 
 def _words(line: str) -> list[str]:

@@ -29,8 +29,8 @@ _TAGS = {
 
 def guess_format(lines: Sequence[str], alike_min: int) -> str:
     """The format of the first of these lines, if at least `alike_min` of them show it; else ""."""
-    first, *others = (_WORD.findall(_CAPTURES.sub("", line)) for line in lines)
-    rows = [first, *(row for row in others if len(row) == len(first))]
+    first, *other_rows = (_WORD.findall(_CAPTURES.sub("", line)) for line in lines)
+    rows = [first, *(row for row in other_rows if len(row) == len(first))]
     if len(rows) < alike_min:
         return ""
     tags = [_tag_of(column) for column in zip(*rows, strict=True)]
@@ -49,12 +49,12 @@ def guess_format(lines: Sequence[str], alike_min: int) -> str:
     return _with_captures(tags, lines)
 
 
-def _tag_of(words: Sequence[str]) -> str:
+def _tag_of(tokens: Sequence[str]) -> str:
     """The tags for a column."""
     for form, tag in _TAGS.items():
-        if sum(bool(re.fullmatch(form, word)) for word in words) >= FITTING_SHARE_MIN * len(words):
+        if sum(bool(re.fullmatch(form, word)) for word in tokens) >= FITTING_SHARE_MIN * len(tokens):
             return tag
-    return f'"{_OTHER}"' if all(word.startswith('"') for word in words) else _OTHER
+    return f'"{_OTHER}"' if all(word.startswith('"') for word in tokens) else _OTHER
 
 
 def _numbers(count: int, *, are_timers: bool) -> str:
@@ -69,5 +69,5 @@ def _with_captures(tags: Sequence[str], lines: Sequence[str]) -> str:
     """The format, with captured headers where some line has them, or else before the request."""
     text = next((line[: match.start()] for line in lines if (match := _CAPTURES.search(line))), None)
     usual_place = tags.index("%{+Q}r") if "%{+Q}r" in tags else len(tags)
-    place = usual_place if text is None else len(_WORD.findall(text))
-    return " ".join([*tags[:place], "%hr %hs", *tags[place:]])
+    position = usual_place if text is None else len(_WORD.findall(text))
+    return " ".join([*tags[:position], "%hr %hs", *tags[position:]])

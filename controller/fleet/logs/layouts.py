@@ -130,7 +130,9 @@ class TextLayout:
             if self.is_table:
                 spans, end = _cell(step, lines, position)
             else:
-                searches = sum(own.literal[:1] == step.literal[:1] for own in self.steps[index : index + STEPS_AHEAD])
+                searches = sum(
+                    upcoming.literal[:1] == step.literal[:1] for upcoming in self.steps[index : index + STEPS_AHEAD]
+                )
                 end = self._end(step, lines, position, searches)
                 spans = Spans(text, position, end)
             pieces.append(Piece(step.field, spans, "" if pieces else self.start.decode(), step.literal.decode()))
@@ -153,14 +155,14 @@ class TextLayout:
         text, name = lines.text, step.field.name
         if not step.literal and name in {"any", "request_id"}:
             return lines.ends
-        wanted = step.literal[:1] or b" "  # a last field is one word, so that a line with more fields does not fit
+        delimiter = step.literal[:1] or b" "  # a last field is one word, so that a line with more fields does not fit
         if step.length_min:
             starts = np.minimum(starts + step.length_min, lines.ends)
         if step.literal and not step.is_list:  # often it is empty, or as short as it can be, in all lines
-            expected = step.literal if step.is_free else wanted
+            expected = step.literal if step.is_free else delimiter
             if text.data.startswith(expected, starts[len(starts) // 2]) and text.has(starts, expected).all():
                 return starts
-        ends = text.find(starts, lines.ends, wanted, searches)
+        ends = text.find(starts, lines.ends, delimiter, searches)
         if not (is_list := step.is_list) and not step.is_free:
             return ends
 
@@ -177,7 +179,7 @@ class TextLayout:
             if not (rows := rows[ends[rows] < lines.ends[rows]]).size:
                 break
             skipped = 1 + 2 * (is_list & text.has(ends[rows], b" : "))
-            ends[rows] = text.search(ends[rows] + skipped, lines.ends[rows], wanted)
+            ends[rows] = text.search(ends[rows] + skipped, lines.ends[rows], delimiter)
             rows = rows[goes_on(ends[rows])]
         if not is_list:
             ends[rows] = lines.ends[rows]
@@ -266,11 +268,11 @@ class RecordLayout:
         values = [_value_at(record, path).encode(errors="replace") for record in records for _, path in self.paths]
         text = Text(b"\n".join(value.replace(b"\n", b" ") for value in values), b"\n")
         cells = text.lines()
-        named = [
+        field_spans = [
             (field, path, cells.take(np.arange(index, len(values), len(self.paths))))
             for index, (field, path) in enumerate(self.paths)
         ]
-        return Cut(np.array(list(map(bool, records)), np.bool_), _as_record(named))
+        return Cut(np.array(list(map(bool, records)), np.bool_), _as_record(field_spans))
 
 
 def record_in(line: str) -> dict[str, Any]:
@@ -310,16 +312,16 @@ def _values(keys: list[Key], lines: Spans) -> dict[Key, Spans]:
     """The values of keys. Where three records have them in one order, each is expected where the middle one has it."""
     row, values = len(lines) // 2, {}
     samples = lines.take(np.array([0, row, -1]))
-    places = np.array([_key_starts(key, samples) for key in keys])
-    order = places[:, 1].argsort()
-    is_known = np.asarray((places < samples.ends).all(axis=1))
-    if (np.diff(places[order[is_known[order]]], axis=0) < 0).any():  # as Envoy may write them
+    positions = np.array([_key_starts(key, samples) for key in keys])
+    order = positions[:, 1].argsort()
+    is_known = np.asarray((positions < samples.ends).all(axis=1))
+    if (np.diff(positions[order[is_known[order]]], axis=0) < 0).any():  # as Envoy may write them
         return {key: _value_after(key, _indexed_key_starts(key, lines), lines) for key in keys}
     reached = lines.starts
     for index in order.tolist():
-        key, place = keys[index], places.item(index, 1)
-        if reached[row] <= place < lines.ends[row]:
-            starts = _key_starts_after(key, lines, reached, place - reached.item(row))
+        key, position = keys[index], positions.item(index, 1)
+        if reached[row] <= position < lines.ends[row]:
+            starts = _key_starts_after(key, lines, reached, position - reached.item(row))
         else:
             starts = _key_starts(key, lines)
         values[key] = _value_after(key, starts, lines)
@@ -341,8 +343,8 @@ def _key_starts_after(key: Key, lines: Spans, reached: Indices, distance: int) -
     starts = np.minimum(reached + distance, lines.ends)
     rows = np.flatnonzero(~lines.text.has(starts, key.literal))
     if rows.size and not key.occurrence:
-        starts[rows] = found = lines.text.search(reached[rows], lines.ends[rows], key.literal)
-        rows = rows[found == lines.ends[rows]]
+        starts[rows] = match_starts = lines.text.search(reached[rows], lines.ends[rows], key.literal)
+        rows = rows[match_starts == lines.ends[rows]]
     if rows.size:
         starts[rows] = _key_starts(key, lines.take(rows))
     return starts
@@ -372,11 +374,11 @@ def _value_after(key: Key, key_starts: Indices, lines: Spans) -> Spans:
     is_string = first == QUOTE
     starts = np.minimum(starts + is_string, lines.ends)
     ends = starts.copy()
-    for rows, wanted in ((is_string, b'"'), (~is_string & (first != ord("n")), b",}")):
+    for rows, delimiters in ((is_string, b'"'), (~is_string & (first != ord("n")), b",}")):
         if rows.all():
-            ends = text.find(starts, lines.ends, wanted)
+            ends = text.find(starts, lines.ends, delimiters)
         elif rows.any():
-            ends[rows] = text.find(starts[rows], lines.ends[rows], wanted)
+            ends[rows] = text.find(starts[rows], lines.ends[rows], delimiters)
     return Spans(text, starts, ends)
 
 

@@ -143,7 +143,7 @@ def _form(layout: TextLayout, index: int) -> bytes:
     if name in _FORMS:
         return _FORMS[name]
     if name == "any" and not step.literal:
-        quotes = (layout.quotes or 0) - sum(own.literal.count(b'"') for own in layout.steps)
+        quotes = (layout.quotes or 0) - sum(layout_step.literal.count(b'"') for layout_step in layout.steps)
         return rb'[^"]*+(?:"[^"]*+){%d}' % max(quotes, 0)
     if step.length_min:
         return rb'[^ "]{%d,}?' % step.length_min

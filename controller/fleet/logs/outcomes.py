@@ -62,8 +62,8 @@ class Outcomes:
 
     def __init__(self, dialect: Dialect) -> None:
         tables = TABLE["outcomes"]
-        own = tables[dialect.outcomes] if isinstance(dialect.outcomes, str) else dialect.outcomes
-        self._rows: Sequence[Mapping[str, Any]] = [*tables["first"], *own, *tables["last"]]
+        dialect_rows = tables[dialect.outcomes] if isinstance(dialect.outcomes, str) else dialect.outcomes
+        self._rows: Sequence[Mapping[str, Any]] = [*tables["first"], *dialect_rows, *tables["last"]]
         self._cache = Cache(ENDING)
 
     def __call__(

@@ -131,8 +131,8 @@ class LogParser:
             self.counts.has_too_many_names = True
             self.note(f"lines with more than {SERVERS_MAX:,} servers or {SERVICES_MAX:,} services are not read")
         # A layout without a request is a last resort, which would also take the lines that a better one can read.
-        self._readers = [own for own in self._readers if not _is_last_resort(own)]
-        self._readers = sorted(self._readers, key=lambda own: -own.lines_read)[:READERS_MAX]
+        self._readers = [reader for reader in self._readers if not _is_last_resort(reader)]
+        self._readers = sorted(self._readers, key=lambda reader: -reader.lines_read)[:READERS_MAX]
         source.lines += len(block.lines)
         return block.requests(self.names)
 
@@ -172,7 +172,7 @@ class LogParser:
                 continue
             if isinstance(reader.layout, JsonLayout):
                 lines = recognition.sample_of(block.lines.take(block.left), GUESS_LINES_MIN)[::-1]
-                better = recognition.recognise([own[:SAMPLE_BYTES_MAX] for own in lines], self._options, 0)
+                better = recognition.recognise([line[:SAMPLE_BYTES_MAX] for line in lines], self._options, 0)
                 if better and set(better.layout.fields) > set(reader.layout.fields):
                     self._readers[index] = self._reader(better)
             elif reader.recognised.is_guessed and (better := self._new_guess(reader, block)):
@@ -198,7 +198,7 @@ class LogParser:
         """Recognise the formats of the lines that no reader has taken; returns those that remain, by their indices."""
         if source.table is None and not self._readers and not self._unknown_shapes:  # saves decoding all lines
             sample = recognition.sample_of(block.lines.take(block.left), TYPICAL_LINES)
-            line = recognition.line_to_begin_with([own[:SAMPLE_BYTES_MAX] for own in sample], self._options)
+            line = recognition.line_to_begin_with([text[:SAMPLE_BYTES_MAX] for text in sample], self._options)
             if not _IGNORED.search(line):
                 self._try_to_recognise(line, block, source)
         texts = dict(zip(block.left.tolist(), block.lines.take(block.left).strings(), strict=True))
@@ -213,7 +213,7 @@ class LogParser:
                 continue
             examined.add(shape)
             if self._try_to_recognise(line, block, source):
-                texts = {own: texts[own] for own in block.left.tolist()}
+                texts = {index: texts[index] for index in block.left.tolist()}
             else:
                 self._failed_attempts += 1
                 if len(self._unknown_shapes) >= SHAPES_MAX:
@@ -253,14 +253,19 @@ class LogParser:
 
     def _try_to_recognise(self, line: str, block: "_Block", source: _Source) -> bool:
         """Whether a new reader for this line has read any."""
-        others = recognition.sample_of(block.lines.take(block.left), SAMPLE_LINES)
-        lines = [line, *(own for own in others if own != line and len(own) < SAMPLE_BYTES_MAX), *self._recent_unread]
+        sample_lines = recognition.sample_of(block.lines.take(block.left), SAMPLE_LINES)
+        lines = [
+            line,
+            *(sample for sample in sample_lines if sample != line and len(sample) < SAMPLE_BYTES_MAX),
+            *self._recent_unread,
+        ]
         alike_min = (GUESS_LINES_MIN if self.counts.read else 1) if self._may_guess(block, source) else 0
         recognised = recognition.recognise(lines, self._options, alike_min)
-        if recognised is None or any(own.layout == recognised.layout for own in self._readers):
+        if recognised is None or any(reader.layout == recognised.layout for reader in self._readers):
             return False
         is_poorer = (
-            any(own.names_servers for own in self.counts.formats) and Field("server") not in recognised.layout.fields
+            any(log_format.names_servers for log_format in self.counts.formats)
+            and Field("server") not in recognised.layout.fields
         )
         if is_poorer and recognised.notes:  # rather damaged lines of the known format than a new one
             return False
@@ -309,11 +314,11 @@ class _Block:
     def read_with(self, reader: LineReader, *, is_odd: bool = False) -> None:
         if not self.left.size:
             return
-        given, counts = self.left, self._counts
-        lines = self.lines if len(given) == len(self.lines) else self.lines.take(given)
+        line_indices, counts = self.left, self._counts
+        lines = self.lines if len(line_indices) == len(self.lines) else self.lines.take(line_indices)
         rows = reader.read_odd(lines) if is_odd else reader.read(lines)
-        self.left = given[rows.is_unread]
-        read = len(given) - len(self.left) - rows.ignored - rows.duplicates - rows.too_many
+        self.left = line_indices[rows.is_unread]
+        read = len(line_indices) - len(self.left) - rows.ignored - rows.duplicates - rows.too_many
         if isinstance(reader.layout, PatternLayout) and not is_odd:  # another reader might believe such a line
             is_spoiled = reader.layout.spoiled(self.lines.take(self.left))
             self.left = self.left[~is_spoiled]
@@ -326,15 +331,15 @@ class _Block:
         counts.read += read
         counts.unknown += int(np.count_nonzero(rows.columns["outcome"] == Outcome.UNKNOWN.value))
         self.lines_with_servers += read * reader.format.names_servers
-        taken = given[~rows.is_unread]
+        taken = line_indices[~rows.is_unread]
         self.first_read = min(self.first_read, int(taken[0]))
         self.last_read = max(self.last_read, int(taken[-1]))
         counts.ignored += rows.ignored
         counts.duplicates += rows.duplicates
         counts.unread += rows.too_many
         self.has_too_many |= bool(rows.too_many)
-        self._columns.append(rows.columns | {"line": given[rows.columns["line"]]})
-        self._pieces.append((given, MaskedLines(lines, rows.pieces)))
+        self._columns.append(rows.columns | {"line": line_indices[rows.columns["line"]]})
+        self._pieces.append((line_indices, MaskedLines(lines, rows.pieces)))
 
     def requests(self, names: Names) -> Requests:
         """All rows, in the order of their lines."""
@@ -342,7 +347,7 @@ class _Block:
             columns = self._columns[0]
         else:
             columns = {
-                name: np.concatenate([np.empty(0, dtype), *(own[name] for own in self._columns)])
+                name: np.concatenate([np.empty(0, dtype), *(columns[name] for columns in self._columns)])
                 for name, dtype in COLUMNS.items()
             }
             order = np.argsort(columns["line"], kind="stable")
@@ -351,8 +356,8 @@ class _Block:
         cut, lines, routes = self._pieces[::-1], columns["line"], columns["route"]  # all that stays in memory
 
         def masked(line: int) -> str:
-            for given, texts in cut:  # the last reader that was given a line has taken it
-                if given.take(row := given.searchsorted(line), mode="clip") == line:
+            for line_indices, texts in cut:  # the last reader that was given a line has taken it
+                if line_indices.take(row := line_indices.searchsorted(line), mode="clip") == line:
                     return texts.line(int(row), names.routes[routes[lines.searchsorted(line)]])
             raise IndexError(line)
 

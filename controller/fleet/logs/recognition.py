@@ -87,21 +87,25 @@ def recognise(lines: Sequence[str], options: LogOptions, alike_min: int) -> Reco
     """
     starts = _prefixes(lines[0])
     prefixes = [prefix for _, prefix in starts]
-    given = [options.format] if haproxy_format.is_haproxy_format(options.format) else []
+    option_formats = [options.format] if haproxy_format.is_haproxy_format(options.format) else []
     recognised = _by_templates(lines, prefixes, options, _own_templates(options))
-    if recognised := recognised or _by_haproxy_formats(lines, prefixes, options, [*given, *options.haproxy_formats]):
+    if recognised := recognised or _by_haproxy_formats(
+        lines, prefixes, options, [*option_formats, *options.haproxy_formats]
+    ):
         return recognised
     if lines[0].endswith("}") and record_in(lines[0]):
         return _by_keys(lines, options)
-    known = list(_built_in_templates(options))
-    if recognised := _by_templates(lines, prefixes, options, known):
+    built_in = list(_built_in_templates(options))
+    if recognised := _by_templates(lines, prefixes, options, built_in):
         return recognised
     # Behind any other words. Not for a format without a server, since one of the words may be that.
-    prefixes = [(Step(Field("_"), b" "),) * words for words in range(1, min(PREFIX_WORDS_MAX, lines[0].count(" ")) + 1)]
-    if recognised := _by_templates(lines, prefixes, options, [own for own in known if "$server" in own.text]):
+    prefixes = [(Step(Field("_"), b" "),) * count for count in range(1, min(PREFIX_WORDS_MAX, lines[0].count(" ")) + 1)]
+    if recognised := _by_templates(
+        lines, prefixes, options, [template for template in built_in if "$server" in template.text]
+    ):
         return recognised
     for length, prefix in starts if alike_min and _STATUS.search(lines[0]) else ():
-        bare = [line[own[0] :] for line in lines for own in _prefixes(line) if len(own[1]) == len(prefix)]
+        bare = [line[start[0] :] for line in lines for start in _prefixes(line) if len(start[1]) == len(prefix)]
         if length < len(lines[0]) and (recognised := _guessed(lines, bare, prefix, options, alike_min)):
             return recognised
     return None
@@ -132,8 +136,8 @@ def typical_first(lines: Sequence[str]) -> list[str]:
     """These lines, the most usual structure first. A client can change that of its own lines only."""
 
     def structure(line: str) -> tuple[object, ...]:
-        words = () if line.endswith("}") else _words(line[:TEMPLATE_MAX], _separator(line))
-        return (line.count('"'), *((before, after) for before, _, _, after in words)) if words else ()
+        tokens = () if line.endswith("}") else _words(line[:TEMPLATE_MAX], _separator(line))
+        return (line.count('"'), *((before, after) for before, _, _, after in tokens)) if tokens else ()
 
     structures = list(map(structure, lines))
     counts = Counter(structures)
@@ -172,7 +176,7 @@ def _prefixes(line: str) -> list[tuple[int, tuple[Step, ...]]]:
     for _ in range(PREFIXES_MAX):
         length, steps = starts[0]
         match, end = next(
-            ((own, end) for pattern, end in _PREFIXES if (own := pattern.match(line, length))), (None, "")
+            ((attempt, end) for pattern, end in _PREFIXES if (attempt := pattern.match(line, length))), (None, "")
         )
         if match is None:
             break
@@ -199,7 +203,7 @@ def _by_templates(
     # This is far quicker than cutting one line.
     templates = [template for template in templates if _has_literals(lines[0], _layout_of(template.text))]
     # Trying all built-in templates on an odd line takes long. Among many lines, a typical one shows the format.
-    may_be_odd = () in prefixes and (len(lines) < MANY_LINES or any(own.sources for own in templates))
+    may_be_odd = () in prefixes and (len(lines) < MANY_LINES or any(template.sources for template in templates))
     ways = [*product([TextLayout.cut], prefixes), *product([odd_lines.cut], prefixes if may_be_odd else ())]
     for (cut_lines, prefix), template in product(ways, templates):
         layout = replace(_layout_of(template.text), prefix=prefix)
@@ -213,7 +217,8 @@ def _by_templates(
         if not (own_cut := cut_lines(layout, first)).fits[0]:
             continue
         if not any(
-            own.field.name in {"time", "start"} and times.time(own.spans.strings()[0]) > 0 for own in own_cut.pieces
+            piece.field.name in {"time", "start"} and times.time(piece.spans.strings()[0]) > 0
+            for piece in own_cut.pieces
         ):
             continue
         cut = cut_lines(layout, spans_of(lines))
@@ -266,14 +271,14 @@ def _by_keys(lines: Sequence[str], options: LogOptions) -> Recognised | None:
     keys: dict[str, Key] = {}
     has_client_keys = False
     for line in lines:
-        seen: Counter[str] = Counter()
+        occurrences: Counter[str] = Counter()
         for path, name, value in _leaves(record_in(line)):
             is_clients = _CLIENT_KEYS.fullmatch(path) and name.lower() != "x-forwarded-for"
             has_client_keys |= value is None and bool(_CLIENT_KEYS.fullmatch(f"{path}."))
             if value is not None and not is_clients and (path in samples or len(samples) < COLUMNS_MAX):
                 samples[path].append(value)
-                keys.setdefault(path, Key(name, seen[name]))
-            seen[name] += 1
+                keys.setdefault(path, Key(name, occurrences[name]))
+            occurrences[name] += 1
     meanings = Meanings(dict(samples), options)
     dialect = _signed_dialect(samples, meanings, options)
     if dialect is None or "server" not in {*dialect.keys, *dialect.optional_keys} or not meanings.has_time:
@@ -286,23 +291,25 @@ def _by_keys(lines: Sequence[str], options: LogOptions) -> Recognised | None:
     # Where the server's key recurs, as `ip` does, a record that lacks an object would give another value for it.
     is_ambiguous = any(keys[path].occurrence for path in keys if path == meanings.columns.get("server"))
     if not (dialect.has_client_keys if dialect else has_client_keys or is_ambiguous):
-        named = [(field, keys.get(path, Key(path.rpartition(".")[2]))) for path, field in meanings.fields.items()]
+        field_keys = [(field, keys.get(path, Key(path.rpartition(".")[2]))) for path, field in meanings.fields.items()]
         for name, path in dialect.rare_keys.items() if dialect else ():
             within, _, key = path.rpartition(".")
-            named += [] if name in meanings.columns else [(Field(name), Key(key, within=within))]
-        layout = JsonLayout(tuple(named))
+            field_keys += [] if name in meanings.columns else [(Field(name), Key(key, within=within))]
+        layout = JsonLayout(tuple(field_keys))
     dialect = dialect or _dialect_of_table(samples, meanings, options)
     return Recognised(dialect, layout, tuple(meanings.notes), sources=meanings.sources())
 
 
 def _signed_dialect(samples: columns.Samples, meanings: Meanings, options: LogOptions) -> Dialect | None:
     """The format that these keys or columns are the sign of, if any; its fields are assigned."""
-    dialect = next((own for own in _allowed(options) if own.sign and samples.keys() >= set(own.sign)), None)
+    dialect = next(
+        (candidate for candidate in _allowed(options) if candidate.sign and samples.keys() >= set(candidate.sign)), None
+    )
     if dialect is None:
         return None
     meanings.by_options()
     for name, paths in {**dialect.keys, **dialect.optional_keys}.items():
-        path = next((own for own in paths if own in samples), paths[0])
+        path = next((candidate for candidate in paths if candidate in samples), paths[0])
         if path in samples or (name in dialect.keys and name not in {"start", "time"}):
             meanings.assign(path, Field.parse(name))
     return dialect
@@ -331,11 +338,11 @@ def _leaves(record: dict[str, Any], parent: str = "", depth: int = 1) -> Iterato
 def _by_words(lines: Sequence[str], prefix: tuple[Step, ...], options: LogOptions, alike_min: int) -> Recognised | None:
     """An unknown format of text, such as a `log_format` of one's own, or pairs of key=value."""
     separator = _separator(lines[0])
-    first, *others = _without_false_keys([_words(line, separator) for line in lines])
+    first, *other_rows = _without_false_keys([_words(line, separator) for line in lines])
     if not 3 < len(first) <= COLUMNS_MAX:  # noqa: PLR2004 - a time, a status and more
         return None
     shape = [(before, after) for before, _, _, after in first]
-    rows = [first, *(row for row in others if [(before, after) for before, _, _, after in row] == shape)]
+    rows = [first, *(row for row in other_rows if [(before, after) for before, _, _, after in row] == shape)]
     if len(rows) < alike_min:
         return None
     samples: dict[str, list[str]] = {}
@@ -372,18 +379,18 @@ def _by_words(lines: Sequence[str], prefix: tuple[Step, ...], options: LogOption
     return Recognised(dialect, layout, (note, *meanings.notes), is_guessed=True, sources=meanings.sources())
 
 
-def _referrer_and_agent(names: Sequence[str], words: Sequence[_Word]) -> Sequence[str]:
+def _referrer_and_agent(names: Sequence[str], tokens: Sequence[_Word]) -> Sequence[str]:
     """The two columns that clients write, if a line goes on like the combined format after its request."""
-    for index in range(len(words) - 4):
-        request, status, size, *texts = words[index : index + 5]
+    for index in range(len(tokens) - 4):
+        request, status, size, *texts = tokens[index : index + 5]
         are_quoted = all(before.endswith('"') and not key for before, key, _, _ in (request, *texts))
         if (
             are_quoted
             and status[2].isdecimal()
             and size[2].isdecimal()
-            and not any(columns.is_number(own[2]) for own in texts)
+            and not any(columns.is_number(text[2]) for text in texts)
         ):
-            return names[index + 3 : index + 5] if " " in request[2] and words[index - 1][3].startswith("]") else ()
+            return names[index + 3 : index + 5] if " " in request[2] and tokens[index - 1][3].startswith("]") else ()
     return ()
 
 
@@ -417,14 +424,16 @@ def _words(line: str, separator: str) -> list[_Word]:
         texts = _COMMA.split(line[:TEMPLATE_MAX]) if separator == "," else line.split(separator)
         cells = [_CELL.fullmatch(cell[:2000]) for cell in texts[: COLUMNS_MAX + 1]]
         last = len(cells) - 1
-        return [(own[1], own[2] or "", own[3], own[4] + separator * (n < last)) for n, own in enumerate(cells) if own]
-    words: list[_Word] = []
+        return [
+            (cell[1], cell[2] or "", cell[3], cell[4] + separator * (n < last)) for n, cell in enumerate(cells) if cell
+        ]
+    tokens: list[_Word] = []
     position = 0
-    while position < len(line) and len(words) <= COLUMNS_MAX and (match := _WORD.match(line, position)):
+    while position < len(line) and len(tokens) <= COLUMNS_MAX and (match := _WORD.match(line, position)):
         opening, value, closing = next(match.group(n, n + 1, n + 2) for n in (3, 6, 9) if match[n] is not None)
-        words.append((match[1] + opening, match[2] or "", value, closing + match[12]))
+        tokens.append((match[1] + opening, match[2] or "", value, closing + match[12]))
         position = match.end()
-    return words
+    return tokens
 
 
 def table_with(header: str, rows: Sequence[str], options: LogOptions) -> Recognised | None:
@@ -467,7 +476,9 @@ def table_with(header: str, rows: Sequence[str], options: LogOptions) -> Recogni
         Step(meanings.fields.get(name, Field("any")), separator.encode(), 11 * (name == joined)) for name in samples
     ]
     steps[-1] = replace(steps[-1], literal=b"")
-    with_thousands = frozenset(own for name, own in meanings.fields.items() if name in grouped and own.unit != "s")
+    with_thousands = frozenset(
+        field for name, field in meanings.fields.items() if name in grouped and field.unit != "s"
+    )
     layout = TextLayout(b"", tuple(steps), is_table=True)
     dialect = dialect or _dialect_of_table(samples, meanings, options)
     return Recognised(dialect, layout, tuple(meanings.notes), with_thousands, sources=meanings.sources())

@@ -199,8 +199,8 @@ class LineReader:
         elif self._subrequests:
             is_duplicate = self._subrequests.duplicates(fields, columns, kinds == Kind.PLAIN.value)
         counts = [
-            int(np.count_nonzero(own & ~tries.is_retried))
-            for own in (kinds == Kind.IGNORED.value, is_duplicate, kinds == Kind.TOO_MANY.value)
+            int(np.count_nonzero(mask & ~tries.is_retried))
+            for mask in (kinds == Kind.IGNORED.value, is_duplicate, kinds == Kind.TOO_MANY.value)
         ]
         if not (is_kept := (kinds < Kind.IGNORED.value) & ~is_duplicate).all():
             columns = {name: column[is_kept] for name, column in columns.items()}
@@ -283,8 +283,10 @@ class LineReader:
             server_status = self._server_statuses(tries.fields["server_status"])
         # If no server is left, nginx writes the name of the upstream in its place, with 502 as its status.
         may_be_group = (np.where(server_status > NO_STATUS, server_status, status) == BAD_GATEWAY) & ~(server_ms > 1)
-        places = self._numbering.places(self._dialect, _names(fields, tries), may_be_group & self._dialect.has_lists)
-        server = places["server"].copy()
+        destinations = self._numbering.places(
+            self._dialect, _names(fields, tries), may_be_group & self._dialect.has_lists
+        )
+        server = destinations["server"].copy()
         is_replaced = (server_status >= ERRORS) & (status >= OK) & (status < REJECTIONS) & ~tries.is_retried
         is_replaced &= (server != NO_SERVER) & self._dialect.has_lists
         columns["own_status"] = status * is_replaced
@@ -299,12 +301,12 @@ class LineReader:
         outcome = endings["outcome"].copy()
         server[(outcome == Outcome.REFUSED.value) | (outcome == Outcome.LOCAL.value)] = NO_SERVER
         columns.update(
-            service=places["service"].copy(), server=server, outcome=outcome, status=endings["status"].copy()
+            service=destinations["service"].copy(), server=server, outcome=outcome, status=endings["status"].copy()
         )
         self._set_grpc_statuses(columns, fields, tries)
         if "details" in fields:
             columns["is_retried"] |= tries.is_redirected
-        return places["kind"].copy()
+        return destinations["kind"].copy()
 
     def _marks(self, fields: Fields, tries: _Tries, server_ms: Floats) -> NDArray[np.uint8]:
         """The marks of each try that its line shows."""
@@ -443,18 +445,20 @@ def _addresses(fields: Fields) -> Spans:
 
 def _names(fields: Fields, tries: _Tries) -> dict[str, Spans]:
     """The fields by which `Places` finds the service and the server of each try."""
-    named = {name: fields[name] for name in ("service", "own_service", "server_port") if name in fields}
+    name_fields = {name: fields[name] for name in ("service", "own_service", "server_port") if name in fields}
     if "alternative" in fields:
-        named["service"] = named["service"].where(fields["alternative"].is_missing(), fields["alternative"])
+        name_fields["service"] = name_fields["service"].where(fields["alternative"].is_missing(), fields["alternative"])
     if "host" in fields and "server" in fields and ("service" not in fields or "own_service" in fields):
-        named["host"] = fields["host"]
-    named = {name: tries.spans(spans) for name, spans in named.items()}
-    if "service" in named and tries.is_redirected.any():
-        spans = named["service"]
-        named["service"] = Spans(spans.text, spans.starts, np.where(tries.is_redirected, spans.starts, spans.ends))
+        name_fields["host"] = fields["host"]
+    name_fields = {name: tries.spans(spans) for name, spans in name_fields.items()}
+    if "service" in name_fields and tries.is_redirected.any():
+        spans = name_fields["service"]
+        name_fields["service"] = Spans(
+            spans.text, spans.starts, np.where(tries.is_redirected, spans.starts, spans.ends)
+        )
     if "server" in fields:
-        named["server"] = tries.fields["server"]
-    return {name: named[name] for name in servers.FIELDS if name in named}
+        name_fields["server"] = tries.fields["server"]
+    return {name: name_fields[name] for name in servers.FIELDS if name in name_fields}
 
 
 def _ends_s(starts_s: Floats, elapsed_s: Floats) -> Floats:

@@ -66,11 +66,11 @@ class Places:
         key = (dialect.name, *fields)
         if key not in self._caches:
             self._caches[key] = Cache(PLACE)
-        found = self._caches[key].values(hashes, places)
+        row_places = self._caches[key].values(hashes, places)
         if self._is_outdated:
             self._caches.clear()
             self._is_outdated = False
-        return found
+        return row_places
 
     def have_named_service(self, servers: NDArray[np.int32]) -> Flags:
         """Whether some line has named the service of each of these servers."""
@@ -79,7 +79,7 @@ class Places:
     def _places(
         self, dialect: Dialect, rows: Sequence[tuple[str, ...]], may_be_group: Sequence[bool]
     ) -> list[tuple[int, int, int]]:
-        named = []
+        destinations = []
         for (server, service, host, own_service, port), is_suspect in zip(rows, may_be_group, strict=True):
             kind = {"inbound": Kind.INBOUND, "outbound": Kind.OUTBOUND}.get(service.partition("|")[0], Kind.PLAIN)
             if kind == Kind.INBOUND:
@@ -94,11 +94,13 @@ class Places:
                 self._named_servers.add(name)
                 if name not in self._service_of_server:
                     self._move(name, group)
-            named.append((name, group, _plain(host, "service_names"), Kind.IGNORED if _IGNORED.match(group) else kind))
-        self._group([(name, host) for name, group, host, _ in named if name and host and not group])
+            destinations.append(
+                (name, group, _plain(host, "service_names"), Kind.IGNORED if _IGNORED.match(group) else kind)
+            )
+        self._group([(name, host) for name, group, host, _ in destinations if name and host and not group])
         return [
             self._place(name, group or self._service_of_server.get(name) or self._service_of_host.get(host, ""), kind)
-            for name, group, host, kind in named
+            for name, group, host, kind in destinations
         ]
 
     def _move(self, name: str, service: str) -> None:
@@ -119,7 +121,7 @@ class Places:
         for server, host in pairs:
             links.setdefault((False, host), []).append((True, server))
             links.setdefault((True, server), []).append((False, host))
-        sizes = {host: len(set(own)) for (is_server, host), own in links.items() if not is_server}
+        sizes = {host: len(set(neighbours)) for (is_server, host), neighbours in links.items() if not is_server}
         while links:
             linked = [next(iter(links))]
             for member in linked:
@@ -130,8 +132,10 @@ class Places:
 
     def _join(self, servers: Sequence[str], hosts: Sequence[str]) -> None:
         """Put linked servers and hosts into their largest known service, or name one after the first host."""
-        known = [*map(self._service_of_server.get, servers), *map(self._service_of_host.get, hosts)]
-        sizes = {name: len(self._members[name]) if name in self._members else SERVERS_MAX for name in known if name}
+        linked_services = [*map(self._service_of_server.get, servers), *map(self._service_of_host.get, hosts)]
+        sizes = {
+            name: len(self._members[name]) if name in self._members else SERVERS_MAX for name in linked_services if name
+        }
         service = max(sizes, key=sizes.__getitem__, default="") or next(filter(_HOST.fullmatch, hosts), "")
         is_by_host = bool(service) and (not sizes or service in self._members)
         alone = {name: self._members[name].pop() for name, size in sizes.items() if size == 1 and name != service}
@@ -195,15 +199,17 @@ class BothSides:
 
     def __init__(self) -> None:
         self._surplus = np.zeros(MESH_SLOTS, np.int32)  # the system provides a page when it is first written
-        self._has_logged = {side: np.zeros(SERVERS_MAX + 1, np.bool_) for side in (Kind.OUTBOUND, Kind.INBOUND)}
+        self._has_logged = {
+            direction: np.zeros(SERVERS_MAX + 1, np.bool_) for direction in (Kind.OUTBOUND, Kind.INBOUND)
+        }
 
     def duplicates(self, requests: Hashes, servers: NDArray[np.int32], kinds: NDArray[np.int64]) -> Flags:
         """Which rows are second lines. Within a block, the caller's line is the one that counts."""
         is_duplicate = np.zeros(len(requests), np.bool_)
-        for side, other, sign in ((Kind.OUTBOUND, Kind.INBOUND, 1), (Kind.INBOUND, Kind.OUTBOUND, -1)):
-            rows = np.flatnonzero((kinds == side) & (servers != NO_SERVER))
+        for direction, other, sign in ((Kind.OUTBOUND, Kind.INBOUND, 1), (Kind.INBOUND, Kind.OUTBOUND, -1)):
+            rows = np.flatnonzero((kinds == direction) & (servers != NO_SERVER))
             slots = (requests[rows] >> np.uint64(65 - MESH_SLOTS.bit_length())).astype(np.intp)
-            self._has_logged[side][servers[rows]] = True
+            self._has_logged[direction][servers[rows]] = True
             waiting = -sign * self._surplus[slots]
             candidates = np.flatnonzero((waiting > 0) & self._has_logged[other][servers[rows]])
             candidates = candidates[np.argsort(slots[candidates], kind="stable")]

@@ -91,8 +91,8 @@ class Text:
 
     def search(self, starts: Indices, ends: Indices, literal: bytes) -> Indices:
         """The first place of a literal from each start; its end if there is none before that."""
-        places = np.strings.find(self._string, literal, starts, ends)
-        return np.minimum(places.view(np.uintp), ends.view(np.uintp)).view(np.intp)  # -1 becomes the largest number
+        positions = np.strings.find(self._string, literal, starts, ends)
+        return np.minimum(positions.view(np.uintp), ends.view(np.uintp)).view(np.intp)  # -1 becomes the largest number
 
     def search_last(self, starts: Indices, ends: Indices, literal: bytes) -> Indices:
         """The last place of a literal between each start and its end; -1 if there is none."""
@@ -102,48 +102,50 @@ class Text:
         """How often a literal stands between each start and its end."""
         return np.asarray(np.strings.count(self._string, literal, starts, ends))
 
-    def find(self, starts: Indices, ends: Indices, wanted: bytes, searches: int = 1) -> Indices:
-        """The first of any of the `wanted` bytes from each start; its end if there is none before that.
+    def find(self, starts: Indices, ends: Indices, delimiters: bytes, searches: int = 1) -> Indices:
+        """The first of any of the bytes in `delimiters` from each start; its end if there is none before that.
 
         `searches` for the same byte follow each other. Most fields are short, so one window may serve them all.
         """
         earlier, windows, bits = self._latest
-        if len(earlier) == len(starts) > 0 and self._may_serve(starts, wanted, searches):
-            if wanted not in bits:
-                bits[wanted] = packed(windows == wanted[0])
+        if len(earlier) == len(starts) > 0 and self._may_serve(starts, delimiters, searches):
+            if delimiters not in bits:
+                bits[delimiters] = packed(windows == delimiters[0])
             shifts = (starts - earlier).view(np.uint64)  # no bit is left for a start before the earlier one
-            offsets, rows = _lowest_bits(np.right_shift(bits[wanted], shifts, out=shifts))
+            offsets, rows = _lowest_bits(np.right_shift(bits[delimiters], shifts, out=shifts))
             if len(rows) * _RARE <= len(starts):
-                return self._found(starts, ends, wanted, offsets, rows)
-        if len(wanted) == 1 and not self._are_near(starts, wanted, searches):
-            return self.search(starts, ends, wanted)
-        windows = self.windows(starts, WORD_BITS if len(wanted) == 1 else WORD_BITS // 2)
-        hits = windows == wanted[0]
-        for byte in wanted[1:]:
+                return self._found(starts, ends, delimiters, offsets, rows)
+        if len(delimiters) == 1 and not self._are_near(starts, delimiters, searches):
+            return self.search(starts, ends, delimiters)
+        windows = self.windows(starts, WORD_BITS if len(delimiters) == 1 else WORD_BITS // 2)
+        hits = windows == delimiters[0]
+        for byte in delimiters[1:]:
             hits |= windows == byte
-        words = packed(hits)
-        if len(wanted) == 1:
-            self._latest = _Windows(starts.copy(), windows, {wanted: words})
-        return self._found(starts, ends, wanted, *_lowest_bits(words))
+        hit_bits = packed(hits)
+        if len(delimiters) == 1:
+            self._latest = _Windows(starts.copy(), windows, {delimiters: hit_bits})
+        return self._found(starts, ends, delimiters, *_lowest_bits(hit_bits))
 
     def _found(
-        self, starts: Indices, ends: Indices, wanted: bytes, offsets: NDArray[np.uint8], rows: Indices
+        self, starts: Indices, ends: Indices, delimiters: bytes, offsets: NDArray[np.uint8], rows: Indices
     ) -> Indices:
         """The positions at these offsets. In `rows` the window was too short, so the search is repeated."""
         positions = offsets.astype(np.intp)
         positions += starts
         if rows.size:
-            positions[rows] = np.min([self.search(starts[rows], ends[rows], bytes([own])) for own in wanted], axis=0)
+            positions[rows] = np.min(
+                [self.search(starts[rows], ends[rows], bytes([byte])) for byte in delimiters], axis=0
+            )
         return np.minimum(positions, ends, out=positions)
 
-    def _may_serve(self, starts: Indices, wanted: bytes, searches: int) -> bool:
+    def _may_serve(self, starts: Indices, delimiters: bytes, searches: int) -> bool:
         """Whether the latest windows are worth a look, by one of the rows."""
         row = len(starts) // 2
         start, first = starts.item(row), self._latest.starts.item(row)
-        if len(wanted) > 1 or start < first:
+        if len(delimiters) > 1 or start < first:
             return False
-        hits = self.data.count(wanted, start, first + WORD_BITS - 1)
-        return hits > 0 if wanted in self._latest.bits else min(hits, searches) >= _NEAR_SEARCHES_MIN
+        hits = self.data.count(delimiters, start, first + WORD_BITS - 1)
+        return hits > 0 if delimiters in self._latest.bits else min(hits, searches) >= _NEAR_SEARCHES_MIN
 
     def _are_near(self, starts: Indices, byte: bytes, searches: int) -> bool:
         """Whether one window serves several searches, by three of the rows."""
@@ -159,13 +161,13 @@ class Text:
     def _rare_positions(self, byte: int) -> Indices:
         """Where a byte stands, found 32 bytes at a time. That is faster if it never stands twice among these."""
         bits = self._packed(byte)
-        words = bits[: len(bits) - len(bits) % 4].view("<u4")  # the rest is margin
-        (places,) = (words != 0).nonzero()
-        marked = words[places]
+        bitmasks = bits[: len(bits) - len(bits) % 4].view("<u4")  # the rest is margin
+        (positions,) = (bitmasks != 0).nonzero()
+        marked = bitmasks[positions]
         below = marked - np.uint32(1)
         if (marked & below).any():
             return np.flatnonzero(self.bytes == byte)
-        return np.asarray(places * 32 + np.bitwise_count(below))
+        return np.asarray(positions * 32 + np.bitwise_count(below))
 
     @cached_property
     def key_ends(self) -> tuple[Indices, NDArray[np.uint8]]:
@@ -175,9 +177,9 @@ class Text:
             piece = self.bytes[start - 2 : start + _PIECE_BYTES + 1]
             is_end = piece[3:] == COLON
             is_end &= piece[2:-1] == QUOTE
-            (places,) = is_end.nonzero()
-            codes.append(piece.take(places, mode="wrap") * np.uint8(31) + piece[1:].take(places, mode="wrap"))
-            quotes.append(places + start)
+            (positions,) = is_end.nonzero()
+            codes.append(piece.take(positions, mode="wrap") * np.uint8(31) + piece[1:].take(positions, mode="wrap"))
+            quotes.append(positions + start)
         return np.concatenate(quotes), np.concatenate(codes)
 
 
@@ -186,14 +188,14 @@ def _without_escapes(data: bytes) -> bytes:
     if b"\\" not in data:
         return data
     text = np.frombuffer(data, np.uint8)
-    places = np.flatnonzero(text == BACKSLASH)
-    escaped = text.take(places + 1)
+    positions = np.flatnonzero(text == BACKSLASH)
+    escaped = text.take(positions + 1)
     if (escaped == BACKSLASH).any():  # only this goes from left to right, but it takes several times as long
         return data.replace(b"\\\\", b"__").replace(b'\\"', b"_'")
-    if not (places := places[escaped == QUOTE]).size:
+    if not (positions := positions[escaped == QUOTE]).size:
         return data
     text = text.copy()
-    text[places], text[places + 1] = b"_'"
+    text[positions], text[positions + 1] = b"_'"
     return text.tobytes()
 
 
@@ -202,12 +204,12 @@ def packed(flags: Flags) -> NDArray[Any]:
     return np.packbits(flags.ravel(), bitorder="little").view(f"<u{flags.shape[1] // 8}")
 
 
-def _lowest_bits(words: NDArray[np.unsignedinteger]) -> tuple[NDArray[np.uint8], Indices]:
+def _lowest_bits(bitmasks: NDArray[np.unsignedinteger]) -> tuple[NDArray[np.uint8], Indices]:
     """The place of the lowest bit of each word, and the rows that have none below the highest place."""
-    below = words - 1
-    below ^= words
+    below = bitmasks - 1
+    below ^= bitmasks
     counts = np.bitwise_count(below)
-    return counts - np.uint8(1), (counts == 8 * words.itemsize).nonzero()[0]
+    return counts - np.uint8(1), (counts == 8 * bitmasks.itemsize).nonzero()[0]
 
 
 def key_code(key: bytes) -> int:
@@ -290,13 +292,13 @@ def keys_from(secret: bytes) -> Hashes:
 
 def hashes_of(padded: NDArray[np.uint8], keys: Hashes = _KEYS) -> Hashes:
     """The hash of each row, whatever the number of zeros at its end."""
-    words = padded.view(np.uint64) * _MIXER
-    words ^= words >> np.uint64(29)
-    if words.shape[1] > _COLUMNS_MAX:
-        return np.asarray(np.einsum("ij,j->i", words, keys[: words.shape[1]]))
-    hashes = words[:, 0] * keys[0]
-    for column in range(1, words.shape[1]):
-        hashes += words[:, column] * keys[column]
+    chunks = padded.view(np.uint64) * _MIXER
+    chunks ^= chunks >> np.uint64(29)
+    if chunks.shape[1] > _COLUMNS_MAX:
+        return np.asarray(np.einsum("ij,j->i", chunks, keys[: chunks.shape[1]]))
+    hashes = chunks[:, 0] * keys[0]
+    for column in range(1, chunks.shape[1]):
+        hashes += chunks[:, column] * keys[column]
     return np.asarray(hashes)
 
 

@@ -81,9 +81,12 @@ class LongLivedRoutes:
         rows = rows[(quick_s == 0.0) | (at_s[rows] - quick_s >= UNWATCHED_S)]
         rows = rows[np.argsort(keys[rows], kind="stable")]
         long_parts = []
-        for own in np.split(rows, run_starts(keys[rows])[1:]) if rows.size else ():
-            key = int(keys[own[0]])
-            long_parts += [(key, own[part]) for part in self._long_parts(key, at_s[own], server[own], lasted_ms[own])]
+        for route_rows in np.split(rows, run_starts(keys[rows])[1:]) if rows.size else ():
+            key = int(keys[route_rows[0]])
+            long_parts += [
+                (key, route_rows[part])
+                for part in self._long_parts(key, at_s[route_rows], server[route_rows], lasted_ms[route_rows])
+            ]
         for key, part in long_parts:
             self._was_long[key] = True
             self._long_tries[key // ROUTES] += len(part)
@@ -172,16 +175,16 @@ class RecentDurations:
         self._keys[used] = used_keys
         # One series, in which the answers of each server and route follow its remembered ones.
         sizes = np.diff(firsts, append=len(order))
-        places: Indices = np.arange(len(order)) + RECENT * np.repeat(np.arange(1, len(used) + 1), sizes)
-        before = places[firsts, None] + np.arange(-RECENT, 0)
+        positions: Indices = np.arange(len(order)) + RECENT * np.repeat(np.arange(1, len(used) + 1), sizes)
+        before = positions[firsts, None] + np.arange(-RECENT, 0)
         series = np.empty(len(order) + RECENT * len(used), np.float32)
         series[before] = self._latest_ms[used]
-        series[places] = took_ms[order]
+        series[positions] = took_ms[order]
         self._latest_ms[used] = series[before + sizes[:, None]]
         shortest = (series[RECENT:] - np.float32(1.0)) / np.float32(ALIKE_TIMES)  # logs round to a millisecond
         alike = np.zeros(len(shortest), np.uint8)
         for back in range(1, RECENT + 1):
             alike += (series[RECENT - back : -back] >= shortest).view(np.uint8)
         is_outlier = np.empty(len(order), np.bool_)
-        is_outlier[order] = alike[places - RECENT] < RECENT_ALIKE
+        is_outlier[order] = alike[positions - RECENT] < RECENT_ALIKE
         return is_outlier

@@ -62,13 +62,13 @@ def listed_tries(lists: Fields) -> Listed | None:
         firsts = {}
         has_colon = np.zeros(len(rows), np.bool_)
         for name, spans in rest.items():
-            own = spans.take(more)
-            first = own.before(b" ")
-            is_comma = own.text.bytes.take(first.ends - 1) == COMMA
+            list_spans = spans.take(more)
+            first = list_spans.before(b" ")
+            is_comma = list_spans.text.bytes.take(first.ends - 1) == COMMA
             ends = spans.ends.copy()
             ends[more] = np.maximum(first.ends - is_comma, first.starts)
-            firsts[name] = Spans(own.text, spans.starts, ends)
-            rest[name] = own.after(first, np.where(is_comma, 1, 3))
+            firsts[name] = Spans(list_spans.text, spans.starts, ends)
+            rest[name] = list_spans.after(first, np.where(is_comma, 1, 3))
             if name == "server":
                 has_colon[more] = ~is_comma
         parts.append(Listed(firsts, rows, has_colon))

@@ -94,13 +94,13 @@ def _plain_numbers(spans: Spans) -> Floats:
 
 def _decimals(spans: Spans) -> Floats:
     """The numbers that have up to 16 digits on each side of their point; NaN for all others."""
-    width, whole = 2 * WORD, spans.before(b".")
-    kept = np.tri(width + 1, width, -1, np.uint8)
-    numbers = np.where((whole.lengths > 0) & (whole.lengths <= width), 0.0, np.nan)
-    parts = [(whole.ends - width, kept[:, ::-1].copy(), whole.lengths, width - 1)]
-    if (decimals := spans.after(whole)).lengths.any():
+    width, integers = 2 * WORD, spans.before(b".")
+    prefix_masks = np.tri(width + 1, width, -1, np.uint8)
+    numbers = np.where((integers.lengths > 0) & (integers.lengths <= width), 0.0, np.nan)
+    parts = [(integers.ends - width, prefix_masks[:, ::-1].copy(), integers.lengths, width - 1)]
+    if (decimals := spans.after(integers)).lengths.any():
         numbers[decimals.lengths > width] = np.nan  # an exponent may follow
-        parts.append((decimals.starts, kept, decimals.lengths, -1))
+        parts.append((decimals.starts, prefix_masks, decimals.lengths, -1))
     for starts, masks, lengths, power in parts:
         digits = (spans.text.windows(starts, width) - np.uint8(ZERO)) * masks.take(lengths, axis=0, mode="clip")
         numbers += np.einsum("ij,j->i", digits, 10.0 ** np.arange(power, power - width, -1))
@@ -111,8 +111,8 @@ def _decimals(spans: Spans) -> Floats:
 def _short_numbers(spans: Spans) -> Floats:
     """The numbers of less than a word that have as many decimals as a sample; NaN for all others."""
     samples = (spans.raw(row) for row in (0, len(spans) // 2, -1) if len(spans))
-    places = max((len(sample.partition(b".")[2]) for sample in samples), default=0)
-    zeros = (b"." + b"0" * places if places else b"").rjust(WORD, b"0")
+    decimal_places = max((len(sample.partition(b".")[2]) for sample in samples), default=0)
+    zeros = (b"." + b"0" * decimal_places if decimal_places else b"").rjust(WORD, b"0")
     # Each byte of a word becomes the value of a digit. The point becomes 0, and so do the bytes before the number.
     digits = spans.text.windows(spans.ends - WORD, WORD).view("<u8")[:, 0]
     digits ^= np.uint64(int.from_bytes(zeros, "little"))
@@ -122,15 +122,15 @@ def _short_numbers(spans: Spans) -> Floats:
     # Adding these sets the highest bit of a byte above 9, and of a point above 0.
     limits = int.from_bytes(zeros.replace(b"0", b"\x76").replace(b".", b"\x7f"), "little")
     is_other = ((digits + np.uint64(limits)) | digits) & np.uint64(0x8080_8080_8080_8080) != 0
-    is_other |= spans.lengths <= places
-    if places:
-        whole = digits & np.uint64((1 << 8 * (WORD - 1 - places)) - 1)
-        digits += whole * np.uint64(255)  # moves them into the place of the point
+    is_other |= spans.lengths <= decimal_places
+    if decimal_places:
+        integer_digits = digits & np.uint64((1 << 8 * (WORD - 1 - decimal_places)) - 1)
+        digits += integer_digits * np.uint64(255)  # moves them into the place of the point
     for width, mask in ((1, 0x00FF_00FF_00FF_00FF), (2, 0x0000_FFFF_0000_FFFF), (4, 0xFFFF_FFFF)):
         digits *= np.uint64((10**width << 8 * width) + 1)  # joins neighbouring groups of so many digits
         digits >>= np.uint64(8 * width)
         digits &= np.uint64(mask)
-    numbers = digits.view(np.int64) / 10.0**places
+    numbers = digits.view(np.int64) / 10.0**decimal_places
     numbers[is_other] = np.nan
     return numbers
 
@@ -166,8 +166,8 @@ class Times:
         for pattern, head_length, seconds_at in _STAMPS:
             if pattern.match(sample):
                 times_s = self._by_minute(stamps, head_length, seconds_at)
-                if (others := np.flatnonzero(~((times_s > EARLIEST_S) & (times_s < LATEST_S)))).size:
-                    times_s[others] = self._whole(stamps.take(others))
+                if (invalid_rows := np.flatnonzero(~((times_s > EARLIEST_S) & (times_s < LATEST_S)))).size:
+                    times_s[invalid_rows] = self._whole(stamps.take(invalid_rows))
                 return times_s
         if sample[:1].isdigit() and sample.replace(b".", b"", 1).isdigit():
             with suppress(ValueError):
@@ -202,12 +202,14 @@ class Times:
         seconds = (tens * np.uint8(10) + ones).astype(np.float64)
         if extra.any():
             is_valid &= (extra == 0) | ((extra > 0) & (characters[:, seconds_at + 2] == ord(".")))
-            for place in (1, 2, 3):
-                seconds += (digit(2 + place) * (extra > place)).astype(np.float64) * 10.0**-place
+            for decimal_place in (1, 2, 3):
+                seconds += (digit(2 + decimal_place) * (extra > decimal_place)).astype(
+                    np.float64
+                ) * 10.0**-decimal_place
 
         # Most lines have the minute of the line before.
-        words = characters.view("<u8").T[: head_length // WORD]
-        firsts = run_starts(zone_words, *words, *characters.T[len(words) * WORD : head_length])
+        chunks = characters.view("<u8").T[: head_length // WORD]
+        firsts = run_starts(zone_words, *chunks, *characters.T[len(chunks) * WORD : head_length])
         heads = Spans(text, starts[firsts], starts[firsts] + head_length)
         zones = Spans(text, stamps.ends[firsts] - zone_lengths[firsts], stamps.ends[firsts])
 
@@ -275,9 +277,9 @@ class Durations:
             durations_ms = _decimals(spans) * MS_IN_UNIT[self._unit]
         else:
             durations_ms = _short_numbers(spans) * MS_IN_UNIT[self._unit]
-        (others,) = (~(durations_ms < DURATION_MS_MAX)).nonzero()
-        if others.size:
-            durations_ms[others] = self._remembered(spans.take(others))
+        (invalid_rows,) = (~(durations_ms < DURATION_MS_MAX)).nonzero()
+        if invalid_rows.size:
+            durations_ms[invalid_rows] = self._remembered(spans.take(invalid_rows))
         return durations_ms
 
     def _remembered(self, spans: Spans) -> Floats:

@@ -84,7 +84,9 @@ class NodeIndex:
         numbered = zip(series.tolist(), positions[series].tolist(), strict=True)
         # A name refers to one node, and an address to all nodes of a process.
         nodes = [[at] if texts[number] == self.names[at] else self._processes.get(at, [at]) for number, at in numbered]
-        return np.repeat(series, [len(own) for own in nodes]), np.array([at for own in nodes for at in own], np.intp)
+        return np.repeat(series, [len(positions) for positions in nodes]), np.array(
+            [at for positions in nodes for at in positions], np.intp
+        )
 
     def series(self, series: Sequence[Labels], node_labels: Sequence[str]) -> NodeSeries:
         """The series of one answer with their nodes, which the `node_labels` identify."""
@@ -133,8 +135,8 @@ def with_unique_nodes(
 ) -> FleetSettings:
     """The settings with the labels of the service in `fleet.node`, if servers of several services share a name."""
     labels = tuple(dict.fromkeys((*fleet.service_labels, *fleet.node)))
-    names, full_names = ({node_text(own, node) for own in series} for node in (fleet.node, labels))
-    is_complete = all(own.get(label) for own in series for label in labels)
+    names, full_names = ({node_text(label_set, node) for label_set in series} for node in (fleet.node, labels))
+    is_complete = all(label_set.get(label) for label_set in series for label in labels)
     is_ambiguous = bool(fleet.node) and is_complete and len(full_names) > len(names)
     # With balancers, an address may be that of a process in several services.
     is_known = members is None or not full_names.isdisjoint(member.name for member in members)
@@ -235,16 +237,16 @@ class NodesOfSeries:
             adding: without balancers, the series of this many answers, from the first on, add new nodes.
         """
         servers = None if members is None else [(member.name, member.address, member.alias) for member in members]
-        if servers == self._servers and [own.labels for own in self.answers] == [labels for labels, _ in series]:
+        if servers == self._servers and [answer.labels for answer in self.answers] == [labels for labels, _ in series]:
             # The client parses labels again unless they are in use, and those of a range do not serve for an instant.
             self.answers = [
-                self.index.series(labels, node) if labels and labels is not own.labels else own
-                for own, (labels, node) in zip(self.answers, series, strict=True)
+                self.index.series(labels, node) if labels and labels is not answer.labels else answer
+                for answer, (labels, node) in zip(self.answers, series, strict=True)
             ]
             return
         self.index = NodeIndex(members)
         if members is None:
-            texts = {node_text(own, node) for labels, node in series[:adding] for own in labels}
+            texts = {node_text(label_set, node) for labels, node in series[:adding] for label_set in labels}
             self.index.places(sorted(texts), add=True)
         self.answers = [self.index.series(labels, node) for labels, node in series]
         self._servers = servers

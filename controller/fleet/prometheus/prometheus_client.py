@@ -142,7 +142,7 @@ def _parse(body: bytes) -> Any:  # noqa: ANN401 - as free as JSON
     if is_range:
         # One list of all numbers is read several times as fast as a list for each sample.
         numbers = b",".join(values).translate(None, b'[]"+').replace(b"Inf", b"Infinity")
-        data[_RANGES] = [own.count(b"[") for own in values], from_json(b"[%b]" % numbers)
+        data[_RANGES] = [samples.count(b"[") for samples in values], from_json(b"[%b]" % numbers)
     else:
         data[_INSTANT] = values
     return {**labels.rest, "data": data}
@@ -390,8 +390,8 @@ def scrape_interval_s(selector: Selector, moment: Moment, example: Selector | No
     early or late. `example` selects a few of the series, and is tried first: an exporter may have thousands.
     """
     looks = [(selector, look_s) for look_s in _LOOKS_S]
-    for own, look_s in looks if example is None else [(example, _LOOKS_S[0]), *looks]:
-        series = moment.prometheus.sample_times(promql.samples(own, look_s), moment.now_s, moment.ends_s)
+    for candidate, look_s in looks if example is None else [(example, _LOOKS_S[0]), *looks]:
+        series = moment.prometheus.sample_times(promql.samples(candidate, look_s), moment.now_s, moment.ends_s)
         distances_s = [np.diff(times_s[-_SAMPLES:]) for times_s in series if len(times_s) > _SAMPLES // 2]
         if distances_s:
             return max(round(_usual_distance_s(np.concatenate(distances_s)), 1), 0.1)

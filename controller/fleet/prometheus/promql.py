@@ -129,20 +129,20 @@ def windows_s(scrape_interval_s: float) -> tuple[float, ...]:
 
 def increase(selector: Selector, window_s: float, labels: Sequence[str], also: Sequence[Selector] = ()) -> str:
     """The increase of counters in the window that ends at the time of the query; of those in `also` too, each once."""
-    return _sum(labels, " or ".join(f"increase({own}[{_duration(window_s)}])" for own in (selector, *also)))
+    return _sum(labels, " or ".join(f"increase({counter}[{_duration(window_s)}])" for counter in (selector, *also)))
 
 
 def increase_if_any(selector: Selector, window_s: float, labels: Sequence[str], also: Sequence[Selector] = ()) -> str:
     """The same as `increase`, but without a value in place of 0, which is cheaper for counters of rare events."""
-    return _sum(labels, " or ".join(f"increase({own}[{_duration(window_s)}]) > 0" for own in (selector, *also)))
+    return _sum(labels, " or ".join(f"increase({counter}[{_duration(window_s)}]) > 0" for counter in (selector, *also)))
 
 
 def shares_above(
-    share: float, parts: Sequence[Selector], whole: Selector, window_s: float, node: Sequence[str], kind: Sequence[str]
+    share: float, parts: Sequence[Selector], total: Selector, window_s: float, node: Sequence[str], kind: Sequence[str]
 ) -> str:
-    """The increase of some counters by the labels in `kind`, as a share of the node's `whole`; only larger ones."""
+    """The increase of some counters by the labels in `kind`, as a share of the node's `total`; only larger ones."""
     selected = increase_if_any(parts[0], window_s, (*node, *kind), parts[1:])
-    return f"{selected} / on ({','.join(node)}) group_left () {increase(whole, window_s, node)} > {share:g}"
+    return f"{selected} / on ({','.join(node)}) group_left () {increase(total, window_s, node)} > {share:g}"
 
 
 def increase_up_to(buckets: Selector, bounds: Iterable[str], window_s: float, node: Sequence[str]) -> str:

@@ -69,12 +69,12 @@ def is_grpc_status(label: str) -> bool:
 
 def failed_calls(bad: Selector) -> tuple[Selector, ...]:
     """The failed gRPC calls that a selector of Istio's 5xx misses; none if it says itself which calls count."""
-    codes = [own for own in bad.matchers if own.label == "response_code"]
+    codes = [matcher for matcher in bad.matchers if matcher.label == "response_code"]
     is_of_errors = len(codes) == 1 and _ALL_SERVER_ERRORS.fullmatch(f"{codes[0].operator}{codes[0].value}")
     if not (bad.name.startswith("istio_") and is_of_errors) or ISTIO_GRPC_LABEL in bad.labels:
         return ()
-    others = replace(bad, matchers=tuple(own for own in bad.matchers if own not in codes))
-    return (others.where(ISTIO_GRPC_LABEL, "=~", GRPC_ERROR_NUMBERS),)
+    any_status = replace(bad, matchers=tuple(matcher for matcher in bad.matchers if matcher not in codes))
+    return (any_status.where(ISTIO_GRPC_LABEL, "=~", GRPC_ERROR_NUMBERS),)
 
 
 def answer_of(labels: Mapping[str, str]) -> Answer | None:
@@ -143,7 +143,7 @@ def is_health_path(path: str) -> bool:
 def is_probe(route: str) -> bool:
     """Whether only probes and scrapes ask for a route. Users may well ask for /orders/status."""
     segments = _words(route)
-    return _has_health_word(segments) or _are_state_words([word for words in segments for word in words])
+    return _has_health_word(segments) or _are_state_words([word for segment in segments for word in segment])
 
 
 def _words(path: str) -> list[list[str]]:
@@ -153,9 +153,9 @@ def _words(path: str) -> list[list[str]]:
 
 
 def _has_health_word(segments: list[list[str]]) -> bool:
-    return any(_HEALTH_WORD.fullmatch(word) for words in segments for word in words)
+    return any(_HEALTH_WORD.fullmatch(word) for segment in segments for word in segment)
 
 
-def _are_state_words(words: list[str]) -> bool:
-    meaningful = [word for word in words if not _FILLER_WORD.fullmatch(word)]
+def _are_state_words(tokens: list[str]) -> bool:
+    meaningful = [word for word in tokens if not _FILLER_WORD.fullmatch(word)]
     return bool(meaningful) and all(map(_STATE_WORD.fullmatch, meaningful))

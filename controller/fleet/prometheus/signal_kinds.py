@@ -253,7 +253,9 @@ class Mean(Gauge):
         """Return the queries for the means of both windows, and for the size of requests."""
         route = tuple(label for label in self.route if label not in group)
         labels = {windows_s[0]: tuple(dict.fromkeys((*self.node, *group))), windows_s[-1]: self.node}
-        means = [promql.mean(self.time, self.measure, window_s, own, route) for window_s, own in labels.items()]
+        means = [
+            promql.mean(self.time, self.measure, window_s, by_labels, route) for window_s, by_labels in labels.items()
+        ]
         requests = replace(self.time, name=f"{self.time.name.removesuffix('_sum')}_count")
         return [*means, promql.mean(self.measure, requests, windows_s[-1], self.node, ())]
 
@@ -261,8 +263,8 @@ class Mean(Gauge):
         """Convert the answers to the value of each node."""
         means, sizes = rows[:-1].min(axis=0), rows[-1]
         for group in np.unique(topology.cluster_of[sizes > 0.0]):
-            own = (topology.cluster_of == group) & (sizes > 0.0)
-            means[own] *= np.minimum(sizes[own] / np.median(sizes[own]), 1.0)
+            in_group = (topology.cluster_of == group) & (sizes > 0.0)
+            means[in_group] *= np.minimum(sizes[in_group] / np.median(sizes[in_group]), 1.0)
         return Gauge.read(self, windows_s, means[None], topology)
 
 
@@ -383,13 +385,17 @@ class SlowBounds:
         are_mixed = any(reading.is_mixed for reading in readings)
         bounds: dict[str, SlowBound | str] = {}
         for service in sorted({service for reading in readings for service in reading.buckets}):
-            own = [reading.buckets.get(service, {}) for reading in readings]
-            if sum(counts.get(math.inf, 0.0) for counts in map(_counts, own)) >= REQUESTS_MIN:
+            service_buckets = [reading.buckets.get(service, {}) for reading in readings]
+            if sum(counts.get(math.inf, 0.0) for counts in map(_counts, service_buckets)) >= REQUESTS_MIN:
                 slower_by_s = services.slower_by_s(signal, service)
-                labels = {label for buckets in own for label in buckets if math.isfinite(float(label))}
+                labels = {label for buckets in service_buckets for label in buckets if math.isfinite(float(label))}
                 self._labels[service] = labels
-                tails = [own.tails.get(service, 0.0) for own in readings if any(own.buckets.get(service, {}).values())]
-                bound = find_bound(own, slower_by_s, signal.unit_s, median_low(tails))
+                tails = [
+                    reading.tails.get(service, 0.0)
+                    for reading in readings
+                    if any(reading.buckets.get(service, {}).values())
+                ]
+                bound = find_bound(service_buckets, slower_by_s, signal.unit_s, median_low(tails))
                 if bound is not None and are_mixed:
                     larger = [label for label in labels if float(label) * signal.unit_s >= bound.seconds]
                     bound = replace(bound, labels=tuple(sorted(larger, key=float)[:OTHERS_MAX]))
@@ -496,8 +502,10 @@ class Slow(Signal):
 def _read(signal: Slow, services: ServiceLookup, moment: Moment) -> Reading:
     """The ten minutes before a time. A tail takes a second query, since it may be that of a slower server."""
     buckets, is_mixed = _read_buckets(signal, services, moment)
-    tables = [_counts(own) for service, own in buckets.items() if services.slower_by_s(signal, service) is None]
-    has_tail = any(_quantile(USUAL_SHARE, own) > SLOW_BOUND_TIMES * _quantile(0.5, own) for own in tables)
+    tables = [
+        _counts(histogram) for service, histogram in buckets.items() if services.slower_by_s(signal, service) is None
+    ]
+    has_tail = any(_quantile(USUAL_SHARE, table) > SLOW_BOUND_TIMES * _quantile(0.5, table) for table in tables)
     return Reading(buckets, is_mixed, _read_tails(signal, services, moment) if has_tail else {})
 
 
@@ -511,7 +519,8 @@ def _read_tails(signal: Slow, services: ServiceLookup, moment: Moment) -> Mappin
     for column, service in services.of_series(table.labels, signal):
         tails.setdefault(service, []).append(float(table.values[0, column]))
     return {
-        service: float(np.quantile(own, BEST_QUARTER)) if len(own) > 1 else own[0] for service, own in tails.items()
+        service: float(np.quantile(node_tails, BEST_QUARTER)) if len(node_tails) > 1 else node_tails[0]
+        for service, node_tails in tails.items()
     }
 
 
@@ -536,12 +545,14 @@ def _read_buckets(signal: Slow, services: ServiceLookup, moment: Moment) -> tupl
     if not any(map(_is_mixed, reading.values())):
         return reading, False
     (series,) = moment.ask(promql.label_sets(signal.buckets, READ_EVERY_S, labels))
-    number = {frozenset(own.items()): count for own, count in zip(series.labels, series.values[0], strict=True)}
-    own, all_series = (
-        np.array([number.get(frozenset({**own, **le}.items()), np.nan) for own in table.labels])
+    number = {
+        frozenset(label_set.items()): count for label_set, count in zip(series.labels, series.values[0], strict=True)
+    }
+    bucket_series, all_series = (
+        np.array([number.get(frozenset({**label_set, **le}.items()), np.nan) for label_set in table.labels])
         for le in ({}, {"le": "+Inf"})
     )
-    return by_service((table.values[0] * all_series / own).tolist()), True
+    return by_service((table.values[0] * all_series / bucket_series).tolist()), True
 
 
 def _is_mixed(buckets: Buckets) -> bool:
@@ -565,7 +576,10 @@ def find_bound(
         if together.get(math.inf, 0.0) < REQUESTS_MIN:
             return None
         enough = [together]
-    median_s, bounds = median_low(_quantile(0.5, own) for own in enough) * unit_s, sorted({math.inf}.union(*enough))
+    median_s, bounds = (
+        median_low(_quantile(0.5, counts) for counts in enough) * unit_s,
+        sorted({math.inf}.union(*enough)),
+    )
     bound = bounds[int(slow_buckets(np.array(bounds) * unit_s, median_s, tail * unit_s, slower_by_s))]
     if math.isinf(bound):
         return None

@@ -181,7 +181,7 @@ def discover(
     histograms = [metric for metric in USUAL if metric.is_histogram]
     names = [metric.counter for metric in USUAL]
     names += [f"{metric.name}{part}" for metric in histograms for part in ("", "_bucket")]
-    jobs = _jobs(moment, {*names, *(name for metric in USUAL for own in metric.signals for name in _needed(own))})
+    jobs = _jobs(moment, {*names, *(name for metric in USUAL for signal in metric.signals for name in _needed(signal))})
     for metric in histograms:
         for name in sorted({*jobs.get(metric.name, ())} - {*jobs.get(metric.counter, ())}):
             if job in (None, name):
@@ -191,7 +191,9 @@ def discover(
     for number, (metric, name) in enumerate(parts):
         progress(number, len(parts))
         job_moment = replace(moment, ends_s=time.monotonic() + JOB_S)
-        metrics += _counted(metric, name, job_moment, pods, {own for own in jobs if name in jobs[own]})
+        metrics += _counted(
+            metric, name, job_moment, pods, {metric_name for metric_name in jobs if name in jobs[metric_name]}
+        )
     return metrics
 
 
@@ -257,7 +259,11 @@ def _counted(
             signals.setdefault(signal["name"], signal)
     # A failed call of gRPC has HTTP's status 200. The signal for errors adds those of Istio by itself.
     grpc = find_status(
-        {label: own for label, own in values.items() if is_grpc_status(label) and label != ISTIO_GRPC_LABEL}
+        {
+            label: label_values
+            for label, label_values in values.items()
+            if is_grpc_status(label) and label != ISTIO_GRPC_LABEL
+        }
     )
     if grpc is not None and grpc != status:
         failed = Selector(metric.counter, ()).where(grpc.label, grpc.operator, grpc.text)

@@ -86,7 +86,7 @@ def choose(metrics: Sequence[Counted], backends: Sequence[Backend]) -> Choice | 
         return service[0].backend is None and 2 * len(joined) > len(backend.members), len(joined)
 
     joined, backend, service = max(joinable, key=suitability)
-    by_balancer = next((own for (_, name), own in services.items() if name == backend.name), [])
+    by_balancer = next((candidate for (_, name), candidate in services.items() if name == backend.name), [])
     by_server = [metric for metric in service if metric not in by_balancer]
     return _choice([*by_balancer, *by_server], metrics, backend, joined)
 
@@ -110,12 +110,12 @@ def grouping(nodes: Sequence[str], traits: Mapping[str, Mapping[str, str]]) -> G
 def _rank(service: Sequence[Counted]) -> tuple[int, bool, int, float]:
     """Rank a candidate by how well it suits governing: enough nodes, its own counters, both signals, its traffic."""
     nodes = max(len(metric.requests) for metric in service)
-    own = service[0].metric.whose is not ServerKind.PROXY
+    has_own_counters = service[0].metric.whose is not ServerKind.PROXY
     has_errors = any(metric.bad is not None for metric in service)
     has_durations = any(metric.histogram is not None or metric.metric.inference for metric in service)
     return (
         min(nodes, COMPARABLE_MIN),
-        own,
+        has_own_counters,
         has_errors + has_durations,
         max(sum(metric.requests.values()) for metric in service),
     )
@@ -139,7 +139,7 @@ def _choice(
     timed = [metric for metric in service if metric.metric.inference][:1] or service
     slow = next((metric for metric in timed if metric.histogram is not None), None)
     further = next((metric for metric in timed if metric.signals), None)
-    remaining = tuple(metric for metric in metrics if all(metric is not own for own in (errors, slow, further)))
+    remaining = tuple(metric for metric in metrics if all(metric is not chosen for chosen in (errors, slow, further)))
     if backend is not None and backend.balancer.uses_counters and timed[0].metric.inference:
         backend = replace(backend, balancer=backend.balancer.model_copy(update={"counters": False}))
     return Choice(errors, slow, remaining, backend, joined, further)

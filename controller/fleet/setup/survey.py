@@ -109,7 +109,7 @@ class ScrapeClass:
 
     def stretch(self, usual: ScrapeClass) -> float:
         """The largest ratio of these windows to the usual ones."""
-        return max(own / other for own, other in zip(self.windows_s, usual.windows_s, strict=True))
+        return max(window_s / other for window_s, other in zip(self.windows_s, usual.windows_s, strict=True))
 
     def is_new(self, at_s: float, step_s: float) -> bool:
         """Whether there was a scrape since the tick `step_s` earlier."""
@@ -204,7 +204,8 @@ def survey(fleet: FleetSettings, members: Sequence[Member] | None, moment: Momen
     if not services:  # the balancers report none
         signals = [_with_service(signal, series, fleet.service_labels) for signal, series in signal_series]
         services = {
-            node: group_name([own.get(name, "") for name in fleet.service_labels]) for node, own in node_labels.items()
+            node: group_name([labels.get(name, "") for name in fleet.service_labels])
+            for node, labels in node_labels.items()
         }
     by_job: dict[str, tuple[Signal, list[Labels]]] = {}
     for signal, series in signal_series:
@@ -212,7 +213,9 @@ def survey(fleet: FleetSettings, members: Sequence[Member] | None, moment: Momen
             by_job.setdefault(labels.get("job", ""), (signal, []))[1].append(labels)
     of_jobs = {job: of_targets(signal.measure, series[:EXAMPLES]) for job, (signal, series) in by_job.items()}
     examples = {of_jobs[job]: few for job, (signal, series) in by_job.items() if (few := _few_nodes(signal, series))}
-    intervals_s = {own: scrape_interval_s(own, moment, examples.get(own)) for own in of_jobs.values()}
+    intervals_s = {
+        selector: scrape_interval_s(selector, moment, examples.get(selector)) for selector in of_jobs.values()
+    }
     jobs = [(services.get(node, ""), labels.get("job", "")) for node, labels in series_of_nodes]
     scraped = scrape_classes(
         {job: intervals_s[selector] for job, selector in of_jobs.items()}, jobs or [("", job) for job in of_jobs]
@@ -241,7 +244,9 @@ def _few_nodes(signal: Signal, series: Sequence[Labels]) -> Selector | None:
 
 def falling_counters(signals: Sequence[Signal], moment: Moment) -> Iterator[str]:
     """Describe the selectors of requests that match no counters, since these only fall when a process restarts."""
-    counters = {str(own): own for signal in signals if signal.counts_requests for own in signal.selectors}
+    counters = {
+        str(selector): selector for signal in signals if signal.counts_requests for selector in signal.selectors
+    }
     too_often = "count(resets({0}[1h]) > {1} and resets({0}[1h]) > {2} * changes({0}[1h]))"
     tables = moment.ask(*(too_often.format(counter, FALLS_MAX, FALLS_SHARE) for counter in counters))
     for counter, table in zip(counters, tables, strict=True):
@@ -352,17 +357,17 @@ def _is_of_balancer(signal: Signal, series: Sequence[Labels]) -> bool:
 
 def _restarts(signal_series: Sequence[Placed], index: NodeIndex, moment: Moment) -> Restarts:
     """Find the metrics that show when nodes were started; those of a balancer show its own start."""
-    own = [(signal, series) for signal, series in signal_series if not _is_of_balancer(signal, series)]
-    if not own:
+    server_series = [(signal, series) for signal, series in signal_series if not _is_of_balancer(signal, series)]
+    if not server_series:
         return Restarts()
-    signal, series = own[0]
-    jobs = sorted({labels["job"] for _, series in own for labels in series if "job" in labels})
+    signal, series = server_series[0]
+    jobs = sorted({labels["job"] for _, series in server_series for labels in series if "job" in labels})
     starts = _START_TIME.where("job", "=~", promql.one_of(jobs)) if jobs else _START_TIME
     starts = of_namespace(starts, signal, series)
     (table,) = moment.ask(promql.current(starts, LOOK_S, signal.node, how="max"))
     with_start_time = index.places([node_text(labels, signal.node) for labels in table.labels])
     nodes = index.places([node_text(labels, signal.node) for labels in series])
-    counter = next((requests.measure for requests, _ in own if requests.counts_requests), None)
+    counter = next((requests.measure for requests, _ in server_series if requests.counts_requests), None)
     is_complete = bool(np.isin(nodes, with_start_time).all())
     return Restarts(starts if len(with_start_time) else None, None if is_complete else counter, node=signal.node)
 
@@ -381,11 +386,13 @@ def with_routes(signals: Sequence[Signal], moment: Moment) -> list[Signal]:
     statuses: dict[str, tuple[str, ...]] = {}
     for signal, table in zip(signals, examples, strict=True):
         if signal.counts_requests and table.labels:
-            tested = {label for own in signal.selectors for label in own.labels} - signal.measure.labels
+            tested = {label for selector in signal.selectors for label in selector.labels} - signal.measure.labels
             statuses[signal.name] = status_labels(table.labels[0], tested)
         available = _labels_in(table) - {*signal.node}
         if signal.counts_requests and table.labels and not route_labels(available):  # other services may have routes
-            with_route = (signal.measure.where(own[0], "!=", "") for own in ROUTE_LABELS if own[0] not in signal.node)
+            with_route = (
+                signal.measure.where(route[0], "!=", "") for route in ROUTE_LABELS if route[0] not in signal.node
+            )
             available = _labels_in(*moment.ask(f"topk(1, {' or '.join(map(str, with_route))})")) - {*signal.node}
         labels = route_labels(available)
         methods = tuple(label for label in METHOD_LABELS if label in available)
@@ -393,8 +400,10 @@ def with_routes(signals: Sequence[Signal], moment: Moment) -> list[Signal]:
         by_signal[signal.name] = (*methods, *labels) if labels or not signal.counts_requests else ()
         if signal.kind is SignalKind.GAUGE and ("quantile" in available or _DURATION.search(signal.measure.name)):
             # Durations cannot be added up, so every label that tells the series of one node apart is part of a route.
-            (own,) = moment.ask(str(signal.among(table.labels).measure))
-            varying = [name for name in sorted(available) if len({labels.get(name) for labels in own.labels}) > 1]
+            (node_table,) = moment.ask(str(signal.among(table.labels).measure))
+            varying = [
+                name for name in sorted(available) if len({labels.get(name) for labels in node_table.labels}) > 1
+            ]
             by_signal[signal.name] = tuple(dict.fromkeys((*by_signal[signal.name], *varying)))
     with_labels = [signal for signal in signals if by_signal[signal.name]]
     route_counts = moment.ask(
@@ -403,7 +412,10 @@ def with_routes(signals: Sequence[Signal], moment: Moment) -> list[Signal]:
     for signal, table in zip(with_labels, route_counts, strict=True):
         if not table.values.size or not table.values[0, 0] <= ROUTES_MAX:
             by_signal[signal.name] = ()
-    return [replace(own, route=by_signal.get(own.name, ()), status=statuses.get(own.name, ())) for own in signals]
+    return [
+        replace(signal, route=by_signal.get(signal.name, ()), status=statuses.get(signal.name, ()))
+        for signal in signals
+    ]
 
 
 def _labels_in(table: Table) -> set[str]:

@@ -212,4 +212,6 @@ def _recent(record: Record) -> tuple[float, ...]:
 
 def _is_overlapping(record: Record, workers: Workers) -> bool:
     """Whether new workers have just been started beside the recorded ones."""
-    return any(own.key not in record.workers and uptime_s() - own.started_s < _OVERLAP_S for own in workers.current)
+    return any(
+        worker.key not in record.workers and uptime_s() - worker.started_s < _OVERLAP_S for worker in workers.current
+    )

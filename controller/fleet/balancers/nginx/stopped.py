@@ -54,7 +54,9 @@ def _edits(
     upstream: Upstream, governed: GovernedBackends, due: Collection[str], waiting: Collection[str]
 ) -> Iterator[tuple[ServerKey, Edit]]:
     servers = {governed.node(upstream.name, server.address): server for server in upstream.servers}
-    weights = {name: Weight(own.weight, WeightNote.read(own.note)) for name, own in servers.items() if own.note}
+    weights = {
+        name: Weight(server.weight, WeightNote.read(server.note)) for name, server in servers.items() if server.note
+    }
     reduced = {name for name, weight in weights.items() if weight.note and weight.note.mark}
     restores_weights = not reduced.isdisjoint(due) and reduced.isdisjoint(waiting)
     for name, server in servers.items():

@@ -44,11 +44,13 @@ def tuning_of(configuration: Configuration, upstreams: Iterable[Upstream]) -> Tu
     for upstream in upstreams:
         if upstream.name.startswith(STREAM) or not upstream.servers[1:]:
             continue
-        own = services[upstream.name] = {Defence.PASSIVE_CHECKS: upstream.name in counting}
+        defences = services[upstream.name] = {Defence.PASSIVE_CHECKS: upstream.name in counting}
         if upstream.method in _FOLLOWS_LOAD:
-            own[Defence.LEAST_LOAD] = _FOLLOWS_LOAD[upstream.method]
-        if places := conditions[upstream.name.lower()]:
-            own[Defence.RETRIES] = any(word.startswith("http_5") for words in places for word in words)
-        if any("non_idempotent" in words for words in places):
+            defences[Defence.LEAST_LOAD] = _FOLLOWS_LOAD[upstream.method]
+        if retry_settings := conditions[upstream.name.lower()]:
+            defences[Defence.RETRIES] = any(
+                word.startswith("http_5") for arguments in retry_settings for word in arguments
+            )
+        if any("non_idempotent" in arguments for arguments in retry_settings):
             repeating_posts.append(upstream.name)
     return Tuning(_SETTINGS, services, repeating_posts, _SPARE_POSTS)

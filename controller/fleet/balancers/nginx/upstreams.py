@@ -108,14 +108,15 @@ class Upstreams:
                 name = (STREAM if section.name == "stream" else "") + "".join(block.arguments)
                 methods[name] = next((method for method in _METHODS if block.children(method)), "")
                 choices[name] = upstream_choices.of(block)
-                for directive in filter(lambda item: item.arguments, block.children("server")):
+                for directive in filter(lambda server: server.arguments, block.children("server")):
                     self._lines[name, directive.arguments[0]].append(_Line(directive, self._files[directive.file]))
                     self._users[directive.file, directive.end].add(name)
         servers: defaultdict[str, list[Server]] = defaultdict(list)
         for (name, _), lines in self._lines.items():
             servers[name].append(self._server(lines, methods[name]))
         self.by_name: Mapping[str, Upstream] = {
-            name: Upstream(name, tuple(own), methods[name], choices[name]) for name, own in servers.items()
+            name: Upstream(name, tuple(upstream_servers), methods[name], choices[name])
+            for name, upstream_servers in servers.items()
         }
 
     def files_of(self, server: ServerKey) -> set[str]:
@@ -180,22 +181,22 @@ class _Line:
         starts = (directive.spans[0][0], *(end for _, end in directive.spans))
         # Each word with the space before it, and its value.
         values = (directive.name, *directive.arguments)
-        words = [(self._text[start:end], value) for start, end, value in zip(starts, starts[1:], values, strict=False)]
+        tokens = [(self._text[start:end], value) for start, end, value in zip(starts, starts[1:], values, strict=False)]
         mark, note, was_one = self._comments["mark"], self._comments["note"], bool(self._comments["was_one"])
         if edit.sets_state and not server.state.is_held:
             mark = edit.mark.text if edit.mark else ""
             if bool(mark) != server.is_down:
-                _set_parameter(words, "down", "down" if mark else "")
+                _set_parameter(tokens, "down", "down" if mark else "")
         if edit.weight is not None:
-            was_one |= not note and any(value == "weight=1" for _, value in words[2:])
+            was_one |= not note and any(value == "weight=1" for _, value in tokens[2:])
             note = edit.weight.note.text if edit.weight.note else ""
             if edit.weight.value != server.weight:
                 is_default = edit.weight.value == 1 and not was_one
-                _set_parameter(words, "weight", "" if is_default else f"weight={edit.weight.value}")
+                _set_parameter(tokens, "weight", "" if is_default else f"weight={edit.weight.value}")
         comments = f" # {mark}" if mark else ""
         if note:
             comments += f" # iace-weight {note}{_WAS_ONE if was_one else ''}"
-        return "".join(text for text, _ in words) + self._text[starts[-1] : directive.end] + self._closed(comments)
+        return "".join(text for text, _ in tokens) + self._text[starts[-1] : directive.end] + self._closed(comments)
 
     def _closed(self, comments: str) -> str:
         """Our comments with what keeps the meaning of the rest of the line."""
@@ -208,12 +209,12 @@ class _Line:
         return f"{comments}{_CONTINUES}{line_end}" if comments else ""
 
 
-def _set_parameter(words: list[tuple[str, str]], name: str, parameter: str) -> None:
+def _set_parameter(tokens: list[tuple[str, str]], name: str, parameter: str) -> None:
     """Replace the last parameter of this name, or add it; "" removes it."""
-    places = [index for index, (_, value) in enumerate(words) if index > 1 and value.partition("=")[0] == name]
-    if not places:
-        words.append((f" {parameter}" if parameter else "", parameter))
+    positions = [index for index, (_, value) in enumerate(tokens) if index > 1 and value.partition("=")[0] == name]
+    if not positions:
+        tokens.append((f" {parameter}" if parameter else "", parameter))
         return
-    space, _, quote = words[places[-1]][0].rpartition(words[places[-1]][1])
+    space, _, quote = tokens[positions[-1]][0].rpartition(tokens[positions[-1]][1])
     text = space + parameter + quote if parameter else space.removesuffix(quote).removesuffix(" ")
-    words[places[-1]] = (text, parameter)
+    tokens[positions[-1]] = (text, parameter)

@@ -109,11 +109,13 @@ class Traefik(Driver):
         self._is_daemon = False
         self._batch: _Batch | None = None
 
-    def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
+    def nodes(self, isolated_nodes: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """The servers in the order of the file."""
-        self._ours = ours
+        self._ours = isolated_nodes
         service = self._look(time.monotonic() + deadline_s)
-        return [_member(name, server, service, ours=name in ours) for name, server in service.file.servers.items()]
+        return [
+            _member(name, server, service, ours=name in isolated_nodes) for name, server in service.file.servers.items()
+        ]
 
     def obstacles(self) -> Sequence[Obstacle]:
         """Why the file cannot be changed, and what Traefik does not report."""
@@ -214,8 +216,8 @@ class Traefik(Driver):
             weights |= self._batch.weights
             for name, absence in self._batch.absences.items():
                 weights[name] = replace(weights[name], serves=absence is None)
-        held = {name for name, server in file.servers.items() if server.state.is_held}
-        return [WeightTable(weights, WEIGHT_MAX, partial(self._set_weights, file), held=held)]
+        held_servers = {name for name, server in file.servers.items() if server.state.is_held}
+        return [WeightTable(weights, WEIGHT_MAX, partial(self._set_weights, file), held=held_servers)]
 
     def _set_weights(self, file: ServiceFile, weights: Mapping[str, Weight], deadline: float) -> None:
         service = self._look(deadline)
@@ -327,7 +329,11 @@ class Traefik(Driver):
     def _marks_of(self, *, down: bool) -> dict[str, Mark]:
         """The marks of servers that IACE has isolated, or that wait until they pass their health check."""
         absences = {name: server.absence for name, server in self._read().servers.items()}
-        return {name: own.mark for name, own in absences.items() if own and own.mark and own.is_down == down}
+        return {
+            name: absence.mark
+            for name, absence in absences.items()
+            if absence and absence.mark and absence.is_down == down
+        }
 
     def _read(self, loaded: AbstractSet[str] | None = None) -> ServiceFile:
         """The file, or its previous version during an edit, as long as Traefik has `loaded` the servers of that."""
@@ -472,7 +478,7 @@ class ServiceFile(WatchedFile):
     def __init__(self, path: Path, service: str) -> None:
         super().__init__(path)
         self._service = service
-        servers = sorted(self._read(), key=lambda item: item[1].begin)
+        servers = sorted(self._read(), key=lambda named_server: named_server[1].begin)
         self.servers: Mapping[str, Server] = dict(servers)  # each by its "host:port"
 
     @property

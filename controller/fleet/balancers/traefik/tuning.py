@@ -38,7 +38,11 @@ def tuning_of(config: Config, service: str) -> Tuning:
     if (strategy := balancer.get("strategy", "wrr")) in _FOLLOWS_LOAD:
         defences[Defence.LEAST_LOAD] = _FOLLOWS_LOAD[strategy]
     users = {name: config["routers"][name] for name in loaded.get("usedBy", ())}
-    retries = [own["retry"] for own in _middlewares(config, {**users, "@file": loaded}.items()) if "retry" in own]
+    retries = [
+        middleware["retry"]
+        for middleware in _middlewares(config, {**users, "@file": loaded}.items())
+        if "retry" in middleware
+    ]
     if users:
         defences[Defence.RETRIES] = any(retry.get("status") for retry in retries)
     repeating_posts = [service] if any(retry.get("retryNonIdempotentMethod") for retry in retries) else []

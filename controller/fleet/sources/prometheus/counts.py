@@ -228,7 +228,8 @@ class PrometheusCounts:
         all_queried = (*signals, fleet_survey.restarts, *([fleet_survey.load] if fleet_survey.load else []))
         for queried in all_queried:
             by_class = [
-                own.select(queried).queries(own.windows_s, self._services.labels) for own in fleet_survey.scraped
+                scrape_class.select(queried).queries(scrape_class.windows_s, self._services.labels)
+                for scrape_class in fleet_survey.scraped
             ]
             queries += [(query, queried.node) for same in zip(*by_class, strict=True) for query in same]
             begins.append(len(queries) // classes)
@@ -241,12 +242,12 @@ class PrometheusCounts:
         names, answers_series = self._nodes.index.names, self._nodes.answers
         self._series, requests = {}, []
         for signal, begin in zip(signals, begins, strict=True):
-            own = slice(begin * classes, (begin + 1) * classes)
-            self._series[signal.name] = NodeSeries.joined(answers_series[own])
-            of_series = np.concatenate([table.values for table in tables[own]], axis=1)
+            signal_slice = slice(begin * classes, (begin + 1) * classes)
+            self._series[signal.name] = NodeSeries.joined(answers_series[signal_slice])
+            of_series = np.concatenate([table.values for table in tables[signal_slice]], axis=1)
             requests.append(np.where(np.isnan(of_series).all(axis=0), -1.0, np.nan_to_num(of_series[-1])))
         answers = np.array(
-            [own.by_node(table.values, len(names)) for table, own in zip(tables, answers_series, strict=True)]
+            [series.by_node(table.values, len(names)) for table, series in zip(tables, answers_series, strict=True)]
         )
         answers = answers.reshape(len(answers) // classes, classes, *answers.shape[1:])  # there may be no node
         class_of = np.isfinite(answers[:restarts_at]).any(axis=(0, 2)).argmax(axis=0)
@@ -258,7 +259,9 @@ class PrometheusCounts:
 
         times_s = part.start_s + part.step_s * np.arange(part.count, dtype=np.float64)
         evidence_s = fleet_survey.restarts.evidence_s(windows_s, times_s, answers[restarts_at:load_at])
-        stretch = np.array([own.stretch(fleet_survey.scraped[0]) for own in fleet_survey.scraped])[class_of]
+        stretch = np.array([scrape_class.stretch(fleet_survey.scraped[0]) for scrape_class in fleet_survey.scraped])[
+            class_of
+        ]
         observations = list[Observation]()
         # The first query of each signal has the shortest window.
         for tick in np.flatnonzero(np.isfinite(answers[begins]).any(axis=(0, 2))):
@@ -267,17 +270,17 @@ class PrometheusCounts:
             if not observations or (present != previous).any():
                 self._learn_groups(requests, present & ~previous)  # the groups of absent nodes are not kept
                 nodes = [names[position] for position in np.flatnonzero(present).tolist()]
-                topology, wider = self._services.topology(nodes, _services(members))
+                topology, parent_groups = self._services.topology(nodes, _services(members))
                 self._services.follow(self._nodes.index, topology)
                 bad_min, warm_up_s = self._services.bad_min(topology), self._detector.warm_up_s(topology)
                 limits = [self._services.worse_by(signal, topology) for signal in signals]
             rows = rows.compress(present, axis=1)  # an index would order them by column, which slows every comparison
             values = [
-                replace(signal.read(windows_s, own, topology), worse_by=limit)
-                for signal, limit, own in zip(signals, limits, np.split(rows, begins[1:]), strict=True)
+                replace(signal.read(windows_s, signal_rows, topology), worse_by=limit)
+                for signal, limit, signal_rows in zip(signals, limits, np.split(rows, begins[1:]), strict=True)
             ]
             # Nodes that are scraped less often than most have no new evidence in some ticks.
-            is_old = np.array([not own.is_new(at_s, part.step_s) for own in fleet_survey.scraped])
+            is_old = np.array([not scrape_class.is_new(at_s, part.step_s) for scrape_class in fleet_survey.scraped])
             observations.append(
                 observe(
                     at_s,
@@ -287,7 +290,7 @@ class PrometheusCounts:
                     stretch[present],
                     requests=tuple(value for value in values if isinstance(value, RequestCounts)),
                     gauges=tuple(value for value in values if isinstance(value, GaugeValues)),
-                    wider=wider,
+                    wider=parent_groups,
                     repeated=is_old[class_of[present]] if is_old[1:].any() else None,
                     bad_min=bad_min,
                     load=None if fleet_survey.load is None else answers[load_at, tick, present],
@@ -300,7 +303,7 @@ class PrometheusCounts:
         """The same as `_learn_groups` for all nodes. With unchanged series, only those that have several can change."""
         chosen = np.ones(len(self._nodes.index.names), np.bool_)
         if self._learned_from == (self._nodes.answers, self._services.changes):
-            chosen = np.asarray(np.any([own.has_several(len(chosen)) for own in self._series.values()], axis=0))
+            chosen = np.asarray(np.any([series.has_several(len(chosen)) for series in self._series.values()], axis=0))
         self._learn_groups(requests, chosen)
         self._learned_from = self._nodes.answers, self._services.changes
 
@@ -312,8 +315,8 @@ class PrometheusCounts:
         """
         if not self._services.labels or not chosen.any():
             return
-        for series, own in zip(self._series.values(), requests, strict=True):
-            pairs = np.argsort(own[series.series], kind="stable")
+        for series, series_requests in zip(self._series.values(), requests, strict=True):
+            pairs = np.argsort(series_requests[series.series], kind="stable")
             pairs = pairs[chosen[series.positions[pairs]]]
             for position, number in zip(series.positions[pairs].tolist(), series.series[pairs].tolist(), strict=True):
                 self._services.learn(self._nodes.index.names[position], series.labels[number])
