@@ -54,7 +54,9 @@ class UsualKeeper:
         except IaceError as error:
             self._warn("is learned anew, and may not outlast a restart", error)
         if self._memory.services or not self._reads_past:
-            self._saved_at = max((item.present.seen_at for item in self._memory.services.values()), default=-math.inf)
+            self._saved_at = max(
+                (memory.present.seen_at for memory in self._memory.services.values()), default=-math.inf
+            )
             return
         readings = []
         try:

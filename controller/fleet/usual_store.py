@@ -92,7 +92,7 @@ class UsualStore:
     ) -> None:
         """Store what has changed since a Unix time, replace all of the `rewritten` services, and delete what is old."""
         changed = {
-            name: item for name, item in memories.items() if item.present.seen_at >= since_s or name in rewritten
+            name: memory for name, memory in memories.items() if memory.present.seen_at >= since_s or name in rewritten
         }
         if not changed and not rewritten:
             return

@@ -90,14 +90,14 @@ def from_stored_counts(
     servers = Servers.all_serving(len(names))
     ticks = [
         Tick(
-            own.at_s,
+            stored_tick.at_s,
             topology,
             servers,
             ahead_s,
-            length_s=own.length_s,
-            activity=columns_of(own.counts, own.servers, names),
+            length_s=stored_tick.length_s,
+            activity=columns_of(stored_tick.counts, stored_tick.servers, names),
         )
-        for own in stored
+        for stored_tick in stored
     ]
     return Incident(settings=settings_of(load_config(), service, {}), ticks=ticks)
 

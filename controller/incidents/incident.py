@@ -116,8 +116,10 @@ class Incident:
 
 def outcome_in(events: Iterable[Event], server: str, near_s: float | None) -> Outcome:
     """The policy's decision about a server: its isolation nearest to `near_s`, or else when it was found bad."""
-    own = [event for event in events if server in (event.data.get("node"), event.data.get("subject"))]
-    by_policy = [event for event in own if event.data.get("by", POLICY) == POLICY and "approved_by" not in event.data]
+    server_events = [event for event in events if server in (event.data.get("node"), event.data.get("subject"))]
+    by_policy = [
+        event for event in server_events if event.data.get("by", POLICY) == POLICY and "approved_by" not in event.data
+    ]
     outcomes = [Outcome(decision_in(event), event.at_s) for event in by_policy]
     decided = [outcome for outcome in outcomes if outcome.decision is not Decision.NONE]
 
@@ -157,7 +159,7 @@ def _changes(ticks: Iterable[Tick]) -> Iterator[dict[str, Any]]:
     """The ticks as JSON values, each without the fields that have not changed."""
     current: dict[str, Any] = {}
     for tick in ticks:
-        plain = {item.name: to_plain(getattr(tick, item.name)) for item in fields(tick)}
+        plain = {field.name: to_plain(getattr(tick, field.name)) for field in fields(tick)}
         yield {name: value for name, value in plain.items() if name not in current or current[name] != value}
         current = plain
 

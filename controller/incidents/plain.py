@@ -28,12 +28,14 @@ def to_plain(value: Any) -> Any:  # noqa: ANN401 - any record, or a part of one
         return _plain_number(float(value))
     if is_dataclass(value):
         values = ((field, getattr(value, field.name)) for field in fields(value) if field.init)
-        return {field.name: to_plain(own) for field, own in values if not _is_default(own, field)}
+        return {
+            field.name: to_plain(field_value) for field, field_value in values if not _is_default(field_value, field)
+        }
     if isinstance(value, Mapping) or hasattr(value, "_asdict"):
         mapping = value if isinstance(value, Mapping) else value._asdict()
-        return {str(name): to_plain(item) for name, item in mapping.items()}
+        return {str(name): to_plain(member) for name, member in mapping.items()}
     if isinstance(value, tuple | list | set | frozenset):
-        return [to_plain(item) for item in (value if isinstance(value, tuple | list) else sorted(value))]
+        return [to_plain(member) for member in (value if isinstance(value, tuple | list) else sorted(value))]
     return value.item() if isinstance(value, np.generic) else value
 
 
@@ -47,9 +49,9 @@ def from_plain(kind: Any, plain: Any) -> Any:  # noqa: ANN401 - a type hint, and
     if origin in (Union, UnionType):
         if plain is None and NoneType in arguments:
             return None
-        kinds = [own for own in arguments if own is not NoneType]
+        kinds = [argument for argument in arguments if argument is not NoneType]
         # A limit is a number for all nodes, or an array.
-        fitting = (own for own in kinds if (own is float) != isinstance(plain, list))
+        fitting = (candidate for candidate in kinds if (candidate is float) != isinstance(plain, list))
         return from_plain(next(fitting, kinds[0]), plain)
     if origin is np.ndarray or origin is NDArray:
         return np.array(plain, dtype=_element_type(kind))
@@ -57,7 +59,9 @@ def from_plain(kind: Any, plain: Any) -> Any:  # noqa: ANN401 - a type hint, and
         return _container(origin, arguments, plain)
     if is_dataclass(kind) or hasattr(kind, "_fields"):
         hints = _hints(kind)
-        return kind(**{name: from_plain(hints[name], item) for name, item in plain.items() if name in hints})
+        return kind(
+            **{name: from_plain(hints[name], field_value) for name, field_value in plain.items() if name in hints}
+        )
     return _scalar(kind, plain)
 
 
@@ -70,10 +74,10 @@ def _scalar(kind: Any, plain: Any) -> object:  # noqa: ANN401 - a type hint, and
 
 def _container(origin: type, arguments: tuple[Any, ...], plain: Any) -> object:  # noqa: ANN401 - a JSON value
     if issubclass(origin, Mapping):
-        return {name: from_plain(arguments[1], item) for name, item in plain.items()}
+        return {name: from_plain(arguments[1], member) for name, member in plain.items()}
     if origin is tuple and arguments[-1] is not ...:
-        return tuple(from_plain(kind, item) for kind, item in zip(arguments, plain, strict=True))
-    items = (from_plain(arguments[0], item) for item in plain)
+        return tuple(from_plain(kind, member) for kind, member in zip(arguments, plain, strict=True))
+    items = (from_plain(arguments[0], member) for member in plain)
     return frozenset(items) if origin is frozenset else tuple(items)
 
 

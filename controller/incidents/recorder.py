@@ -105,8 +105,8 @@ class IncidentRecorder:
                 continue
             service = topology.services[topology.service_of[index]]
             if service not in self._decided and len(self._decided) + len(self._waiting) < WAITING_MAX:
-                own = dict(self._at_balancer().get(service, {}))
-                self._decided[service] = _Due(entry.seq, service, self.config, own, tuple(self._ticks))
+                balancer_settings = dict(self._at_balancer().get(service, {}))
+                self._decided[service] = _Due(entry.seq, service, self.config, balancer_settings, tuple(self._ticks))
         if fleet.counts.activity is None:  # a replay of counters may need the next second as well
             self._release(None)
 

@@ -135,8 +135,8 @@ def _admission(tick: Tick, servers: Servers) -> Admission:
     partly = np.zeros(len(names), np.bool_) if servers.partly is None else servers.partly
     states = zip(names, servers.admitted.tolist(), servers.serving.tolist(), servers.held.tolist(), strict=True)
     members = [
-        Member(name, None, None, admitted, serving, held, drained=not admitted, partly=bool(partly[index]))
-        for index, (name, admitted, serving, held) in enumerate(states)
+        Member(name, None, None, admitted, serving, is_held, drained=not admitted, partly=bool(partly[index]))
+        for index, (name, admitted, serving, is_held) in enumerate(states)
     ]
     always = np.full(len(names), -np.inf)
     since_s = always if context.since_s is None else context.since_s

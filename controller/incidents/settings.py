@@ -30,8 +30,8 @@ def settings_of(config: Config, service: ServiceId, at_balancer: Mapping[str, st
     config = config.model_copy(update={"services": annotated(config.services, service, dict(at_balancer))})
     tables: dict[str, Any] = config.model_dump(mode="json", include=dict(_COMMON), exclude_unset=True)
     fleet, isolation = config.fleet_of(service), dict[str, Any]()
-    for own in config.tables_of(service):
-        isolation |= own.isolation.model_dump(mode="json", exclude={"moves_sessions"}, exclude_unset=True)
+    for table in config.tables_of(service):
+        isolation |= table.isolation.model_dump(mode="json", exclude={"moves_sessions"}, exclude_unset=True)
     limits = fleet.model_dump(include={"bad_min", "warm_up_s"}, exclude_none=True)
     if (slow := fleet.signals.get("slow")) is not None and slow.kind is None:  # that of a balancer's counters
         limits["signals"] = {"slow": {"slower_by_s": slow.slower_by_s}}

@@ -33,9 +33,9 @@ def ticks_of(service: ServiceId, observed: Sequence[Observed], next_tick: Observ
 
     Of `next_tick`, which follows the decision, only a balancer's counts are used: the rest shows the decision's effect.
     """
-    with_service = [own for own in observed if service in fleet_of(own[0])[1].services]
+    with_service = [observed_tick for observed_tick in observed if service in fleet_of(observed_tick[0])[1].services]
     start_s = with_service[0][0].plant_time_s
-    ticks = [_tick(service, own, start_s) for own in with_service]
+    ticks = [_tick(service, observed_tick, start_s) for observed_tick in with_service]
     activity = None if next_tick is None else fleet_of(next_tick[0])[0].counts.activity
     if activity is not None and ticks[-1].activity is not None:
         counts = columns_of(activity.counts, activity.servers, ticks[-1].topology.nodes)
@@ -45,10 +45,10 @@ def ticks_of(service: ServiceId, observed: Sequence[Observed], next_tick: Observ
 
 def _tick(service: ServiceId, observed: Observed, start_s: float) -> Tick:
     observation, ahead_s, is_starting = observed
-    at_s, (whole, all_servers) = observation.plant_time_s, fleet_of(observation)
-    fleet, topology = whole, all_servers
+    at_s, (whole_fleet, all_servers) = observation.plant_time_s, fleet_of(observation)
+    fleet, topology = whole_fleet, all_servers
     if len(all_servers.services) > 1:
-        without_activity = replace(observation, fleet=whole.with_counts(activity=None))
+        without_activity = replace(observation, fleet=whole_fleet.with_counts(activity=None))
         fleet, topology = fleet_of(select_service(without_activity, service))
     # These decide nothing, and may name addresses and paths.
     servers = _of_servers(fleet.servers, topology)
@@ -59,12 +59,12 @@ def _tick(service: ServiceId, observed: Observed, start_s: float) -> Tick:
     servers = replace(servers, probation_shares={})  # only screens and reports use these
     counts = _of_servers(fleet.counts, topology)
     tick = Tick(at_s, topology, servers, round(ahead_s, 6), is_starting)
-    if (activity := whole.counts.activity) is None:
+    if (activity := whole_fleet.counts.activity) is None:
         counts = replace(
             counts,
-            requests=tuple(_without_other_services(own, service) for own in counts.requests),
+            requests=tuple(_without_other_services(requests, service) for requests in counts.requests),
             missing=(MissingSource("a source", "a source did not answer"),) if counts.missing else (),
-            missing_data=tuple(replace(own, text="no data", to_do="") for own in counts.missing_data),
+            missing_data=tuple(replace(gap, text="no data", to_do="") for gap in counts.missing_data),
             not_judged={},
             traits=counts.traits and _of_servers(counts.traits, topology),
             traffic=counts.traffic and replace(counts.traffic, durations=None),
@@ -72,7 +72,7 @@ def _tick(service: ServiceId, observed: Observed, start_s: float) -> Tick:
             slower={},
             usual={},
             slow_by_usual=None,
-            service_requests=_of_service(whole.counts.service_requests, all_servers, service),
+            service_requests=_of_service(whole_fleet.counts.service_requests, all_servers, service),
         )
         return replace(tick, counts=counts, excuses=_only(fleet.excuses, topology))
     context = CounterContext(
@@ -83,8 +83,8 @@ def _tick(service: ServiceId, observed: Observed, start_s: float) -> Tick:
         counts.warm_up_s,
         counts.not_comparable,
     )
-    own = columns_of(activity.counts, activity.servers, topology.nodes)
-    return replace(tick, context=context, length_s=activity.length_s, activity=own)
+    server_counts = columns_of(activity.counts, activity.servers, topology.nodes)
+    return replace(tick, context=context, length_s=activity.length_s, activity=server_counts)
 
 
 def _since_s(since_s: Floats, start_s: float) -> Floats:

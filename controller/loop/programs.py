@@ -14,7 +14,7 @@ class Programs(Protocol):
     def start(self, program: RunProgram, *, wait: bool = False) -> None:
         """Start a program, and with `wait` also wait for its end."""
 
-    def probe(self, wanted: Mapping[NodeId, ProbeServer]) -> None:
+    def probe(self, servers: Mapping[NodeId, ProbeServer]) -> None:
         """Probe these nodes from now on, and no others."""
 
     def reports(self, awaited: Collection[str] = ()) -> Iterable[Stimulus]:

@@ -67,7 +67,8 @@ class Publisher:
     def _proposes_nothing(self, recorded: Recorded) -> bool:
         """Whether the event records the proposal to change nothing, which nobody needs to read."""
         return recorded.event.kind is EventKind.PROPOSAL_WRITTEN and any(
-            (item["id"], item["kind"]) == (recorded.event.data["id"], "none") for item in self.record.proposals
+            (proposal["id"], proposal["kind"]) == (recorded.event.data["id"], "none")
+            for proposal in self.record.proposals
         )
 
     def refuse(self, refusals: Sequence[Refusal]) -> None:

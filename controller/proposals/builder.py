@@ -72,9 +72,10 @@ def propose(
         "kpis": kpi_trends,
         "anomalies": grouped(record.anomalies)[:LISTED_MAX],
         "isolations": [event.as_dict() for event in events.isolations[-LISTED_MAX:]],
-        "blocked": [item.as_dict() for item in events.blocked[-LISTED_MAX:]],
+        "blocked": [isolation.as_dict() for isolation in events.blocked[-LISTED_MAX:]],
         "refusals": [
-            item.as_dict() for item in sorted(record.refusals.values(), key=lambda item: -item.count)[:LISTED_MAX]
+            refusal.as_dict()
+            for refusal in sorted(record.refusals.values(), key=lambda refusal: -refusal.count)[:LISTED_MAX]
         ],
         "trials": [asdict(event) for event in events.trials[-LISTED_MAX:]],
     }
@@ -110,10 +111,10 @@ def written(proposal: Mapping[str, object]) -> ProposalWritten:
         document["id"],
         digest(proposal),
         document["expires_s"],
-        parameters={name: item["to"] for name, item in change["parameters"].items()} if tried else None,
+        parameters={name: difference["to"] for name, difference in change["parameters"].items()} if tried else None,
         previous=document["conditions"],
         direction=document["direction"] if tried else "",
-        settings={path: item["to"] for path, item in change["settings"].items()} or None,
+        settings={path: difference["to"] for path, difference in change["settings"].items()} or None,
     )
 
 

@@ -135,7 +135,7 @@ def changed_values(old: Mapping[str, float], new: Mapping[str, float]) -> dict[s
 
 def sensor_findings(record: RunRecord) -> Iterator[Finding]:
     """Report times at which the evidence was contradictory."""
-    moments = [item for item in record.events if item.event.kind in DOUBTS]
+    moments = [recorded for recorded in record.events if recorded.event.kind in DOUBTS]
     if moments:
         first = record.calendar.text_to_hash(moments[0].event.at_s)
         yield Finding(
@@ -145,7 +145,11 @@ def sensor_findings(record: RunRecord) -> Iterator[Finding]:
             f"{first} ({sentence(moments[0].event)}). Nothing was isolated on it; check "
             "how the plant reports phases before trusting a verdict on its nodes.",
             subjects=("sensors",),
-            evidence={"moments": [{"seq": item.seq, "at_s": item.event.at_s, **item.event.data} for item in moments]},
+            evidence={
+                "moments": [
+                    {"seq": recorded.seq, "at_s": recorded.event.at_s, **recorded.event.data} for recorded in moments
+                ]
+            },
         )
 
 
@@ -304,7 +308,7 @@ def threshold_findings(record: RunRecord, situation: Situation) -> Iterator[Find
     wells = _governed(record, WELLS)
     if len(wells) >= TICKS_MIN:
         fired = sum(value > 0 for value in wells)
-        unusual = sorted({item.node for item in record.anomalies if item.node is not None})[:NAMED_MAX]
+        unusual = sorted({anomaly.node for anomaly in record.anomalies if anomaly.node is not None})[:NAMED_MAX]
         if fired >= OFTEN * len(wells):
             yield _gravity(situation.config, wells, fired, HIGHER, "fires most of the time")
         elif fired == 0 and situation.unhealthy and unusual:

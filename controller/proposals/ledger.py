@@ -24,12 +24,12 @@ def ledger_findings(record: RunRecord) -> Iterator[Finding]:
             in_service=True,
             isolate_for="forked chain",
         )
-    for item in [item for item in record.events if item.event.kind is EventKind.LEDGER_REPLACED][-1:]:
+    for recorded in [recorded for recorded in record.events if recorded.event.kind is EventKind.LEDGER_REPLACED][-1:]:
         yield Finding(
             kind="kpi",
             title="Check the ledger, which has lost blocks",
-            summary=f"At {record.calendar.text_to_hash(item.event.at_s)} {sentence(item.event)}. "
+            summary=f"At {record.calendar.text_to_hash(recorded.event.at_s)} {sentence(recorded.event)}. "
             "Unless that was intended, stop all writers, and restore the ledger from a copy.",
-            subjects=(f"ledger replaced at event {item.seq}",),
-            evidence={"moments": [{"seq": item.seq, "at_s": item.event.at_s, **item.event.data}]},
+            subjects=(f"ledger replaced at event {recorded.seq}",),
+            evidence={"moments": [{"seq": recorded.seq, "at_s": recorded.event.at_s, **recorded.event.data}]},
         )

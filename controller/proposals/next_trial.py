@@ -71,10 +71,10 @@ def _try(
     old_values, new_values = parameters.as_dict(), change.parameters.as_dict()
     changed = changed_values(old_values, new_values)
     alike = [trial for trial in trials if trial.direction == change.direction]
-    each: dict[str, Estimate] = {}
+    parameter_estimates: dict[str, Estimate] = {}
     if situation.environment is not None:
         estimate = situation.predicted(record, parameters, change.parameters)
-        each = {
+        parameter_estimates = {
             name: situation.predicted(record, parameters, replace(parameters, **{name: new}))
             for name, (_, new) in changed.items()
         }
@@ -91,7 +91,7 @@ def _try(
         parameters=changed,
         subjects=tuple(f"{name} {'up' if new > old else 'down'}" for name, (old, new) in changed.items()),
         estimate=estimate,
-        each=each,
+        each=parameter_estimates,
         risk=Confidence(
             "low" if factor <= _SMALL_FACTOR else "medium",
             f"the largest change is by a factor of {factor:.3g}; a trial is aborted outside the hard limits and rolled "

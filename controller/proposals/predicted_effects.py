@@ -70,7 +70,7 @@ def predicted(
         "standard errors of a difference on each side, the KPIs' own movement"
         f"{', and the larger error of the model outside the healthy limits' if is_unhealthy else ''}",
         # If the model expects no commits at all, I_eff is infinite, and a change from it is not a number.
-        {name: item for name, item in effects.items() if math.isfinite(item.change)},
+        {name: effect for name, effect in effects.items() if math.isfinite(effect.change)},
         Confidence(
             level, f"{comparison} ({errors:.4f} in all); trust in the model after earlier trials is {trust:g} of 1"
         ),

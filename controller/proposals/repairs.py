@@ -50,33 +50,37 @@ def budget_findings(record: RunRecord, blocked: Sequence[Blocked], situation: Si
     the problem, or a replay of the run shows no difference, the proposal is to repair the nodes.
     """
     config, nodes = situation.config, record.nodes
-    blocked = [item for item in blocked if item.at_s >= situation.since("budget", item.guard)]
+    blocked = [isolation for isolation in blocked if isolation.at_s >= situation.since("budget", isolation.guard)]
     refusals = [
-        item for item in record.under_present_limits() if item.first_s >= situation.since("budget", item.latest.guard)
+        refusal
+        for refusal in record.under_present_limits()
+        if refusal.first_s >= situation.since("budget", refusal.latest.guard)
     ]
     for guard, path in _BUDGETS.items():
         limit = getattr(config.isolation, path.partition(".")[2])
         if limit is None:
             continue  # the limit was set once, and is not any more
-        refusals_here = [item for item in _refused(refusals, guard) if math.isclose(item.latest.limit, limit)]
-        blocked_here = [item for item in blocked if item.guard == guard and math.isclose(item.limit, limit)]
+        refusals_here = [refusal for refusal in _refused(refusals, guard) if math.isclose(refusal.latest.limit, limit)]
+        blocked_here = [
+            isolation for isolation in blocked if isolation.guard == guard and math.isclose(isolation.limit, limit)
+        ]
         if blocked_here or refusals_here:
             yield _budget(guard, (path, limit), blocked_here, refusals_here, nodes)
-    delayed = [item for item in _refused(refusals, Guard.RATE) if item.longest >= RATE_WAIT_TICKS]
+    delayed = [refusal for refusal in _refused(refusals, Guard.RATE) if refusal.longest >= RATE_WAIT_TICKS]
     if delayed:
         yield _rate(delayed, config, nodes)
 
 
 def _refused(refusals: Sequence[Refused], guard: Guard) -> list[Refused]:
-    return [item for item in refusals if item.latest.rule == "isolate" and item.latest.guard == guard]
+    return [refusal for refusal in refusals if refusal.latest.rule == "isolate" and refusal.latest.guard == guard]
 
 
 def _budget(
     guard: Guard, setting: tuple[str, float], blocked: Sequence[Blocked], refusals: Sequence[Refused], nodes: int
 ) -> Finding:
     path, limit = setting
-    observed = [item.observed for item in blocked] + [item.worst for item in refusals]
-    subjects = sorted({item.subject for item in blocked} | {item.latest.subject for item in refusals})
+    observed = [isolation.observed for isolation in blocked] + [refusal.worst for refusal in refusals]
+    subjects = sorted({isolation.subject for isolation in blocked} | {refusal.latest.subject for refusal in refusals})
     names = listed(subjects)
     needed = f"which would have needed a setting of {span(observed)}"
     reason = f"{path} ({quantity(limit)}) kept {names} from being isolated, {needed}."
@@ -88,9 +92,12 @@ def _budget(
         subjects=(guard.value,),
         nodes=tuple(subjects),
         in_service=True,
-        evidence={"blocked": [item.as_dict() for item in blocked], "refusals": [item.as_dict() for item in refusals]},
+        evidence={
+            "blocked": [isolation.as_dict() for isolation in blocked],
+            "refusals": [refusal.as_dict() for refusal in refusals],
+        },
     )
-    simultaneous = max((item.together for item in refusals), default=1)
+    simultaneous = max((refusal.together for refusal in refusals), default=1)
     raised = _raised(guard, max(observed), simultaneous, nodes)
     if raised is None:
         return repair
@@ -102,14 +109,14 @@ def _budget(
 def _rate(refused: Sequence[Refused], config: Config, nodes: int) -> Finding:
     """The rate limit; the larger of its two settings applies."""
     policy = config.isolation
-    subjects = sorted({item.latest.subject for item in refused})
+    subjects = sorted({refusal.latest.subject for refusal in refused})
     names = listed(subjects)
     by_share = policy.rate_share * nodes >= policy.rate_per_minute
     path, limit = (RATE_SHARE, policy.rate_share) if by_share else (RATE_PER_MINUTE, policy.rate_per_minute)
     per_minute = max(policy.rate_share * nodes, policy.rate_per_minute)
     reason = (
         f"{path} ({quantity(limit)}, at {nodes} nodes {quantity(per_minute)} isolations a minute) delayed the "
-        f"isolation of {names} by {span([float(item.longest) for item in refused])} ticks."
+        f"isolation of {names} by {span([float(refusal.longest) for refusal in refused])} ticks."
     )
     repair = Finding(
         kind="budget",
@@ -118,7 +125,7 @@ def _rate(refused: Sequence[Refused], config: Config, nodes: int) -> Finding:
         subjects=(Guard.RATE.value,),
         nodes=tuple(subjects),
         in_service=True,
-        evidence={"refusals": [item.as_dict() for item in refused]},
+        evidence={"refusals": [refusal.as_dict() for refusal in refused]},
     )
     raised = limit * RATE_FACTOR
     if by_share and raised >= 1.0:
@@ -266,10 +273,10 @@ def kept_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: S
     if parameters is None:
         return
     helped = {
-        item.event.data["trial"]
-        for item in record.events
-        if item.event.kind is EventKind.TRIAL_KEPT
-        and (item.event.data.get("healed") or item.event.data.get("improved"))
+        recorded.event.data["trial"]
+        for recorded in record.events
+        if recorded.event.kind is EventKind.TRIAL_KEPT
+        and (recorded.event.data.get("healed") or recorded.event.data.get("improved"))
     }
     kept_trials: list[TrialSummary] = []
     values: Mapping[str, float] = parameters.as_dict()
@@ -379,10 +386,10 @@ def _untreatable_kpis(names: str, obstacle: str | None, terms: Vocabulary) -> st
 def _exhausted(record: RunRecord, situation: Situation) -> Iterator[Finding]:
     """Report that healing has no more parameters to try, with its reason, unless the KPIs have recovered."""
     last = None
-    for item in record.events:
-        if item.event.kind is EventKind.HEALING_EXHAUSTED:
-            last = item
-        elif item.event.kind is EventKind.LIMITS_RECOVERED or item.event.data.get("healed"):
+    for recorded in record.events:
+        if recorded.event.kind is EventKind.HEALING_EXHAUSTED:
+            last = recorded
+        elif recorded.event.kind is EventKind.LIMITS_RECOVERED or recorded.event.data.get("healed"):
             last = None
     if last is None:
         return

@@ -64,7 +64,7 @@ def _text(error: object) -> str:
     if isinstance(error, list):
         return "; ".join(filter(None, map(_text, error[:3])))
     if isinstance(error, dict):
-        own = next((text for key in _TEXT_KEYS if isinstance(text := error.get(key), str) and text), "")
+        message = next((text for key in _TEXT_KEYS if isinstance(text := error.get(key), str) and text), "")
         cause = _text(error.get("root_cause") or error.get("caused_by"))
-        return ": ".join(dict.fromkeys(filter(None, (own, cause))))
+        return ": ".join(dict.fromkeys(filter(None, (message, cause))))
     return " ".join(error.split()) if isinstance(error, str) else ""

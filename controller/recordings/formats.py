@@ -98,7 +98,7 @@ _HOST = re.compile(r"\s*([\w.-]+)(?:\s+[\w./-]+(?:\[\d+\])?:\s+(?:.*\s)?|(?<=\d)
 
 def _pairs_in(line: str) -> dict[str, str]:
     """The pairs of a line, with the time and the server before the first one."""
-    matches = next((own for pair in _PAIRS if len(own := list(pair.finditer(line))) > 1), None)
+    matches = next((pair_matches for pair in _PAIRS if len(pair_matches := list(pair.finditer(line))) > 1), None)
     matches = matches or list(_LAST_PAIR.finditer(line))
     pairs = {match[1]: match[2] or match[3] or match[4] or "" for match in matches}
     before = line[: matches[0].start()] if matches else ""

@@ -58,8 +58,8 @@ def items_in(data: Json, around: Labels) -> Items:
         is_swapped = not is_moment(times[0]) and is_moment(values[0])  # as Graphite has them
         yield Points(around, values, times) if is_swapped else Points(around, times, values)
     elif isinstance(data, list):
-        for item in data:
-            yield from items_in(item, around)
+        for member in data:
+            yield from items_in(member, around)
     elif isinstance(data, dict) and "buckets" in data:
         buckets = data["buckets"]
         for bucket in [{"key": key, **buckets[key]} for key in buckets] if isinstance(buckets, dict) else buckets:
@@ -106,11 +106,21 @@ def _columns(data: Labels, around: Labels) -> list[Points]:
     else:
         columns = [({} if key.lower() in _POINTS else {METRIC: key}, value) for key, value in lists.items()]
     fewest = 1 if METRIC in data else 2
-    columns = [(own, column) for own, column in columns if isinstance(column, list) and len(column) >= fewest]
+    columns = [
+        (column_labels, column)
+        for column_labels, column in columns
+        if isinstance(column, list) and len(column) >= fewest
+    ]
     times: Json = next((column for _, column in columns if is_moment(column[0]) and is_moment(column[-1])), [])
     labels = {**around, **_labels(data)}
-    plain = [(own, column) for own, column in columns if column is not times and not isinstance(column[0], list | dict)]
-    return [Points(labels | own, times, column) for own, column in plain if len(column) == len(times)]
+    plain = [
+        (column_labels, column)
+        for column_labels, column in columns
+        if column is not times and not isinstance(column[0], list | dict)
+    ]
+    return [
+        Points(labels | column_labels, times, column) for column_labels, column in plain if len(column) == len(times)
+    ]
 
 
 def _bucket(bucket: Labels, around: Labels) -> Items:
@@ -189,13 +199,13 @@ def _flat(data: Mapping[str, Json], before: str = "") -> Labels:
     """The values of an object, those of inner ones under names such as `host.name`; a list of one is its item."""
     flat: Labels = {}
     for key, value in data.items():
-        item = value[0] if isinstance(value, list) and len(value) == 1 else value
-        if isinstance(item, dict) and [name.lower().endswith("value") for name in item] == [True]:
-            flat[before + key] = next(iter(item.values()))  # such as {"errors": {"doubleValue": 0.5}}
-        elif isinstance(item, dict):
-            flat |= _flat(item, before if item is not value or key in _GROUPS else f"{before}{key}.")
-        elif not isinstance(item, list) and key not in _IGNORED:
-            flat[before + key] = item
+        unwrapped = value[0] if isinstance(value, list) and len(value) == 1 else value
+        if isinstance(unwrapped, dict) and [name.lower().endswith("value") for name in unwrapped] == [True]:
+            flat[before + key] = next(iter(unwrapped.values()))  # such as {"errors": {"doubleValue": 0.5}}
+        elif isinstance(unwrapped, dict):
+            flat |= _flat(unwrapped, before if unwrapped is not value or key in _GROUPS else f"{before}{key}.")
+        elif not isinstance(unwrapped, list) and key not in _IGNORED:
+            flat[before + key] = unwrapped
     return flat
 
 
@@ -231,12 +241,12 @@ def read(blocks: Iterator[str], intake: Intake, hints: Hints) -> Iterator[tuple[
                 message = message or failed_queries.message_in(value)
                 is_instant |= _is_instant(value)
                 is_answer |= not value.keys().isdisjoint({"data", "results", "series"})
-            for item in items_in(value, headings):
+            for series_or_record in items_in(value, headings):
                 has_items, skipped = True, 0
-                if isinstance(item, Points):
-                    series.take(item, line)
+                if isinstance(series_or_record, Points):
+                    series.take(series_or_record, line)
                 else:
-                    yield line, item
+                    yield line, series_or_record
     except RecursionError:
         raise BadDataError(f"line {line}: is nested too deep: a recording has less than {DEPTH_MAX} levels") from None
     except NotTextError:

@@ -237,7 +237,7 @@ class Numbers:
         if unit == first or (first is None and unit == NO_UNIT):
             return 1.0
         if {first, unit} <= {None, TIME}:  # "950" and "1.2 s"
-            plain_s = _seconds_in_unit(own[0]) if (own := _UNIT_IN_NAME.search(_text_of(name))) else 0.0
+            plain_s = _seconds_in_unit(unit_match[0]) if (unit_match := _UNIT_IN_NAME.search(_text_of(name))) else 0.0
             if not plain_s and self._plain.get(name, 0.0) >= SECONDS_MAX:
                 return math.inf
             return (plain_s or 1.0) ** (1 if unit is None else -1)

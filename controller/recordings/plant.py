@@ -172,7 +172,7 @@ def load(
 
 def _path_remedy(path: Path) -> str:
     """What to do about a path without a file: where it was looked for, and the files that may have been meant."""
-    others = "- for standard input, the number of a run, govern, prometheus or influxdb"
+    alternatives = "- for standard input, the number of a run, govern, prometheus or influxdb"
     if re.match(r"https?:/", str(path)):
         return "save the answer of this address to a file first, or use `iace backtest --prometheus URL`"
     with suppress(OSError):
@@ -181,8 +181,8 @@ def _path_remedy(path: Path) -> str:
         folder = next(parent for parent in path.absolute().parents if parent.is_dir())
         missing = path.absolute().relative_to(folder).parts[0]
         similar = did_you_mean(nearest(missing, (entry.name for entry in islice(folder.iterdir(), FILES_COMPARED))))
-        return f"{folder} has no {missing}{similar or '.'} Correct the path, or name {others}"
-    return f"name a file, {others}"
+        return f"{folder} has no {missing}{similar or '.'} Correct the path, or name {alternatives}"
+    return f"name a file, {alternatives}"
 
 
 def resolve_source(source: str, data_dir: Path) -> str:

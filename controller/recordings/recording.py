@@ -130,13 +130,20 @@ def recording_of(intake: Intake, source: str, hints: Hints, *, last_s: float | N
     names, samples = named(intake, hints)
     if last_s is not None and len(samples):
         samples = samples[samples["at_s"] > samples["at_s"][-1] - last_s]
-    nodes = sorted({item.node for item in names} - {""})
-    metrics, plant = (sorted({item.metric for item in names if bool(item.node) is own}) for own in (True, False))
+    nodes = sorted({series.node for series in names} - {""})
+    metrics, plant = (
+        sorted({series.metric for series in names if bool(series.node) is has_node}) for has_node in (True, False)
+    )
     # A row has a cell for each metric of the whole plant, then one for every metric of each node.
     width = len(plant) + len(nodes) * len(metrics)
     begins = {node: len(plant) + index * len(metrics) for index, node in enumerate(nodes)}
-    places, of_plant = ({name: index for index, name in enumerate(own)} for own in (metrics, plant))
-    columns = [begins[item.node] + places[item.metric] if item.node else of_plant[item.metric] for item in names]
+    metric_offsets, of_plant = (
+        {name: index for index, name in enumerate(metric_names)} for metric_names in (metrics, plant)
+    )
+    columns = [
+        begins[series.node] + metric_offsets[series.metric] if series.node else of_plant[series.metric]
+        for series in names
+    ]
     times_s, cells_of = _rows(samples, np.array(columns, np.int64), width)
     if len(times_s) * width > min(CELLS_MAX, max(SPARSE_CELLS_MAX, SPARSE_TIMES * len(samples))):
         refuse_requests(names, samples, intake.columns)
@@ -165,10 +172,10 @@ def recording_of(intake: Intake, source: str, hints: Hints, *, last_s: float | N
     values = np.delete(values, sums, axis=1)
     nodes = [node for index, node in enumerate(nodes) if index not in sums]
     gravity = [index for index, metric in enumerate(metrics) if metric == GRAVITY]
-    services = {item.node: item.service for item in names}
+    services = {series.node: series.service for series in names}
     aliases: dict[str, frozenset[str]] = defaultdict(frozenset)
-    for item in names:
-        aliases[item.node] |= {value for label, value in item.labels.items() if label.lower() in NODE_LABELS}
+    for series in names:
+        aliases[series.node] |= {value for label, value in series.labels.items() if label.lower() in NODE_LABELS}
     return Recording(
         source=source,
         times_s=times_s,
@@ -187,10 +194,10 @@ def recording_of(intake: Intake, source: str, hints: Hints, *, last_s: float | N
         lost=intake.lost,
         notes=tuple(intake.notes),
         totals=tuple(intake.totals),
-        by_status=frozenset(item.metric.partition("{")[0] for item in names if has_status(item)),
+        by_status=frozenset(series.metric.partition("{")[0] for series in names if has_status(series)),
         aliases=dict(aliases),
         only_service=only_service(names),
-        labels=tuple(sorted({label for item in names for label in item.labels})),
+        labels=tuple(sorted({label for series in names for label in series.labels})),
         restarts=np.delete(restarts, sums, axis=1) if counters else None,
         unread_s=_unread_periods(names, times_s),
     )
@@ -199,10 +206,10 @@ def recording_of(intake: Intake, source: str, hints: Hints, *, last_s: float | N
 def _unread_periods(names: Sequence[Names], times_s: Floats) -> dict[tuple[str, str], float]:
     """By node and metric, when values could not be used in several rows in a row for the first time."""
     unread: defaultdict[tuple[str, str], list[float]] = defaultdict(list)
-    for item in (item for item in names if item.node and item.unread_s and len(times_s) > 1):
-        unread[item.node, item.metric] += item.unread_s
+    for series in (series for series in names if series.node and series.unread_s and len(times_s) > 1):
+        unread[series.node, series.metric] += series.unread_s
     step_s, periods = float(np.median(np.diff(times_s))) if unread else 0.0, {}
-    for key, at_s in ((key, np.unique(own)) for key, own in unread.items()):
+    for key, at_s in ((key, np.unique(unread_s)) for key, unread_s in unread.items()):
         at_s = at_s[at_s >= times_s[0] - UNREAD_ROWS_MIN * step_s]  # noqa: PLW2901 - only the requested time
         spans_s = at_s[UNREAD_ROWS_MIN - 1 :] - at_s[: 1 - UNREAD_ROWS_MIN]
         if (starts := np.flatnonzero(spans_s < (UNREAD_ROWS_MIN - 0.5) * step_s)).size:

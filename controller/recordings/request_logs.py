@@ -82,17 +82,17 @@ class _NotatedLogs(LogFiles):
 
 def _configured(options: LogOptions, log: Path, balancer: str, file: str | None) -> LogOptions:
     """With what a balancer's configuration says: the `file` that the user names, or one near the log."""
-    read, places = (_with_nginx, NGINX_PLACES) if balancer == "nginx" else (_with_haproxy, HAPROXY_PLACES)
+    read, usual_paths = (_with_nginx, NGINX_PLACES) if balancer == "nginx" else (_with_haproxy, HAPROXY_PLACES)
     if file:
         try:
             return read(options, Path(file))
         except (OSError, DocumentError) as error:
             raise BadDataError(f"--as {balancer}={file}: {getattr(error, 'strerror', None) or error}") from error
     folder = log.resolve() if log.is_dir() else log.resolve().parent
-    for place in places if log != STANDARD_INPUT else ():
+    for usual_path in usual_paths if log != STANDARD_INPUT else ():
         with suppress(OSError, DocumentError):
-            if (folder / place).is_file():
-                return read(options, folder / place)
+            if (folder / usual_path).is_file():
+                return read(options, folder / usual_path)
     return options
 
 
@@ -108,13 +108,13 @@ def _read_included(path: Path, main: Path) -> bytes:
 def _with_nginx(options: LogOptions, path: Path) -> LogOptions:
     from controller.fleet.nginx_config import read_configuration  # noqa: PLC0415 - most logs are read without it
 
-    configuration = read_configuration(path, read=lambda own: _read_included(own, path), skip_missing=True)
+    configuration = read_configuration(path, read=lambda included: _read_included(included, path), skip_missing=True)
     upstreams: dict[str, set[str]] = {}
     for directive, _ in configuration.walk():
         for server in directive.children("server") if directive.name == "upstream" and directive.arguments else ():
             for address in server.arguments[:1]:
                 upstreams.setdefault(address if ":" in address else f"{address}:80", set()).add(directive.arguments[0])
     # The longest first, because a format may be the beginning of another one.
-    formats = [own.text for own in configuration.log_formats().values() if own.name != "combined"]
+    formats = [log_format.text for log_format in configuration.log_formats().values() if log_format.name != "combined"]
     services = {address: min(names) for address, names in upstreams.items()}
     return replace(options, nginx_formats=sorted(formats, key=len, reverse=True), services=services)

@@ -61,36 +61,36 @@ def refuse_requests(names: Sequence[Names], samples: Samples, columns: set[str])
 
 def _sign_of_requests(names: Sequence[Names], samples: Samples, columns: set[str]) -> str:
     """What shows that rows are single requests; "" if nothing does."""
-    metrics = {item.metric for item in names if item.node}
+    metrics = {series.metric for series in names if series.node}
     if not metrics or not metrics.isdisjoint(KNOWN):  # a QECS cluster has no requests
         return ""
     counts = {metric for metric in metrics if is_count_of([*REQUEST_STEMS, *ERROR_STEMS], metric)}
-    counted = samples["value"][np.array([item.metric in counts for item in names])[samples["series"]]]
-    if ((counted != 0.0) & (counted != 1.0)).any():
+    count_values = samples["value"][np.array([series.metric in counts for series in names])[samples["series"]]]
+    if ((count_values != 0.0) & (count_values != 1.0)).any():
         return ""
     if ids := sorted(filter(_ID_COLUMN.fullmatch, columns)):
         return f"the column {ids[0]}"
-    outcomes = {name for item in names for name, value in item.labels.items() if _is_failure(name, value)}
+    outcomes = {name for series in names for name, value in series.labels.items() if _is_failure(name, value)}
     for name in sorted(outcomes):
-        unused = {item.labels.get(name, "") for item in names if f"{name}=" not in item.metric}
+        unused = {series.labels.get(name, "") for series in names if f"{name}=" not in series.metric}
         if len({_is_failure(name, value) for value in unused - {""}}) > 1:
             return f"each has its own {name}"
     if not outcomes and not any(
         _OF_A_REQUEST.search(metric.partition("{")[0], 0, NAME_CHARACTERS) for metric in metrics
     ):
         return ""
-    has_flags = bool(np.count_nonzero(np.diff(counted)) >= FLAG_CHANGES_MIN)
+    has_flags = bool(np.count_nonzero(np.diff(count_values)) >= FLAG_CHANGES_MIN)
     return _sign_in_times(names, samples, has_outcomes=bool(outcomes), has_flags=has_flags)
 
 
 def _sign_in_times(names: Sequence[Names], samples: Samples, *, has_outcomes: bool, has_flags: bool) -> str:
     """What shows it in the times; rows may have a status (`has_outcomes`), or 0 or 1 for an error (`has_flags`)."""
-    intervals_s, _ = _intervals(samples, [(item.node, item.metric.partition("{")[0]) for item in names])
+    intervals_s, _ = _intervals(samples, [(series.node, series.metric.partition("{")[0]) for series in names])
     intervals_s = intervals_s[intervals_s > 0.0]
     if len(intervals_s) < INTERVALS_MIN:
         return ""
     usual_s = float(np.median(intervals_s))
-    own_s, differs = _intervals(samples, [(item.node, item.metric) for item in names])
+    own_s, differs = _intervals(samples, [(series.node, series.metric) for series in names])
     has_repeats = ((own_s == 0.0) & differs).sum() > REPEATS_SHARE_MIN * len(samples)
     has_repeats |= (own_s == 0.0).sum() > IDENTICAL_SHARE_MIN * len(samples)
     signs = {

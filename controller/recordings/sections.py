@@ -204,14 +204,14 @@ class _Section:
         return []
 
 
-def _joined(header: Row, others: Sequence[Row], width: int) -> list[str]:
+def _joined(header: Row, other_rows: Sequence[Row], width: int) -> list[str]:
     """The names of the columns, with those in the other lines if they are not unique: "web-1" above "errors"."""
     names = _names(header)
     while len(names) > width and not names[-1]:
         names.pop()
     if len(set(names)) == len(names) or (any(names[1:]) and len(set(filter(None, names))) == sum(map(bool, names))):
         return names
-    for row in map(_names, reversed(others[-HEADER_LINES_MAX:])):
+    for row in map(_names, reversed(other_rows[-HEADER_LINES_MAX:])):
         is_title = 2 * sum(map(bool, row)) <= len(row)  # or has merged cells
         if len(row) != len(header) or (is_title and len(set(names)) == len(names)):
             break

@@ -80,35 +80,35 @@ def named(intake: Intake, hints: Hints) -> tuple[list[Names], Samples]:
     items = [Names("", series.field, dict(series.labels)) for series in intake.series]
     for number, times_s in intake.unread_s.items():
         items[number].unread_s += times_s
-    titles = sorted({item.labels.get(TITLE, "") for item in items})
-    for item in items:
-        title, item.table = item.labels.pop(TITLE, ""), item.labels.pop(TABLE, "")
-        item.labels |= {"title": title} if title and len(titles) > 1 else {}  # a single one is that of the file
+    titles = sorted({series.labels.get(TITLE, "") for series in items})
+    for series in items:
+        title, series.table = series.labels.pop(TITLE, ""), series.labels.pop(TABLE, "")
+        series.labels |= {"title": title} if title and len(titles) > 1 else {}  # a single one is that of the file
     intake.notes += _nodes_by_labels(items, titles, hints)
     intake.notes += _nodes_by_metrics(items, titles, hints)
-    if items and all(item.metric.lower() in {VALUE, "values"} for item in items):
-        _split(items, [item.node for item in items])
+    if items and all(series.metric.lower() in {VALUE, "values"} for series in items):
+        _split(items, [series.node for series in items])
     are_metrics = any(map(names_metric, titles))
-    for item in items:  # InfluxDB calls every mean alike, and exports the measurement's name as a label
-        measured = next((value for name, value in item.labels.items() if name in _MEASURED), "")
-        if measured and _AGGREGATE.fullmatch(item.metric):
-            item.metric = f"{measured} {item.metric}"
-        elif are_metrics and item.metric.lower() in VALUE_NAMES:
-            item.metric = item.labels.pop("title", item.metric)
-        if item.metric.lower() in KNOWN:
-            item.metric = item.metric.lower()
+    for series in items:  # InfluxDB calls every mean alike, and exports the measurement's name as a label
+        measured = next((value for name, value in series.labels.items() if name in _MEASURED), "")
+        if measured and _AGGREGATE.fullmatch(series.metric):
+            series.metric = f"{measured} {series.metric}"
+        elif are_metrics and series.metric.lower() in VALUE_NAMES:
+            series.metric = series.labels.pop("title", series.metric)
+        if series.metric.lower() in KNOWN:
+            series.metric = series.metric.lower()
     samples = intake.take_samples()
     if hints.totals != "keep" and (totals := _totals(items)):
         note_totals(intake, totals.values())
         is_used = np.array([index not in totals for index in range(len(items))])
         items, samples = list(compress(items, is_used)), samples[is_used[samples["series"]]]
         samples["series"] = (is_used.cumsum() - 1)[samples["series"]]
-    for item, item.service in zip(items, _services_of(items, samples, hints.service), strict=True):
-        item.node = f"{item.service}/{item.node}" if item.node and item.service else item.node
+    for series, series.service in zip(items, _services_of(items, samples, hints.service), strict=True):
+        series.node = f"{series.service}/{series.node}" if series.node and series.service else series.node
     intake.notes += _number_tables(items, samples)
     _add_labels(items, samples)
     intake.notes += _unused_statuses(items)
-    intake.notes += _alike_names(item.node for item in items) + _alike_names(item.metric for item in items)
+    intake.notes += _alike_names(series.node for series in items) + _alike_names(series.metric for series in items)
     return items, samples
 
 
@@ -122,22 +122,22 @@ def note_totals(intake: Intake, names: Iterable[str]) -> None:
 def _nodes_by_labels(items: Sequence[Names], titles: Sequence[str], hints: Hints) -> list[str]:
     """Give series the node in one of their labels, or in the title of their table; returns notes about the choice."""
     values: dict[str, set[str]] = defaultdict(set)
-    for name, value in (pair for item in items for pair in item.labels.items()):
+    for name, value in (pair for series in items for pair in series.labels.items()):
         values[name].add(value)
     servers = [len(names) for label, names in values.items() if label.lower() in NODE_LABELS]
-    if not (hints.node or servers or hints.columns == "metrics") and _are_nodes({item.metric for item in items}):
+    if not (hints.node or servers or hints.columns == "metrics") and _are_nodes({series.metric for series in items}):
         return []
     are_plain = hints.columns != "nodes" and not any(map(names_metric, titles)) and len(values) == 1
     is_title = max(servers, default=1) == 1 < len(titles) and (like_nodes(titles) or are_plain)
     if not is_title and len(titles) > 1:
         values.pop("title", None)
     label, notes = ("title", []) if is_title and not hints.node else _node_label(items, values, hints)
-    for item in items:
-        item.node = item.labels.pop(label or "", "")
-    nodes = {item.node for item in items}
-    for item in (item for item in items if not item.node):  # another table may call the column otherwise
-        other_labels = (name for name, value in item.labels.items() if name.lower() in NODE_LABELS and value in nodes)
-        item.node = item.labels.pop(next(other_labels, ""), "")
+    for series in items:
+        series.node = series.labels.pop(label or "", "")
+    nodes = {series.node for series in items}
+    for series in (series for series in items if not series.node):  # another table may call the column otherwise
+        other_labels = (name for name, value in series.labels.items() if name.lower() in NODE_LABELS and value in nodes)
+        series.node = series.labels.pop(next(other_labels, ""), "")
     if label is not None and label.lower() == "instance":
         _remove_ports(items)
     return notes
@@ -145,24 +145,24 @@ def _nodes_by_labels(items: Sequence[Names], titles: Sequence[str], hints: Hints
 
 def _nodes_by_metrics(series: Sequence[Names], titles: Sequence[str], hints: Hints) -> list[str]:
     """Give series without a node the one in the name of their column, unless they belong to the whole plant."""
-    items = [item for item in series if not item.node]
-    names, is_alone = list(dict.fromkeys(item.metric for item in items)), len(items) == len(series)
+    items = [column for column in series if not column.node]
+    names, is_alone = list(dict.fromkeys(column.metric for column in items)), len(items) == len(series)
     if not items or hints.columns == "plant" or any(name.lower() in OF_PLANT for name in names):
         return []
-    if hints.columns is None and len(names) > 1 and _split(items, [item.metric for item in items]):
+    if hints.columns is None and len(names) > 1 and _split(items, [column.metric for column in items]):
         return []
     listed = ", ".join(names[:NAMES_SHOWN]) + (", ..." if len(names) > NAMES_SHOWN else "")
     has_titles = len(titles) > 1 and any(map(names_metric, titles)) and not any(map(names_metric, names))
     if hints.columns == "nodes" or (hints.columns is None and (_are_nodes(names) or (has_titles and len(names) > 1))):
-        for item in items:
-            label = next((name for name in item.labels if name.lower() in METRIC_LABELS), "")
-            item.node, item.metric = item.metric, item.labels.pop(label, VALUE)
+        for column in items:
+            label = next((name for name in column.labels if name.lower() in METRIC_LABELS), "")
+            column.node, column.metric = column.metric, column.labels.pop(label, VALUE)
         return [f"columns are taken for servers: {listed} (--as columns=metrics)"]
     if is_alone and len(names) > 1 and hints.columns is None:
         choices = "--as columns=nodes or --as columns=metrics"
         raise BadDataError(f"no column names the node: are {listed} nodes or metrics? Say {choices}")
-    for item in items if is_alone else ():
-        item.node = ONE_NODE
+    for column in items if is_alone else ():
+        column.node = ONE_NODE
     return []
 
 
@@ -197,16 +197,19 @@ def labelled_series(name: str) -> Series:
         return Series(labels.pop("__name__"), tuple(sorted(labels.items())))
     dimensions = _DIMENSION.findall(name)
     if any(key.lower() in NODE_LABELS or re.search("[a-z][A-Z]", key) for key, _ in dimensions):
-        words = _DIMENSION.sub("", name).replace(",", " ").split()
-        return Series(" ".join(words[1:] or words) or VALUE, tuple(sorted(dimensions)))  # without the namespace
+        tokens = _DIMENSION.sub("", name).replace(",", " ").split()
+        return Series(" ".join(tokens[1:] or tokens) or VALUE, tuple(sorted(dimensions)))  # without the namespace
     return Series(name)
 
 
 def _totals(items: Sequence[Names]) -> dict[int, str]:
     """The series that are the sum or the mean of others, each with the name that identifies it."""
-    labels = {name for item in items for name in item.labels} - {"title"}
+    labels = {name for series in items for name in series.labels} - {"title"}
     result: dict[int, str] = {}
-    for column in ([item.node for item in items], *([item.labels.get(name, "") for item in items] for name in labels)):
+    for column in (
+        [series.node for series in items],
+        *([series.labels.get(name, "") for series in items] for name in labels),
+    ):
         if len({value for value in column if value and not TOTALS.fullmatch(value)}) > 1:
             result |= {index: value for index, value in enumerate(column) if TOTALS.fullmatch(value)}
     return result
@@ -227,12 +230,12 @@ def _split(items: Sequence[Names], names: Sequence[str]) -> bool:
     distinct = list(dict.fromkeys(names))
     pairs = next((pairs for pairs, fewest in _cuts(distinct) if _are_nodes_with_metrics(pairs, fewest)), [])
     parts = dict(zip(distinct, pairs, strict=False))
-    for item, name in zip(items, names, strict=True) if pairs else ():
-        item.node, item.metric = parts[name]
-        if len(item.metric) == 3 and item.metric.isdecimal():  # noqa: PLR2004 - a status has three digits
-            item.labels["status"], item.metric = item.metric, VALUE
-        elif item.metric.isdecimal() or item.metric[0] in "([":  # a number or a unit alone
-            item.metric = f"{VALUE} {item.metric}"
+    for series, name in zip(items, names, strict=True) if pairs else ():
+        series.node, series.metric = parts[name]
+        if len(series.metric) == 3 and series.metric.isdecimal():  # noqa: PLR2004 - a status has three digits
+            series.labels["status"], series.metric = series.metric, VALUE
+        elif series.metric.isdecimal() or series.metric[0] in "([":  # a number or a unit alone
+            series.metric = f"{VALUE} {series.metric}"
     return bool(pairs)
 
 
@@ -246,7 +249,7 @@ def _cuts(names: Sequence[str]) -> Iterator[tuple[list[tuple[str, str]], int]]:
     name_parts = [list(filter(None, _BETWEEN_WORDS.split(name))) for name in names]
     count = min(map(len, name_parts))
     for index in (*range(count), *range(-count, 0)):
-        yield [(own[index], " ".join(own[:index] + own[index:][1:])) for own in name_parts], 1
+        yield [(parts[index], " ".join(parts[:index] + parts[index:][1:])) for parts in name_parts], 1
     for mark, cut in product(MARKS, (str.partition, str.rpartition)):  # marks are common within node names
         parts = [cut(name, mark) for name in names]
         yield [(part[0], part[2]) for part in parts], 2
@@ -283,7 +286,7 @@ def _node_label(items: Sequence[Names], values: Mapping[str, set[str]], hints: H
 
     `values` has those of each label. The label of the service names the node if no other label does.
     """
-    hint, service, rows = hints.node, (hints.service or "").lower(), [item.labels for item in items]
+    hint, service, rows = hints.node, (hints.service or "").lower(), [series.labels for series in items]
     by_name = {label.lower(): label for label in values}
     if hint is not None:
         if hint.lower() not in by_name:
@@ -318,21 +321,23 @@ def _node_label(items: Sequence[Names], values: Mapping[str, set[str]], hints: H
 
 def _remove_ports(items: Sequence[Names]) -> None:
     """Remove the ports of exporters from the nodes, unless only the port distinguishes them."""
-    hosts = [_PORT.sub("", item.node) for item in items]
-    if len({(host, item.metric, *item.labels.items()) for host, item in zip(hosts, items, strict=True)}) == len(items):
-        for host, item in zip(hosts, items, strict=True):
-            item.node = host
+    hosts = [_PORT.sub("", series.node) for series in items]
+    if len({(host, series.metric, *series.labels.items()) for host, series in zip(hosts, items, strict=True)}) == len(
+        items
+    ):
+        for host, series in zip(hosts, items, strict=True):
+            series.node = host
 
 
-def has_status(item: Names) -> bool:
+def has_status(series: Names) -> bool:
     """Whether a label has the status of the requests that a series counts."""
-    is_of_http = any(STATUS.fullmatch(value) and not value.startswith("p") for value in item.labels.values())
-    return is_of_http or any(map(is_grpc_status, item.labels))
+    is_of_http = any(STATUS.fullmatch(value) and not value.startswith("p") for value in series.labels.values())
+    return is_of_http or any(map(is_grpc_status, series.labels))
 
 
 def _unused_statuses(items: Sequence[Names]) -> list[str]:
     """A note if a status says that requests have failed, but nothing counts them."""
-    pairs = {pair for item in items for pair in item.labels.items() if f"{pair[0]}=" not in item.metric}
+    pairs = {pair for series in items for pair in series.labels.items() if f"{pair[0]}=" not in series.metric}
     digits = {(name, value[0]) for name, value in pairs if STATUS.fullmatch(value)}
     names = sorted(name for name, digit in digits if digit == "5" and (name, "2") in digits)
     return [f"errors are not compared: count the rows of each server, minute and {name}" for name in names]
@@ -340,19 +345,19 @@ def _unused_statuses(items: Sequence[Names]) -> list[str]:
 
 def _number_tables(items: Sequence[Names], samples: Samples) -> list[str]:
     """Take tables without names of metrics for different metrics, if they differ for the same node and time."""
-    names = [(item.node, *(pair for pair in item.labels.items() if pair[0] != "title")) for item in items]
-    keys = [name if item.metric.lower() in VALUE_NAMES else None for item, name in zip(items, names, strict=True)]
-    later = [item for item, key in zip(items, keys, strict=True) if key and item.table not in {"", "1"}]
+    names = [(series.node, *(pair for pair in series.labels.items() if pair[0] != "title")) for series in items]
+    keys = [name if series.metric.lower() in VALUE_NAMES else None for series, name in zip(items, names, strict=True)]
+    later = [series for series, key in zip(items, keys, strict=True) if key and series.table not in {"", "1"}]
     if not later or not _coinciding(samples, keys, ("series", "value")):
         return []
-    for item in later:
-        item.metric += f" {item.table}"
+    for series in later:
+        series.metric += f" {series.table}"
     return ["tables with the same servers and times are taken for different metrics: write its name above each table"]
 
 
 def _add_labels(items: Sequence[Names], samples: Samples) -> None:
     """Add to each metric's name the labels that distinguish values of the same node and time, or only count errors."""
-    labels = {(item.metric, *pair) for item in items for pair in item.labels.items()}
+    labels = {(series.metric, *pair) for series in items for pair in series.labels.items()}
     failed = {label for label in labels if _is_failure(*label[1:])}
     # One server may count only errors, and the others none.
     needed = {label[:2] for label in failed if label[0].endswith(("_total", "_count"))}
@@ -361,14 +366,14 @@ def _add_labels(items: Sequence[Names], samples: Samples) -> None:
     varying = {label for label, values in Counter(label[:2] for label in labels).items() if values > 1}
     of_work = {label[:2] for label in labels if route_labels([label[1]]) or answer_of({label[1]: label[2]})}
     needed |= {label for label in varying & of_work if label[0].endswith(("_total", "_count"))}
-    ambiguous = _coinciding(samples, [(item.node, item.metric) for item in items], ("series",))
+    ambiguous = _coinciding(samples, [(series.node, series.metric) for series in items], ("series",))
     firsts: dict[tuple[str, str], Names] = {}
-    for item in (item for item in items if (item.node, item.metric) in ambiguous):
-        first = firsts.setdefault((item.node, item.metric), item)
-        needed |= {(item.metric, name) for name, _ in first.labels.items() ^ item.labels.items()}
-    for item in items:
-        parts = [f"{name}={value}" for name, value in item.labels.items() if (item.metric, name) in needed]
-        item.metric += f"{{{','.join(parts)}}}" if parts else ""
+    for series in (series for series in items if (series.node, series.metric) in ambiguous):
+        first = firsts.setdefault((series.node, series.metric), series)
+        needed |= {(series.metric, name) for name, _ in first.labels.items() ^ series.labels.items()}
+    for series in items:
+        parts = [f"{name}={value}" for name, value in series.labels.items() if (series.metric, name) in needed]
+        series.metric += f"{{{','.join(parts)}}}" if parts else ""
 
 
 def _is_failure(label: str, value: str) -> bool:
@@ -391,16 +396,16 @@ def _coinciding(samples: Samples, keys: Sequence[Hashable], different: Sequence[
 
 def _services_of(items: Sequence[Names], samples: Samples, hint: str | None) -> list[str]:
     """The service of each series; all "" where the servers do the same work. `hint` is the label that names it."""
-    nodes, names = [item.node for item in items], {name.lower(): name for item in items for name in item.labels}
-    balancers, usual_names, places = (WORDS["labels"][kind] for kind in ("balancer", "service", "place"))
-    for usual in filter(names.__contains__, [hint.lower()] if hint else balancers + usual_names + places):
-        services = [item.labels.get(names[usual], "") for item in items]
+    nodes, names = [series.node for series in items], {name.lower(): name for series in items for name in series.labels}
+    balancers, usual_names, place_labels = (WORDS["labels"][kind] for kind in ("balancer", "service", "place"))
+    for usual in filter(names.__contains__, [hint.lower()] if hint else balancers + usual_names + place_labels):
+        services = [series.labels.get(names[usual], "") for series in items]
         spellings = {_spelling_key(name): name for name, _ in sorted(Counter(services).items(), key=itemgetter(1, 0))}
         services = [spellings[_spelling_key(service)] for service in services]  # the most frequent one
         pairs = {pair for pair in zip(nodes, services, strict=True) if all(pair)}
         of_node, of_service = (Counter(pair[position] for pair in pairs) for position in (0, 1))
         if len(of_node) == len(pairs):
-            is_service = usual not in places
+            is_service = usual not in place_labels
         else:
             is_service = usual in balancers or (usual != "component" and _has_namesakes(items, services, samples))
         if hint or (1 < len(of_service) < len(pairs) and is_service):
@@ -418,7 +423,7 @@ def only_service(items: Sequence[Names]) -> str:
     servers: it has the same metric twice at the same time.
     """
     for label in (*WORDS["labels"]["balancer"], *WORDS["labels"]["service"]):
-        values = {value for item in items for name, value in item.labels.items() if name.lower() == label}
+        values = {value for series in items for name, value in series.labels.items() if name.lower() == label}
         if values:
             return values.pop() if len(values) == 1 else ""
     return ""
@@ -431,11 +436,11 @@ def _has_namesakes(items: Sequence[Names], services: Sequence[str], samples: Sam
     np.maximum.at(last_s, samples["series"], samples["at_s"])
     latest: dict[tuple[str, str], tuple[float, str]] = {}  # the end and the service of the series that lasts longest
     for index in np.argsort(first_s).tolist():
-        item, service = items[index], services[index]
-        end_s, other = latest.get((item.node, item.metric), (-np.inf, ""))
-        if item.node and service and other not in {"", service} and first_s[index] <= end_s:
+        series, service = items[index], services[index]
+        end_s, other = latest.get((series.node, series.metric), (-np.inf, ""))
+        if series.node and service and other not in {"", service} and first_s[index] <= end_s:
             return True
-        latest[item.node, item.metric] = max((end_s, other), (float(last_s[index]), service))
+        latest[series.node, series.metric] = max((end_s, other), (float(last_s[index]), service))
     return False
 
 

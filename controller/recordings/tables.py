@@ -225,7 +225,7 @@ class _Table:
         if not all(map(self._places.__contains__, keys)):
             new = [key for key in dict.fromkeys(keys) if key not in self._places]
             numbers = [self._series_numbers(key) for key in new]
-            self._places |= {key: place for place, key in enumerate(new, len(self._places))}
+            self._places |= {key: row for row, key in enumerate(new, len(self._places))}
             self._series = np.concatenate([self._series, np.array(numbers, np.int64)])
         return self._series[np.fromiter(map(self._places.__getitem__, keys), np.int64, len(keys))]
 
@@ -244,7 +244,10 @@ class _Table:
             # InfluxDB 1 and Datadog write all labels together: `host=web-1,region=eu` and `host:web-1,env:prod`.
             labels += (labels_in(cell) if column.lower() in _TAG_COLUMNS else ()) or ((column, cell),)
         metrics = (labelled_series(layout.names[index] if name is None else name) for index in layout.values)
-        return [self._intake.number_of(Series(field, labels + own)) if field else -1 for field, own in metrics]
+        return [
+            self._intake.number_of(Series(field, labels + metric_labels)) if field else -1
+            for field, metric_labels in metrics
+        ]
 
     def _values(self, index: int, columns: Columns, lines: Integers) -> Floats:
         """The numbers of a column; other cells and infinite numbers are recorded as losses."""

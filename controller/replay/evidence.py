@@ -211,9 +211,11 @@ class Evidence(Persistent):
             strange = np.flatnonzero(self.rise[row] >= EXPLAINED_G)
             if strange.size:
                 series = (strange[:, np.newaxis] * len(metrics) + np.arange(len(metrics))).ravel()
-                theirs = Scores(**{part.name: getattr(scores, part.name)[series] for part in fields(scores)})
-                verdicts = verdict(theirs, [recording.nodes[node] for node in strange], metrics)
-                reasons = {item.node: list(map(_reason_fields, item.reasons)) for item in verdicts}
+                anomalous_scores = Scores(**{part.name: getattr(scores, part.name)[series] for part in fields(scores)})
+                verdicts = verdict(anomalous_scores, [recording.nodes[node] for node in strange], metrics)
+                reasons = {
+                    node_verdict.node: list(map(_reason_fields, node_verdict.reasons)) for node_verdict in verdicts
+                }
         if recording.gravity is not None:
             self.rise[row] = recording.gravity[row]
         for node in np.flatnonzero(self.rise[row] >= EXPLAINED_G).tolist():

@@ -140,7 +140,7 @@ class FleetReplay:
         """
         now_s = observation.plant_time_s
         assessed = [candidate.assess(observation) for candidate in self._candidates]
-        reading = self._without_isolations(observation, next((own for _, own in assessed if own), None))
+        reading = self._without_isolations(observation, next((findings for _, findings in assessed if findings), None))
         gravity = np.where(reading.trusted, reading.shown_scores(), np.nan)
         moment = Moment(
             now_s, reading.topology, gravity, reading.trusted, lambda node: [{"text": reading.reason(node)}]
@@ -165,18 +165,18 @@ class FleetReplay:
         self.latest()
         return [candidate.governor.outcome() for candidate in self._candidates]
 
-    def _without_isolations(self, observation: Observation, known: PeerFindings | None) -> PeerFindings:
-        """How the nodes compare if none is out, unless that is `known`."""
+    def _without_isolations(self, observation: Observation, findings: PeerFindings | None) -> PeerFindings:
+        """How the nodes compare if none is out, unless `findings` already says so."""
         fleet, topology = fleet_of(observation)
         now_s = observation.plant_time_s
-        if known is None and self._skips_quiet and self._unaffected is not None:
+        if findings is None and self._skips_quiet and self._unaffected is not None:
             at_s, latest = self._unaffected
             if now_s - at_s < QUIET_MAX_S and topology.same_as(latest.topology):
-                proven = [own.proven.excess > 1.0 for own in fleet.counts.requests if own.proven is not None]
-                is_over = np.any([*(own[0] for own in _over_limits(fleet, 1.0)), *proven], axis=0)
+                proven = [counts.proven.excess > 1.0 for counts in fleet.counts.requests if counts.proven is not None]
+                is_over = np.any([*(is_over_limit[0] for is_over_limit in _over_limits(fleet, 1.0)), *proven], axis=0)
                 if np.array_equal(is_over, latest.score > 1.0):
                     return latest
-        self._unaffected = now_s, known or self._field.update(observation)
+        self._unaffected = now_s, findings or self._field.update(observation)
         return self._unaffected[1]
 
     def latest(self) -> Observation:
@@ -261,17 +261,17 @@ class _Candidate:
         readmitted = [topology.index[node] for node in self._past.readmitted_s if node in topology.index]
         limits[readmitted] = np.minimum(limits[readmitted], self._clean_g / SHOWN_CRITICAL)
         over = list(_over_limits(fleet, limits))
-        known = [np.isfinite(gauge.value) for gauge in fleet.counts.gauges]
-        known += [
+        evidence_masks = [np.isfinite(gauge.value) for gauge in fleet.counts.gauges]
+        evidence_masks += [
             (counts.of > 0.0) & (fleet.counts.evidence_s >= np.array(counts.windows_s)[:, None])
             for counts in fleet.counts.requests
         ]
-        if any((own & fleet.servers.serving).any() for own in over):
+        if any((is_over & fleet.servers.serving).any() for is_over in over):
             return None
         return (
             topology.nodes,
             group.tobytes(),
-            (np.vstack([fleet.servers.serving, *known]) & fleet.servers.serving).tobytes(),
+            (np.vstack([fleet.servers.serving, *evidence_masks]) & fleet.servers.serving).tobytes(),
         )
 
     def _drained(self, topology: Topology, fleet: Fleet, now_s: float) -> Fleet:
@@ -284,15 +284,17 @@ class _Candidate:
         returned = {node: at_s for node, at_s in back.items() if now_s - at_s < window_s}
         if not self._past.out_until_s and not returned:
             return fleet
-        kept = np.ones(len(topology.nodes))
+        traffic_shares = np.ones(len(topology.nodes))
         shares = self._past.shares
         for node in self._past.out_until_s.keys() & topology.index.keys():
-            kept[topology.index[node]] = shares.get(node, 0.0)
-        is_in = kept > 0.0
+            traffic_shares[topology.index[node]] = shares.get(node, 0.0)
+        is_in = traffic_shares > 0.0
         if shares:  # so that the lower weights show their effect
             fewer = (
-                replace(own, of=own.of * kept, bad=own.bad * kept) if own.counts_requests else own
-                for own in fleet.counts.requests
+                replace(counts, of=counts.of * traffic_shares, bad=counts.bad * traffic_shares)
+                if counts.counts_requests
+                else counts
+                for counts in fleet.counts.requests
             )
             fleet = fleet.with_counts(requests=tuple(fewer)).with_servers(reduced=frozenset(shares))
         if self._tick_s > TICK_MAX_S:
@@ -300,7 +302,9 @@ class _Candidate:
             for node in (returned.keys() - self._past.out_until_s.keys()) & topology.index.keys():
                 served_s[topology.index[node]] = now_s - self._past.readmitted_s[node]
             served_s -= ACTION_LAG_TICKS * self._tick_s
-            fleet = fleet.with_counts(requests=tuple(_since_return(own, served_s) for own in fleet.counts.requests))
+            fleet = fleet.with_counts(
+                requests=tuple(_since_return(counts, served_s) for counts in fleet.counts.requests)
+            )
         evidence_s = fleet.counts.evidence_s.copy()
         for node in returned.keys() & topology.index.keys():
             index = topology.index[node]
@@ -356,10 +360,10 @@ def _of_nodes(value: Any, chosen: NDArray[np.intp], nodes: int) -> Any:  # noqa:
         )
         value = replace(value, descriptions=descriptions, routes=routes)
     if isinstance(value, tuple):
-        items = [_of_nodes(item, chosen, nodes) for item in value]
+        items = [_of_nodes(member, chosen, nodes) for member in value]
         return tuple(items) if type(value) is tuple else type(value)(*items)
     if is_dataclass(value) and not isinstance(value, type | ServiceRequests):  # which are by service
-        changes = {item.name: _of_nodes(getattr(value, item.name), chosen, nodes) for item in fields(value)}
+        changes = {field.name: _of_nodes(getattr(value, field.name), chosen, nodes) for field in fields(value)}
         return replace(value, **changes)
     return value
 

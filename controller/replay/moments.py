@@ -49,7 +49,7 @@ class Suspects:
             node, gravity = moment.topology.nodes[index], float(moment.gravity[index])
             if index not in self._worst or gravity > self._worst[index]["g"]:
                 self._worst[index] = {"node": node, "g": gravity, "at_s": moment.at_s, "why": moment.why(index)}
-        ranked = sorted(self._worst.items(), key=lambda item: (-item[1]["g"], item[0]))
+        ranked = sorted(self._worst.items(), key=lambda suspect: (-suspect[1]["g"], suspect[0]))
         self._worst = dict(ranked[:SUSPECTS_MAX])
         reasons: Sequence[Why] = self._first.why(ranked[0][0])[:1] if ranked else ()
         self.recovers = any("deviation" in why and why["deviation"] * why["distance"] < 0 for why in reasons)

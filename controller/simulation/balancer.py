@@ -48,6 +48,6 @@ class Balancer:
         self, nodes: Sequence[NodeId], isolated: Container[NodeId]
     ) -> tuple[NDArray[np.bool_], NDArray[np.bool_], NDArray[np.bool_]]:
         """Which nodes serve, are admitted, and are drained by operators, as bool[N] each."""
-        held = np.array([node in self.held for node in nodes])
-        admitted = np.array([node not in isolated for node in nodes]) & ~held
-        return admitted & np.array([node not in self._down for node in nodes]), admitted, held
+        is_held = np.array([node in self.held for node in nodes])
+        admitted = np.array([node not in isolated for node in nodes]) & ~is_held
+        return admitted & np.array([node not in self._down for node in nodes]), admitted, is_held

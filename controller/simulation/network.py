@@ -49,7 +49,7 @@ class Network:
     def deliver_later(self, message: Message, due_s: float) -> None:
         """Deliver a request at a later time."""
         self._late.append((due_s, self._core.restarts, message))
-        self._late.sort(key=lambda item: item[0])
+        self._late.sort(key=lambda delivery: delivery[0])
 
 
 class Link(Plant):

@@ -310,10 +310,10 @@ class LightWorld:
         active = np.ones(len(self.nodes), dtype=np.bool_)
         for node in self._limits_s:
             active[self._topology.index[node]] = False
-        admitted = held = None
+        admitted = is_held = None
         if self._balancer is not None:
             self._balancer.advance_to(self._now_s)
-            active, admitted, held = self._balancer.masks(self.nodes, self._limits_s)
+            active, admitted, is_held = self._balancer.masks(self.nodes, self._limits_s)
             trusted &= active
             gravity[~active] = 0.0  # a node without requests has no bad ones
         active_faults = self._faults.active
@@ -332,7 +332,7 @@ class LightWorld:
                 active=active,
                 disagreement=0.1 if active_faults(FaultKind.SENSORS) else 0.0,
                 admitted=admitted,
-                held=held,
+                held=is_held,
             )
         )
 

@@ -137,7 +137,7 @@ def _check_values(document: object) -> None:
         containers = [value for value in level if isinstance(value, dict | list)]
         if not containers:
             return
-        level = [item for value in containers for item in (value.values() if isinstance(value, dict) else value)]
+        level = [child for value in containers for child in (value.values() if isinstance(value, dict) else value)]
     raise LimitError(_TOO_DEEP)
 
 

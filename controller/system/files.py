@@ -50,11 +50,11 @@ def jsonable(value: object) -> object:
     if isinstance(value, float):
         return value if math.isfinite(value) else None
     if isinstance(value, Mapping):
-        return {str(key): jsonable(item) for key, item in value.items()}
+        return {str(key): jsonable(member) for key, member in value.items()}
     if isinstance(value, set | frozenset):
-        return sorted(str(item) for item in value)
+        return sorted(str(member) for member in value)
     if isinstance(value, Sequence) and not isinstance(value, str | bytes):
-        return [jsonable(item) for item in value]
+        return [jsonable(member) for member in value]
     return str(value)
 
 

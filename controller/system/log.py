@@ -48,7 +48,7 @@ def set_up_log(level: str, form: str) -> None:
     logger.setLevel(level.upper())
     # Without a handler there, a library's call of `logging.debug` adds one, which would repeat each of our lines.
     root = logging.getLogger()
-    if all(isinstance(own, _StandardError) for own in root.handlers):
+    if all(isinstance(handler, _StandardError) for handler in root.handlers):
         of_libraries = _StandardError()
         of_libraries.setFormatter(handler.formatter)
         of_libraries.addFilter(lambda record: record.name.partition(".")[0] != logger.name)

@@ -61,7 +61,7 @@ def _whole(text: str) -> int:
 def _depth(value: object) -> int:
     """How deep containers are nested; `RecursionError` if that is very deep."""
     if isinstance(value, dict):
-        return 1 + max((_depth(item) for item in value.values()), default=0)
+        return 1 + max((_depth(child) for child in value.values()), default=0)
     if isinstance(value, list):
-        return 1 + max((_depth(item) for item in value), default=0)
+        return 1 + max((_depth(child) for child in value), default=0)
     return 0

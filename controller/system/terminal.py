@@ -22,7 +22,7 @@ def wrapped(text: str) -> str:
             lines.append(line)
             continue
         indent = " " * (len(line) - len(line.lstrip()) + 2)
-        words, *command = _COMMAND.split(line, maxsplit=1)
-        lines += textwrap.wrap(words, width, subsequent_indent=indent, break_on_hyphens=False, break_long_words=False)
-        lines += [indent + command[0] if words else line] if command else []
+        prose, *command = _COMMAND.split(line, maxsplit=1)
+        lines += textwrap.wrap(prose, width, subsequent_indent=indent, break_on_hyphens=False, break_long_words=False)
+        lines += [indent + command[0] if prose else line] if command else []
     return "\n".join(lines)

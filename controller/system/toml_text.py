@@ -58,7 +58,7 @@ def toml_value(value: object) -> str:
     if isinstance(value, list | tuple):
         return f"[{', '.join(map(toml_value, value))}]"
     if isinstance(value, Mapping):
-        return f"{{{', '.join(f'{toml_string(key)} = {toml_value(item)}' for key, item in value.items())}}}"
+        return f"{{{', '.join(f'{toml_string(key)} = {toml_value(member)}' for key, member in value.items())}}}"
     return json.dumps(value)  # a number or boolean of JSON is one of TOML too
 
 

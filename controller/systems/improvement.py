@@ -79,7 +79,7 @@ def _corrections(session: Session, unhealthy: tuple[str, ...]) -> Ticking[CheckR
             break
         yield
     new = session.record.events[first_event:]
-    trials_kept = sum(item.event.kind is EventKind.TRIAL_KEPT for item in new)
+    trials_kept = sum(recorded.event.kind is EventKind.TRIAL_KEPT for recorded in new)
     refused = [str(e.event.data.get("reason")) for e in new if e.event.kind is EventKind.ACTION_REFUSED]
     tried = state.trials - trials_before
     if refused:
@@ -261,7 +261,11 @@ def frozen(record: RunRecord, governor: Governor, config: Config, loop: Loop | N
         facts = final_facts(record, governor, config, loop)
     undecided = (*(f"{phase} is not over" for phase in open_phases), *facts.undecided)
     topology = None if loop is None else loop.topology
-    drifting = () if loop is None or loop.assessment is None else [item.kpi for item in loop.assessment.limit_forecasts]
+    drifting = (
+        ()
+        if loop is None or loop.assessment is None
+        else [forecast.kpi for forecast in loop.assessment.limit_forecasts]
+    )
     return replace(
         record,
         nodes=0 if topology is None else len(topology.nodes),
@@ -318,21 +322,24 @@ def new_proposals(
         return []
     settled = (ProposalStatus.PROPOSED, ProposalStatus.APPROVED, ProposalStatus.REJECTED)
     applied_s = {
-        item.event.data["id"]: item.event.at_s
-        for item in record.events
-        if item.event.kind is EventKind.PROPOSAL_DECIDED and item.event.data["status"] == ProposalStatus.APPLIED
+        recorded.event.data["id"]: recorded.event.at_s
+        for recorded in record.events
+        if recorded.event.kind is EventKind.PROPOSAL_DECIDED and recorded.event.data["status"] == ProposalStatus.APPLIED
     }
     already_proposed = set[tuple[str, str]]()
     since_s = dict[tuple[str, str], float]()
     trial_open = False
-    for item in earlier:
-        keys = [(str(item["kind"]), str(name)) for name in item.get("subjects", ())]
-        if item.get("carried_out_by") == RELOAD and item["status"] in (ProposalStatus.APPLIED, ProposalStatus.VERIFIED):
-            at_s = applied_s.get(item["id"], item.get("written_s") or 0.0)  # the event may be forgotten
+    for proposal in earlier:
+        keys = [(str(proposal["kind"]), str(name)) for name in proposal.get("subjects", ())]
+        if proposal.get("carried_out_by") == RELOAD and proposal["status"] in (
+            ProposalStatus.APPLIED,
+            ProposalStatus.VERIFIED,
+        ):
+            at_s = applied_s.get(proposal["id"], proposal.get("written_s") or 0.0)  # the event may be forgotten
             since_s |= {key: max(at_s, since_s.get(key, at_s)) for key in keys}
-        if (item.get("expires_s") or 0.0) > situation.now_s:
-            already_proposed.update(keys if item["status"] in settled else ())
-            trial_open = trial_open or (item.get("carried_out_by") == TRIAL and item["status"] in OPEN)
+        if (proposal.get("expires_s") or 0.0) > situation.now_s:
+            already_proposed.update(keys if proposal["status"] in settled else ())
+            trial_open = trial_open or (proposal.get("carried_out_by") == TRIAL and proposal["status"] in OPEN)
 
     def wanted(finding: Finding) -> bool:
         return finding.kind != "none" and not finding.passing and not (finding.tried and trial_open)

@@ -405,8 +405,10 @@ class Daemon(DaemonQueries):
             if not self.ended.is_set():
                 self._store_proposals(review.new_proposals(self._each_proposal()))
         with optional_output("the report's list of proposals", self._console.say):
-            each = self._each_proposal()
-            record.proposals = [dict(item) for item in each if item["status"] == "proposed" and item["intact"]]
+            proposals = self._each_proposal()
+            record.proposals = [
+                dict(proposal) for proposal in proposals if proposal["status"] == "proposed" and proposal["intact"]
+            ]
         report_files.write(
             record,
             directory,
@@ -443,8 +445,8 @@ class Daemon(DaemonQueries):
         if failed is not None:
             raise failed
 
-    def _settle_settings(self, by: str) -> None:
-        for brought in self.connection.common_parts.settings_brought(self._governor.state, self._config, by):
+    def _settle_settings(self, actor: str) -> None:
+        for brought in self.connection.common_parts.settings_brought(self._governor.state, self._config, actor):
             self._submit(brought)
 
     def _recent_requests(self, node: str) -> RecentRequests | None:

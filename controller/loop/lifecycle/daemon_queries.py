@@ -200,12 +200,12 @@ class DaemonQueries(ABC):
             service for service in all_services if service["problem"] or service["pause"] or service["deployment"]
         ]
         quiet = [service for service in all_services if not service["problem"]]
-        judged = [service for service in quiet if not service["unseen"] and not service["unjudged"]]
-        healthy = [service["service"] for service in judged if service["is_healthy"]]
+        assessed_services = [service for service in quiet if not service["unseen"] and not service["unjudged"]]
+        healthy = [service["service"] for service in assessed_services if service["is_healthy"]]
         counts: ServiceCountsFields = {
             "total": len(all_services),
             "healthy": len(healthy),
-            "unconfirmed": len(judged) - len(healthy),
+            "unconfirmed": len(assessed_services) - len(healthy),
             "unseen": sum(bool(service["unseen"]) for service in quiet),
             "unjudged": sum(bool(service["unjudged"]) for service in quiet),
         }
@@ -269,7 +269,7 @@ class DaemonQueries(ABC):
         """One service, with its servers that are not healthy."""
         if name not in self._status.decided.services:  # `explain` asks for any subject, and there may be thousands
             return None
-        service = next((item for item in self.services() if item["service"] == name), None)
+        service = next((summary for summary in self.services() if summary["service"] == name), None)
         if service is None:
             return None
         members = self._as_known_now(servers.nodes(self._status, among=self._status.members(name)))
@@ -279,7 +279,7 @@ class DaemonQueries(ABC):
     def service_report(self, service: str, last_s: float) -> ServiceReportFields | None:
         """The isolations in a service in the last `last_s` seconds, and what further ones would have gained."""
         status = self._status
-        present = next((item for item in self.services() if item["service"] == service), None)
+        present = next((summary for summary in self.services() if summary["service"] == service), None)
         if present is None:
             return None
         period = self._reported
@@ -348,7 +348,11 @@ class DaemonQueries(ABC):
 
     def latest_sentences(self, subject: str) -> Sequence[str]:
         """The latest events of a server, oldest first, in the words for the governed system."""
-        events = [item.event for item in list(self._record.events) if subject in daemon_status.subjects(item.event)]
+        events = [
+            recorded.event
+            for recorded in list(self._record.events)
+            if subject in daemon_status.subjects(recorded.event)
+        ]
         events = [event for event in events if event.kind not in servers.RENEWALS][-daemon_status.EVENTS_LISTED :]
         return [self.calendar.sentence(event, self.terms) for event in events]
 
@@ -400,7 +404,7 @@ class DaemonQueries(ABC):
         for proposal in self._each_proposal(subject):
             answer["proposal"] = {**proposal, "to_do": _proposal_to_do(proposal)}
         if service is not None:
-            related = [item for item in list(self._record.events) if _is_about(item.event, subject, status)]
+            related = [recorded for recorded in list(self._record.events) if _is_about(recorded.event, subject, status)]
             answer |= {"service": service, "events": servers.latest_events(status, related)}
         if not answer and (term := terms.find(subject)):  # a server may have the name of a term
             answer = explained_term(status, term, self.catalogue)
@@ -422,7 +426,7 @@ class DaemonQueries(ABC):
         """Up to `limit` events with a sequence number above `after`, oldest first."""
         calendar = self._record.calendar
         with closing(self._journal.reader()) as journal:
-            return [daemon_status.entry(item, calendar) for item in islice(journal.entries(after + 1), limit)]
+            return [daemon_status.entry(recorded, calendar) for recorded in islice(journal.entries(after + 1), limit)]
 
     def journal_end(self) -> int:
         """The sequence number of the latest event."""

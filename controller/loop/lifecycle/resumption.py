@@ -30,7 +30,7 @@ def resumed_record(job: Job, journal: Journal, latest: Iterable[Entry], store: S
         dry_run=job.dry_run,
         system=system_of(job.config).name,
         events=events,
-        calendar=PlantCalendar(((item.event, item.wall_time) for item in dated), times),
+        calendar=PlantCalendar(((recorded.event, recorded.wall_time) for recorded in dated), times),
     )
 
 

@@ -132,8 +132,8 @@ class _Run:
         if is_virtual or any(isinstance(error, errors.NotLeaderError) for error in failures):
             return
         if state.probes or state.trial is not None:
-            own = Leftover(self._number, state, self._record.plant)
-            self._connection.clear_up([own], state.epoch, self._record.run_id)
+            leftover = Leftover(self._number, state, self._record.plant)
+            self._connection.clear_up([leftover], state.epoch, self._record.run_id)
 
     def _drive(self) -> None:
         """Drive the lifecycle to its end, and raise the error that ended it, if any."""

@@ -152,7 +152,7 @@ def cadence(observed: Sequence[ProcessedTick], interval_s: float) -> tuple[float
     the same machine may tick late while that is busy, so a plant that seems to have a wrong rate is observed for
     longer; only the latest observations count.
     """
-    arrivals = list({item.observation.received_s: item.observation.tick for item in observed}.items())[-LOOKS:]
+    arrivals = list({tick.observation.received_s: tick.observation.tick for tick in observed}.items())[-LOOKS:]
     elapsed_s = arrivals[-1][0] - arrivals[0][0]
     ticks = arrivals[-1][1] - arrivals[0][1]
     if ticks < 1:
@@ -237,7 +237,7 @@ def modules(session: Session) -> CheckResult:
 
 def stream(session: Session, observed: Sequence[ProcessedTick]) -> CheckResult:
     """Observations must be fresh, in order, without gaps, and at the announced rate."""
-    observations = [item.observation for item in observed]
+    observations = [tick.observation for tick in observed]
     steps = [b.tick - a.tick for a, b in pairwise(observations)]
     backwards = sum(b.plant_time_s <= a.plant_time_s for a, b in pairwise(observations))
     gaps = sum(step != 1 for step in steps)

@@ -16,7 +16,7 @@ def make_plant(
     virtual: VirtualClock,
     *,
     bodies_max: int | None = None,
-    ours: Callable[[], frozenset[NodeId]] | None = None,
+    isolated_nodes: Callable[[], frozenset[NodeId]] | None = None,
     data_dir: Path | None = None,
     is_daemon: bool = False,
 ) -> Plant:
@@ -28,7 +28,7 @@ def make_plant(
         StoreFailedError: the store with the recording does not answer.
         NotPermittedError: the recording may not be read.
     """
-    return system_of(config).make_plant(PlantOptions(virtual, bodies_max, ours, data_dir, is_daemon))
+    return system_of(config).make_plant(PlantOptions(virtual, bodies_max, isolated_nodes, data_dir, is_daemon))
 
 
 def make_lease_keeper(config: Config, host: object | None = None) -> LeaseKeeper | None:

@@ -33,7 +33,7 @@ class ScenarioFaults(PlannedFaults):
     def tick(self) -> None:
         """Inject the faults that are planned for this tick."""
         self._ticks += 1
-        for planned in [item for item in self._planned if item.phase == self._phase]:
+        for planned in [fault for fault in self._planned if fault.phase == self._phase]:
             if planned.after_ticks <= self._ticks:
                 self._planned.remove(planned)
                 self._inject(planned)

@@ -95,8 +95,8 @@ def _evidence(session: Session, last: Assessment | None) -> CheckResult:
         if _awaits_services(session):
             return CheckResult(name, CheckStatus.INCONCLUSIVE, "no service has opted in yet", only_reported=True)
         return CheckResult(name, CheckStatus.INCONCLUSIVE, "there is no data on any server")
-    held = None if last is None else last.held
-    needed = min(settings.evidence_nodes_min for settings in _isolation_settings(session, topology, held))
+    is_held = None if last is None else last.held
+    needed = min(settings.evidence_nodes_min for settings in _isolation_settings(session, topology, is_held))
     is_assessed = active & ~reading.unseen()
     assessed, assessed_services = int(np.count_nonzero(is_assessed)), set(topology.service_of[is_assessed].tolist())
     unseen, services = dict[NodeId, str | None](), dict[str, str | None]()
@@ -147,9 +147,9 @@ def _size(session: Session, last: Assessment) -> CheckResult:
     )
 
 
-def _isolation_settings(session: Session, topology: Topology, held: Bools | None = None) -> list[IsolationSettings]:
-    """The settings of each service. As in each tick, its size leaves out the servers that operators have `held` out."""
-    service_of = topology.service_of if held is None else topology.service_of[~held]
+def _isolation_settings(session: Session, topology: Topology, is_held: Bools | None = None) -> list[IsolationSettings]:
+    """The settings of each service. As in each tick, its size leaves out the servers that operators have held out."""
+    service_of = topology.service_of if is_held is None else topology.service_of[~is_held]
     nodes = np.bincount(service_of, minlength=len(topology.services)).tolist()
     pairs = zip(topology.services, nodes, strict=True)
     return [session.config.isolation_of(service, count) for service, count in pairs]

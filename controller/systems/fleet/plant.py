@@ -197,15 +197,15 @@ class FleetPlant(Plant):
         first = latest if self._last is None else max(self._last + 1, latest + 1 - count)
         if first > latest:
             return ()
-        ours = self._ours()
-        members = self._keep_drains(ours, ends_s)
+        isolated = self._ours()
+        members = self._keep_drains(isolated, ends_s)
         if members is not None and not members:  # scaled to zero
             self._source.skip()
             self._last = latest
             return (self._empty_observation(latest),)
-        standing = None if members is None else self._admissions.look(members, ours, now_s, self._warm_ups_s)
+        standing = None if members is None else self._admissions.look(members, isolated, now_s, self._warm_ups_s)
         if self._left is not None and members is not None:
-            self._left_notes = self._left.look(members, ours)
+            self._left_notes = self._left.look(members, isolated)
             self._present = {**self._present, "obstacles": self._obstacles(members)}
         span = Span(first * interval_s, interval_s, latest + 1 - first)
         if self._last is not None and (self._is_live or first > self._last + 1):
@@ -439,7 +439,7 @@ class FleetPlant(Plant):
             raise UnsupportedError(Capability.ISOLATE)
         return self._reductions
 
-    def _keep_drains(self, ours: frozenset[NodeId], ends_s: float) -> Sequence[Member] | None:
+    def _keep_drains(self, isolated: frozenset[NodeId], ends_s: float) -> Sequence[Member] | None:
         """Repeat the drains that a reload has ended, and return the servers.
 
         A reload between these two steps would look like a manual readmission. So both run again if a drain has ended.
@@ -447,10 +447,10 @@ class FleetPlant(Plant):
         if self._actuator is None:
             return None
         for _ in range(2):
-            self._actuator.keep(ours, max(0.0, (ends_s - time.monotonic()) / 2))
+            self._actuator.keep(isolated, max(0.0, (ends_s - time.monotonic()) / 2))
             members = self._members(ends_s) or ()
-            expected = self._drained & ours
-            self._drained = {member.name for member in members if member.drained and member.name in ours}
+            expected = self._drained & isolated
+            self._drained = {member.name for member in members if member.drained and member.name in isolated}
             if expected <= self._drained:
                 break
         return members
@@ -468,22 +468,27 @@ class FleetPlant(Plant):
             reduced &= self._ours() & {member.name for member in members if member.admitted}
         pods = [member for member in marked if member.is_disposable or member.is_replaceable or member.is_deleted]
         self._reported = {
-            "unused": {own.name: own.note for own in marked if own.waiting and own.note},
-            "rollbacks": {own.name: own.rollback for own in marked if own.rollback},
+            "unused": {member.name: member.note for member in marked if member.waiting and member.note},
+            "rollbacks": {member.name: member.rollback for member in marked if member.rollback},
             "disposable": frozenset(pod.name for pod in pods if pod.is_disposable),
             "replaceable": frozenset(pod.name for pod in pods if pod.is_replaceable and not pod.waiting),
             "deleted": frozenset(pod.name for pod in pods if pod.is_deleted),
             "released": frozenset(pod.name for pod in pods if pod.is_released),
             "given_up": frozenset(member.name for member in marked if member.is_given_up),
-            "chosen_by_times": frozenset(own.name for own in marked if own.goes_by_times),
-            "chosen_by_load": frozenset(own.name for own in in_use if own.goes_by_load),
+            "chosen_by_times": frozenset(member.name for member in marked if member.goes_by_times),
+            "chosen_by_load": frozenset(member.name for member in in_use if member.goes_by_load),
             "moving_others": frozenset(member.name for member in marked if member.drain_moves_clients),
-            "adjustable": frozenset(own.name for own in members if own.has_weight) - self._weighted().refused(),
+            "adjustable": frozenset(member.name for member in members if member.has_weight)
+            - self._weighted().refused(),
         }
-        has_backup = frozenset(own.name for own in marked_in_use if own.has_backup and not own.drain_problem)
+        has_backup = frozenset(
+            member.name for member in marked_in_use if member.has_backup and not member.drain_problem
+        )
         self._present = {"reduced": reduced, "reweighted": reweighted, "has_backup": has_backup}
-        self._drain_problems = {own.name: own.drain_problem for own in marked if own.drain_problem}
-        self._open_requests = {own.name: own.open_requests for own in marked if own.open_requests and not own.held}
+        self._drain_problems = {member.name: member.drain_problem for member in marked if member.drain_problem}
+        self._open_requests = {
+            member.name: member.open_requests for member in marked if member.open_requests and not member.held
+        }
         troubled = [member for member in in_use if member.passes_check is False or not member.admitted]
         failing = [member for member in troubled if member.passes_check is False and not member.held]
         not_admitted = [member for member in troubled if not member.admitted]
@@ -504,10 +509,14 @@ class FleetPlant(Plant):
             "repaired": frozenset(self._warm_ups_s),
         }
         self._choices = {member.name: member.choice for member in in_use if member.choice is not ANY_SERVER}
-        self._returning_by_weight = frozenset(own.name for own in marked if own.returns_by_weight and not own.held)
+        self._returning_by_weight = frozenset(
+            member.name for member in marked if member.returns_by_weight and not member.held
+        )
         by_weights = self._weighted().on_probation()
         by_balancer = {
-            own.name: self._first_share for own in marked_in_use if own.partly and own.serving and own.has_weight
+            member.name: self._first_share
+            for member in marked_in_use
+            if member.partly and member.serving and member.has_weight
         }
         self._probation_shares = by_balancer | by_weights
         self._present["probation_shares"] = dict(self._probation_shares)
@@ -547,7 +556,7 @@ class FleetPlant(Plant):
             fleet = fleet.with_counts(warm_up_s=np.fromiter(warm_ups_s, np.float64))
             # A repair is judged at the end of its own warm-up.
             cold = {node for node in self._warm_ups_s if fleet.excuses.get(node) == EXCUSED[Excuse.COLD_CACHE]}
-            fleet = replace(fleet, excuses={node: own for node, own in fleet.excuses.items() if node not in cold})
+            fleet = replace(fleet, excuses={node: excuse for node, excuse in fleet.excuses.items() if node not in cold})
         excess = self._weighted().notes(fleet.counts.requests, topology, at_s) if standing else {}
         notes = {**excess, **fleet.servers.notes, **self._left_notes}
         return replace(

@@ -194,7 +194,7 @@ def describe_returns(returns: Mapping[NodeId, float], command: str, reduced: Col
         return []
     now_s = time.time()
     lines = []
-    for node, at_s in sorted(returns.items(), key=lambda item: item[1]):
+    for node, at_s in sorted(returns.items(), key=lambda node_return: node_return[1]):
         state = "still has a lower weight" if node in reduced else "is still isolated"
         end = "that ends" if node in reduced else "it returns"
         at = date_time_and_age(at_s, now_s)

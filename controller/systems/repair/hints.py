@@ -30,9 +30,9 @@ class HintedPrograms(Programs):
         """Start a program."""
         self._programs.start(program, wait=wait)
 
-    def probe(self, wanted: Mapping[NodeId, ProbeServer]) -> None:
+    def probe(self, servers: Mapping[NodeId, ProbeServer]) -> None:
         """Probe these servers with their hints."""
-        self._programs.probe(self._hints.added_to(wanted, self._plant, self._timeout_s))
+        self._programs.probe(self._hints.added_to(servers, self._plant, self._timeout_s))
 
     def reports(self, awaited: Collection[str] = ()) -> Iterable[Stimulus]:
         """The results since the last call."""

@@ -45,13 +45,13 @@ class Probes:
         self._report = report
         self._probers: dict[NodeId, _Prober] = {}
 
-    def follow(self, wanted: Mapping[NodeId, ProbeServer]) -> None:
+    def follow(self, servers: Mapping[NodeId, ProbeServer]) -> None:
         """Probe these servers from now on, and no others."""
         self._probers = {node: prober for node, prober in self._probers.items() if prober.is_alive()}
         for node, prober in self._probers.items():
-            prober.change(wanted.get(node))
-        for node in wanted.keys() - self._probers.keys():
-            self._probers[node] = _Prober(node, wanted[node], self._report)
+            prober.change(servers.get(node))
+        for node in servers.keys() - self._probers.keys():
+            self._probers[node] = _Prober(node, servers[node], self._report)
             self._probers[node].start()
 
 

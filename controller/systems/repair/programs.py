@@ -76,9 +76,9 @@ class RepairPrograms:
         if wait:
             has_ended.wait()
 
-    def probe(self, wanted: Mapping[NodeId, ProbeServer]) -> None:
+    def probe(self, servers: Mapping[NodeId, ProbeServer]) -> None:
         """Probe these servers from now on, and no others; `reports` has the results."""
-        self._probes.follow(wanted)
+        self._probes.follow(servers)
 
     def reports(self, awaited: Collection[str] = ()) -> Iterator[Report]:
         """What has happened since the last call; `awaited` has the keys of all programs without a journaled result."""

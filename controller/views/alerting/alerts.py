@@ -471,12 +471,15 @@ def servers_text(alert: str, conditions: Sequence[Condition], terms: Vocabulary)
     """The sentence of an alert about these servers, without a full stop."""
     figures = [condition.figures for condition in conditions]
     servers = servers_are([condition.subject for condition in conditions])
-    if all(item.get("is_partly_out") for item in figures):
+    if all(server_figures.get("is_partly_out") for server_figures in figures):
         return f"{servers} out at one load balancer or more"
     if "lasted_s" in figures[0]:
         return f"{servers} still out of service after {duration(figures[0]['lasted_s'])}"
-    names = [f"most servers of {item.subject}" if "is_group" in item.figures else item.subject for item in conditions]
-    shares = [percent(share) for share in sorted(item.get("share", 0.0) for item in figures)]
+    names = [
+        f"most servers of {condition.subject}" if "is_group" in condition.figures else condition.subject
+        for condition in conditions
+    ]
+    shares = [percent(share) for share in sorted(server_figures.get("share", 0.0) for server_figures in figures)]
     return terms.fill(
         by_name()[alert].sentence,
         servers=servers,
@@ -484,7 +487,7 @@ def servers_text(alert: str, conditions: Sequence[Condition], terms: Vocabulary)
         their="its" if len(names) == 1 else "their",
         get="gets" if len(names) == 1 else "get",
         share=" to ".join(dict.fromkeys((shares[0], shares[-1]))),
-        action=" or ".join(sorted({item.get("action", "") for item in figures})),
+        action=" or ".join(sorted({server_figures.get("action", "") for server_figures in figures})),
         why=" until a person acts, after failing again and again" if figures[0].get("is_flapping") else "",
     )
 
@@ -495,14 +498,14 @@ def _unseen(now: LiveStatus) -> Matches:
         count = min(count, round(kpi.value))  # services without any request lack nothing
     if now.gathering or now.phase in BEFORE_GOVERNING:
         return
-    for item in now.missing_data:
-        names = sorted(item.nodes)
+    for gap in now.missing_data:
+        names = sorted(gap.nodes)
         yield {
             "subject": ", ".join(names[:1]),
-            "what": f"{named(names)}: {item.text}" if names else item.text,
-            "to_do": item.to_do,
+            "what": f"{named(names)}: {gap.text}" if names else gap.text,
+            "to_do": gap.to_do,
         }
-    if (count := count - len(frozenset[str]().union(*(item.nodes for item in now.missing_data)))) > 0:
+    if (count := count - len(frozenset[str]().union(*(gap.nodes for gap in now.missing_data)))) > 0:
         servers = f"{count} server{'s' if count > 1 else ''}"
         yield {"what": f"IACE has no measurements of {servers} in service, so it would not detect a failure there"}
 
@@ -534,8 +537,8 @@ def _storm(now: LiveStatus) -> Matches:
 
 def _damaged_ledger(now: LiveStatus) -> Matches:
     failures = now.metrics.checks.ledger_failures
-    what = "; ".join(f"{text} ({name})" for name, text in failures.items())
-    return when(failures, what=what, to_do=_how_to_check_again(now, failures))
+    description = "; ".join(f"{text} ({name})" for name, text in failures.items())
+    return when(failures, what=description, to_do=_how_to_check_again(now, failures))
 
 
 def _failed_checks(now: LiveStatus) -> Matches:
@@ -579,7 +582,9 @@ CHECKS: Mapping[str, Callable[[LiveStatus], Matches]] = {
     "IaceStoreBacklog": _backlog,
     "IaceStorePointsLost": lambda now: _points(now, "dropped", lambda points: points.dropped),
     "IaceStorePointsRefused": lambda now: _points(now, "refused", lambda points: sum(points.refused.values())),
-    "IaceLimitForecast": lambda now: [{"subject": item.kpi, "what": str(item)} for item in now.metrics.forecasts or ()],
+    "IaceLimitForecast": lambda now: [
+        {"subject": forecast.kpi, "what": str(forecast)} for forecast in now.metrics.forecasts or ()
+    ],
     "IaceAnomaly": lambda now: _anomalies(now, "warning"),
     "IaceAnomalyCritical": lambda now: _anomalies(now, "critical"),
     "IaceHealingFailed": _healing_failed,

@@ -245,9 +245,9 @@ def _run(request: Request, url: str) -> Outcome:
 def _delivery(outcome: Outcome, url: str) -> Delivery:
     """What the replies mean for the message."""
     failures = [reply for reply in outcome.replies if not _is_success(reply)]
-    shown = outcome.replies[-1:] if outcome.delivered else failures[:1]
-    if shown:
-        answer = f"{outcome.service} answered {shown[0].status}: {_without_secrets(shown[0].text, url)}"
+    replies = outcome.replies[-1:] if outcome.delivered else failures[:1]
+    if replies:
+        answer = f"{outcome.service} answered {replies[0].status}: {_without_secrets(replies[0].text, url)}"
     elif outcome.delivered:
         answer = f"{outcome.service} has accepted the message"
     else:

@@ -108,10 +108,10 @@ def _sender(command: Sequence[str]) -> str:
 
 def _needs_privileges(program: str) -> bool:
     """Whether it changes its user or group, like Exim, or lets a helper do so, like Postfix's sendmail."""
-    found = shutil.which(program)
-    if found is None:
+    executable = shutil.which(program)
+    if executable is None:
         return False
-    path = Path(found).resolve()
+    path = Path(executable).resolve()
     for candidate in (path, *([path.with_name("postdrop")] if path.name.startswith("sendmail") else [])):
         with suppress(OSError):
             # msmtp is setgid only to protect a password, and works without it.

@@ -71,10 +71,10 @@ def beginning_lines(facts: Facts, conditions: Sequence[Condition], *, anonymous:
 def end_lines(facts: Facts, notices: Sequence[Notice]) -> list[str]:
     """Return the lines about problems that have ended. Slowness that was accepted as a new normal is not resolved."""
     of_servers = [notice for notice in notices if notice.condition.kind is SubjectKind.SERVER]
-    others = [notice for notice in notices if notice.condition.kind is not SubjectKind.SERVER]
-    new_normals = {notice.condition.key: text for notice in others if (text := _new_normal(facts, notice))}
-    accepted = [notice for notice in others if notice.condition.key in new_normals]
-    recovered = [notice for notice in others if notice.condition.key not in new_normals]
+    other_notices = [notice for notice in notices if notice.condition.kind is not SubjectKind.SERVER]
+    new_normals = {notice.condition.key: text for notice in other_notices if (text := _new_normal(facts, notice))}
+    accepted = [notice for notice in other_notices if notice.condition.key in new_normals]
+    recovered = [notice for notice in other_notices if notice.condition.key not in new_normals]
     lines = []
     if recovered:
         recoveries = _listed([_recovery(facts, notice) for notice in recovered[:DESCRIBED_MAX]], len(recovered))

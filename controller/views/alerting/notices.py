@@ -54,19 +54,21 @@ class Notice:
     def is_news(self, now_s: float) -> bool:
         """Whether its alert needs a message. A further step in a server's incident does only if it is more urgent."""
         condition = self.condition
-        known = [*self.sent_alerts, *self.shared_alerts]
+        earlier_alerts = [*self.sent_alerts, *self.shared_alerts]
         if self.is_back:
             return True
         if condition.kind is SubjectKind.KPI and by_name()[condition.alert].severity is not Severity.CRITICAL:
             return False
         if not condition.harms_users or condition.alert == CONTAINED:
-            return not known
+            return not earlier_alerts
         if condition.alert in (ISOLATED, REDUCED) and len(self.shared_alerts) < _MESSAGES_BEFORE_END:
-            known = self.sent_alerts
+            earlier_alerts = self.sent_alerts
         # A reminder comes later if operators have had several messages.
-        if "lasted_s" in condition.figures and now_s - self.since_s < OUT_LONG_S * len(set(known) - {OUT_LONG}):
+        if "lasted_s" in condition.figures and now_s - self.since_s < OUT_LONG_S * len(
+            set(earlier_alerts) - {OUT_LONG}
+        ):
             return False
-        return not is_covered(condition.alert, known, by_name())
+        return not is_covered(condition.alert, earlier_alerts, by_name())
 
 
 class Notices:

@@ -270,20 +270,23 @@ class Notifier:
         stated = new if message.fields["status"] == "resolved" else patterns
         if not stated:
             return message
-        headline, *others = message.lines
+        headline, *body = message.lines
         lines = [f"It repeats: {repetition.text}" for repetition in stated]
         lines += [_silence_text(new[0])] if new and settings.repeats == "once" else []
         fields: MessageFields = {**message.fields, "pattern": stated[0].pattern}
-        return replace(message, lines=[headline, *lines, *others], fields=fields)
+        return replace(message, lines=[headline, *lines, *body], fields=fields)
 
     def _with_incidents(self, message: Message, notices: Sequence[Notice]) -> Message:
         """Add what a message means for a pager. Problems with the same alert and service share an incident."""
         ended = [notice for notice in notices if notice.ended_s is not None]
-        begun = [notice.condition for notice in notices if notice.ended_s is None]
-        opens = {_incident(item, item.alert): by_name()[item.alert].severity.value for item in begun}
+        open_conditions = [notice.condition for notice in notices if notice.ended_s is None]
+        opens = {
+            _incident(condition, condition.alert): by_name()[condition.alert].severity.value
+            for condition in open_conditions
+        }
         done = {notice.condition.key for notice in ended}
-        others = [notice for key, notice in self._notices.by_key.items() if key not in done]
-        return replace(message, opens=opens, closes=sorted(_possible_incidents(ended) - _incidents(others)))
+        remaining_notices = [notice for key, notice in self._notices.by_key.items() if key not in done]
+        return replace(message, opens=opens, closes=sorted(_possible_incidents(ended) - _incidents(remaining_notices)))
 
     def _with_further_ends(self, message: Message, notices: Sequence[Notice]) -> Message:
         """Add an end for each other alert and service with which a program has been told of these problems."""
@@ -330,12 +333,12 @@ class Notifier:
         }
 
     def _note_sent(self, notices: Sequence[Notice], message: Message) -> None:
-        begun = [notice for notice in notices if notice.ended_s is None]
-        for notice in begun:
+        open_notices = [notice for notice in notices if notice.ended_s is None]
+        for notice in open_notices:
             notice.sent_alerts.append(notice.condition.alert)
             notice.is_back = False
         if message.fields["status"] == "problem":
-            begun[0].named_alerts.append(begun[0].condition.alert)
+            open_notices[0].named_alerts.append(open_notices[0].condition.alert)
         self._notices.forget(notice for notice in notices if notice.ended_s is not None)
 
 

@@ -64,6 +64,6 @@ def _report(alert: str, conditions: Sequence[Condition], description: Sequence[s
     node = first.subject if first.kind is SubjectKind.SERVER else ""
     if first.kind is SubjectKind.SERVICE and by_name()[first.alert].subject is SubjectKind.SERVER:
         node = next(iter(first.servers), "")  # a zone, or a server with a backup
-    about = named([condition.subject for condition in conditions])
-    sample = ProblemSample(alert, about, first.service, node, "\n".join(lines), to_do)
+    subjects = named([condition.subject for condition in conditions])
+    sample = ProblemSample(alert, subjects, first.service, node, "\n".join(lines), to_do)
     return Report(sample, [condition.key for condition in conditions])

@@ -37,7 +37,7 @@ class Repeats:
     """
 
     def __init__(self, stored: Iterable[Announcement] = ()) -> None:
-        self.announcements = [item for item in stored if item.pattern in REMINDER_S]
+        self.announcements = [announcement for announcement in stored if announcement.pattern in REMINDER_S]
         self._by_service: dict[str, list[Repetition]] = {}
         self._side_effects: set[tuple[str, float]] = set()  # the server and the start of some patterns' latest faults
 
@@ -47,7 +47,9 @@ class Repeats:
         for repetition in repetitions:
             self._by_service.setdefault(repetition.service, []).append(repetition)
         self.announcements = [
-            item for item in self.announcements if now_s - item.sent_s < REMINDER_S[Pattern(item.pattern)] - HOUR_S
+            announcement
+            for announcement in self.announcements
+            if now_s - announcement.sent_s < REMINDER_S[Pattern(announcement.pattern)] - HOUR_S
         ]
 
     def note_sent(self, repetitions: Iterable[Repetition], now_s: float) -> None:
@@ -63,7 +65,11 @@ class Repeats:
             return False
         for repetition in filter(self.is_announced, self.patterns_of([notice], now_s)):
             fault = _fault_in(repetition, notice)
-            earlier_s = (item.length_s for item in repetition.occurrences if item is not fault and not item.lasts)
+            earlier_s = (
+                occurrence.length_s
+                for occurrence in repetition.occurrences
+                if occurrence is not fault and not occurrence.lasts
+            )
             lasted_s = (notice.problem.gone_s or now_s) - (notice.since_s if fault is None else fault.since_s)
             if lasted_s <= LONGER_TIMES * max(earlier_s, default=0.0) + LONGER_BY_S:
                 return True
@@ -72,9 +78,9 @@ class Repeats:
     def is_announced(self, repetition: Repetition) -> bool:
         """Whether a recent message has stated this pattern."""
         return any(
-            item.server == fault.subject and abs(item.since_s - fault.since_s) <= SAME_TIME_S
-            for item in self.announcements
-            if item.pattern == repetition.pattern
+            announcement.server == fault.subject and abs(announcement.since_s - fault.since_s) <= SAME_TIME_S
+            for announcement in self.announcements
+            if announcement.pattern == repetition.pattern
             for fault in repetition.occurrences
         )
 
@@ -97,7 +103,7 @@ class Repeats:
         subjects = {notice.condition.subject for notice in notices if not notice.is_repeat}
         due = []
         side_effects = set()
-        for repetition in (item for repetitions in self._by_service.values() for item in repetitions):
+        for repetition in (repetition for repetitions in self._by_service.values() for repetition in repetitions):
             latest = repetition.occurrences[-1]
             if now_s - latest.until_s >= FRESH_S or self.is_announced(repetition):
                 continue
@@ -117,7 +123,9 @@ def _has_other_problem(repetition: Repetition, notices: Iterable[Notice]) -> boo
 
 def _fault_in(repetition: Repetition, notice: Notice) -> Occurrence | None:
     """The latest fault of a notice's server, if it is one of this pattern."""
-    fault = next((item for item in reversed(repetition.occurrences) if item.subject == notice.condition.subject), None)
+    fault = next(
+        (fault for fault in reversed(repetition.occurrences) if fault.subject == notice.condition.subject), None
+    )
     is_current = fault is not None and (
         fault.lasts or fault.until_s >= (notice.problem.gone_s or notice.problem.changed_s) - RELAPSE_S
     )

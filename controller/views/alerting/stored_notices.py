@@ -90,10 +90,10 @@ class _Former(_Common):
 
 
 def _upgraded(former: _Former) -> StoredNotices:
-    known = {key: notice for key, notice in former.notices.items() if notice.alert in by_name()}
-    conditions = {key: _former_condition(key, notice) for key, notice in known.items()}
+    valid_notices = {key: notice for key, notice in former.notices.items() if notice.alert in by_name()}
+    conditions = {key: _former_condition(key, notice) for key, notice in valid_notices.items()}
     notices = []
-    for key, notice in known.items():
+    for key, notice in valid_notices.items():
         reported = [report.sample.alert for report in former.reports if key in report.keys]
         if (notice.sent_alerts or notice.is_reported) and "ended" not in notice.sent_alerts:
             notices.append(_former_notice(notice, conditions[key], reported))

@@ -553,7 +553,7 @@ def _add_proposals(routes: Routes, port: Port) -> None:
     )
     def proposals(call: Call) -> Json:
         """The improvement proposals, the newest first."""
-        fitting = [each for each in port.proposals() if call.query.status in ("", each["status"])]
+        fitting = [proposal for proposal in port.proposals() if call.query.status in ("", proposal["status"])]
         return {"proposals": fitting}
 
     @routes.get(

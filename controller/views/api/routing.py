@@ -198,11 +198,13 @@ def _named_answer_model(answer: type) -> type[BaseModel]:
 def without_empty_defaults(part: Any) -> Any:  # noqa: ANN401 - any JSON value
     """The part of a document without the defaults that only mean "absent", which need not fit their own schemas."""
     if isinstance(part, list):
-        return [without_empty_defaults(item) for item in part]
+        return [without_empty_defaults(child) for child in part]
     if not isinstance(part, dict):
         return part
     return {
-        name: without_empty_defaults(item) for name, item in part.items() if name != "default" or item not in (None, "")
+        name: without_empty_defaults(child)
+        for name, child in part.items()
+        if name != "default" or child not in (None, "")
     }
 
 
@@ -373,7 +375,10 @@ def page(document: Mapping[str, Any]) -> str:
 
 def _parameters(document: Mapping[str, Any], operation: Mapping[str, Any]) -> Iterator[tuple[str, ...]]:
     """Name, place, type and description of each parameter and each field of the body."""
-    fields = [(item["name"], item["in"], item["schema"], item["required"]) for item in operation["parameters"]]
+    fields = [
+        (parameter["name"], parameter["in"], parameter["schema"], parameter["required"])
+        for parameter in operation["parameters"]
+    ]
     for content in operation.get("requestBody", {}).get("content", {}).values():
         schema = resolved(document, content["schema"])
         required = schema.get("required", ())
@@ -397,7 +402,7 @@ def _fields(document: Mapping[str, Any], schema: Mapping[str, Any], within: str 
 
 def _kind(schema: Mapping[str, Any]) -> str:
     if "enum" in schema:
-        return " | ".join(str(item) or '""' for item in schema["enum"])
+        return " | ".join(str(choice) or '""' for choice in schema["enum"])
     if "anyOf" in schema:
-        return " or ".join(_kind(item) for item in schema["anyOf"] if item.get("type") != "null")
+        return " or ".join(_kind(variant) for variant in schema["anyOf"] if variant.get("type") != "null")
     return str(schema.get("format") or schema.get("type", "any"))

@@ -34,7 +34,7 @@ SAMPLES_MAX = 10_000  # maximum with a step; about 600 kB of JSON
 _STEPS_S = (1, 2, 5, 10, 15, 30, 60, 120, 300, 600, 900, 1800, 3600)  # from a minute on, stores have precomputed values
 _NAME_MAX = 200  # maximum length of a name in messages and comparisons
 _NAMES = {"emission": "caf_emission", "gravity_wells": "gravity_well_count"}  # IACE's names to those of the dashboards
-_OURS = {theirs: ours for ours, theirs in _NAMES.items()}
+_OURS = {dashboard_name: iace_name for iace_name, dashboard_name in _NAMES.items()}
 _ANNOUNCED = ("coherence", "gas", "rsi", "lambda_opt", "delta_lambda", "emission", "gravity_wells", "stable_clusters")
 
 
@@ -73,17 +73,17 @@ def current(
         "blind_spot": blind_spot_of_kpi(catalogue),
         "forecasts": [
             {
-                "kpi": item.kpi,
-                "limit": item.limit,
-                "in_s": item.in_s,
-                "in_ticks": item.in_ticks,
-                "earliest_s": item.earliest_s,
-                "latest_s": item.latest_s,
-                "earliest_ticks": item.earliest_ticks,
-                "latest_ticks": item.latest_ticks,
-                "text": str(item),
+                "kpi": forecast.kpi,
+                "limit": forecast.limit,
+                "in_s": forecast.in_s,
+                "in_ticks": forecast.in_ticks,
+                "earliest_s": forecast.earliest_s,
+                "latest_s": forecast.latest_s,
+                "earliest_ticks": forecast.earliest_ticks,
+                "latest_ticks": forecast.latest_ticks,
+                "text": str(forecast),
             }
-            for item in (() if outdated else frame.forecasts)
+            for forecast in (() if outdated else frame.forecasts)
         ],
         "tick": frame.tick,
         "plant_time_s": frame.plant_time_s,

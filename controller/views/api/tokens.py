@@ -285,10 +285,10 @@ def rights_of_others(path: Path) -> int:
     return path.stat().st_mode & (group | stat.S_IRWXO)
 
 
-def _merged(ours: Sequence[Token], theirs: Sequence[Token]) -> list[Token]:
+def _merged(local_tokens: Sequence[Token], other_tokens: Sequence[Token]) -> list[Token]:
     """All tokens, in the order of their creation; revoked if either side has revoked them."""
     merged: dict[str, Token] = {}
-    for token in (*ours, *theirs):
+    for token in (*local_tokens, *other_tokens):
         existing = merged.setdefault(token.sha256, token)
         if existing.revoked_s is None:
             merged[token.sha256] = replace(existing, revoked_s=token.revoked_s)

@@ -79,9 +79,9 @@ class Episode:
         keys = {step.key for isolation in self.isolations for step in isolation.steps}
         intents = (past for past in self.events if past.event.kind is E.ISOLATION_INTENDED)
         steps = [past for past in intents if past.event.data["key"] in keys]
-        begun = [past for past in steps if past.time_for(period) < period.end_s]
-        within = [past for past in begun if past.time_for(period) >= period.start_s]
-        return (within or begun[-1:] or steps or self.events)[0]
+        started_steps = [past for past in steps if past.time_for(period) < period.end_s]
+        within = [past for past in started_steps if past.time_for(period) >= period.start_s]
+        return (within or started_steps[-1:] or steps or self.events)[0]
 
     def refusals(self, decisive: PastEvent) -> list[PastEvent]:
         """What refused a change of the server, or forbade one while it waited for the `decisive` event."""
@@ -154,7 +154,7 @@ def episodes_by_server(
 
 def closest(episodes: Sequence[Episode], period: Period) -> Episode | None:
     """The first episode that begins in `period`, or else the one that covers it or is nearby."""
-    beginning = (item for item in episodes if period.start_s <= item.events[0].time_for(period) < period.end_s)
+    beginning = (episode for episode in episodes if period.start_s <= episode.events[0].time_for(period) < period.end_s)
     nearby = [episode for episode in episodes if episode.distance_s(period) <= NEARBY_S]
     return next(beginning, None) or min(nearby, key=lambda episode: episode.distance_s(period), default=None)
 

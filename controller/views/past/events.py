@@ -75,13 +75,13 @@ def dated_events(entries: Iterable[Entry]) -> Iterator[PastEvent]:
         yield PastEvent(entry, unix_s, server, calendar)
 
 
-def full_name(name: str, known: Collection[str]) -> str:
+def full_name(name: str, servers: Collection[str]) -> str:
     """The server that `name` means: "web3" may stand for "shop/web3". An unknown name is returned as it is.
 
     Raises:
         BadDataError: several services have a server of this name.
     """
-    matches = [name] if name in known else sorted(server for server in known if server.endswith(f"/{name}"))
+    matches = [name] if name in servers else sorted(server for server in servers if server.endswith(f"/{name}"))
     if len(matches) > 1:
         raise BadDataError(f"several services have a server {name}: name one of {', '.join(matches)}")
     return matches[0] if matches else name

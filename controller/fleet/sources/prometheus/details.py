@@ -33,9 +33,11 @@ class Details:
         """float64[2 T, nodes], the shares of frequent redirects in the middle window, then those of 4xx."""
 
         def query(scraped: ScrapeClass) -> str:
-            own = scraped.select(self.signal)
-            others = [own.measure.where(label, "!~", SUCCESSES) for label in own.status]
-            return promql.shares_above(SHARE_MIN, others, own.measure, scraped.windows_s[1], own.node, own.status)
+            signal = scraped.select(self.signal)
+            failure_selectors = [signal.measure.where(label, "!~", SUCCESSES) for label in signal.status]
+            return promql.shares_above(
+                SHARE_MIN, failure_selectors, signal.measure, scraped.windows_s[1], signal.node, signal.status
+            )
 
         shares = np.zeros((len(_REJECTIONS), span.count, len(self.scrape.nodes.names)))
         for series, values in self._of_all(query, span, ends_s):
@@ -49,12 +51,12 @@ class Details:
         """float64[T, nodes], in the longest window; NaN without requests."""
 
         def query(scraped: ScrapeClass) -> str:
-            own = scraped.select(slow)
-            return promql.mean(own.sum, own.measure, scraped.windows_s[-1], own.node, ())
+            signal = scraped.select(slow)
+            return promql.mean(signal.sum, signal.measure, scraped.windows_s[-1], signal.node, ())
 
         means = np.full((span.count, len(self.scrape.nodes.names)), np.nan)
         for series, values in self._of_all(query, span, ends_s):
-            sums, counts = (series.by_node(own, means.shape[1]) for own in (values, np.isfinite(values) * 1.0))
+            sums, counts = (series.by_node(addends, means.shape[1]) for addends in (values, np.isfinite(values) * 1.0))
             means = np.fmax(means, sums / np.maximum(counts, 1.0))
         return means
 
@@ -62,14 +64,14 @@ class Details:
         """What these servers did between their last two scrapes before each time, as far as it shows that symptom."""
         index, pairs, keys = self.scrape.nodes, dict[tuple[NodeId, str], int](), {math.inf: 0}
         cells, parts = list[tuple[int, int]](), [np.zeros((span.count, 0))]
-        for wanted, scraped, signal in self._selections(nodes):
+        for selected_nodes, scraped, signal in self._selections(nodes):
             queries, times_s = _queries(kind, signal, scraped), span.start_s + span.step_s * np.arange(span.count)
             # Each window has two samples, and Prometheus extrapolates their difference to twice its time.
             part = np.array([[0.5 if scraped.is_new(at_s, span.step_s) else np.nan] for at_s in times_s.tolist()])
             for number, table in enumerate(self._prometheus.ask(queries, span, ends_s)):
                 answer, columns = index.series(table.labels, signal.node), []
                 for column, position in zip(answer.series.tolist(), answer.positions.tolist(), strict=True):
-                    if (node := index.names[position]) in wanted:
+                    if (node := index.names[position]) in selected_nodes:
                         labels = table.labels[column]
                         route = (
                             " ".join([labels.get(label, "") for label in signal.route]).strip() if signal.route else ""
@@ -78,10 +80,12 @@ class Details:
                         cells.append((pairs.setdefault((node, route), len(pairs)), key))
                         columns.append(column)
                 parts.append(table.values[:, columns] * part)
-        places = NodeSeries(
+        cell_series = NodeSeries(
             (), np.arange(len(cells)), np.array([pair * len(keys) + key for pair, key in cells], np.intp)
         )
-        values = places.by_node(np.hstack(parts), len(pairs) * len(keys)).reshape(span.count, len(pairs), len(keys))
+        values = cell_series.by_node(np.hstack(parts), len(pairs) * len(keys)).reshape(
+            span.count, len(pairs), len(keys)
+        )
         return _arranged(kind, self.signal, [*pairs], dict(zip(keys, np.moveaxis(values, 2, 0), strict=True)))
 
     def _of_all(
@@ -97,9 +101,9 @@ class Details:
         series, index = self.scrape.series[self.signal.name], self.scrape.nodes
         size = len(nodes) if 2 * len(nodes) > len(index.names) else NODES_MAX
         for first in range(0, len(nodes), size):
-            wanted = nodes[first : first + size]
-            signal = self.signal.among(series.of(index.places(wanted)))
-            yield from (({*wanted}, scraped, scraped.select(signal)) for scraped in self.scrape.survey.scraped)
+            batch = nodes[first : first + size]
+            signal = self.signal.among(series.of(index.places(batch)))
+            yield from (({*batch}, scraped, scraped.select(signal)) for scraped in self.scrape.survey.scraped)
 
 
 def _queries(kind: Symptom, signal: Signal, scraped: ScrapeClass) -> list[str]:

@@ -97,7 +97,7 @@ class QuietServices:
             self._known_s, self._quiet_texts = 0.0, {}
         self._queries, self._texts = [], texts
         # Gauges and mean durations are judged in quiet services too, and not right after a start.
-        needs_restarts = any(isinstance(own, Signal) and not isinstance(own, Errors) for own in all_queried)
+        needs_restarts = any(isinstance(queried, Signal) and not isinstance(queried, Errors) for queried in all_queried)
         for queried in all_queried:
             begin, is_needed = len(self._queries), needs_restarts or not isinstance(queried, Restarts)
             for number in range(len(queried.queries(self._windows_s, ()))):
@@ -189,7 +189,7 @@ class QuietServices:
         for at, query in missing.items():
             first = at - query.number
             if isinstance(query.queried, Restarts):  # which have the nodes of a signal
-                first = [own.queried.node for own in self._queries].index(query.queried.node)
+                first = [candidate.queried.node for candidate in self._queries].index(query.queried.node)
             narrowed = query.queried.among(nodes.answers[first].of(np.flatnonzero(chosen)))
             texts.append(narrowed.queries(self._windows_s, ())[query.number])
         for (at, query), table in zip(missing.items(), self._prometheus.ask(texts, part, ends_s), strict=True):
@@ -201,7 +201,7 @@ def in_blocks(parts: Sequence[Span], ticks_max: int) -> list[Span]:
     """Join consecutive parts into blocks of at most so many ticks, which no single part exceeds."""
     size = min(BLOCK_PARTS_MAX, ticks_max // max((part.count for part in parts), default=1))
     joined = (parts[first : first + size] for first in range(0, len(parts), size))
-    return [Span(own[0].start_s, own[0].step_s, sum(part.count for part in own)) for own in joined]
+    return [Span(block[0].start_s, block[0].step_s, sum(part.count for part in block)) for block in joined]
 
 
 def _window(queried: Queried, number: int, windows: int) -> int:
@@ -213,6 +213,6 @@ def _window(queried: Queried, number: int, windows: int) -> int:
 
 def _moving_mean(values: Floats, ticks: int) -> Floats:
     """The mean of the known counts in float64[T, N] in so many ticks up to each one, from the first full mean on."""
-    sums, counts = (np.cumsum(own, axis=0) for own in (np.fmax(values, 0.0), np.isfinite(values)))
+    sums, counts = (np.cumsum(addends, axis=0) for addends in (np.fmax(values, 0.0), np.isfinite(values)))
     counts = counts[ticks:] - counts[:-ticks]
     return np.where(counts > 0, (sums[ticks:] - sums[:-ticks]) / np.maximum(counts, 1), np.nan)

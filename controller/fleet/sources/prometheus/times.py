@@ -43,13 +43,13 @@ def past_readings(scrape: Scrape, services: Services, moment: Moment) -> Iterato
     slow = next((signal for signal in scrape.survey.signals if isinstance(signal, Slow)), None)
     if slow is None:
         return
-    errors = [item.bad for item in scrape.survey.signals if isinstance(item, Errors) and item.node == slow.node]
+    errors = [signal.bad for signal in scrape.survey.signals if isinstance(signal, Errors) and signal.node == slow.node]
     labels = tuple(dict.fromkeys((*slow.node, *services.series_labels(slow))))
     queries = [promql.increase(selector, PAST_STEP_S, labels) for selector in (slow.measure, slow.sum, *errors[:1])]
     count = min(PART_STEPS_MAX, max(1, PART_VALUES_MAX // max(len(scrape.nodes.names), 1)))
     for end_s in np.arange(moment.now_s, moment.now_s - PAST_S, -count * PAST_STEP_S).tolist():
         span = Span(end_s - count * PAST_STEP_S, PAST_STEP_S, count + 1)
-        requests, *others = moment.prometheus.ask(queries, span, moment.ends_s)
+        requests, *sum_tables = moment.prometheus.ask(queries, span, moment.ends_s)
         pairs = services.of_series(requests.labels, slow)
         if not pairs:
             return
@@ -57,7 +57,7 @@ def past_readings(scrape: Scrape, services: Services, moment: Moment) -> Iterato
         names, service_of = np.unique([service for _, service in pairs], return_inverse=True)
         total = np.nan_to_num(requests.values[:, columns])
         total[1:] *= total[:-1] > 0.0  # the first step of a server covers only a part of its time
-        took, *failed = (_aligned(table, requests)[:, columns] for table in others)
+        took, *failed = (_aligned(table, requests)[:, columns] for table in sum_tables)
         time_ms = 1000.0 * slow.unit_s * took / np.where(total > 0.0, total, np.nan)
         bad = np.minimum(np.nan_to_num(failed[0]), total) if failed else np.zeros_like(total)
         for step in range(count, 0, -1):
@@ -88,9 +88,9 @@ def slow_by_usual(
         return None
     signal = replace(slow, bounds=bounds)
     windows_s = scrape.survey.scraped[0].windows_s
-    places = scrape.nodes.places(topology.nodes)
+    node_indexes = scrape.nodes.places(topology.nodes)
     rows = [
-        scrape.nodes.series(table.labels, signal.node).by_node(table.values, len(scrape.nodes.names))[0, places]
+        scrape.nodes.series(table.labels, signal.node).by_node(table.values, len(scrape.nodes.names))[0, node_indexes]
         for table in moment.ask(*signal.queries(windows_s, ()))
     ]
     return signal.read(windows_s, np.array(rows), topology)

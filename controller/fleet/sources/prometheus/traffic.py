@@ -38,12 +38,12 @@ def with_traffic(observation: Observation, scrape: Scrape, moment: Moment) -> Ob
         return observation
     durations = next(counts for counts in fleet.counts.requests if counts.name == slow.name)
     window_s = durations.windows_s[0]
-    places = scrape.nodes.places(topology.nodes)
+    node_indexes = scrape.nodes.places(topology.nodes)
 
     def by_node(at: Moment, query: str) -> Floats:
         (table,) = at.ask(query)
         values = scrape.nodes.series(table.labels, slow.node).by_node(table.values, len(scrape.nodes.names))
-        return np.asarray(values[0, places])
+        return np.asarray(values[0, node_indexes])
 
     def total_time(at: Moment, query: Callable[[Selector, float, Sequence[str]], str]) -> Floats:
         sums = by_node(at, query(slow.sum, window_s, slow.node))
@@ -51,7 +51,7 @@ def with_traffic(observation: Observation, scrape: Scrape, moment: Moment) -> Ob
             return sums
         (table,) = at.ask(query(slow.buckets, window_s, (*slow.node, "le")))
         estimates = _estimated_sums(scrape.nodes.series(table.labels, slow.node), table.values, len(scrape.nodes.names))
-        return np.where(np.isnan(sums), estimates[places], sums)
+        return np.where(np.isnan(sums), estimates[node_indexes], sums)
 
     try:
         took = total_time(moment, promql.increase) / window_s

@@ -85,7 +85,7 @@ class ChainAudit:
 
     def as_plain(self) -> dict[str, Any]:
         """The checkpoint as JSON values."""
-        names = (item.name for item in fields(self))
+        names = (attribute.name for attribute in fields(self))
         return {name: getattr(self, name) for name in names if name not in ("findings", "damaged_height", "rules")}
 
     @classmethod

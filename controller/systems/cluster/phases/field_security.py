@@ -54,7 +54,7 @@ def _stability(session: Session, observed: Sequence[ProcessedTick]) -> CheckResu
     if not observed:
         return CheckResult(name, CheckStatus.INCONCLUSIVE, "the cluster publishes no coherence")
     limit = session.record.catalogue["coherence"].limit
-    values = [item.assessment.kpis["coherence"].value for item in observed if "coherence" in item.assessment.kpis]
+    values = [tick.assessment.kpis["coherence"].value for tick in observed if "coherence" in tick.assessment.kpis]
     values_known = [value for value in values if math.isfinite(value)]
     if limit is None or len(values_known) < len(observed) // 2:
         text = f"coherence is known in only {len(values_known)} of {len(observed)} ticks"
@@ -81,9 +81,9 @@ def _distribution(session: Session, observed: Sequence[ProcessedTick]) -> CheckR
     if reason := unavailable(session).get(name):
         return CheckResult(name, CheckStatus.SKIPPED, reason, required=False)
     samples = [
-        item.assessment.findings.score[item.assessment.findings.trusted & item.assessment.active]
-        for item in observed
-        if item.assessment.findings is not None and item.assessment.active is not None
+        tick.assessment.findings.score[tick.assessment.findings.trusted & tick.assessment.active]
+        for tick in observed
+        if tick.assessment.findings is not None and tick.assessment.active is not None
     ]
     gravity = np.concatenate(samples) if samples else np.empty(0)
     if not gravity.size:
@@ -93,7 +93,7 @@ def _distribution(session: Session, observed: Sequence[ProcessedTick]) -> CheckR
     # `numpy.quantile` would load numpy's masked arrays for the next line.
     high = np.interp(0.99 * (gravity.size - 1), np.arange(gravity.size), np.sort(gravity))
     plausible = middle <= GRAVITY_MEDIAN_MAX and share <= WELL_SHARE_MAX
-    expected = sum(int(item.assessment.active.sum()) for item in observed if item.assessment.active is not None)
+    expected = sum(int(tick.assessment.active.sum()) for tick in observed if tick.assessment.active is not None)
     if plausible and 2 * gravity.size < expected:
         text = f"only {gravity.size} of the nodes' {expected} measurements can be trusted"
         return CheckResult(name, CheckStatus.INCONCLUSIVE, text, required=False)

@@ -76,8 +76,8 @@ class LedgerProbe:
             for name in PROBES[1:]:
                 if results[name].status is CheckStatus.PASSED:
                     results[name] = _inconclusive("a refusal proves nothing while valid transactions are refused too")
-        named = zip(PROBE_CHECKS, results.values(), strict=True)
-        return [replace(result, name=name, required=self._required) for name, result in named]
+        named_results = zip(PROBE_CHECKS, results.values(), strict=True)
+        return [replace(result, name=name, required=self._required) for name, result in named_results]
 
     def undo(self) -> None:
         """Pay back what the probes have moved; if that is refused, a few tokens remain, without a report."""

@@ -233,9 +233,9 @@ class ClusterMonitor(Follower):
             elif name in previous and (latest is None or latest.status is not CheckStatus.PASSED):
                 failures[name] = previous[name]
         self._failures = failures
-        begun = [result for name, result in failures.items() if name not in previous]
+        new_failures = [result for name, result in failures.items() if name not in previous]
         ended = [CheckResult(name, CheckStatus.PASSED, "passes again") for name in previous if name not in failures]
-        self._revise([*begun, *ended])
+        self._revise([*new_failures, *ended])
 
     def _revise(self, results: Sequence[CheckResult]) -> None:
         """Replace the results of the same checks in the latest result of their phase."""

@@ -192,7 +192,7 @@ def _action_cost(session: Session, observed: Sequence[ProcessedTick]) -> CheckRe
 
 
 def _known(observed: Sequence[ProcessedTick], name: str) -> list[float]:
-    values = (item.observation.kpis.get(name, math.nan) for item in observed)
+    values = (tick.observation.kpis.get(name, math.nan) for tick in observed)
     return [value for value in values if math.isfinite(value)]
 
 

@@ -19,7 +19,7 @@ def unchecked(session: Session) -> dict[str, str]:
     A restarted daemon does not repeat its phases. It finds their endings in the journal, but not the reasons.
     """
     record = session.record
-    events = (item.event for item in record.events if item.event.kind is EventKind.PHASE_PASSED)
+    events = (recorded.event for recorded in record.events if recorded.event.kind is EventKind.PHASE_PASSED)
     endings = {name: ending for event in events for name, ending in event.data["checks"].items()}
     reasons = {name: _EARLIER for name, ending in endings.items() if ending.startswith(NO_RESULT)}
     reasons |= unavailable(session)

@@ -98,8 +98,8 @@ def check_signals(doctor: Doctor) -> str:
     for name, covered in has_data.items():
         if not covered.any():
             problems.append(f"{name}: has no data on any server yet; {reasons.get(name) or 'no series has a value'}")
-    lacking = (item for item in fleet.counts.missing_data if item.nodes)
-    problems += [f"{named(sorted(item.nodes))}: {item.text}. {item.to_do}" for item in lacking]
+    lacking = (gap for gap in fleet.counts.missing_data if gap.nodes)
+    problems += [f"{named(sorted(gap.nodes))}: {gap.text}. {gap.to_do}" for gap in lacking]
     mend = "take all selectors from the same targets, and check on Prometheus' page /targets that all are scraped"
     require_none(problems, mend)
     return f"all signals cover the same {len(nodes)} servers"

@@ -49,21 +49,26 @@ def check_log(doctor: Doctor) -> str:
         requests, spans_s = _listen(logs)
     if all(log.problem is IN_USE for log in requests):
         raise NotApplicableError("another process listens for the log; if it is IACE, `iace status` says what arrives")
-    checked = [(log, own) for log, own in requests.items() if log.problem is not IN_USE]
+    checked = [(log, batches) for log, batches in requests.items() if log.problem is not IN_USE]
     members, naming = doctor.members or (), doctor.config.fleet.naming
     # A pattern of configured logs may have some that are not in use.
-    with_lines = [(log, own) for log, own in checked if log.counts.total or log.problem or log not in logs.sources]
+    with_lines = [
+        (log, batches) for log, batches in checked if log.counts.total or log.problem or log not in logs.sources
+    ]
     with_lines = with_lines or checked[:1]
     texts, failures = _check_logs(with_lines, logs.sources)
-    usable = [(log, own) for log, own in with_lines if log not in failures]
+    usable = [(log, batches) for log, batches in with_lines if log not in failures]
     servers, *advice = _check_servers(
-        [Block(log.name, 0, part) for log, own in checked for part in own], members, naming, checked[0][0].remedies
+        [Block(log.name, 0, part) for log, batches in checked for part in batches],
+        members,
+        naming,
+        checked[0][0].remedies,
     )
-    advice += dict.fromkeys(text for log, own in usable for text in format_advice(_main_format(log), own))
+    advice += dict.fromkeys(text for log, batches in usable for text in format_advice(_main_format(log), batches))
     advice += [f"{failure}. If a governed Service is behind it: {failure.mend}" for failure in failures.values()]
     advice += [_buffering(log, spans_s[log]) for log, _ in usable if spans_s[log] >= BUFFERED_S and _may_buffer(log)]
-    advice += [f"no line has arrived from {log.name}" for log, own in checked if (log, own) not in with_lines]
-    advice += [f"{log.name}: {_OLD}" for log, own in with_lines if _age_s(own) > LATE_S]
+    advice += [f"no line has arrived from {log.name}" for log, batches in checked if (log, batches) not in with_lines]
+    advice += [f"{log.name}: {_OLD}" for log, batches in with_lines if _age_s(batches) > LATE_S]
     if any(log.name.startswith(f"{SourceKind.UNIX.value}:") for log, _ in checked):
         length = unix_queue_length() or QUEUE_LENGTH_MIN
         advice += (
@@ -163,7 +168,7 @@ def _check_lines(log: LiveLog, requests: Sequence[Requests]) -> str:
 
 def _age_s(requests: Sequence[Requests]) -> float:
     """The time since the latest request ended; 0 without any."""
-    return max(0.0, min((time.time() - float(own.end_s.max()) for own in requests if len(own)), default=0.0))
+    return max(0.0, min((time.time() - float(batch.end_s.max()) for batch in requests if len(batch)), default=0.0))
 
 
 def _check_servers(
@@ -174,16 +179,18 @@ def _check_servers(
     is_named = np.bincount(tries.requests.server, minlength=len(members)) > 0
     if not is_named.any():
         logged = {
-            own.names.servers[number].name for own in requests for number in set(own.server.tolist()) - {NO_SERVER}
+            batch.names.servers[number].name
+            for batch in requests
+            for number in set(batch.server.tolist()) - {NO_SERVER}
         }
         require(logged, "no line is about a request that reached a server", remedies.no_server or _SEND)
-        known = listed(member.address or member.name for member in members)
-        text = f"the log names the servers {listed(sorted(logged))}, and the balancer has {known}"
+        addresses = listed(member.address or member.name for member in members)
+        text = f"the log names the servers {listed(sorted(logged))}, and the balancer has {addresses}"
         to_do = "name the log of this balancer; with a `command`, let it list each server's IP:port"
         if remedies.no_server:
             to_do = f"send requests to a governed Service. If it has some, the log lacks the pod. {remedies.no_server}"
         raise CheckFailedError(text, to_do)
     yield f"they name {np.count_nonzero(is_named)} of {counted(len(members), 'server')}"
-    serving = (member for member, named in zip(members, is_named, strict=True) if not named)
+    serving = (member for member, is_logged in zip(members, is_named, strict=True) if not is_logged)
     if without := [member.name for member in serving if member.serving and not member.waiting]:
         yield f"No line names {listed(without)}: IACE judges a server only while it gets requests"

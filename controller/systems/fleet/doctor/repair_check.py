@@ -53,14 +53,14 @@ def check_repair(doctor: Doctor) -> str:
 
 def can_run(program: str, uid: int) -> bool:
     """Whether a program exists, and its mode and those of its folders let this user run it."""
-    found = shutil.which(program)
-    if found is None or uid == os.geteuid():
-        return found is not None
+    executable = shutil.which(program)
+    if executable is None or uid == os.geteuid():
+        return executable is not None
     groups = []
     with suppress(KeyError):
         user = pwd.getpwuid(uid)
         groups = os.getgrouplist(user.pw_name, user.pw_gid)
-    path = Path(found).resolve()
+    path = Path(executable).resolve()
     return all(
         status.st_mode & (0o100 if status.st_uid == uid else 0o010 if status.st_gid in groups else 0o001)
         for status in map(Path.stat, (path, *path.parents))
