@@ -47,9 +47,9 @@ def main() -> int:
                 homes[name] = home
         if module in available:
             written |= {f"{module}.{name}": home for name, home in homes.items()}
-        elif counted := Counter(part for home in homes.values() if (part := home.rpartition(".")[0]) in available):
-            known = table.get(module, "")
-            main_home = written[module] = known if known in available else counted.most_common(1)[0][0]
+        elif home_counts := Counter(part for home in homes.values() if (part := home.rpartition(".")[0]) in available):
+            listed_home = table.get(module, "")
+            main_home = written[module] = listed_home if listed_home in available else home_counts.most_common(1)[0][0]
             written |= {f"{module}.{name}": home for name, home in homes.items() if home != f"{main_home}.{name}"}
         else:
             target = table.get(module, module.rpartition(".")[0])  # which may have moved since; else its package
@@ -79,9 +79,9 @@ def _current_names() -> tuple[Mapping[str, set[str]], Mapping[str, set[str]]]:
     for path in (file for package in PACKAGES for file in (ROOT / package).rglob("*.py")):
         module = ".".join(path.relative_to(ROOT).with_suffix("").parts).removesuffix(".__init__")
         tree = ast.parse(path.read_text(encoding="utf-8"))
-        own = set(_bound_names(tree.body, imported=False))
-        available[module] = own | set(_bound_names(tree.body, imported=True))
-        for name in () if module.startswith("metrics.former.") else own:
+        defined_names = set(_bound_names(tree.body, imported=False))
+        available[module] = defined_names | set(_bound_names(tree.body, imported=True))
+        for name in () if module.startswith("metrics.former.") else defined_names:
             defined[name].add(module)
     return defined, available
 
@@ -125,8 +125,8 @@ def _find(
     package, _, owner = home.rpartition(".")  # for a function that is a method now
     if last in available.get(home, ()) or owner in available.get(package, ()) or path in available:
         return path
-    places = defined.get(last, set())
-    return f"{min(places)}.{last}" if len(places) == 1 else None
+    modules = defined.get(last, set())
+    return f"{min(modules)}.{last}" if len(modules) == 1 else None
 
 
 if __name__ == "__main__":

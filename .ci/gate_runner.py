@@ -65,14 +65,14 @@ class Runner:
             [job for job in jobs if job.name not in (*BUILDS, QUICK_TESTS)],
         )
         punctual = ThreadPoolExecutor(1)
-        others = ThreadPoolExecutor(WORKERS)
+        workers = ThreadPoolExecutor(WORKERS)
         try:
             for stage in stages:
-                running = {(punctual if job.is_punctual else others).submit(self.run, job): job for job in stage}
+                running = {(punctual if job.is_punctual else workers).submit(self.run, job): job for job in stage}
                 for future in as_completed(running):
                     yield running[future], future.result()
         finally:  # after Ctrl-C, no further job starts, and the others are interrupted
-            for pool in (punctual, others):
+            for pool in (punctual, workers):
                 pool.shutdown(wait=False, cancel_futures=True)
             self._is_interrupted = True
 

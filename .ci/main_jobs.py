@@ -36,8 +36,8 @@ def run(directory: Path, *command: str | Path, exit_code: int = 0) -> str:
     )
     # A picture that fails changes no exit code, so its message counts too.
     if finished.returncode != exit_code or "was not written" in finished.stderr:
-        words = " ".join(map(str, command))
-        raise JobFailedError(f"{words} ended with {finished.returncode}\n{finished.stdout}{finished.stderr}")
+        command_line = " ".join(map(str, command))
+        raise JobFailedError(f"{command_line} ended with {finished.returncode}\n{finished.stdout}{finished.stderr}")
     return finished.stdout
 
 

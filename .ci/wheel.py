@@ -72,12 +72,12 @@ def _require_wheel_alone(wheel: Path, programs: Path) -> None:
     """Check that the packages and the version come from the wheel."""
     environment = programs.parent
     for line in run(environment, programs / "python", "-c", ORIGINS).splitlines():
-        where, *owners = line.split("\t")
-        if owners != ["iace"] or not Path(where).is_relative_to(environment):
-            raise JobFailedError(f"{where} belongs to {owners}, not to the wheel alone")
+        origin, *owners = line.split("\t")
+        if owners != ["iace"] or not Path(origin).is_relative_to(environment):
+            raise JobFailedError(f"{origin} belongs to {owners}, not to the wheel alone")
     run(environment, programs / "iace", "--help")
-    if (shown := run(environment, programs / "iace", "--version").split()) != wheel.name.split("-")[:2]:
-        raise JobFailedError(f"{wheel.name} calls itself {' '.join(shown)}")
+    if (name_and_version := run(environment, programs / "iace", "--version").split()) != wheel.name.split("-")[:2]:
+        raise JobFailedError(f"{wheel.name} calls itself {' '.join(name_and_version)}")
 
 
 if __name__ == "__main__":

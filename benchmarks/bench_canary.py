@@ -178,8 +178,8 @@ def _durations(random: np.random.Generator, requests: np.ndarray, mean_s: Floats
     """The sum, the count and the buckets of log-normal durations, float64[T, N, 2 + BOUNDS_S]."""
     cells = np.repeat(np.arange(requests.size), requests.ravel())
     took_s = mean_s.ravel()[cells] * random.lognormal(-(width**2) / 2.0, width, len(cells))
-    places = cells * len(BOUNDS_S) + np.searchsorted(BOUNDS_S, took_s)
-    buckets = np.bincount(places, minlength=requests.size * len(BOUNDS_S)).reshape(*requests.shape, -1)
+    bucket_indices = cells * len(BOUNDS_S) + np.searchsorted(BOUNDS_S, took_s)
+    buckets = np.bincount(bucket_indices, minlength=requests.size * len(BOUNDS_S)).reshape(*requests.shape, -1)
     sums_s = np.bincount(cells, took_s, requests.size).reshape(requests.shape)
     return np.dstack([sums_s, requests, buckets.cumsum(axis=2)])
 
@@ -226,8 +226,8 @@ def _without_extremes(values: Floats) -> Floats:
     """Without the values that are beyond both the outermost percent and three interquartile ranges."""
     first, low, high, last = np.percentile(values, [1, 25, 75, 99])
     reach = OUTLIER_RANGES * (high - low)
-    kept: Floats = values[(values >= min(first, low - reach)) & (values <= max(last, high + reach))]
-    return kept
+    inliers: Floats = values[(values >= min(first, low - reach)) & (values <= max(last, high + reach))]
+    return inliers
 
 
 def threshold(release: Release) -> Decision:
@@ -250,7 +250,7 @@ RULES: Mapping[str, Callable[[Release], Decision]] = {"IACE": iace, "Kayenta": k
 
 def number_of(result: Result, decisions: Sequence[Decision]) -> int:
     """The number of decisions with this result."""
-    return sum(own is result for own, _ in decisions)
+    return sum(decided_result is result for decided_result, _ in decisions)
 
 
 def cells(decisions: Sequence[Decision], right: Result) -> list[object]:

@@ -119,17 +119,17 @@ def _course(history: History) -> Course:
 
 def finish_all(cases: Sequence[Case], jobs: int, file: Path | None, commit: str | None) -> list[Finished]:
     """All cases: from the file, and for those that it lacks from new runs, which are added to it."""
-    finished = {item.case: item for item in _stored(file, commit)}
+    finished = {run.case: run for run in _stored(file, commit)}
     missing = [case for case in cases if case not in finished]
     with ProcessPoolExecutor(jobs) as pool:
-        for count, item in enumerate(pool.map(finish, missing), start=1):
-            finished[item.case] = item
+        for count, run in enumerate(pool.map(finish, missing), start=1):
+            finished[run.case] = run
             if file is not None:
-                courses = {name: asdict(course) for name, course in item.courses.items()}
+                courses = {name: asdict(course) for name, course in run.courses.items()}
                 with file.open("a", encoding="utf-8") as opened:
-                    entry = {"case": asdict(item.case), "result": asdict(item.result), "courses": courses}
+                    entry = {"case": asdict(run.case), "result": asdict(run.result), "courses": courses}
                     opened.write(json.dumps({**entry, "commit": commit}) + "\n")
-            print(f"{count}/{len(missing)}: {item.case}: {ending(item.case, item.result)}", file=sys.stderr, flush=True)
+            print(f"{count}/{len(missing)}: {run.case}: {ending(run.case, run.result)}", file=sys.stderr, flush=True)
     return [finished[case] for case in cases]
 
 
@@ -149,10 +149,10 @@ def endings_table(finished: Sequence[Finished]) -> Iterator[Sequence[object]]:
     """How the runs have ended, by what the fault hit."""
     yield "fault of", "runs", *Ending
     for title, members in (
-        *((part or "nothing", [item for item in finished if part_of(item.case) is part]) for part in (None, *Part)),
+        *((part or "nothing", [run for run in finished if part_of(run.case) is part]) for part in (None, *Part)),
         ("**all**", finished),
     ):
-        counts = Counter(ending(item.case, item.result) for item in members)
+        counts = Counter(ending(run.case, run.result) for run in members)
         yield title, len(members), *(counts[kind] for kind in Ending)
 
 
@@ -161,13 +161,13 @@ def rounds_table(finished: Sequence[Finished], rounds: int) -> Iterator[Sequence
     yield "first seed", "runs", *Ending
     size = len(finished) // rounds
     for first in range(0, len(finished), size):
-        counts = Counter(ending(item.case, item.result) for item in finished[first : first + size])
+        counts = Counter(ending(run.case, run.result) for run in finished[first : first + size])
         yield finished[first].case.seed, size, *(counts[kind] for kind in Ending)
 
 
 def isolation_table(finished: Sequence[Finished]) -> Iterator[Sequence[object]]:
     """Each method in the runs that all were tried on: faults of nodes while governing, and no fault."""
-    compared = [item for item in finished if RIVALS.keys() <= item.courses.keys()]
+    compared = [run for run in finished if RIVALS.keys() <= run.courses.keys()]
     yield (
         f"{len(compared)} runs",
         "bad nodes isolated",
@@ -176,7 +176,7 @@ def isolation_table(finished: Sequence[Finished]) -> Iterator[Sequence[object]]:
         "unhealthy ticks",
     )
     for method in (IACE, *RIVALS, NO_CONTROLLER):
-        courses = [item.courses[method] for item in compared]
+        courses = [run.courses[method] for run in compared]
         delays = [delay for course in courses for delay in course.delays]
         isolated = f"{len(delays)} of {sum(course.targets for course in courses)}"
         median = f"{np.median(delays):.0f}" if delays else "–"
@@ -186,12 +186,12 @@ def isolation_table(finished: Sequence[Finished]) -> Iterator[Sequence[object]]:
 def healing_table(finished: Sequence[Finished]) -> Iterator[Sequence[object]]:
     """Faults of the environment and the parameters while governing, by strength."""
     yield "fault", "runs", "ended with 0", "unhealthy ticks without IACE", "with IACE", "nodes isolated"
-    compared = [item for item in finished if NO_CONTROLLER in item.courses and part_of(item.case) in HEALED_PARTS]
-    for part, strength in sorted({(part_of(item.case) or "", item.case.strength) for item in compared}):
-        members = [item for item in compared if (part_of(item.case), item.case.strength) == (part, strength)]
-        shares = (_unhealthy_share([item.courses[method] for item in members]) for method in (NO_CONTROLLER, IACE))
-        passed = sum(item.result.exit_code == 0 for item in members)
-        yield f"{part}, {strength}", len(members), passed, *shares, sum(item.courses[IACE].others for item in members)
+    compared = [run for run in finished if NO_CONTROLLER in run.courses and part_of(run.case) in HEALED_PARTS]
+    for part, strength in sorted({(part_of(run.case) or "", run.case.strength) for run in compared}):
+        members = [run for run in compared if (part_of(run.case), run.case.strength) == (part, strength)]
+        shares = (_unhealthy_share([run.courses[method] for run in members]) for method in (NO_CONTROLLER, IACE))
+        passed = sum(run.result.exit_code == 0 for run in members)
+        yield f"{part}, {strength}", len(members), passed, *shares, sum(run.courses[IACE].others for run in members)
 
 
 def _unhealthy_share(courses: Sequence[Course]) -> str:
@@ -203,8 +203,8 @@ def wrong_table(finished: Sequence[Finished]) -> Iterator[Sequence[object]]:
     """The runs that have ended wrongly."""
     yield "wrong run", "what was wrong"
     for case, result, _ in finished:
-        if found := [*mistakes(case, result)]:
-            yield case.description, "; ".join(found)
+        if problems := [*mistakes(case, result)]:
+            yield case.description, "; ".join(problems)
 
 
 def compare_with_oracle(options: argparse.Namespace) -> int:
@@ -213,13 +213,15 @@ def compare_with_oracle(options: argparse.Namespace) -> int:
     cases = [row for row in rows if row[0].kind in (options.kind or KINDS)]
     contests = []
     with ProcessPoolExecutor(options.jobs) as pool:
-        for item in pool.map(contest, *zip(*cases, strict=True)):
-            contests.append(item)
-            scores = f"alone {item.alone.score:.4f}, IACE {item.iace.score:.4f}, oracle {item.oracle.score:.4f}"
-            print(f"{len(contests)}/{len(cases)}: {item.case}: {scores}", file=sys.stderr, flush=True)
+        for outcome in pool.map(contest, *zip(*cases, strict=True)):
+            contests.append(outcome)
+            scores = (
+                f"alone {outcome.alone.score:.4f}, IACE {outcome.iace.score:.4f}, oracle {outcome.oracle.score:.4f}"
+            )
+            print(f"{len(contests)}/{len(cases)}: {outcome.case}: {scores}", file=sys.stderr, flush=True)
     tables = {"oracle": oracle_table(contests, options.rounds), "kinds": kinds_table(contests)}
     figures.publish("healing_noisy" if options.noisy_sensors else "healing", tables, options.save)
-    return int(any(item.iace.is_collapsed and not item.oracle.is_collapsed for item in contests))
+    return int(any(outcome.iace.is_collapsed and not outcome.oracle.is_collapsed for outcome in contests))
 
 
 def combine_faults(options: argparse.Namespace) -> int:
@@ -230,7 +232,7 @@ def combine_faults(options: argparse.Namespace) -> int:
     with ProcessPoolExecutor(options.jobs) as pool:
         finished = list(pool.map(finish_combined, cases))
     figures.publish("cluster_combined", {"losses": combined_table(finished)}, options.save)
-    return int(any(item.mistakes for item in finished))
+    return int(any(run.mistakes for run in finished))
 
 
 def main() -> int:
@@ -258,7 +260,7 @@ def main() -> int:
     tables = {"endings": endings_table, "isolation": isolation_table, "healing": healing_table, "wrong": wrong_table}
     tables["rounds"] = partial(rounds_table, rounds=options.rounds)
     figures.publish("cluster", {title: table(finished) for title, table in tables.items()}, options.save)
-    return int(any(ending(item.case, item.result) is Ending.WRONG for item in finished))
+    return int(any(ending(run.case, run.result) is Ending.WRONG for run in finished))
 
 
 if __name__ == "__main__":

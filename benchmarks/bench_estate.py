@@ -63,11 +63,13 @@ class Estate:
         self.names = [f"s{service:04}-{server:04}" for service in range(services) for server in range(servers)]
         self.bad = np.arange(0, len(self.names), 20 * servers if services > 1 else 200)
         labels = [f'service="{name.partition("-")[0]}",node="{name}"' for name in self.names]
-        self._series = [f'http_requests_total{{{own},code="{code}"}} ' for code in (200, 500) for own in labels]
+        self._series = [
+            f'http_requests_total{{{label_set},code="{code}"}} ' for code in (200, 500) for label_set in labels
+        ]
         name = "http_request_duration_seconds"
-        self._series += [f'{name}_bucket{{{own},le="{bound}"}} ' for bound in BUCKETS for own in labels]
-        self._series += [f"{name}_{part}{{{own}}} " for part in ("count", "sum") for own in labels]
-        self._starts = [f"process_start_time_seconds{{{own}}} {time.time():.0f}" for own in labels]
+        self._series += [f'{name}_bucket{{{label_set},le="{bound}"}} ' for bound in BUCKETS for label_set in labels]
+        self._series += [f"{name}_{part}{{{label_set}}} " for part in ("count", "sum") for label_set in labels]
+        self._starts = [f"process_start_time_seconds{{{label_set}}} {time.time():.0f}" for label_set in labels]
         self._errors = np.full(len(labels), USUAL_ERRORS)
         self._counters: NDArray[np.int64] = np.zeros((3 + len(BUCKETS), len(labels)), dtype=np.int64)
         self._took_s = np.zeros(len(labels))
@@ -224,9 +226,9 @@ def main() -> None:
         estate.fail()
         time.sleep(options.seconds)
         minutes = (time.time() - begin_s) / 60.0
-        (own, called), (peer, _) = ((cpu_s(pid) - was) / minutes for pid, was in zip(pids, before_s, strict=True))
+        (iace_s, called), (peer, _) = ((cpu_s(pid) - was) / minutes for pid, was in zip(pids, before_s, strict=True))
         rows |= {
-            "CPU time a minute: IACE": f"{own:.1f} s",
+            "CPU time a minute: IACE": f"{iace_s:.1f} s",
             "CPU time a minute: the balancer's program": f"{called:.1f} s",
             "CPU time a minute: Prometheus": f"{peer:.1f} s",
             "IACE's memory, at most": f"{memory_mb(pids[0]):.0f} MB",

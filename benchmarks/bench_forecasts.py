@@ -75,15 +75,15 @@ def drifts_table(seeds: Iterator[int], rounds: int, recordings: Path | None) -> 
 def drift_row(name: str, runs: Sequence[Followed]) -> Row:
     """The totals of some drifts."""
     leads = [run.lead_ticks for run in runs if run.lead_ticks is not None]
-    ranges = [item for run in runs for item in run.ranges()]
+    ranges = [interval for run in runs for interval in run.ranges()]
     return (
         name,
         f"{sum(lead >= EARLY_TICKS for lead in leads)} of {len(leads)}",
         f"{median(leads):.0f}",
-        f"{100 * fmean(item.holds for item in ranges):.0f} %",
-        f"{100 * fmean(item.holds for item in ranges if item.is_first):.0f} %",
-        f"{median(item.width for item in ranges):.1f}",
-        f"{100 * fmean(item.has_risen for item in ranges):.1f} %",
+        f"{100 * fmean(interval.holds for interval in ranges):.0f} %",
+        f"{100 * fmean(interval.holds for interval in ranges if interval.is_first):.0f} %",
+        f"{median(interval.width for interval in ranges):.1f}",
+        f"{100 * fmean(interval.has_risen for interval in ranges):.1f} %",
     )
 
 
@@ -131,8 +131,10 @@ def false_alerts(seed: int, ticks: int) -> Iterator[str]:
         (observation,) = plant.observe(1.0)
         assessment = assessor.assess(observation)
         alerts = [("anomaly", anomaly.reason) for anomaly in assessment.anomalies]
-        alerts += [("forecast", str(item)) for item in assessment.limit_forecasts if item.kpi not in drifting]
-        drifting = {item.kpi for item in assessment.limit_forecasts}
+        alerts += [
+            ("forecast", str(forecast)) for forecast in assessment.limit_forecasts if forecast.kpi not in drifting
+        ]
+        drifting = {forecast.kpi for forecast in assessment.limit_forecasts}
         for kind, text in alerts:
             print(f"healthy seed {seed}, tick {observation.tick}: {text}", file=sys.stderr)
             yield kind

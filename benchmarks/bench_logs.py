@@ -75,24 +75,24 @@ def parts(name: str, lines: int) -> Iterator[bytes]:
 
 def requests_with_faults(seed: int) -> Iterator[Request]:
     """Yield the requests of services with many routes, in each of which the first server has a fault for a while."""
-    dice = random.Random(seed)  # noqa: S311 - generated traffic
-    onsets_s = [dice.uniform(930.0, 1150.0) for _ in range(SERVICES)]
-    routes = [(f"/{area}/{page}", dice.lognormvariate(2.0, 1.0)) for area in AREAS for page in PAGES]
+    rng = random.Random(seed)  # noqa: S311 - generated traffic
+    onsets_s = [rng.uniform(930.0, 1150.0) for _ in range(SERVICES)]
+    routes = [(f"/{area}/{page}", rng.lognormvariate(2.0, 1.0)) for area in AREAS for page in PAGES]
     count = SERVICES * SERVERS * RATE * LENGTH_S
     weights = [rank**-1.5 for rank in range(1, len(routes) + 1)]
-    for number, (path, usual_ms) in enumerate(dice.choices(routes, weights, k=count)):
+    for number, (path, usual_ms) in enumerate(rng.choices(routes, weights, k=count)):
         at_s = number * LENGTH_S / count
-        service, server = divmod(dice.randrange(SERVICES * SERVERS), SERVERS)
+        service, server = divmod(rng.randrange(SERVICES * SERVERS), SERVERS)
         has_fault = server == 0 and 0.0 <= at_s - onsets_s[service] < FAULT_S
         times, bad_share, bad_status = FAULTS[service % len(FAULTS)] if has_fault else (1.0, 0.001, 500)
         yield Request(
             end_s=ZERO_S + at_s,
             service=f"s{service}",
             server=f"10.0.{service}.{server + 1}:8080",
-            status=bad_status if dice.random() < bad_share else 200,
-            ms=round(times * usual_ms * dice.lognormvariate(0.0, 0.8)),
+            status=bad_status if rng.random() < bad_share else 200,
+            ms=round(times * usual_ms * rng.lognormvariate(0.0, 0.8)),
             path=path,
-            client=f"198.51.100.{dice.randrange(1, 251)}",
+            client=f"198.51.100.{rng.randrange(1, 251)}",
             number=number,
         )
 
@@ -135,7 +135,7 @@ def compare(name: str, path: Path, folder: Path) -> list[str]:
             if unread := json.loads(report.read_bytes())["general"]["failed_requests"]:
                 sys.exit(f"GoAccess could not read {unread:,} lines of {path} as {name}")
             runs.append(cost((*IACE, str(path))))
-    times_s, megabytes = sorted(own for own, _ in runs), max(own for _, own in runs)
+    times_s, megabytes = sorted(time_s for time_s, _ in runs), max(peak_mb for _, peak_mb in runs)
     iace_s = statistics.median(times_s)
     row = [name, f"{path.stat().st_size / 1e6:.0f} MB", f"{iace_s:.1f} s", f"{times_s[0]:.1f} to {times_s[-1]:.1f} s"]
     row += [f"{megabytes:.0f} MB", *([f"{time_s:.1f} s" for time_s in rivals_s] or ["–", "–"])]
@@ -158,8 +158,8 @@ def main() -> None:
     rows = [["log", "size", "IACE, median", "its range", "its memory", "GoAccess", "GoAccess, tuned", "halog -srv"]]
     tables = {"formats": rows}
     with tempfile.TemporaryDirectory() as folder:
-        for name, own in options.log:
-            rows.append(compare(name, Path(own), Path(folder)))
+        for name, log_path in options.log:
+            rows.append(compare(name, Path(log_path), Path(folder)))
         for name in () if options.log else options.formats:
             with (path := Path(folder, "access.log")).open("wb") as file:
                 file.writelines(parts(name, options.lines))

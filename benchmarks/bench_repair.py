@@ -214,13 +214,13 @@ async def _get(port: int, path: str) -> bool:
 
 def _outcome(directory: Path, service: Service, load: float, fault_s: float) -> Outcome:
     at_s, took_s, is_good = np.array(service.answers).T
-    counted = at_s >= fault_s
-    failed = np.count_nonzero(counted & (is_good == 0))
-    slow = np.count_nonzero(counted & (is_good == 1) & (took_s > SLOW_S))
+    is_after_fault = at_s >= fault_s
+    failed = np.count_nonzero(is_after_fault & (is_good == 0))
+    slow = np.count_nonzero(is_after_fault & (is_good == 1) & (took_s > SLOW_S))
     restarts = _restarts(directory, service)
     faulty = [restart for restart in restarts if restart[0] == FAULTY and restart[1] >= fault_s]
     recovery = _recovery(directory, service, faulty[0][2] - faulty[0][1]) if service.setup == REPAIR and faulty else ""
-    cells = (np.count_nonzero(counted), failed, slow, len(faulty), len(restarts) - len(faulty), recovery)
+    cells = (np.count_nonzero(is_after_fault), failed, slow, len(faulty), len(restarts) - len(faulty), recovery)
     return Outcome(f"{100 * load:.0f} %", service.fault, service.setup, *cells)
 
 

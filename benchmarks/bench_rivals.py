@@ -96,13 +96,15 @@ def run_batch(rows: Sequence[Row], setups: Sequence[str], keep: Path | None = No
     with tempfile.TemporaryDirectory() as temporary:
         directory = Path(tempfile.mkdtemp(dir=keep) if keep else temporary).resolve()
         with ExitStack() as balancers, closing(Loop()) as loop, ExitStack() as governors:
-            instances = [own for setup in setups for own in _instances(setup, directory, loop, requests)]
+            instances = [instance for setup in setups for instance in _instances(setup, directory, loop, requests)]
             for instance in instances:
                 balancers.enter_context(instance.balancer.daemon)
             _start_governors(instances, governors, length_s)
             gc.freeze()  # a collection of the drawn requests would stall the loop
             start_time, start_at_s = time.monotonic(), time.time()
-            services = {row: [own.services[row] for own in instances if row in own.services] for row in rows}
+            services = {
+                row: [instance.services[row] for instance in instances if row in instance.services] for row in rows
+            }
             loads = {row: Load(loop, requests[row], services[row], start_time + begins_s[row]) for row in rows}
             try:
                 loop.run_until(start_time + length_s)
@@ -114,10 +116,10 @@ def run_batch(rows: Sequence[Row], setups: Sequence[str], keep: Path | None = No
 
 def _instances(setup: str, directory: Path, loop: Loop, requests: dict[Row, Requests]) -> Iterator[Instance]:
     services = {
-        row: Service(loop, f"{row.fault}-{number}", row, own, SETUPS[setup].warm_up_s)
-        for number, (row, own) in enumerate(requests.items())
+        row: Service(loop, f"{row.fault}-{number}", row, row_requests, SETUPS[setup].warm_up_s)
+        for number, (row, row_requests) in enumerate(requests.items())
     }
-    groups = [services] if SETUPS[setup].has_counters else [{row: own} for row, own in services.items()]
+    groups = [services] if SETUPS[setup].has_counters else [{row: service} for row, service in services.items()]
     for number, group in enumerate(groups):
         yield Instance(setup, SETUPS[setup].configure(directory / f"{setup}-{number}", [*group.values()]), group)
 

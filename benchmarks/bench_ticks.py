@@ -90,7 +90,7 @@ def _tick_ms(source: str, seed: int) -> float:
 
 def _requests(seed: int, *, scales: bool) -> Iterator[Request]:
     """Yield requests in round robin. If the service `scales`, its oldest server keeps failing and being replaced."""
-    dice = random.Random(seed)  # noqa: S311 - generated traffic
+    rng = random.Random(seed)  # noqa: S311 - generated traffic
     for number in range(LINES):
         at_s = number / LINES_PER_S
         replaced = int(at_s // REPLACED_EVERY_S) if scales else 0
@@ -100,9 +100,9 @@ def _requests(seed: int, *, scales: bool) -> Iterator[Request]:
             service="shop",
             server=f"10.0.1.{1 + replaced + number % SERVERS}:8080",
             status=502 if is_leaving else 200,
-            ms=round(dice.lognormvariate(3.4, 0.35)),
-            path=dice.choice(PATHS),
-            client=f"198.51.100.{dice.randrange(1, 200)}",
+            ms=round(rng.lognormvariate(3.4, 0.35)),
+            path=rng.choice(PATHS),
+            client=f"198.51.100.{rng.randrange(1, 200)}",
             number=number,
         )
 

@@ -33,14 +33,14 @@ SHAPES: dict[str, Callable[[float], float]] = {
 }
 
 
-def warm_up(shape: str, first_times: float, dice: random.Random) -> Situation:
+def warm_up(shape: str, first_times: float, rng: random.Random) -> Situation:
     """Return a service in which the first server restarts."""
     changes = [Change(Fault(is_down=True))]
     for age_s in range(0, WATCHED_S, STEP_S):
         times = 1.0 + (first_times - 1.0) * SHAPES[shape](age_s)
         changes.append(Change(Fault(times=times), from_s=DOWN_S + age_s))
-    took_ms = dice.uniform(20.0, 60.0)
-    service = idle(took_ms, 4, dice.uniform(3.0, 6.0), seed=dice.randrange(10**6), length_s=WATCHED_S + 400.0)
+    took_ms = rng.uniform(20.0, 60.0)
+    service = idle(took_ms, 4, rng.uniform(3.0, 6.0), seed=rng.randrange(10**6), length_s=WATCHED_S + 400.0)
     seconds = dict.fromkeys(Source, float(DOWN_S + WATCHED_S))
     return Situation(shape, Risk.HARM, service, tuple(changes), seconds, (1,), Want.RELIEVED)
 
@@ -52,10 +52,10 @@ def main() -> None:
     parser.add_argument("--sources", nargs="+", choices=["counters", "log", "prometheus"], default=["counters", "log"])
     figures.add_save_option(parser)
     options = parser.parse_args()
-    dice = random.Random(options.seed)  # noqa: S311 - generated traffic
+    rng = random.Random(options.seed)  # noqa: S311 - generated traffic
     drains = {(shape, times): 0 for shape in SHAPES for times in FIRST_TIMES}
     for source in options.sources:
-        results = outcomes([warm_up(shape, times, dice) for shape, times in drains], Source[source.upper()])
+        results = outcomes([warm_up(shape, times, rng) for shape, times in drains], Source[source.upper()])
         for (shape, times), outcome in zip(drains, results, strict=True):
             if drained_s := outcome.first_s[Want.RELIEVED]:
                 drains[shape, times] += 1

@@ -67,13 +67,13 @@ class Installation:
         self._environment = {**iace_environment({"api.port": 0}), "PYTHONPATH": str(checkout)}
         self._pid = ""
 
-    def run(self, *words: str) -> Cost:
+    def run(self, *arguments: str) -> Cost:
         """Run a command, which must succeed."""
         # A child's peak memory is at least that of its parent, so a small process starts it.
-        timed = ["time", "--format", "%U %S %M", *IACE, *words, "--data-dir", "data"]
+        timed = ["time", "--format", "%U %S %M", *IACE, *arguments, "--data-dir", "data"]
         done = subprocess.run(timed, cwd=self.directory, env=self._environment, capture_output=True, check=False)
         if done.returncode:
-            sys.exit(f"iace {' '.join(words)} has failed: {done.stderr.decode()}")
+            sys.exit(f"iace {' '.join(arguments)} has failed: {done.stderr.decode()}")
         user_s, system_s, memory_kib = map(float, done.stderr.split()[-3:])
         return Cost(user_s + system_s, memory_kib * 1024 / 1e6)
 
@@ -177,8 +177,8 @@ def daemon_table(checkouts: Mapping[str, Path], folder: Path, minutes: float) ->
 
 
 def _with_ratio(values: list[float], unit: str) -> list[str]:
-    *others, reference = values
-    return [*(f"{value:.2f} {unit} ({value / reference:.2f})" for value in others), f"{reference:.2f} {unit}"]
+    *measurements, reference = values
+    return [*(f"{value:.2f} {unit} ({value / reference:.2f})" for value in measurements), f"{reference:.2f} {unit}"]
 
 
 def main() -> None:

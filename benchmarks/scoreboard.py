@@ -80,22 +80,24 @@ def _score_days(options: argparse.Namespace) -> int:
     sites = _sites(options)
     product = Product(options.commit, Variant(options.settings, options.dry_run), options.upgrade_from)
     scores = score_sites(sites, product, options.cache, options.jobs)
-    others = score_sites(sites, Product(options.against), options.cache, options.jobs) if options.against else None
+    baseline_scores = (
+        score_sites(sites, Product(options.against), options.cache, options.jobs) if options.against else None
+    )
     print(f"\nThis has taken {sum(os.times()[:4]):.0f} s of processor time", file=sys.stderr)
-    shown = options.show or options.only or ()
+    shown_seeds = options.show or options.only or ()
     for score in scores:
         for day in score.days:
-            if options.verbose or day.life.service.seed in shown:
+            if options.verbose or day.life.service.seed in shown_seeds:
                 print(*day_tables.diary(score, day), sep="\n", end="\n\n")
-        if not shown:
+        if not shown_seeds:
             print(*day_tables.findings(score), sep="\n", end="\n\n")
     totals = day_totals.totals_of(scores)
     rejections = [f"IACE crashed {crash}" for score in scores for crash in score.crashes]
-    if not shown:
+    if not shown_seeds:
         figures.publish("days", day_tables.tables(scores), options.save)
         rejections += day_totals.broken_limits(totals)
-    if others is not None:
-        print(f"{options.against}: {day_totals.totals_of(others)}")
+    if baseline_scores is not None:
+        print(f"{options.against}: {day_totals.totals_of(baseline_scores)}")
     for reason in rejections:
         print(f"REJECTED, {reason}")
     print(totals)
@@ -108,7 +110,9 @@ def _score_cases(options: argparse.Namespace) -> int:
     scores = score_all(cases, options.commit, variant, options.cache, options.jobs)
     copies = _copies(cases, options)
     copy_scores = score_all(copies, options.commit, variant, options.cache, options.jobs) if copies else []
-    others = score_all(cases, options.against, Variant(), options.cache, options.jobs) if options.against else None
+    baseline_scores = (
+        score_all(cases, options.against, Variant(), options.cache, options.jobs) if options.against else None
+    )
     print(f"\n{len(cases)} cases have taken {sum(os.times()[:4]):.0f} s of processor time", file=sys.stderr)
     for score in scores:
         if options.only or options.verbose or score.harm or score.untrue or score.broken:
@@ -117,11 +121,15 @@ def _score_cases(options: argparse.Namespace) -> int:
     if not options.only:
         figures.publish("scoreboard", tables.tables(scores, copy_scores), options.save)
         rejections += broken_limits(scores)
-    if others is not None:
-        paired = list(differences(others, scores))
+    if baseline_scores is not None:
+        paired = list(differences(baseline_scores, scores))
         print(figures.markdown(tables.comparison(paired, options.against)), end="\n\n")
-        print(f"{options.against}: {tables.last_line(others)}")
-        rejections += [f"{item.title} is worse than at {options.against}" for item in paired if item.is_clearly_worse]
+        print(f"{options.against}: {tables.last_line(baseline_scores)}")
+        rejections += [
+            f"{difference.title} is worse than at {options.against}"
+            for difference in paired
+            if difference.is_clearly_worse
+        ]
     for reason in rejections:
         print(f"REJECTED, {reason}")
     print(tables.last_line(scores))

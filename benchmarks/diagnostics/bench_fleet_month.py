@@ -199,7 +199,7 @@ class SimulatedFleet(Plant):
         windows_s = tuple(ticks * TICK_S for ticks in WINDOWS_TICKS)
         requests, failures = counts[:, :, 1].T, counts[:, :, 0].T
         drained = np.array([server.drained for server in servers])
-        held = np.array([server.held for server in servers])
+        is_held = np.array([server.held for server in servers])
         errors = RequestCounts("errors", "answered with an error", "error_ratio", windows_s, failures, requests, 0.02)
         return Observation(
             tick=self._tick,
@@ -208,7 +208,7 @@ class SimulatedFleet(Plant):
             kpis={},
             topology=Topology(tuple(self._servers), ("all",), np.zeros(len(servers), np.int32)),
             fleet=Fleet(
-                Servers(admitted=~drained & ~held, serving=~drained & ~held, held=held),
+                Servers(admitted=~drained & ~is_held, serving=~drained & ~is_held, held=is_held),
                 Counts((errors,), gauges=(), evidence_s=np.array([now_s - server.since_s for server in servers])),
             ),
         )

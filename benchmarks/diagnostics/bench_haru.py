@@ -71,8 +71,8 @@ def main() -> None:
                     inside = (truth >= forecast.low) & (truth <= forecast.high)
                     errors[horizon].append((np.abs(truth - forecast.mean), np.abs(truth - row), inside))
         for horizon, rows in errors.items():
-            own, unchanged, inside = np.array(rows, dtype=np.float64).mean(axis=0)
-            ratio = own / unchanged
+            haru_error, unchanged, inside = np.array(rows, dtype=np.float64).mean(axis=0)
+            ratio = haru_error / unchanged
             better = f"{np.count_nonzero(ratio < 1.0)} of {len(KPIS)}"
             print(f"| {kind} | {horizon} | {np.median(ratio):.3f} | {better} | {inside.mean():.2f} |", flush=True)
 

@@ -124,7 +124,7 @@ def main() -> None:
 
     def compare(name: str, arguments: Sequence[str], rounds: int, seconds: float | None = None) -> None:
         pairs = [cpu_s(trees, arguments, seconds) for _ in range(rounds)]
-        ratios = sorted(ours / other for other, ours in pairs)
+        ratios = sorted(current / other for other, current in pairs)
         other_s, ours_s = map(statistics.median, zip(*pairs, strict=True))
         spread = f"{ratios[0]:.2f} to {ratios[-1]:.2f}"
         print(

@@ -156,8 +156,8 @@ def explanations(fleet: Fleet, isolation: Isolation) -> list[Event]:
 
 def rules_table(scores: Mapping[str, Score], server_hours: float) -> Iterator[Sequence[object]]:
     """The figures of every contestant."""
-    found = ("bad servers found", "% (interval)", "with errors", "only slow", "median delay, s")
-    yield "rule", *found, "healthy servers drained", "in 1,000 server-hours (interval)"
+    detection_headings = ("bad servers found", "% (interval)", "with errors", "only slow", "median delay, s")
+    yield "rule", *detection_headings, "healthy servers drained", "in 1,000 server-hours (interval)"
     for name, score in scores.items():
         delays_s = np.array([delay_s for delays_s in score.delays_s.values() for delay_s in delays_s] or [np.nan])
         found_s, slow, wrong = delays_s[np.isfinite(delays_s)], score.only_slow, score.wrong.total()

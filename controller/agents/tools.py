@@ -635,15 +635,15 @@ def _shortened(document: Mapping[str, object]) -> Answer:
             remaining -= len(result)
         else:
             result = type(value)()
-            for name, item in value.items() if isinstance(value, dict) else enumerate(value):
+            for name, child in value.items() if isinstance(value, dict) else enumerate(value):
                 if len(result) >= ITEMS_MAX or depth >= DEPTH_MAX or remaining <= 0:
                     break
                 if isinstance(value, dict):
                     remaining -= len(str(name))
-                    result[name] = cut(item, f"{path}.{name}".lstrip("."), depth + 1)
+                    result[name] = cut(child, f"{path}.{name}".lstrip("."), depth + 1)
                     continue
                 omitted_before = dict(omitted)
-                shortened = cut(item, f"{path}[{name}]", depth + 1)
+                shortened = cut(child, f"{path}[{name}]", depth + 1)
                 if remaining <= 0 and result:  # lists only have whole items, except for a single long one
                     omitted.clear()
                     omitted.update(omitted_before)

@@ -255,7 +255,10 @@ def _other_findings(result: Outcome, as_time: FormatTime) -> Iterator[str]:
     yield from _some([_withheld(refusal, as_time) for refusal in refusals if refusal["rule"] != "restore"])
     yield from _some([f"  no verdict on {node}: {reason}" for node, reason in result.get("unread", {}).items()])
     left = {
-        node for item in result.get("repetitions", ()) if item["pattern"] == Pattern.LEAVING for node in item["nodes"]
+        node
+        for repetition in result.get("repetitions", ())
+        if repetition["pattern"] == Pattern.LEAVING
+        for node in repetition["nodes"]
     }
     if silent := [server["node"] for server in result["unseen"] if server["node"] not in left]:
         yield f"  no data at the end, so their state is unknown and they may be down: {named(silent)}"
@@ -300,7 +303,9 @@ def _isolated(result: Outcome, recording: RecordingFields, as_time: FormatTime, 
         yield f"  no {noun} would have been isolated"
     else:
         yield f"  whether a {noun} would have been isolated is not known"
-    explained = {index for item in repetitions if len(item["nodes"]) > 1 for index in item["incidents"]}
+    explained = {
+        index for repetition in repetitions if len(repetition["nodes"]) > 1 for index in repetition["incidents"]
+    }
     incidents = result.get("server_incidents", [])
     counts = Counter(incident["node"] for incident in incidents)
     unexplained = {incident["node"] for index, incident in enumerate(incidents) if index not in explained}
@@ -341,7 +346,7 @@ def comparison_lines(compared: Comparison) -> Iterator[str]:
     yield f"{'':24}" + "".join(f"{name[-24:]:>26}" for name in names)
     totals: list[Mapping[str, object]] = [candidate["totals"] for candidate in compared["sides"]]
     for total in totals[0]:
-        values = "".join(f"{side[total]:26g}" for side in totals)
+        values = "".join(f"{config_totals[total]:26g}" for config_totals in totals)
         yield f"{total.replace('_', ' '):24}{values}"
     costs = "".join(f"{candidate['cost_node_s']:26g}" for candidate in compared["sides"])
     yield f"{'cost, node-seconds':24}{costs}"

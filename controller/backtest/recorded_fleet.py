@@ -120,8 +120,8 @@ def with_roles(recording: Recording, worse: str | None = None) -> Recording:
         levels.append(Levels(usual_levels(values), meaning.value, least=least, first=first, **kind))
     services = list(recording.services or [""] * len(recording.nodes))
     for service, servers in members_by_service(recording).items():
-        own = [signal.of(servers) for signal in levels]
-        roles = find_roles([recording.nodes[server] for server in servers], own)
+        service_levels = [signal.of(servers) for signal in levels]
+        roles = find_roles([recording.nodes[server] for server in servers], service_levels)
         for server, role in zip(servers, roles or (), strict=False):
             services[server] = f"{service} {role.removeprefix(f'{name_pattern(service)}/')}".strip()
     is_split = len(set(services)) > max(1, len(set(recording.services)))
@@ -215,9 +215,9 @@ def judge(
         reasons = {NO_DATA: unseen, f"fewer than {needed} values": few}
         reasons |= {"the only server of its service": alone, "one of two servers, either of which may be bad": pairs}
         outcome["no_verdict"] = {node: reason for reason, nodes in reasons.items() for node in nodes}
-        judged = with_unread(outcome, recording, _compared_metrics(recording.metrics, worse))
-        outcome["no_verdict"] = judged["no_verdict"]
-        outcome["unread"] = judged["unread"]
+        full_outcome = with_unread(outcome, recording, _compared_metrics(recording.metrics, worse))
+        outcome["no_verdict"] = full_outcome["no_verdict"]
+        outcome["unread"] = full_outcome["unread"]
     if all(map(_VERSION.fullmatch, recording.nodes)):
         notes.append("these are versions, not servers: `iace canary --new` compares them")
     if alone:
@@ -241,10 +241,10 @@ def _replay(
     traffic: TrafficLog | None,
 ) -> tuple[list[Outcome], list[SuspectsAt]]:
     """Return the outcome of each configuration, and the suspects by the first. Each has a detector of its own."""
-    first, *others = configs
+    first, *rival_configs = configs
     replay = FleetReplay([first], bad, at_s=at_s, skips_quiet=traffic is not None)
     readings = [fleet.observations(ReplaySettings.of(config)) for config in configs]
-    rivals = [FleetReplay([config], bad, is_learned=True) for config in others]
+    rivals = [FleetReplay([config], bad, is_learned=True) for config in rival_configs]
     rows = zip(*fleet.requests_and_errors() if traffic else (), strict=True)
     for observation, *further in zip(*readings, strict=True):
         findings = replay.take(observation)
@@ -253,7 +253,7 @@ def _replay(
         if traffic:
             traffic.add(observation, findings, (fleet.step_s, np.array(next(rows))))
         progress(observation.plant_time_s)
-    return [outcome for each in (replay, *rivals) for outcome in each.outcomes()], replay.moments
+    return [outcome for fleet_replay in (replay, *rivals) for outcome in fleet_replay.outcomes()], replay.moments
 
 
 def _usual_size(values: Floats) -> int:
@@ -267,7 +267,7 @@ def _compared_metrics(metrics: Sequence[str], worse: str | None) -> set[str]:
     """The metrics by which servers are judged."""
     signals = signals_in(metrics, worse)
     columns = [index for signal in signals for index in (*signal.bad, *signal.requests, *signal.per)]
-    columns += [index for own in status_columns(metrics) or () for index in own]
+    columns += [index for group in status_columns(metrics) or () for index in group]
     return {metrics[index] for index in columns}
 
 

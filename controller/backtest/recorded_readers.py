@@ -100,15 +100,15 @@ class SignalReaders:
         if signal.meaning is Meaning.ERRORS and (signal.requests or is_shared or np.isnan(values[0]).all()):
             for servers in self._members:
                 values[:, servers] = _with_zero_errors(values[:, servers], self._has_data[:, servers])
-        counted = (signal.bad, signal.requests) if signal.requests else ()
-        return [values, *(counts_in(recording, columns, like=signal.bad) for columns in counted)]
+        count_columns = (signal.bad, signal.requests) if signal.requests else ()
+        return [values, *(counts_in(recording, columns, like=signal.bad) for columns in count_columns)]
 
     def _statuses(self) -> Floats | None:
         """float64[4, T, N], the sums of the `StatusColumns`; None unless 3xx or 4xx were recorded."""
         if (columns := status_columns(self._recording.metrics)) is None:
             return None
         none = np.zeros(self._has_data.shape)
-        counts = [counts_in(self._recording, own, like=columns.answers) if own else none for own in columns]
+        counts = [counts_in(self._recording, group, like=columns.answers) if group else none for group in columns]
         return np.asarray(np.minimum(np.fmax(counts, 0.0), np.fmax(counts[-1], 0.0)))
 
     def _reader(self, signal: RecordedSignal, statuses: Floats | None) -> _Reader:
@@ -137,7 +137,7 @@ class SignalReaders:
         def read(begins: Sequence[int], end: int) -> list[RequestCounts]:
             judge.add(requests[end - 1], {Symptom.ERRORS: errors[end - 1]})
             kind = name, "answered with an error", ERROR_RATIO, self._windows_s
-            bad, total = (_in_windows(own, begins, end) for own in (errors, requests))
+            bad, total = (_in_windows(counts, begins, end) for counts in (errors, requests))
             return [judge.judged(RequestCounts(*kind, bad, total, ERRORS_WORSE_BY))]
 
         return read
@@ -170,8 +170,10 @@ class SignalReaders:
             if not has_rejected.any():
                 return []
             total = _in_windows(answers, begins, end)
-            by_kind = (_in_windows(own, begins, end) for own in (redirects, rejections))
-            bad = np.add(*(unusual_rejections(own, total, self._service_of) for own in by_kind)) * judge.has_fault()
+            by_kind = (_in_windows(counts, begins, end) for counts in (redirects, rejections))
+            bad = (
+                np.add(*(unusual_rejections(counts, total, self._service_of) for counts in by_kind)) * judge.has_fault()
+            )
             signal = rejected_signal(self._windows_s, bad, total)
             self._differences += judge.differences(self._topology.nodes)
             return [judge.judged(signal)]
@@ -282,8 +284,8 @@ def _is_duration(signal: RecordedSignal, values: Floats) -> bool:
     """Whether a signal is a duration, or has no name and may be one; `values` are all metrics, float64[T, N, K]."""
     if signal.meaning is not Meaning.UNNAMED:
         return signal.meaning is Meaning.SLOWNESS
-    own = compared_values(values, signal)
-    return bool(np.count_nonzero(own > 0.0) >= POSITIVE_MIN * np.count_nonzero(np.isfinite(own)))
+    signal_values = compared_values(values, signal)
+    return bool(np.count_nonzero(signal_values > 0.0) >= POSITIVE_MIN * np.count_nonzero(np.isfinite(signal_values)))
 
 
 def _with_zero_errors(values: Floats, has_data: NDArray[np.bool_]) -> Floats:

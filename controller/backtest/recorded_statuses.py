@@ -34,13 +34,13 @@ def status_columns(metrics: Sequence[str]) -> StatusColumns | None:
         elif meaning_of(name) is Meaning.REQUESTS:
             requests = requests or columns
     every = [*by_name] if Answer.SUCCESS in by_name.values() else requests
-    counted = {column: kind for column, kind in by_name.items() if not is_share(metrics[column], metrics, every)}
-    return _by_kind(counted, every) if every else None
+    counter_kinds = {column: kind for column, kind in by_name.items() if not is_share(metrics[column], metrics, every)}
+    return _by_kind(counter_kinds, every) if every else None
 
 
 def _by_kind(kinds: dict[int, Answer | None], every: list[int]) -> StatusColumns | None:
     redirects, rejections, errors = (
-        [column for column, own in kinds.items() if own is kind]
+        [column for column, column_kind in kinds.items() if column_kind is kind]
         for kind in (Answer.REDIRECT, Answer.REJECTION, Answer.ERROR)
     )
     return StatusColumns(redirects, rejections, errors, every) if redirects or rejections else None

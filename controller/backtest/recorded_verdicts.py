@@ -111,16 +111,18 @@ class DurationJudge(_RowJudge):
 
     def gauge(self, name: str, durations: Floats) -> GaugeValues:
         """The latest `durations` as a signal, by which only a server with a proven fault is bad."""
-        detector, lasting = self._detector, None
+        detector, slower_servers = self._detector, None
         for server, hypothesis in self._shown():
-            own, peers = self._slow_row[:, server]
+            own_duration, peers = self._slow_row[:, server]
             if not detector.warm_ups.is_warming_up[server]:
-                lasting = lasting or SlowerServers(*np.zeros((4, len(durations))))
-                lasting.excess[server] = max((own - peers) / (2.0 * detector.peers_duration[server]), PROVEN_MIN)
-                lasting.age_s[server] = detector.scores.age_s[AGAINST_PEERS, hypothesis, server]
-                lasting.own[server], lasting.peers[server] = own, peers
+                slower_servers = slower_servers or SlowerServers(*np.zeros((4, len(durations))))
+                slower_servers.excess[server] = max(
+                    (own_duration - peers) / (2.0 * detector.peers_duration[server]), PROVEN_MIN
+                )
+                slower_servers.age_s[server] = detector.scores.age_s[AGAINST_PEERS, hypothesis, server]
+                slower_servers.own[server], slower_servers.peers[server] = own_duration, peers
         tolerated = np.fmax(np.abs(durations), 1e-9) / np.maximum(UNPROVEN_MAX * detector.suspicion(), 0.01)
-        return GaugeValues(name, durations, tolerated, 1.0, lasting)
+        return GaugeValues(name, durations, tolerated, 1.0, slower_servers)
 
     def _note_starts(self, requests: Floats, is_timed: Bools) -> None:
         """Follow the age of each server. A row that is missing shows no pause."""

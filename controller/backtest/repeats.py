@@ -35,9 +35,12 @@ def add_repetitions(results: Results, zone: str | None, unix_s: Callable[[float]
             )
             outcome["repetitions"] = [
                 RepetitionFields(
-                    pattern=item.pattern.value, text=item.text, nodes=item.subjects, incidents=item.indices
+                    pattern=repetition.pattern.value,
+                    text=repetition.text,
+                    nodes=repetition.subjects,
+                    incidents=repetition.indices,
                 )
-                for item in repetitions
+                for repetition in repetitions
             ]
 
 

@@ -76,8 +76,8 @@ class Pattern:
     def select(self, names: Sequence[Sequence[str]]) -> Bools:
         """bool[N], the servers that fit. Their `names` include LABEL=VALUE, unless the label names the servers."""
         prefix = f"{self.label}="
-        values = [[name.removeprefix(prefix) for name in own if name.startswith(prefix)] for own in names]
-        return np.array([any(map(self._fits, own)) for own in (values if any(values) else names)], np.bool_)
+        values = [[name.removeprefix(prefix) for name in aliases if name.startswith(prefix)] for aliases in names]
+        return np.array([any(map(self._fits, aliases)) for aliases in (values if any(values) else names)], np.bool_)
 
     def _fits(self, name: str) -> bool:
         """Whether a name fits, also without the service before it or the port after it."""
@@ -103,11 +103,11 @@ class Selection:
             BadDataError: several services may be the old version.
         """
         is_new = self.new.select(names)
-        is_old = np.array([not TOTALS.fullmatch(own[0]) for own in names], np.bool_) & ~is_new
+        is_old = np.array([not TOTALS.fullmatch(aliases[0]) for aliases in names], np.bool_) & ~is_new
         if self.old is not None:
             is_old = self.old.select(names)
         elif is_new.any() and is_old.any():
-            is_old &= _most_alike([own[0] for own in names], services, is_new, is_old)
+            is_old &= _most_alike([aliases[0] for aliases in names], services, is_new, is_old)
         used = np.flatnonzero(is_new | is_old)
         return used.tolist(), is_new[used]
 
@@ -119,8 +119,8 @@ def _most_alike(servers: Sequence[str], services: Sequence[str], is_new: Bools, 
         return of_new
     texts = services if any(services) else [server.rpartition("/")[2] for server in servers]
     name_parts = [tuple(re.findall(r"\b([a-z]+)\d*\b", text.lower().replace("_", "-"))) for text in texts]
-    beginnings = {own[:end] for own in compress(name_parts, is_new) for end in range(1, len(own) + 1)}
-    shared = np.array([sum(own[: end + 1] in beginnings for end in range(len(own))) for own in name_parts])
+    beginnings = {parts[:end] for parts in compress(name_parts, is_new) for end in range(1, len(parts) + 1)}
+    shared = np.array([sum(parts[: end + 1] in beginnings for end in range(len(parts))) for parts in name_parts])
     alike: Bools = shared == shared[is_old].max()
     if len(candidates := sorted(set(compress(services, alike & is_old)))) > 1:
         raise BadDataError(f"which servers have the old version? Name them with --old; there are {named(candidates)}")
@@ -142,8 +142,10 @@ def of_file(path: Path, hints: Hints, selection: Selection, last_s: float | None
     versions = _of_recording(recording, selection, hints.worse)
     notes = (f"recorded: {period}", f"read as cumulative counters: {counters}", *versions.notes)
     if label and not versions.is_new.any():
-        others = sorted({*recording.labels, *map(base_name, recording.metrics)})
-        missing = f"the file has no label {service}: use a server's name, or one of {joined(others, LABELS_SHOWN)}"
+        available_labels = sorted({*recording.labels, *map(base_name, recording.metrics)})
+        missing = (
+            f"the file has no label {service}: use a server's name, or one of {joined(available_labels, LABELS_SHOWN)}"
+        )
         notes = (f"the values of {service} are {named(values)}" if values else missing, *notes)
     return replace(versions, notes=notes)
 
@@ -154,8 +156,8 @@ def of_log(recording: Recording, selection: Selection) -> Versions:
     versions = _of_recording(recording, selection)
     return replace(
         versions,
-        measures=[replace(own, name=_name_in_log(own)) for own in versions.measures],
-        answers=[replace(own, name="") for own in versions.answers],
+        measures=[replace(measure, name=_name_in_log(measure)) for measure in versions.measures],
+        answers=[replace(answer_set, name="") for answer_set in versions.answers],
         notes=(f"logged: {recording.rows:,} requests, {period}", *versions.notes),
     )
 
@@ -184,7 +186,7 @@ def versions_in(recording: Recording, is_new: Bools, worse: str | None = None) -
         slowness = {Kind.DURATION, Kind.SLOW}
         measures = [measure for measure in measures if measure.kind not in slowness]
         measures += [measure for measure in measures_in(same_mix, is_new, worse) if measure.kind in slowness]
-    measures += [measure for own in answers for measure in _of_answers(own)]
+    measures += [measure for answer_set in answers for measure in _of_answers(answer_set)]
     return Versions(recording.times_s, recording.nodes, is_new, measures, _limits(answers), answers)
 
 
@@ -199,8 +201,8 @@ def _of_answers(answers: Answers) -> Iterator[Measure]:
 def _limits(answers: Sequence[Answers]) -> tuple[str, ...]:
     """A note on what the data cannot show."""
     is_known = {
-        "routes": any(any(own.routes) for own in answers),
-        "3xx and 4xx": any(own.has_statuses for own in answers),
+        "routes": any(any(answer_set.routes) for answer_set in answers),
+        "3xx and 4xx": any(answer_set.has_statuses for answer_set in answers),
     }
     unknown = [name for name in is_known if not is_known[name]]
     return (f"not compared, as the data does not show them: {', '.join(unknown)}",) if unknown else ()
@@ -241,14 +243,16 @@ class PrometheusSource:
             self._discover()
 
     def _discover(self) -> list[Counted]:
-        self._discovered |= {(own.metric, own.job, own.backend): own for own in discover(self._prometheus, self._job)}
-        return sorted(self._discovered.values(), key=lambda item: USUAL.index(item.metric))
+        self._discovered |= {
+            (counter.metric, counter.job, counter.backend): counter for counter in discover(self._prometheus, self._job)
+        }
+        return sorted(self._discovered.values(), key=lambda counter: USUAL.index(counter.metric))
 
     def versions(self) -> Versions:
         """The requests since the start."""
         now_s = self._prometheus.now_s(time.monotonic() + QUERY_S)
         self._metrics = self._metrics or self._find_metrics(now_s)
-        step_s = max((item.interval_s for item in self._metrics), default=self.interval_s)
+        step_s = max((counter.interval_s for counter in self._metrics), default=self.interval_s)
         span = Span(self._start_s, step_s, 1 + int((now_s - self._start_s) / step_s))
         return _of_recording(self._read(self._metrics, span), self._selection)
 
@@ -257,25 +261,27 @@ class PrometheusSource:
         items, step_s = self._discover(), max((now_s - self._start_s) / SEARCH_STEPS, self.interval_s)
         steps = int((now_s - self._start_s) / step_s)
         candidates: list[list[Counted]] = []
-        for metric in dict.fromkeys(item.metric for item in items):
-            own = [item for item in items if item.metric == metric]
-            names, services = _names(self._read(own, Span(now_s - steps * step_s, step_s, steps + 1), is_brief=True))
+        for metric in dict.fromkeys(counter.metric for counter in items):
+            metric_counters = [counter for counter in items if counter.metric == metric]
+            names, services = _names(
+                self._read(metric_counters, Span(now_s - steps * step_s, step_s, steps + 1), is_brief=True)
+            )
             used, is_new = self._selection.split(names, services)
             jobs = {name for index in used for name in names[index]} if is_new.any() else set()
-            candidates.append([item for item in own if f"job={item.job}" in jobs])
-        errors = next((own for own in candidates if any(item.bad for item in own)), [])
-        durations = next((own for own in candidates if any(item.histogram for item in own)), [])
+            candidates.append([counter for counter in metric_counters if f"job={counter.job}" in jobs])
+        errors = next((group for group in candidates if any(counter.bad for counter in group)), [])
+        durations = next((group for group in candidates if any(counter.histogram for counter in group)), [])
         return errors if errors is durations else [*errors, *durations]
 
-    def _selectors(self, item: Counted, span: Span) -> list[tuple[Selector, list[str]]]:
+    def _selectors(self, counter: Counted, span: Span) -> list[tuple[Selector, list[str]]]:
         """What to read of a metric, each with the labels by which a server's series stay apart."""
-        statuses = sorted(item.bad.labels - item.of.labels) if item.bad else []
-        statuses = [*dict.fromkeys([*statuses, *filter(is_grpc_status, (*item.labels, ISTIO_GRPC_LABEL))])]
-        paths = [name for name in route_labels(item.labels) if name != item.metric.backend]
-        routes = [*paths, *(name for name in METHOD_LABELS if name in item.labels)] if paths else []
-        others: list[str] = []  # the values of the first label that show no work of users
+        statuses = sorted(counter.bad.labels - counter.of.labels) if counter.bad else []
+        statuses = [*dict.fromkeys([*statuses, *filter(is_grpc_status, (*counter.labels, ISTIO_GRPC_LABEL))])]
+        paths = [name for name in route_labels(counter.labels) if name != counter.metric.backend]
+        routes = [*paths, *(name for name in METHOD_LABELS if name in counter.labels)] if paths else []
+        ignored_paths: list[str] = []  # the values of the first label that show no work of users
         if routes:
-            query = label_sets(item.of, span.end_s - span.start_s + item.interval_s, routes)
+            query = label_sets(counter.of, span.end_s - span.start_s + counter.interval_s, routes)
             (table,) = self._prometheus.ask([query], Span(span.end_s, span.step_s), time.monotonic() + QUERY_S)
             is_other = [
                 is_probe(route.path) or route.fits(self._selection.ignored_routes)
@@ -283,46 +289,50 @@ class PrometheusSource:
             ]
             values = [labels.get(paths[0], "") for labels in table.labels]
             of_users = {value for value, is_left_out in zip(values, is_other, strict=True) if not is_left_out}
-            others = sorted({*values} - of_users) if of_users else []
-            if len(values) > ROUTES_MAX or len(values) * len(item.requests) * span.count > ROUTE_VALUES_MAX:
+            ignored_paths = sorted({*values} - of_users) if of_users else []
+            if len(values) > ROUTES_MAX or len(values) * len(counter.requests) * span.count > ROUTE_VALUES_MAX:
                 routes = []
 
         def part(selector: Selector, labels: Sequence[str], *, by_route: bool = True) -> tuple[Selector, list[str]]:
             if routes and by_route:
                 return selector, [*labels, *routes]
-            return selector.where(paths[0], "!~", one_of(others[:ROUTES_MAX])) if others else selector, [*labels]
+            return selector.where(paths[0], "!~", one_of(ignored_paths[:ROUTES_MAX])) if ignored_paths else selector, [
+                *labels
+            ]
 
-        selectors = [part(item.of, statuses)]
-        if item.bad is not None and item.bad.name != item.of.name:  # errors have a counter of their own
-            selectors = [part(item.of, []), part(item.bad, [])]
-        if item.histogram is not None:
-            selectors.append(part(item.histogram.suffixed("_sum"), []))
-            selectors.append(part(item.histogram.suffixed("_bucket"), ["le"], by_route=False))
+        selectors = [part(counter.of, statuses)]
+        if counter.bad is not None and counter.bad.name != counter.of.name:  # errors have a counter of their own
+            selectors = [part(counter.of, []), part(counter.bad, [])]
+        if counter.histogram is not None:
+            selectors.append(part(counter.histogram.suffixed("_sum"), []))
+            selectors.append(part(counter.histogram.suffixed("_bucket"), ["le"], by_route=False))
         return selectors
 
     def _read(self, items: Sequence[Counted], span: Span, *, is_brief: bool = False) -> Recording:
         """The increase a second of these metrics, by server, route, status and bucket; only by server if `is_brief`."""
         label = self._selection.new.label
         series: dict[tuple[str, ...], dict[str, Floats]] = {}  # by the service and the names of a server
-        for item in items:
-            nodes = [name for name in dict.fromkeys((item.node, *NODE_LABELS)) if name in item.labels]
-            selectors = [(item.of, list[str]())] if is_brief else self._selectors(item, span)
+        for counter in items:
+            nodes = [name for name in dict.fromkeys((counter.node, *NODE_LABELS)) if name in counter.labels]
+            selectors = [(counter.of, list[str]())] if is_brief else self._selectors(counter, span)
             usual_names: dict[str, str] = {}
-            if item.bad is not None and item.bad.name != item.of.name:
-                usual_names = {item.of.name: "requests_total", item.bad.name: "errors_total"}
+            if counter.bad is not None and counter.bad.name != counter.of.name:
+                usual_names = {counter.of.name: "requests_total", counter.bad.name: "errors_total"}
             selecting = ["job", label] if label.isidentifier() else ["job"]
             by_server = dict.fromkeys((*nodes, *SERVICE_LABELS, *selecting))
             queries = [f"sum by ({','.join([*by_server, *parts])}) ({selector})" for selector, parts in selectors]
             tables = self._prometheus.ask(queries, span, time.monotonic() + QUERY_S)
             for (selector, parts), table in zip(selectors, tables, strict=True):
-                for own, values in zip(table.labels, table.values.T, strict=True):
-                    service = "/".join(own[name] for name in SERVICE_LABELS if name in own and name != label)
+                for series_labels, values in zip(table.labels, table.values.T, strict=True):
+                    service = "/".join(
+                        series_labels[name] for name in SERVICE_LABELS if name in series_labels and name != label
+                    )
                     names = (
-                        *(own.get(name, "") for name in nodes),
-                        *(f"{name}={own.get(name, '')}" for name in selecting),
+                        *(series_labels.get(name, "") for name in nodes),
+                        *(f"{name}={series_labels.get(name, '')}" for name in selecting),
                     )
                     metric = usual_names.get(selector.name, selector.name)
-                    pairs = [f"{name}={own[name]}" for name in parts if name in own]
+                    pairs = [f"{name}={series_labels[name]}" for name in parts if name in series_labels]
                     metric += f"{{{','.join(pairs)}}}" if pairs else ""
                     series.setdefault((service, *names), {})[metric] = values
         return _recording(series, span)
@@ -330,13 +340,13 @@ class PrometheusSource:
 
 def _recording(series: Mapping[tuple[str, ...], Mapping[str, Floats]], span: Span) -> Recording:
     """The recording of counters, from those of each service and the names of each server."""
-    metrics = tuple(sorted({metric for own in series.values() for metric in own}))
+    metrics = tuple(sorted({metric for counters in series.values() for metric in counters}))
     totals = np.full((span.count, len(series), len(metrics)), np.nan)
-    for server, own in enumerate(series.values()):
-        values = np.stack(list(own.values()), axis=1)
+    for server, counters in enumerate(series.values()):
+        values = np.stack(list(counters.values()), axis=1)
         # Most clients create the counter of a status with its first request.
         is_early = np.isfinite(values).any(axis=1, keepdims=True) & ~np.logical_or.accumulate(np.isfinite(values))
-        totals[:, server, [metrics.index(metric) for metric in own]] = np.where(is_early, 0.0, values)
+        totals[:, server, [metrics.index(metric) for metric in counters]] = np.where(is_early, 0.0, values)
     every = summed(totals, range(len(metrics)))
     restarts = increase(every) < -every * RESTART_FALL
     steps = np.where(restarts[:, :, np.newaxis], np.nan, increase(totals))
@@ -367,16 +377,21 @@ class BalancerSource:
     def versions(self) -> Versions:
         """The requests since the first reading."""
         members = [*self._members.values()]
-        used, is_new = self._selection.split([(item.name,) for item in members], [item.service for item in members])
+        used, is_new = self._selection.split(
+            [(member.name,) for member in members], [member.service for member in members]
+        )
         servers = tuple(members[index].name for index in used)
-        counts = [columns_of(item.counts, item.servers, servers) for item in self._activities]
+        counts = [columns_of(activity.counts, activity.servers, servers) for activity in self._activities]
         rows = np.array(counts, np.float64).swapaxes(0, 1)  # float64[len(Count), T, N]
         ended, given_up = rows[Count.ENDED], rows[Count.GIVEN_UP]
         by_answer = np.nan_to_num([ended, rows[Count.REDIRECTED], rows[Count.REJECTED], rows[Count.ERRORS]])
         by_answer[Answer.SUCCESS] = np.maximum(by_answer[Answer.SUCCESS] - by_answer[1:].sum(axis=0), 0.0)
         services = {members[index].service for index in used}
         peers = tuple(member.name for member in members if member.service in services)
-        unassigned = [columns_of(item.counts, item.servers, peers)[Count.SERVICE_REJECTED] for item in self._activities]
+        unassigned = [
+            columns_of(activity.counts, activity.servers, peers)[Count.SERVICE_REJECTED]
+            for activity in self._activities
+        ]
         counts_by_answer = np.moveaxis(by_answer, 0, 2)[:, :, np.newaxis]
         answers = Answers("balancer", ("",), np.zeros(1, np.bool_), counts_by_answer, float(np.nansum(unassigned)))
         measures = [
@@ -385,7 +400,7 @@ class BalancerSource:
             Measure("duration", Kind.DURATION, rows[Count.TOOK_MS] / 1000, rows[Count.ANSWERED], counts_requests=True),
             *_of_answers(answers),
         ]
-        times_s = np.array([item.at_s for item in self._activities])
+        times_s = np.array([activity.at_s for activity in self._activities])
         return Versions(times_s, servers, is_new, measures, _limits([answers]), [answers])
 
 
@@ -409,16 +424,18 @@ def measures_in(recording: Recording, is_new: Bools, worse: str | None = None) -
     request_names = [name for name in columns if meaning_of(name) is Meaning.REQUESTS and not _SUCCESS.search(name)]
     requests = counts_in(recording, columns[request_names[0]]) if request_names else None
     signals = recorded_signals.signals_in(recording.metrics, worse)
-    for name, own in columns.items():
+    for name, metric_columns in columns.items():
         if _SUCCESS.search(name):
-            failed = summed(np.maximum(1.0 - as_share(name, values[:, :, own]), 0.0), range(len(own)))
+            failed = summed(
+                np.maximum(1.0 - as_share(name, values[:, :, metric_columns]), 0.0), range(len(metric_columns))
+            )
             yield _of_gauge(f"errors ({name})", Kind.ERRORS, failed, requests)
         elif name.endswith("_bucket") and meaning_of(name) is Meaning.SLOWNESS:
             has_mean = any(signal.per and name.startswith(signal.name) for signal in signals)
-            yield from _of_buckets(recording, own, is_new, has_mean=has_mean)
-        elif by_status := list(_by_status(recording, name, own)):
+            yield from _of_buckets(recording, metric_columns, is_new, has_mean=has_mean)
+        elif by_status := list(_by_status(recording, name, metric_columns)):
             yield from by_status
-            signals = [signal for signal in signals if signal.bad[0] not in own]
+            signals = [signal for signal in signals if signal.bad[0] not in metric_columns]
     for signal in signals:
         yield from _of_signal(recording, signal, requests)
     if restarts:
@@ -490,13 +507,13 @@ def _of_buckets(recording: Recording, columns: Sequence[int], is_new: Bools, *, 
 def _restarts(recording: Recording, columns: Mapping[str, Sequence[int]]) -> Iterator[Floats]:
     """The restarts in each row, float64[T, N], by each metric that shows them."""
     yield from () if recording.restarts is None else [recording.restarts]
-    for name, own in columns.items():
+    for name, metric_columns in columns.items():
         if "start_time" in name:
-            yield (increase(summed(recording.values, own)) > START_JITTER_S).astype(np.float64)
-        elif "restart" in name.lower() and recording.metrics[own[0]] in recording.counters:
-            yield np.rint(counts_in(recording, own))
+            yield (increase(summed(recording.values, metric_columns)) > START_JITTER_S).astype(np.float64)
+        elif "restart" in name.lower() and recording.metrics[metric_columns[0]] in recording.counters:
+            yield np.rint(counts_in(recording, metric_columns))
         elif "restart" in name.lower():
-            yield np.rint(np.maximum(increase(summed(recording.values, own)), 0.0))
+            yield np.rint(np.maximum(increase(summed(recording.values, metric_columns)), 0.0))
 
 
 def _unit_s(name: str, values: Floats) -> float:

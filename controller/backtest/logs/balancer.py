@@ -44,9 +44,9 @@ class RecordedBalancer(Actuator):
         self._changing = {name: server for name, server in servers.items() if not server.is_steady}
         self._members = {name: self._member(name) for name in servers}
 
-    def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
+    def nodes(self, isolated_nodes: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """Return the servers at `now_s`."""
-        del ours, deadline_s
+        del isolated_nodes, deadline_s
         listed = self._listed()
         for name in listed:
             if name in self._shares or self.servers[name].downtimes or self.servers[name].hangs:

@@ -52,10 +52,10 @@ class Bursts:
 
     def of(self, fault: Fault) -> list[tuple[float, float]]:
         """The start and the end of each burst of a fault; its whole time if the tries show none."""
-        whole = [(fault.since_s, fault.until_s)]
+        whole_period = [(fault.since_s, fault.until_s)]
         parts = self._rows.get(fault.server)
         if not parts or fault.route != ALL_ROUTES or fault.until_s >= self._full_from_s:
-            return whole
+            return whole_period
         if len(parts) > 1 or (np.diff(parts[0]["at_s"]) < 0.0).any():
             joined = np.concatenate(parts)
             parts[:] = [joined[joined["at_s"].argsort(kind="stable")]]
@@ -66,11 +66,11 @@ class Bursts:
         elif fault.kind in ANSWERS:
             is_bad = rows["answer"] == ANSWERS[fault.kind]
         else:
-            return whole
+            return whole_period
         bursts = list(_bursts(rows["at_s"], is_bad, float(np.fmax(fault.peers_share, USUAL_MIN))))
         if bursts and rows["at_s"][0] - fault.since_s > 1.0:  # it has begun in a batch that was not kept
             bursts[0] = fault.since_s, bursts[0][1]
-        return bursts or whole
+        return bursts or whole_period
 
 
 def _bursts(at_s: Floats, is_bad: Bools, usual: float) -> Iterator[tuple[float, float]]:

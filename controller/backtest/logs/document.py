@@ -69,17 +69,19 @@ def document_of(
     With `only_text` it has only the decisions that `log_text` reports for one configuration. Scheduled jobs may
     follow the time zone `zone`, by default this machine's.
     """
-    incidents = find_incidents(past, may_lack_servers=not all(own.names_servers for own in lines.formats))
+    incidents = find_incidents(past, may_lack_servers=not all(log_format.names_servers for log_format in lines.formats))
     faults = list(_after_silences(past.faults))
-    times = [*_server_findings(past, faults), *(_incident_finding(past, own) for own in incidents)]
-    courses = [*_courses(past, faults), *(Course([(item.since_s, item.until_s)]) for item in incidents)]
+    times = [*_server_findings(past, faults), *(_incident_finding(past, incident) for incident in incidents)]
+    courses = [*_courses(past, faults), *(Course([(incident.since_s, incident.until_s)]) for incident in incidents)]
     findings = list(joined_findings(times, courses, past.last_s, utc_offset_in(zone)))
     findings.sort(key=lambda finding: (-_harm(finding), not finding["is_proven"], finding["since_s"]))
     nodes, no_verdict, used = past.nodes(), _unjudged(past), past.used_servers()
     unseen: list[Unseen] = [
         {"node": nodes[server], "last_s": float(past.servers.last_s[server])} for server in _silent_at_end(past)
     ]
-    bad_at_end = sorted({item["server"] for item in times if item["server"] and item["is_proven"] and item["lasts"]})
+    bad_at_end = sorted(
+        {finding["server"] for finding in times if finding["server"] and finding["is_proven"] and finding["lasts"]}
+    )
     notes = list(lines.notes)
     if past.late:
         notes.append(f"{past.late:,} requests were too far out of order to be compared")
@@ -88,7 +90,7 @@ def document_of(
     if lines.unknown:
         notes.append(f"the log does not tell how {lines.unknown:,} requests ended, so they count for no server")
     services = [past.names.services[past.names.servers[server].service] for server in used]
-    formats = sorted(lines.formats, key=lambda own: -lines.formats[own])
+    formats = sorted(lines.formats, key=lambda log_format: -lines.formats[log_format])
     recording: RecordingFields = {
         "source": source,
         "rows": lines.read,
@@ -101,7 +103,7 @@ def document_of(
         "nodes": len(used),
         "services": sorted(set(services) - {""}),
         "names": names_of_servers([nodes[server] for server in used], services),
-        "metrics": ["errors", "slow"] if any(own.has_durations for own in lines.formats) else ["errors"],
+        "metrics": ["errors", "slow"] if any(log_format.has_durations for log_format in lines.formats) else ["errors"],
         "evidence": PEERS,
         "notes": notes,
         "kpis": [],
@@ -109,34 +111,43 @@ def document_of(
         "ignored": [],
         "counters": [],
     }
-    judged = len(used) - sum(reason != NO_DATA for reason in no_verdict.values())
-    problem = _no_verdict(past, recording, judged, has_fault=bool(past.faults))
+    judged_count = len(used) - sum(reason != NO_DATA for reason in no_verdict.values())
+    problem = _no_verdict(past, recording, judged_count, has_fault=bool(past.faults))
     if problem is None and past.doubtful and not past.faults:
         problem = f"{nodes[past.doubtful[0]]} may be bad: {UNKNOWN_ENDS}"
     log: LogFields = {
         "answer": findings[0]["scope"] if findings else "unknown" if problem else "nothing",
         "no_verdict": problem,
         "requests": past.requests,
-        "judged_servers": judged,
+        "judged_servers": judged_count,
         "findings": findings,
         "servers": list(_server_rows(past)),
-        "formats": [*dict.fromkeys(own.title for own in formats)],
+        "formats": [*dict.fromkeys(log_format.title for log_format in formats)],
         "read_as": read_as(lines, past.names),
         "advice": [
-            *dict.fromkeys([*_advice_on_services(services, formats), *(text for own in formats for text in own.advice)])
+            *dict.fromkeys(
+                [
+                    *_advice_on_services(services, formats),
+                    *(text for log_format in formats for text in log_format.advice),
+                ]
+            )
         ],
         "lines": {"read": lines.read, "duplicates": lines.duplicates, "ignored": lines.ignored, "unread": lines.unread},
         "unread_lines": [
             {"source": line.source, "number": line.number, "text": line.text} for line in lines.unread_samples
         ],
-        "remedies": [{"text": own.remedy, "lines": list(own.lines_to_add)} for own in lines.formats if own.remedy],
+        "remedies": [
+            {"text": log_format.remedy, "lines": list(log_format.lines_to_add)}
+            for log_format in lines.formats
+            if log_format.remedy
+        ],
     }
-    replayed = {own["service"] for own in with_reactions(findings)} if only_text else None
+    replayed = {finding["service"] for finding in with_reactions(findings)} if only_text else None
     until_s = _end_of_reactions(past, with_reactions(findings)) if only_text else math.inf
     return {
         "recording": recording,
         "not_applied": list(NOT_APPLIED),
-        "at": [_suspects(past, own) for own in at_s],
+        "at": [_suspects(past, moment_s) for moment_s in at_s],
         "configurations": [
             {
                 "name": name,
@@ -181,7 +192,7 @@ def _advice_on_services(services: Sequence[str], formats: Sequence[Format]) -> I
         yield f"The log names no service for {count:,} servers, so they are compared as one service{remedy}"
 
 
-def _no_verdict(past: LogPast, recording: RecordingFields, judged: int, *, has_fault: bool) -> str | None:
+def _no_verdict(past: LogPast, recording: RecordingFields, judged_count: int, *, has_fault: bool) -> str | None:
     """Why the log does not show whether a server is bad; a proven fault stands although some lines are missing."""
     unread, late = 1.0 - recording["used_share"], past.late / max(past.requests, 1)
     if has_fault:
@@ -192,9 +203,13 @@ def _no_verdict(past: LogPast, recording: RecordingFields, judged: int, *, has_f
         return "the log does not say which server answered" if past.requests else "no request is left to judge"
     if late > UNREAD_MAX:
         return f"{percent(late)} of the requests are out of order: sort the log by time"
-    if not judged and np.bincount(past.service_of()[past.used_servers()]).max() == 1:
+    if not judged_count and np.bincount(past.service_of()[past.used_servers()]).max() == 1:
         return "no service has two servers that could be compared"
-    return None if judged else f"too little traffic: no server has {REQUESTS_MIN} requests to compare with its peers'"
+    return (
+        None
+        if judged_count
+        else f"too little traffic: no server has {REQUESTS_MIN} requests to compare with its peers'"
+    )
 
 
 def _unjudged(past: LogPast) -> dict[str, str]:
@@ -304,12 +319,14 @@ def _incident_finding(past: LogPast, incident: Incident) -> LogFinding:
 
 def _incident_text(incident: Incident) -> str:
     """What went wrong. A client is only counted with others of its group, so it has no figures of its own."""
-    what = {Sum.FAILED: "failed", Sum.REJECTED: "were rejected with 4xx", Sum.LOG_MS: "were slow"}[incident.symptom]
+    predicate = {Sum.FAILED: "failed", Sum.REJECTED: "were rejected with 4xx", Sum.LOG_MS: "were slow"}[
+        incident.symptom
+    ]
     if incident.scope is Scope.CLIENT:
-        return f"it sent most of the requests that {what}"
+        return f"it sent most of the requests that {predicate}"
     if incident.symptom is Sum.LOG_MS:
         return f"requests took {_about(incident.value)} instead of the usual {_about(incident.usual)}"
-    return f"{percent(incident.value)} of requests {what}"
+    return f"{percent(incident.value)} of requests {predicate}"
 
 
 def _about(took_ms: float) -> str:
@@ -341,7 +358,8 @@ def _server_rows(past: LogPast) -> Iterator[LogServer]:
     nodes, service_of, sums = past.nodes(), past.service_of(), past.servers
     faulty = {fault.server for fault in past.faults}
     answers, durations = (
-        np.zeros((len(past.names.services), own.shape[1]), own.dtype) for own in (sums.answers, sums.durations)
+        np.zeros((len(past.names.services), histograms.shape[1]), histograms.dtype)
+        for histograms in (sums.answers, sums.durations)
     )
     np.add.at(answers, service_of, sums.answers)
     np.add.at(durations, service_of, sums.durations)
@@ -384,4 +402,4 @@ def _suspects(past: LogPast, at_s: float) -> SuspectsAt:
         return {"node": nodes[fault.server], "g": score, "at_s": at_s, "why": [{"text": text}]}
 
     suspects = [suspect(fault) for fault in past.faults if fault.since_s <= at_s <= fault.until_s]
-    return {"at_s": at_s, "suspects": sorted(suspects, key=lambda own: -own["g"])}
+    return {"at_s": at_s, "suspects": sorted(suspects, key=lambda candidate: -candidate["g"])}

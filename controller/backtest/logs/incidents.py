@@ -97,10 +97,14 @@ def find_incidents(past: LogPast, *, may_lack_servers: bool = False) -> list[Inc
     starts_s = timeline.starts_s()
     incidents: list[Incident] = []
     for service in sorted({service for service, _ in past.sums.routes}):
-        keys = {by: np.flatnonzero(own == service) for by, own in services.items()}
-        own = _Service(past, service, starts_s, {by: (keys[by], timeline.sums_of(by, keys[by])) for by in By})
-        for incident in (incident for symptom in _SYMPTOMS for incident in own.find(symptom)):
-            is_unknown = may_lack_servers and incident.scope is Scope.EVERYTHING and not own.names_servers_in(incident)
+        keys = {table: np.flatnonzero(key_services == service) for table, key_services in services.items()}
+        service_sums = _Service(
+            past, service, starts_s, {table: (keys[table], timeline.sums_of(table, keys[table])) for table in By}
+        )
+        for incident in (incident for symptom in _SYMPTOMS for incident in service_sums.find(symptom)):
+            is_unknown = (
+                may_lack_servers and incident.scope is Scope.EVERYTHING and not service_sums.names_servers_in(incident)
+            )
             incidents.append(replace(incident, scope=Scope.UNKNOWN) if is_unknown else incident)
     return incidents
 
@@ -144,7 +148,7 @@ class _Service:
     def names_servers_in(self, incident: Incident) -> bool:
         """Whether most requests of an incident have a server."""
         steps = (self._starts_s + self._step_s > incident.since_s) & (self._starts_s < incident.until_s)
-        with_server, total = (self._tables[by][1][Sum.REQUESTS, steps].sum() for by in (By.SERVER, By.ROUTE))
+        with_server, total = (self._tables[table][1][Sum.REQUESTS, steps].sum() for table in (By.SERVER, By.ROUTE))
         return bool(2.0 * with_server >= total)
 
     def _periods_of_keys(self, series: _Series, symptom: Sum, is_covered: Bools) -> Iterator[tuple[int, slice]]:
@@ -167,18 +171,18 @@ class _Service:
         faults = (fault for fault in self._past.faults if fault.since_s <= until_s and fault.until_s >= since_s)
         return np.isin(self._tables[By.SERVER][0], [fault.server + 1 for fault in faults])
 
-    def _series(self, by: By, symptom: Sum) -> _Series:
-        if (by, symptom) not in self._known_series:
-            self._known_series[by, symptom] = self._new_series(by, symptom)
-        return self._known_series[by, symptom]
+    def _series(self, table: By, symptom: Sum) -> _Series:
+        if (table, symptom) not in self._known_series:
+            self._known_series[table, symptom] = self._new_series(table, symptom)
+        return self._known_series[table, symptom]
 
-    def _new_series(self, by: By, symptom: Sum) -> _Series:
-        keys, sums = self._tables[by]
+    def _new_series(self, table: By, symptom: Sum) -> _Series:
+        keys, sums = self._tables[table]
         counts = sums[Sum.REQUESTS] - (sums[Sum.UNTIMED] if symptom is Sum.LOG_MS else 0.0)
-        if by is By.ROUTE:
-            return _Series(by, keys, sums[symptom], counts, _usual(sums[symptom], counts, symptom))
+        if table is By.ROUTE:
+            return _Series(table, keys, sums[symptom], counts, _usual(sums[symptom], counts, symptom))
         usual = _usual(sums[symptom].sum(axis=1, keepdims=True), counts.sum(axis=1, keepdims=True), symptom)
-        return _Series(by, keys, sums[symptom], counts, np.repeat(usual, len(keys)))
+        return _Series(table, keys, sums[symptom], counts, np.repeat(usual, len(keys)))
 
     def _periods(
         self, amounts: Floats, counts: Floats, expected: Floats, symptom: Sum, more: float | None = None
@@ -265,7 +269,7 @@ def _usual(amounts: Floats, counts: Floats, symptom: Sum) -> Floats:
     before = np.cumsum(counts, axis=0) - counts
     part = np.minimum(PARTS * before / _some(counts.sum(axis=0)), PARTS - 1).astype(np.intp)
     cells, size = (part * counts.shape[1] + np.arange(counts.shape[1])).ravel(), PARTS * counts.shape[1]
-    sums, sizes = (np.bincount(cells, own.ravel(), size).reshape(PARTS, -1) for own in (amounts, counts))
+    sums, sizes = (np.bincount(cells, weights.ravel(), size).reshape(PARTS, -1) for weights in (amounts, counts))
     ranked = np.sort(np.where(sizes > 0.0, sums / np.maximum(sizes, 1), np.inf), axis=0)
     usual = np.where(np.isfinite(ranked[2]), ranked[1], np.where(np.isfinite(ranked[0]), ranked[0], 0.0))
     return np.minimum(usual, FAILED_USUAL_MAX) if symptom is Sum.FAILED else usual
@@ -287,11 +291,11 @@ def _are_proxies(clients: _Series, steps: slice) -> Bools:
 
     A crawler may send nearly all requests too, but only while it causes the incident.
     """
-    others = np.delete(clients.counts, steps, axis=0)
-    if others.sum() < OTHERS_MIN:
+    outside_counts = np.delete(clients.counts, steps, axis=0)
+    if outside_counts.sum() < OTHERS_MIN:
         return np.asarray(clients.counts.sum(axis=0) >= CONSTANT_PROXY_SHARE * clients.counts.sum())
-    others = others[others.any(axis=1)]
-    return np.asarray(np.median(others / others.sum(axis=1, keepdims=True), axis=0) > PROXY_SHARE)
+    outside_counts = outside_counts[outside_counts.any(axis=1)]
+    return np.asarray(np.median(outside_counts / outside_counts.sum(axis=1, keepdims=True), axis=0) > PROXY_SHARE)
 
 
 def _confined_to(excess: Floats, counts: Floats, total: float) -> int | None:
@@ -299,8 +303,8 @@ def _confined_to(excess: Floats, counts: Floats, total: float) -> int | None:
     if not excess.size:
         return None
     key = int(excess.argmax())
-    others, others_excess = counts.sum() - counts[key], excess.sum() - excess[key]
-    is_clear = others >= OTHERS_MIN and excess[key] * others >= CONFINED_TIMES * others_excess * counts[key]
+    others_count, others_excess = counts.sum() - counts[key], excess.sum() - excess[key]
+    is_clear = others_count >= OTHERS_MIN and excess[key] * others_count >= CONFINED_TIMES * others_excess * counts[key]
     return key if is_clear and excess[key] >= CONFINED * total else None
 
 

@@ -75,12 +75,12 @@ def servers_of(service: int, requests: Requests, sums: ServerSums, faults: Itera
     return {
         names.servers[number].name: Presence(
             number,
-            from_s=float(from_s[place]),
-            until_s=left_s(last_s[place], gone_s[number]) if gone_s[number] < end_s else math.inf,
-            downtimes=[(left_s(silent_s, silent_s + GONE_S), back_s) for silent_s, back_s in gaps[place]],
+            from_s=float(from_s[position]),
+            until_s=left_s(last_s[position], gone_s[number]) if gone_s[number] < end_s else math.inf,
+            downtimes=[(left_s(silent_s, silent_s + GONE_S), back_s) for silent_s, back_s in gaps[position]],
             hangs=[hang for hang in hangs if hang.server == number],
         )
-        for place, number in enumerate(numbers)
+        for position, number in enumerate(numbers)
     }
 
 
@@ -125,8 +125,8 @@ def _long_gaps(requests: Requests, servers: int) -> dict[int, list[tuple[float, 
     rows_per_turn = np.maximum(servers, len(requests) / counts)
     is_long = (back_s - silent_s >= GONE_S) & (np.diff(rows) >= GONE_PAUSES * rows_per_turn)
     gaps: dict[int, list[tuple[float, float]]] = {}
-    for place in np.flatnonzero(is_long & (server[1:] == server[:-1])).tolist():
-        gaps.setdefault(server.item(place), []).append((silent_s.item(place), back_s.item(place)))
+    for row in np.flatnonzero(is_long & (server[1:] == server[:-1])).tolist():
+        gaps.setdefault(server.item(row), []).append((silent_s.item(row), back_s.item(row)))
     return gaps
 
 

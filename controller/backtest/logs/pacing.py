@@ -76,11 +76,11 @@ class PacedModel:
         self._judged, self._earlier = [], None
         for edges in _intervals(requests, self.model.group):
             self._judge(requests, edges, is_long=True)
-        for judged in self._judged:
-            self._verdicts.add(judged.to_s, judged.showing, [*judged.ended, *judged.open_faults])
+        for interval in self._judged:
+            self._verdicts.add(interval.to_s, interval.showing, [*interval.ended, *interval.open_faults])
         self._showing = self._judged[-1].showing
-        ended += [fault for judged in self._judged for fault in judged.ended]
-        return ended, np.concatenate([judged.was_slow for judged in self._judged])
+        ended += [fault for interval in self._judged for fault in interval.ended]
+        return ended, np.concatenate([interval.was_slow for interval in self._judged])
 
     def open_faults(self) -> list[Fault]:
         """Return the faults that `add` has not returned yet, apart from silences."""
@@ -97,9 +97,9 @@ class PacedModel:
         if not is_dropped.any():
             return []
         ended = self._servers.by_number([fault for fault in model.open_faults() if is_dropped[fault.server]])
-        kept = np.flatnonzero(~is_dropped)
-        model.rearrange(kept, model.group[kept])
-        self._servers.numbers = self._servers.numbers[kept]
+        remaining = np.flatnonzero(~is_dropped)
+        model.rearrange(remaining, model.group[remaining])
+        self._servers.numbers = self._servers.numbers[remaining]
         return ended
 
     def _follow(self, service_of: Integers) -> None:
@@ -119,15 +119,15 @@ class PacedModel:
             self._earlier = None
             return
         is_known = _known_symptoms(self.model)
-        judged, seconds = self._take_in(requests[edges[0] : edges[-1]], edges)
+        interval, seconds = self._take_in(requests[edges[0] : edges[-1]], edges)
         signs = self._bursts(is_known) if is_long else np.zeros_like(is_known)
         if before is not None:
             signs |= _signs_of_new_faults(before, self.model, is_known, seconds)
             for server in np.flatnonzero(signs[Symptom.SILENT]).tolist():
                 signs[Symptom.SILENT, server] = _may_hang(self.model, server, requests[edges[-1] :])
-        has_changed = before is not None and (self._has_lost_excuse(judged.showing) or self._has_warmed_up(seconds))
+        has_changed = before is not None and (self._has_lost_excuse(interval.showing) or self._has_warmed_up(seconds))
         if before is None or not (has_changed or signs.any()):
-            self._judged.append(judged)
+            self._judged.append(interval)
             self._earlier = before
             return
         parts = _parts(edges, None if has_changed else _rows_with(signs, requests, edges))
@@ -175,8 +175,8 @@ class PacedModel:
             for fault in model.faults()
         ]
         by_number = self._servers.by_number
-        judged = _Judged(edges, to_s, by_number(ended), self.open_faults(), by_number(showing), model.was_slow)
-        return judged, to_s - from_s
+        interval = _Judged(edges, to_s, by_number(ended), self.open_faults(), by_number(showing), model.was_slow)
+        return interval, to_s - from_s
 
     def _note_members(self, was_unknown: Bools) -> None:
         """Tell the detector what the daemon learns from the balancer: which servers have come and gone."""

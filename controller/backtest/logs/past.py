@@ -61,7 +61,9 @@ class LogPast:
         """The name of each server; with its service if there are several."""
         services, servers = self.names.services, self.names.servers
         has_several = len({servers[server].service for server in self.used_servers()}) > 1
-        return [f"{services[own]}/{name}" if has_several and services[own] else name for own, name in servers]
+        return [
+            f"{services[service]}/{name}" if has_several and services[service] else name for service, name in servers
+        ]
 
     def used_servers(self) -> list[int]:
         """The servers that have requests."""

@@ -78,10 +78,10 @@ class _Reader:
         past.servers.resize(len(past.names.servers))
         past.compared = np.pad(past.compared, (0, len(past.names.servers) - len(past.compared)))
         self._end_pass()
-        past.faults = [self._merged(own, own) for own in _overlapping(past.faults)]
+        past.faults = [self._merged(group, group) for group in _overlapping(past.faults)]
         past.faults.sort(key=lambda fault: fault.since_s)
         silences = self._paced.silent()
-        past.silent = [own.server for own in silences if past.servers.last_s[own.server] <= own.since_s]
+        past.silent = [silence.server for silence in silences if past.servers.last_s[silence.server] <= silence.since_s]
         return past
 
     @property
@@ -104,23 +104,25 @@ class _Reader:
         faults, self._ended = [*self._ended, *self._paced.open_faults()], []
         # A server has no fault because its peers have become quicker.
         for group in _overlapping(fault for fault in faults if fault.excuse is not Excuse.OVERTAKEN):
-            kind = min(group, key=lambda own: own.proven_s).kind  # each kind counts other requests as bad
+            kind = min(group, key=lambda fault: fault.proven_s).kind  # each kind counts other requests as bad
             self._past.faults.append(
-                self._merged(group, _with_other_requests(own for own in group if own.kind is kind))
+                self._merged(group, _with_other_requests(fault for fault in group if fault.kind is kind))
             )
 
-    def _merged(self, faults: list[Fault], counted: list[Fault]) -> Fault:
-        """One fault as it was first proven, with the requests of those that are `counted`."""
+    def _merged(self, faults: list[Fault], counted_faults: list[Fault]) -> Fault:
+        """One fault as it was first proven, with the requests of the `counted_faults`."""
         first, proofs = min(faults, key=lambda fault: (fault.proven_s, fault.kind)), self._past.proofs
         since_s, until_s = min(fault.since_s for fault in faults), max(fault.until_s for fault in faults)
         lines = (proofs.get((fault.server, fault.kind, fault.since_s)) for fault in (first, *faults))
         proofs[first.server, first.kind, since_s] = next(filter(None, lines), [])
-        requests, bad = sum(fault.requests for fault in counted), sum(fault.bad for fault in counted)
+        requests, bad = sum(fault.requests for fault in counted_faults), sum(fault.bad for fault in counted_faults)
         # The few requests of a proof overstate the server's share, and hardly show that of its peers.
-        longest = max(counted, key=lambda fault: fault.bad)
-        own_bad, own, peers_bad, peers = self._answers.pop((first.server, longest.kind, longest.since_s), np.zeros(4))
-        if own and peers and longest.route == first.route:
-            first = replace(first, share=float(own_bad / own), peers_share=float(peers_bad / peers))
+        longest = max(counted_faults, key=lambda fault: fault.bad)
+        own_bad, own_requests, peers_bad, peers = self._answers.pop(
+            (first.server, longest.kind, longest.since_s), np.zeros(4)
+        )
+        if own_requests and peers and longest.route == first.route:
+            first = replace(first, share=float(own_bad / own_requests), peers_share=float(peers_bad / peers))
         first = self._with_medians(first, faults)
         share = bad / requests if requests and first.route == ALL_ROUTES else first.share
         return replace(first, since_s=since_s, until_s=until_s, requests=requests, bad=bad, share=share)
@@ -131,12 +133,12 @@ class _Reader:
             return first
         keys = ((fault.server, fault.since_s, first.route) for fault in faults)
         counts = [self._durations.pop(key) for key in keys if key in self._durations]
-        longest = max(counts, key=lambda own: own[0].sum(), default=np.zeros((2, BUCKETS)))
-        took_ms, peers_ms = (quantile_ms(own, 0.5) for own in longest)
+        longest = max(counts, key=lambda histograms: histograms[0].sum(), default=np.zeros((2, BUCKETS)))
+        took_ms, peers_ms = (quantile_ms(histogram, 0.5) for histogram in longest)
         return first if took_ms is None or peers_ms is None else replace(first, took_ms=took_ms, peers_ms=peers_ms)
 
     def _add_durations(self, faults: Iterable[Fault], tries: Tries) -> None:
-        slow = {(own.server, own.since_s, own.route): own for own in faults if own.kind is FaultKind.SLOW}
+        slow = {(fault.server, fault.since_s, fault.route): fault for fault in faults if fault.kind is FaultKind.SLOW}
         if slow and len(self._durations) < PROOFS_MAX:
             is_timed = (answers_of(tries.status) < Answer.GIVEN_UP) & (tries.logged_ms >= 0.0)
             buckets = np.where(is_timed, buckets_of(tries), BUCKETS)
@@ -162,9 +164,9 @@ class _Reader:
             if key not in past.proofs and len(past.proofs) < PROOFS_MAX:
                 lines = (batch.masked_line(int(tries.line[row])) for row in _proof_rows(fault, tries, was_slow))
                 past.proofs[key] = list(filter(None, lines))
-        own = np.bincount(tries.server, minlength=len(service_of))
-        compared = np.minimum(own, np.bincount(service_of, own)[service_of] - own)
-        past.compared = compared + np.pad(past.compared, (0, len(own) - len(past.compared)))
+        try_counts = np.bincount(tries.server, minlength=len(service_of))
+        compared = np.minimum(try_counts, np.bincount(service_of, try_counts)[service_of] - try_counts)
+        past.compared = compared + np.pad(past.compared, (0, len(try_counts) - len(past.compared)))
         if past.for_rules is not None:
             (cells,) = past.for_rules.cells(tries.at_s, [tries.server])
             for measure, rows in enumerate((slice(None), answers_of(tries.status) == Answer.ERROR, was_slow)):
@@ -192,7 +194,9 @@ def _answers_during(fault: Fault, tries: Tries, service_of: Indices) -> Floats:
     """The bad and all tries of a server, then of its peers, as far as a fault of statuses covers them."""
     covered = _rows_during(fault, tries, service_of)
     is_own, is_bad = tries.server[covered] == fault.server, answers_of(tries.status[covered]) == ANSWERS[fault.kind]
-    return np.array([np.count_nonzero(own) for own in (is_own & is_bad, is_own, ~is_own & is_bad, ~is_own)], np.float64)
+    return np.array(
+        [np.count_nonzero(mask) for mask in (is_own & is_bad, is_own, ~is_own & is_bad, ~is_own)], np.float64
+    )
 
 
 def _proof_rows(fault: Fault, tries: Tries, was_slow: Bools) -> list[int]:
@@ -227,8 +231,8 @@ def _overlapping(faults: Iterable[Fault]) -> list[list[Fault]]:
 
 def _with_other_requests(faults: Iterable[Fault]) -> list[Fault]:
     """The fault with most bad requests, and others at other times, so that no request counts twice."""
-    counted: list[Fault] = []
+    disjoint_faults: list[Fault] = []
     for fault in sorted(faults, key=lambda fault: -fault.bad):
-        if all(fault.since_s > own.until_s or fault.until_s < own.since_s for own in counted):
-            counted.append(fault)
-    return counted
+        if all(fault.since_s > chosen.until_s or fault.until_s < chosen.since_s for chosen in disjoint_faults):
+            disjoint_faults.append(fault)
+    return disjoint_faults

@@ -54,8 +54,8 @@ def recordings_of(blocks: Iterable[LoggedRequests], names: Names, source: str, l
         last = end_s // latest_s
         periods = {number: periods.get(number) or Timeline(1, 1, STEPS_MAX) for number in (last - 1, last)}
         for number, period in periods.items():
-            if len(own := tries[(numbers == number) & (tries.at_s >= end_s - latest_s)]):
-                _add(period, own, keys)
+            if len(period_tries := tries[(numbers == number) & (tries.at_s >= end_s - latest_s)]):
+                _add(period, period_tries, keys)
     if not routes:
         return []
     parts = [_sums([timeline], len(names.servers))]
@@ -85,13 +85,13 @@ def _recording(part: _Sums, used: Indices, routes: Sequence[tuple[int, int]], na
             BOUNDS_MS, np.moveaxis(sums[:, :, : len(BOUNDS_MS)].cumsum(axis=2), 2, 0), strict=True
         )
     }
-    for (_, route), own in zip(routes, np.moveaxis(by_route, 2, 0), strict=False):
+    for (_, route), route_sums in zip(routes, np.moveaxis(by_route, 2, 0), strict=False):
         method, path = names.routes[route] if route >= 0 else ("", "(other)")
         labels = f"method={method},route={path.replace(',', ' ').replace('=', ' ') or '/'}"
-        columns |= {f"{REQUESTS}{{code={code},{labels}}}": own[..., at] for at, code in enumerate(CODES)}
-        columns[f"{DURATIONS}_count{{{labels}}}"] = own[..., _TIMED]
-        columns[f"{DURATIONS}_sum{{{labels}}}"] = own[..., _TOOK]
-    metrics = tuple(sorted(name for name, own in columns.items() if own.any()))
+        columns |= {f"{REQUESTS}{{code={code},{labels}}}": route_sums[..., at] for at, code in enumerate(CODES)}
+        columns[f"{DURATIONS}_count{{{labels}}}"] = route_sums[..., _TIMED]
+        columns[f"{DURATIONS}_sum{{{labels}}}"] = route_sums[..., _TOOK]
+    metrics = tuple(sorted(name for name, column in columns.items() if column.any()))
     rows = len(np.unique(starts_s))
     step_s *= max(min(np.ceil(STEP_REQUESTS * len(used) * rows / requests.sum()), rows // STEPS_MIN), 1)
     steps, firsts = np.unique((starts_s - starts_s[0]) // step_s, return_index=True)

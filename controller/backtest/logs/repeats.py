@@ -65,13 +65,13 @@ def _incidents(findings: Sequence[LogFinding], indices: Iterable[int]) -> list[L
     """One finding for each incident among the findings at these positions."""
     wholes = {index: Course([(findings[index]["since_s"], findings[index]["until_s"])]) for index in sorted(indices)}
     groups = as_incidents(
-        item for index, whole in wholes.items() for item in _occurrences(findings[index], whole, index)
+        occurrence for index, course in wholes.items() for occurrence in _occurrences(findings[index], course, index)
     )
-    return [_of_incident([findings[item.index] for item in group]) for group in groups]
+    return [_of_incident([findings[occurrence.index] for occurrence in group]) for group in groups]
 
 
 def _of_pattern(repetition: Repetition, incidents: Sequence[LogFinding]) -> LogFinding:
-    parts = [item for incident in incidents for item in incident.get("parts", [incident])]
+    parts = [part for incident in incidents for part in incident.get("parts", [incident])]
     example = _typical(incidents).copy()
     example.pop("parts", None)
     subject = repetition.subject if len(repetition.subjects) > 1 else "it"
@@ -95,11 +95,11 @@ def _summed(parts: Sequence[LogFinding], typical: LogFinding) -> LogFinding:
     return {
         **typical,
         "since_s": min(map(itemgetter("since_s"), parts)),
-        "proven_s": min((item["proven_s"] for item in parts if item["proven_s"] is not None), default=None),
+        "proven_s": min((part["proven_s"] for part in parts if part["proven_s"] is not None), default=None),
         "until_s": max(map(itemgetter("until_s"), parts)),
         "lasts": any(map(itemgetter("lasts"), parts)),
-        "requests": sum(item["requests"] or 0 for item in parts),
-        "bad": sum(item["bad"] or 0 for item in parts),
+        "requests": sum(part["requests"] or 0 for part in parts),
+        "bad": sum(part["bad"] or 0 for part in parts),
         "retried": sum(map(itemgetter("retried"), parts)),
         "parts": list(parts),
     }

@@ -136,12 +136,12 @@ class LogSums:
             Sum.REJECTED: (answer >= np.uint8(Answer.NOT_FOUND)) & (answer <= np.uint8(Answer.REJECTED)),
             Sum.UNTIMED: ~is_timed,
         }
-        rows, retried = {name: np.flatnonzero(own) for name, own in marks.items()}, np.flatnonzero(tries.is_retried)
+        rows, retried = {name: np.flatnonzero(mask) for name, mask in marks.items()}, np.flatnonzero(tries.is_retried)
         for table, cells in zip(By, self.timeline.cells(tries.at_s, keys), strict=True):
             self.timeline.add(table, Sum.REQUESTS, cells)
             self.timeline.add(table, Sum.LOG_MS, cells, log_ms)
-            for measure, own in rows.items():
-                self.timeline.add(table, measure, cells[own])
+            for measure, marked_rows in rows.items():
+                self.timeline.add(table, measure, cells[marked_rows])
             if table is By.SERVER:
                 self.timeline.add(table, Sum.RETRIED, cells[retried])
             elif retried.size:
@@ -151,12 +151,14 @@ class LogSums:
         symptoms[Sum.LOG_MS] = _slowest(keys[By.ROUTE], log_ms, is_timed)
         # Masking a line takes long. The text of two batches is kept, so that theirs are only masked if they are shown.
         is_kept = is_first or batch.is_last
-        for symptom, own in symptoms.items():
-            for row in spread(own, SAMPLES_AT_ENDS if is_kept else SAMPLES):
-                place = int(tries.service[row]), tuple(int(key[row]) for key in keys)
+        for symptom, symptom_rows in symptoms.items():
+            for row in spread(symptom_rows, SAMPLES_AT_ENDS if is_kept else SAMPLES):
+                service_and_keys = int(tries.service[row]), tuple(int(key[row]) for key in keys)
                 text = partial(batch.masked_line, int(tries.line[row]))
                 self.samples.append(
-                    Sample(float(tries.at_s[row]), symptom, *place, text if is_kept else partial(str, text()))
+                    Sample(
+                        float(tries.at_s[row]), symptom, *service_and_keys, text if is_kept else partial(str, text())
+                    )
                 )
         if len(self.samples) > SAMPLES_MAX:
             self.samples = self.samples[::2]
@@ -174,18 +176,18 @@ class RouteKeys:
         """The number of each pair."""
         shape = int(first.max()) + 1, int(second.max()) + 1
         if any(needed > size for needed, size in zip(shape, self._keys.shape, strict=True)):
-            known = self._keys
+            old_keys = self._keys
             self._keys = np.zeros(
-                [n + n // 2 if n > size else size for n, size in zip(shape, known.shape, strict=True)], np.int32
+                [n + n // 2 if n > size else size for n, size in zip(shape, old_keys.shape, strict=True)], np.int32
             )
-            self._keys[known.nonzero()] = known[known.nonzero()]
-        flat, places = self._keys.reshape(-1), first.astype(np.intp) * self._keys.shape[1] + second
-        keys = flat.take(places)
+            self._keys[old_keys.nonzero()] = old_keys[old_keys.nonzero()]
+        flat, cells = self._keys.reshape(-1), first.astype(np.intp) * self._keys.shape[1] + second
+        keys = flat.take(cells)
         if not keys.all():
-            new, counts = np.unique(places[keys == 0], return_counts=True)
-            for place in new[np.argsort(-counts, kind="stable")].tolist():
-                flat[place] = self._new_key(*divmod(place, self._keys.shape[1])) + 1
-            keys = flat.take(places)
+            new, counts = np.unique(cells[keys == 0], return_counts=True)
+            for cell in new[np.argsort(-counts, kind="stable")].tolist():
+                flat[cell] = self._new_key(*divmod(cell, self._keys.shape[1])) + 1
+            keys = flat.take(cells)
         return keys - np.int32(1)
 
     def _new_key(self, first: int, second: int) -> int:

@@ -31,7 +31,7 @@ NAME_MAX = 40
 TAIL_TIMES = 2.0  # the peers' p99, from which that of a server is mentioned
 ROUNDING_MS = 1.0
 LAG_S = 15.0  # by which an action may follow the last bad request
-SMALL_FAULT_S = max(own.lasts_s for own in HYPOTHESES if math.isfinite(own.lasts_s))
+SMALL_FAULT_S = max(hypothesis.lasts_s for hypothesis in HYPOTHESES if math.isfinite(hypothesis.lasts_s))
 
 
 class _Verbatim(str):
@@ -54,25 +54,25 @@ def log_text(document: Backtest) -> str:
 
 def log_section(document: Results) -> str:
     """The same answer, table and proof as a part of a page."""
-    findings, (lead, *others) = document["log"]["findings"], answer_lines(document)
+    findings, (lead, *further_lines) = document["log"]["findings"], answer_lines(document)
     rows, lines = server_rows(document, SERVERS_ON_PAGE), findings[0]["lines"] if findings else []
     from controller.views.report.rules_page import preface_html  # noqa: PLC0415 - only --html needs it
 
-    return preface_html(lead, [*others, *_notes(document)], rows, lines)
+    return preface_html(lead, [*further_lines, *_notes(document)], rows, lines)
 
 
 def answer_lines(document: Results) -> Iterator[str]:
     """Whether it is a server, a route, a client or everything; since when, and at what cost."""
     log = document["log"]
     if log["findings"]:
-        first, *others = log["findings"]
+        first, *further_findings = log["findings"]
         yield f"It is {_subject(first, document)}: {first['text']}."
         yield from _details(first, document)
-        for previous, other in pairwise([first, *others[:FINDINGS_SHOWN]]):
+        for previous, other in pairwise([first, *further_findings[:FINDINGS_SHOWN]]):
             yield f"{_further_subject(other, previous, document)}: {other['text']}."
             yield from _details(other, document)
-        if len(others) > FINDINGS_SHOWN:
-            yield f"And {len(others) - FINDINGS_SHOWN} more: see --format json."
+        if len(further_findings) > FINDINGS_SHOWN:
+            yield f"And {len(further_findings) - FINDINGS_SHOWN} more: see --format json."
     elif log["no_verdict"] is None:
         yield _without_findings(log)
     if log["no_verdict"] is not None:
@@ -97,25 +97,34 @@ def _details(finding: LogFinding, document: Results) -> Iterator[str]:
 
 
 def _servers_of(finding: LogFinding) -> set[str | None]:
-    return {item["server"] for item in finding.get("parts", [finding])}
+    return {part["server"] for part in finding.get("parts", [finding])}
 
 
 def server_rows(document: Results, limit: int) -> list[list[str]]:
     """A table of the servers beside their peers, with its headings; those of the findings come first."""
     findings = document["log"]["findings"][::-1]
-    rank = {name: -place - 1 for place, item in enumerate(findings) for name in (item["service"], *_servers_of(item))}
+    rank = {
+        name: -position - 1
+        for position, finding in enumerate(findings)
+        for name in (finding["service"], *_servers_of(finding))
+    }
     servers = sorted(
         document["log"]["servers"],
-        key=lambda own: (rank.get(own["service"], 0), own["service"], rank.get(own["server"], 0), own["server"]),
+        key=lambda server: (
+            rank.get(server["service"], 0),
+            server["service"],
+            rank.get(server["server"], 0),
+            server["server"],
+        ),
     )
     rows = [["server", "requests", "errors", "peers", "4xx", "peers", "median", "peers", "p99", "peers"]]
     for server in servers[:limit]:
         sides: tuple[RequestFigures, ...] = (server, server["peers"])
         name = server["server"]
-        shares = [(side["errors"], side["requests"]) for side in sides] + [
-            (side["rejected"], side["requests"]) for side in sides
+        shares = [(figures["errors"], figures["requests"]) for figures in sides] + [
+            (figures["rejected"], figures["requests"]) for figures in sides
         ]
-        durations_ms = [side["median_ms"] for side in sides] + [side["p99_ms"] for side in sides]
+        durations_ms = [figures["median_ms"] for figures in sides] + [figures["p99_ms"] for figures in sides]
         cells = [percent(bad / requests) if requests else "-" for bad, requests in shares]
         cells += ["-" if duration_ms is None else milliseconds(duration_ms) for duration_ms in durations_ms]
         name = name if len(name) <= NAME_MAX else f"…{name[1 - NAME_MAX :]}"
@@ -150,7 +159,7 @@ def _lines(document: Backtest) -> Iterator[str]:
     if notes := list(_notes(document)):
         yield from ("", *notes)
     for request in document["at"]:
-        suspects = [f"  {own['node']}: {own['why'][0]['text']}" for own in request["suspects"]]
+        suspects = [f"  {suspect['node']}: {suspect['why'][0]['text']}" for suspect in request["suspects"]]
         yield from ("", f"suspects at {moment(request['at_s'])}:", *(suspects or ["  no server"]))
     if document["comparison"] is not None:
         yield from ("", *map(_Verbatim, comparison_lines(document["comparison"])))
@@ -165,8 +174,8 @@ def _without_findings(log: LogFields) -> str:
             f"Nothing stands out. Of {servers}, none is clearly worse than its peers, "
             "and no route or client has a problem."
         )
-    first, *others = differences
-    also = f" See also {named(others)}." if others else ""
+    first, *other_servers = differences
+    also = f" See also {named(other_servers)}." if other_servers else ""
     return (
         f"No fault is confirmed, but {first} differs from its peers: {differences[first]}.{also} "
         "The difference may be small or brief, or come from other routes or clients. IACE would drain no server."
@@ -237,10 +246,10 @@ def _cost(finding: LogFinding) -> str:
         return ""
     if kind.is_slowness and not finding["is_proven"]:
         return f"That slowed {bad:,} requests."
-    of = f" of {finding['requests']:,}" if finding["requests"] else ""
+    of_total = f" of {finding['requests']:,}" if finding["requests"] else ""
     retried = f"; the balancer tried {finding['retried']:,} of them again" if finding["retried"] else ""
     meaning = f"did not fail, but took over {finding['slow_above']}" if finding["slow_above"] else kind.meaning
-    return f"{bad:,}{of} requests {meaning}{retried}."
+    return f"{bad:,}{of_total} requests {meaning}{retried}."
 
 
 def _reaction(finding: LogFinding, document: Results) -> str:
@@ -320,7 +329,7 @@ def _table(document: Results) -> Iterator[str]:
         yield _Verbatim("  ".join([name.ljust(first), *map(str.rjust, cells, widths)]))
     left_out = len(servers) - SERVERS_SHOWN
     more = f" {left_out:,} more servers: see --format json." if left_out > 0 else ""
-    marked = " ! marks a fault." if any(own["has_fault"] for own in servers) else ""
+    marked = " ! marks a fault." if any(server["has_fault"] for server in servers) else ""
     legend = "Figures are of the whole log, and durations those of good answers; p99 is the 99th percentile."
     yield f"{legend}{marked}{more}"
 
@@ -342,7 +351,7 @@ def _notes(document: Results) -> Iterator[str]:
     if silent := outcome["unseen"]:
         last_s = silent[0]["last_s"]
         since = f" since {moment(last_s)}" if len(silent) == 1 and last_s is not None else " at the end"
-        yield f"No requests{since}, so removed, down or hanging: {named([own['node'] for own in silent])}."
+        yield f"No requests{since}, so removed, down or hanging: {named([server['node'] for server in silent])}."
     if log["answer"] == "nothing" and recording["last_s"] - recording["first_s"] < SMALL_FAULT_S:
         yield f"This log is too short to show small differences, which must last {duration(SMALL_FAULT_S)}."
     yield from map(_sentence, recording["notes"][:NOTES_SHOWN])

@@ -27,7 +27,7 @@ class Timeline:
 
     def cells(self, at_s: Floats, keys: Sequence[Integers]) -> list[Indices]:
         """For each table, where requests with these ascending times and these keys are added, until the next call."""
-        self._widen([int(own.max(initial=0)) + 1 for own in keys])
+        self._widen([int(table_keys.max(initial=0)) + 1 for table_keys in keys])
         while True:
             steps = np.floor(at_s / self.step_s)
             starts = run_starts(steps)
@@ -36,9 +36,9 @@ class Timeline:
                 if len(self._rows.keys() | numbers) <= self._capacity:
                     break
             self._coarsen()
-        places = np.array([self._rows.setdefault(number, len(self._rows)) for number in numbers], np.intp)
-        rows = np.repeat(places, np.diff(starts, append=len(at_s)))
-        return [rows * table.shape[2] + own for table, own in zip(self._tables, keys, strict=True)]
+        step_rows = np.array([self._rows.setdefault(number, len(self._rows)) for number in numbers], np.intp)
+        rows = np.repeat(step_rows, np.diff(starts, append=len(at_s)))
+        return [rows * table.shape[2] + table_keys for table, table_keys in zip(self._tables, keys, strict=True)]
 
     def add(self, table: int, measure: int, cells: Indices, amounts: Floats | float = 1.0) -> None:
         """Add amounts to cells."""
@@ -71,9 +71,9 @@ class Timeline:
 
     def _widen(self, needed: Sequence[int]) -> None:
         widths = [table.shape[2] for table in self._tables]
-        if all(own <= width for own, width in zip(needed, widths, strict=True)):
+        if all(size <= width for size, width in zip(needed, widths, strict=True)):
             return
-        widths = [width if own <= width else own + own // 4 for own, width in zip(needed, widths, strict=True)]
+        widths = [width if size <= width else size + size // 4 for size, width in zip(needed, widths, strict=True)]
         measures = len(self._tables[0])
         capacity = max(min(self._steps_max, VALUES_MAX // (measures * sum(widths))), STEPS_MIN)
         while len(self._rows) > capacity:
@@ -86,18 +86,18 @@ class Timeline:
         self.step_s *= 2
         if not self._rows:
             return
-        kept: dict[int, int] = {}
+        new_rows: dict[int, int] = {}
         added: dict[int, int] = {}  # the row of a second step, by the new row that it is added to
         firsts: list[int] = []
         for number, row in self._rows.items():
-            if number // 2 in kept:
-                added[kept[number // 2]] = row
+            if number // 2 in new_rows:
+                added[new_rows[number // 2]] = row
             else:
-                kept[number // 2] = len(firsts)
+                new_rows[number // 2] = len(firsts)
                 firsts.append(row)
         for table, measures in zip(self._tables, self._measures_used, strict=True):
             sums = table[:measures]
             for row, first in enumerate(firsts):  # no step moves to a later row, so none is overwritten too early
                 np.add(sums[:, first], sums[:, added[row]] if row in added else 0.0, out=sums[:, row])
             sums[:, len(firsts) : len(self._rows)] = 0.0
-        self._rows = kept
+        self._rows = new_rows

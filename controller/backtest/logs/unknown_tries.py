@@ -23,7 +23,7 @@ class UnknownTries:
             size = len(block.names.servers)
             bins = block.server - NO_SERVER
             is_unknown = block.outcome == Outcome.UNKNOWN.value
-            counts = [np.bincount(own, minlength=size + 1)[1:] for own in (bins, bins[is_unknown])]
+            counts = [np.bincount(try_bins, minlength=size + 1)[1:] for try_bins in (bins, bins[is_unknown])]
             self._counts = np.pad(self._counts, ((0, 0), (0, size - self._counts.shape[1]))) + counts
             yield block
 

@@ -53,7 +53,7 @@ def usual_rules() -> dict[str, FoundRule]:
 def compare_rules(
     traffic: Traffic,
     decisions: Sequence[DecisionFields],
-    own: RuleFile,
+    rule_file: RuleFile,
     progress: Callable[[float], None] = lambda _share: None,
     *,
     lag_s: float | None = None,
@@ -64,7 +64,7 @@ def compare_rules(
     """
     lag_s = ACTION_LAG_TICKS * traffic.step_s if lag_s is None else lag_s
     scorer = _Scorer(traffic)
-    applicable, notes = own_rules(traffic, own)
+    applicable, notes = own_rules(traffic, rule_file)
     # A readmitted server gets all its requests, as with a balancer without weights. At best it gets a part of them.
     cases = [
         _isolations(traffic, decisions, end, lag_s)
@@ -168,11 +168,14 @@ class _Scorer:
     def measure(self, cases: Sequence[Sequence[Period]], name: str = "") -> RuleFigures:
         """The figures of the periods in the first case, with the range of all cases."""
         by_server = [self._by_server(periods) for periods in cases]
-        spared = [sum((self._spared(*item) for item in own.items()), np.zeros(2)) for own in by_server]
-        for own, case in zip(spared, cases, strict=True):
+        spared = [
+            sum((self._spared(*ejections) for ejections in server_times.items()), np.zeros(2))
+            for server_times in by_server
+        ]
+        for case_spared, case in zip(spared, cases, strict=True):
             for server, from_s, until_s, share in filter(attrgetter("weight_share"), case):
-                own -= share * self._spared(server, np.array([[from_s, until_s]]))  # noqa: PLW2901 - in place
-        shares = [float(own.sum() / max(self.avoidable.sum(), 1.0)) for own in spared]
+                case_spared -= share * self._spared(server, np.array([[from_s, until_s]]))  # noqa: PLW2901 - in place
+        shares = [float(case_spared.sum() / max(self.avoidable.sum(), 1.0)) for case_spared in spared]
         servers: list[EjectedServer] = []
         delays_s: list[float] = []
         healthy_s: list[float] = []
@@ -220,7 +223,7 @@ class _Scorer:
 
     def _spared(self, server: int, times_s: Floats) -> Floats:
         """float64[2], the failed and the slow requests that a server does not get."""
-        return np.array([self.traffic.between(own, *times_s.T).sum() for own in self.traffic.excess[:, server]])
+        return np.array([self.traffic.between(counts, *times_s.T).sum() for counts in self.traffic.excess[:, server]])
 
     def _out_share_max(self, by_server: Mapping[int, Floats]) -> float:
         """The largest part of a service that is out at the same time."""

@@ -55,23 +55,23 @@ def own_rules(traffic: Traffic, file: RuleFile) -> tuple[list[OwnRule], list[str
     for position, (service, node) in enumerate(zip(traffic.services, traffic.nodes, strict=True)):
         members[service][position] = node.rpartition("/")[2]
     services = [_Service(traffic.naming.only if name in UNNAMED else name, members[name]) for name in sorted(members)]
-    left_out = [f"not replayed: {own.reason}" for own in file.left_out if own.reason]
+    left_out = [f"not replayed: {omission.reason}" for omission in file.left_out if omission.reason]
     if len(left_out) > REASONS_MAX:
-        names = [own.names[0] for own in file.left_out if own.reason and own.names][REASONS_MAX:]
+        names = [omission.names[0] for omission in file.left_out if omission.reason and omission.names][REASONS_MAX:]
         left_out[REASONS_MAX:] = [f"not replayed either: {named(names)}"]
     everything: list[FoundRule | LeftOut] = [*file.rules, *file.left_out]
     rows: list[tuple[OwnRule, list[str]]] = []
-    for product in dict.fromkeys(own.product for own in file.rules if own.product != "alert"):
-        candidates = [own for own in everything if own.product == product]
+    for product in dict.fromkeys(rule.product for rule in file.rules if rule.product != "alert"):
+        candidates = [rule for rule in everything if rule.product == product]
         notes: list[str] = []
         if parts := _balancer_parts(f"your {product}", candidates, services, notes):
             rows.append((OwnRule(f"your {product}", product, parts), notes))
         else:
             left_out += notes
     numbers, foreign = Counter[str](), []
-    alerts = [own for own in file.rules if own.product == "alert"]
-    matchers = {own for alert in alerts for own in alert.selectors if SERVICE_LABEL.fullmatch(own.label)}
-    is_named = any(service.name or any(_names(own, service) for own in matchers) for service in services)
+    alerts = [rule for rule in file.rules if rule.product == "alert"]
+    matchers = {matcher for alert in alerts for matcher in alert.selectors if SERVICE_LABEL.fullmatch(matcher.label)}
+    is_named = any(service.name or any(_names(matcher, service) for matcher in matchers) for service in services)
     for alert in alerts:
         servers, notes = _alert_servers(alert, services, is_named=is_named)
         if not servers:
@@ -94,12 +94,14 @@ def _balancer_parts(
     name: str, candidates: Sequence[FoundRule | LeftOut], services: Sequence[_Service], notes: list[str]
 ) -> Parts:
     """The servers of each rule of one product; adds to `notes`."""
-    aliases = [_aliases(own) for own in candidates]
-    general = next((own for own in candidates if not own.names and isinstance(own, FoundRule)), None)
+    aliases = [_aliases(candidate) for candidate in candidates]
+    general = next((rule for rule in candidates if not rule.names and isinstance(rule, FoundRule)), None)
     matches = [_best_match(candidates, aliases, service) or general for service in services]
-    owners = named([own.names[0] for own in candidates if own.names])
+    owners = named([candidate.names[0] for candidate in candidates if candidate.names])
     if not any(matches):
-        is_one_rule = len({own.rule if isinstance(own, FoundRule) else None for own in candidates}) == 1
+        is_one_rule = (
+            len({candidate.rule if isinstance(candidate, FoundRule) else None for candidate in candidates}) == 1
+        )
         if any(service.name for service in services) or not is_one_rule:
             past = named([service.name or named([*service.servers.values()]) for service in services])
             notes.append(
@@ -109,9 +111,11 @@ def _balancer_parts(
             return []
         notes.append(f"{name} names none of these servers, so they are taken to be those of {owners}")
         matches = [candidates[0]] * len(services)
-    if missing := [str(own) for own, match in zip(services, matches, strict=True) if not isinstance(match, FoundRule)]:
-        others = named([own.names[0] for own in candidates if own.names and isinstance(own, FoundRule)])
-        notes.append(f"{name} has no rule that is replayed for {named(missing)}, only for {others}")
+    if missing := [
+        str(service) for service, match in zip(services, matches, strict=True) if not isinstance(match, FoundRule)
+    ]:
+        covered_names = named([rule.names[0] for rule in candidates if rule.names and isinstance(rule, FoundRule)])
+        notes.append(f"{name} has no rule that is replayed for {named(missing)}, only for {covered_names}")
     parts: defaultdict[tuple[Rule, str], list[int]] = defaultdict(list)  # with its text, which tells more
     for service, match in zip(services, matches, strict=True):
         if not isinstance(match, FoundRule):
@@ -152,24 +156,25 @@ def _best_match(
 
 def _alert_servers(alert: FoundRule, services: Sequence[_Service], *, is_named: bool) -> tuple[list[int], list[str]]:
     """The positions of the servers that an alert selects, and its notes; `is_named` if the services are known."""
-    of_services = [own for own in alert.selectors if SERVICE_LABEL.fullmatch(own.label)]
-    excluding = [own for own in of_services if own.is_negative]
-    naming = [own for own in of_services if not own.is_negative]
+    of_services = [matcher for matcher in alert.selectors if SERVICE_LABEL.fullmatch(matcher.label)]
+    excluding = [matcher for matcher in of_services if matcher.is_negative]
+    naming = [matcher for matcher in of_services if not matcher.is_negative]
     # A past does not say which label named its services, so a matcher counts if it names any of them.
-    fitting = [own for own in naming if any(_names(own, service) for service in services)]
+    fitting = [matcher for matcher in naming if any(_names(matcher, service) for service in services)]
     notes = [*alert.notes]
-    if assumed := [str(own) for own in naming if own not in fitting]:
+    if assumed := [str(matcher) for matcher in naming if matcher not in fitting]:
         if is_named and not fitting:
             return [], []
         notes.append(f"these servers are taken to have {', '.join(assumed)}")
     chosen = [
         service
         for service in services
-        if all(_names(own, service) for own in fitting) and not any(_names(own, service) for own in excluding)
+        if all(_names(matcher, service) for matcher in fitting)
+        and not any(_names(matcher, service) for matcher in excluding)
     ]
     if missing := [str(service) for service in services if service not in chosen]:
         notes.append(f"it does not select {named(missing)}")
-    of_servers = [own for own in alert.selectors if own not in of_services]
+    of_servers = [matcher for matcher in alert.selectors if matcher not in of_services]
     return sorted(position for service in chosen for position in _selected(service, of_servers)), notes
 
 
@@ -180,4 +185,6 @@ def _names(matcher: LabelMatcher, service: _Service) -> bool:
 
 
 def _selected(service: _Service, matchers: Sequence[LabelMatcher]) -> Iterator[int]:
-    return (position for position, name in service.servers.items() if all(own.accepts(name) for own in matchers))
+    return (
+        position for position, name in service.servers.items() if all(matcher.accepts(name) for matcher in matchers)
+    )

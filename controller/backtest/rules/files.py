@@ -68,21 +68,23 @@ def parse_rules(text: str, source: str) -> RuleFile:
         raise ConfigInvalidError(source, [f"{error}; {remedy}"]) from error
     except ValueError as error:
         raise ConfigInvalidError(source, [str(error)]) from error
-    rules, others = (
-        [own for own in items if isinstance(own, FoundRule)],
-        [own for own in items if isinstance(own, LeftOut)],
+    rules, omissions = (
+        [rule for rule in items if isinstance(rule, FoundRule)],
+        [rule for rule in items if isinstance(rule, LeftOut)],
     )
     if not rules:
-        reasons = [own.reason for own in others if own.reason][:REASONS_MAX]
+        reasons = [omission.reason for omission in omissions if omission.reason][:REASONS_MAX]
         raise ConfigInvalidError(source, [*reasons, f"it has no rule that can be replayed: {EXPECTED}"])
-    other_alerts = [own.names[0] for own in others if own.product == "alert" and not own.reason]
-    return RuleFile(rules, other_alerts, [own for own in others if own.product != "alert" or own.reason])
+    other_alerts = [omission.names[0] for omission in omissions if omission.product == "alert" and not omission.reason]
+    return RuleFile(
+        rules, other_alerts, [omission for omission in omissions if omission.product != "alert" or omission.reason]
+    )
 
 
 def _rules_in(text: str, path: Path | None) -> list[FoundRule | LeftOut]:
     items = _items(text, path, is_embedded=False)
-    rules = [item for item in items if isinstance(item, FoundRule | LeftOut)]
-    if entries := [item for item in items if isinstance(item, Mapping)]:
+    rules = [rule for rule in items if isinstance(rule, FoundRule | LeftOut)]
+    if entries := [rule for rule in items if isinstance(rule, Mapping)]:
         from controller.backtest.rules.formats.alerts import alert_rules  # noqa: PLC0415 - it loads PromQL's parser
 
         rules += alert_rules(entries)
@@ -120,8 +122,8 @@ def _search(value: object, workload: Sequence[str], visited: set[int], *, with_f
         workload = [*dict.fromkeys([*workload, *_workload_names(value)])]
         if _is_former_revision(value):
             return
-        if item := (value if "expr" in value else object_rule(value, workload)):
-            yield item
+        if rule := (value if "expr" in value else object_rule(value, workload)):
+            yield rule
             return
         # Annotations have what `kubectl` last applied, and not what is in force.
         parts = [part for key, part in value.items() if key not in ("metadata", "annotations")]
@@ -136,14 +138,18 @@ def _embedded(text: str) -> list[_Item]:
         return [LeftOut("file", [], f"a file inside it: {error}")]
 
 
-def _workload_names(item: Mapping[Any, Any]) -> list[str]:
-    metadata = item.get("metadata")
+def _workload_names(manifest: Mapping[Any, Any]) -> list[str]:
+    metadata = manifest.get("metadata")
     if not isinstance(metadata, dict):
         return []
     labels = metadata["labels"] if isinstance(metadata.get("labels"), dict) else {}
     return [name for name in (metadata.get("name"), *map(labels.get, _APP_LABELS)) if isinstance(name, str)]
 
 
-def _is_former_revision(item: Mapping[Any, Any]) -> bool:
+def _is_former_revision(manifest: Mapping[Any, Any]) -> bool:
     """Whether it is a ReplicaSet without pods, which `kubectl get all` lists with the probes of an earlier release."""
-    return item.get("kind") == "ReplicaSet" and isinstance(spec := item.get("spec"), dict) and spec.get("replicas") == 0
+    return (
+        manifest.get("kind") == "ReplicaSet"
+        and isinstance(spec := manifest.get("spec"), dict)
+        and spec.get("replicas") == 0
+    )

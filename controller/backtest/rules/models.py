@@ -287,7 +287,7 @@ class OutlierDetection:
         ejections = Ejections(self, service_of, start_s)
         with_runs = servers.tolist() if self.consecutive_5xx else []
         errors = {server: _error_runs(traffic, server, self.consecutive_5xx, case) for server in with_runs}
-        runs = sorted((own.next_after(start_s), server) for server, own in errors.items())
+        runs = sorted((error_runs.next_after(start_s), server) for server, error_runs in errors.items())
         has_sweeps = self.success_rate_stdev_factor or self.failure_percentage_threshold
         is_chosen = np.isin(np.arange(len(service_of)), servers)
 
@@ -390,7 +390,7 @@ class Threshold:
         """float32[servers, T], the requests that it counts."""
         if not self.slower_than_s:
             return traffic.errors[servers]
-        late = [_late(traffic, own, self.slower_than_s, in_doubt=case is not Case.WORST) for own in servers]
+        late = [_late(traffic, server, self.slower_than_s, in_doubt=case is not Case.WORST) for server in servers]
         return np.array(late, np.float32)
 
     def holds(self, traffic: Traffic, servers: Indices, case: Case) -> Bools:
@@ -433,19 +433,23 @@ class Combination:
     for_s: float = 0.0
 
     def __str__(self) -> str:
-        conditions = ", or ".join(" and ".join(own.condition for own in part) for part in self.alternatives)
+        conditions = ", or ".join(" and ".join(term.condition for term in part) for part in self.alternatives)
         return f"a person drains it while {conditions}" + (f", for {duration(self.for_s)}" if self.for_s else "")
 
     def replay(self, traffic: Traffic, servers: Indices, case: Case) -> Iterator[Period]:
         """When these servers are out; they are whole services."""
-        limits = [own for part in self.alternatives for own in part if isinstance(own, Threshold)]
+        limits = [term for part in self.alternatives for term in part if isinstance(term, Threshold)]
         groups = servers if limits[0].per_server else traffic.service_of[servers] * limits[0].per_service
         ends_s = traffic.edges_s[1:]
         for group in np.unique(groups):
             members = servers[groups == group]
-            holds = [[own.holds(traffic, members, case) for own in part] for part in self.alternatives]
+            holds = [[term.holds(traffic, members, case) for term in part] for part in self.alternatives]
             runs = runs_of(np.any([np.all(part, axis=0) for part in holds], axis=0))
-            bad = np.sum([own.bad_requests(traffic, members, case) for own in limits], axis=0) if runs else np.zeros(0)
+            bad = (
+                np.sum([limit.bad_requests(traffic, members, case) for limit in limits], axis=0)
+                if runs
+                else np.zeros(0)
+            )
             for first, end in runs:
                 from_s = float(ends_s[first]) + self.for_s + REACTION_MAX_S * (case is Case.WORST)
                 if from_s <= ends_s[end - 1]:

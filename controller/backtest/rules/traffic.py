@@ -88,10 +88,10 @@ class Traffic:
         excess = np.zeros((2, *self.requests.shape), np.float32)
         for service in range(len(self.sizes)):
             servers = np.flatnonzero(self.service_of == service)
-            for bad, own, worse_by in zip((self.errors, self.slow), excess, WORSE_BY, strict=True):
-                self._compare(servers, bad, own, worse_by)
-                if own[servers].any():  # the second time, bad servers are no peers
-                    self._compare(servers, bad, own, worse_by)
+            for bad, kind_excess, worse_by in zip((self.errors, self.slow), excess, WORSE_BY, strict=True):
+                self._compare(servers, bad, kind_excess, worse_by)
+                if kind_excess[servers].any():  # the second time, bad servers are no peers
+                    self._compare(servers, bad, kind_excess, worse_by)
         return excess
 
     def is_worse(self, server: int) -> Bools:
@@ -181,7 +181,8 @@ class TrafficLog:
         """Add a tick; `row` has the length of a recording's row, and its requests and errors, float64[2, N]."""
         (fleet, topology), now_s = fleet_of(observation), observation.plant_time_s
         errors, slow = (
-            next((own for own in fleet.counts.requests if own.kpi == kpi), None) for kpi in (ERROR_RATIO, SLOW_RATIO)
+            next((signal for signal in fleet.counts.requests if signal.kpi == kpi), None)
+            for kpi in (ERROR_RATIO, SLOW_RATIO)
         )
         passed_s = now_s - self._edges_s[-1] if self._edges_s else math.inf
         counts = np.zeros((3, len(topology.nodes)), np.float32)
@@ -196,7 +197,7 @@ class TrafficLog:
         if slow is not None:
             counts[2] = counts[0] * share_of(slow.bad[0], slow.of[0])
             self._slow_s |= slow.bounds_s
-        count_names = [own.name for own in (errors, slow) if own is not None]
+        count_names = [signal.name for signal in (errors, slow) if signal is not None]
         is_other = [name not in count_names for name in reading.names]
         is_bad = np.asarray((reading.signal_scores[:, is_other] > reading.critical).any(axis=1))
         counts = np.minimum(np.fmax(counts, 0.0), np.nan_to_num(counts[0]).clip(0.0))

@@ -88,33 +88,37 @@ class Series:
 
 def is_about_requests(metric: str) -> bool:
     """Whether the name of a metric says that it has to do with requests."""
-    words = set(_words(metric))
-    is_failures = bool(words & _OF_FAILURES) and words <= _OF_FAILURES | _PLAIN_WORDS
-    return is_failures or bool(words & _OF_REQUESTS)
+    tokens = set(_words(metric))
+    is_failures = bool(tokens & _OF_FAILURES) and tokens <= _OF_FAILURES | _PLAIN_WORDS
+    return is_failures or bool(tokens & _OF_REQUESTS)
 
 
 def series_of(metric: str, matchers: Sequence[LabelMatcher]) -> Series:
     """What a selector counts; `ValueError` with the reason if a past does not have that."""
-    words = _words(metric)
+    tokens = _words(metric)
     if ":" in metric:
         raise ValueError(f"the recording rule {metric} is not in this file")
-    if not is_about_requests(metric) or _OF_OTHER_THINGS & {*words} or (words[0] == "haproxy" and "errors" in words):
+    if not is_about_requests(metric) or _OF_OTHER_THINGS & {*tokens} or (tokens[0] == "haproxy" and "errors" in tokens):
         raise ValueError(f"{metric} does not count the answers of servers")
-    if words[-1] == "sum":
+    if tokens[-1] == "sum":
         raise ValueError("it uses a mean duration, and the history has only the number of slow requests")
-    is_of_proxy = words[0] in _PROXIES or LabelMatcher("reporter", "=", "source") in matchers
-    series = Series(metric, not _OF_FAILURES & {*words}, not _OF_SUCCESS & {*words}, is_of_proxy=is_of_proxy)
+    is_of_proxy = tokens[0] in _PROXIES or LabelMatcher("reporter", "=", "source") in matchers
+    series = Series(metric, not _OF_FAILURES & {*tokens}, not _OF_SUCCESS & {*tokens}, is_of_proxy=is_of_proxy)
     for matcher in matchers:
         matcher.accepts("")  # which refuses an expression that cannot be tried
-    matchers = [item for item in matchers if item.value not in (("",) if item.is_negative else (".*", ".+"))]
-    if statuses := [item for item in matchers if _STATUS_LABEL.search(item.label)]:
+    matchers = [
+        matcher for matcher in matchers if matcher.value not in (("",) if matcher.is_negative else (".*", ".+"))
+    ]
+    if statuses := [matcher for matcher in matchers if _STATUS_LABEL.search(matcher.label)]:
         series = _with_status(series, statuses)
-    for matcher in (item for item in matchers if item not in statuses):
+    for matcher in (matcher for matcher in matchers if matcher not in statuses):
         series = _with_matcher(series, matcher)
-    known = _OF_REQUESTS | _OF_FAILURES | _OF_SUCCESS | _PLAIN_WORDS | _UNITS_S.keys()
-    is_usual = is_of_proxy or "http" in words or metric.startswith(tuple(own.name for own in USUAL))
-    if words[0] not in known and not is_usual:  # such as apiserver_request_total, which belongs to one program
-        series = replace(series, selectors=series.selectors | {LabelMatcher("app", "=", words[0])})
+    generic_tokens = _OF_REQUESTS | _OF_FAILURES | _OF_SUCCESS | _PLAIN_WORDS | _UNITS_S.keys()
+    is_usual = is_of_proxy or "http" in tokens or metric.startswith(tuple(usual.name for usual in USUAL))
+    if (
+        tokens[0] not in generic_tokens and not is_usual
+    ):  # such as apiserver_request_total, which belongs to one program
+        series = replace(series, selectors=series.selectors | {LabelMatcher("app", "=", tokens[0])})
     return series
 
 
@@ -145,13 +149,15 @@ def _with_matcher(series: Series, matcher: LabelMatcher) -> Series:
 
 def _with_status(series: Series, matchers: Sequence[LabelMatcher]) -> Series:
     written = ", ".join(map(str, matchers))
-    labels = frozenset(item.label for item in matchers)
+    labels = frozenset(matcher.label for matcher in matchers)
     notations = (_GRPC_NUMBERS, *_NOTATIONS[4:]) if "grpc" in matchers[0].label else _NOTATIONS
-    for success, others, errors in notations if len(labels) == 1 else ():
-        selected = {text for text in (success, *others, *errors) if all(item.accepts(text) for item in matchers)}
+    for success, other_statuses, errors in notations if len(labels) == 1 else ():
+        selected = {
+            text for text in (success, *other_statuses, *errors) if all(matcher.accepts(text) for matcher in matchers)
+        }
         good, bad = success in selected, selected >= {*errors}
         if (good != bad) and (bad or selected.isdisjoint(errors)):
-            is_exact = selected & {*others} == ({*others} if good else set())
+            is_exact = selected & {*other_statuses} == ({*other_statuses} if good else set())
             note = f"{written} makes some answers bad that this history counts as good, so it may fire more often"
             notes = series.notes if is_exact else (*series.notes, note)
             return replace(series, good=series.good and good, bad=series.bad and bad, split_by=labels, notes=notes)

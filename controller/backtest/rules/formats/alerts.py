@@ -135,29 +135,33 @@ class _Reader:
         """The rule of an alert."""
         tree, metrics = self._parse(alert["expr"]), list[str]()
         promql.walk(tree, lambda node: metrics.extend(_metric_names(node)))
-        self.may_be_about_requests = any(is_about_requests(own) or own in self._records for own in metrics)
+        self.may_be_about_requests = any(is_about_requests(metric) or metric in self._records for metric in metrics)
         condition = self._result(tree)
         if not isinstance(condition, _Condition):
             raise ValueError("it compares nothing with a limit")  # noqa: TRY004 - a fault of the text
-        limits = [[own for own in part if isinstance(own, Threshold)] for part in condition.alternatives]
+        limits = [[term for term in part if isinstance(term, Threshold)] for part in condition.alternatives]
         if not all(limits):
             raise ValueError("it limits the number of all requests, not of bad ones")
         for_s, series = duration_in_s("for", alert.get("for") or 0, 0), condition.value.series
         rule: Threshold | Combination = Combination(condition.alternatives, for_s)
         if condition.alternatives == ((limits[0][0],),):
             rule = replace(limits[0][0], for_s=for_s)
-        if any(own.slower_than_s for part in limits for own in part):
+        if any(limit.slower_than_s for part in limits for limit in part):
             self._notes.append(
                 "the slow requests of a bad server count as over its limit, which they may not have been"
             )
         if alert.get("keep_firing_for"):
             self._notes.append("not replayed: `keep_firing_for`")
         selectors = sorted(series.selectors, key=str)
-        used = [own for own in selectors if SERVICE_LABEL.fullmatch(own.label) or own.label in series.server_labels]
+        used = [
+            matcher
+            for matcher in selectors
+            if SERVICE_LABEL.fullmatch(matcher.label) or matcher.label in series.server_labels
+        ]
         source = f"read from {', '.join(dict.fromkeys(self._metrics))}"
         if series.is_of_proxy and not limits[0][0].per_server:
             source += ", where a proxy adds up its servers"
-        if assumed := [str(own) for own in selectors if own not in used]:
+        if assumed := [str(matcher) for matcher in selectors if matcher not in used]:
             source += f"; this history is assumed to have {', '.join(assumed)}"
         return FoundRule(PRODUCT, [name], rule, list(dict.fromkeys([source, *self._notes])), used)
 
@@ -198,8 +202,13 @@ class _Reader:
     def _selector(self, node: promql.VectorSelector) -> tuple[str, list[LabelMatcher]]:
         if node.offset or node.at or node.matchers.or_matchers:
             raise ValueError("`offset`, `@` and `or` in a selector are not replayed")
-        matchers = [LabelMatcher(own.name, _OPERATORS[str(own.op)], own.value) for own in node.matchers.matchers]
-        return "".join(_metric_names(node)), [*(own for own in matchers if own.label != "__name__"), *self._matchers]
+        matchers = [
+            LabelMatcher(matcher.name, _OPERATORS[str(matcher.op)], matcher.value) for matcher in node.matchers.matchers
+        ]
+        return "".join(_metric_names(node)), [
+            *(matcher for matcher in matchers if matcher.label != "__name__"),
+            *self._matchers,
+        ]
 
     def _series(self, metric: str, matchers: Sequence[LabelMatcher]) -> Series:
         series = series_of(metric, matchers)
@@ -219,8 +228,12 @@ class _Reader:
         candidates = []
         for record in self._records[metric]:
             labels = record["labels"] if isinstance(record.get("labels"), dict) else {}
-            if all(own.accepts(short_text(labels[own.label], 200)) for own in matchers if own.label in labels):
-                candidates.append((record["expr"], [own for own in matchers if own.label not in labels]))
+            if all(
+                matcher.accepts(short_text(labels[matcher.label], 200))
+                for matcher in matchers
+                if matcher.label in labels
+            ):
+                candidates.append((record["expr"], [matcher for matcher in matchers if matcher.label not in labels]))
         if len(candidates) != 1:
             raise ValueError(f"{len(candidates)} recording rules fit its {metric}, and one is needed")
         outer, (expression, self._matchers) = self._matchers, candidates[0]
@@ -269,8 +282,8 @@ class _Reader:
         limit = self._limit(_scaled(difference, -1.0 if "<" in symbol else 1.0), inclusive=symbol in ("<=", ">="))
         return _Condition(((limit,),), replace(difference, amount=value.amount, per=value.per), drops_only_zero)
 
-    def _arithmetic(self, symbol: str, one: _Result, other: _Result, modifier: promql.BinModifier | None) -> _Result:
-        left, right = _usable(one), _usable(other)
+    def _arithmetic(self, symbol: str, first: _Result, other: _Result, modifier: promql.BinModifier | None) -> _Result:
+        left, right = _usable(first), _usable(other)
         if isinstance(left, float) and isinstance(right, float):
             return _ARITHMETIC[symbol](left, right)
         if isinstance(left, _Value) and isinstance(right, _Value):
@@ -291,20 +304,23 @@ class _Reader:
         if left.quantile is not None or right.quantile is not None or left.window_s != right.window_s:
             raise ValueError("it combines different windows or quantiles")
         labels, series = _matched(left, right, modifier), _common(left.series, right.series)
-        if kept := [label for label in series.split_by if labels.has(label) and _is_matched(label, modifier)]:
+        if paired_labels := [label for label in series.split_by if labels.has(label) and _is_matched(label, modifier)]:
             if (left.series.split_by and right.series.split_by) or series.bound_s:
                 raise ValueError(
-                    f"its two sides differ in `{kept[0]}`, so Prometheus finds no pairs and it never fires"
+                    f"its two sides differ in `{paired_labels[0]}`, so Prometheus finds no pairs and it never fires"
                 )
             self._notes.append(
-                f"Prometheus pairs series with the same `{kept[0]}`, which is probably a mistake: add `sum`"
+                f"Prometheus pairs series with the same `{paired_labels[0]}`, which is probably a mistake: add `sum`"
             )
             chosen = left.series if left.series.split_by else right.series
             left, right = (
                 replace(
-                    own, amount=replace(own.amount, good=own.amount.good * chosen.good, bad=own.amount.bad * chosen.bad)
+                    operand,
+                    amount=replace(
+                        operand.amount, good=operand.amount.good * chosen.good, bad=operand.amount.bad * chosen.bad
+                    ),
                 )
-                for own in (left, right)
+                for operand in (left, right)
             )
         result = replace(left, series=series, labels=labels)
         if symbol in ("+", "-") and left.per == right.per:
@@ -322,10 +338,11 @@ class _Reader:
         """The limit that is exceeded while `difference` is above 0."""
         series, labels, window_s = difference.series, difference.labels, difference.window_s
         good, bad, constant = (
-            _rounded(own, 13) for own in (difference.amount.good, difference.amount.bad, difference.amount.constant)
+            _rounded(factor, 13)
+            for factor in (difference.amount.good, difference.amount.bad, difference.amount.constant)
         )
         per_server = any(map(labels.has, series.server_labels))
-        is_one = any(own.operator == "=" and SERVICE_LABEL.fullmatch(own.label) for own in series.selectors)
+        is_one = any(matcher.operator == "=" and SERVICE_LABEL.fullmatch(matcher.label) for matcher in series.selectors)
         is_of_front = series.metric.startswith(("haproxy_frontend", "envoy_http_"))
         has_services = not is_of_front and (labels.is_all_but or any(map(SERVICE_LABEL.fullmatch, labels.names)))
         by_target = not series.is_of_proxy and any(map(labels.has, SERVER_LABELS))
@@ -334,8 +351,10 @@ class _Reader:
         )
         parts = [] if labels.is_all_but else sorted(filter(REQUEST_LABEL.fullmatch, labels.names))
         if parts or (labels.is_all_but and not series.is_of_proxy):
-            each = ", ".join(parts) or "series"
-            self._notes.append(f"it has a limit for each {each}, while this history adds up the requests of a server")
+            grouping = ", ".join(parts) or "series"
+            self._notes.append(
+                f"it has a limit for each {grouping}, while this history adds up the requests of a server"
+            )
         if difference.quantile is not None and bad > 0 > constant:
             return replace(scope, limit=_rounded(1 - difference.quantile), slower_than_s=_rounded(-constant / bad))
         if difference.quantile is None and good == bad > 0 >= constant:
@@ -354,7 +373,11 @@ def _metric_names(node: promql.Expr) -> list[str]:
         return _metric_names(node.vector_selector)
     if not isinstance(node, promql.VectorSelector):
         return []
-    quoted = [own.value for own in node.matchers.matchers if own.name == "__name__" and own.op == promql.MatchOp.Equal]
+    quoted = [
+        matcher.value
+        for matcher in node.matchers.matchers
+        if matcher.name == "__name__" and matcher.op == promql.MatchOp.Equal
+    ]
     return [node.name] if node.name else quoted[:1]
 
 
@@ -410,7 +433,7 @@ def _common(left: Series, right: Series) -> Series:
     """The requests that two selectors have in common, apart from being good or bad."""
     if (left.selectors, left.is_of_proxy) != (right.selectors, right.is_of_proxy):
         raise ValueError("its parts select different servers")
-    bounds_s = {own.bound_s for own in (left, right) if not (own.good and own.bad)}
+    bounds_s = {series.bound_s for series in (left, right) if not (series.good and series.bad)}
     if len(bounds_s) > 1:
         raise ValueError("it combines errors and durations, or several buckets")
     is_all = left.good and left.bad
@@ -429,9 +452,9 @@ def _matched(left: _Value, right: _Value, modifier: promql.BinModifier | None) -
     sides = [left.labels, right.labels]
     if modifier is not None and modifier.matching is not None:
         is_on = modifier.matching.type == promql.LabelModifierType.Include
-        sides = [own.reduced(modifier.matching.labels, keep=is_on) for own in sides]
+        sides = [labels.reduced(modifier.matching.labels, keep=is_on) for labels in sides]
     splits = [*left.series.split_by, *right.series.split_by]
-    before = {own.reduced(splits, keep=False) for own in (left.labels, right.labels)}
+    before = {labels.reduced(splits, keep=False) for labels in (left.labels, right.labels)}
     if sides[0] != sides[1] or len(before) > 1:
         raise ValueError("its parts are grouped by different labels")
     if (
@@ -455,10 +478,12 @@ def _joined(symbol: str, left: _Result, right: _Result, modifier: promql.BinModi
         raise ValueError("its conditions select different servers")
     alternatives = left.alternatives + right.alternatives
     if symbol == "and":
-        alternatives = tuple(one + other for one, other in product(left.alternatives, right.alternatives))
+        alternatives = tuple(first + other for first, other in product(left.alternatives, right.alternatives))
     if sum(map(len, alternatives)) > CONDITIONS_MAX:
         raise ValueError(f"it has over {CONDITIONS_MAX} conditions")
-    scopes = {(own.per_server, own.per_service) for part in alternatives for own in part if isinstance(own, Threshold)}
+    scopes = {
+        (term.per_server, term.per_service) for part in alternatives for term in part if isinstance(term, Threshold)
+    }
     if len(scopes) > 1:
         raise ValueError("some of its conditions are for each server, and some are not")
     return _Condition(alternatives, left.value)

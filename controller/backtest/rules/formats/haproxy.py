@@ -69,14 +69,14 @@ def _lines(text: str) -> Iterator[list[str]]:
     variables: Settings = {}
     for line in text.splitlines():
         filled = _VARIABLE.sub(lambda use: variables.get(use[1], use[2] or use[0]), line)
-        words = [re.sub(r"[\"']", "", word) for word in _WORD.findall(filled) if not word.startswith("#")]
-        match words:
+        tokens = [re.sub(r"[\"']", "", word) for word in _WORD.findall(filled) if not word.startswith("#")]
+        match tokens:
             case ["setenv", name, value, *_]:
                 variables[name] = value[:80]
             case ["presetenv", name, value, *_]:
                 variables.setdefault(name, value[:80])
             case [_, *_]:
-                yield words
+                yield tokens
 
 
 def _sections(text: str) -> list[_Section]:
@@ -102,7 +102,7 @@ def _sections(text: str) -> list[_Section]:
             section.default_server |= _server_settings(arguments)
         elif keyword in ("server", "server-template"):
             servers = _servers(keyword, arguments, section.default_server)
-            if section.name or (len(sections) == 1 and any(":" in own["address"] for own in servers.values())):
+            if section.name or (len(sections) == 1 and any(":" in server["address"] for server in servers.values())):
                 section.servers |= servers
         elif not options:
             continue
@@ -111,9 +111,9 @@ def _sections(text: str) -> list[_Section]:
     return sections
 
 
-def _server_settings(words: Sequence[str]) -> Settings:
-    values = {word: value for word, value in pairwise(words) if word in _VALUES}
-    return values | dict(_SWITCHES[word] for word in words if word in _SWITCHES)
+def _server_settings(arguments: Sequence[str]) -> Settings:
+    values = {word: value for word, value in pairwise(arguments) if word in _VALUES}
+    return values | dict(_SWITCHES[word] for word in arguments if word in _SWITCHES)
 
 
 def _servers(keyword: str, arguments: Sequence[str], default_server: Settings) -> dict[str, Settings]:
@@ -129,10 +129,10 @@ def _servers(keyword: str, arguments: Sequence[str], default_server: Settings) -
     return {name: {**default_server, **_server_settings(words), "address": address} for name in names}
 
 
-def _options(words: Sequence[str], before: Settings) -> Settings:
+def _options(tokens: Sequence[str], before: Settings) -> Settings:
     """The options of a backend that a line sets."""
-    following, options = dict(pairwise(words)), Settings()
-    match words:
+    following, options = dict(pairwise(tokens)), Settings()
+    match tokens:
         case ["option", "httpchk", *arguments]:
             path = arguments[1] if len(arguments) > 1 else "".join(arguments)
             options = {"protocol": "httpchk", "path": path or "/"}
@@ -157,7 +157,9 @@ def _options(words: Sequence[str], before: Settings) -> Settings:
 
 def _backend(section: _Section, backends: Mapping[str, _Section]) -> FoundRule:
     """The rule of the servers that usually get requests; `ValueError` if it is not understood."""
-    active = {name: own for name, own in section.servers.items() if not (own.get("backup") or own.get("disabled"))}
+    active = {
+        name: server for name, server in section.servers.items() if not (server.get("backup") or server.get("disabled"))
+    }
     rules, notes = [], []
     for name, server in (active or section.servers or {"": section.default_server}).items():
         settings = _checked_settings(section, server, backends)

@@ -23,26 +23,30 @@ _CLUSTER_TYPES = ("STATIC", "STRICT_DNS", "LOGICAL_DNS", "EDS", "ORIGINAL_DST")
 _SIDE_PORT = re.compile(r"health|admin|manage|metric|status|probe|monitor")
 
 
-def object_rule(item: Object, workload: Sequence[str]) -> FoundRule | LeftOut | None:
+def object_rule(manifest: Object, workload: Sequence[str]) -> FoundRule | LeftOut | None:
     """The rule of a pod, cluster or destination; None for another object. `workload` has the names around a pod."""
-    detection = _part(item, "outlier_detection")
-    if isinstance(item.get("containers"), list) or _part(item, "readiness_probe") or _part(item, "liveness_probe"):
+    detection = _part(manifest, "outlier_detection")
+    if (
+        isinstance(manifest.get("containers"), list)
+        or _part(manifest, "readiness_probe")
+        or _part(manifest, "liveness_probe")
+    ):
         product, names = "probe", list(workload)
-    elif "trafficPolicy" in item or ("host" in item and "subsets" in item):
-        host = short_text(item.get("host", "*"), 200)
+    elif "trafficPolicy" in manifest or ("host" in manifest and "subsets" in manifest):
+        host = short_text(manifest.get("host", "*"), 200)
         product, names = "Istio", [] if host.startswith("*") else [host]
-    elif detection is not None or _is_cluster(item):
-        is_envoy = detection is None or "outlier_detection" in item or "name" in item
+    elif detection is not None or _is_cluster(manifest):
+        is_envoy = detection is None or "outlier_detection" in manifest or "name" in manifest
         keys = {_plain(key) for key in detection or ()}
         is_envoy = (is_envoy or any(key.startswith("enforcing") for key in keys)) and _ISTIO_KEYS.isdisjoint(keys)
         product = "Envoy" if is_envoy else "Istio"
-        names = [short_text(item["name"], 200), *_addresses(item)] if "name" in item else []
+        names = [short_text(manifest["name"], 200), *_addresses(manifest)] if "name" in manifest else []
     else:
         return None
     try:
         if product == "probe":
-            return _pod(item, names)
-        return _destination(item, names) if product == "Istio" else _cluster(item, names)
+            return _pod(manifest, names)
+        return _destination(manifest, names) if product == "Istio" else _cluster(manifest, names)
     except ValueError as error:
         return LeftOut(product, names, ": ".join([*names[:1], str(error)]))
 
@@ -52,25 +56,25 @@ def _plain(key: object) -> str:
     return short_text(key, 80).replace("_", "").lower()
 
 
-def _value(item: Object | None, name: str) -> object:
+def _value(manifest: Object | None, name: str) -> object:
     camel_case = re.sub(r"_(\w)", lambda match: match[1].upper(), name)
-    return None if item is None else item.get(name, item.get(camel_case))
+    return None if manifest is None else manifest.get(name, manifest.get(camel_case))
 
 
-def _part(item: Object | None, name: str) -> Object | None:
-    part = _value(item, name)
+def _part(manifest: Object | None, name: str) -> Object | None:
+    part = _value(manifest, name)
     return part if isinstance(part, dict) else None
 
 
-def _parts(item: Object | None, name: str) -> list[Object]:
-    parts = _value(item, name)
+def _parts(manifest: Object | None, name: str) -> list[Object]:
+    parts = _value(manifest, name)
     return [part for part in parts if isinstance(part, dict)] if isinstance(parts, list) else []
 
 
-def _pod(item: Object, names: Sequence[str]) -> FoundRule | LeftOut:
+def _pod(pod: Object, names: Sequence[str]) -> FoundRule | LeftOut:
     """The strictest probe of a pod's containers, as any of them takes the pod out."""
     probes = []
-    for container in _parts(item, "containers") or [item]:
+    for container in _parts(pod, "containers") or [pod]:
         readiness, liveness = _part(container, "readiness_probe"), _part(container, "liveness_probe")
         if readiness:
             notes = ["its liveness probe, which restarts containers, is not replayed"] if liveness else []
@@ -81,12 +85,12 @@ def _pod(item: Object, names: Sequence[str]) -> FoundRule | LeftOut:
     if not probes:
         return LeftOut("probe", names)
     strictest = max(probes, key=_strictness)
-    others = ["of the probes of its containers, only the strictest is replayed"] if len(probes) > 1 else []
-    return replace(strictest, notes=[*strictest.notes, *others])
+    probe_notes = ["of the probes of its containers, only the strictest is replayed"] if len(probes) > 1 else []
+    return replace(strictest, notes=[*strictest.notes, *probe_notes])
 
 
-def _strictness(found: FoundRule) -> tuple[int, float]:
-    check = cast("HealthCheck", found.rule)
+def _strictness(probe: FoundRule) -> tuple[int, float]:
+    check = cast("HealthCheck", probe.rule)
     return list(Target).index(check.target), -check.interval_s * check.fall
 
 
@@ -100,8 +104,10 @@ def _probe(probe: Object) -> HealthCheck:
     return HealthCheck(target, period_s, timeout_s, fall, rise, period_s, detail=path)
 
 
-def _is_cluster(item: Object) -> bool:
-    return "name" in item and (item.get("type") in _CLUSTER_TYPES or not _CLUSTER_KEYS.isdisjoint(map(_plain, item)))
+def _is_cluster(manifest: Object) -> bool:
+    return "name" in manifest and (
+        manifest.get("type") in _CLUSTER_TYPES or not _CLUSTER_KEYS.isdisjoint(map(_plain, manifest))
+    )
 
 
 def _addresses(cluster: Object) -> Iterator[str]:
@@ -137,7 +143,9 @@ class _Settings:
     def common(self) -> OutlierDetection:
         """The rule by those settings that have the same name in all products."""
         usual = OutlierDetection()
-        rule = OutlierDetection(**{own.name: self.take(own.name, getattr(usual, own.name)) for own in fields(usual)})
+        rule = OutlierDetection(
+            **{field.name: self.take(field.name, getattr(usual, field.name)) for field in fields(usual)}
+        )
         return replace(rule, max_ejection_time_s=max(rule.max_ejection_time_s, rule.base_ejection_time_s))
 
 
@@ -160,14 +168,16 @@ def _cluster(cluster: Object, names: Sequence[str]) -> FoundRule | LeftOut:
     return _found("Envoy", names, rule, gateway, settings, ["health_checks"] if has_checks else [])
 
 
-def _destination(item: Object, names: Sequence[str]) -> FoundRule | LeftOut:
+def _destination(destination: Object, names: Sequence[str]) -> FoundRule | LeftOut:
     """The rule of a whole host. Those of its subsets and ports cover servers or requests that a past does not name."""
-    policy = _part(item, "traffic_policy") or item
+    policy = _part(destination, "traffic_policy") or destination
     parts: dict[str, Sequence[Object | None]] = {
-        "subsets": [_part(subset, "traffic_policy") for subset in _parts(item, "subsets")],
+        "subsets": [_part(subset, "traffic_policy") for subset in _parts(destination, "subsets")],
         "portLevelSettings": [*_parts(policy, "port_level_settings")],
     }
-    partial = [name for name, own in parts.items() if any(_part(one, "outlier_detection") for one in own)]
+    partial = [
+        name for name, policies in parts.items() if any(_part(subpolicy, "outlier_detection") for subpolicy in policies)
+    ]
     if (detection := _part(policy, "outlier_detection")) is None:
         if partial:
             raise ValueError(f"its outlierDetection is only in `{partial[0]}`: move it to the host's trafficPolicy")

@@ -90,28 +90,31 @@ class _Configuration:
 
     def read(self, block: Sequence[Directive], outer: Mapping[str, Sequence[str]], *, is_root: bool = False) -> None:
         """Read a block. Its settings apply to all of it, wherever they stand, and replace the `outer` ones."""
-        settings = {**outer, **{item.name: item.arguments for item in block if item.name in _INHERITED}}
-        for item in block:
-            if item.name == "upstream" and item.arguments:
-                self.upstreams[item.arguments[0]] = item.block or ()
-                self.beside[item.arguments[0]] = _Use("proxy", settings)
-            elif (name := passed_to(item)) is not None:
-                self.uses[name.lower()].append(_Use(item.name.partition("_")[0], settings, is_root))
-            elif item.name == "include":
-                self.add_missing("".join(item.arguments))
-            elif item.block:
-                self.read(item.block, settings, is_root=item.arguments == ("/",))
+        settings = {
+            **outer,
+            **{directive.name: directive.arguments for directive in block if directive.name in _INHERITED},
+        }
+        for directive in block:
+            if directive.name == "upstream" and directive.arguments:
+                self.upstreams[directive.arguments[0]] = directive.block or ()
+                self.beside[directive.arguments[0]] = _Use("proxy", settings)
+            elif (name := passed_to(directive)) is not None:
+                self.uses[name.lower()].append(_Use(directive.name.partition("_")[0], settings, is_root))
+            elif directive.name == "include":
+                self.add_missing("".join(directive.arguments))
+            elif directive.block:
+                self.read(directive.block, settings, is_root=directive.arguments == ("/",))
 
 
 def _upstream(name: str, directives: Sequence[Directive], configuration: _Configuration) -> FoundRule:
     """The rule of the servers that usually get requests; `ValueError` if it is not understood."""
-    servers = [item.arguments for item in directives if item.name == "server" and item.arguments]
-    active = [words for words in servers if not {"backup", "down"} & {*words}]
-    if not active or any(item.name == "include" for item in directives):
+    servers = [directive.arguments for directive in directives if directive.name == "server" and directive.arguments]
+    active = [arguments for arguments in servers if not {"backup", "down"} & {*arguments}]
+    if not active or any(directive.name == "include" for directive in directives):
         raise ValueError("its servers are not in this file: pass the output of `nginx -T`")
-    notes = [f"not replayed: `{item.name}`" for item in directives if item.name == "check"]
+    notes = [f"not replayed: `{directive.name}`" for directive in directives if directive.name == "check"]
     uses = configuration.uses.get(name.lower(), [])  # nginx ignores the case
-    use = max(uses, key=lambda own: own.is_root, default=configuration.beside[name])
+    use = max(uses, key=lambda candidate: candidate.is_root, default=configuration.beside[name])
     statuses, timeout_s = failures = _failures(use)
     if not uses:
         notes.append(f"no `proxy_pass` names {name}, so the `proxy_next_upstream` beside it applies, or the default")
@@ -122,8 +125,8 @@ def _upstream(name: str, directives: Sequence[Directive], configuration: _Config
     if statuses:
         notes.append("not replayed: nginx also sends a failed request to the next server, which spares users more")
     rules = []
-    for address, *words in active:
-        values = dict(word.partition("=")[::2] for word in words)
+    for address, *parameters in active:
+        values = dict(word.partition("=")[::2] for word in parameters)
         max_fails = whole_number("max_fails", values.get("max_fails", 1))
         fail_timeout_s = _seconds("fail_timeout", values.get("fail_timeout", "10s"))
         if len(servers) == 1 and re.fullmatch(r"[\d.:]+|\[.*|unix:.*", address):  # a name may stand for several
