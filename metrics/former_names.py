@@ -182,7 +182,9 @@ def former_arguments(**new_names: str) -> Callable[[Callable[_Arguments, _Result
             return function(*arguments, **{new_names.get(name, name): value for name, value in keywords.items()})
 
         signature, old_names = inspect.signature(function), {new: old for old, new in new_names.items()}
-        parameters = [own.replace(name=old_names.get(name, name)) for name, own in signature.parameters.items()]
+        parameters = [
+            parameter.replace(name=old_names.get(name, name)) for name, parameter in signature.parameters.items()
+        ]
         vars(former)["__signature__"] = signature.replace(parameters=parameters)
         return former_call(former)(function)
 

@@ -277,9 +277,9 @@ class Persistence:
             return KpiVerdict(self._kpi.name, value, status, persistent)
         status = limit.status(value)
         if status is not KpiStatus.UNKNOWN:
-            counted = KpiStatus.HEALTHY if is_settling else status
-            self._recent.append((self._updates, counted))
-            self._counts[counted] += 1
+            counted_status = KpiStatus.HEALTHY if is_settling else status
+            self._recent.append((self._updates, counted_status))
+            self._counts[counted_status] += 1
             if len(self._recent) > self._window:
                 self._counts[self._recent.popleft()[1]] -= 1
         return KpiVerdict(self._kpi.name, value, status, self._lasting(), is_settling)

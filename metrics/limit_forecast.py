@@ -76,8 +76,8 @@ class LimitForecast:
     @property
     def headline(self) -> str:
         """The forecast in a few words."""
-        when = _range_text(self.earliest_s, self.latest_s)
-        return f"{KPI_LABELS.get(self.kpi, self.kpi)} will break its limit in {when}"
+        time_range = _range_text(self.earliest_s, self.latest_s)
+        return f"{KPI_LABELS.get(self.kpi, self.kpi)} will break its limit in {time_range}"
 
     def __str__(self) -> str:
         """The forecast as a sentence without a full stop."""

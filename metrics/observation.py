@@ -199,7 +199,7 @@ class NodeSignals:
     active: NDArray[np.bool_]
 
 
-SIGNAL_NAMES: tuple[str, ...] = tuple(item.name for item in fields(NodeSignals))
+SIGNAL_NAMES: tuple[str, ...] = tuple(field.name for field in fields(NodeSignals))
 
 
 class ReportedGravity(NamedTuple):
@@ -840,16 +840,16 @@ class Activity:
 
     @classmethod
     def of(
-        cls, at_s: float, length_s: float, servers: Sequence[str], counted: Mapping[str, Mapping[Count, float]]
+        cls, at_s: float, length_s: float, servers: Sequence[str], server_counts: Mapping[str, Mapping[Count, float]]
     ) -> Activity:
-        """The activity of these servers, from what was `counted` of each by its name.
+        """The activity of these servers, from the `server_counts` of each by its name.
 
         A server that is missing there has no data. A row that is missing is 0.
         """
         counts = np.full((len(Count), len(servers)), np.nan, np.float32)
         for column, server in enumerate(servers):
-            if server in counted:
-                counts[:, column] = [counted[server].get(row, 0.0) for row in Count]
+            if server in server_counts:
+                counts[:, column] = [server_counts[server].get(row, 0.0) for row in Count]
         return cls(at_s, length_s, tuple(servers), counts)
 
 

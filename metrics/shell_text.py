@@ -11,9 +11,9 @@ _OPTIONS = r"(?: --[a-z-]+(?: (?:[A-Z]+|\d+[a-z]*)\b)?)*"  # such as --reason TE
 _PLACE = re.compile(rf"\biace ([a-z-]+) {PLACEHOLDER}\b({_OPTIONS})|\b{PLACEHOLDER}\b")
 
 
-def shell_command(*words: object) -> str:
+def shell_command(*arguments: object) -> str:
     """A command line, in which a shell reads each word as it is."""
-    return " ".join(_quoted(str(word)) for word in words)
+    return " ".join(_quoted(str(word)) for word in arguments)
 
 
 def iace_command(action: str, name: str, *options: str) -> str:
@@ -25,7 +25,7 @@ def iace_command(action: str, name: str, *options: str) -> str:
 
 def with_name(template: str, name: str) -> str:
     """One of IACE's own texts with `name` instead of NODE: quoted in the commands, and as it is in the sentences."""
-    return _PLACE.sub(lambda place: iace_command(place[1], name, *place[2].split()) if place[1] else name, template)
+    return _PLACE.sub(lambda match: iace_command(match[1], name, *match[2].split()) if match[1] else name, template)
 
 
 def harmless(text: str) -> str:

@@ -54,14 +54,14 @@ class WeakServiceWatch:
         with np.errstate(all="ignore"):  # what is not finite is no evidence
             work = np.maximum(signals.commits + signals.retries + signals.invalid, signals.arrivals)
             undone = 1.0 - (signals.commits + RETRY_CREDIT * signals.retries) / work
-        counted = signals.active & (work <= COUNT_MAX) & (undone >= 0.0) & (undone <= 1.0)
-        if counted.any():
-            shortfall = undone[counted] - median(undone[counted])
-            self._shortfall[counted] += (shortfall - self._shortfall[counted]) / TAU_TICKS
-            self._excess[counted] = np.clip(self._excess[counted] + shortfall - SHORTFALL_MAX, 0.0, EXCESS_MAX)
+        is_counted = signals.active & (work <= COUNT_MAX) & (undone >= 0.0) & (undone <= 1.0)
+        if is_counted.any():
+            shortfall = undone[is_counted] - median(undone[is_counted])
+            self._shortfall[is_counted] += (shortfall - self._shortfall[is_counted]) / TAU_TICKS
+            self._excess[is_counted] = np.clip(self._excess[is_counted] + shortfall - SHORTFALL_MAX, 0.0, EXCESS_MAX)
         self._excess[is_explained | ~signals.active] = 0.0
         self._shortfall[is_explained | ~signals.active] = 0.0
-        self._shed += (np.where(counted & (signals.shed <= COUNT_MAX), signals.shed, 0.0) - self._shed) / TAU_TICKS
+        self._shed += (np.where(is_counted & (signals.shed <= COUNT_MAX), signals.shed, 0.0) - self._shed) / TAU_TICKS
         most = int(self._shed.argmax())
         self.shedding = (
             topology.nodes[most] if signals.active[most] and 2 * self._shed[most] > self._shed.sum() else None
@@ -73,6 +73,6 @@ class WeakServiceWatch:
         if not (self._is_weak & ~was_weak).any():
             return None
         worst = float(self._shortfall.max())
-        others = f"; and so do {', '.join(self.weak[1:NAMES_MAX])}" if len(self.weak) > 1 else ""
+        also_weak = f"; and so do {', '.join(self.weak[1:NAMES_MAX])}" if len(self.weak) > 1 else ""
         reason = f"{self.weak[0]} leaves {worst:.0%} more of its work undone than the others, too little to isolate it"
-        return Anomaly(WELLS, self.weak[0], worst, "warning", reason + others, observation.plant_time_s)
+        return Anomaly(WELLS, self.weak[0], worst, "warning", reason + also_weak, observation.plant_time_s)

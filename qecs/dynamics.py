@@ -139,9 +139,9 @@ class PhaseField:
             + membership.spread(self._common_increment(tick, environment))
             + noise * self._noise.normal(Stream.NODE_PHASE, tick, membership.nodes)
         )
-        held = ~np.isnan(effects.held)
+        is_held = ~np.isnan(effects.held)
         directions = membership.spread(np.angle(fields.of_cluster))
-        self._set(wrap(np.where(held, directions + effects.held, phase)))
+        self._set(wrap(np.where(is_held, directions + effects.held, phase)))
 
     def read(self, tick: int, fields: OrderParameters, weight: NDArray[np.float64], effects: Effects) -> Reading:
         """Reads the phase sensors, including their faults.

@@ -45,5 +45,5 @@ def column(values: NDArray[Any]) -> list[Any]:
     """Return an array for JSON, None if a float is not finite."""
     items: list[Any] = values.tolist()
     if values.dtype.kind == "f" and not bool(np.isfinite(values).all()):
-        return [nullable(item) for item in items]
+        return [nullable(number) for number in items]
     return items

@@ -83,8 +83,8 @@ class GovernorSettings:
 
     def with_isolation(self, **changes: object) -> Self:
         """The same settings with changes to every isolation policy."""
-        own, changed = self.own_isolation, cache(partial(replace, **changes))
-        own_isolation = None if own is None else lambda *service: changed(own(*service))
+        policy_of, changed = self.own_isolation, cache(partial(replace, **changes))
+        own_isolation = None if policy_of is None else lambda *service: changed(policy_of(*service))
         return replace(self, isolation=changed(self.isolation), own_isolation=own_isolation)
 
 
@@ -161,8 +161,8 @@ class Governor:
         """
         allowed = _BLIND if self._assessment is None else self._allowed_actions(self._assessment)
         draft = Draft(self.state, self._now_s, clock_s=self._clock_s)
-        shown = None if assessment is None else inputs.view_nodes(assessment)
-        status = self._nodes.status(draft, allowed, self._settings.errors_max, shown)
+        view = None if assessment is None else inputs.view_nodes(assessment)
+        status = self._nodes.status(draft, allowed, self._settings.errors_max, view)
         status = with_service_name(status, self._settings.service_name)
         return replace(status, stopped_by=self._forbidding_guards(self._assessment))
 
@@ -206,7 +206,9 @@ class Governor:
             case inputs.Assessed():
                 self._assessed(draft, stimulus)
             case inputs.Replied(key, reply, reason, received_s):
-                is_on_node = key in self.state.intents or any(own.key == key for own in self.state.precautions.values())
+                is_on_node = key in self.state.intents or any(
+                    precaution.key == key for precaution in self.state.precautions.values()
+                )
                 governance = self._nodes if is_on_node else self._trials
                 governance.replied(draft, key, reply, reason, received_s)
             case inputs.ProgramEnded():

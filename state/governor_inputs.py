@@ -565,7 +565,7 @@ class Answer:
         del fields["detail"]
         if not self.refusal.neighbour:
             del fields["neighbour"]
-        return {name: own for name, own in fields.items() if not isinstance(own, float) or math.isfinite(own)}
+        return {name: field for name, field in fields.items() if not isinstance(field, float) or math.isfinite(field)}
 
     @classmethod
     def repeat(cls, stored: Mapping[str, Any]) -> "Answer":

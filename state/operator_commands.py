@@ -428,8 +428,8 @@ class OperatorCommands:
         first = "drained and " if record.has_own_drain else ""
         then = "stays isolated" if stays_out else "returns on probation"
         program = candidate.repair.steps[step - 1][0]
-        others = f". The program also reaches {', '.join(candidate.others)}" if candidate.others else ""
-        return _accepted(f"{node} will be {first}repaired by {program}; it then {then}{others}")
+        reach_note = f". The program also reaches {', '.join(candidate.others)}" if candidate.others else ""
+        return _accepted(f"{node} will be {first}repaired by {program}; it then {then}{reach_note}")
 
     def _restore(self, draft: Draft, command: cmd.Restore, commanded: Commanded, allowed: AllowedActions) -> Answer:
         node = command.node

@@ -23,8 +23,8 @@ def text() -> str:
 def _rule(setting: Mapping[str, Any]) -> dict[str, Any]:
     """What the chart can check of a setting; nothing if it has several types."""
     if "anyOf" in setting:
-        first, *others = (choice for choice in setting["anyOf"] if choice.get("type") != "null")
-        return {} if others else _rule(first)
+        first, *other_choices = (choice for choice in setting["anyOf"] if choice.get("type") != "null")
+        return {} if other_choices else _rule(first)
     if "$ref" in setting:
         name = setting["$ref"].rpartition("/")[2]
         return {} if name == "JsonValue" else {"type": "object", "table": name}

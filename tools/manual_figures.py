@@ -71,18 +71,18 @@ def _cells(rows: Sequence[Sequence[str]]) -> dict[str, dict[str, str]]:
 
 def _cluster_isolated(tables: Tables) -> str:
     runs = tables["isolation"][0][0]
-    _, isolated, delay, others, _ = tables["isolation"][1]
+    _, isolated, delay, other_nodes, _ = tables["isolation"][1]
     return (
         f"In {runs} of simulated clusters, IACE isolated {isolated} bad nodes, after a median of {delay} ticks, and "
-        f"{'no' if others == '0' else others} other nodes."
+        f"{'no' if other_nodes == '0' else other_nodes} other nodes."
     )
 
 
 def _cluster_headline(tables: Tables) -> str:
-    _, runs, well, named, wrong = tables["endings"][-1]
+    _, runs, well, fault_named, wrong = tables["endings"][-1]
     return (
-        f"{_cluster_isolated(tables)} Of {runs} runs with every kind of fault, {well} ended healthy. In {named}, IACE "
-        f"named a fault that remained, and {wrong} ended wrongly, for example with a fault unnamed."
+        f"{_cluster_isolated(tables)} Of {runs} runs with every kind of fault, {well} ended healthy. In {fault_named}, "
+        f"IACE named a fault that remained, and {wrong} ended wrongly, for example with a fault unnamed."
     )
 
 

@@ -66,9 +66,9 @@ def _arguments(parser: argparse.ArgumentParser) -> Iterator[tuple[str, str]]:
         value = action.metavar or (
             f"{{{','.join(map(str, action.choices))}}}" if action.choices else action.dest.upper()
         )
-        words = [", ".join(action.option_strings), "" if action.nargs == 0 else value]
-        words.append("..." if action.nargs in ("+", "*") else "")
-        yield f"`{' '.join(filter(None, words))}`", _one_line((action.help or "") % vars(action))
+        tokens = [", ".join(action.option_strings), "" if action.nargs == 0 else value]
+        tokens.append("..." if action.nargs in ("+", "*") else "")
+        yield f"`{' '.join(filter(None, tokens))}`", _one_line((action.help or "") % vars(action))
 
 
 def exit_codes() -> str:
@@ -134,7 +134,7 @@ def daemon_routes() -> str:
     rows = [("route", "purpose", "parameters or fields")]
     for path, methods in document["paths"].items():
         for method, operation in methods.items():
-            names = [item["name"] for item in operation.get("parameters", ()) if item["in"] == "query"]
+            names = [parameter["name"] for parameter in operation.get("parameters", ()) if parameter["in"] == "query"]
             if body := operation.get("requestBody"):
                 model = body["content"]["application/json"]["schema"]["$ref"].rpartition("/")[2]
                 names += document["components"]["schemas"][model]["properties"]

@@ -76,8 +76,8 @@ def _arrows() -> Iterator[str]:
 def _boxes() -> Iterator[str]:
     for phase, state in {**CONNECTED, **APART}.items():
         x, y = round(state.centre.real), round(state.centre.imag)
-        place = f'x="{x - state.width // 2}" y="{y - BOX_HEIGHT // 2}" width="{state.width}" height="{BOX_HEIGHT}"'
-        yield f'<rect {place} rx="8" fill="{state.colour}"/>'
+        geometry = f'x="{x - state.width // 2}" y="{y - BOX_HEIGHT // 2}" width="{state.width}" height="{BOX_HEIGHT}"'
+        yield f'<rect {geometry} rx="8" fill="{state.colour}"/>'
         yield f'<text x="{x}" y="{y - 3}" font-size="12" font-weight="bold">{phase}</text>'
         yield f'<text x="{x}" y="{y + 14}" font-size="10.5">{state.note}</text>'
 

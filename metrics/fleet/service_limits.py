@@ -137,7 +137,10 @@ def _of_servers(
 
     def by_service(window: int) -> list[Floats]:
         amounts = findings.requests(counts.name, window)
-        return [np.bincount(topology.service_of, own * active, len(is_deploying)).astype(np.float64) for own in amounts]
+        return [
+            np.bincount(topology.service_of, amount * active, len(is_deploying)).astype(np.float64)
+            for amount in amounts
+        ]
 
     bad, total = recent = by_service(counts.middle)
     if not has_any(is_deploying | (bad > limit.healthy * total)):
@@ -165,10 +168,10 @@ def _main_source(
         is_member[node] = findings.unjudged(node) is not Unjudged.OUT or findings.remaining_requests(node) is not None
     bad, total = (requests * is_member for requests in seen(counts, -1))
     worst = int(bad.argmax())
-    others_bad, others = bad.sum() - bad[worst], total.sum() - total[worst]
-    are_others_fine = others > 0.0 and _excess(others_bad, others, share_max) <= DEVIATIONS
+    others_bad, others_total = bad.sum() - bad[worst], total.sum() - total[worst]
+    are_others_fine = others_total > 0.0 and _excess(others_bad, others_total, share_max) <= DEVIATIONS
     has_most = bad[worst] > others_bad
-    has_twice_their_share = bad[worst] * others > 2.0 * others_bad * total[worst]
+    has_twice_their_share = bad[worst] * others_total > 2.0 * others_bad * total[worst]
     return topology.nodes[worst] if are_others_fine and has_most and has_twice_their_share else None
 
 

@@ -28,9 +28,11 @@ def group_quantile(values: Floats, group: NDArray[np.integer], share: float) -> 
     """float64[groups], the value that this share of each group's known values does not exceed; NaN without any."""
     sizes = np.bincount(group)
     if len(sizes) == 1:  # the usual case, in which a plain sort is enough
-        known = values[~np.isnan(values)]
-        known.sort()
-        return np.array([known[int(share * (len(known) - 1))] if len(known) else np.nan], np.float64)
+        known_values = values[~np.isnan(values)]
+        known_values.sort()
+        return np.array(
+            [known_values[int(share * (len(known_values) - 1))] if len(known_values) else np.nan], np.float64
+        )
     value_count = np.bincount(group[~np.isnan(values)], minlength=len(sizes))
     ordered = values[np.lexsort((values, group))]  # unknown ones come last in each group
     at = sizes.cumsum() - sizes + (share * np.maximum(value_count - 1, 0)).astype(np.intp)
@@ -46,11 +48,11 @@ def group_median(values: Floats, group: NDArray[np.integer]) -> Floats:
     return np.where(value_count > 0, (low + high) / 2.0, np.nan)
 
 
-def without_lone_servers(group: Indices, wider: NDArray[np.integer]) -> Indices:
+def without_lone_servers(group: Indices, wider_group: NDArray[np.integer]) -> Indices:
     """intp[N], the group of each server. One that is alone in its own joins the largest group of the wider one."""
     sizes = group_sizes(group)
-    order = np.lexsort((-sizes, wider))
-    return np.where(sizes == 1, group[order][wider[order].searchsorted(wider)], group)
+    order = np.lexsort((-sizes, wider_group))
+    return np.where(sizes == 1, group[order][wider_group[order].searchsorted(wider_group)], group)
 
 
 def group_limits(limit: PerNode, group_of: NDArray[np.int32]) -> Floats:
@@ -77,15 +79,15 @@ def middle_of_others(values: Floats, is_peer: Bools, group: Indices) -> tuple[Fl
     """
     if not has_any(group) and len(ordered := np.sort(values[is_peer])) > 1:  # one group, which is the usual case
         count = len(ordered)
-        places = (count - 2) // 2, (count - 1) // 2
-        low, high = (np.where(values <= ordered[place], ordered[place + 1], ordered[place]) for place in places)
+        middle_ranks = (count - 2) // 2, (count - 1) // 2
+        low, high = (np.where(values <= ordered[rank], ordered[rank + 1], ordered[rank]) for rank in middle_ranks)
         if count < len(values):
             low[~is_peer] = ordered[(count - 1) // 2]
             high[~is_peer] = ordered[count // 2]
         return low, high
-    sizes, others = np.bincount(group), np.bincount(group, is_peer).astype(np.intp)[group] - is_peer
+    sizes, peer_counts = np.bincount(group), np.bincount(group, is_peer).astype(np.intp)[group] - is_peer
     of_peers = np.where(is_peer, values, np.nan)
     ordered = np.concatenate([of_peers[np.lexsort((of_peers, group))], [np.nan]])  # unknown ones last in each group
-    middle = (sizes.cumsum() - sizes)[group] + np.maximum([others - 1, others], 0) // 2
-    low, high = np.where(others > 0, ordered[middle + (of_peers <= ordered[middle])], np.nan)  # skipping its own
+    middle = (sizes.cumsum() - sizes)[group] + np.maximum([peer_counts - 1, peer_counts], 0) // 2
+    low, high = np.where(peer_counts > 0, ordered[middle + (of_peers <= ordered[middle])], np.nan)  # skipping its own
     return low, high

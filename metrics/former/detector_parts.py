@@ -115,16 +115,16 @@ class Events(detector.Events):
     def update(self, at: Indices, evidence: Floats, rows: Floats, t: Floats) -> tuple[Bools, Floats]:
         """Which of the series ``at`` have news, and how strong it is; all arrays have shape ``(m,)``."""
         hour = t // HOUR_S
-        places = (hour % len(self.hours)).astype(np.intp)
-        before, number = self.hours[places, :, at].T
-        self.hours[places, 0, at], self.hours[places, 1, at] = np.maximum(evidence, before * (number == hour)), hour
+        slots = (hour % len(self.hours)).astype(np.intp)
+        before, number = self.hours[slots, :, at].T
+        self.hours[slots, 0, at], self.hours[slots, 1, at] = np.maximum(evidence, before * (number == hour)), hour
         return super().update(at, evidence, rows, t)
 
     def day_before(self, at: Indices, t: Floats) -> Floats:
         """The strongest evidence of the series ``at`` at about this time of the day before, ``(m,)``."""
         hours = (t // HOUR_S)[:, None] - _DAY_BEFORE
-        places = (hours % len(self.hours)).astype(np.intp)
-        evidence, number = self.hours[places, :, at[:, None]].transpose(2, 0, 1)
+        slots = (hours % len(self.hours)).astype(np.intp)
+        evidence, number = self.hours[slots, :, at[:, None]].transpose(2, 0, 1)
         strongest: Floats = (evidence * (number == hours)).max(1)
         return strongest
 

@@ -57,10 +57,11 @@ class FleetSignals:
 
     def split(self) -> Fleet:
         """The same as today's code takes it."""
-        values: dict[str, Any] = {item.name: getattr(self, item.name) for item in fields(self)}
+        values: dict[str, Any] = {field.name: getattr(self, field.name) for field in fields(self)}
         values["requests"] = self.counts
         values["missing"] = tuple(MissingSource(text, text) for text in self.missing)
         servers, counts = (
-            {item.name: values[item.name] for item in fields(part) if item.name in values} for part in (Servers, Counts)
+            {field.name: values[field.name] for field in fields(part) if field.name in values}
+            for part in (Servers, Counts)
         )
         return Fleet(Servers(**servers), Counts(**counts))

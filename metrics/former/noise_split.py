@@ -43,19 +43,19 @@ class NoiseSplit:
         The variance is half the mean square of differences of successive ticks; as each tick takes part in two
         differences, it is worth a third of its degrees of freedom.
         """
-        own, coupled = self.state.tolist()
+        own_noise, coupled = self.state.tolist()
         faster = max(1.0, self._error / ERROR_USUAL) ** 2
         p_own, p_coupled = self._variances[0] + faster * _WANDERED[0], self._variances[1] + faster * _WANDERED[1]
         p_both = self._covariance
         # Covariances of the measurement, own + g · coupled, with the two states.
         with_own, with_coupled = p_own + g * p_both, p_both + g * p_coupled
-        expected = own + g * coupled
+        expected = own_noise + g * coupled
         noise = 3.0 * max(expected, 1e-6) ** 2 / freedom
         doubt = with_own + g * with_coupled + noise
         error = variance - expected
         self._error += (error**2 / doubt - self._error) / ERROR_TICKS
         gain_own, gain_coupled = with_own / doubt, with_coupled / doubt
-        own, coupled = own + gain_own * error, coupled + gain_coupled * error
+        own_noise, coupled = own_noise + gain_own * error, coupled + gain_coupled * error
         # Joseph's form, (I − k hᵀ) P (I − k hᵀ)ᵀ + k kᵀ noise, stays positive definite whatever rounding does.
         left_own, left_both = p_own - gain_own * with_own, p_both - gain_own * with_coupled
         right_both, left_coupled = p_both - gain_coupled * with_own, p_coupled - gain_coupled * with_coupled
@@ -68,7 +68,7 @@ class NoiseSplit:
         # Neither variance is negative. What one may not fall by concerns the other, as far as they are known together.
         var_own, var_coupled = self._variances
         if coupled < 0.0:
-            own, coupled = own - self._covariance / var_coupled * coupled, 0.0
-        if own < 0.0:
-            own, coupled = 0.0, max(coupled - self._covariance / var_own * own, 0.0)
-        self.state = np.array([max(own, 0.0), coupled])
+            own_noise, coupled = own_noise - self._covariance / var_coupled * coupled, 0.0
+        if own_noise < 0.0:
+            own_noise, coupled = 0.0, max(coupled - self._covariance / var_own * own_noise, 0.0)
+        self.state = np.array([max(own_noise, 0.0), coupled])

@@ -90,12 +90,12 @@ def shares_without(signals: FleetSignals) -> tuple[Floats, Floats]:
         float64[C], of all nodes; float64[N, C], of all but the node. NaN where there were no requests.
     """
     shape = (len(signals.serving), len(signals.counts))
-    bad, of = np.zeros(shape), np.zeros(shape)
+    bad, requests = np.zeros(shape), np.zeros(shape)
     for column, counts in enumerate(signals.counts):
-        bad[:, column], of[:, column] = served(signals, counts)
-    all_bad, all_of = bad.sum(axis=0), of.sum(axis=0)
+        bad[:, column], requests[:, column] = served(signals, counts)
+    all_bad, all_of = bad.sum(axis=0), requests.sum(axis=0)
     with np.errstate(invalid="ignore", divide="ignore"):
-        without = np.where(all_of - of > 0.0, np.maximum(all_bad - bad, 0.0) / (all_of - of), np.nan)
+        without = np.where(all_of - requests > 0.0, np.maximum(all_bad - bad, 0.0) / (all_of - requests), np.nan)
         return np.where(all_of > 0.0, all_bad / all_of, np.nan), without
 
 
@@ -121,8 +121,8 @@ class GroupFailures:
 
 def judged(signals: FleetSignals, topology: Topology) -> Bools:
     """bool[M], groups about which a tick says anything: some node is to take part in them."""
-    wanted = signals.admitted & ~signals.held
-    return np.asarray(np.bincount(topology.cluster_of[wanted], minlength=len(topology.clusters)) > 0)
+    is_expected = signals.admitted & ~signals.held
+    return np.asarray(np.bincount(topology.cluster_of[is_expected], minlength=len(topology.clusters)) > 0)
 
 
 @dataclass(frozen=True, slots=True, eq=False, kw_only=True)
@@ -199,17 +199,19 @@ class PeerReading(FieldReading):
         return self.signals.load
 
     def _figure(self, node: int, signal: int) -> NodeFigure:
-        own, peers, counts = float(self.own[node, signal]), float(self.peers[node, signal]), self.signals.counts
+        node_value, peers, counts = float(self.own[node, signal]), float(self.peers[node, signal]), self.signals.counts
         if share := signal < len(counts):
-            text = f"{percent(own)} of requests {counts[signal].meaning}, peers {percent(peers)}"
+            text = f"{percent(node_value)} of requests {counts[signal].meaning}, peers {percent(peers)}"
         else:
-            text = f"{_number(own)}, peers {_number(peers)}"
+            text = f"{_number(node_value)}, peers {_number(peers)}"
         if not share or self.everyone is None or self.without is None:
-            return NodeFigure(self.names[signal], own, peers, share, text)
+            return NodeFigure(self.names[signal], node_value, peers, share, text)
         everyone, without = float(self.everyone[signal]), float(self.without[node, signal])
         clear = everyone - without >= CLEAR_EFFECT
         effect = f"{percent(everyone)} of all requests, and {percent(without)} without it" if clear else ""
-        return NodeFigure(self.names[signal], own, peers, share, text, everyone, without, counts[signal].kpi, effect)
+        return NodeFigure(
+            self.names[signal], node_value, peers, share, text, everyone, without, counts[signal].kpi, effect
+        )
 
     def _why_unknown(self, node: int) -> str:
         signals, evidence_s = self.signals, float(self.signals.evidence_s[node])
@@ -225,16 +227,16 @@ class PeerReading(FieldReading):
         for holds, reason in reasons:
             if holds:
                 return reason
-        known = [*requested(signals)[:, node], *(math.isfinite(gauge.value[node]) for gauge in signals.gauges)]
-        missing = [name for name, has in zip(self.names, known, strict=True) if not has]
+        has_data = [*requested(signals)[:, node], *(math.isfinite(gauge.value[node]) for gauge in signals.gauges)]
+        missing = [name for name, has in zip(self.names, has_data, strict=True) if not has]
         return f"{', '.join(missing)}: no data" if missing else "no peers"
 
     def _compared_with(self, node: int) -> str:
         """Name the wider group by the common beginning of its groups' names."""
-        wider, topology = self.signals.wider, self.topology
-        if wider is None:
+        wider_group, topology = self.signals.wider, self.topology
+        if wider_group is None:
             return ""
-        groups = np.unique(topology.cluster_of[wider == wider[node]])
+        groups = np.unique(topology.cluster_of[wider_group == wider_group[node]])
         name = _common_beginning([topology.clusters[group] for group in groups])
         return f" (compared with all of {name})" if name else " (compared with other groups)"
 
@@ -264,8 +266,8 @@ class PeerField:
             cluster_order=np.full(len(result.cluster_score), np.nan),
             names=result.names,
             clusters_judged=result.groups_judged,
-            own=np.where(has_evidence, np.reshape([one.own for one in comparisons], shape).T, np.nan),
-            peers=np.where(has_evidence, np.reshape([one.peers for one in comparisons], shape).T, np.nan),
+            own=np.where(has_evidence, np.reshape([comparison.own for comparison in comparisons], shape).T, np.nan),
+            peers=np.where(has_evidence, np.reshape([comparison.peers for comparison in comparisons], shape).T, np.nan),
             widely=result.nodes.widely,
             topology=result.topology,
             signals=signals,
@@ -285,5 +287,5 @@ def _number(value: float) -> str:
 
 def _common_beginning(names: Sequence[str]) -> str:
     """The words that all names begin with: `shop` of `shop/v1` and `shop/v2`."""
-    words = zip(*(re.split(r"(\W+)", name) for name in names), strict=False)
-    return re.sub(r"\W+$", "", "".join(same[0] for same in takewhile(lambda word: len(set(word)) == 1, words)))
+    token_columns = zip(*(re.split(r"(\W+)", name) for name in names), strict=False)
+    return re.sub(r"\W+$", "", "".join(same[0] for same in takewhile(lambda word: len(set(word)) == 1, token_columns)))

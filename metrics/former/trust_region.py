@@ -114,14 +114,14 @@ def _best_limit(
     limits that do about equally well the highest is taken, which a further rise of the price reaches last.
     """
     unlimited = replace(parameters, action_cost_limit=PARAMETER_BOUNDS["action_cost_limit"][1])
-    spent, wanted = (
-        max(float(limited_gains(environment, each).effort), _TINY) / max(environment.load, _TINY)
-        for each in (parameters, unlimited)
+    spent, unlimited_effort = (
+        max(float(limited_gains(environment, setting).effort), _TINY) / max(environment.load, _TINY)
+        for setting in (parameters, unlimited)
     )
-    highest = spent * (LIMIT_HEADROOM * wanted / spent) ** trust
+    highest = spent * (LIMIT_HEADROOM * unlimited_effort / spent) ** trust
     limits = np.minimum(np.geomspace(spent * math.exp(-reach), highest, policy.points), policy.effort_budget)
     limits = _within("action_cost_limit", limits)
-    scale = np.minimum(limits / wanted, 1.0)  # a limit acts as a common factor of both couplings
+    scale = np.minimum(limits / unlimited_effort, 1.0)  # a limit acts as a common factor of both couplings
     predicted = predict(environment, unlimited, scale * parameters.lambda1, scale * parameters.lambda2)
     objective = predicted.action_cost + policy.weight * _shortfall(predicted, policy)
     at = np.argmin(objective)

@@ -57,15 +57,15 @@ class CommonDrift:
         if topology is None or signals is None or reading is None:
             return None
         self._count_retries(signals)
-        counted = signals.active & reading.trusted & (reading.gravity <= self._gravity_critical)
-        counted &= np.isfinite(signals.phase)
+        is_counted = signals.active & reading.trusted & (reading.gravity <= self._gravity_critical)
+        is_counted &= np.isfinite(signals.phase)
         if bad_sensors is not None:
-            counted &= ~bad_sensors
-        count = int(np.count_nonzero(counted))
+            is_counted &= ~bad_sensors
+        count = int(np.count_nonzero(is_counted))
         if not count:
             return _attempts_its_work(signals) if self.is_out_of_lock else None
         self._ticks += 1
-        latest = mean(_distances(topology, signals.phase, counted))
+        latest = mean(_distances(topology, signals.phase, is_counted))
         self._dispersion += (latest - self._dispersion) / np.minimum(TAU_TICKS, self._ticks)
         present, recent, usual = self._dispersion.tolist()
         is_wide = present > max(DISPERSION_MAX, SAMPLE_BASE + SAMPLE_NOISE / math.sqrt(count)) or reading.spread > 1.0
@@ -80,9 +80,9 @@ class CommonDrift:
             self._retries += (median(shares) - self._retries) / RETRIES_TAU_TICKS
 
 
-def _distances(topology: Topology, phase: Floats, counted: Bools) -> Floats:
+def _distances(topology: Topology, phase: Floats, is_counted: Bools) -> Floats:
     """The sine of each counted node's angle to the mean direction of the counted nodes of its cluster, capped."""
-    cluster_of, phase = topology.cluster_of[counted], phase[counted]
+    cluster_of, phase = topology.cluster_of[is_counted], phase[is_counted]
     direction = np.arctan2(np.bincount(cluster_of, np.sin(phase)), np.bincount(cluster_of, np.cos(phase)))
     sizes = np.bincount(cluster_of)[cluster_of]
     # The mean includes the node itself, and so is closer to it in a small cluster.

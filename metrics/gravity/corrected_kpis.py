@@ -62,7 +62,7 @@ def _order_parameters(topology: Topology, signals: NodeSignals, is_good: Bools) 
     orders = {}
     for name, group_of in (("coherence", np.zeros_like(topology.cluster_of)), ("gas", topology.cluster_of)):
         sample, members = group_of[is_good], group_of[signals.active]
-        sample_groups, groups = (np.count_nonzero(np.bincount(each)) for each in (sample, members))
+        sample_groups, groups = (np.count_nonzero(np.bincount(node_groups)) for node_groups in (sample, members))
         if len(sample) == sample_groups:
             return {}
         lengths = np.hypot(np.bincount(sample, vectors.real), np.bincount(sample, vectors.imag))

@@ -229,8 +229,8 @@ class GravityField:
         cluster_deficit = np.maximum(_deficit(served, work, *elsewhere), 0.0)
         new = samples < self._evidence_ticks
         failing = (shortfall >= FAILING_MIN) | (deficit >= FAILING_MIN)
-        measured, counted = _spread(q, included if np.count_nonzero(new) == len(new) else included & ~new, failing)
-        spread = math.sqrt((counted * measured**2 + PRIOR_NODES * PRIOR_SPREAD**2) / (counted + PRIOR_NODES))
+        measured, node_count = _spread(q, included if np.count_nonzero(new) == len(new) else included & ~new, failing)
+        spread = math.sqrt((node_count * measured**2 + PRIOR_NODES * PRIOR_SPREAD**2) / (node_count + PRIOR_NODES))
         unit = self._g0 * max(1.0, spread / REFERENCE_SPREAD)
         if not has_phases:
             deficit *= GRAVITY_CRITICAL * GRAVITY_UNIT / _critical_deficit(arrivals)
@@ -327,9 +327,11 @@ class _ClusterSums:
 
     def __call__(self, included: Bools, *figures: Floats | Bools) -> tuple[Floats, Floats]:
         """Sums over the included nodes of each cluster, float64[K, M], and for each node without itself, [K, N]."""
-        own, bins = np.array(figures, dtype=np.float64) * included, self._bins[: len(figures)]
-        totals = np.bincount(bins.ravel(), own.ravel(), len(figures) * self._clusters).astype(np.float64, copy=False)
-        return totals.reshape(len(figures), self._clusters), totals[bins] - own
+        node_figures, bins = np.array(figures, dtype=np.float64) * included, self._bins[: len(figures)]
+        totals = np.bincount(bins.ravel(), node_figures.ravel(), len(figures) * self._clusters).astype(
+            np.float64, copy=False
+        )
+        return totals.reshape(len(figures), self._clusters), totals[bins] - node_figures
 
 
 def _usable_vectors(signals: NodeSignals, *, has_phases: bool) -> tuple[Bools, Vectors]:
@@ -360,11 +362,11 @@ def _lengths(columns: Floats) -> Floats:
     return lengths
 
 
-def _leave_one_out(own: Vectors, peer_sums: Vectors, peers: Floats | int) -> tuple[Floats, Floats]:
+def _leave_one_out(vectors: Vectors, peer_sums: Vectors, peers: Floats | int) -> tuple[Floats, Floats]:
     """The components h and q of members, each with a number of peers; `peer_sums` is the sum of their vectors."""
     share, length = peers / (peers + 1.0), np.abs(peer_sums)
-    h = length - np.abs(peer_sums + own) * share
-    q = (own * peer_sums.conj()).imag / np.maximum(length, _TINY) * np.sqrt(share)
+    h = length - np.abs(peer_sums + vectors) * share
+    q = (vectors * peer_sums.conj()).imag / np.maximum(length, _TINY) * np.sqrt(share)
     return h, q
 
 
@@ -372,8 +374,8 @@ def _deficit(served: Floats, work: Floats, others_served: Floats, others_work: F
     """How far the served share of the work is below the others'; 0 where either has hardly any work."""
     comparable = (work >= ARRIVALS_MIN) & (others_work >= ARRIVALS_MIN)
     peers_served = np.minimum(others_served / np.maximum(others_work, ARRIVALS_MIN), 1.0)
-    own = np.minimum(served / np.maximum(work, ARRIVALS_MIN), 1.0)
-    return np.where(comparable, peers_served - own, 0.0)
+    served_share = np.minimum(served / np.maximum(work, ARRIVALS_MIN), 1.0)
+    return np.where(comparable, peers_served - served_share, 0.0)
 
 
 def _move(average: Floats, value: Floats, gap: Indices, tau_ticks: float) -> None:

@@ -75,8 +75,8 @@ class SensorCrossCheck:
 
         A bias of all sensors shows only here. It hides no node, but misleads the model of the environment.
         """
-        known = self._excess[0, self._is_used]
-        return abs(median(known)) if known.size else math.nan
+        excesses = self._excess[0, self._is_used]
+        return abs(median(excesses)) if excesses.size else math.nan
 
     def contradictions(self) -> Floats:
         """float64[N]: share of attempts by which each node serves better (negative: worse) than its phase allows.

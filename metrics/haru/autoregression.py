@@ -217,7 +217,7 @@ class HarmonicAutoregression(Persistent):
         changes = np.where(is_new, np.diff(value, axis=0) / unit, math.nan)
         errors = changes - (features[:, :-1] @ theta[:, :, np.newaxis])[:, :, 0].T
         unchanged = np.nansum(changes**2, axis=0)
-        periods = [strongest_periods(own[np.isfinite(own), np.newaxis], PERIODS)[0] for own in value.T]
+        periods = [strongest_periods(series[np.isfinite(series), np.newaxis], PERIODS)[0] for series in value.T]
         return Convergence(
             rows=np.maximum(count[-1] - 1.0, 0.0),
             skill=1.0 - np.nansum(errors**2, axis=0) / np.where(unchanged > 0.0, unchanged, math.nan),
@@ -289,10 +289,10 @@ class HarmonicAutoregression(Persistent):
         """float64[K, WINDOW_TICKS, d], the regressors of the change that follows each tick; 0 where unknown."""
         value, fast, slow, _, _ = self.history.swapaxes(0, 1)
         changes = np.diff(value, axis=0, prepend=np.full((3, len(unit)), math.nan))
-        own = np.stack([fast - value, slow - value, changes[2:], changes[1:-1], changes[:-2]]) / unit
+        history = np.stack([fast - value, slow - value, changes[2:], changes[1:-1], changes[:-2]]) / unit
         features = np.empty((len(unit), WINDOW_TICKS, _OWN + self.inputs.shape[1]))
         features[:, :, 0] = 1.0
-        features[:, :, 1:_OWN] = np.clip(np.nan_to_num(own), -FEATURE_MAX, FEATURE_MAX).transpose(2, 1, 0)
+        features[:, :, 1:_OWN] = np.clip(np.nan_to_num(history), -FEATURE_MAX, FEATURE_MAX).transpose(2, 1, 0)
         features[:, :, _OWN:] = self.inputs
         return features
 

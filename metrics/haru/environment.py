@@ -432,8 +432,8 @@ def _ticks_since_step(rows: Floats, variance: float) -> int:
 
 def _ticks_of_steady_noise(variance: Floats, ticks: Sequence[_Tick], freedom: int) -> int:
     """The number of ticks since a step of the nodes' noise that no change of the couplings explains."""
-    own, sensing = _split(variance, ticks, freedom)
-    explained = np.array([own + sensing * tick.gain + tick.smear for tick in ticks])
+    phase_noise, sensing = _split(variance, ticks, freedom)
+    explained = np.array([phase_noise + sensing * tick.gain + tick.smear for tick in ticks])
     # The logarithm of a variance has a known noise. Each tick takes part in two differences, which adds half to it.
     return _ticks_since_step(np.log(np.maximum(variance, 1e-9) / explained)[:, np.newaxis], 3.0 / freedom)
 

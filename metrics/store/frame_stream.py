@@ -72,4 +72,4 @@ class Telemetry:
     def add(self, subscriber: Subscriber) -> None:
         """Add a subscriber, from the next frame on; removes closed ones."""
         with self._lock:
-            self._subscribers = (*(item for item in self._subscribers if not item.closed), subscriber)
+            self._subscribers = (*(existing for existing in self._subscribers if not existing.closed), subscriber)

@@ -344,9 +344,9 @@ def _refusal(reason: str, body: str, count: int) -> _Refusal:
     """What a server's answer says of a batch of `count` lines."""
     data = _object(body).get("data")
     by_line = {
-        item["line_number"] - 1: str(item.get("error_message") or reason)
-        for item in (data if isinstance(data, list) else [])
-        if isinstance(item, dict) and item.get("line_number") in range(1, count + 1)
+        line_error["line_number"] - 1: str(line_error.get("error_message") or reason)
+        for line_error in (data if isinstance(data, list) else [])
+        if isinstance(line_error, dict) and line_error.get("line_number") in range(1, count + 1)
     }
     of_lines = bool(by_line or _OF_LINES.search(reason))
     dropped = _DROPPED.search(reason)

@@ -50,7 +50,7 @@ def _costliest(assessment: Assessment, need: Need) -> str:
     """The largest component of the action cost if its budget is exceeded, else ""."""
     if assessment.costs is None or "action_cost" not in need.breached:
         return ""
-    return max(assessment.costs.as_dict().items(), key=lambda item: item[1])[0]
+    return max(assessment.costs.as_dict().items(), key=lambda component: component[1])[0]
 
 
 def _evidence(assessment: Assessment, need: Need, parameters: Parameters | None) -> Iterator[tuple[str, float]]:

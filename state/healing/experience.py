@@ -185,8 +185,8 @@ class Experience:
 
     def outcomes(self, settings: Sequence[Parameters]) -> dict[str, Floats]:
         """float64[OUTCOMES, S] for each KPI, with each of these settings."""
-        asked = positions(settings)
-        return {name: _outcomes(name, response.belief(asked)) for name, response in self._fitted().items()}
+        points = positions(settings)
+        return {name: _outcomes(name, response.belief(points)) for name, response in self._fitted().items()}
 
     def outcomes_by_stay(self) -> dict[str, Floats]:
         """float64[OUTCOMES, S] for each KPI, as each of the `stays` has shown by itself."""

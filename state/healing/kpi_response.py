@@ -130,9 +130,9 @@ class KpiResponse:
         stay_of = np.concatenate([[0], np.cumsum(has_moved)])
         stays = np.eye(stay_of[-1] + 1)
         weights = _weights(stays[stay_of], shape)
-        own = (shape.sizes[2:] ** 2 @ timing.parts[2:]).reshape(timing.fixed.shape) + timing.fixed
+        noise_covariance = (shape.sizes[2:] ** 2 @ timing.parts[2:]).reshape(timing.fixed.shape) + timing.fixed
         prior = Belief(np.zeros(len(stays)), stays)
-        return self._updated(prior, weights.T, self._samples.values, own + weights @ weights.T)
+        return self._updated(prior, weights.T, self._samples.values, noise_covariance + weights @ weights.T)
 
     def _updated(self, effects: Belief, shared: Floats, residuals: Floats, covariance: Floats) -> Belief:
         """The KPI's present level plus these effects, given the samples; `shared` is their covariance with those."""

@@ -116,8 +116,10 @@ class Search:
         )
         self._method = Walk(course)
         if self._needs_rounds(course):
-            others = self._first_steps(earlier, [lever]) if lever is Lever.COUPLINGS else ()
-            self._method = Rounds(course, [first, *(look for look in others if not self.reach.is_near(look, first))])
+            first_steps = self._first_steps(earlier, [lever]) if lever is Lever.COUPLINGS else ()
+            self._method = Rounds(
+                course, [first, *(look for look in first_steps if not self.reach.is_near(look, first))]
+            )
         self.evidence.is_known_way = course.is_hurried and self._knows_the_way
         self.evidence.is_collapse = False
         self._trials[earlier, lever] += 1
@@ -204,11 +206,15 @@ class Search:
 
     def _is_delay_due(self) -> bool:
         """Whether the delay is worth another look, which takes much computing."""
-        held, response = self._experience.held_samples, self._experience.response
+        held_samples, response = self._experience.held_samples, self._experience.response
         if response is None:
-            return held <= STAY_SAMPLES_MAX or held % STAY_SAMPLES == 0 or held >= self._experience.samples_to_wait
+            return (
+                held_samples <= STAY_SAMPLES_MAX
+                or held_samples % STAY_SAMPLES == 0
+                or held_samples >= self._experience.samples_to_wait
+            )
         is_prompt = not self._experience.late_samples
-        return held == self._experience.samples_to_wait or (is_prompt and held == STAY_SAMPLES)
+        return held_samples == self._experience.samples_to_wait or (is_prompt and held_samples == STAY_SAMPLES)
 
     def _first_steps(self, present: Parameters, levers: Sequence[Lever]) -> Iterator[Parameters]:
         """The steps with which a trial could begin, the best first."""

@@ -128,7 +128,7 @@ class SearchEvidence:
         penalties = self._penalties(self._experience.outcomes_by_stay())
         before, turn, after = penalties[:, np.array(checks)].mean(axis=1).T
         chances = (chance, self._chance_of_fall(turn, before), self._chance_of_fall(turn, after))
-        return all(each >= self._certainty for each in chances)
+        return all(probability >= self._certainty for probability in chances)
 
     def has_look_helped(self, setting: Parameters) -> bool:
         """Whether the KPIs turned for the better just when the setting took effect, and for the worse at its end."""

@@ -52,7 +52,7 @@ class SteadyEnvironment:
         if _differs(estimate, self._average, gain):
             self.estimates.clear()
         self.estimates.append(estimate)
-        means: dict[str, Any] = {name: fmean(getattr(each, name) for each in self.estimates) for name in AVERAGED}
+        means: dict[str, Any] = {name: fmean(getattr(sample, name) for sample in self.estimates) for name in AVERAGED}
         self._average = replace(estimate, bias=Bias(), **means)
         return self._average
 
@@ -63,9 +63,11 @@ def _cautious(estimate: Environment, own_noise_max: float, gain: float) -> Envir
     Otherwise the weakest or the strongest couplings would seem to do no harm.
     """
     noise = _noise(estimate, gain)
-    own = max(min(estimate.phase_noise, own_noise_max, noise - gain * HEALTHY.sensing_noise), 0.0)
+    phase_noise = max(min(estimate.phase_noise, own_noise_max, noise - gain * HEALTHY.sensing_noise), 0.0)
     spread = max(estimate.frequency_spread, HEALTHY.frequency_spread)
-    return replace(estimate, phase_noise=own, sensing_noise=(noise - own) / gain, frequency_spread=spread)
+    return replace(
+        estimate, phase_noise=phase_noise, sensing_noise=(noise - phase_noise) / gain, frequency_spread=spread
+    )
 
 
 def _differs(estimate: Environment, average: Environment, gain: float) -> bool:

@@ -130,9 +130,9 @@ def compare(
 
 def compare_supply(before: Mapping[str, float], after: Mapping[str, float], policy: HealingPolicy) -> Comparison:
     """Judge a trial of α that should bring ΔH back within its limit; it must not harm the other KPIs."""
-    others = compare(before, after, policy)
-    if others.effect is Effect.WORSE:
-        return others
+    comparison = compare(before, after, policy)
+    if comparison.effect is Effect.WORSE:
+        return comparison
     fall = before[SUPPLY_KPI] - after[SUPPLY_KPI]
     beyond = noise(before, after, SUPPLY_KPI, policy.level)
     if after[SUPPLY_KPI] <= DELTA_ENTROPY_MAX:

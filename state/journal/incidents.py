@@ -126,10 +126,16 @@ class IncidentHistory:
 
     def forget_before(self, at_s: float) -> None:
         """Drop the incidents and the faults that have ended before this plant time."""
-        self._incidents = [item for item in self._incidents if item.end is None or item.end.at_s >= at_s]
-        self._latest = {server: item for server, item in self._latest.items() if not item.end or item.end.at_s >= at_s}
-        for item in self._incidents:
-            item.faults = [fault for fault in item.faults if fault.until_s is None or fault.until_s >= at_s]
+        self._incidents = [
+            incident for incident in self._incidents if incident.end is None or incident.end.at_s >= at_s
+        ]
+        self._latest = {
+            server: incident
+            for server, incident in self._latest.items()
+            if not incident.end or incident.end.at_s >= at_s
+        }
+        for incident in self._incidents:
+            incident.faults = [fault for fault in incident.faults if fault.until_s is None or fault.until_s >= at_s]
 
     def _note_fault(self, confirmation: Event) -> None:
         incident = self._latest[confirmation.data["subject"]]

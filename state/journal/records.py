@@ -757,8 +757,8 @@ class DurableState:
 
     def become(self, other: Self) -> None:
         """Copy all fields of `other` into this object, since other objects refer to it."""
-        for item in fields(self):
-            setattr(self, item.name, getattr(other, item.name))
+        for attribute in fields(self):
+            setattr(self, attribute.name, getattr(other, attribute.name))
 
     def snapshot(self) -> bytes:
         """The state as canonical JSON: equal states give equal bytes."""
@@ -766,7 +766,7 @@ class DurableState:
 
     def as_plain(self) -> dict[str, Any]:
         """The state as JSON values; `restored` is the way back."""
-        values = {item.name: plain(getattr(self, item.name)) for item in fields(self)[1:]}
+        values = {attribute.name: plain(getattr(self, attribute.name)) for attribute in fields(self)[1:]}
         values["left_in"] = values.pop("spared")  # its name in stored data
         for node, record in values["nodes"].items():
             record["status"] = self.status_of(node)
@@ -892,14 +892,14 @@ def plain(value: Any) -> Any:  # noqa: ANN401 - records, and what they hold
     Fields added since version 4 are omitted if they are empty, so that older journals give the same bytes.
     """
     if isinstance(value, dict):
-        return {name: plain(item) for name, item in value.items()}
+        return {name: plain(member) for name, member in value.items()}
     if isinstance(value, set):
         return sorted(value)
     if not hasattr(value, "__dataclass_fields__"):
         return value
     values = {name: getattr(value, name) for name in value.__slots__}
     return {
-        name: asdict(item) if isinstance(item, PauseRecord) else plain(item)
-        for name, item in values.items()
-        if item is not None or name not in ADDED
+        name: asdict(member) if isinstance(member, PauseRecord) else plain(member)
+        for name, member in values.items()
+        if member is not None or name not in ADDED
     }

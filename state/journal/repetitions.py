@@ -133,12 +133,12 @@ class Repetition:
     @property
     def subjects(self) -> list[str]:
         """The servers, in the order of their first faults."""
-        return list(dict.fromkeys(item.subject for item in self.occurrences))
+        return list(dict.fromkeys(occurrence.subject for occurrence in self.occurrences))
 
     @property
     def indices(self) -> list[int]:
         """The positions of its incidents or findings in the caller's list."""
-        return sorted({item.index for item in self.occurrences})
+        return sorted({occurrence.index for occurrence in self.occurrences})
 
 
 def repetitions_in(
@@ -192,8 +192,8 @@ def find_repetitions(
     repetitions: list[Repetition] = []
     for key, search in searches:
         matches = [match for group in _grouped(remaining, key) if len(group) >= TIMES_MIN for match in search(group)]
-        explained = {id(item) for match in matches for item in match.occurrences}
-        remaining = [item for item in remaining if id(item) not in explained]
+        explained = {id(occurrence) for match in matches for occurrence in match.occurrences}
+        remaining = [occurrence for occurrence in remaining if id(occurrence) not in explained]
         repetitions += matches
     return sorted(repetitions, key=lambda repetition: repetition.occurrences[0].since_s)
 
@@ -202,38 +202,38 @@ def as_incidents(occurrences: Iterable[Occurrence]) -> list[list[Occurrence]]:
     """The faults in groups, oldest first. As in `incidents.py`, one that is back within `RELAPSE_S` joins the last."""
     incidents: list[list[Occurrence]] = []
     latest: dict[tuple[str, str], tuple[list[Occurrence], float]] = {}
-    for item in sorted(occurrences, key=attrgetter("since_s")):
-        incident, until_s = latest.get((item.service, item.subject), ([], -math.inf))
-        if item.since_s - until_s > RELAPSE_S:
+    for occurrence in sorted(occurrences, key=attrgetter("since_s")):
+        incident, until_s = latest.get((occurrence.service, occurrence.subject), ([], -math.inf))
+        if occurrence.since_s - until_s > RELAPSE_S:
             incident = []
             incidents.append(incident)
-        incident.append(item)
-        latest[item.service, item.subject] = incident, max(until_s, item.until_s)
+        incident.append(occurrence)
+        latest[occurrence.service, occurrence.subject] = incident, max(until_s, occurrence.until_s)
     return incidents
 
 
 def _grouped(occurrences: Iterable[Occurrence], key: Callable[[Occurrence], Hashable]) -> Iterable[list[Occurrence]]:
     groups = defaultdict(list)
-    for item in occurrences:
-        groups[key(item)].append(item)
+    for occurrence in occurrences:
+        groups[key(occurrence)].append(occurrence)
     return groups.values()
 
 
 def _of_servers(occurrences: Iterable[Occurrence]) -> list[Occurrence]:
-    return [item for item in occurrences if item.is_server]
+    return [occurrence for occurrence in occurrences if occurrence.is_server]
 
 
 def _brief(occurrences: Iterable[Occurrence]) -> list[Occurrence]:
-    return [item for item in _of_servers(occurrences) if item.length_s <= BRIEF_S and not item.lasts]
+    return [fault for fault in _of_servers(occurrences) if fault.length_s <= BRIEF_S and not fault.lasts]
 
 
 def _leaving(occurrences: list[Occurrence]) -> Iterator[Repetition]:
     """The brief faults in a service with which servers have left."""
     brief = _brief(occurrences)
-    leaving = [item for item in brief if item.has_left]
-    servers = len({item.subject for item in leaving})
+    leaving = [fault for fault in brief if fault.has_left]
+    servers = len({fault.subject for fault in leaving})
     if servers >= TIMES_MIN and _chance_of(len(leaving), len(brief), LEAVING_CHANCE) <= CHANCE_MAX:
-        last = _rounded_up(max(item.length_s for item in leaving))
+        last = _rounded_up(max(fault.length_s for fault in leaving))
         times = f", {len(leaving)} times in all" if len(leaving) > servers else ""
         predicate = f"{_verbs(leaving).past_plural} in their last {last}{times}; drain them before they stop"
         yield Repetition(Pattern.LEAVING, leaving, f"{servers} servers", predicate)
@@ -257,11 +257,11 @@ def _scheduled(occurrences: list[Occurrence], now_s: float, zones: Sequence[UtcO
         return
     incidents = as_incidents(occurrences)
     for period_s in (DAY_S, WEEK_S):
-        while schedules := [item for zone in zones for item in _schedules(incidents, period_s, zone)]:
+        while schedules := [schedule for zone in zones for schedule in _schedules(incidents, period_s, zone)]:
             best = max(schedules, key=lambda schedule: schedule.times)
             members = _with_relapses(best, incidents)
             incidents = [incident for incident in incidents if id(incident) not in members]
-            faults = sorted((item for group in members.values() for item in group), key=attrgetter("since_s"))
+            faults = sorted((fault for group in members.values() for fault in group), key=attrgetter("since_s"))
             pattern = Pattern.DAILY if period_s == DAY_S else Pattern.WEEKLY
             yield Repetition(pattern, faults, _subject(faults), _schedule_text(best, faults, now_s))
 
@@ -280,8 +280,8 @@ def _schedules(incidents: Sequence[list[Occurrence]], period_s: float, zone: Utc
         chance_of = cache(partial(_chance_of, tries=all_periods - 1, share=share))
         for first, phase_s in enumerate(phases_s[: len(order)]):
             by_period: dict[int, list[Occurrence]] = {}
-            for place in range(first, bisect_right(phases_s, phase_s + spread_s)):
-                index = order[place % len(order)]
+            for position in range(first, bisect_right(phases_s, phase_s + spread_s)):
+                index = order[position % len(order)]
                 by_period.setdefault(round((starts_s[index] - phase_s) / period_s), incidents[index])
             times = len(by_period)
             periods = max(by_period) - min(by_period) + 1
@@ -303,7 +303,7 @@ def _with_relapses(schedule: _Schedule, incidents: Iterable[list[Occurrence]]) -
 
 
 def _length_s(incident: Sequence[Occurrence]) -> float:
-    return max(item.until_s for item in incident) - incident[0].since_s
+    return max(occurrence.until_s for occurrence in incident) - incident[0].since_s
 
 
 def _schedule_text(schedule: _Schedule, faults: Sequence[Occurrence], now_s: float) -> str:
@@ -359,13 +359,13 @@ def _frequent(occurrences: list[Occurrence], times_min: int) -> Iterator[Repetit
 
 
 def _of_series(series: Sequence[Occurrence], regular_s: float | None) -> Repetition:
-    span = _rounded_up(max(item.since_s if item.lasts else item.until_s for item in series) - series[0].since_s)
+    span = _rounded_up(max(fault.since_s if fault.lasts else fault.until_s for fault in series) - series[0].since_s)
     rhythm = f", about every {duration(_rounded(regular_s, round))}" if regular_s else ""
     times = f"{len(series)} times in {span}{rhythm}"
-    servers = len({item.subject for item in series})
+    servers = len({occurrence.subject for occurrence in series})
     if servers == 1:
         return Repetition(Pattern.FREQUENT, series, series[0].subject, f"{_verbs(series).perfect} {times}")
-    longest = _rounded_up(max(item.length_s for item in series))
+    longest = _rounded_up(max(occurrence.length_s for occurrence in series))
     predicate = f"{_verbs(series).past_plural} for up to {longest} each, {times}"
     return Repetition(Pattern.FREQUENT, series, f"{servers} servers", predicate)
 
@@ -409,13 +409,13 @@ def _poisson_chance(count: int, expected: float) -> float:
 
 
 def _verbs(occurrences: Iterable[Occurrence]) -> _Verbs:
-    symptom, *others = {item.symptom for item in occurrences}
-    return _VERBS[Symptom.OTHER if others else symptom]
+    symptom, *other_symptoms = {occurrence.symptom for occurrence in occurrences}
+    return _VERBS[Symptom.OTHER if other_symptoms else symptom]
 
 
 def _subject(occurrences: Sequence[Occurrence]) -> str:
     first = occurrences[0]
-    if all(item.subject == first.subject for item in occurrences):
+    if all(occurrence.subject == first.subject for occurrence in occurrences):
         return first.subject
     return f"a server of {first.service}" if first.service else "a server"
 

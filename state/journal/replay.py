@@ -511,7 +511,7 @@ def _proposal_written(state: DurableState, event: Event) -> None:
     values = {"status": ProposalStatus.PROPOSED, "written_s": event.at_s, "since_s": event.at_s}
     record = from_event(records.ProposalRecord, event, previous=event.data.get("from"), **values)
     state.proposals[record.id] = record
-    closed = [name for name, item in state.proposals.items() if item.over]
+    closed = [name for name, proposal in state.proposals.items() if proposal.over]
     for name in closed[: max(0, len(state.proposals) - records.RECORDS_KEPT)]:
         del state.proposals[name]
 

@@ -14,14 +14,14 @@ def snapshot_of(state: DurableState) -> DurableState:
     """A copy that later events do not change. Unlike the slow `deepcopy`, it shares what events only replace."""
     snapshot = copy(state)
     snapshot.machine = copy(state.machine)
-    for item in fields(state)[1:]:
-        setattr(snapshot, item.name, _copied(getattr(state, item.name)))
+    for field in fields(state)[1:]:
+        setattr(snapshot, field.name, _copied(getattr(state, field.name)))
     return snapshot
 
 
 def _copied(value: Any) -> Any:  # noqa: ANN401 - records, and what they hold
     if isinstance(value, dict):
-        return {name: _copied(item) for name, item in value.items()}
+        return {name: _copied(member) for name, member in value.items()}
     if isinstance(value, set | list):
         return value.copy()
     if not hasattr(value, "__dataclass_fields__"):
@@ -34,4 +34,4 @@ def _copied(value: Any) -> Any:  # noqa: ANN401 - records, and what they hold
 
 @cache
 def _values_getter(record: type) -> Callable[[object], tuple[Any, ...]]:
-    return attrgetter(*(item.name for item in fields(record)))
+    return attrgetter(*(field.name for field in fields(record)))

@@ -243,8 +243,8 @@ class BudgetState:
         """How many nodes of the service, or of one cluster, could serve now, and how many of these are out."""
         nodes = np.ones_like(self.out) if self.members is None else self.members
         nodes = nodes if cluster is None else self.topology.cluster_of == cluster
-        able = nodes if self.not_serving is None else nodes & ~self.not_serving
-        return int(np.count_nonzero(able)), int(np.count_nonzero(nodes & self.out))
+        can_serve = nodes if self.not_serving is None else nodes & ~self.not_serving
+        return int(np.count_nonzero(can_serve)), int(np.count_nonzero(nodes & self.out))
 
     def removal(self, policy: IsolationPolicy, cluster: int, *, count: int) -> Removal:
         """The figures after so many further nodes of a cluster are drained."""

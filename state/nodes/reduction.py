@@ -266,8 +266,8 @@ def recovery(view: NodeView, nodes: Bools, peers: Bools, fault: Fault) -> Recove
         return Recovery(requests, share, peers_share + RECOVERED * fault_share)
 
     counts = _counts(view, fault.signal)
-    others = (by_signal(other, 1.0) for other in view.findings.counts.requests if other is not counts)
-    still_bad = (result for result in others if result.has_evidence and not result.is_proven)
+    other_results = (by_signal(other, 1.0) for other in view.findings.counts.requests if other is not counts)
+    still_bad = (result for result in other_results if result.has_evidence and not result.is_proven)
     return next(still_bad, by_signal(counts, fault.share))
 
 

@@ -18,7 +18,9 @@ def slowdowns(state: DurableState, view: NodeView | None) -> dict[ServiceId, Slo
     slow = {service: usual.slowdown for service, usual in view.findings.counts.usual.items() if usual.slowdown}
     accepted = accepted_at(state) if slow else {}
     naming = view.topology.naming
-    return {name: item for name, item in slow.items() if item.since_s > accepted.get(naming.short(name), 0.0)}
+    return {
+        name: slowdown for name, slowdown in slow.items() if slowdown.since_s > accepted.get(naming.short(name), 0.0)
+    }
 
 
 def accept_lasting(draft: Draft, view: NodeView | None) -> None:

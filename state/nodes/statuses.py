@@ -71,9 +71,11 @@ def with_service_name(status: Status, name: ServiceId) -> Status:
     return replace(
         status,
         naming=naming,
-        servers={key: replace(own, service=naming.full(own.service)) for key, own in status.servers.items()},
-        requests={key: replace(own, service=naming.full(own.service)) for key, own in status.requests.items()},
-        zones={key: replace(own, service=naming.full(own.service)) for key, own in status.zones.items()},
+        servers={key: replace(server, service=naming.full(server.service)) for key, server in status.servers.items()},
+        requests={
+            key: replace(request, service=naming.full(request.service)) for key, request in status.requests.items()
+        },
+        zones={key: replace(zone, service=naming.full(zone.service)) for key, zone in status.zones.items()},
     )
 
 
@@ -138,7 +140,9 @@ class StatusKeeper:
             requests={**_repair_requests(servers, view), **state.requests},
             zones=dict(state.zones),
             exemptions=dict(state.exemptions),
-            failed_programs=tuple(item for item in state.failed_programs.values() if self._is_configured(item, view)),
+            failed_programs=tuple(
+                failure for failure in state.failed_programs.values() if self._is_configured(failure, view)
+            ),
             changes=self._watch.changes,
         )
 
@@ -222,15 +226,15 @@ class StatusKeeper:
         return _with_record(status, draft.state) if server in draft.state.nodes else status
 
     def _refusal_to_isolate(self, server: NodeId, foresee: Foresight) -> Refusal | None:
-        kept = self._of_isolations.get(server)
-        if kept is not None and not self._is_outdated:
-            return kept
+        previous = self._of_isolations.get(server)
+        if previous is not None and not self._is_outdated:
+            return previous
         refusal = foresee(server)
-        if kept is None:
+        if previous is None:
             return refusal
         if refusal is None:
-            return kept if kept.guard in _OF_THE_TICK else None
-        return kept if refusal.guard == kept.guard else refusal
+            return previous if previous.guard in _OF_THE_TICK else None
+        return previous if refusal.guard == previous.guard else refusal
 
     def _services(
         self,
@@ -248,7 +252,11 @@ class StatusKeeper:
         releases = {fault.service: fault for fault in view.findings.releases() if fault.service not in at_stops}
         bad_groups = self._bad_groups(draft, view, excused)
         storms = {service: servers for service, servers in self._storms(view).items() if service not in at_stops}
-        with_bad = {own.service for own in servers.values() if own.looks_bad or own.blocked_by or own.weight_share}
+        with_bad = {
+            server.service
+            for server in servers.values()
+            if server.looks_bad or server.blocked_by or server.weight_share
+        }
         notable = {*watch.troubled_since_s, *watch.idle, *at_stops, *with_bad}
         problems: dict[ServiceState, Mapping[ServiceId, object]] = {
             ServiceState.OUTAGE: outages,

@@ -76,11 +76,11 @@ class ProblemKind(Protocol):
         """Whether it leaves a decision to a person, which no other alert does for it."""
 
 
-def is_covered(alert: str, known: Iterable[str], kinds: Mapping[str, ProblemKind]) -> bool:
+def is_covered(alert: str, known_alerts: Iterable[str], kinds: Mapping[str, ProblemKind]) -> bool:
     """Return whether operators who know some alerts have no reason to act differently because of another one."""
     if kinds[alert].needs_decision:
-        return alert in known
-    return any(kinds[name].urgency >= kinds[alert].urgency for name in known)
+        return alert in known_alerts
+    return any(kinds[name].urgency >= kinds[alert].urgency for name in known_alerts)
 
 
 @dataclass(frozen=True, slots=True)

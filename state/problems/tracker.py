@@ -108,18 +108,18 @@ class Problems:
             self.ends = {key: gone_s for key, gone_s in self.ends.items() if now_s - gone_s < RETURN_S}
         if not conditions and not self.by_key:
             return []
-        shown = defaultdict[str, list[Condition]](list)
+        conditions_by_key = defaultdict[str, list[Condition]](list)
         reportable: dict[str, Condition] = {}
         for condition in conditions:
-            shown[condition.key].append(condition)
+            conditions_by_key[condition.key].append(condition)
             if self._wait(condition) is not Wait.NEVER and (is_judging or not condition.kind.is_measured):
                 reportable[condition.key] = condition
         wholes = self._wholes(reportable)
         unknown_keys = unknown() if any(problem.opened_as for problem in self.by_key.values()) else ()
         problems: dict[str, Problem] = {}
-        for key in dict.fromkeys((*self.by_key, *shown)):
-            problem = self.by_key.get(key) or _new_problem(shown[key], now_s)
-            problem = replace(problem, conditions=tuple(shown.get(key, ())), is_present=key in reportable)
+        for key in dict.fromkeys((*self.by_key, *conditions_by_key)):
+            problem = self.by_key.get(key) or _new_problem(conditions_by_key[key], now_s)
+            problem = replace(problem, conditions=tuple(conditions_by_key.get(key, ())), is_present=key in reportable)
             if problem.is_present:
                 problems[key] = self._continued(problem, reportable[key], wholes.get(key), now_s)
             else:
@@ -132,7 +132,7 @@ class Problems:
     def _wholes(self, reportable: Mapping[str, Condition]) -> dict[str, str]:
         """The key of the problem that explains a server's condition, by the key of that server."""
         opened = (problem.condition for problem in self.by_key.values() if problem.opened_as)
-        covering = {server: whole.key for whole in (*opened, *reportable.values()) for server in whole.servers}
+        covering = {server: cause.key for cause in (*opened, *reportable.values()) for server in cause.servers}
         wholes = {}
         for key, condition in reportable.items():
             if condition.kind is not SubjectKind.SERVER or self._kinds[condition.alert].needs_decision:

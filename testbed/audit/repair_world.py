@@ -134,8 +134,8 @@ class RepairWorld(World):
     def _address(self, name: str) -> str:
         return f"{self._host(name)}:{8000 + int(name.removeprefix('web'))}"
 
-    def log(self, server, status, *details, **named):
-        super().log(server, 503 if server in self.loading else status, *details, **named)
+    def log(self, server, status, *details, **keywords):
+        super().log(server, 503 if server in self.loading else status, *details, **keywords)
 
     def balancer_state(self) -> object:
         return super().balancer_state(), set(self.loading)

@@ -115,7 +115,9 @@ class _FormerEnds:
         over = [key for key, notice in self._notices.by_key.items() if notice.is_over(now_s)]
         reported = [notice for notice in map(self._notices.by_key.pop, over) if notice.is_known]
         return {
-            item.service for item in reported if "cannot see whether" not in str(self._notices.described([item], state))
+            notice.service
+            for notice in reported
+            if "cannot see whether" not in str(self._notices.described([notice], state))
         }
 
 
@@ -158,9 +160,9 @@ def run(situations: Sequence[Situation], stage: Callable[..., AuditedDaemon] = A
     """The record of each situation, in their order."""
     records = {}
     for batch in batches(situations):
-        named = {f"s{number}": Record(situation) for number, situation in enumerate(batch)}
-        worlds = govern(named, {}, stage).servers.services
-        for name, record in named.items():
+        batch_records = {f"s{number}": Record(situation) for number, situation in enumerate(batch)}
+        worlds = govern(batch_records, {}, stage).servers.services
+        for name, record in batch_records.items():
             _add_unaided(record, has_acted=bool(worlds[name].weight_changes or record.events))
             records[record.situation] = record
     return [records[situation] for situation in situations]

@@ -73,8 +73,8 @@ class Change(NamedTuple):
     fault: str = ""
 
     def __str__(self) -> str:
-        what = f"{self.kind} ({self.fault})" if self.fault else self.kind
-        return f"{what} at {'+'.join(self.servers)} {self.from_s:.0f}-{self.until_s:.0f} s"
+        label = f"{self.kind} ({self.fault})" if self.fault else self.kind
+        return f"{label} at {'+'.join(self.servers)} {self.from_s:.0f}-{self.until_s:.0f} s"
 
 
 @dataclass(frozen=True)

@@ -115,7 +115,9 @@ class World(LoggingServers):
     # The balancer
 
     def _serving(self):
-        return [own for own in self.servers if own.serves or (own.drained and own.name in self._relabelled)]
+        return [
+            server for server in self.servers if server.serves or (server.drained and server.name in self._relabelled)
+        ]
 
     def _weight(self, server) -> float:
         return super()._weight(server) * self._shares[server.name]
@@ -141,9 +143,9 @@ class World(LoggingServers):
 
     def _visit(self, request) -> int:
         """The session of a visitor, who keeps it for a second try. A new visitor gets the cookie of the next server."""
-        place = session_of(self.situation, request.first_luck or request.luck) % VISITORS
-        earlier_visitors = int(self.now_s / VISIT_S + place / VISITORS)
-        session = place - VISITORS * earlier_visitors
+        slot = session_of(self.situation, request.first_luck or request.luck) % VISITORS
+        earlier_visitors = int(self.now_s / VISIT_S + slot / VISITORS)
+        session = slot - VISITORS * earlier_visitors
         if earlier_visitors and session not in self._cookies:
             self._cookies[session] = self._by_turn(request)
         return session
@@ -158,8 +160,8 @@ class World(LoggingServers):
         highest = max(weights.values(), default=0.0)
         if not weights or weights.get(first, 0.0) > highest * (session * 0.618034 % 1):
             return first if weights else None
-        others = [server for server, weight in weights.items() if weight == highest]
-        return others[session // len(self.servers) % len(others)]
+        heaviest = [server for server, weight in weights.items() if weight == highest]
+        return heaviest[session // len(self.servers) % len(heaviest)]
 
     def _end(self, request, *, is_good):
         if request.has_user:
@@ -172,9 +174,9 @@ class World(LoggingServers):
             self._count_for_service(is_failed=True)
         super()._end(request, is_good=is_good)
 
-    def log(self, *details, **named):
+    def log(self, *details, **keywords):
         if self._has_log:
-            super().log(*details, **named)
+            super().log(*details, **keywords)
 
     # What IACE sees and does
 

@@ -65,10 +65,10 @@ def finish_combined(case: Case) -> Combined:
 def combined_table(finished: Sequence[Combined]) -> Iterator[Sequence[object]]:
     """The lost transactions and the mistakes, by combination."""
     yield "faults", "runs", "transactions lost without IACE", "with IACE", "what was wrong"
-    for title in dict.fromkeys(item.case.title for item in finished):
-        members = [item for item in finished if item.case.title == title]
-        shares = fmean(item.lost_alone for item in members), fmean(item.lost for item in members)
-        wrong = "; ".join(f"seed {item.case.seed} {text}" for item in members for text in item.mistakes)
+    for title in dict.fromkeys(run.case.title for run in finished):
+        members = [run for run in finished if run.case.title == title]
+        shares = fmean(run.lost_alone for run in members), fmean(run.lost for run in members)
+        wrong = "; ".join(f"seed {run.case.seed} {text}" for run in members for text in run.mistakes)
         yield title, len(members), *(f"{100 * share:.1f} %" for share in shares), wrong or "nothing"
 
 

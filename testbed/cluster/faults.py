@@ -81,8 +81,8 @@ def _drift(channel: str) -> Callable[[float], Fields]:
     return lambda strength: {"kind": "drift", "channels": {channel: strength}}
 
 
-def _set(*parameters: str, **others: float) -> Callable[[float], Fields]:
-    return lambda strength: {"kind": "misconfigured", "parameters": dict.fromkeys(parameters, strength) | others}
+def _set(*parameters: str, **fixed_values: float) -> Callable[[float], Fields]:
+    return lambda strength: {"kind": "misconfigured", "parameters": dict.fromkeys(parameters, strength) | fixed_values}
 
 
 _SENSORS = "sensor"

@@ -110,10 +110,10 @@ def _cluster(fault: Mapping[str, object], ticks: int, nodes: int, seed: int, rec
 
 def _correlated(random: Generator, ticks: int, memory_ticks: float) -> np.ndarray:
     """Autoregressive noise with a standard deviation of 1."""
-    kept = math.exp(-1 / memory_ticks)
+    correlation = math.exp(-1 / memory_ticks)
     values = [random.normal()]
-    for change in random.normal(0.0, math.sqrt(1 - kept**2), ticks - 1).tolist():
-        values.append(kept * values[-1] + change)
+    for change in random.normal(0.0, math.sqrt(1 - correlation**2), ticks - 1).tolist():
+        values.append(correlation * values[-1] + change)
     return np.array(values)
 
 

@@ -143,7 +143,7 @@ def violation(kpis: Mapping[str, float]) -> float:
 
 def _outcome(snapshots: Sequence[Snapshot]) -> Outcome:
     coherence, cost = (
-        fmean(each.kpis[name] for each in snapshots[-END_TICKS:]) for name in ("coherence", "action_cost")
+        fmean(snapshot.kpis[name] for snapshot in snapshots[-END_TICKS:]) for name in ("coherence", "action_cost")
     )
     score = fmean(violation(snapshot.kpis) for snapshot in snapshots)
     return Outcome(score, not (coherence >= COLLAPSED_COHERENCE and cost <= COLLAPSED_COST))
@@ -151,8 +151,8 @@ def _outcome(snapshots: Sequence[Snapshot]) -> Outcome:
 
 def gain_share(contests: Sequence[Contest]) -> float:
     """IACE's share of the oracle's reduction of the summed scores."""
-    possible = sum(each.alone.score - each.oracle.score for each in contests)
-    return sum(each.alone.score - each.iace.score for each in contests) / possible if possible else math.nan
+    possible = sum(contest.alone.score - contest.oracle.score for contest in contests)
+    return sum(contest.alone.score - contest.iace.score for contest in contests) / possible if possible else math.nan
 
 
 def _gain_range(contests: Sequence[Contest], rounds: int) -> str:
@@ -164,27 +164,34 @@ def _gain_range(contests: Sequence[Contest], rounds: int) -> str:
 
 def oracle_table(contests: Sequence[Contest], rounds: int) -> Iterator[Sequence[object]]:
     """The totals for the reference cluster, and for clusters that differ from the model."""
-    groups = [[each for each in contests if each.differs is differs] for differs in (False, True)]
+    groups = [[contest for contest in contests if contest.differs is differs] for differs in (False, True)]
     yield "strong faults of the environment", "cluster as modelled", "cluster up to 40 % off the model"
     yield "runs", *map(len, groups)
     yield "IACE's share of the oracle's gain", *(f"{100 * gain_share(group):.0f} %" for group in groups)
     if rounds > 1:
         yield f"its range over {rounds} sets of seeds", *(_gain_range(group, rounds) for group in groups)
     for title, method in (("without IACE", "alone"), ("with IACE", "iace"), ("with the oracle", "oracle")):
-        yield f"collapsed {title}", *(sum(getattr(each, method).is_collapsed for each in group) for group in groups)
+        yield (
+            f"collapsed {title}",
+            *(sum(getattr(contest, method).is_collapsed for contest in group) for group in groups),
+        )
     yield (
         "worse off than without IACE",
-        *(sum(each.iace.score > each.alone.score + WORSE_MIN for each in group) for group in groups),
+        *(sum(contest.iace.score > contest.alone.score + WORSE_MIN for contest in group) for group in groups),
     )
     yield (
         "changes of parameters in the median run",
-        *(f"{median(each.changes for each in group):g}" for group in groups),
+        *(f"{median(contest.changes for contest in group):g}" for group in groups),
     )
 
 
 def kinds_table(contests: Sequence[Contest]) -> Iterator[Sequence[object]]:
     """The mean scores by the kind of fault, in all clusters."""
     yield "mean violation of the limits", "without IACE", "with IACE", "with the oracle"
-    for kind in dict.fromkeys(each.case.kind for each in contests):
-        scores = [(each.alone.score, each.iace.score, each.oracle.score) for each in contests if each.case.kind == kind]
+    for kind in dict.fromkeys(contest.case.kind for contest in contests):
+        scores = [
+            (contest.alone.score, contest.iace.score, contest.oracle.score)
+            for contest in contests
+            if contest.case.kind == kind
+        ]
         yield kind, *(f"{fmean(column):.3f}" for column in zip(*scores, strict=True))

@@ -50,12 +50,12 @@ class Physics:
             )
 
         def step_late(cluster: Cluster) -> Snapshot:
-            shown = cluster.parameters
-            pending: list[Parameters] = vars(cluster).setdefault("pending", [shown] * self.delay_ticks)
-            pending.append(shown)
+            requested = cluster.parameters
+            pending: list[Parameters] = vars(cluster).setdefault("pending", [requested] * self.delay_ticks)
+            pending.append(requested)
             cluster.parameters = pending.pop(0)
             snapshot = step(cluster)
-            cluster.parameters = shown
+            cluster.parameters = requested
             return snapshot
 
         factors = {"_PHASE_NOISE": self.noise, "_EFFORT_LAMBDA1": self.price1, "_EFFORT_LAMBDA2": self.price2}

@@ -170,12 +170,12 @@ def showing_only(kpis: Collection[str], signals: Collection[str] = ()) -> Iterat
 
     def observe_less(plant: EmbeddedPlant, deadline_s: float) -> list[Observation]:
         (full,) = observe(plant, deadline_s)
-        shown = replace(full, kpis={name: full.kpis[name] for name in kpis})
+        observation = replace(full, kpis={name: full.kpis[name] for name in kpis})
         if not signals or full.signals is None:
-            return [replace(shown, topology=None, signals=None)]
+            return [replace(observation, topology=None, signals=None)]
         unknown = np.full(len(full.signals.active), np.nan)
         hidden: dict[str, Any] = {name: unknown for name in SIGNAL_NAMES if name not in signals}
-        return [replace(shown, signals=replace(full.signals, **hidden))]
+        return [replace(observation, signals=replace(full.signals, **hidden))]
 
     capabilities = {Capability.PARAMETERS, Capability.LEDGER} | ({Capability.NODES} if signals else set())
 

@@ -92,12 +92,12 @@ class GovernedCluster(LoopStage):
         """The trials that were kept as healed or improved, although their values were no better at any time in them."""
         design, count = self.cluster.design, 0
         started = {event.data["trial"]: event for event in self.of(EventKind.TRIAL_STARTED)}
-        for kept in self.of(EventKind.TRIAL_KEPT):
-            start = started[kept.data["trial"]]
-            values = self.cluster.past_values[int(kept.at_s) - 1]
-            ticks = (int(start.at_s), int(kept.at_s))
+        for kept_trial in self.of(EventKind.TRIAL_KEPT):
+            start = started[kept_trial.data["trial"]]
+            values = self.cluster.past_values[int(kept_trial.at_s) - 1]
+            ticks = (int(start.at_s), int(kept_trial.at_s))
             has_helped = any(design.mistuning(values, at) < design.mistuning(start.data["from"], at) for at in ticks)
-            count += (kept.data["healed"] or kept.data["improved"]) and not has_helped
+            count += (kept_trial.data["healed"] or kept_trial.data["improved"]) and not has_helped
         return count
 
 

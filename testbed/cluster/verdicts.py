@@ -97,8 +97,10 @@ def measure(case: Case, run: Run) -> Result:
     if case.kind != NO_FAULT and KINDS[case.kind].part is Part.CLUSTER and targets:
         hit.append(run.cluster.cluster_ids[run.cluster.cluster_of[targets[0]]])
     isolated = first_isolations(history, began)
-    others = {node: shortfall(history, tick - BEFORE_ISOLATION_TICKS, tick)[node] for node, tick in isolated.items()}
-    others = {node: value for node, value in others.items() if node not in targets}
+    shortfalls = {
+        node: shortfall(history, tick - BEFORE_ISOLATION_TICKS, tick)[node] for node, tick in isolated.items()
+    }
+    shortfalls = {node: value for node, value in shortfalls.items() if node not in targets}
     at_end = shortfall(history, -END_TICKS, None)
     supply = history.kpi("supply")
     return Result(
@@ -111,11 +113,13 @@ def measure(case: Case, run: Run) -> Result:
         broken=[name for name, kpi in CATALOGUE.items() if kpi.limit and _was_broken(is_outside(history, name))],
         outside=[name for name in TUNED if 2 * is_outside(history, name)[-END_TICKS:].sum() > END_TICKS],
         failing=names[(at_end > FAILING) & history.signal("active")[-END_TICKS:].all(axis=0)].tolist(),
-        warned=sorted({item["node"] for item in run.report["anomalies"] if item["node"] and item["last_s"] > began}),
+        warned=sorted(
+            {anomaly["node"] for anomaly in run.report["anomalies"] if anomaly["node"] and anomaly["last_s"] > began}
+        ),
         supply_change=float(supply[-1] / supply[-min(SUPPLY_TICKS, len(supply))] - 1.0),
         delays=[tick - began for node, tick in isolated.items() if node in targets],
-        others_failing=[str(names[node]) for node, value in others.items() if value >= SERVING],
-        others_serving=[str(names[node]) for node, value in others.items() if value < SERVING],
+        others_failing=[str(names[node]) for node, value in shortfalls.items() if value >= SERVING],
+        others_serving=[str(names[node]) for node, value in shortfalls.items() if value < SERVING],
         trials=sum(trial["started_at_s"] > began for trial in run.report["healing"]),
         unhealthy_ticks=unhealthy_ticks(history, began),
         parameters=run.cluster.parameters.to_dict(),

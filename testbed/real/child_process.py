@@ -235,14 +235,14 @@ def mark():
 
 def find():
     """The ids of the processes that have been left behind, or still have their controller."""
-    ours = f"{_MARK}={os.getpid()}".encode()
-    found = set()
+    marker = f"{_MARK}={os.getpid()}".encode()
+    process_ids = set()
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):  # it has just ended, or belongs to another user
             is_one = b"readmission_process.py" in (process / "cmdline").read_bytes()
-            if is_one and ours in (process / "environ").read_bytes().split(b"\0"):
-                found.add(int(process.name))
-    return found
+            if is_one and marker in (process / "environ").read_bytes().split(b"\0"):
+                process_ids.add(int(process.name))
+    return process_ids
 
 
 def end():

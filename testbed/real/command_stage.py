@@ -220,7 +220,7 @@ class ConsulStage(CommandStage):
     nodes = ("web/s1", "web/s2", "web/s3")
 
     def __enter__(self) -> Self:
-        port, *others = (real_servers.free_port() for _ in range(4))
+        port, *other_ports = (real_servers.free_port() for _ in range(4))
         self._url = f"https://127.0.0.1:{port}/v1"
         certificate, key = self.directory / "agent.crt", self.directory / "agent.key"
         request = ["openssl", "req", "-x509", "-nodes", "-subj", "/CN=client.dc1.consul"]
@@ -229,7 +229,7 @@ class ConsulStage(CommandStage):
         self._trust = ssl.create_default_context(cafile=str(certificate))
         self._trust.check_hostname = False
         ports = {"http": -1, "https": port, "dns": -1, "grpc": -1, "serf_wan": -1}
-        ports |= dict(zip(("serf_lan", "server"), others, strict=False))
+        ports |= dict(zip(("serf_lan", "server"), other_ports, strict=False))
         config = self.directory / "agent.json"
         acl = {"enabled": True, "default_policy": "allow", "tokens": {"master": "admin"}}
         files = {"cert_file": str(certificate), "key_file": str(key), "data_dir": str(self.directory / "data")}
@@ -323,11 +323,11 @@ class TargetGroupStage(CommandStage):
 
     def __enter__(self) -> Self:
         self._state = self.directory / "group.json"
-        own = self.nodes[0].partition(":")[0]
+        address = self.nodes[0].partition(":")[0]
         self.change(
             health=dict.fromkeys(self.nodes, "healthy"),
             tags={"team": "shop"},
-            interfaces=[["eni-1", own, "vpc-shop"], ["eni-2", own, "vpc-test"]],
+            interfaces=[["eni-1", address, "vpc-shop"], ["eni-2", address, "vpc-test"]],
             drains=False,
             throttled=[],
         )
@@ -365,9 +365,12 @@ class TargetGroupStage(CommandStage):
 
     def replace(self, node: str) -> None:
         """Start another task with the address of a deregistered one, as ECS does."""
-        own = node.partition(":")[0]
-        others = [interface for interface in self.state()["interfaces"] if interface[2] != "vpc-shop"]
-        self.change(health=self.state()["health"] | {node: "healthy"}, interfaces=[["eni-3", own, "vpc-shop"], *others])
+        address = node.partition(":")[0]
+        other_interfaces = [interface for interface in self.state()["interfaces"] if interface[2] != "vpc-shop"]
+        self.change(
+            health=self.state()["health"] | {node: "healthy"},
+            interfaces=[["eni-3", address, "vpc-shop"], *other_interfaces],
+        )
 
     def drain_manually(self, node: str) -> None:
         self._set(node, "draining")

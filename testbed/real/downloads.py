@@ -51,8 +51,10 @@ def debian_files(name, suites, packages, dependencies=".*"):
             run(*apt, "update")
             plan = run(*apt, "install", "--simulate", "--no-install-recommends", *packages)
             versions = dict(re.findall(r"^Inst (\S+) \((\S+)", plan, re.MULTILINE))
-            wanted = [package for package in versions if package in packages or re.fullmatch(dependencies, package)]
-            run(*apt, "download", *(f"{package}={versions[package]}" for package in wanted), cwd=state)
+            needed_packages = [
+                package for package in versions if package in packages or re.fullmatch(dependencies, package)
+            ]
+            run(*apt, "download", *(f"{package}={versions[package]}" for package in needed_packages), cwd=state)
             for archive in Path(state).glob("*.deb"):
                 run("dpkg-deb", "--extract", archive, folder)
 

@@ -47,7 +47,9 @@ def socket_address(address: str) -> dict:
 def endpoints(addresses: Iterable[str], *, cluster: str = CLUSTER, zones: bool = False, **fields: object) -> dict:
     """The content of a file of endpoints, each with these further fields."""
     servers = [{"endpoint": socket_address(address), **fields} for address in addresses]
-    groups = [{"locality": {"zone": f"web-{number}"}, "lb_endpoints": [own]} for number, own in enumerate(servers)]
+    groups = [
+        {"locality": {"zone": f"web-{number}"}, "lb_endpoints": [server]} for number, server in enumerate(servers)
+    ]
     assignment = {"@type": f"{TYPES}.config.endpoint.v3.ClusterLoadAssignment", "cluster_name": cluster}
     return {"resources": [{**assignment, "endpoints": groups if zones else [{"lb_endpoints": servers}]}]}
 
@@ -73,14 +75,16 @@ class EnvoyServer(real_servers.Daemon):
         self.front = f"http://127.0.0.1:{real_servers.free_port()}"
 
     def command(self) -> list[str]:
-        names = [own["name"] for own in self.clusters]
+        names = [cluster["name"] for cluster in self.clusters]
         hosts = {name: [{"name": ":authority", "string_match": {"exact": name}}] for name in names}
         matches = [
             *(({"prefix": f"/{name}"}, name) for name in names),
             *(({"prefix": "/", "headers": hosts[name]}, name) for name in names),
             ({"prefix": "/"}, names[0]),
         ]
-        routes = [{"match": own, "route": {"cluster": name, "timeout": "60s", **self.route}} for own, name in matches]
+        routes = [
+            {"match": match, "route": {"cluster": name, "timeout": "60s", **self.route}} for match, name in matches
+        ]
         router = {"@type": f"{TYPES}.extensions.filters.http.router.v3.Router"}
         manager = {
             "@type": f"{TYPES}.extensions.filters.network.http_connection_manager.v3.HttpConnectionManager",

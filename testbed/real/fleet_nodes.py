@@ -133,7 +133,7 @@ def serving(requests, evidence_s, gauges=(), **counts):
 
 def changed(fleet, **changes):
     """The fleet with other values in its servers or its counts."""
-    of_servers = {item.name: changes.pop(item.name) for item in fields(Servers) if item.name in changes}
+    of_servers = {field.name: changes.pop(field.name) for field in fields(Servers) if field.name in changes}
     return fleet.with_servers(**of_servers).with_counts(**changes)
 
 
@@ -150,7 +150,9 @@ def seen(*signals, tick=1, groups=None, clusters=None, nodes=None, services=None
     n = counts[0].of.shape[1] if counts else len(gauges[0].value)
     cluster_of = np.zeros(n, dtype=np.int32) if groups is None else np.array(groups, dtype=np.int32)
     names = tuple(clusters or (f"group-{i}" for i in range(int(cluster_of.max()) + 1)))
-    fleet = changed(serving(counts, np.full(n, 1e6), gauges), **{name: np.array(own) for name, own in changes.items()})
+    fleet = changed(
+        serving(counts, np.full(n, 1e6), gauges), **{name: np.array(column) for name, column in changes.items()}
+    )
     topology = Topology(tuple(nodes or (f"s{i}" for i in range(n))), names, cluster_of)
     if services is not None:
         service_of = np.array(services, dtype=np.int32)

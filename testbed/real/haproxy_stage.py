@@ -100,8 +100,8 @@ class HAProxyStage:
 
     def weights(self) -> list[int]:
         (weights,) = {
-            tuple(int(own.ask(f"get weight {BACKEND}/{name}").split()[0]) for name in self._web)
-            for own in self.balancers
+            tuple(int(balancer.ask(f"get weight {BACKEND}/{name}").split()[0]) for name in self._web)
+            for balancer in self.balancers
         }
         return list(weights)
 

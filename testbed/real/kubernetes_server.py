@@ -106,15 +106,15 @@ def merge_metadata(metadata: Document, patch: Document, manager: str) -> None:
 def selected(things: Mapping[str, Document], query: Mapping[str, str]) -> Iterator[Document]:
     """Select objects by their name or node, and by labels that must exist, or have one of some values."""
     terms = re.findall(r"([^,= ]+)(?:=([^,]*)| in \(([^)]*)\))?", query.get("labelSelector", ""))
-    field, _, wanted = query.get("fieldSelector", "").partition("=")
-    for name, thing in things.items():
-        labels = thing["metadata"].get("labels", {})
-        actual = thing["spec"].get("nodeName") if field == "spec.nodeName" else name
-        if wanted in ("", actual) and all(
+    field, _, field_value = query.get("fieldSelector", "").partition("=")
+    for name, resource in things.items():
+        labels = resource["metadata"].get("labels", {})
+        actual = resource["spec"].get("nodeName") if field == "spec.nodeName" else name
+        if field_value in ("", actual) and all(
             labels.get(key) in (value or values).split(",") if value or values else key in labels
             for key, value, values in terms
         ):
-            yield thing
+            yield resource
 
 
 def _managed(manager: str, labels: Mapping[str, str], now: str, annotations: Mapping[str, str] = NOTHING) -> Document:
@@ -383,9 +383,9 @@ class KubernetesServer(ServedHttp):
         self._changed(objects[name])
         return objects[name]
 
-    def _changed(self, thing: Document) -> None:
+    def _changed(self, resource: Document) -> None:
         self._changes += 1
-        thing["metadata"]["resourceVersion"] = str(self._changes)
+        resource["metadata"]["resourceVersion"] = str(self._changes)
 
 
 def granted(rules: list[Document]) -> Rights:

@@ -145,7 +145,7 @@ def result_of(setup: str, row: Row, service: Service, steps: Sequence[Step], lag
     """Count the requests of a service that has run."""
     times_s = service.requests.at_s
     numbers = [number for number, at_s in enumerate(times_s) if at_s >= 0.0]
-    places = Counter(
+    losses_by_phase = Counter(
         place_of(times_s[number], steps, reached_bad=service.reached_bad[number])
         for number in numbers
         if service.status[number] != 200 or service.took_s[number] > SLOW_S
@@ -156,7 +156,7 @@ def result_of(setup: str, row: Row, service: Service, steps: Sequence[Step], lag
     elif late_share > LATE_SHARE_MAX:
         flaw = f"the loop was over {1000 * LATE_S:.0f} ms late for {100 * late_share:.1f} % of the requests"
     failed = sum(service.status[number] != 200 for number in numbers)
-    lost = [places[place] for place in range(len(PLACES))]
+    lost = [losses_by_phase[phase] for phase in range(len(PLACES))]
     return Result(setup, row, len(numbers), failed, lost, steps, max(lag_s, default=0.0), flaw, service.bad_answers)
 
 
@@ -190,7 +190,7 @@ def tables(results: Sequence[Result]) -> dict[str, Iterable[Sequence[object]]]:
     for number, (variant, lines) in enumerate(variants.items()):
         present = {setup for cells in lines.values() for setup in cells}
         setups = [name + suffix for name in TITLES for suffix in ("", WITH_IACE) if name + suffix in present]
-        seeds = sorted({result.row.seed for cells in lines.values() for own in cells.values() for result in own})
+        seeds = sorted({result.row.seed for cells in lines.values() for runs in cells.values() for result in runs})
         suffix = str(number + 1) if number else ""
         by_name[f"load{suffix}"] = [("load", "seeds"), (variant, ", ".join(map(str, seeds)))]
         by_name[f"lost{suffix}"] = _table("failed or slow requests, %", lines, setups, _lost)
@@ -198,7 +198,7 @@ def tables(results: Sequence[Result]) -> dict[str, Iterable[Sequence[object]]]:
             by_name[f"range{suffix}"] = _table("lowest to highest of the seeds, %", lines, setups, _lost_range)
         if governed := [setup for setup in setups if setup.endswith(WITH_IACE)]:
             by_name[f"named{suffix}"] = _details(NAMED_COLUMNS, lines, governed, _named)
-            by_name[f"places{suffix}"] = _details([f"lost {place}" for place in PLACES], lines, governed, _places)
+            by_name[f"places{suffix}"] = _details([f"lost {phase}" for phase in PLACES], lines, governed, _places)
     return by_name
 
 
@@ -209,7 +209,7 @@ def interval(values: Sequence[float]) -> float:
 
 def flaws(results: Iterable[Result]) -> list[str]:
     """A line for each run that has to be repeated."""
-    return [*dict.fromkeys(f"{_title(own.row)}, seed {own.row.seed}: {own.flaw}" for own in results if own.flaw)]
+    return [*dict.fromkeys(f"{_title(run.row)}, seed {run.row.seed}: {run.flaw}" for run in results if run.flaw)]
 
 
 def missed_goals(results: Sequence[Result]) -> list[str]:
@@ -218,33 +218,33 @@ def missed_goals(results: Sequence[Result]) -> list[str]:
 
 
 def _misses(row: Row, cells: Cells) -> Iterator[str]:
-    alone = {setup: own for setup, own in cells.items() if not setup.endswith(WITH_IACE)}
+    alone = {setup: runs for setup, runs in cells.items() if not setup.endswith(WITH_IACE)}
     if alone and (haproxy := cells.get(f"haproxy{WITH_IACE}")):
         best = min(alone, key=lambda setup: _mean(alone[setup]))
         if (behind := _mean(haproxy) - _mean(alone[best])) > BEHIND_MAX:
             yield f"haproxy{WITH_IACE} is {behind:.2f} points behind {best} alone"
-    for setup, own in cells.items():
+    for setup, runs in cells.items():
         if setup in alone:
             continue
-        if (rival := alone.get(setup.removesuffix(WITH_IACE))) and _is_worse(own, rival):
-            yield f"{setup} is worse than the balancer alone: {_mean(own):.2f} % against {_mean(rival):.2f} %"
+        if (rival := alone.get(setup.removesuffix(WITH_IACE))) and _is_worse(runs, rival):
+            yield f"{setup} is worse than the balancer alone: {_mean(runs):.2f} % against {_mean(rival):.2f} %"
         rivals = alone.values() if setup == f"haproxy{WITH_IACE}" else [rival] if rival else []
-        failed, fewest = _failed(own), min(map(_failed, rivals), default=math.inf)
+        failed, fewest = _failed(runs), min(map(_failed, rivals), default=math.inf)
         if row.fault == "all-404" and FEWER_404_MIN * failed > fewest:
             yield f"{setup} has {failed:.2f} % failed requests, and a balancer alone {fewest:.2f} %"
-        if row.fault != "none" and (unnamed := sum(not (one.is_named or one.has_no_evidence) for one in own)):
-            yield f"{setup} did not name the bad server in {unnamed} of {len(own)} runs"
-        if wrong := sum(len(result.wrongly_named) for result in own):
+        if row.fault != "none" and (unnamed := sum(not (run.is_named or run.has_no_evidence) for run in runs)):
+            yield f"{setup} did not name the bad server in {unnamed} of {len(runs)} runs"
+        if wrong := sum(len(result.wrongly_named) for result in runs):
             yield f"{setup} named healthy servers: {wrong}"
 
 
-def _is_worse(results: Sequence[Result], others: Sequence[Result]) -> bool:
+def _is_worse(results: Sequence[Result], rival_results: Sequence[Result]) -> bool:
     """Whether more requests were lost, by over two standard deviations of independent losses."""
     variance = sum(
-        sum(sum(result.lost) for result in own) / sum(result.requests for result in own) ** 2
-        for own in (results, others)
+        sum(sum(result.lost) for result in runs) / sum(result.requests for result in runs) ** 2
+        for runs in (results, rival_results)
     )
-    return _mean(results) - _mean(others) > 200.0 * math.sqrt(variance)
+    return _mean(results) - _mean(rival_results) > 200.0 * math.sqrt(variance)
 
 
 def _lines(results: Iterable[Result]) -> dict[Row, Cells]:
@@ -269,8 +269,8 @@ def _table(
     titles = []
     for setup in setups:
         balancer = setup.removesuffix(WITH_IACE)
-        own = "with IACE" if balancer in setups else f"{TITLES[balancer]}, with IACE"
-        titles.append(TITLES.get(setup, own))
+        governed_title = "with IACE" if balancer in setups else f"{TITLES[balancer]}, with IACE"
+        titles.append(TITLES.get(setup, governed_title))
     yield heading, *titles
     for fault, cells in lines.items():
         yield fault, *(cell(cells[setup]) if setup in cells else "" for setup in setups)
@@ -315,7 +315,7 @@ def _named(results: Sequence[Result]) -> Sequence[str]:
     """Return the cells for `NAMED_COLUMNS`."""
     has_fault = results[0].row.fault != "none"
     actions = (
-        [step.at_s for step in own.steps if step.server == BAD_SERVER and step.kind != "finding"] for own in results
+        [step.at_s for step in run.steps if step.server == BAD_SERVER and step.kind != "finding"] for run in results
     )
     first_s = [times_s[0] for times_s in actions if times_s]
     return (
@@ -327,5 +327,5 @@ def _named(results: Sequence[Result]) -> Sequence[str]:
 
 
 def _places(results: Sequence[Result]) -> Sequence[str]:
-    places = zip(*(result.lost for result in results), strict=True)
-    return [f"{statistics.fmean(counts):.0f}" for counts in places]
+    losses_by_phase = zip(*(result.lost for result in results), strict=True)
+    return [f"{statistics.fmean(counts):.0f}" for counts in losses_by_phase]

@@ -132,9 +132,9 @@ class Loop:
         self._timers: list[tuple[float, int, Callable[..., None], tuple[object, ...]]] = []
         self._order = itertools.count()
 
-    def call_at(self, when: float, function: Callable[..., None], *arguments: object) -> None:
+    def call_at(self, due_s: float, function: Callable[..., None], *arguments: object) -> None:
         """Call a function once."""
-        heapq.heappush(self._timers, (when, next(self._order), function, arguments))
+        heapq.heappush(self._timers, (due_s, next(self._order), function, arguments))
 
     def watch(self, connection: socket.socket, read: Callable[[], None]) -> None:
         """Call `read` whenever the socket has data, until it is dropped."""

@@ -54,8 +54,8 @@ def sandbox_command(settings: Settings, visible: Iterable[Path]) -> list[str]:
     """
     calls = _system_calls("@default")
     for value in settings["SystemCallFilter"]:
-        named = {call for name in value.removeprefix("~").split() for call in _system_calls(name)}
-        calls = calls - named if value.startswith("~") else calls | named
+        listed_calls = {call for name in value.removeprefix("~").split() for call in _system_calls(name)}
+        calls = calls - listed_calls if value.startswith("~") else calls | listed_calls
     folders = sorted({*map(str, visible), sys.prefix, sys.base_prefix})
     plan = json.dumps({**settings, "SystemCallFilter": sorted(calls), "BindReadOnlyPaths": folders})
     return ["unshare", "--mount", "--propagation=private", "--ipc", "--uts", sys.executable, "-P", __file__, plan]
@@ -77,7 +77,7 @@ def _enter(settings: Settings, command: Sequence[str]) -> None:
     boot_id = Path("/proc/sys/kernel/random/boot_id").read_text().strip().replace("-", "")
     environment = dict(value.replace("%b", boot_id).split("=", 1) for value in settings["Environment"])
     capabilities = subprocess.check_output(["setpriv", "--list-caps"], text=True).upper().split()
-    kept = " ".join(settings["CapabilityBoundingSet"]).split()
+    bounding_set = " ".join(settings["CapabilityBoundingSet"]).split()
     directory = Path.cwd()
     _mount_all(settings, latest)
     os.chdir(directory)
@@ -85,7 +85,7 @@ def _enter(settings: Settings, command: Sequence[str]) -> None:
     if latest["LimitNOFILE"]:
         resource.setrlimit(resource.RLIMIT_NOFILE, (int(latest["LimitNOFILE"]),) * 2)
     for number, name in enumerate(capabilities):
-        if f"CAP_{name}" not in kept:
+        if f"CAP_{name}" not in bounding_set:
             _check(_LIBC.prctl(_DROP_CAPABILITY, number, 0, 0, 0))
     os.setgroups([int(group) for group in settings["SupplementaryGroups"]])
     if latest["User"] != "root":
@@ -140,8 +140,8 @@ class _Condition(ctypes.Structure):
 
 def _filter_system_calls(allowed: Sequence[str], latest: Mapping[str, str]) -> None:
     families = [socket.AddressFamily[name] for name in latest["RestrictAddressFamilies"].split()]
-    others = [family for family in socket.AddressFamily if families and family not in families]
-    refused = [("socket", _Condition(0, _MASKED_EQUAL, 0xFFFF, family)) for family in others]
+    refused_families = [family for family in socket.AddressFamily if families and family not in families]
+    refused = [("socket", _Condition(0, _MASKED_EQUAL, 0xFFFF, family)) for family in refused_families]
     if latest["MemoryDenyWriteExecute"] == "yes":
         for call, protection in (("mmap", mmap.PROT_WRITE | mmap.PROT_EXEC), ("mprotect", mmap.PROT_EXEC)):
             refused.append((call, _Condition(2, _MASKED_EQUAL, protection, protection)))

@@ -32,9 +32,9 @@ def begin_cached_map(
 ) -> Callable[[], list[_Result]]:
     """Give the pool the work of `cached_map`, and return a function that waits for the results."""
     folder.mkdir(parents=True, exist_ok=True)
-    files = [folder / f"{digest([repr(item).encode()])}.pickle" for item in inputs]
-    missing = [(item, file) for item, file in zip(inputs, files, strict=True) if not file.exists()]
-    futures = [pool.submit(_compute, function, item, file) for item, file in missing]
+    files = [folder / f"{digest([repr(argument).encode()])}.pickle" for argument in inputs]
+    missing = [(argument, file) for argument, file in zip(inputs, files, strict=True) if not file.exists()]
+    futures = [pool.submit(_compute, function, argument, file) for argument, file in missing]
 
     def results() -> list[_Result]:
         for future in as_completed(futures):
@@ -59,7 +59,7 @@ def digest(parts: Iterable[bytes]) -> str:
     return hashlib.sha256(b"\0".join(parts)).hexdigest()[:16]
 
 
-def _compute(function: Callable[[_Input], object], item: _Input, file: Path) -> None:
+def _compute(function: Callable[[_Input], object], argument: _Input, file: Path) -> None:
     unfinished = file.with_suffix(f".{os.getpid()}")
-    unfinished.write_bytes(pickle.dumps(function(item)))
+    unfinished.write_bytes(pickle.dumps(function(argument)))
     unfinished.replace(file)

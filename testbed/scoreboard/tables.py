@@ -146,7 +146,9 @@ def _servers(score: Score) -> Iterator[int]:
 
 def _violations(scores: Sequence[Score]) -> Rows:
     yield "untrue claim or broken promise", "situations"
-    rules = (rule for score in scores for rule in dict.fromkeys(item.rule for item in (*score.untrue, *score.broken)))
+    rules = (
+        rule for score in scores for rule in dict.fromkeys(finding.rule for finding in (*score.untrue, *score.broken))
+    )
     yield from Counter(rules).most_common()
 
 

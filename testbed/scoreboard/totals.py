@@ -97,7 +97,8 @@ def differences(before: Sequence[Score], after: Sequence[Score]) -> Iterator[Dif
             continue
         pairs = list(zip(old, new, strict=True))
         resamples = [
-            [totals_of(side) for side in zip(*draw.choices(pairs, k=len(pairs)), strict=True)] for _ in range(RESAMPLES)
+            [totals_of(scores) for scores in zip(*draw.choices(pairs, k=len(pairs)), strict=True)]
+            for _ in range(RESAMPLES)
         ]
         for field in ("gain", "summed", "worse_off", *(("untrue", "broken") if part == "audit" else ())):
             values = getattr(totals_of(old), field), getattr(totals_of(new), field)

@@ -191,7 +191,9 @@ def ejections(fleet: Fleet, counts: Sequence[Counts], after_s: float) -> dict[st
     traffic = Traffic(fleet.names, [""] * len(servers), fleet.times_s[first:], *steps, slow_s, nothing)
     isolations = {}
     for name, text in RIVALS.items():
-        by_rule = [found.rule.replay(traffic, servers, Case.LIKELY) for found in parse_rules(text, name).rules]
+        by_rule = [
+            parsed_rule.rule.replay(traffic, servers, Case.LIKELY) for parsed_rule in parse_rules(text, name).rules
+        ]
         isolations[name] = _merged(period for periods in by_rule for period in periods)
     return isolations
 

@@ -78,7 +78,9 @@ class WeightedServers(QueueingServers):
 
     def nodes(self, *_):
         waits = self._backup is not None and self.named[self._backup] not in self._serving()
-        return [replace(own, waiting=waits and own.name == self._backup, has_backup=waits) for own in super().nodes()]
+        return [
+            replace(node, waiting=waits and node.name == self._backup, has_backup=waits) for node in super().nodes()
+        ]
 
     def read(self, servers, at_s, ends_s):
         activity = super().read(servers, at_s, ends_s)  # with a backup that is not in use
@@ -95,7 +97,10 @@ class WeightedServers(QueueingServers):
 class _WithLoads(BalancerEvidence):
     def latest(self, *arguments):
         loads = self._counters.loads()
-        return [replace(own, fleet=own.fleet.with_counts(load=loads)) for own in super().latest(*arguments)]
+        return [
+            replace(observation, fleet=observation.fleet.with_counts(load=loads))
+            for observation in super().latest(*arguments)
+        ]
 
 
 class WeightedStage(GovernedQueues):

@@ -50,35 +50,35 @@ class Request(NamedTuple):
 
 def traffic(count, *, per_second=100, servers=4, seed=1):
     """Healthy requests to two services from 60,000 clients, with identifiers and secrets in their paths."""
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     for number in range(count):
-        service = dice.randrange(2)
-        method, path = dice.choice(
+        service = rng.randrange(2)
+        method, path = rng.choice(
             (
                 ("GET", "/"),
-                ("GET", f"/items/{dice.randrange(10**6)}"),
-                ("GET", f"/search?q={SECRET}{dice.randrange(10**4)}"),
-                ("POST", f"/api/v1/orders/{dice.getrandbits(96):024x}/pay"),
+                ("GET", f"/items/{rng.randrange(10**6)}"),
+                ("GET", f"/search?q={SECRET}{rng.randrange(10**4)}"),
+                ("POST", f"/api/v1/orders/{rng.getrandbits(96):024x}/pay"),
                 ("GET", "/static/app.js"),
             )
         )
         yield Request(
             end_s=round(ZERO_S + 10 + number / per_second, 3),
             service=("shop", "api")[service],
-            server=f"10.0.{service}.{dice.randrange(servers) + 1}:8080",
-            status=dice.choices((200, 404, 500), (980, 18, 2))[0],
-            ms=min(9000, round(dice.lognormvariate(3, 0.8))),
+            server=f"10.0.{service}.{rng.randrange(servers) + 1}:8080",
+            status=rng.choices((200, 404, 500), (980, 18, 2))[0],
+            ms=min(9000, round(rng.lognormvariate(3, 0.8))),
             method=method,
             path=path,
-            client=f"{CLIENTS}{dice.randrange(240)}.{dice.randrange(1, 251)}",
+            client=f"{CLIENTS}{rng.randrange(240)}.{rng.randrange(1, 251)}",
             number=number,
         )
 
 
 def stamp(form, at_s):
     """A time in UTC; %f stands for its milliseconds."""
-    whole, ms = divmod(round(at_s * 1000), 1000)
-    return time.strftime(form.replace("%f", f"{ms:03}"), time.gmtime(whole))
+    seconds, ms = divmod(round(at_s * 1000), 1000)
+    return time.strftime(form.replace("%f", f"{ms:03}"), time.gmtime(seconds))
 
 
 def iso(at_s):
@@ -181,9 +181,9 @@ def envoy(r):
     )
 
 
-def istio(r, side="outbound"):
+def istio(r, direction="outbound"):
     cluster, name = f"outbound|8080||{r.service}", "-"
-    if side == "inbound":
+    if direction == "inbound":
         cluster, name = "inbound|8080||", f"outbound_.8080_._.{r.service}"
     return (
         f'[{iso(r.start_s)}] "{r.line}" {r.status} - via_upstream - "-" 0 512 {r.ms} {r.ms} "-" "{r.agent}" "{r.id}" '

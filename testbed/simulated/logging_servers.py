@@ -138,7 +138,7 @@ class LeastTime(LoggingServers):
         pauses = (self.now_s - self._tried_s[server.name]) // (self.PAUSE_S + 1.0)
         if self._fails[server.name] >= self.FAILS_MAX and not pauses:
             return math.inf
-        waits_s = [self.now_s - own.sent_s for own, at in self._server_of.items() if at is server]
+        waits_s = [self.now_s - request.sent_s for request, at in self._server_of.items() if at is server]
         expected_s = max([self.mean_s[server.name] / 2.0**pauses, *waits_s])
         return (expected_s // self.ROUNDED_S + 1.0) * (1 + len(waits_s))
 

@@ -186,15 +186,15 @@ class Fleet:
         by_route = np.exp(_wandering(rng, steps, routes, self.interval_s, 120.0, 0.1))
         self.rate = day[:, None, None] * by_route[:, None, :] * (a_server[:, None] * mix)
         if differing:  # the client that causes this is not always there
-            own = _wandering(rng, steps, servers * routes, self.interval_s, 900.0, differing / 3)
-            self.rate *= np.exp(own).reshape(self.shape)
+            mix_drift = _wandering(rng, steps, servers * routes, self.interval_s, 900.0, differing / 3)
+            self.rate *= np.exp(mix_drift).reshape(self.shape)
 
     def _usual_slowness(self) -> Floats:
         """float[T, S]: equal servers are never equally fast, and all are slower at times."""
         rng, (steps, servers, _) = self.rng, self.shape
         common = _wandering(rng, steps, 1, self.interval_s, 300.0, 0.04)
-        own = _wandering(rng, steps, servers, self.interval_s, 60.0, 0.02)
-        return np.asarray(common + own + 0.015 * rng.normal(size=servers))
+        server_drift = _wandering(rng, steps, servers, self.interval_s, 60.0, 0.02)
+        return np.asarray(common + server_drift + 0.015 * rng.normal(size=servers))
 
 
 def _older_hardware(fleet: Fleet) -> None:

@@ -115,7 +115,9 @@ class PastPrometheus(Prometheus):
         self._now_s = from_s + float(fleet.times_s[-1])
         self._scrapes = [scrape_times(fleet, server, from_s) for server in range(len(counts))]
         self._series = [
-            series for server, own in enumerate(counts) for series in export(fleet, own, server, self._scrapes[server])
+            series
+            for server, server_counts in enumerate(counts)
+            for series in export(fleet, server_counts, server, self._scrapes[server])
         ]
         self._server = np.array([series.server for series in self._series])
         self._values = np.stack([series.values for series in self._series], axis=1)
@@ -157,18 +159,20 @@ class PastPrometheus(Prometheus):
     def _evaluate(self, query: str, times_s: Floats) -> Table:
         """The answer to a query of the forms in `promql.py`; `ValueError` for others."""
         if match := _TAIL.fullmatch(query):
-            by = match[1].split(",") if match[1] else []
-            return _tails(self._evaluate(match[4], times_s), by, float(match[2]), float(match[3]))
+            group_labels = match[1].split(",") if match[1] else []
+            return _tails(self._evaluate(match[4], times_s), group_labels, float(match[2]), float(match[3]))
         if match := _SLOW_SHARE.fullmatch(query):
             quick, total = (self._evaluate(part, times_s) for part in match.group(2, 3))
             of_quick = total.values[:, [total.labels.index(labels) for labels in quick.labels]]
             shares = 1.0 - quick.values / np.where(of_quick > float(match[4]), of_quick, np.nan)
-            known = [row[np.isfinite(row)] for row in shares]
-            return Table([{}], np.array([[np.quantile(row, float(match[1])) if row.size else np.nan] for row in known]))
+            finite_rows = [row[np.isfinite(row)] for row in shares]
+            return Table(
+                [{}], np.array([[np.quantile(row, float(match[1])) if row.size else np.nan] for row in finite_rows])
+            )
         if match := _SHARES.fullmatch(query):
-            parts, whole = (self._evaluate(part, times_s) for part in match.group(1, 3))
+            parts, totals = (self._evaluate(part, times_s) for part in match.group(1, 3))
             nodes = [{label: labels[label] for label in match[2].split(",")} for labels in parts.labels]
-            of_parts = whole.values[:, [whole.labels.index(node) for node in nodes]]
+            of_parts = totals.values[:, [totals.labels.index(node) for node in nodes]]
             shares = parts.values / np.where(of_parts > 0.0, of_parts, np.nan)
             return Table(parts.labels, np.where(shares > float(match[4]), shares, np.nan))
         if match := _MEAN.fullmatch(query):
@@ -200,8 +204,8 @@ class PastPrometheus(Prometheus):
         if parsed.name:
             conditions.append(("__name__", re.compile(parsed.name), True))
         matches = np.ones(len(self._series), np.bool_)
-        for label, text, wanted in conditions:
-            matches &= [bool(text.fullmatch(series.labels.get(label, ""))) is wanted for series in self._series]
+        for label, text, must_match in conditions:
+            matches &= [bool(text.fullmatch(series.labels.get(label, ""))) is must_match for series in self._series]
         return np.flatnonzero(matches)
 
     def _samples(self, columns: NDArray[np.intp], times_s: Floats, window_s: float) -> tuple[NDArray[np.int32], ...]:
@@ -222,21 +226,21 @@ class PastPrometheus(Prometheus):
     def _last_rate(self, columns: NDArray[np.intp], times_s: Floats, window_s: float) -> Floats:
         _, last, number = self._samples(columns, times_s, window_s)
         first, scrapes = self._latest[np.maximum(last - 1, 0), columns], np.array(self._scrapes)
-        own, server = self._values[first, columns], self._server[columns]
-        grown = self._values[last, columns] + self._before[last, columns] - own - self._before[first, columns]
+        first_values, server = self._values[first, columns], self._server[columns]
+        grown = self._values[last, columns] + self._before[last, columns] - first_values - self._before[first, columns]
         return np.asarray(grown / np.where(number > 1, scrapes[server, last] - scrapes[server, first], np.nan))
 
     def _increase(self, columns: NDArray[np.intp], times_s: Floats, window_s: float) -> Floats:
         first, last, number = self._samples(columns, times_s, window_s)
         scrapes, server = np.array(self._scrapes), self._server[columns]
         first_s, last_s = scrapes[server, first], scrapes[server, last]
-        own = self._values[first, columns]
-        grown = self._values[last, columns] + self._before[last, columns] - own - self._before[first, columns]
+        first_values = self._values[first, columns]
+        grown = self._values[last, columns] + self._before[last, columns] - first_values - self._before[first, columns]
         with np.errstate(invalid="ignore", divide="ignore"):
             sampled_s = last_s - first_s
             distance_s = sampled_s / (number - 1)
             to_start_s, to_end_s = first_s - (times_s[:, None] - window_s), times_s[:, None] - last_s
-            to_start_s = np.where(grown > 0, np.minimum(to_start_s, sampled_s * own / grown), to_start_s)
+            to_start_s = np.where(grown > 0, np.minimum(to_start_s, sampled_s * first_values / grown), to_start_s)
             filled_s = sampled_s
             for gap_s in (to_start_s, to_end_s):
                 filled_s = filled_s + np.where(gap_s < NEAR * distance_s, gap_s, distance_s / 2)
@@ -253,7 +257,7 @@ class PastPrometheus(Prometheus):
         return b"".join(parts)
 
 
-def _tails(buckets: Table, by: Sequence[str], of_nodes: float, of_requests: float) -> Table:
+def _tails(buckets: Table, group_labels: Sequence[str], of_nodes: float, of_requests: float) -> Table:
     """For each group, a quantile over its nodes of a quantile of their durations; `buckets` is of a single time."""
     nodes: dict[frozenset[tuple[str, str]], dict[float, float]] = {}
     for labels, requests in zip(buckets.labels, np.nan_to_num(buckets.values[0]), strict=True):
@@ -263,9 +267,9 @@ def _tails(buckets: Table, by: Sequence[str], of_nodes: float, of_requests: floa
         bounds, upto = np.array(sorted(counts.items())).T
         if upto[-1] > 0.0:
             tail = min(duration_at(of_requests, upto, bounds), bounds[-2])
-            groups.setdefault(tuple(dict(node).get(label, "") for label in by), []).append(tail)
+            groups.setdefault(tuple(dict(node).get(label, "") for label in group_labels), []).append(tail)
     values = np.array([[np.quantile(tails, of_nodes) for tails in groups.values()]])
-    return Table([dict(zip(by, group, strict=True)) for group in groups], values)
+    return Table([dict(zip(group_labels, group, strict=True)) for group in groups], values)
 
 
 def _condition(matcher: Matcher) -> tuple[str, re.Pattern[str], bool]:
@@ -282,11 +286,11 @@ def _grouped(table: Table, how: str, names: Sequence[str]) -> Table:
     has_value = np.isfinite(table.values)
     empty = {"min": np.inf, "max": -np.inf}.get(how, 0.0)
     values = np.full((len(groups), len(table.values)), empty)
-    own = has_value if how == "count" else np.where(has_value, table.values, empty)
-    _GROUP[how].at(values, group_of, own.T)
+    operands = has_value if how == "count" else np.where(has_value, table.values, empty)
+    _GROUP[how].at(values, group_of, operands.T)
     has_any = np.zeros(values.shape, np.bool_)
     np.logical_or.at(has_any, group_of, has_value.T)
     # Prometheus leaves out series without any value, and empty labels.
-    kept = np.flatnonzero(has_any.any(axis=1))
+    filled_groups = np.flatnonzero(has_any.any(axis=1))
     labels = [{name: text for name, text in zip(names, key, strict=True) if text} for key in groups]
-    return Table([labels[group] for group in kept], np.where(has_any, values, np.nan)[kept].T)
+    return Table([labels[group] for group in filled_groups], np.where(has_any, values, np.nan)[filled_groups].T)

@@ -407,9 +407,9 @@ class QueueingServers(Actuator, ServerCounters):
         choices, balance = self._weights, self._service.balance
         if (client := request.client) and client.server and choices:
             name = client.server if client.returns else self._moved.get(client, client.server)
-            own = next((server for server, _ in choices if server.name >= name), choices[0][0])
-            self._moved[client] = own.name
-            return own
+            next_server = next((server for server, _ in choices if server.name >= name), choices[0][0])
+            self._moved[client] = next_server.name
+            return next_server
         if balance != "roundrobin":
             choices = self._least_busy(request)
         best, total = None, 0.0

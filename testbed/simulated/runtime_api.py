@@ -69,8 +69,8 @@ class RuntimeApi:
                 raise NotImplementedError(f"the simulated HAProxy lacks `{command}`: add it to {__file__}")
         return ""
 
-    def _show(self, words: Sequence[str]) -> Iterator[str]:
-        match words:
+    def _show(self, arguments: Sequence[str]) -> Iterator[str]:
+        match arguments:
             case ["info"]:
                 yield f"Version: 2.6.12\nNbthread: 1\nPid: {self._pid}"
                 yield f"Uptime_sec: {int(self._services[0].now_s - self._started_s)}"
@@ -93,7 +93,9 @@ class RuntimeApi:
             case ["cli", "sockets"]:
                 yield "# socket lvl processes"
             case _:
-                raise NotImplementedError(f"the simulated HAProxy lacks `show {' '.join(words)}`: add it to {__file__}")
+                raise NotImplementedError(
+                    f"the simulated HAProxy lacks `show {' '.join(arguments)}`: add it to {__file__}"
+                )
 
     def _set_server(self, path: str, setting: str, value: str) -> str:
         backend, _, name = path.partition("/")

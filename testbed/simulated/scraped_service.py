@@ -32,7 +32,7 @@ class ScrapingPrometheus(Prometheus):
         if now_s > self._scraped_s:
             self._scraped_s, at_s = now_s, np.array([now_s - 0.2])
             self._server.write(
-                b"".join(encode_series(own, at_s, np.array([value], float)) for own, value in self._samples())
+                b"".join(encode_series(labels, at_s, np.array([value], float)) for labels, value in self._samples())
             )
         return now_s
 

@@ -32,8 +32,8 @@ class SimulatedPrograms:
         ended = self._run(program)
         self._running[ended] = self._now_s() + (ended.took_s or 0.0)
 
-    def probe(self, wanted):
-        self._probed = set(wanted)
+    def probe(self, servers):
+        self._probed = set(servers)
 
     def reports(self, _awaited=()):
         for node in sorted(self._probed | self._reported):

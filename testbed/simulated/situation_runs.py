@@ -92,9 +92,9 @@ class _Run:
                 servers.schedule(until_s, HEALTHY, *names)
         return servers
 
-    def note(self, what: Want, node: str, at_s: float) -> None:
+    def note(self, reaction: Want, node: str, at_s: float) -> None:
         """Note something about a server, and whatever that includes."""
-        for included in INCLUDED[INCLUDED.index(what) :] if what in INCLUDED else [what]:
+        for included in INCLUDED[INCLUDED.index(reaction) :] if reaction in INCLUDED else [reaction]:
             self.outcome.first_s[included].setdefault(_number(node), at_s - self.begin_s)
 
     def note_event(self, kind: str, node: str, data: Mapping[str, Any], at_s: float) -> None:
@@ -168,12 +168,12 @@ def _govern(runs: Mapping[str, _Run], estate: Estate, source: Source, settings: 
                     run.note_event(event.kind, node, event.data, event.at_s)
             governed.events.clear()
             reported = [
-                node for own in findings.missing_data() if own.may_hang or own.may_be_wrong for node in own.nodes
+                node for gap in findings.missing_data() if gap.may_hang or gap.may_be_wrong for node in gap.nodes
             ]
-            for what, nodes in ((Want.NAMED, reported), (Want.SHOWN, findings.counts.slower)):
+            for reaction, nodes in ((Want.NAMED, reported), (Want.SHOWN, findings.counts.slower)):
                 for node in nodes:
                     if (name := node.partition("/")[0]) in estate.services:
-                        runs[name].note(what, node, now_s)
+                        runs[name].note(reaction, node, now_s)
             for name in list(estate.services):
                 run = runs[name]
                 if source in run.situation.excuse:
@@ -222,7 +222,10 @@ def _rows(runs: Mapping[str, _Run], estate: Estate) -> Iterator[str]:
         estate.advance_to(estate.now_s + SCRAPE_S)
         for name, service in list(estate.services.items()):
             for server in service.servers:
-                by_class = [sum(n for code, n in server.by_status.items() if code // 100 == own) for own in (5, 3, 4)]
+                by_class = [
+                    sum(n for code, n in server.by_status.items() if code // 100 == status_class)
+                    for status_class in (5, 3, 4)
+                ]
                 total = server.by_status.total()
                 mean_ms = f"{1000.0 * server.took_s / total:.2f}" if total else ""
                 cells = (round(ScrapedEstate.ORIGIN_S + estate.now_s), name, f"{name}-{server.name}", total, *by_class)

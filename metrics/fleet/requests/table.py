@@ -78,9 +78,9 @@ class Columns:
         indices = rows.nonzero()[0] if rows.dtype == np.bool_ else rows
         return replace(self, **{name: column[indices] for name, column in self._columns().items()})
 
-    def followed_by(self, *others: Self) -> Self:
+    def followed_by(self, *later_tables: Self) -> Self:
         """The rows of this table, then those of the others."""
-        tables = (self, *others)
+        tables = (self, *later_tables)
         columns = {name: np.concatenate([getattr(table, name) for table in tables]) for name in self._columns()}
         return replace(self, **columns)
 

@@ -152,8 +152,8 @@ class Examination:
         begins = (suspicion < LARGE) & (detector.suspicion() >= LARGE)  # what came before would dilute the figures
         self._latest *= np.exp(-self._seconds / RECENT_S) * ~begins[server]
         self._latest += np.array([sums, expected]) * (peers[Sum.REQUESTS] > WEIGHT_MIN)
-        others = self._latest[:, Sum.REQUESTS] - self._latest[:, Symptom.SLOW]
-        quick, quick_at_peers = sums_by(server, others, len(self.group))
+        quick_requests = self._latest[:, Sum.REQUESTS] - self._latest[:, Symptom.SLOW]
+        quick, quick_at_peers = sums_by(server, quick_requests, len(self.group))
         detector.is_mostly_slow = 2.0 * quick < quick_at_peers
         detector.has_own_clients[:] = standing.has_own_clients
 
@@ -169,10 +169,10 @@ class Examination:
         for server in np.union1d(is_showing.nonzero()[1], self._server[on_a_route.nonzero()[1]]).tolist():
             rows = sorted(np.flatnonzero(is_showing[:, server]), key=lambda row: -detector.hypotheses.symptom[row])
             faults = [self._of_server(server, int(row)) for row in rows]
-            faults += [self._of_route(*own) for own in np.argwhere(on_a_route & (self._server == server))[:1]]
-            fault = min(faults, key=lambda own: own.excuse is not None)
+            faults += [self._of_route(*row) for row in np.argwhere(on_a_route & (self._server == server))[:1]]
+            fault = min(faults, key=lambda candidate: candidate.excuse is not None)
             is_usual = is_common[server] and fault.excuse in (Excuse.ALWAYS_SLOWER, Excuse.ALWAYS_REJECTING)
-            if fault.excuse is None or not (is_usual or Excuse.OVERTAKEN in (own.excuse for own in faults)):
+            if fault.excuse is None or not (is_usual or Excuse.OVERTAKEN in (candidate.excuse for candidate in faults)):
                 yield fault
 
     def has_changed(self) -> Bools:
@@ -209,17 +209,19 @@ class Examination:
 
     def _add_durations(self, sums: Floats, scrapes: Scrapes, row: int, tolerated_s: Floats) -> None:
         """Fill in the rows that follow from the histograms."""
-        places, columns = self._places, self._columns
-        histograms = Histograms.of(scrapes.upto[row, columns], scrapes.bounds_s, self._route_group[places])
+        route_rows, columns = self._places, self._columns
+        histograms = Histograms.of(scrapes.upto[row, columns], scrapes.bounds_s, self._route_group[route_rows])
         durations_s, requests = histograms.durations(scrapes.took_s[row, columns]), histograms.requests
-        peers_s, usual_s = self.detector.usual_durations(self.group, self._server, self._route)[:, places]
-        sums[Sum.REQUESTS, places] = sums[Sum.TIMED, places] = requests.sum(axis=1)
-        sums[Sum.LOG_DURATION, places] = (requests * np.log(durations_s)).sum(axis=1)
-        sums[Symptom.SLOW, places] = (requests * (durations_s > SLOW_TIMES * peers_s[:, None])).sum(axis=1)
+        peers_s, usual_s = self.detector.usual_durations(self.group, self._server, self._route)[:, route_rows]
+        sums[Sum.REQUESTS, route_rows] = sums[Sum.TIMED, route_rows] = requests.sum(axis=1)
+        sums[Sum.LOG_DURATION, route_rows] = (requests * np.log(durations_s)).sum(axis=1)
+        sums[Symptom.SLOW, route_rows] = (requests * (durations_s > SLOW_TIMES * peers_s[:, None])).sum(axis=1)
         for late, times in ((Symptom.LATE, LATE_TIMES), (_STUCK, STUCK_TIMES)):
-            sums[late, places] = histograms.longer_than(np.maximum(times * usual_s, usual_s + tolerated_s[places]))
+            sums[late, route_rows] = histograms.longer_than(
+                np.maximum(times * usual_s, usual_s + tolerated_s[route_rows])
+            )
         if self.detector.warm_ups.is_warming_up.any():
-            self._follow_warm_ups(sums[:, places], peers_s, usual_s)
+            self._follow_warm_ups(sums[:, route_rows], peers_s, usual_s)
 
     def _follow_warm_ups(self, sums: Floats, peers_s: Floats, usual_s: Floats) -> None:
         """Note how slow the servers are that warm up, since their requests are kept from the detector."""
@@ -231,10 +233,12 @@ class Examination:
         warm_ups.add(0.0, timed, lag / (timed + TINY), past_lag / (timed + TINY))
 
     def _judge_routes(self, sums: Floats, weights: Floats) -> None:
-        (counted, symptom), own = _ON_A_ROUTE[self.kind], np.zeros_like(sums[:ROWS])
-        own[[Sum.REQUESTS, symptom]] = sums[[Sum.REQUESTS, counted]]
+        (source_row, symptom), route_sums = _ON_A_ROUTE[self.kind], np.zeros_like(sums[:ROWS])
+        route_sums[[Sum.REQUESTS, symptom]] = sums[[Sum.REQUESTS, source_row]]
         pairs, no_routes = np.arange(len(weights)), np.full(len(weights), NO_ROUTE)
-        self._of_routes.add(Interval(self._seconds, self._route_group, pairs, no_routes, own, own, weights=weights))
+        self._of_routes.add(
+            Interval(self._seconds, self._route_group, pairs, no_routes, route_sums, route_sums, weights=weights)
+        )
 
     def _of_server(self, server: int, row: int) -> Fault:
         """The fault that the hypothesis at this index shows on all routes together."""

@@ -21,7 +21,7 @@ def surplus(bad: Floats, total: Floats, group: Indices, worse_by: PerNode, windo
     """
     total, peers = np.fmax(total, 0.0), (group + (group.max(initial=0) + 1) * np.arange(len(total))[:, None]).ravel()
     bad = np.minimum(np.fmax(bad, 0.0), total)
-    peers_bad, peers_total = (sum_of_others(own.ravel(), peers).reshape(own.shape) for own in (bad, total))
+    peers_bad, peers_total = (sum_of_others(counts.ravel(), peers).reshape(counts.shape) for counts in (bad, total))
     share = np.minimum(peers_bad / np.maximum(peers_total, 1.0), 1.0)
     usual = total * share
     least = np.minimum(WORSE_PART * worse_by * total, np.maximum(usual / 2.0, ROUTE_RATE * window_s))

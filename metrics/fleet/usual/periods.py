@@ -117,7 +117,7 @@ class Periods:
         number = at_s // PERIOD_S
         if not len(self._rows) or self._rows[-1, _NUMBER] != number:
             age = number - self._rows[:, _NUMBER]
-            kept = self._rows[(age > 0.0) & (age <= KEPT_DAYS * PERIODS_A_DAY)]
-            self._rows = np.vstack([kept, Period(number)])
+            recent_rows = self._rows[(age > 0.0) & (age <= KEPT_DAYS * PERIODS_A_DAY)]
+            self._rows = np.vstack([recent_rows, Period(number)])
         row: Floats = self._rows[-1]
         return row

@@ -73,16 +73,16 @@ class BadHosts:
         draft = self.draft
         self._remember_replaced()
         for host, record in sorted(draft.state.hosts.items()):
-            shown = self._cordon_of(host)
-            if record.cordoned_by and shown is Cordon.LIFTED:
+            cordon = self._cordon_of(host)
+            if record.cordoned_by and cordon is Cordon.LIFTED:
                 clear(draft, host, "it was uncordoned", left_alone_by=POLICY)
-            elif shown is Cordon.BY_OTHERS:
+            elif cordon is Cordon.BY_OTHERS:
                 clear(draft, host, "an operator has cordoned or removed it", left_alone_by=POLICY)
             elif draft.now_s >= record.until_s:
                 clear(draft, host, "its time limit has passed")
             elif self._has_recovered(host, record):
                 clear(draft, host, "its pods are healthy again")
-            elif record.cordoned_by and shown is Cordon.OURS and not record.is_cordoned:
+            elif record.cordoned_by and cordon is Cordon.OURS and not record.is_cordoned:
                 draft.record(EventKind.CORDON_VERIFIED, host=host, until_s=record.until_s)
 
     def propose(self) -> None:

@@ -81,8 +81,8 @@ class ActionVerification:
     def replied(self, draft: Draft, key: str, reply: Reply, reason: str, received_s: float) -> None:
         """Handle the plant's reply; an action that was never sent ends here."""
         self._replies.add(key, received_s)
-        kept = _kept_stage(draft, draft.state.intents[key]) if reply is Reply.VOID else {}
-        draft.record(REPLY_EVENTS[reply], key=key, **known(reason=reason or None), **kept)
+        stage_field = _kept_stage(draft, draft.state.intents[key]) if reply is Reply.VOID else {}
+        draft.record(REPLY_EVENTS[reply], key=key, **known(reason=reason or None), **stage_field)
         if reply is Reply.REFUSED:
             self._refused[key] = reason
         elif reply is Reply.DEFERRED:

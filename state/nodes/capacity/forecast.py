@@ -119,9 +119,9 @@ def fit(past: Past, usual_rate: float, request_limit: float | None = None) -> Gu
     """
     before = past.open[:-1]
     rate = past.rate[1:]
-    seen = past.open[1:]
+    open_requests = past.open[1:]
     servers = past.servers[1:]
-    durations_s = np.sort(seen / rate)
+    durations_s = np.sort(open_requests / rate)
     is_shared = np.equal(_UNEVEN, min(UNEVENNESS)) & bool(request_limit)  # short queues may then be one queue
     guesses = Guesses(
         capacity=usual_rate / _BUSY,
@@ -138,9 +138,9 @@ def fit(past: Past, usual_rate: float, request_limit: float | None = None) -> Gu
         queue = guesses.queue(rate, before, past.window_s)
         variance = (served * guesses.work_s) ** 2 * noise + WORK_NOISE**2
         variance += QUEUE_NOISE**2 * queue * (1.0 + queue) / np.sqrt(servers)
-        work_s = ((seen - queue) * served / variance).sum(axis=1) / (served**2 / variance).sum(axis=1)
+        work_s = ((open_requests - queue) * served / variance).sum(axis=1) / (served**2 / variance).sum(axis=1)
         guesses = guesses._replace(work_s=np.clip(work_s[:, None], 1.0 / guesses.capacity, longest_s))
-    errors = (seen - queue - served * guesses.work_s) ** 2 / variance
+    errors = (open_requests - queue - served * guesses.work_s) ** 2 / variance
     surprise = (DEGREES + 1.0) * np.log1p(errors / DEGREES) + np.log(variance)
     nats = -INDEPENDENCE * surprise.sum(axis=1, keepdims=True) / 2.0
     chance = guesses.chance * np.exp(nats - nats.max())

@@ -175,7 +175,9 @@ class Surroundings:
     def shows_fault(self) -> bool:
         """Whether the latest requests of a reduced server are still bad. The detector's windows show that too late."""
         signal = self.isolation and self.isolation.fault_signal
-        if any(own.name == signal and own.bad[0, self.index] > 0.0 for own in self.view.findings.counts.requests):
+        if any(
+            counts.name == signal and counts.bad[0, self.index] > 0.0 for counts in self.view.findings.counts.requests
+        ):
             return True
         return self.hangs or bool(self.work and self.usual and self.work.harm_s > HARM_TIMES * self.usual.harm_s)
 
@@ -183,8 +185,8 @@ class Surroundings:
     def judged_error_share(self) -> float:
         """The share of errors by which it was judged, since a new fault fills only a part of the latest window."""
         shares = {figure.signal: figure.own for figure in self.view.findings.figures(self.index)}
-        judged = (counts for counts in self._error_signals if counts.name in shares)
-        return max([0.0, *(least_share(shares[counts.name], counts.bad[-1, self.index]) for counts in judged)])
+        judged_signals = (counts for counts in self._error_signals if counts.name in shares)
+        return max([0.0, *(least_share(shares[counts.name], counts.bad[-1, self.index]) for counts in judged_signals)])
 
     @property
     def recorded_error_share(self) -> float:
@@ -256,7 +258,7 @@ class Surroundings:
         past = workload.windows(members)
         started, _, _, open_requests = past
         column = int(np.count_nonzero(members[: self.index]))
-        if self.work and (counted := workload.of(self.index)) and self.work.started > counted.started:
+        if self.work and (measured_work := workload.of(self.index)) and self.work.started > measured_work.started:
             started[:, column] = np.maximum(started[:, column], self.work.started)
         by_log = workload.with_slow_clients(self.peers)[members]
         is_odd = self.view.among(with_slow_clients)[members]
@@ -281,8 +283,8 @@ class Surroundings:
     def _others(self) -> list[int]:
         """The other bad or isolated servers of its group, except those that have been replaced."""
         withheld = self.view.among(self.draft.state.out_of_service() - self.view.servers.deleted)
-        others = self._members & ~self.peers & (self.view.active | withheld)
-        return [other for other in np.flatnonzero(others).tolist() if other != self.index]
+        is_bad_or_out = self._members & ~self.peers & (self.view.active | withheld)
+        return [other for other in np.flatnonzero(is_bad_or_out).tolist() if other != self.index]
 
     @cached_property
     def _size(self) -> int:

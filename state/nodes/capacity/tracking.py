@@ -41,10 +41,10 @@ class TrackedServer:
         self.held_until_s = self._undone_s + HOLD_S
         self.peers_before_s = server.usual.harm_s if server.usual else 0.0
         if baseline := server.isolation and server.isolation.baseline:
-            own, peer = baseline.server, baseline.peers
-            self._bad.open = own.open or 0.0
-            self._bad.good = own.rate * (1.0 - self._bad.failed)
-            self._bad.worst_s = self._bad.open / max(own.rate, 1e-3)
+            bad_server, peer = baseline.server, baseline.peers
+            self._bad.open = bad_server.open or 0.0
+            self._bad.good = bad_server.rate * (1.0 - self._bad.failed)
+            self._bad.worst_s = self._bad.open / max(bad_server.rate, 1e-3)
             if peer is not None and peer.open is not None:
                 self.peers_before_s = Work(peer.rate, peer.rate, peer.rate * peer.failure_share, peer.open).harm_s
 
@@ -116,6 +116,6 @@ class TrackedServer:
         if server.hangs:
             bad.note_hang()
         elif work.duration_s < PATIENCE_S / 2.0:
-            judged = server.judged_error_share if server.evidence.detector.looking_bad[server.index] else 0.0
-            bad.failed = max(bad.failed, judged, workload.least_error_share(work))
+            judged_share = server.judged_error_share if server.evidence.detector.looking_bad[server.index] else 0.0
+            bad.failed = max(bad.failed, judged_share, workload.least_error_share(work))
             bad.noticed = noticed_share(server.view, server.index) if work.errors else bad.noticed

@@ -287,7 +287,9 @@ class CapacityWatch:
             return None
         now_s = server.draft.now_s
         remembered_s = FAULT_HORIZON_S + self._evidence.tick_s
-        self._tracked = {node: own for node, own in self._tracked.items() if 0.0 <= now_s - own.seen_s < remembered_s}
+        self._tracked = {
+            node: tracked for node, tracked in self._tracked.items() if 0.0 <= now_s - tracked.seen_s < remembered_s
+        }
         if server.node not in self._tracked:
             self._tracked[server.node] = TrackedServer(server)
         return self._tracked[server.node].outlook(server)

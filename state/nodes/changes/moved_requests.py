@@ -15,9 +15,9 @@ def moved_requests(
     moves: RequestMoves, view: NodeView, now_s: float, passed_s: float
 ) -> Iterator[tuple[ServiceId, Change]]:
     """Give `moves` a tick, and yield two changes for each move, each with its service."""
-    if (counted := _requests(view)) is None:
+    if (request_counts := _requests(view)) is None:
         return
-    for move in moves.update(view.topology.services, *counted, passed_s):
+    for move in moves.update(view.topology.services, *request_counts, passed_s):
         at_s = now_s - move.window_s
         yield move.source, Change(ChangeKind.REQUESTS_LEFT, at_s, at_s, other=move.target)
         yield move.target, Change(ChangeKind.REQUESTS_CAME, at_s, at_s, other=move.source)
@@ -29,7 +29,7 @@ def _requests(view: NodeView) -> tuple[tuple[float, ...], Floats] | None:
     users = counts.service_requests
     if users is not None and len(users.queued) == len(topology.services):
         return users.windows_s, np.fmax(users.requests, 0.0)
-    signal = next((own for own in counts.requests if own.counts_requests), None)
+    signal = next((signal for signal in counts.requests if signal.counts_requests), None)
     if signal is None:
         return None
     return signal.windows_s, sums_by(topology.service_of, np.fmax(signal.of, 0.0), len(topology.services))

@@ -75,10 +75,10 @@ class ServerChanges:
         for server in (servers.disposable - self._replaced.keys()) & view.topology.index.keys():
             self._replacements.append((now_s, _service_of(view.topology, server)))
         self._replaced = _recent(self._replaced, now_s) | dict.fromkeys(servers.disposable, now_s)
-        own = [*filter(state.is_withheld, state.nodes), *servers.repaired, *servers.disposable]
+        acted_on = [*filter(state.is_withheld, state.nodes), *servers.repaired, *servers.disposable]
         if servers.partly is not None and has_any(servers.partly):
-            own += _names(view.topology, servers.partly)
-        self._explained_s = _recent(self._explained_s, now_s) | dict.fromkeys(own, now_s)
+            acted_on += _names(view.topology, servers.partly)
+        self._explained_s = _recent(self._explained_s, now_s) | dict.fromkeys(acted_on, now_s)
 
     def _compare_members(self, view: NodeView, now_s: float) -> _Found:
         before, topology = self._topology, view.topology
@@ -231,7 +231,7 @@ def _return_of(server: NodeId, absence: _Absence) -> Change | None:
 def _have_new_counters(view: NodeView, has_started: Bools) -> Bools:
     """bool[N], the servers whose uptime has only fallen because their source counts anew, as after a reload."""
     topology, activity = view.topology, view.findings.counts.activity
-    started, active = (np.bincount(topology.service_of, own) for own in (has_started, view.active))
+    started, active = (np.bincount(topology.service_of, mask) for mask in (has_started, view.active))
     is_reset: Bools = ((started == active) & (started > 1))[topology.service_of]
     if activity is not None:
         counts = columns_of(activity.counts, activity.servers, topology.nodes)

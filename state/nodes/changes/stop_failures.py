@@ -57,7 +57,7 @@ class StopFailures:
         self._note_stops(view, previous, stopped, now_s)
         self._refuted_s = {name: at_s for name, at_s in self._refuted_s.items() if now_s - at_s <= longest_s}
         if any(has_any(counts.bad[-1] > 0.0) for counts in signals) or any(
-            own.failures_gone for own in self._stops.values()
+            stop.failures_gone for stop in self._stops.values()
         ):
             self.explained = self._explain(view, signals, now_s, share_max)
         else:
@@ -65,14 +65,14 @@ class StopFailures:
 
     def _note_stops(self, view: NodeView, previous: NodeView | None, stopped: Collection[NodeId], now_s: float) -> None:
         for server in stopped:
-            known = view if server in view.topology.index else previous
-            if known is None:
+            server_view = view if server in view.topology.index else previous
+            if server_view is None:
                 continue
-            topology = known.topology
+            topology = server_view.topology
             index = topology.index[server]
             stop = self._stops.setdefault(server, _Stop(topology.services[topology.service_of[index]], now_s))
             stop.at_s = now_s
-            if known is previous and (account := known.findings.server_account(index, -1)):
+            if server_view is previous and (account := server_view.findings.server_account(index, -1)):
                 stop.failures_gone = account.bad
 
     def _explain(
@@ -88,10 +88,10 @@ class StopFailures:
                 before_return = float(bad[-1, position] - running_bad[position])
                 stop.failures = before_return if now_s - stop.at_s <= LATE_S else min(stop.failures, before_return)
                 running_bad[position] = bad[-1, position] - stop.failures
-            if (own := stop.failures_gone + (0.0 if position is None else stop.failures)) >= 1.0:
-                by_service.setdefault(stop.service, {})[server] = own
+            if (server_failures := stop.failures_gone + (0.0 if position is None else stop.failures)) >= 1.0:
+                by_service.setdefault(stop.service, {})[server] = server_failures
         failures, requests = (
-            np.bincount(topology.service_of, own, len(topology.services)) for own in (running_bad, running_total)
+            np.bincount(topology.service_of, counts, len(topology.services)) for counts in (running_bad, running_total)
         )
         are_failing = failures > np.maximum(FAILURES_MIN, share_max * requests)
         self._note_failing({topology.services[index] for index in np.flatnonzero(are_failing).tolist()}, now_s)

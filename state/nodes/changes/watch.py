@@ -117,7 +117,7 @@ class ServiceWatch:
 
     def stored(self) -> str:
         """The changes as JSON, for the next process."""
-        changes = {service: [astuple(change) for change in own] for service, own in self.changes.items()}
+        changes = {service: [astuple(change) for change in history] for service, history in self.changes.items()}
         trouble = {"troubled_since_s": self.troubled_since_s, "needed": sorted(self._needed_s)}
         return json.dumps({"version": STORED_VERSION, "changes": changes, **trouble})
 
@@ -131,7 +131,9 @@ class ServiceWatch:
 
     def _announcements(self, topology: Topology, state: DurableState) -> Iterator[tuple[ServiceId, Change]]:
         previous_s = self._deployments_s
-        self._deployments_s = {name: own.deployment.since_s for name, own in state.services.items() if own.deployment}
+        self._deployments_s = {
+            name: record.deployment.since_s for name, record in state.services.items() if record.deployment
+        }
         for name, since_s in self._deployments_s.items():
             if previous_s.get(name) != since_s:
                 service, change = topology.naming.full(name), Change(ChangeKind.ANNOUNCED, since_s, since_s)
@@ -161,7 +163,7 @@ class ServiceWatch:
             self.idle = frozenset()
             return set()
         is_down = servers.admitted & ~servers.held & ~servers.serving
-        down, up = (np.bincount(topology.cluster_of, own, len(topology.clusters)) for own in (is_down, view.active))
+        down, up = (np.bincount(topology.cluster_of, mask, len(topology.clusters)) for mask in (is_down, view.active))
         short_groups = np.flatnonzero(down > up).tolist()
         self.short_groups_s |= {topology.clusters[group]: now_s for group in short_groups}
         serving = np.bincount(topology.service_of, view.active, len(topology.services))

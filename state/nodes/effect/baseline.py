@@ -41,8 +41,10 @@ def part_of_requests(view: NodeView, index: int) -> float | None:
 
 def all_requests(view: NodeView) -> Floats:
     """float64[N], the requests of each node in the middle window; 0 if no signal counts them."""
-    counted = [view.findings.requests(own.name)[1] for own in view.findings.counts.requests if own.counts_requests]
-    return np.asarray(np.max([np.zeros(len(view.active)), *counted], axis=0))
+    signal_requests = [
+        view.findings.requests(signal.name)[1] for signal in view.findings.counts.requests if signal.counts_requests
+    ]
+    return np.asarray(np.max([np.zeros(len(view.active)), *signal_requests], axis=0))
 
 
 def measure_symptom(part: ServicePart, index: int, signal: str, clean_below: float) -> Symptom | None:
@@ -60,11 +62,11 @@ def measure_symptom(part: ServicePart, index: int, signal: str, clean_below: flo
     rate = max(server.latest_total, server.total)
     is_slowness = counts.kpi != ERROR_RATIO
 
-    others = part.of(view.active & ~view.among([view.topology.nodes[index]]))
-    group = others & view.group_of(index)
+    is_other = part.of(view.active & ~view.among([view.topology.nodes[index]]))
+    group = is_other & view.group_of(index)
     typical = np.median(rates[:, group], axis=1) if group.any() else np.zeros(len(rates))
     deviations = (np.abs(rates.T - typical) / np.sqrt(typical + 1.0)).sum(axis=1)
-    listed = np.flatnonzero(others)[np.argsort(-deviations[others], kind="stable")[:PEERS_LISTED]].tolist()
+    listed = np.flatnonzero(is_other)[np.argsort(-deviations[is_other], kind="stable")[:PEERS_LISTED]].tolist()
     return Symptom(
         signal=signal,
         is_slowness=is_slowness,
@@ -77,11 +79,11 @@ def measure_symptom(part: ServicePart, index: int, signal: str, clean_below: flo
         at_healthy=healthy_share(part, signal, clean_below),
         peers={view.topology.nodes[peer]: Rates(*rates[:, peer].round(4).tolist()) for peer in listed},
         typical_peer=Rates(*typical.tolist()) if group.any() else None,
-        users=_users(part, index, others & ~view.reduced, 0.0 if is_slowness else share * rate),
+        users=_users(part, index, is_other & ~view.reduced, 0.0 if is_slowness else share * rate),
     )
 
 
-def _users(part: ServicePart, index: int, others: Bools, failure_rate: float) -> Users | None:
+def _users(part: ServicePart, index: int, is_other: Bools, failure_rate: float) -> Users | None:
     account = part.view.findings.account(part.index)
     at_server = part.view.findings.server_account(index)
     if account is None or at_server is None:
@@ -93,7 +95,7 @@ def _users(part: ServicePart, index: int, others: Bools, failure_rate: float) ->
         unserved=unserved(account),
         useful_rate=max(0.0, useful_answers(account) - still_to_fail) / account.window_s,
         server_rate=at_server.requests / at_server.window_s,
-        wait_s=mean_wait_s(part, others),
+        wait_s=mean_wait_s(part, is_other),
         rejected_share=rejected(account).share,
     )
 
@@ -103,10 +105,10 @@ def _load(view: NodeView, servers: Bools, work: Work | None, window: int | None 
     if work is not None:
         return Load(work.started, work.error_share, work.open)
     accounts = (view.findings.server_account(index, window) for index in np.flatnonzero(servers).tolist())
-    counted = [account for account in accounts if account and account.requests]
-    if not counted:
+    busy_accounts = [account for account in accounts if account and account.requests]
+    if not busy_accounts:
         return Load(0.0, 0.0)
     return Load(
-        rate=statistics.median(account.requests / account.window_s for account in counted),
-        failure_share=statistics.median(account.share for account in counted),
+        rate=statistics.median(account.requests / account.window_s for account in busy_accounts),
+        failure_share=statistics.median(account.share for account in busy_accounts),
     )

@@ -95,7 +95,7 @@ def bad_signals(view: NodeView, index: int, critical: float) -> list[str]:
     """The signals by which a node is far worse than its peers, the worst first, and gauges last."""
     parts = view.findings.parts(index)
     figures = [figure for figure in view.findings.figures(index) if parts.get(figure.signal, 0.0) > critical]
-    return [figure.signal for figure in sorted(figures, key=lambda item: (not item.share, -parts[item.signal]))]
+    return [figure.signal for figure in sorted(figures, key=lambda figure: (not figure.share, -parts[figure.signal]))]
 
 
 def total_share(part: ServicePart, signal: str) -> Share:
@@ -105,8 +105,8 @@ def total_share(part: ServicePart, signal: str) -> Share:
     if counts is None or counts.counts_requests:
         total = findings.totals(part.index)[signal]
         return Share(total.share, total.requests)
-    others = part.of(~part.view.reduced)
-    bad, periods = np.array([findings.requests(signal, window) for window in (counts.middle, -1)]).dot(others).T
+    is_unreduced = part.of(~part.view.reduced)
+    bad, periods = np.array([findings.requests(signal, window) for window in (counts.middle, -1)]).dot(is_unreduced).T
     # A few servers have too few seconds in the middle window to show that none is slow.
     return Share(float((bad / periods).max()), float(periods[1])) if periods[0] else Share(0.0, 0.0)
 
@@ -219,12 +219,12 @@ def window_s(view: NodeView, signal: str) -> float:
 def _growth(view: NodeView, index: int, before: Symptom) -> float:
     """How the good answers of a peer's group have changed. A peer that keeps its clients need not share in a rise."""
     name = view.topology.nodes[index]
-    others = view.group_of(index) & view.active & ~view.reduced & ~view.among([name])
+    is_peer = view.group_of(index) & view.active & ~view.reduced & ~view.among([name])
     typical = before.typical_peer
-    if not others.any() or typical is None or typical.latest_total <= typical.latest_bad:
+    if not is_peer.any() or typical is None or typical.latest_total <= typical.latest_bad:
         return 1.0
     bad, requests = view.findings.latest_rates(before.signal)
-    growth = float(np.median((requests - bad)[others])) / (typical.latest_total - typical.latest_bad)
+    growth = float(np.median((requests - bad)[is_peer])) / (typical.latest_total - typical.latest_bad)
     return min(growth, 1.0) if view.keeps_clients(name) else growth
 
 

@@ -160,7 +160,7 @@ def _has_brought_back(part: ServicePart, node: NodeId, spared: IneffectiveIsolat
     total = part.view.findings.totals(part.index).get(spared.signals[0])
     if total is None or index is None:
         return False
-    figure = next((item for item in part.view.findings.figures(index) if item.signal == spared.signals[0]), None)
+    figure = next((figure for figure in part.view.findings.figures(index) if figure.signal == spared.signals[0]), None)
     return figure is not None and is_cause(spared.after, Share(figure.everyone, total.requests), figure.without)
 
 

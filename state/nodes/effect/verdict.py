@@ -233,8 +233,8 @@ def _users_gain(before: Symptom, now: Measured, cost_s: float) -> bool:
     account = now.account
     if not users or not account or not now.at_server or not account.sees_users or not account.requests:
         return False
-    kept = _kept_part(users, now.at_server)
-    if kept >= UNCHANGED or clients.are_most_failures(before, now.recovered_rate, account.window_s):
+    kept_share = _kept_part(users, now.at_server)
+    if kept_share >= UNCHANGED or clients.are_most_failures(before, now.recovered_rate, account.window_s):
         return False
     earlier = users.unserved.share
     later = unserved(account).share
@@ -243,7 +243,7 @@ def _users_gain(before: Symptom, now: Measured, cost_s: float) -> bool:
             later, account.requests, expected=earlier, nats_min=LIKELY_NATS_MIN
         )
     own_share = before.failure_rate * users.window_s / max(users.unserved.requests, 1e-9)
-    later = max(later, earlier - (1.0 - kept) * min(own_share, earlier)) + cost_s / PATIENCE_S
+    later = max(later, earlier - (1.0 - kept_share) * min(own_share, earlier)) + cost_s / PATIENCE_S
     # Failures that mostly remain are compared again in every tick, and sooner or later they dip by chance.
     nats_min = CHANGE_NATS_MIN if later > UNCHANGED * earlier else GAIN_NATS_MIN
     return later < earlier and shares_differ(users.unserved, Share(later, account.requests), nats_min)

@@ -259,7 +259,7 @@ def _open_baselines(draft: Draft, part: ServicePart) -> dict[NodeId, Baseline]:
         if record.baseline and record.baseline.symptom
         if draft.state.is_isolated(node) and record.by == POLICY and part.has(node)
     }
-    return dict(sorted(baselines.items(), key=lambda item: (item[1].at_s, item[0])))
+    return dict(sorted(baselines.items(), key=lambda pair: (pair[1].at_s, pair[0])))
 
 
 def _may_be_failover(part: ServicePart, record: NodeRecord) -> bool:

@@ -314,8 +314,8 @@ def _clusters_trusted(view: NodeView) -> NDArray[np.bool_]:
 
     Unless the findings list them, a cluster needs trusted evidence from at least half of its active nodes.
     """
-    if (judged := view.findings.judged_clusters()) is not None:
-        return judged
+    if (is_judged := view.findings.judged_clusters()) is not None:
+        return is_judged
     topology = view.topology
     bins = len(topology.clusters)
     present = np.bincount(topology.cluster_of[view.active], minlength=bins)

@@ -28,7 +28,9 @@ class FailedActions:
 
     def add(self, intent: Intent, reason: str, now_s: float) -> None:
         """Record that an action was refused, or had no effect."""
-        self._failures = {key: item for key, item in self._failures.items() if now_s - item.retry_time < MEMORY_S}
+        self._failures = {
+            key: failure for key, failure in self._failures.items() if now_s - failure.retry_time < MEMORY_S
+        }
         previous = self._failures.get((intent.node, intent.kind))
         attempts = 1 if previous is None else previous.attempts + 1
         wait_s = RETRY_WAITS_S[min(attempts, len(RETRY_WAITS_S)) - 1]

@@ -84,7 +84,7 @@ class HostTrial:
 def _proven_bad(view: NodeView, state: DurableState) -> frozenset[str]:
     """Return the hosts that explain the confirmed faults."""
     topology = view.topology
-    treated = [name for name, item in state.nodes.items() if _is_for_fault(item) and state.is_withheld(name)]
+    treated = [name for name, record in state.nodes.items() if _is_for_fault(record) and state.is_withheld(name)]
     is_bad = view.among([*treated, *state.wells])
     if np.count_nonzero(is_bad) < SERVERS_MIN:
         return frozenset()

@@ -232,8 +232,10 @@ class Workload:
 
     def _in_windows(self, nodes: Bools) -> NDArray[np.float32]:
         columns = np.flatnonzero(nodes)
-        whole = len(self._history) + 1 - self._window_ticks  # the first windows after a start are only filled in part
-        rows = islice(reversed(self._history), 0, max(1, whole), self._window_ticks)
+        full_windows = (
+            len(self._history) + 1 - self._window_ticks
+        )  # the first windows after a start are only filled in part
+        rows = islice(reversed(self._history), 0, max(1, full_windows), self._window_ticks)
         return np.stack([row.take(columns, axis=1) for row in rows][::-1], axis=1)
 
     def covers(self, view: NodeView) -> bool:
@@ -351,7 +353,9 @@ class Workload:
                     suspects &= ~(nodes & (_proven_for_s(view) > CATCHING_UP_S))
                 long_request_s = min(LONG_REQUEST * peers.duration_s, PATIENCE_S)
                 busy = min(peers.open, MAY_QUEUE)
-                stopped_s = (long_request_s - ANSWER_S) * _looks_bad_by(view, critical, lambda own: own.is_waiting)
+                stopped_s = (long_request_s - ANSWER_S) * _looks_bad_by(
+                    view, critical, lambda signal: signal.is_waiting
+                )
                 catching_up_s = long_request_s * busy / (1.0 - busy)
                 # Among nodes that may queue, a hang only has to outlast the busy period above.
                 waits = nodes & suspects & ~(hanging(view) & (peers.open >= MAY_QUEUE))
@@ -442,12 +446,14 @@ def noticed_share(view: NodeView, index: int) -> float:
     if clients is None or not signals:
         return 1.0
     longest_s, members = clients.windows_s[-1], service_of == service
-    worst = max(signals, key=lambda own: _bad_in(own, longest_s, index))
+    worst = max(signals, key=lambda signal: _bad_in(signal, longest_s, index))
     if worst.is_rejection and clients.declined is not None:
         return 1.0 - min(1.0, float(clients.declined[-1, index]) / max(_bad_in(worst, longest_s, index), 1.0))
     if worst.is_rejection or clients.of_servers[-1, service] < SEEN_MIN * _bad_in(worst, longest_s, index):
         return 1.0
-    errors = max((np.nansum(own.bad[-1, members]) for own in signals if own.windows_s[-1] == longest_s), default=0.0)
+    errors = max(
+        (np.nansum(signal.bad[-1, members]) for signal in signals if signal.windows_s[-1] == longest_s), default=0.0
+    )
     failed = clients.failed[-1, service]
     return float(failed / errors) if failed < errors else 1.0
 
@@ -479,14 +485,16 @@ def hanging(view: NodeView) -> Bools:
 
 def _looks_bad_by(view: NodeView, critical: float, selects: Callable[[RequestCounts], bool]) -> Bools:
     """bool[N], the nodes that look bad by one of the selected signals."""
-    columns = [number for number, own in enumerate(view.findings.counts.requests) if selects(own)]
+    columns = [number for number, signal in enumerate(view.findings.counts.requests) if selects(signal)]
     return np.asarray((view.findings.signal_scores[:, columns] > view.findings.limit(critical)).any(axis=1))
 
 
 def _proven_for_s(view: NodeView) -> Floats:
     """float64[N], for how long the proven fault of each node has lasted; 0 without one."""
-    proofs = (own.proven for own in view.findings.counts.requests if own.proven is not None)
-    return np.asarray(np.max([np.zeros(len(view.active)), *(own.age_s * (own.excess > 1.0) for own in proofs)], axis=0))
+    proofs = (signal.proven for signal in view.findings.counts.requests if signal.proven is not None)
+    return np.asarray(
+        np.max([np.zeros(len(view.active)), *(proof.age_s * (proof.excess > 1.0) for proof in proofs)], axis=0)
+    )
 
 
 def busy_period_s(duration_s: PerNode) -> PerNode:
@@ -507,18 +515,18 @@ def _latest_work(topology: Topology, active: Bools, counts: Counts) -> tuple[Flo
         return work, traffic.waiting
     if not (has_any(service.failed[0]) or has_any(service.queued)):
         return work, traffic.waiting
-    service_of, known = topology.service_of, np.nan_to_num(work)
+    service_of, filled_work = topology.service_of, np.nan_to_num(work)
 
     def total(values: Floats) -> Floats:
         return np.asarray(np.bincount(service_of, values, len(service.queued)), np.float64)
 
-    part = known[_Row.STARTED] / np.maximum(total(known[_Row.STARTED]), 1e-9)[service_of]
+    part = filled_work[_Row.STARTED] / np.maximum(total(filled_work[_Row.STARTED]), 1e-9)[service_of]
     failed = service.failed[0] - sum(stray[0] for stray in (service.earlier, service.elsewhere) if stray is not None)
     window_s = service.windows_s[0]
     # A request that its user gives up at a slow node is no error there, but must not count as one at its peers either.
-    at_nodes = known[_Row.ERRORS] if service.of_nodes is None else np.nan_to_num(service.of_nodes[0]) / window_s
+    at_nodes = filled_work[_Row.ERRORS] if service.of_nodes is None else np.nan_to_num(service.of_nodes[0]) / window_s
     refused = np.maximum(failed / window_s - total(at_nodes), 0.0)
-    refused[total(known[_Row.OPEN] * ~active) > 0.0] = 0.0  # users give up the last requests of a drained node
+    refused[total(filled_work[_Row.OPEN] * ~active) > 0.0] = 0.0  # users give up the last requests of a drained node
     is_unmeasured = np.isnan(work[_Row.ERRORS]) & ~active
     refused[total(is_unmeasured.astype(np.float64)) > 0.0] = 0.0  # or they were its errors
     work[[_Row.STARTED, _Row.ENDED, _Row.ERRORS]] += part * refused[service_of]

@@ -232,7 +232,7 @@ def _has_silent_peers(candidate: Candidate) -> Objection:
     """So many peers have stopped reporting requests that the server's users might fare worse with them."""
     view = candidate.view
     is_peer = view.active & view.group_of(candidate.index) & ~view.among([candidate.server])
-    missing = view.among(node for item in view.findings.counts.missing_data for node in item.nodes)
+    missing = view.among(node for gap in view.findings.counts.missing_data for node in gap.nodes)
     accounts = (view.findings.server_account(peer, 0) for peer in np.flatnonzero(is_peer & missing).tolist())
     silent = sum(account is not None and not account.good for account in accounts)
     harm = isolation.harm(view.findings, candidate.index) if silent else None

@@ -50,10 +50,12 @@ class UnitDrains:
     def start(self, repair: RepairCandidate, order: IsolationOrder) -> Refusal | None:
         """Start the drains that a repair needs; returns the refusal if a guard forbids one of them."""
         drained = repair.state.out_of_service() - repair.state.reduced()
-        others = [node for node in repair.others if node not in drained and not repair.view.is_held_by_others(node)]
+        other_servers = [
+            node for node in repair.others if node not in drained and not repair.view.is_held_by_others(node)
+        ]
         situations: dict[ServiceId, Situation] = {}  # their budgets include the drains that are planned
         planned = []
-        for node in [repair.server, *others] if repair.has_own_drain else others:
+        for node in [repair.server, *other_servers] if repair.has_own_drain else other_servers:
             part, isolator = self._service_of(repair.view, node)
             situation = situations.setdefault(part.name, isolator.situation_for_repair(repair.draft, part))
             drain = _drain_of(repair, node, situation, order)

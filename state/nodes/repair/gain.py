@@ -44,10 +44,10 @@ class RepairGain:
         """The part of the required time for which the latest tick counts; negative if it speaks for the server."""
         if not self._evidence.workload.covers(view):
             return 0.0
-        others = view.active & view.group_of(index) & ~view.reduced & ~self._evidence.detector.looking_bad
-        others[index] = False
+        is_peer = view.active & view.group_of(index) & ~view.reduced & ~self._evidence.detector.looking_bad
+        is_peer[index] = False
         work = self._evidence.workload.of(index)
-        peers = self._evidence.workload.typical(others)
+        peers = self._evidence.workload.typical(is_peer)
         if work is None or peers is None or not view.active[index] or not (work.started or work.open):
             return 0.0
         is_failing = work.error_share - peers.error_share >= USELESS_ERRORS

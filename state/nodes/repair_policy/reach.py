@@ -33,6 +33,6 @@ class Reach:
 
     def others(self, target: Target) -> list[NodeId]:
         """The other servers that have the same command line as `target`, or the address of a server that has."""
-        named = {target, *self._by_command.get(command_line(self._program, target), ())}
-        reached = named.union(*(self._by_address.get(server.address, ()) for server in named))
+        same_command = {target, *self._by_command.get(command_line(self._program, target), ())}
+        reached = same_command.union(*(self._by_address.get(server.address, ()) for server in same_command))
         return sorted({server.name for server in reached} - {target.name})

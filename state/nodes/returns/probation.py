@@ -45,16 +45,16 @@ class Probation:
     def advance(self, clean: int, *, may_act: bool) -> None:
         """End the probation of a node that has been `clean` for enough ticks, or give it what it has earned."""
         index = self.view.topology.index[self.node]
-        judged = self.view.findings.probation(index)
+        probation = self.view.findings.probation(index)
         earns_shares = may_act and self.policy.probation_ticks == PROBATION_TICKS  # a set length keeps one share
-        cause = self._cause_to_end(clean, may_be_bad=judged is not None and judged.result in _MAY_BE_BAD)
+        cause = self._cause_to_end(clean, may_be_bad=probation is not None and probation.result in _MAY_BE_BAD)
         if cause is not None:
             reason = {} if cause is ReturnCause.PASSED else {"reason": cause.row.text}
             self.draft.record(EventKind.NODE_READMITTED, node=self.node, cause=cause.value, **reason)
-        elif judged is not None and self.view.servers.gets_part(index) and earns_shares:
-            share = EARNED_SHARES.get(judged.result, 0.0)
+        elif probation is not None and self.view.servers.gets_part(index) and earns_shares:
+            share = EARNED_SHARES.get(probation.result, 0.0)
             if share > (self.draft.state.nodes[self.node].earned_share or 0.0):
-                requests = round(judged.requests)
+                requests = round(probation.requests)
                 self.draft.record(EventKind.PROBATION_ADVANCED, node=self.node, earned_share=share, requests=requests)
 
     def _cause_to_end(self, clean: int, *, may_be_bad: bool) -> ReturnCause | None:
@@ -136,9 +136,9 @@ def _is_in_doubt(state: DurableState, view: NodeView, node: NodeId) -> bool:
     index = view.topology.index.get(node)
     if index is None or not view.servers.gets_part(index):
         return False
-    judged = view.findings.probation(index)
-    if judged is not None and judged.was_down:
+    probation = view.findings.probation(index)
+    if probation is not None and probation.was_down:
         return True
     repair = state.repair_of(node)
-    has_bad_requests = judged is not None and judged.result in (ProbationResult.FAILED, *_MAY_BE_BAD)
+    has_bad_requests = probation is not None and probation.result in (ProbationResult.FAILED, *_MAY_BE_BAD)
     return has_bad_requests or node in state.wells or (repair is not None and repair.stage is RepairStage.ON_TRIAL)

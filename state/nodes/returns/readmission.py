@@ -279,8 +279,8 @@ class Readmission:
         part = ServicePart(view, int(view.topology.service_of[view.topology.index[node]]))
         tokens = isolation.budget_state(self.policy, state, part, assessed=0, at_s=draft.now_s).tokens
         on_probation = sum(is_unproven(state, name) and part.has(name) for name in state.nodes)
-        obstacles = (item for item in view.servers.obstacles if item.prevents is Prevented.PROBATION)
-        drain_obstacle = next((item.text for item in obstacles if node in item.nodes), "")
+        obstacles = (obstacle for obstacle in view.servers.obstacles if obstacle.prevents is Prevented.PROBATION)
+        drain_obstacle = next((obstacle.text for obstacle in obstacles if node in obstacle.nodes), "")
         return replace(candidate, drain_obstacle=drain_obstacle, spare_tokens=tokens - on_probation)
 
     def _stay_for_repair(self, draft: Draft, node: str, allowed: AllowedActions) -> None:

@@ -27,12 +27,12 @@ class _Page:
     def run_next(self, expected: str, node: str = "") -> str:
         line = self.lines.pop(0).replace("$IMAGE", "registry.test/iace:1").replace("NODE", node)
         assert expected in line, line
-        words = shlex.split(line, comments=True)
-        if words[1] != "exec":
-            return self._cluster.run(*words)
-        end = words.index("--")
-        self._cluster.run("kubectl", "get", *words[2:end])
-        return self._cluster.iace(*words[end + 2 :])
+        arguments = shlex.split(line, comments=True)
+        if arguments[1] != "exec":
+            return self._cluster.run(*arguments)
+        end = arguments.index("--")
+        self._cluster.run("kubectl", "get", *arguments[2:end])
+        return self._cluster.iace(*arguments[end + 2 :])
 
 
 def follow(cluster: Cluster) -> dict[str, str]:

@@ -82,7 +82,7 @@ class Outcome:
     @property
     def lost(self) -> tuple[int, int]:
         """The requests that failed during the fault, without IACE and with it."""
-        unaided, governed = (own.ended(0.0, FAULT_S)[0] for own in (self.record.unaided, self.record.results))
+        unaided, governed = (results.ended(0.0, FAULT_S)[0] for results in (self.record.unaided, self.record.results))
         return int(unaided), int(governed)
 
 

@@ -39,8 +39,8 @@ class BoundWorld(World):
                 return None if server is self.servers[-1 if has_changed else 0] else HTTPStatus.SERVICE_UNAVAILABLE
             case Binding.FILES:
                 first_share = UNPOPULAR if request.at_s >= self.bound.change_s else 1.0
-                place = (request.first_luck or request.luck) * 7919 % 1 * (first_share + len(self.servers) - 1)
-                return None if server is self.servers[int(place + 1.0 - first_share)] else HTTPStatus.NOT_FOUND
+                position = (request.first_luck or request.luck) * 7919 % 1 * (first_share + len(self.servers) - 1)
+                return None if server is self.servers[int(position + 1.0 - first_share)] else HTTPStatus.NOT_FOUND
         key = session_of(self.situation, request.luck, request.client.server if request.client else "")
         holder = self._holders.get(key) or self.servers[key % len(self.servers)]
         if self.bound.can_rebuild:

@@ -100,12 +100,12 @@ def untrue_in(day: DayRecord, users: Users, unaided: Results, starts_s: Sequence
 def untrue_stages(polls: Sequence[Poll]) -> Iterator[Finding]:
     """The stages that the balancer contradicts at two polls in a row; a single one may meet a step on its way."""
     for earlier, poll in pairwise(polls):
-        for name, shown in poll.shown.items():
-            if earlier.shown.get(name) != shown or name not in poll.truth:
+        for name, display in poll.shown.items():
+            if earlier.shown.get(name) != display or name not in poll.truth:
                 continue
-            if _contradicts(poll.truth[name], shown) and _contradicts(earlier.truth[name], shown):
+            if _contradicts(poll.truth[name], display) and _contradicts(earlier.truth[name], display):
                 truth = f"has {poll.truth[name].share:.0%} of its weight" if poll.truth[name].is_up else "is down"
-                yield Finding(poll.at_s, Rule.STAGE, f"{name} {truth}, and IACE said {shown.status}, {shown.stage}")
+                yield Finding(poll.at_s, Rule.STAGE, f"{name} {truth}, and IACE said {display.status}, {display.stage}")
 
 
 def untrue_returns(day: DayRecord) -> Iterator[Finding]:
@@ -121,10 +121,10 @@ def untrue_returns(day: DayRecord) -> Iterator[Finding]:
 def untrue_durations(day: DayRecord, users: Users) -> Iterator[Finding]:
     """The drains with a wrong beginning, and the problems that are said to have lasted well beyond their trouble."""
     for earlier, poll in pairwise(day.polls):
-        for name, shown in poll.shown.items():
-            is_new = shown.stage == "drained" and shown != earlier.shown.get(name)
-            if is_new and shown.since_s is not None and not _is_true_beginning(day, name, shown.since_s, poll.at_s):
-                yield Finding(poll.at_s, Rule.DURATION, f"{name} was not drained since {clock(shown.since_s)}")
+        for name, display in poll.shown.items():
+            is_new = display.stage == "drained" and display != earlier.shown.get(name)
+            if is_new and display.since_s is not None and not _is_true_beginning(day, name, display.since_s, poll.at_s):
+                yield Finding(poll.at_s, Rule.DURATION, f"{name} was not drained since {clock(display.since_s)}")
     for message in day.messages:
         if message.fields["status"] != "resolved" or len(message.services) > 1:
             continue
@@ -132,7 +132,7 @@ def untrue_durations(day: DayRecord, users: Users) -> Iterator[Finding]:
         until_s = simulated_s(message.fields["until"])
         from_s = until_s - END_TOLERANCE_S
         polls = _polls(day, from_s, until_s)
-        has_trouble = any(item.from_s <= until_s and item.until_s >= from_s for item in day.life.troubles)
+        has_trouble = any(trouble.from_s <= until_s and trouble.until_s >= from_s for trouble in day.life.troubles)
         are_all_in = all(truth.is_up and truth.share >= FULL_SHARE for poll in polls for truth in poll.truth.values())
         if since_s < from_s and not has_trouble and are_all_in and users.are_fine(from_s, until_s):
             text = f"all was well from {clock(from_s)}, and IACE said: {message.text.splitlines()[0]}"
@@ -157,11 +157,11 @@ def untrue_response_times(day: DayRecord) -> Iterator[Finding]:
             yield Finding(entry.at_s, Rule.RESPONSE_TIME, text)
 
 
-def _contradicts(truth: Truth, shown: Shown) -> bool:
+def _contradicts(truth: Truth, display: Shown) -> bool:
     if not truth.is_up:
-        return shown.status == "healthy"
+        return display.status == "healthy"
     fits = {"serving": truth.share >= FULL_SHARE, "reduced": 0.0 < truth.share < 1.0, "drained": truth.share == 0.0}
-    return not fits.get(shown.stage, True)
+    return not fits.get(display.stage, True)
 
 
 def _is_true_beginning(day: DayRecord, name: str, since_s: float, now_s: float) -> bool:

@@ -89,14 +89,14 @@ def missed(life: Life, polls: Sequence[Poll], users: Users) -> Iterator[Finding]
         has_problem = poll.claim is not None and poll.claim.problem
         return not has_problem and users.are_harmed(poll.at_s)
 
-    counted = set()
+    counted_episodes = set()
     for is_missed, stretch in groupby(polls, is_unnoticed):
         times_s = [poll.at_s for poll in stretch]
         lasted_s = times_s[-1] - times_s[0]
         episode = life.episode_at(times_s[0]) or times_s[0]
         # The window shows harm for up to a minute after its end, and the polls cut a little off both ends.
-        if is_missed and lasted_s >= MISSED_S + HARM_WINDOW_S - 2 * POLL_S and episode not in counted:
-            counted.add(episode)
+        if is_missed and lasted_s >= MISSED_S + HARM_WINDOW_S - 2 * POLL_S and episode not in counted_episodes:
+            counted_episodes.add(episode)
             failed, slow = users.shares(times_s[0] + MISSED_S)
             harm = f"{failed:.0%} failed and {slow:.0%} took over {users.usual.clearly_slow_s:.2f} s"
             yield Finding(times_s[0], "missed", f"no problem for {lasted_s / 60:.0f} min, while {harm}")

@@ -142,11 +142,13 @@ class Life:
 
     def episode_at(self, at_s: float) -> Episode | None:
         """The episode that lasts at this time, with its aftermath."""
-        return next((item for item in self.episodes if item.from_s <= at_s < item.until_s + AFTERMATH_S), None)
+        return next(
+            (episode for episode in self.episodes if episode.from_s <= at_s < episode.until_s + AFTERMATH_S), None
+        )
 
     def between(self, from_s: float, until_s: float) -> "Life":
         """A part of this life, with the same requests."""
-        episodes = tuple(item for item in self.episodes if item.until_s > from_s and item.from_s < until_s)
+        episodes = tuple(episode for episode in self.episodes if episode.until_s > from_s and episode.from_s < until_s)
         return replace(self, service=replace(self.service, length_s=until_s), episodes=episodes, from_s=from_s)
 
     def __str__(self) -> str:

@@ -130,8 +130,8 @@ class SiteRun:
                     port.command(command, by="pipeline", reason="a release", key=None)
 
     def _receive(self, message: Message) -> None:
-        words = re.findall(r"\w+", f"{message.fields} {message.text}")
-        sent = Sent(self._second, message.text, _plain(message.fields), frozenset(self._records.keys() & words))
+        tokens = re.findall(r"\w+", f"{message.fields} {message.text}")
+        sent = Sent(self._second, message.text, _plain(message.fields), frozenset(self._records.keys() & tokens))
         self._messages.append(sent)
         for name in sent.services:
             self._records[name].messages.append(sent)
@@ -167,10 +167,10 @@ class SiteRun:
             if service.live_backend in by_backend
         }
 
-    def _poll(self, shown: Mapping[str, Mapping[str, Shown]], claims: Mapping[str, Claim]) -> None:
+    def _poll(self, displays: Mapping[str, Mapping[str, Shown]], claims: Mapping[str, Claim]) -> None:
         for name, service in self._services.items():
             truth = {server: _truth(service, server) for server in service.named}
-            self._records[name].polls.append(Poll(self._second, truth, shown.get(name, {}), claims.get(name)))
+            self._records[name].polls.append(Poll(self._second, truth, displays.get(name, {}), claims.get(name)))
 
     def _read_reports(self, port: Port) -> None:
         """Ask for the report on each trouble at the end of its aftermath."""

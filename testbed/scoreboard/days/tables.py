@@ -96,7 +96,7 @@ def _by_episode(scores: Sequence[SiteScore]) -> Rows:
                 gains_s[episode.kind].append(day.gains_s(episode))
             items = {
                 "steps against servers": [
-                    item for item in day.day.entries if item.kind == EventKind.ISOLATION_INTENDED
+                    event for event in day.day.entries if event.kind == EventKind.ISOLATION_INTENDED
                 ],
                 "messages": day.day.messages,
                 "stranded": day.stranded,
@@ -105,7 +105,7 @@ def _by_episode(scores: Sequence[SiteScore]) -> Rows:
                 "untrue": day.untrue,
             }
             for title, listed in items.items():
-                episodes = [day.life.episode_at(item.at_s) for item in listed]
+                episodes = [day.life.episode_at(occurrence.at_s) for occurrence in listed]
                 columns[title].update(episode.kind if episode else CALM for episode in episodes)
     yield "what happens to a service", "times", "gain", *columns
     for kind in (*Kind, CALM):

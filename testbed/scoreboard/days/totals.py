@@ -56,7 +56,7 @@ def totals_of(scores: Sequence[SiteScore]) -> Totals:
 def summed(fractions: Iterable[tuple[float, float]]) -> float:
     """The sum of the parts, divided by the sum of the wholes; NaN if that is 0."""
     pairs = list(fractions)
-    total = sum(whole for _, whole in pairs)
+    total = sum(denominator for _, denominator in pairs)
     return sum(part for part, _ in pairs) / total if total > 0 else math.nan
 
 
