@@ -186,12 +186,12 @@ class _Run:
 
     def _values(self, observation: Observation, reading: FieldReading | None, gap_ticks: int) -> dict[str, float]:
         """The published KPIs; gravity wells and stable clusters come from the field where there is one."""
-        own: dict[str, float] = {}
+        field_kpis: dict[str, float] = {}
         topology, signals = observation.topology, observation.signals
         if reading is not None and topology is not None and signals is not None:
             counts = self._counts(reading, topology.clusters, signals, gap_ticks)
-            own["gravity_wells"], own["stable_clusters"] = counts
-        return {name: own.get(name, float(observation.kpis.get(name, math.nan))) for name in self._catalogue}
+            field_kpis["gravity_wells"], field_kpis["stable_clusters"] = counts
+        return {name: field_kpis.get(name, float(observation.kpis.get(name, math.nan))) for name in self._catalogue}
 
     def _counts(
         self, reading: FieldReading, clusters: tuple[ClusterId, ...], signals: NodeSignals, gap_ticks: int

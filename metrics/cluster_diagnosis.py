@@ -151,7 +151,7 @@ def _parts(environment: Environment, parameters: Parameters) -> Iterator[_Part]:
         return _Part(_Cause(sentence, REMEDIES[fields[0]]), environment, without)
 
     for members, field in (("nodes", "frequency_spread"), ("clusters", "cluster_spread")):
-        spread, usual_spread = (math.sqrt(getattr(each, field)) for each in (environment, usual))
+        spread, usual_spread = (math.sqrt(getattr(conditions, field)) for conditions in (environment, usual))
         sentence = f"the natural frequencies of the {members} differ by {spread:.2f} rad/s (usual {usual_spread:.2f})"
         yield of_environment(sentence, field)
     yield of_environment(f"the common frequency is {abs(environment.drift):.2f} rad/s off the beacon", "drift")

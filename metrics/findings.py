@@ -368,7 +368,7 @@ class Findings(ABC):
 
     def missing_data_of(self, node: NodeId) -> MissingData | None:
         """The data that is missing of a node without evidence, if the reason is known."""
-        return next((item for item in self.counts.missing_data if node in item.nodes), None)
+        return next((missing for missing in self.counts.missing_data if node in missing.nodes), None)
 
     @property
     def counts(self) -> Counts:

@@ -59,7 +59,7 @@ def agent(address: str) -> str:
 if os.environ.get("IACE_DOCTOR"):  # as Consul's own user interface asks; an error means that there are no ACLs
     right = {"Resource": "service", "Segment": service, "Access": "write"}
     rights = json.loads(ask(f"{consul}/v1/internal/acl/authorize", "POST", [right], may_fail=True) or "[]")
-    if not all(own["Allow"] for own in rights):
+    if not all(permission["Allow"] for permission in rights):
         sys.exit(f"the token may not change the service {service}: {RIGHTS}")
 for each in json.loads(ask(f"{consul}/v1/health/service/{quote(service)}")):
     node, instance = each["Node"], each["Service"]
@@ -67,7 +67,11 @@ for each in json.loads(ask(f"{consul}/v1/health/service/{quote(service)}")):
     if verb == "nodes":
         if os.environ.get("IACE_DOCTOR"):
             ask(f"{agent(node['Address'])}/services")
-        failing = {found["CheckID"]: found["Notes"] for found in each["Checks"] if found["Status"] == "critical"}
+        failing = {
+            health_check["CheckID"]: health_check["Notes"]
+            for health_check in each["Checks"]
+            if health_check["Status"] == "critical"
+        }
         mark = failing.pop(check, "")
         held = any(key.startswith(("_node_maintenance", "_service_maintenance")) for key in failing)
         state = "held" if held else "isolated" if mark else "down" if failing else "in"

@@ -31,9 +31,9 @@ NO_TAG = (
 rule, verb, *chosen = sys.argv[1:]
 
 
-def aws(operation: str, *words: str) -> Any:  # noqa: ANN401 - each operation has its own answer
+def aws(operation: str, *arguments: str) -> Any:  # noqa: ANN401 - each operation has its own answer
     """The answer of AWS."""
-    command = ["aws", "elbv2", operation, *words, "--output", "json"]
+    command = ["aws", "elbv2", operation, *arguments, "--output", "json"]
     return json.loads(subprocess.run(command, check=True, capture_output=True, text=True).stdout or "null")
 
 
@@ -50,7 +50,9 @@ class Rule:
 
     def __init__(self) -> None:
         self._actions = aws("describe-rules", "--rule-arns", rule)["Rules"][0]["Actions"]
-        groups = (group for own in self._actions for group in own.get("ForwardConfig", {}).get("TargetGroups", ()))
+        groups = (
+            group for action in self._actions for group in action.get("ForwardConfig", {}).get("TargetGroups", ())
+        )
         self.groups = {group["TargetGroupArn"].split("/")[-2]: group for group in groups}
         tags = aws("describe-tags", "--resource-arns", rule)["TagDescriptions"][0]["Tags"]
         self.tags = {tag["Key"]: tag["Value"] for tag in tags}

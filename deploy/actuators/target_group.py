@@ -30,9 +30,9 @@ OUT = ("draining", "unused")
 group, verb, *chosen = sys.argv[1:]
 
 
-def aws(service: str, operation: str, *words: str) -> Any:  # noqa: ANN401 - each operation has its own answer
+def aws(service: str, operation: str, *arguments: str) -> Any:  # noqa: ANN401 - each operation has its own answer
     """The answer of AWS."""
-    command = ["aws", service, operation, *words, "--output", "json"]
+    command = ["aws", service, operation, *arguments, "--output", "json"]
     return json.loads(subprocess.run(command, check=True, capture_output=True, text=True).stdout or "null")
 
 
@@ -42,7 +42,9 @@ def interfaces(target: str) -> set[str]:
     address = f"Name=addresses.private-ip-address,Values={target.rpartition(':')[0]}"
     answer = aws("ec2", "describe-network-interfaces", "--filters", address)
     vpcs = {interface["NetworkInterfaceId"]: interface["VpcId"] for interface in answer["NetworkInterfaces"]}
-    return {name for name, own in vpcs.items() if own == vpc} or set(vpcs)  # other VPCs may use the same addresses
+    return {name for name, interface_vpc in vpcs.items() if interface_vpc == vpc} or set(
+        vpcs
+    )  # other VPCs may use the same addresses
 
 
 def remember(target: str, mark: str, owners: str) -> None:
@@ -69,10 +71,10 @@ def register(target: str, owners: str) -> None:
     aws("elbv2", "remove-tags", "--resource-arns", group, "--tag-keys", f"iace/{target}")
 
 
-def attempt(operation: Callable[..., object], *words: str) -> None:
+def attempt(operation: Callable[..., object], *arguments: str) -> None:
     """Call AWS, which may refuse for any reason but a missing right; a throttled call says nothing about rights."""
     try:
-        operation(*words)
+        operation(*arguments)
     except subprocess.CalledProcessError as error:
         if DENIED.search(error.stderr) or (os.environ.get("IACE_DOCTOR") and THROTTLED.search(error.stderr)):
             raise
@@ -92,7 +94,9 @@ def main() -> None:
     tags = aws("elbv2", "describe-tags", "--resource-arns", group)["TagDescriptions"][0]["Tags"]
     marks = {tag["Key"].removeprefix("iace/"): tag["Value"] for tag in tags if tag["Key"].startswith("iace/")}
     listed = aws("elbv2", "describe-target-health", "--target-group-arn", group)["TargetHealthDescriptions"]
-    health = {f"{one['Target']['Id']}:{one['Target']['Port']}": one["TargetHealth"]["State"] for one in listed}
+    health = {
+        f"{target['Target']['Id']}:{target['Target']['Port']}": target["TargetHealth"]["State"] for target in listed
+    }
     if verb == "nodes":
         if os.environ.get("IACE_DOCTOR"):
             try_rights()

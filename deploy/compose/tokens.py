@@ -18,10 +18,10 @@ def main(influx: Path, prometheus: Path) -> None:
     """Write both files."""
     os.umask(0o077)
     influx.write_text(os.environ["INFLUXDB_TOKEN"] + "\n", encoding="utf-8")
-    known = json.loads(iace("list", "--format", "json"))
-    if any((t["name"], t["role"], t["standing"]) == (NAME, ROLE, "valid") for t in known) and written(prometheus):
+    tokens = json.loads(iace("list", "--format", "json"))
+    if any((t["name"], t["role"], t["standing"]) == (NAME, ROLE, "valid") for t in tokens) and written(prometheus):
         return
-    if any((token["name"], token["standing"]) == (NAME, "valid") for token in known):
+    if any((token["name"], token["standing"]) == (NAME, "valid") for token in tokens):
         iace("revoke", NAME)
     new = prometheus.with_name(prometheus.name + ".new")
     new.write_text(iace("create", NAME, "--role", ROLE), encoding="utf-8")

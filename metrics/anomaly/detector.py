@@ -97,12 +97,12 @@ class Persistent:
                 or type; nothing is changed then.
         """
         state_version(state)
-        own = self._arrays()
-        for name in [*own, *(name for name in state if name != VERSION_KEY)]:
-            expected, got = _describe(own.get(name)), _describe(state.get(name))
+        arrays = self._arrays()
+        for name in [*arrays, *(name for name in state if name != VERSION_KEY)]:
+            expected, got = _describe(arrays.get(name)), _describe(state.get(name))
             if expected != got:
                 raise StateMismatchError(name, expected, got)
-        for name, array in own.items():
+        for name, array in arrays.items():
             array[...] = state[name]
 
     def _arrays(self) -> Arrays:

@@ -150,7 +150,9 @@ class AnomalyWatch:
             *self._begun(verdicts, scores, at_s, is_settling=is_settling),
         ]
         self._waiting = None
-        severity, worst = max(candidates, key=lambda item: (item[0], item[1].score), default=(_Severity.NONE, None))
+        severity, worst = max(
+            candidates, key=lambda candidate: (candidate[0], candidate[1].score), default=(_Severity.NONE, None)
+        )
         if worst is None or severity <= self._severity:
             return
         if self._has_nodes and severity < _Severity.CRITICAL and self._tick - self._waiting_since < BAD_TICKS:
@@ -467,8 +469,8 @@ def verdict(scores: Scores, nodes: Sequence[str], kpis: Sequence[str], *, reason
     verdicts = []
     for i in np.argsort(-effective, kind="stable"):
         strongest = [j for j in np.argsort(-nats[i], kind="stable")[:reasons] if nats[i, j] > 0.0]
-        own = [_reason(scores, i * len(kpis) + j, kpis[j], nats[i, j] / nats[i].sum()) for j in strongest]
-        verdicts.append(NodeVerdict(nodes[i], float(effective[i]), tuple(own)))
+        node_reasons = [_reason(scores, i * len(kpis) + j, kpis[j], nats[i, j] / nats[i].sum()) for j in strongest]
+        verdicts.append(NodeVerdict(nodes[i], float(effective[i]), tuple(node_reasons)))
     return verdicts
 
 
@@ -555,9 +557,9 @@ class IncidentDetector:
         withheld = self._active & (self._active_rows < WITHHELD_ROWS)
         usual = self._detector.mean.copy()
         rows = self._detector.update(t, np.where(withheld, np.nan, values))
-        own = (values - usual) / rows.unit
+        row_deviation = (values - usual) / rows.unit
         # The detector's own deviation is that of a short mean, which still contains an incident that has just ended.
-        deviation = np.where(withheld | (np.abs(own) < np.abs(rows.deviation)), own, rows.deviation)
+        deviation = np.where(withheld | (np.abs(row_deviation) < np.abs(rows.deviation)), row_deviation, rows.deviation)
         deviation = np.minimum(np.maximum(deviation, -DEVIATIONS_MAX), DEVIATIONS_MAX)
         score = np.abs(deviation)
         score[~present | (self._detector.rows <= WARM_UP_ROWS)] = np.nan

@@ -61,7 +61,7 @@ class ExportedMetric:
             key, items = attrgetter(*self.labels), getattr(snapshot, self.each)
             if self.source:
                 return dict(zip(map(key, items), map(attrgetter(self.source), items), strict=True))
-            return {key(item): 1.0 for item in items if key(item)[0]}
+            return {key(labelled): 1.0 for labelled in items if key(labelled)[0]}
         value = attrgetter(self.source or self.name.removeprefix("iace_").removesuffix("_total"))
         samples: float | Durations | Mapping[Any, float] | None = value(snapshot)
         return samples

@@ -338,8 +338,8 @@ class Accounts:
         share = np.zeros(len(self._topology.nodes))
         for counts in self._reported:
             bad = valid_counts(counts).bad[0]
-            seen = (servers.bad + self._declined)[-1]
-            is_unseen = seen < SEEN_MIN * bad * min(1.0, self.windows_s[-1] / counts.windows_s[0])
+            balancer_errors = (servers.bad + self._declined)[-1]
+            is_unseen = balancer_errors < SEEN_MIN * bad * min(1.0, self.windows_s[-1] / counts.windows_s[0])
             share = np.maximum(share, is_unseen * bad / np.maximum(valid_counts(counts).total[0], 1.0))
         return np.asarray(share * (servers.requests - servers.bad))
 

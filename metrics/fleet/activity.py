@@ -164,10 +164,12 @@ class ActivityEvidence:
 
     def note_usual(self, usual: Sequence[Usual]) -> None:
         """Note what is usual for each service, in the order of their numbers. It holds until the next call."""
-        self._durations.allowed_ms = np.array([item.allowed_ms for item in usual])[self._service_of]
-        self._before_ms = np.array([item.time_ms if item.slowdown else math.nan for item in usual])[self._service_of]
-        self._has_slowdown = any(item.slowdown for item in usual)
-        self._knows_usual = np.isfinite([item.time_ms for item in usual])[self._service_of]
+        self._durations.allowed_ms = np.array([baseline.allowed_ms for baseline in usual])[self._service_of]
+        self._before_ms = np.array([baseline.time_ms if baseline.slowdown else math.nan for baseline in usual])[
+            self._service_of
+        ]
+        self._has_slowdown = any(baseline.slowdown for baseline in usual)
+        self._knows_usual = np.isfinite([baseline.time_ms for baseline in usual])[self._service_of]
 
     def server_times(self, serving: Bools) -> ServerTimes:
         """Return what each server has lately done; only those that are `serving`, bool[N], have a response time."""
@@ -225,7 +227,9 @@ class ActivityEvidence:
             bad = unusual_rejections(totals[Count.REDIRECTED] + totals[Count.REJECTED], ended, self._judge.group)
             signals.append(rejected_signal(WINDOWS_S, bad * self._has_rejected(), ended))
         has_requests = (ended[1] > 0.0) | (self._open.late > 0.0)
-        return tuple(self._described(self._judge.judged(own, has_requests, self._on_probation)) for own in signals)
+        return tuple(
+            self._described(self._judge.judged(signal, has_requests, self._on_probation)) for signal in signals
+        )
 
     def note_starts(self, up_s: Floats | None, warm_up_s: PerNode) -> PerNode:
         """Note each server's uptime, as in `Counts`; returns the warm-up that its latest start gives it."""
@@ -238,7 +242,7 @@ class ActivityEvidence:
         """
         detector = self._judge.detector
         detector.has_own_clients = (
-            np.array([own in with_own_clients for own in self.servers], bool) & ~self._on_probation
+            np.array([server in with_own_clients for server in self.servers], bool) & ~self._on_probation
         )
         detector.is_mostly_slow = self._durations.is_steadily_slow
         return self._judge.differences(self.servers)
@@ -246,7 +250,10 @@ class ActivityEvidence:
     def early_signs(self) -> dict[str, str]:
         """Return the servers that show a clear sign of a fault in the latest counts, mapped to the signal's name."""
         signs = early_signs(self._judge.detector, may_stall=False).items()
-        return {self.servers[server]: UNANSWERED if own is Symptom.LATE else signal_of(own) for server, own in signs}
+        return {
+            self.servers[server]: UNANSWERED if symptom is Symptom.LATE else signal_of(symptom)
+            for server, symptom in signs
+        }
 
     def slower_servers(self) -> dict[str, str]:
         """Describe the response times of each server that is measurably slower than its peers, even if not faulty."""
@@ -368,7 +375,7 @@ class ActivityEvidence:
             started = self._counts.totals(WINDOWS_S)[1, Count.STARTED]
             is_out = self._is_drained & ((started == 0.0) | (started > counts[Count.STARTED]))
             shares = weights * np.where(is_withheld, PROBATION_SHARE, 1.0) * ~is_out
-        slow, measured = (np.bincount(self._service_of, own)[self._service_of] for own in durations.seconds)
+        slow, measured = (np.bincount(self._service_of, seconds)[self._service_of] for seconds in durations.seconds)
         judge.add(length_s, counts, self._open, Timing(means, self._usual, tolerated_ms, 2.0 * slow > measured), shares)
         for server in judge.faults(REJECTED):
             self._rejected_s[server] = self._at_s
@@ -449,9 +456,9 @@ class ActivityEvidence:
 
     def _means_ms(self, window_s: float) -> Floats:
         """Return float64[2, N], the mean duration of each server and of its healthy peers. NaN means unknown."""
-        own = self._counts.totals([window_s])[0].take([Count.ANSWERED, Count.TOOK_MS], axis=0)
+        totals = self._counts.totals([window_s])[0].take([Count.ANSWERED, Count.TOOK_MS], axis=0)
         is_peer = ~self._judge.detector.is_proven.any(axis=0) * self._usual.round()
-        answered, took_ms = (np.array([row, sum_of_others(row * is_peer, self._judge.group)]) for row in own)
+        answered, took_ms = (np.array([row, sum_of_others(row * is_peer, self._judge.group)]) for row in totals)
         return np.where((answered >= REQUESTS_MIN) & (took_ms > 0.0), took_ms / np.maximum(answered, 1.0), np.nan)
 
     def _described(self, counts: RequestCounts) -> RequestCounts:

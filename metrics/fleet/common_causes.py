@@ -85,7 +85,10 @@ def common_causes(
         if not explanations:
             break
         # Two bad hosts are a better explanation than their zone if the rest of the zone is healthy.
-        best = max(explanations.values(), key=lambda own: sum(len(cause.servers) - cause.healthy - 1 for cause in own))
+        best = max(
+            explanations.values(),
+            key=lambda explanation: sum(len(cause.servers) - cause.healthy - 1 for cause in explanation),
+        )
         causes += sorted(best, key=lambda cause: (-len(cause.servers), cause.value))
         explained = {server for cause in best for server in cause.servers}
         unexplained -= explained
@@ -128,10 +131,10 @@ def _values(
     for server in with_value:
         if 0 < bad_totals[service_of[server]] < totals[service_of[server]]:
             by_value[values[server]].append(server)
-    for value, own in by_value.items():
-        if len(own) >= SERVERS_MIN:
-            counts = Counter(service_of[server] for server in own).items()
-            yield value, frozenset(own), tuple(sorted((totals[name], bad_totals[name], n) for name, n in counts))
+    for value, members in by_value.items():
+        if len(members) >= SERVERS_MIN:
+            counts = Counter(service_of[server] for server in members).items()
+            yield value, frozenset(members), tuple(sorted((totals[name], bad_totals[name], n) for name, n in counts))
 
 
 def _is_large(shared: int, strata: _Strata) -> bool:

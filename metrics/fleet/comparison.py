@@ -22,11 +22,14 @@ class Basis(NamedTuple):
     route: str = ""
 
     @classmethod
-    def of_counts(cls, test: Check, counts: ComparedCounts, node: int, counted: Counted, window_s: float) -> Basis:
+    def of_counts(cls, test: Check, counts: ComparedCounts, node: int, unit: Counted, window_s: float) -> Basis:
         """The basis of the node at this index, which has counts in that time as its peers do."""
         bad, total, peers_bad, peers_total = (float(values[node]) for values in counts)
-        own, peers = Measured(bad / total, bad, total), Measured(peers_bad / peers_total, peers_bad, peers_total)
-        return cls(test, own, peers, counted, window_s)
+        measurement, peers = (
+            Measured(bad / total, bad, total),
+            Measured(peers_bad / peers_total, peers_bad, peers_total),
+        )
+        return cls(test, measurement, peers, unit, window_s)
 
 
 class SignalComparison(NamedTuple):

@@ -48,7 +48,9 @@ class EjectedServers:
 
         The windows of `errors` include this reading.
         """
-        self._series = {node: own for node, own in self._series.items() if activity.at_s - own.ejected_s < MEMORY_S}
+        self._series = {
+            node: series for node, series in self._series.items() if activity.at_s - series.ejected_s < MEMORY_S
+        }
         if not ejected and not self._series:
             return {}
         latest = _with_peers(activity.counts[Count.ERRORS], activity.counts[Count.ENDED], group)

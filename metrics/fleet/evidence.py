@@ -42,7 +42,7 @@ NEGLIGIBLE = 0.1  # excess too small to check whether it lasts, or to keep when 
 def compare_counts(
     counts: RequestCounts,
     group: Indices,
-    able: Bools,
+    eligible: Bools,
     evidence_s: Floats,
     *,
     bad_min: PerNode,
@@ -52,19 +52,19 @@ def compare_counts(
     Args:
         counts: the signal.
         group: intp[N], nodes with equal numbers are peers.
-        able: bool[N], nodes that can be judged, and serve as peers.
+        eligible: bool[N], nodes that can be judged, and serve as peers.
         evidence_s: float64[N], the longest window that is valid for the node.
         bad_min: fewest bad requests in a window that can be critical.
     """
     compare = _compare_windows if has_any(valid_counts(counts).bad) else _compare_without_bad
-    result = compare(counts, group, able, evidence_s, bad_min)
+    result = compare(counts, group, eligible, evidence_s, bad_min)
     if counts.excess_max is not None:
         result = result._replace(excess=np.minimum(result.excess, counts.excess_max))
     if counts.proven is not None:
         proven = _by_sequential_tests(counts.proven, counts.routes, evidence_s, bad_min)
         # A quiet node may have too few requests for the windows, and one that holds on to them may get no new ones.
         stands_alone = counts.is_waiting or not counts.proven.needs_windows
-        in_windows = np.where(able & stands_alone, np.nan_to_num(result.excess), result.excess)
+        in_windows = np.where(eligible & stands_alone, np.nan_to_num(result.excess), result.excess)
         result = result.replaced(proven.excess > np.maximum(in_windows, 1.0), proven)
     return result
 
@@ -77,10 +77,10 @@ def _by_sequential_tests(
     def basis(node: int) -> Basis:
         age_s = float(proven.age_s[node])
         if proven.counts is not None:
-            counted = Basis.of_counts(Check.SEQUENTIAL, proven.counts, node, proven.counted, age_s)
-            return counted._replace(route=routes.get(node, ""))
-        own = Measured(float(proven.share[node]), bad=float(proven.bad[node]))
-        return Basis(Check.SEQUENTIAL, own, Measured(float(proven.peers_share[node])), proven.counted, age_s)
+            count_basis = Basis.of_counts(Check.SEQUENTIAL, proven.counts, node, proven.counted, age_s)
+            return count_basis._replace(route=routes.get(node, ""))
+        measurement = Measured(float(proven.share[node]), bad=float(proven.bad[node]))
+        return Basis(Check.SEQUENTIAL, measurement, Measured(float(proven.peers_share[node])), proven.counted, age_s)
 
     return SignalComparison(proven_excess(proven, evidence_s, bad_min), proven.share, proven.peers_share, basis)
 
@@ -91,27 +91,27 @@ def proven_excess(proven: ProvenFaults, evidence_s: Floats, bad_min: PerNode) ->
 
 
 def _compare_without_bad(
-    counts: RequestCounts, group: Indices, able: Bools, evidence_s: Floats, bad_min: PerNode
+    counts: RequestCounts, group: Indices, eligible: Bools, evidence_s: Floats, bad_min: PerNode
 ) -> SignalComparison:
     """Return the result of `_compare_windows` for a signal without a bad request: 0 for each node with evidence."""
-    has_evidence = able & (evidence_s >= counts.windows_s[0]) & valid_counts(counts).has_requests[0]
+    has_evidence = eligible & (evidence_s >= counts.windows_s[0]) & valid_counts(counts).has_requests[0]
     has_peer = np.bincount(group, has_evidence)[group] > 1.0
     zeros = np.where(has_evidence & has_peer, 0.0, np.nan)
     in_full: SignalComparison | None = None
 
     def basis(node: int) -> Basis:
         nonlocal in_full
-        in_full = in_full or _compare_windows(counts, group, able, evidence_s, bad_min)
+        in_full = in_full or _compare_windows(counts, group, eligible, evidence_s, bad_min)
         return in_full.basis(node)
 
     return SignalComparison(zeros, zeros, zeros, basis)
 
 
 def _compare_windows(
-    counts: RequestCounts, group: Indices, able: Bools, evidence_s: Floats, bad_min: PerNode
+    counts: RequestCounts, group: Indices, eligible: Bools, evidence_s: Floats, bad_min: PerNode
 ) -> SignalComparison:
     """Compare the nodes by all of their requests, in each window."""
-    has_evidence = able & (evidence_s >= np.array(counts.windows_s)[:, None]) & valid_counts(counts).has_requests
+    has_evidence = eligible & (evidence_s >= np.array(counts.windows_s)[:, None]) & valid_counts(counts).has_requests
     usable, windows = _with_peers(counts, group, np.logical_and.accumulate(has_evidence))
     by_window = np.minimum(_excess(windows, group, counts.worse_by), windows.bad / bad_min)
     shares, peers_shares = windows.bad / windows.total, windows.peers_bad / windows.peers_total
@@ -126,14 +126,14 @@ def _compare_windows(
         np.copyto(excess, in_window, where=decides)
         decisive[decides] = number
     nodes = np.arange(len(group))
-    own, peers = (np.where(usable[0], values[decisive, nodes], np.nan) for values in (shares, peers_shares))
+    node_shares, peers = (np.where(usable[0], values[decisive, nodes], np.nan) for values in (shares, peers_shares))
 
     def basis(node: int) -> Basis:
         number = int(decisive[node])
         window = ComparedCounts(*(values[number] for values in windows))
         return Basis.of_counts(Check.WINDOW, window, node, counts.counted, counts.windows_s[number])
 
-    return SignalComparison(excess, own, peers, basis)
+    return SignalComparison(excess, node_shares, peers, basis)
 
 
 def _with_peers(counts: RequestCounts, group: Indices, usable: Bools) -> tuple[Bools, ComparedCounts]:

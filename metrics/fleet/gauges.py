@@ -17,16 +17,16 @@ PRIOR_PEERS = 4.0  # shrinks the spread of few peers towards 0, so that the othe
 EXCESS_MAX = 1e6  # cap: gauges are unbounded, and an infinite excess would not count as evidence
 
 
-def compare_gauge(gauge: GaugeValues, group: Indices, able: Bools, busy: Bools) -> SignalComparison:
+def compare_gauge(gauge: GaugeValues, group: Indices, eligible: Bools, busy: Bools) -> SignalComparison:
     """Compare each node's value with the median of the others that are busy.
 
     Args:
         gauge: the signal.
         group: intp[N], nodes with equal numbers are peers.
-        able: bool[N], nodes that can be judged.
+        eligible: bool[N], nodes that can be judged.
         busy: bool[N], those of them that serve as peers: the value of an idle node is no reference.
     """
-    valid = able & np.isfinite(gauge.value)
+    valid = eligible & np.isfinite(gauge.value)
     medians = np.where(valid, np.mean(middle_of_others(gauge.value, valid & busy, group), axis=0), np.nan)
     own_values = np.where(np.isnan(medians), np.nan, gauge.value)
     chance = GAUGE_DEVIATIONS * limit_nats(group_sizes(group)) / NATS_MIN
@@ -34,17 +34,17 @@ def compare_gauge(gauge: GaugeValues, group: Indices, able: Bools, busy: Bools) 
     tolerated = np.maximum(np.maximum(gauge.worse_by, (gauge.times - 1.0) * medians), np.maximum(by_chance, TINY))
     with np.errstate(over="ignore"):
         excess = np.clip((own_values - medians) / tolerated, 0.0, EXCESS_MAX)
-    is_lasting = np.zeros_like(able)
-    if (lasting := gauge.lasting) is not None:
-        is_lasting = (lasting.excess > 0.0) & (excess <= 1.0)
-        excess[is_lasting] = lasting.excess[is_lasting]
-        own_values[is_lasting], medians[is_lasting] = lasting.own[is_lasting], lasting.peers[is_lasting]
+    is_lasting = np.zeros_like(eligible)
+    if (lasting_excess := gauge.lasting) is not None:
+        is_lasting = (lasting_excess.excess > 0.0) & (excess <= 1.0)
+        excess[is_lasting] = lasting_excess.excess[is_lasting]
+        own_values[is_lasting], medians[is_lasting] = lasting_excess.own[is_lasting], lasting_excess.peers[is_lasting]
 
     def basis(node: int) -> Basis:
-        own, peers = Measured(float(own_values[node])), Measured(float(medians[node]))
-        if lasting is not None and is_lasting[node]:
-            return Basis(Check.SEQUENTIAL, own, peers, window_s=float(lasting.age_s[node]))
-        return Basis(Check.GAUGE, own, peers)
+        measurement, peers = Measured(float(own_values[node])), Measured(float(medians[node]))
+        if lasting_excess is not None and is_lasting[node]:
+            return Basis(Check.SEQUENTIAL, measurement, peers, window_s=float(lasting_excess.age_s[node]))
+        return Basis(Check.GAUGE, measurement, peers)
 
     return SignalComparison(excess, own_values, medians, basis)
 

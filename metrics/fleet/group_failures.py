@@ -97,14 +97,14 @@ class GroupFailures:
         The excess is limited by the evidence as for single nodes. A group that has just begun to fail teaches nothing.
         """
         valid = valid_counts(counts)
-        able = fleet.servers.active() & valid.has_requests[counts.middle]
-        bad = valid.bad[counts.middle][able]
-        groups, group = len(topology.clusters), topology.cluster_of[able].astype(np.intp)
+        eligible = fleet.servers.active() & valid.has_requests[counts.middle]
+        bad = valid.bad[counts.middle][eligible]
+        groups, group = len(topology.clusters), topology.cluster_of[eligible].astype(np.intp)
         sizes = np.bincount(group, minlength=groups)
         has_data = sizes > 0
         share = np.zeros(groups)
         if has_bad := has_any(bad):
-            total = valid.total[counts.middle][able]
+            total = valid.total[counts.middle][eligible]
             better = _better_half(bad / total, group, sizes)
             bad, total = (np.bincount(group[better], values[better], groups) for values in (bad, total))
             total = np.maximum(total, TINY)
@@ -119,9 +119,9 @@ class GroupFailures:
             )
             unusual = np.full(groups, UNUSUAL)
             if fleet.counts.wider is not None and not counts.warms_up:  # a distant zone may be slower by design
-                wider = fleet.counts.wider[able]
-                best = group_quantile(((bad + 1.0) / (total + 2.0))[group], wider, 0.0)
-                unusual[group] = np.minimum(UNUSUAL, OTHER_ZONE_TIMES * best[wider] + OTHER_ZONE_MORE)
+                wider_group = fleet.counts.wider[eligible]
+                best = group_quantile(((bad + 1.0) / (total + 2.0))[group], wider_group, 0.0)
+                unusual[group] = np.minimum(UNUSUAL, OTHER_ZONE_TIMES * best[wider_group] + OTHER_ZONE_MORE)
             nats = nats_against(np.asarray(bad, np.float64), total, np.maximum(usual, 1.0 / (total + 2.0)))
             known_count = sum(np.count_nonzero(past.known_s >= 0.0) for past in self._pasts.values())
             chance = limit_nats(max(known_count, np.count_nonzero(has_data), 1))
@@ -145,8 +145,8 @@ class GroupFailures:
             if not counts.counts_requests:
                 share_text = f"responses are {counts.meaning} {percent(share[group])} of the time"
             usually = f", usually {percent(usual_share[group])}" if is_known[group] else ""
-            where = " on more than half of its servers" if sizes[group] > 1 else ""
-            return f"{counts.name}: {share_text}{where}{usually}"
+            extent = " on more than half of its servers" if sizes[group] > 1 else ""
+            return f"{counts.name}: {share_text}{extent}{usually}"
 
         return GroupFigures(excess, text, lambda _group: counts.name)
 

@@ -100,8 +100,8 @@ def _with_buckets_of_peers(upto: Floats, group: Indices) -> Floats:
     above = 1.0 - upto / np.where(upto[:, -1:] > 0.0, upto[:, -1:], np.nan)
     usual = 1.0 - group_quantile(above.ravel(), cell.ravel(), 0.5)[cell]
     is_known, usual = np.isfinite(usual), np.fmax.accumulate(usual, axis=1)
-    own = np.where(np.isnan(upto), np.nan, [upto, usual])
-    low, usual_low = np.nan_to_num(np.fmax.accumulate(own, axis=-1))
-    high, usual_high = np.fmin.accumulate(own[..., ::-1], axis=-1)[..., ::-1]
+    known_buckets = np.where(np.isnan(upto), np.nan, [upto, usual])
+    low, usual_low = np.nan_to_num(np.fmax.accumulate(known_buckets, axis=-1))
+    high, usual_high = np.fmin.accumulate(known_buckets[..., ::-1], axis=-1)[..., ::-1]
     filled = low + (high - low) * (usual - usual_low) / np.maximum(usual_high - usual_low, 1e-9)
     return np.where(is_known, filled, np.nan)

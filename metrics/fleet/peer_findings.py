@@ -198,8 +198,11 @@ class PeerFindings(Findings):
         if not self.counts.missing_data:
             return []
         unseen = {self.topology.nodes[index] for index in np.flatnonzero(self.unseen()).tolist()}
-        items = [(item, item.nodes if item.may_be_wrong else item.nodes & unseen) for item in self.counts.missing_data]
-        return [replace(item, nodes=nodes) for item, nodes in items if nodes or not item.nodes]
+        items = [
+            (missing, missing.nodes if missing.may_be_wrong else missing.nodes & unseen)
+            for missing in self.counts.missing_data
+        ]
+        return [replace(missing, nodes=nodes) for missing, nodes in items if nodes or not missing.nodes]
 
     def figures(self, node: int) -> tuple[NodeFigure, ...]:
         """The figures of the node at this index, one for each signal with evidence."""
@@ -289,17 +292,19 @@ class PeerFindings(Findings):
 
     def _figure(self, node: int, signal: int) -> NodeFigure:
         name, comparison = self.names[signal], self.nodes.comparisons[signal]
-        own, peers = float(comparison.own[node]), float(comparison.peers[node])
+        node_value, peers = float(comparison.own[node]), float(comparison.peers[node])
         if signal >= len(self.counts.requests):
-            return NodeFigure(name, own, peers, share=False, text=f"{_number(own)}, peers {_number(peers)}")
+            return NodeFigure(
+                name, node_value, peers, share=False, text=f"{_number(node_value)}, peers {_number(peers)}"
+            )
         counts, service = self.counts.requests[signal], self.topology.service_of[node]
         if node in counts.descriptions:
             text = counts.descriptions[node]
         elif counts.response_times is not None:
-            text = _response_time(counts.response_times, counts.worse_by, node, own, peers)
+            text = _response_time(counts.response_times, counts.worse_by, node, node_value, peers)
         else:
             meaning = counts.meaning_in(self.topology.services[service])
-            text = f"{percent(own)} of requests {meaning}, peers {percent(peers)}"
+            text = f"{percent(node_value)} of requests {meaning}, peers {percent(peers)}"
             if counts.kpi == SLOW_RATIO and self.signal_scores[node, signal] > self.critical:
                 text += times_beside_peers(self.fleet, self.topology, node)
         bad, total = float(self.by_service.bad[service, signal]), float(self.by_service.total[service, signal])
@@ -307,7 +312,15 @@ class PeerFindings(Findings):
         is_clear = everyone - without >= CLEAR_EFFECT and counts.counts_requests
         effect = f"{percent(everyone)} of all requests, and {percent(without)} without it" if is_clear else ""
         return NodeFigure(
-            name, own, peers, share=True, text=text, everyone=everyone, without=without, kpi=counts.kpi, effect=effect
+            name,
+            node_value,
+            peers,
+            share=True,
+            text=text,
+            everyone=everyone,
+            without=without,
+            kpi=counts.kpi,
+            effect=effect,
         )
 
     def _why_unknown(self, node: int) -> tuple[Unjudged, str]:

@@ -62,7 +62,7 @@ class PeerComparison:
         fleet, topology = fleet_of(observation)
         servers, counts = fleet.servers, fleet.counts
         nodes = _compare_nodes(fleet, topology)
-        for node in (node for item in counts.missing_data if item.may_hang for node in item.nodes):
+        for node in (node for missing in counts.missing_data if missing.may_hang for node in missing.nodes):
             if (index := topology.index.get(node)) is not None and not nodes.excess[index] > 1.0:
                 nodes.excess[index] = np.nan  # the few requests that it answers do not show that it is healthy
         is_new = observation.tick != self._tick
@@ -126,14 +126,14 @@ def _has_proven_fault(counts: Counts, by_signal: Floats) -> Bools:
 def _compare_nodes(fleet: Fleet, topology: Topology) -> ComparedNodes:
     """Compare each node with its group. A node without peers there is compared with the wider group, if any."""
     eligible = fleet.servers.active() & (fleet.counts.evidence_s >= coverage.evidence_min_s(fleet))
-    group, wider = topology.cluster_of.astype(np.intp), fleet.counts.wider
+    group, wider_group = topology.cluster_of.astype(np.intp), fleet.counts.wider
     in_groups = _compare_groups(fleet, group, eligible)
-    if wider is None:
+    if wider_group is None:
         return in_groups
     alone = eligible & (np.bincount(group[eligible], minlength=len(topology.clusters))[group] == 1)
     if not alone.any():
         return in_groups
-    widely = _compare_groups(fleet, wider.astype(np.intp), eligible & np.isin(wider, wider[alone]))
+    widely = _compare_groups(fleet, wider_group.astype(np.intp), eligible & np.isin(wider_group, wider_group[alone]))
     pairs = zip(in_groups.comparisons, widely.comparisons, strict=True)
     return ComparedNodes(
         excess=np.where(alone, widely.excess, in_groups.excess),

@@ -124,8 +124,12 @@ def _with_failure(nodes: ComparedNodes, index: int, failure: _Failure) -> Compar
         return nodes
     is_own, by_signal, comparisons = np.arange(len(nodes.excess)) == index, nodes.by_signal.copy(), [*nodes.comparisons]
     by_signal[index, column] = PROVEN_MIN
-    excess, own, peers = (np.full(len(is_own), value) for value in (PROVEN_MIN, basis.own.value, basis.peers.value))
-    comparisons[column] = comparisons[column].replaced(is_own, SignalComparison(excess, own, peers, lambda _: basis))
+    excess, node_values, peers = (
+        np.full(len(is_own), value) for value in (PROVEN_MIN, basis.own.value, basis.peers.value)
+    )
+    comparisons[column] = comparisons[column].replaced(
+        is_own, SignalComparison(excess, node_values, peers, lambda _: basis)
+    )
     worst = np.where(is_own, np.fmax(nodes.excess, PROVEN_MIN), nodes.excess)
     return ComparedNodes(worst, by_signal, comparisons, nodes.widely)
 
@@ -217,7 +221,7 @@ class _Probation:
         """Add the tick's requests to the test of each signal, and keep the worst result."""
         servers = tick.fleet.servers
         node = tick.topology.nodes[index]
-        judged = []
+        probations = []
         is_slow = False
         for column, counts in enumerate(tick.fleet.counts.requests):
             if counts.kpi == SLOW_RATIO and SLOW_RATIO not in self.faults:
@@ -227,7 +231,7 @@ class _Probation:
             if self.is_drained:
                 test.wait(tick, counts, index)
             elif (verdict := judge(tick, counts, index, self.began_s)) is not None:
-                judged.append(verdict.probation)
+                probations.append(verdict.probation)
                 if is_warming_up and counts.kpi == SLOW_RATIO:
                     is_slow |= verdict.probation.result in (ProbationResult.DOUBTFUL, ProbationResult.RARELY_BAD)
                     continue
@@ -236,8 +240,8 @@ class _Probation:
                 may_fail &= not counts.bounds_s or tick.nodes.by_signal[index, column] > 1.0
                 if may_fail and verdict.fault is not None and self.failure is None:
                     self.failure = _Failure(column, verdict.fault)
-        self.result = min(judged, default=Probation(ProbationResult.OPEN, 0.0))
-        in_doubt = any(own.in_doubt is not None and own.in_doubt[index] for own in tick.fleet.counts.requests)
+        self.result = min(probations, default=Probation(ProbationResult.OPEN, 0.0))
+        in_doubt = any(signal.in_doubt is not None and signal.in_doubt[index] for signal in tick.fleet.counts.requests)
         has_waited = node in servers.repaired and tick.at_s - self.began_s >= REPAIRED_PATIENCE_S
         if has_waited and self.result.result is ProbationResult.MOSTLY_GOOD:
             self.result = self.result._replace(result=ProbationResult.PASSED)
@@ -259,8 +263,8 @@ class _Probation:
         doubtful = Probation(ProbationResult.DOUBTFUL, 0.0)
         elapsed_s = tick.at_s - began_s
         if counts.in_doubt is not None and counts.in_doubt[index]:
-            own = Measured(1.0, elapsed_s, elapsed_s)
-            return _Verdict(doubtful, Basis(Check.TRIAL, own, Measured(0.0), Counted.TIME, elapsed_s))
+            measurement = Measured(1.0, elapsed_s, elapsed_s)
+            return _Verdict(doubtful, Basis(Check.TRIAL, measurement, Measured(0.0), Counted.TIME, elapsed_s))
         times = counts.response_times
         peers_share = tick.peers_share(counts, index)
         if times is not None and (math.isinf(times.limit_ms[index]) or peers_share > MOSTLY_SLOW):
@@ -333,15 +337,15 @@ class _RequestTest:
     def add(self, tick: _Tick, counts: RequestCounts, index: int, began_s: float) -> _Verdict | None:
         """Take in a tick of the probation; None if the peers have no requests by this signal."""
         window_s, elapsed_s = counts.windows_s[0], tick.at_s - began_s
-        own, peers = tick.latest(counts, index)
+        node_counts, peers = tick.latest(counts, index)
         if elapsed_s < window_s:  # it reaches back into the drain, which would dilute a new fault of all servers
-            own = np.maximum(own - self._idle, 0.0)
+            node_counts = np.maximum(node_counts - self._idle, 0.0)
             new_bad, new = np.maximum(peers - self._peers_before * (1.0 - elapsed_s / window_s), 0.0)
             peers[0] = max(peers[0], peers[1] * min(1.0, new_bad / max(new, 1.0)))
-        elif 0.0 < 2.0 * own[1] < self._idle[1]:  # those were old requests that have ended, as after a hang
+        elif 0.0 < 2.0 * node_counts[1] < self._idle[1]:  # those were old requests that have ended, as after a hang
             self._idle = np.zeros(2)
         bad_before = self._totals[-1][1][0] if self._totals else 0.0
-        totals = self._totals_at(tick.at_s - window_s, began_s) + np.append(own, peers)
+        totals = self._totals_at(tick.at_s - window_s, began_s) + np.append(node_counts, peers)
         self._totals.append((tick.at_s, totals))
         bad, total, peers_bad, peers_total = totals.tolist()
         if peers_total <= 0.0:
@@ -353,7 +357,7 @@ class _RequestTest:
         # Requests that came in spite of the drain prove no health. But some fail by chance, so they count in the share.
         total += float(self._idle[1]) * (elapsed_s / window_s % 1.0)  # the part of a window that left them out
         self._has_failed = bool(
-            (bad > bad_before or (self._has_failed and own[0] > 0.0))
+            (bad > bad_before or (self._has_failed and node_counts[0] > 0.0))
             and bad + 0.5 >= tick.limit(tick.fleet.counts.bad_min, index)
             and bad > (usual + worse_by) * total
             and nats_between(bad, total, peers_bad + 1.0, peers_total + 2.0) >= PROBATION_NATS
@@ -368,5 +372,5 @@ class _RequestTest:
         while len(self._totals) > 1 and self._totals[1][0] <= at_s:
             self._totals.popleft()
         points = [(began_s, np.zeros(4)), *self._totals]
-        times_s, totals = [time_s for time_s, _ in points], np.array([own for _, own in points])
+        times_s, totals = [time_s for time_s, _ in points], np.array([sums for _, sums in points])
         return np.array([np.interp(at_s, times_s, column) for column in totals.T])

@@ -39,15 +39,15 @@ class RecentReadings:
 
     def add(self, at_s: float, length_s: float, row: NDArray[np.float32]) -> None:
         """Add a reading that ends at `at_s`. If the clock was set back, it replaces the readings that end later."""
-        kept = slice(bisect_right(self._end_times, at_s - self._span_s), bisect_right(self._end_times, at_s))
-        self._end_times = [*self._end_times[kept], at_s]
-        self._lengths_s = [*self._lengths_s[kept], length_s]
-        self._readings = self._readings[kept.start :]
-        place = kept.stop - kept.start
-        if place == len(self._readings):
+        kept_range = slice(bisect_right(self._end_times, at_s - self._span_s), bisect_right(self._end_times, at_s))
+        self._end_times = [*self._end_times[kept_range], at_s]
+        self._lengths_s = [*self._lengths_s[kept_range], length_s]
+        self._readings = self._readings[kept_range.start :]
+        index = kept_range.stop - kept_range.start
+        if index == len(self._readings):
             spare = np.zeros((SPARE_READINGS, *row.shape), np.float32)
-            self._readings = np.concatenate([self._readings, spare]) if place else spare
-        self._readings[place] = row
+            self._readings = np.concatenate([self._readings, spare]) if index else spare
+        self._readings[index] = row
         self.at_s = at_s
         self._renew_results()
 
@@ -74,9 +74,9 @@ class RecentReadings:
     def within(self, ages_s: Floats, row: int, servers: Indices) -> Floats:
         """The sums of a row in the last `ages_s[..., n]` of n servers; infinite where the readings do not reach."""
         total = np.where(ages_s > self._span_s, np.inf, 0.0)
-        for place in reversed(range(self._count_older(ages_s.max(initial=0.0)), len(self._end_times))):
-            inside_s = ages_s - (self.at_s - self._end_times[place])
-            total += self._readings[place, row][servers] * clipped(inside_s / self._lengths_s[place], 0.0, 1.0)
+        for index in reversed(range(self._count_older(ages_s.max(initial=0.0)), len(self._end_times))):
+            inside_s = ages_s - (self.at_s - self._end_times[index])
+            total += self._readings[index, row][servers] * clipped(inside_s / self._lengths_s[index], 0.0, 1.0)
         return total
 
     def rearrange(self, positions: Indices) -> None:
@@ -104,7 +104,7 @@ class RecentReadings:
         inside_s = np.minimum(ages_s + lengths_s, before_s + math.ceil(window_s)) - np.maximum(ages_s, before_s)
         ends_inside = (ages_s >= before_s) & (ages_s < before_s + window_s)
         parts = np.where(lengths_s > LONG_S, inside_s / np.maximum(lengths_s, LONG_S), ends_inside)
-        (places,) = (parts > 0.0).nonzero()
-        readings = self._readings.take(places, axis=0)
-        readings *= parts[places].astype(np.float32)[:, None, None]
+        (indices,) = (parts > 0.0).nonzero()
+        readings = self._readings.take(indices, axis=0)
+        readings *= parts[indices].astype(np.float32)[:, None, None]
         return readings

@@ -58,9 +58,9 @@ class RequestMoves:
             return requests
         gone_s = {name: self._gone_s.get(name, 0.0) + passed_s for name in set(self._services).difference(services)}
         self._gone_s = {name: gone_s[name] for name in sorted(gone_s) if gone_s[name] <= kept_s}
-        known = (*services, *self._gone_s)
-        self._usual_rates = np.nan_to_num(columns_of(self._usual_rates[None], self._services, known)[0])
-        self._services = known
+        all_services = (*services, *self._gone_s)
+        self._usual_rates = np.nan_to_num(columns_of(self._usual_rates[None], self._services, all_services)[0])
+        self._services = all_services
         return np.hstack([requests, np.zeros((len(requests), len(self._gone_s)))])
 
     def _moves(self, rates: Floats, window_s: float) -> Iterator[Move]:
@@ -75,7 +75,8 @@ class RequestMoves:
                 continue
             # If several services switch at the same time, the colours of each have similar names.
             likeness = [
-                (SequenceMatcher(a=names[source], b=names[own]).ratio(), -abs(times[own] - 1.0)) for own in candidates
+                (SequenceMatcher(a=names[source], b=names[candidate]).ratio(), -abs(times[candidate] - 1.0))
+                for candidate in candidates
             ]
             target = int(candidates[likeness.index(max(likeness))])
             usual[source], usual[target] = rates[source], rates[target]

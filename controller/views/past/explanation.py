@@ -20,7 +20,9 @@ EVENTS_SHOWN = 30  # in each section of the text
 def explanation(server: str, period: Period, events: Sequence[PastEvent], episodes: Sequence[Episode]) -> Explanation:
     """What happened to `server` at that time, by all `events` of a journal and the server's `episodes` in it."""
     episode = closest(episodes, period)
-    others = sorted((other for other in episodes if other is not episode), key=lambda other: other.distance_s(period))
+    other_episodes = sorted(
+        (other for other in episodes if other is not episode), key=lambda other: other.distance_s(period)
+    )
     started = [past for past in events if past.time_for(period) < period.end_s]
     document: Explanation = {
         "server": server,
@@ -40,7 +42,7 @@ def explanation(server: str, period: Period, events: Sequence[PastEvent], episod
         "before": [],
         "refused": [],
         "followed": [],
-        "other_times": [other.decisive(period).to_json() for other in others[:OTHERS_SHOWN]],
+        "other_times": [other.decisive(period).to_json() for other in other_episodes[:OTHERS_SHOWN]],
     }
     return document if episode is None else _with_episode(document, episode, period)
 
@@ -144,8 +146,8 @@ def _headline(document: Explanation) -> Iterator[str]:
     decision = "dropped" if document["decision"] == Decision.NONE else document["decision"]
     name = f"{decision}_of_node" if document["system"] != "fleet" and decision == Decision.DRAIN else decision
     done = _text(name, server=server, time=event["time"], share="" if share is None else percent(share))
-    by = "" if document["by"] == POLICY else f" by {printable(str(document['by']))}"
-    yield f"{done}{by}{'' if lasted_s is None else f', for {duration(lasted_s)}'} (event {event['seq']})."
+    by_whom = "" if document["by"] == POLICY else f" by {printable(str(document['by']))}"
+    yield f"{done}{by_whom}{'' if lasted_s is None else f', for {duration(lasted_s)}'} (event {event['seq']})."
 
 
 def _why(document: Explanation, event: EventFields) -> Iterator[str]:

@@ -38,8 +38,8 @@ def repair_outcome(events: Iterable[PastEvent]) -> str:
 
 def repair_sentences(outcomes: Mapping[str, str], programs: Iterable[FailedProgram]) -> Iterator[str]:
     """Sentences on the last repair of each server, and on the programs that do not work."""
-    for wanted, verb in ((NOT_HELPED, "did not help"), (HELPED, "helped")):
-        if servers := [server for server, outcome in outcomes.items() if outcome == wanted]:
+    for wanted_outcome, verb in ((NOT_HELPED, "did not help"), (HELPED, "helped")):
+        if servers := [server for server, outcome in outcomes.items() if outcome == wanted_outcome]:
             yield f"The repair of {named(servers)} {verb}."
     for program in programs:
         yield f"{failed_program_text(program)}. It has not worked since."

@@ -198,23 +198,29 @@ def review_of(
     groups = {past.server for past in events if _is_about_group(past)}
     episodes = episodes_by_server({past.server for past in events} - {""}, events, daemon=daemon)
     incidents = list(_incidents({name: episodes[name] for name in episodes.keys() - groups}, events))
-    named = (past.event.data.get("service") or "" for past in events)
-    services = {*filter(None, named), *(incident.service for incident in incidents), *courses}
+    service_names = (past.event.data.get("service") or "" for past in events)
+    services = {*filter(None, service_names), *(incident.service for incident in incidents), *courses}
     disturbances = [_of_group(group, episode, services) for group in sorted(groups) for episode in episodes[group]]
     reported = list(_of_problems(problems, counts))
-    counted = _as_reported(_of_counts(courses, incidents, counts, recorded_until), reported, events)
+    count_disturbances = _as_reported(_of_counts(courses, incidents, counts, recorded_until), reported, events)
     if any(services):  # the worst service's shares name no service, so a bad group at the same time says more
-        counted = [item for item in counted if item.service or not any(map(item.overlaps, disturbances))]
-    disturbances += [*_storms(events), *counted, *reported]
+        count_disturbances = [
+            disturbance
+            for disturbance in count_disturbances
+            if disturbance.service or not any(map(disturbance.overlaps, disturbances))
+        ]
+    disturbances += [*_storms(events), *count_disturbances, *reported]
 
     def is_shown(name: str | None, until: Instant | None) -> bool:
         is_chosen = service is None or not name or name == service
         return is_chosen and (until or recorded_until).unix_s >= start.unix_s
 
-    incidents = [item for item in incidents if is_shown(item.service, item.end)]
-    disturbances = _merged([item for item in disturbances if is_shown(item.service, item.end)])
-    listed = {past.entry.seq for item in incidents for past in item.events if past.server}
-    listed |= {past.entry.seq for item in disturbances for past in item.events}
+    incidents = [incident for incident in incidents if is_shown(incident.service, incident.end)]
+    disturbances = _merged(
+        [disturbance for disturbance in disturbances if is_shown(disturbance.service, disturbance.end)]
+    )
+    listed = {past.entry.seq for incident in incidents for past in incident.events if past.server}
+    listed |= {past.entry.seq for disturbance in disturbances for past in disturbance.events}
     return Review(
         start=start,
         end=end,
@@ -249,23 +255,23 @@ def _repetitions(
     incidents: Sequence[Incident], disturbances: Sequence[Disturbance], calendar: PlantCalendar, now: Instant
 ) -> Iterator[Repeated]:
     """The patterns of the servers' incidents, and those of whole services."""
-    with_faults = [(item, whole) for item in incidents if (whole := item.episodes[0].incident) is not None]
-    services = {item.server: item.service for item in incidents}
-    wholes = [whole for _, whole in with_faults]
+    with_faults = [(incident, fault) for incident in incidents if (fault := incident.episodes[0].incident) is not None]
+    services = {incident.server: incident.service for incident in incidents}
+    wholes = [fault for _, fault in with_faults]
     for repetition in repetitions_in(wholes, services.__getitem__, calendar.unix_s, now.plant_s, utc_offset_s):
         yield Repeated(repetition.text, [with_faults[index][0] for index in repetition.indices])
     occurrences = (
         Occurrence(
-            item.service or "the service",
-            item.service or "",
-            item.symptom,
-            item.start.unix_s,
-            (item.end or now).unix_s,
-            lasts=item.end is None,
+            disturbance.service or "the service",
+            disturbance.service or "",
+            disturbance.symptom,
+            disturbance.start.unix_s,
+            (disturbance.end or now).unix_s,
+            lasts=disturbance.end is None,
             is_server=False,
             index=index,
         )
-        for index, item in enumerate(disturbances)
+        for index, disturbance in enumerate(disturbances)
     )
     for repetition in find_repetitions(occurrences, now.unix_s, utc_offset_s):
         yield Repeated(repetition.text, [disturbances[index] for index in repetition.indices])
@@ -285,18 +291,18 @@ def _incidents(episodes: Mapping[str, Sequence[Episode]], events: Sequence[PastE
     for past in events:
         by_server[past.server].append(past)
     for server, episodes_of_server in episodes.items():
-        named = (past.event.data.get("service") for past in by_server[server])
-        service = next(filter(None, named), service_of_server(server))
+        service_names = (past.event.data.get("service") for past in by_server[server])
+        service = next(filter(None, service_names), service_of_server(server))
         incidents: list[Incident] = []
         for episode in episodes_of_server:
-            whole = episode.incident
-            if whole is None:
+            fault = episode.incident
+            if fault is None:
                 incidents.append(Incident(server, service, [episode]))
-            elif incidents and incidents[-1].episodes[-1].incident is whole:
+            elif incidents and incidents[-1].episodes[-1].incident is fault:
                 incidents[-1].episodes.append(episode)
             else:
-                first = min(by_event[id(whole.start)], episode.events[0], key=lambda past: past.entry.seq)
-                last = None if whole.end is None else by_event[id(whole.end)]
+                first = min(by_event[id(fault.start)], episode.events[0], key=lambda past: past.entry.seq)
+                last = None if fault.end is None else by_event[id(fault.end)]
                 incidents.append(Incident(server, service, [episode], span=(first, last)))
         for incident in incidents:
             incident.events = _events_in(incident, by_server[server])
@@ -352,17 +358,21 @@ def _end_of(problem: ReportedProblem, counts: StoredCounts) -> Instant | None:
 
 
 def _as_reported(
-    counted: Iterable[Disturbance], reported: Sequence[Disturbance], events: Sequence[PastEvent]
+    count_disturbances: Iterable[Disturbance], reported: Sequence[Disturbance], events: Sequence[PastEvent]
 ) -> list[Disturbance]:
     """Failures that were counted, and other bad times unless a daemon that journals its problems has reported none."""
     since = min((instant_of(past) for past in events if past.event.data.get("journals_problems")), default=None)
     return [
-        item
-        for item in counted
+        disturbance
+        for disturbance in count_disturbances
         if since is None
-        or item.start < since
-        or item.symptom is Symptom.FAILING
-        or any(item.overlaps(other) for other in reported if other.service == item.service or not item.service)
+        or disturbance.start < since
+        or disturbance.symptom is Symptom.FAILING
+        or any(
+            disturbance.overlaps(other)
+            for other in reported
+            if other.service == disturbance.service or not disturbance.service
+        )
     ]
 
 
@@ -412,17 +422,17 @@ def _merged(disturbances: Sequence[Disturbance]) -> list[Disturbance]:
     """One disturbance for those of a service that overlap, oldest first."""
     merged: list[Disturbance] = []
     latest: dict[str | None, Disturbance] = {}
-    for item in sorted(disturbances, key=lambda disturbance: disturbance.start):
-        previous = latest.get(item.service)
-        if previous is None or (previous.end is not None and item.start.unix_s > previous.end.unix_s + LEAD_S):
-            merged.append(item)
-            latest[item.service] = item
+    for disturbance in sorted(disturbances, key=lambda disturbance: disturbance.start):
+        previous = latest.get(disturbance.service)
+        if previous is None or (previous.end is not None and disturbance.start.unix_s > previous.end.unix_s + LEAD_S):
+            merged.append(disturbance)
+            latest[disturbance.service] = disturbance
             continue
-        last = max(previous, item, key=_latest_end_s)
+        last = max(previous, disturbance, key=_latest_end_s)
         previous.end = last.end
         previous.is_counted = last.is_counted
-        previous.evidence += item.evidence
-        by_seq = {past.entry.seq: past for past in (*previous.events, *item.events)}
+        previous.evidence += disturbance.evidence
+        by_seq = {past.entry.seq: past for past in (*previous.events, *disturbance.events)}
         previous.events = [by_seq[seq] for seq in sorted(by_seq)]
     return merged
 

@@ -44,10 +44,12 @@ class Window(NamedTuple):
 
 def review_html(review: Review, counts: StoredCounts, source: str) -> str:
     """The page; `source` names the records."""
-    items: list[Incident | Disturbance] = sorted([*review.incidents, *review.disturbances], key=lambda item: item.start)
+    items: list[Incident | Disturbance] = sorted(
+        [*review.incidents, *review.disturbances], key=lambda problem: problem.start
+    )
     sections = [
-        _section(review, counts, item, number)
-        for number, item in enumerate(items, start=1)
+        _section(review, counts, problem, number)
+        for number, problem in enumerate(items, start=1)
         if number > len(items) - DETAILS_MAX
     ]
     return filled(
@@ -102,7 +104,7 @@ def headline(review: Review) -> str:
     isolated = {isolation.node for isolation in by_policy}
     drained = {isolation.node for isolation in by_policy if isolation.weight_share is None}
     by_operators = {isolation.node for isolation in isolations if isolation.by != POLICY}
-    kept = {incident.server for incident in review.incidents if not incident.isolations}
+    kept_servers = {incident.server for incident in review.incidents if not incident.isolations}
     verb = _isolated(review)
     sentences = [f"{counted(len(review.incidents), 'incident')}."] if review.incidents else []
     sentences.append(f"IACE {verb} {counted(len(drained), noun)}." if drained else f"IACE {verb} no {noun}.")
@@ -110,8 +112,8 @@ def headline(review: Review) -> str:
         sentences.append(f"It lowered the weight of {counted(len(lowered), noun)}.")
     if by_operators:
         sentences.append(f"Operators {verb} {counted(len(by_operators), noun)}.")
-    if kept:
-        sentences.append(f"{counted(len(kept), noun)} looked bad and stayed in service.")
+    if kept_servers:
+        sentences.append(f"{counted(len(kept_servers), noun)} looked bad and stayed in service.")
     if not review.incidents:
         sentences.append("It found none that was worse than its peers.")
     if review.disturbances:
@@ -151,19 +153,19 @@ def _summary(review: Review, items: Sequence[Incident | Disturbance]) -> str:
     if not items:
         return ""
     rows = {}
-    for number, item in enumerate(items, start=1):
-        name = html_text(f"{number}. {_subject(review, item)}")
+    for number, problem in enumerate(items, start=1):
+        name = html_text(f"{number}. {_subject(review, problem)}")
         link = f'<a href="#incident-{number}">{name}</a>' if number > len(items) - DETAILS_MAX else name
-        outcome = _outcome(review, item) if isinstance(item, Incident) else item.evidence[0]
-        cells = elements("td", [date_time(item.start.unix_s), _lasted(review, item), outcome])
-        rows[id(item)] = f"<tr><td>{link}</td>{cells}</tr>"
-    repeated = {id(item) for repetition in review.repetitions for item in repetition.items}
+        outcome = _outcome(review, problem) if isinstance(problem, Incident) else problem.evidence[0]
+        cells = elements("td", [date_time(problem.start.unix_s), _lasted(review, problem), outcome])
+        rows[id(problem)] = f"<tr><td>{link}</td>{cells}</tr>"
+    repeated = {id(problem) for repetition in review.repetitions for problem in repetition.items}
     parts = [
-        f"<details>{elements('summary', [text])}{_summary_table(rows[id(item)] for item in members)}</details>"
+        f"<details>{elements('summary', [text])}{_summary_table(rows[id(problem)] for problem in members)}</details>"
         for text, members in review.repetitions
     ]
-    if others := [row for key, row in rows.items() if key not in repeated]:
-        parts.append(_summary_table(others))
+    if single_rows := [row for key, row in rows.items() if key not in repeated]:
+        parts.append(_summary_table(single_rows))
     note = f'<p class="note">Only the latest {DETAILS_MAX} have a section.</p>' if len(items) > DETAILS_MAX else ""
     return "".join(parts) + note
 
@@ -185,17 +187,19 @@ def _summary_table(rows: Iterable[str]) -> str:
     return f'<div class="wide summary"><table><tr>{headings}</tr>{"".join(rows)}</table></div>'
 
 
-def _subject(review: Review, item: Incident | Disturbance) -> str:
-    if isinstance(item, Incident):
-        return item.server
-    if item.service:
-        return f"{item.service} as a whole"
-    return "Some service" if item.service == "" and any(review.services) else f"All {vocabulary(review.system).node}s"
+def _subject(review: Review, problem: Incident | Disturbance) -> str:
+    if isinstance(problem, Incident):
+        return problem.server
+    if problem.service:
+        return f"{problem.service} as a whole"
+    return (
+        "Some service" if problem.service == "" and any(review.services) else f"All {vocabulary(review.system).node}s"
+    )
 
 
-def _lasted(review: Review, item: Incident | Disturbance) -> str:
-    lasted = duration(max(round((item.end or review.recorded_until).unix_s - item.start.unix_s), 0))
-    return lasted if item.end is not None else f"at least {lasted}"
+def _lasted(review: Review, problem: Incident | Disturbance) -> str:
+    lasted = duration(max(round((problem.end or review.recorded_until).unix_s - problem.start.unix_s), 0))
+    return lasted if problem.end is not None else f"at least {lasted}"
 
 
 def _outcome(review: Review, incident: Incident) -> str:
@@ -204,7 +208,7 @@ def _outcome(review: Review, incident: Incident) -> str:
     if not isolations:
         return "looked bad, and stayed in service" + (" (dry run)" if incident.episodes[0].dry_run else "")
     last = isolations[-1]
-    if not any(step.verified or step.applied_at_s is not None for item in isolations for step in item.steps):
+    if not any(step.verified or step.applied_at_s is not None for isolation in isolations for step in isolation.steps):
         return f"its isolation was decided{by_hand(last.by)}, but is not confirmed"
     done = _isolated(review)
     if last.weight_share is not None:
@@ -223,12 +227,14 @@ def _outcome(review: Review, incident: Incident) -> str:
 
 def _overview(review: Review) -> Iterator[str]:
     """A timeline of the whole period for each service, the affected ones first."""
-    affected = {item.service for item in review.incidents} | {item.service or "" for item in review.disturbances}
+    affected = {incident.service for incident in review.incidents} | {
+        disturbance.service or "" for disturbance in review.disturbances
+    }
     services = sorted({*review.courses, *affected}, key=lambda service: (service not in affected, service))
     for service in services[:SERVICES_DRAWN]:
         course = review.courses.get(service)
-        incidents = [item for item in review.incidents if item.service == service]
-        disturbances = [item for item in review.disturbances if item.service in (service, None)]
+        incidents = [incident for incident in review.incidents if incident.service == service]
+        disturbances = [disturbance for disturbance in review.disturbances if disturbance.service in (service, None)]
         title = service or f"All {vocabulary(review.system).node}s"
         yield elements("h3", [title + ("" if course is None else _totals(course))])
         if course is not None and not service and any(review.services):
@@ -248,49 +254,52 @@ def _totals(course: Course) -> str:
     return f": {requests:,.0f} requests, {failed:,.0f} failed" if requests else ": no requests"
 
 
-def _section(review: Review, counts: StoredCounts, item: Incident | Disturbance, number: int) -> str:
-    end = item.end or review.recorded_until
-    if isinstance(item, Incident):
-        lead = f"From {date_time(item.start.unix_s)}, for {_lasted(review, item)}: {_outcome(review, item)}."
-        lead += _incident_totals(review, counts, item)
-        evidence = _evidence(item)
-        windows = _windows(review, item)
-        actions = _event_list(item.events) + elements("p", _why_kept(item))
+def _section(review: Review, counts: StoredCounts, problem: Incident | Disturbance, number: int) -> str:
+    end = problem.end or review.recorded_until
+    if isinstance(problem, Incident):
+        lead = f"From {date_time(problem.start.unix_s)}, for {_lasted(review, problem)}: {_outcome(review, problem)}."
+        lead += _incident_totals(review, counts, problem)
+        evidence = _evidence(problem)
+        windows = _windows(review, problem)
+        actions = _event_list(problem.events) + elements("p", _why_kept(problem))
     else:
-        lead = f"From {date_time(item.start.unix_s)}, for {_lasted(review, item)}."
-        evidence = elements("p", dict.fromkeys(item.evidence))
+        lead = f"From {date_time(problem.start.unix_s)}, for {_lasted(review, problem)}."
+        evidence = elements("p", dict.fromkeys(problem.evidence))
         windows = [
-            Window("before", item.start.plus(-AROUND_S), item.start),
-            Window("during the disturbance", item.start, end, at_worst=True),
+            Window("before", problem.start.plus(-AROUND_S), problem.start),
+            Window("during the disturbance", problem.start, end, at_worst=True),
         ]
-        actions = _event_list(item.events) + elements("p", [_reaction(review, item)])
-    if item.end is not None and (quiet_until := _quiet_until(review, item, item.end)).unix_s > item.end.unix_s + 1.0:
-        windows.append(Window("afterwards", item.end, quiet_until))
-    margin_s = max((end.unix_s - item.start.unix_s) / 8, AROUND_S)
-    first = min(item.start.plus(-margin_s), windows[0].start)
-    last = max(min(end.plus(margin_s), review.recorded_until), item.start.plus(1.0))
-    course = counts.course(item.service or "", first, last)
-    incidents = [item] if isinstance(item, Incident) else _meanwhile(review, item)
+        actions = _event_list(problem.events) + elements("p", [_reaction(review, problem)])
+    if (
+        problem.end is not None
+        and (quiet_until := _quiet_until(review, problem, problem.end)).unix_s > problem.end.unix_s + 1.0
+    ):
+        windows.append(Window("afterwards", problem.end, quiet_until))
+    margin_s = max((end.unix_s - problem.start.unix_s) / 8, AROUND_S)
+    first = min(problem.start.plus(-margin_s), windows[0].start)
+    last = max(min(end.plus(margin_s), review.recorded_until), problem.start.plus(1.0))
+    course = counts.course(problem.service or "", first, last)
+    incidents = [problem] if isinstance(problem, Incident) else _meanwhile(review, problem)
     disturbances = [
         other
         for other in review.disturbances
-        if other.service in (item.service, None) and other.start < last and (other.end or last) > first
+        if other.service in (problem.service, None) and other.start < last and (other.end or last) > first
     ]
-    title = f"{number}. {_subject(review, item)}"
+    title = f"{number}. {_subject(review, problem)}"
     return (
         f'<section id="incident-{number}">{elements("h2", [title])}{elements("p", [lead])}'
         f"{timeline_svg(review, (first.unix_s, last.unix_s), course, incidents, disturbances)}"
         f"<h3>Evidence</h3>{evidence}"
-        f"<h3>What users got</h3>{_users(counts, item.service or '', windows)}"
-        f"{elements('p', _contradictions(counts, item)) if isinstance(item, Incident) else ''}"
+        f"<h3>What users got</h3>{_users(counts, problem.service or '', windows)}"
+        f"{elements('p', _contradictions(counts, problem)) if isinstance(problem, Incident) else ''}"
         f"<h3>What IACE did</h3>{actions}</section>"
     )
 
 
-def _quiet_until(review: Review, item: Incident | Disturbance, end: Instant) -> Instant:
+def _quiet_until(review: Review, problem: Incident | Disturbance, end: Instant) -> Instant:
     """The end of the time after an incident, which leaves out the next problem of its service."""
     problems: list[Incident | Disturbance] = [*review.incidents, *review.disturbances]
-    starts = (other.start for other in problems if other.service in (item.service, None) and other.start > end)
+    starts = (other.start for other in problems if other.service in (problem.service, None) and other.start > end)
     return min(end.plus(AROUND_S), review.recorded_until, *starts)
 
 
@@ -360,7 +369,9 @@ def _windows(review: Review, incident: Incident) -> list[Window]:
     end = incident.end or review.recorded_until
     verified_s = (step.verified_at_s for isolation in incident.isolations for step in isolation.steps)
     acted = next((review.instant(at_s) for at_s in verified_s if at_s is not None), None)
-    first_isolation = next((item for item in incident.isolations if any(step.verified for step in item.steps)), None)
+    first_isolation = next(
+        (isolation for isolation in incident.isolations if any(step.verified for step in isolation.steps)), None
+    )
     returned = end if first_isolation is None else min(end, review.instant(first_isolation.ended_at_s))
     # The server may have been in service again for most of the incident, which says nothing about its isolation.
     rest = [Window("the rest of the incident", returned, end)] if end.unix_s > returned.unix_s + 1.0 else []
@@ -392,8 +403,8 @@ def _contradictions(counts: StoredCounts, incident: Incident) -> Iterator[str]:
         data = past.event.data
         if past.event.kind is not EventKind.ISOLATION_JUDGED or not data["helped"] or data["signal"] != ERRORS:
             continue
-        judged = instant_of(past)
-        served = counts.served(incident.service, judged.plus(-JUDGED_S), judged)
+        verdict_time = instant_of(past)
+        served = counts.served(incident.service, verdict_time.plus(-JUDGED_S), verdict_time)
         if (
             served
             and served.requests
@@ -401,7 +412,7 @@ def _contradictions(counts: StoredCounts, incident: Incident) -> Iterator[str]:
             and (failed := served.failed or 0.0) > data["before"]
         ):
             yield (
-                f"The counts do not confirm the verdict of {date_time(judged.unix_s)} that the isolation helped: "
+                f"The counts do not confirm the verdict of {date_time(verdict_time.unix_s)} that the isolation helped: "
                 f"{percent(failed)} of the requests still failed at that time."
             )
 
@@ -409,10 +420,10 @@ def _contradictions(counts: StoredCounts, incident: Incident) -> Iterator[str]:
 def _users(counts: StoredCounts, service: str, windows: Sequence[Window]) -> str:
     """The table of what the users of a service got in each window."""
     served = [counts.served(service, window.start, window.end, at_worst=window.at_worst) for window in windows]
-    known = [item for item in served if item is not None]
-    if not known:
+    known_figures = [figures for figures in served if figures is not None]
+    if not known_figures:
         return "<p>No counts of requests are stored for this time.</p>"
-    cells = [_cells(item, at_worst=window.at_worst) for item, window in zip(served, windows, strict=True)]
+    cells = [_cells(figures, at_worst=window.at_worst) for figures, window in zip(served, windows, strict=True)]
     columns = [name for name in _COLUMNS if any(name in row for row in cells)]
     if all(row.get(_AT_SERVERS) == row.get("failed") for row in cells) and _AT_SERVERS in columns:
         columns.remove(_AT_SERVERS)
@@ -424,15 +435,15 @@ def _users(counts: StoredCounts, service: str, windows: Sequence[Window]) -> str
             [window.label, date_time(window.start.unix_s)[11:], length, *(row.get(name, missing) for name in columns)]
         )
     notes = []
-    if any(item.requests is None for item in known):
+    if any(figures.requests is None for figures in known_figures):
         notes.append("Shares without a number of requests are moving averages, which lag behind a change.")
-    if any(item.has_long_waits and item.failed is not None for item in known):
+    if any(figures.has_long_waits and figures.failed is not None for figures in known_figures):
         notes.append(
             "The share of failures is unknown where requests waited long, since users may have given up unseen."
         )
     if "failed" not in columns:
         notes.append("Users may have met more failures than were reported, such as requests that reached no server.")
-    if any(item.is_worst_service for item in known):
+    if any(figures.is_worst_service for figures in known_figures):
         notes.append("They are those of the worst service at each moment, which may be another one.")
     return table(rows) + (f'<p class="note">{" ".join(notes)}</p>' if notes else "")
 

@@ -105,11 +105,11 @@ def because(guard: str, observed: float, limit: float, servers: int = 0, terms: 
     return (terms or vocabulary()).fill(text, **figures, **counts)
 
 
-def why_refused(item: "Refusal | Blocked", terms: Vocabulary | None = None) -> str:
+def why_refused(refusal: "Refusal | Blocked", terms: Vocabulary | None = None) -> str:
     """Explain a refusal, or why a limit has kept a server in service."""
-    if detail := getattr(item, "detail", ""):
-        return (terms or vocabulary()).fill(texts()["detailed_reasons"][item.guard], detail=detail)
-    return because(item.guard, item.observed, item.limit, item.servers, terms)
+    if detail := getattr(refusal, "detail", ""):
+        return (terms or vocabulary()).fill(texts()["detailed_reasons"][refusal.guard], detail=detail)
+    return because(refusal.guard, refusal.observed, refusal.limit, refusal.servers, terms)
 
 
 def plain_reason(guard: str, terms: Vocabulary | None = None) -> str:
@@ -245,8 +245,8 @@ def _benefit_by_shares(data: Mapping[str, Any]) -> str:
     share_before, share_after = percent(data["before"]), percent(data["after"])
     # The window may begin before the fault. Events of earlier releases do not name it.
     period = f"in the {duration(data['window_s'])} before" if "window_s" in data else "before"
-    whole = "the time at its service's servers" if data.get("is_share_of_time") else "its service's requests"
-    figures = f"{data['signal']}: {share_before} of {whole} {period}, {share_after} after"
+    denominator = "the time at its service's servers" if data.get("is_share_of_time") else "its service's requests"
+    figures = f"{data['signal']}: {share_before} of {denominator} {period}, {share_after} after"
     if "rejected_share" in data:
         figures += f"; users now get a 4xx for {percent(data['rejected_share'])} of their requests"
     if data["helped"] is None:
@@ -538,8 +538,8 @@ def lines(proposal: Json) -> Iterator[str]:
 def _against_promise(effect: Json) -> str:
     if effect["is_within_range"] is None:
         return "with no promised range"
-    side = "within" if effect["is_within_range"] else "outside"
-    return f"{side} the promised {effect['low']:+.3g} to {effect['high']:+.3g}"
+    relation = "within" if effect["is_within_range"] else "outside"
+    return f"{relation} the promised {effect['low']:+.3g} to {effect['high']:+.3g}"
 
 
 def status_text(proposal: Json) -> str:

@@ -62,17 +62,19 @@ class FittedTable(Table):
 
 def _widths(columns: Sequence[Column], available: int) -> list[int] | None:
     """The width of each column; None if they need more than is available."""
-    widths, wanted = [], []
+    widths, full_widths = [], []
     for column in columns:
         cells, header = [str(cell) for cell in column.cells], str(column.header)
         longest_cell = max(map(cell_len, cells), default=0)
         longest_word = max((cell_len(word) for text in (header, *cells) for word in text.split()), default=1)
-        wanted.append(max(longest_cell, cell_len(header), 1))
-        widths.append(wanted[-1] if column.no_wrap else max(longest_word, min(longest_cell, WRAPPED_WIDTH_MIN)))
+        full_widths.append(max(longest_cell, cell_len(header), 1))
+        widths.append(full_widths[-1] if column.no_wrap else max(longest_word, min(longest_cell, WRAPPED_WIDTH_MIN)))
     if sum(widths) > available:
         return None
-    for _ in range(min(available, sum(wanted)) - sum(widths)):
-        narrowest = min((index for index, width in enumerate(widths) if width < wanted[index]), key=widths.__getitem__)
+    for _ in range(min(available, sum(full_widths)) - sum(widths)):
+        narrowest = min(
+            (index for index, width in enumerate(widths) if width < full_widths[index]), key=widths.__getitem__
+        )
         widths[narrowest] += 1
     return widths
 

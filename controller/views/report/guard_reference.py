@@ -44,9 +44,9 @@ def _table_row(row: Row) -> str:
     )
     forbids = ", ".join(action for action, check in checks if check) or "isolation"
     summaries = [(getdoc(check) or "").partition("\n\n")[0] for _, check in checks if check]
-    when = " ".join(" ".join([*summaries, row.note]).split()).removesuffix(".")
+    condition = " ".join(" ".join([*summaries, row.note]).split()).removesuffix(".")
     exempt = f"{', '.join(row.exempt)}: {row.because}" if row.exempt else ""
-    line = f"| `{row.name}` | {row.kind} | {forbids} | {when} | {exempt} |"
+    line = f"| `{row.name}` | {row.kind} | {forbids} | {condition} | {exempt} |"
     return line.replace("](#", "](isolation.md#").replace("](", "](../")  # the rows link as if from docs/isolation.md
 
 

@@ -16,8 +16,8 @@ TRIALS_MAX = 3
 
 def healing_result(record: RunRecord) -> list[str]:
     """What the latest trials that helped have changed and achieved, and where later trials have left the parameters."""
-    kept = (item.event.data for item in record.events if item.event.kind is EventKind.TRIAL_KEPT)
-    effects = {data["trial"]: effect for data in kept for effect in ("healed", "improved") if data.get(effect)}
+    kept_trials = (recorded.event.data for recorded in record.events if recorded.event.kind is EventKind.TRIAL_KEPT)
+    effects = {data["trial"]: effect for data in kept_trials for effect in ("healed", "improved") if data.get(effect)}
     trials = [trial for trial in record.timeline().trials if trial.outcome == "kept"]
     effects |= {trial.trial: "healed" for trial in trials if _has_healed_supply(trial)}
     figures = {trial.trial: "; ".join(_better_kpis(trial, record.catalogue)) for trial in trials}

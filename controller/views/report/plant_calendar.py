@@ -226,14 +226,14 @@ def _start_and_end(journal: "Journal") -> "list[Entry]":
 
 def _plant_times(value: object) -> Iterator[float]:
     if isinstance(value, Mapping):
-        for name, item in value.items():
-            if isinstance(item, float) and (name in DATED or str(name).endswith("_at_s")):
-                yield item
+        for name, child in value.items():
+            if isinstance(child, float) and (name in DATED or str(name).endswith("_at_s")):
+                yield child
             else:
-                yield from _plant_times(item)
+                yield from _plant_times(child)
     elif isinstance(value, list | tuple):
-        for item in value:
-            yield from _plant_times(item)
+        for child in value:
+            yield from _plant_times(child)
 
 
 def _iso(unix_s: float | None) -> str | None:

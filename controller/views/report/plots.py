@@ -216,15 +216,15 @@ def _kpi(canvas: Canvas, box: Box, record: RunRecord, time: Axis, name: str) -> 
 def parameter_row(canvas: Canvas, box: Box, record: RunRecord, time: Axis, names: Sequence[str]) -> None:
     """Draw the parameters with these names on one scale, each named in its colour with its last value."""
     history = record.history
-    known = [(at_s, values) for at_s, values in zip(history.plant_time_s, history.parameters, strict=True) if values]
-    highest = max(getattr(values, name) for _, values in known for name in names)
+    samples = [(at_s, values) for at_s, values in zip(history.plant_time_s, history.parameters, strict=True) if values]
+    highest = max(getattr(values, name) for _, values in samples for name in names)
     scale = Axis(0.0, 1.25 * highest or 1.0, box.bottom, box.top)
     _bands(canvas, box, history, time, alpha=0.2)
     _marks(canvas, box, record, time)
     frame(canvas, box, scale)
     left = box.left
     for name, colour in zip(names, _PARAMETER_COLOURS, strict=False):
-        points = [(time.at(at_s), getattr(values, name)) for at_s, values in known]
+        points = [(time.at(at_s), getattr(values, name)) for at_s, values in samples]
         canvas.curve(box, parts(points, scale, stepped=True), colour, 1.4)
         heading = f"{PARAMETER_SYMBOLS[name]} = {points[-1][1]:.3g}"
         canvas.text((left, box.top - 4 * PT), heading, 9.5, colour, bold=True)
@@ -273,10 +273,10 @@ def _limits(canvas: Canvas, box: Box, scale: Axis, kpi: Kpi) -> None:
 
 
 def _marks(canvas: Canvas, box: Box, record: RunRecord, time: Axis) -> None:
-    for item in record.events:
-        mark = MARKS.get(item.event.kind)
-        if mark is not None and time.low <= item.event.at_s <= time.high:
-            canvas.down(box, time.at(item.event.at_s), mark.colour, 0.9, mark.style or SOLID)
+    for recorded in record.events:
+        mark = MARKS.get(recorded.event.kind)
+        if mark is not None and time.low <= recorded.event.at_s <= time.high:
+            canvas.down(box, time.at(recorded.event.at_s), mark.colour, 0.9, mark.style or SOLID)
 
 
 def _last(canvas: Canvas, box: Box, scale: Axis, kpi: Kpi, last: float) -> None:
@@ -289,7 +289,7 @@ def _last(canvas: Canvas, box: Box, scale: Axis, kpi: Kpi, last: float) -> None:
 
 def _legend(canvas: Canvas, record: RunRecord) -> None:
     """Draw the legend of lines and colours, in columns of two below the times."""
-    present = {item.event.kind for item in record.events}
+    present = {recorded.event.kind for recorded in record.events}
     lines = [
         Mark("healthy limit", _HEALTHY_LIMIT, _HEALTHY_DASHES),
         Mark("critical limit", _CRITICAL_LIMIT, _CRITICAL_DASHES),

@@ -114,10 +114,10 @@ def reserved(directory: Path) -> Iterator[None]:
         NotLeaderError: another run is using it.
         NotPermittedError, StoreFailedError: as for `write`.
     """
-    with ExitStack() as held:
+    with ExitStack() as stack:
         with suppress(OSError):  # some network file systems cannot lock a directory
             try:
-                held.enter_context(locked(directory))
+                stack.enter_context(locked(directory))
             except BlockingIOError:
                 raise NotLeaderError(f"another run uses {directory}: wait, or name another with --report") from None
         remove_old(directory)
@@ -168,13 +168,13 @@ def document(
         "phases": [_phase(result, terms) for result in record.phases],
         "kpis": {name: kpi_summary(kpi, record.history.values.get(name, ())) for name, kpi in record.catalogue.items()},
         "anomalies": grouped(record.anomalies),
-        "isolations": [{**item.as_dict(), "verified": item.verified} for item in timeline_.isolations],
+        "isolations": [{**isolation.as_dict(), "verified": isolation.verified} for isolation in timeline_.isolations],
         "blocked": [blocked.as_dict() for blocked in timeline_.blocked],
         "refusals": [refused.as_dict() for refused in record.refusals.values()],
         "healing": [_trial(trial) for trial in timeline_.trials],
         "healed": outcome.coherent
         and (
-            any(item.verified and item.probe is None for item in timeline_.isolations)
+            any(isolation.verified and isolation.probe is None for isolation in timeline_.isolations)
             or any(trial.outcome == "kept" for trial in timeline_.trials)
         ),
         "proposals": [_proposal(proposal) for proposal in proposals],
@@ -182,7 +182,7 @@ def document(
         "unseen": record.unseen,
         "events": {
             "count": len(record.events),
-            "by_kind": dict(sorted(Counter(item.event.kind.value for item in record.events).items())),
+            "by_kind": dict(sorted(Counter(recorded.event.kind.value for recorded in record.events).items())),
         },
         "journal_tip": {"seq": journal_tip[0], "hash": journal_tip[1]},
     }

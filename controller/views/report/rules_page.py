@@ -36,9 +36,9 @@ def rules_text(comparison: RuleComparison, source: str) -> str:
     if periods := comparison["bad_periods"][:PERIODS_ON_SCREEN]:
         rows = list(zip(*_period_rows(comparison, periods), strict=True))
         lines += [*_fitted(rows, width, range(len(periods), 1, -1)), ""]
-    own = [rule for rule in comparison["rules"] if rule["origin"] == "yours"]
+    user_rules = [rule for rule in comparison["rules"] if rule["origin"] == "yours"]
     notes = comparison["notes"]
-    lines += [f"{rule['name']}: {text}" for rule in own for text in rule["text"].split("\n")[:3]]
+    lines += [f"{rule['name']}: {text}" for rule in user_rules for text in rule["text"].split("\n")[:3]]
     lines += notes[:NOTES_ON_SCREEN]
     if len(notes) > NOTES_ON_SCREEN:
         lines.append(f"and {len(notes) - NOTES_ON_SCREEN} more notes: see --html FILE or --format json")
@@ -148,12 +148,12 @@ def _symptom(period: BadPeriod) -> str:
     return f"{symptom} for {_length(period['until_s'] - period['from_s'])}"
 
 
-def _advice_text(item: Advice) -> str:
-    if item["settings"] is None:
-        return f"None of the other settings that were tried does better than {item['instead_of']}."
-    product = _PRODUCTS.get(item["product"], item["product"])
-    healthy = f"a healthy server {times(item['healthy'])}" if item["healthy"] else "no healthy server"
-    return f"With other settings, {product} would have spared {percent(item['spared'])}, and isolated {healthy}."
+def _advice_text(advice: Advice) -> str:
+    if advice["settings"] is None:
+        return f"None of the other settings that were tried does better than {advice['instead_of']}."
+    product = _PRODUCTS.get(advice["product"], advice["product"])
+    healthy = f"a healthy server {times(advice['healthy'])}" if advice["healthy"] else "no healthy server"
+    return f"With other settings, {product} would have spared {percent(advice['spared'])}, and isolated {healthy}."
 
 
 def _limits(comparison: RuleComparison) -> list[str]:
@@ -164,12 +164,12 @@ def _limits(comparison: RuleComparison) -> list[str]:
 
 
 def _advice_html(comparison: RuleComparison) -> Iterator[str]:
-    for item in comparison["advice"]:
-        yield elements("h3", [f"If you stay with {_PRODUCTS.get(item['product'], item['product'])}"])
-        yield elements("p", [_advice_text(item)])
-        if item["settings"]:
-            caution = f"{item['caution']} These settings were chosen on this same history, so expect a little less."
-            yield f'<pre>{escape(item["settings"])}</pre><p class="note">{html_text(caution)}</p>'
+    for advice in comparison["advice"]:
+        yield elements("h3", [f"If you stay with {_PRODUCTS.get(advice['product'], advice['product'])}"])
+        yield elements("p", [_advice_text(advice)])
+        if advice["settings"]:
+            caution = f"{advice['caution']} These settings were chosen on this same history, so expect a little less."
+            yield f'<pre>{escape(advice["settings"])}</pre><p class="note">{html_text(caution)}</p>'
 
 
 def _timelines(comparison: RuleComparison) -> Iterator[str]:
@@ -183,7 +183,9 @@ def _timelines(comparison: RuleComparison) -> Iterator[str]:
     by_service = defaultdict(list)
     for period in comparison["bad_periods"]:
         by_service[period["service"]].append(period)
-    ejected = [own["service"] for rule in comparison["rules"] if rule["origin"] != "usual" for own in rule["servers"]]
+    ejected = [
+        server["service"] for rule in comparison["rules"] if rule["origin"] != "usual" for server in rule["servers"]
+    ]
     services = list(dict.fromkeys([*by_service, *ejected]))
     for service in services[:SERVICES_DRAWN]:
         title = f"{service or 'All servers'}: {counted(len(by_service[service]), 'bad period')}"
@@ -211,14 +213,15 @@ def _timeline(
     for rule in comparison["rules"]:
         ejections = [period for server in rule["servers"] if server[key] == name for period in server["periods"]]
         lanes[f"{rule['name']} "].update(
-            healthy=[item[:2] for item in ejections if item[2]], out=[item[:2] for item in ejections if not item[2]]
+            healthy=[ejection[:2] for ejection in ejections if ejection[2]],
+            out=[ejection[:2] for ejection in ejections if not ejection[2]],
         )
     return elements("h3", [title]) + lanes_svg(lanes, from_s, until_s)
 
 
 def _length(seconds: float) -> str:
     """A duration in one unit."""
-    unit_s, unit = next((item for item in ((3600, "h"), (60, "min")) if seconds >= 2 * item[0]), (1, "s"))
+    unit_s, unit = next((scale for scale in ((3600, "h"), (60, "min")) if seconds >= 2 * scale[0]), (1, "s"))
     return f"{seconds / unit_s:,.0f} {unit}"
 
 

@@ -174,11 +174,15 @@ class RunRecord:
 
     def timeline(self) -> Timeline:
         """The isolations, blocked nodes and trials so far."""
-        return timeline(item.event for item in self.events)
+        return timeline(recorded.event for recorded in self.events)
 
     def reasons(self) -> dict[str, str]:
         """Each node or group that was confirmed to be bad, with the latest reason."""
-        events = (item.event.data for item in list(self.events) if item.event.kind is EventKind.GRAVITY_WELL_CONFIRMED)
+        events = (
+            recorded.event.data
+            for recorded in list(self.events)
+            if recorded.event.kind is EventKind.GRAVITY_WELL_CONFIRMED
+        )
         return {str(data["subject"]): str(data.get("reason")) for data in events}
 
     def where(self) -> PlantDescription:

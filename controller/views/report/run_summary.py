@@ -129,7 +129,11 @@ def anomalies(record: RunRecord) -> Table:
 
 def proposals(record: RunRecord) -> Table:
     """The proposals with their reasons, except the one that proposes nothing."""
-    rows = [(str(item["title"]), str(item["summary"])) for item in record.proposals if item["kind"] != "none"]
+    rows = [
+        (str(proposal["title"]), str(proposal["summary"]))
+        for proposal in record.proposals
+        if proposal["kind"] != "none"
+    ]
     return Table("Proposals", ("proposal", "why"), rows)
 
 
@@ -137,23 +141,23 @@ def isolations(record: RunRecord) -> Table:
     """The isolations with their reasons, and when each node was back."""
     terms, format_time = vocabulary(record.system), record.calendar.text
     header = (terms.node, terms.group, terms.gravity, "why", "decided", "verified", "back")
-    return Table("Isolations", header, [_isolation(item, format_time) for item in record.timeline().isolations])
+    return Table("Isolations", header, [_isolation(step, format_time) for step in record.timeline().isolations])
 
 
-def _isolation(item: Step, format_time: Callable[[float], str]) -> Sequence[str]:
-    reason = item.reason if item.by == POLICY else f"by {item.by}: {item.reason}"
-    reason += "" if item.weight_share is None else f"; it {reduced(item.weight_share)}"
-    reason += "" if item.probe is None else "; self-test: IACE made this node fail on purpose"
-    reason += "" if item.benefit is None else f"; it {item.benefit}"
-    verified, back = ("" if at_s is None else format_time(at_s) for at_s in (item.verified_at_s, item.restored_at_s))
+def _isolation(step: Step, format_time: Callable[[float], str]) -> Sequence[str]:
+    reason = step.reason if step.by == POLICY else f"by {step.by}: {step.reason}"
+    reason += "" if step.weight_share is None else f"; it {reduced(step.weight_share)}"
+    reason += "" if step.probe is None else "; self-test: IACE made this node fail on purpose"
+    reason += "" if step.benefit is None else f"; it {step.benefit}"
+    verified, back = ("" if at_s is None else format_time(at_s) for at_s in (step.verified_at_s, step.restored_at_s))
     return (
-        item.node,
-        item.cluster,
-        f"{item.gravity:.2f}",
+        step.node,
+        step.cluster,
+        f"{step.gravity:.2f}",
         reason,
-        format_time(item.intended_at_s),
-        verified if item.failure is None else f"failed: {item.failure}",
-        "" if item.return_reason == SUPERSEDED else back,
+        format_time(step.intended_at_s),
+        verified if step.failure is None else f"failed: {step.failure}",
+        "" if step.return_reason == SUPERSEDED else back,
     )
 
 
@@ -161,8 +165,8 @@ def blocked(record: RunRecord) -> Table:
     """The bad nodes that a safety guard has kept in service."""
     terms, format_time = vocabulary(record.system), record.calendar.text
     rows = [
-        (item.subject, f"{item.gravity:.2f}", why_refused(item), format_time(item.at_s))
-        for item in record.timeline().blocked
+        (block.subject, f"{block.gravity:.2f}", why_refused(block), format_time(block.at_s))
+        for block in record.timeline().blocked
     ]
     title = f"{terms.wells.capitalize()} that a limit kept in service"
     return Table(title, ("subject", terms.gravity, "why", "at"), rows)
@@ -217,26 +221,30 @@ def would_isolate(record: RunRecord) -> tuple[Mapping[str, str], list[str]]:
     Returns a heading and advice, and a sentence for each node; nothing if another controller is active, which isolates
     them itself.
     """
-    refusals = [item.latest for item in _refused_isolations(record)]
+    refusals = [refused.latest for refused in _refused_isolations(record)]
     spared: Mapping[str, Mapping[str, str]] = texts()["spared"]
-    guards = {item.subject: item.guard for item in refusals if item.guard in spared}
+    guards = {refusal.subject: refusal.guard for refusal in refusals if refusal.guard in spared}
     if record.held_by or not guards:
         return {}, []
-    confirmed = (item.event for item in record.events if item.event.kind is EventKind.GRAVITY_WELL_CONFIRMED)
+    confirmed = (
+        recorded.event for recorded in record.events if recorded.event.kind is EventKind.GRAVITY_WELL_CONFIRMED
+    )
     reasons = {str(event.data.get("subject")): sentence(event) for event in confirmed}
     return spared[next(iter(guards.values()))], [reasons.get(node, node) for node in guards]
 
 
 def fleet_result(record: RunRecord, outcome: Outcome) -> list[str]:
     """The result for servers behind a load balancer: a headline, each bad server, bad requests, and other causes."""
-    fates = {item.latest.subject: _not_isolated(item.latest) for item in _refused_isolations(record)}
+    fates = {refused.latest.subject: _not_isolated(refused.latest) for refused in _refused_isolations(record)}
     reasons = record.reasons()
-    for item in record.timeline().isolations:
-        if item.by == POLICY and item.verified:
-            back = "" if item.restored_at_s is None else f" to {record.calendar.text(item.restored_at_s)}"
-            state = "was isolated" if item.weight_share is None else f"got {percent(item.weight_share)} of its requests"
-            fates[item.node] = f"{state} from {record.calendar.text(item.intended_at_s)}{back}"
-    zones = (item.event.data["zone"] for item in record.events if item.event.kind is EventKind.ZONE_SHIFT_STARTED)
+    for step in record.timeline().isolations:
+        if step.by == POLICY and step.verified:
+            back = "" if step.restored_at_s is None else f" to {record.calendar.text(step.restored_at_s)}"
+            state = "was isolated" if step.weight_share is None else f"got {percent(step.weight_share)} of its requests"
+            fates[step.node] = f"{state} from {record.calendar.text(step.intended_at_s)}{back}"
+    zones = (
+        recorded.event.data["zone"] for recorded in record.events if recorded.event.kind is EventKind.ZONE_SHIFT_STARTED
+    )
     fates |= dict.fromkeys(map(str, zones), "lost its requests to the other zones")
     lines = [f"{name} {fates.get(name, 'looked bad')}: {reason}" for name, reason in reasons.items()]
     lines = list(filter(None, _few(lines)))
@@ -270,8 +278,8 @@ def fleet_warnings(results: Iterable[PhaseResult]) -> list[str]:
 
 def _refused_isolations(record: RunRecord) -> list[Refused]:
     """The refused isolations, the latest last."""
-    refused = (item for item in record.refusals.values() if item.latest.rule in ("isolate", "reduce"))
-    return sorted(refused, key=lambda item: item.latest.at_s)
+    refused = (action for action in record.refusals.values() if action.latest.rule in ("isolate", "reduce"))
+    return sorted(refused, key=lambda action: action.latest.at_s)
 
 
 def _not_isolated(refusal: Refusal) -> str:
@@ -298,11 +306,11 @@ def advice(record: RunRecord, *, daemon: bool, escape: Callable[[str], str] = pr
     fails_on_isolation = code is ExitCode.ISOLATION_BLOCKED and not blocked  # no guard but --fail-on-isolation
     if reasons and (code is ExitCode.CRITICAL_DISSONANCE or record.outcome.coherent or fails_on_isolation):
         return spared["advice"]
-    latest = {item.subject: item for item in record.timeline().blocked}
-    left = [item for item in latest.values() if item.subject in blocked]
-    is_whole = [item.guard == Guard.BUDGET_CLUSTER and item.observed >= 1.0 for item in left]
+    latest = {block.subject: block for block in record.timeline().blocked}
+    left = [block for block in latest.values() if block.subject in blocked]
+    is_whole = [block.guard == Guard.BUDGET_CLUSTER and block.observed >= 1.0 for block in left]
     if code is ExitCode.ISOLATION_BLOCKED and left and all(is_whole):
-        groups = escape(named([item.subject for item in left]))
+        groups = escape(named([block.subject for block in left]))
         return f"IACE never isolates a whole group. Look for a cause that the servers of {groups} share."
     failed = [check.name for result in record.phases if result.phase is Phase.PHASE_II for check in result.failed()]
     if code is ExitCode.PHASE_II_FAILED and all(name.startswith("kpi.") for name in failed):
@@ -378,7 +386,7 @@ def markdown(record: RunRecord, report: RunReport, proposals_dir: str, *, journa
         ValueError: the run has not ended.
     """
     is_fleet = vocabulary(record.system).is_fleet  # its head has the failed checks and the servers without data
-    changing = [item for item in report["proposals"] if item["kind"] != "none"]
+    changing = [proposal for proposal in report["proposals"] if proposal["kind"] != "none"]
     sections = (
         _head(record, record.final_outcome()),
         () if is_fleet else _phases(record),
@@ -388,7 +396,7 @@ def markdown(record: RunRecord, report: RunReport, proposals_dir: str, *, journa
         _refusals(record),
         _healing(record),
         # A fleet's other proposals repeat the result.
-        _proposals([item for item in changing if not is_fleet or item["expected"]], proposals_dir),
+        _proposals([proposal for proposal in changing if not is_fleet or proposal["expected"]], proposals_dir),
         ["## What to do next", "", advice(record, daemon=daemon, escape=inline)],
         _verify(report),
         ["---", _last_line(record, journal)],
@@ -452,8 +460,8 @@ def _refusals(record: RunRecord) -> Iterator[str]:
     yield from ("## Blocked actions", "")
     rows = [("what", "why", "times")]
     for refused in sorted(record.refusals.values(), key=lambda refused: -refused.count):
-        item = refused.latest
-        rows.append((refused_action(item.rule, [item.subject]), why_refused(item), str(refused.count)))
+        refusal = refused.latest
+        rows.append((refused_action(refusal.rule, [refusal.subject]), why_refused(refusal), str(refused.count)))
     yield from markdown_table(rows)
 
 
@@ -481,11 +489,11 @@ def _proposals(proposals: Sequence[ProposalSummary], directory: str) -> Iterator
     if not proposals:
         return
     yield from ("## Proposals", "")
-    for item in proposals[:PROPOSALS_MAX]:
-        yield f"- **{inline(item['title'])}** (`{item['id']}`): {inline(item['summary'])}"
-        if item["expected"]:
-            yield f"  - Expected: {inline(item['expected'])}."
-        yield from (f"  - {_code(command['command'])} {inline(command['does'])}." for command in item["commands"])
+    for proposal in proposals[:PROPOSALS_MAX]:
+        yield f"- **{inline(proposal['title'])}** (`{proposal['id']}`): {inline(proposal['summary'])}"
+        if proposal["expected"]:
+            yield f"  - Expected: {inline(proposal['expected'])}."
+        yield from (f"  - {_code(command['command'])} {inline(command['does'])}." for command in proposal["commands"])
     if len(proposals) > PROPOSALS_MAX:
         yield f"- and {len(proposals) - PROPOSALS_MAX} more in `{directory}`"
     yield ""

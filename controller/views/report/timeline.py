@@ -88,7 +88,7 @@ def kept_in_service(
 ) -> list[KeptFields]:
     """The bad servers that a limit kept in service, once for each limit, with the latest time, as JSON values."""
     blocked = (_blocked(event) for event in events if event.kind is EventKind.ISOLATION_BLOCKED)
-    latest = {(item.subject, item.guard): (item.at_s, why_refused(item)) for item in blocked}
+    latest = {(block.subject, block.guard): (block.at_s, why_refused(block)) for block in blocked}
     for step in history.steps:
         if guard := step.intent.get("instead_of"):
             latest[step.node, str(guard)] = step.intended_at_s, ONLY_LOWER_WEIGHT

@@ -101,7 +101,7 @@ def log_lines(status: DaemonStatus, logged: Mapping[ServiceId, Sequence[Change]]
         earlier = logged.get(service, ())
         if changes is earlier:
             continue
-        known = {(change.kind, change.until_s) for change in earlier}
+        logged_keys = {(change.kind, change.until_s) for change in earlier}
         for change in changes:
-            if change.kind is not ChangeKind.REQUESTS_CAME and (change.kind, change.until_s) not in known:
+            if change.kind is not ChangeKind.REQUESTS_CAME and (change.kind, change.until_s) not in logged_keys:
                 yield f"{service}: {change_text(status, change)}".removeprefix(": ")

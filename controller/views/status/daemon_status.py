@@ -221,23 +221,23 @@ class DaemonStatus:
     def changes(self) -> Sequence[tuple[float, Recorded]]:
         """The latest events that may have caused a problem, oldest first, each with its Unix time."""
         latest = self.index.changes
-        times_s = [self.calendar.written_s(item.event, item.wall_time) for item in latest]
-        return [(-math.inf if at_s is None else at_s, item) for at_s, item in zip(times_s, latest, strict=True)]
+        times_s = [self.calendar.written_s(change.event, change.wall_time) for change in latest]
+        return [(-math.inf if at_s is None else at_s, change) for at_s, change in zip(times_s, latest, strict=True)]
 
     def refused(self, since_s: float = -math.inf, subject: str | None = None) -> list[Refused]:
         """The refused actions since a plant time, or about a subject, the latest first."""
         refused = self._refused if subject is None else self._refused_by_subject.get(subject, ())
-        return [item for item in refused if lasts(item, since_s, self.decided.confirmed)]
+        return [action for action in refused if lasts(action, since_s, self.decided.confirmed)]
 
     @cached_property
     def _refused(self) -> Sequence[Refused]:
-        return sorted(self.record.under_present_limits(), key=lambda item: -item.latest.at_s)
+        return sorted(self.record.under_present_limits(), key=lambda action: -action.latest.at_s)
 
     @cached_property
     def _refused_by_subject(self) -> Mapping[str, Sequence[Refused]]:
         by_subject = dict[str, list[Refused]]()
-        for item in self._refused:
-            by_subject.setdefault(item.latest.subject, []).append(item)
+        for action in self._refused:
+            by_subject.setdefault(action.latest.subject, []).append(action)
         return by_subject
 
     def refused_share(self, node: NodeId) -> float | None:
@@ -245,7 +245,9 @@ class DaemonStatus:
 
         This is `observed` of its latest "reduce" refusal, which must therefore be a share for every guard.
         """
-        return next((item.latest.observed for item in self.refused(subject=node) if item.latest.rule == "reduce"), None)
+        return next(
+            (action.latest.observed for action in self.refused(subject=node) if action.latest.rule == "reduce"), None
+        )
 
     def members(self, service: ServiceId) -> NDArray[np.bool_] | None:
         """bool[N], the servers of a service; None if no server is known."""
@@ -303,12 +305,12 @@ class DaemonStatus:
         return replace(command, **names)
 
 
-def lasts(item: Refused, at_s: float, bad: Collection[str]) -> bool:
+def lasts(refused: Refused, at_s: float, bad: Collection[str]) -> bool:
     """Whether a refusal still applies at plant time `at_s`.
 
     Refusals are repeated at every tick, except if IACE only observes: then a node counts as isolated after the first.
     """
-    refusal = item.latest
+    refusal = refused.latest
     return refusal.at_s >= at_s or (
         refusal.rule in ("isolate", "reduce") and refusal.guard in WATCHING_GUARDS and refusal.subject in bad
     )
@@ -324,12 +326,12 @@ def state(status: DaemonStatus) -> ControllerFields:
     record = status.record
     policy = status.policies.common
     unseen = unseen_nodes(status.assessment)
-    known = None if view is None else view.assessed() | view.findings.passed_over()
-    blind = known is not None and np.count_nonzero(known) < policy.evidence_nodes_min
+    has_evidence = None if view is None else view.assessed() | view.findings.passed_over()
+    blind = has_evidence is not None and np.count_nonzero(has_evidence) < policy.evidence_nodes_min
     total = 0 if view is None else len(view.topology.nodes)
     refusals = Counter[tuple[str, str]]()
-    for item in status.refused():
-        refusals[item.latest.rule, item.latest.guard] += item.count
+    for refused in status.refused():
+        refusals[refused.latest.rule, refused.latest.guard] += refused.count
     return {
         "version": _version("iace"),
         "phase": phase.value,
@@ -393,7 +395,7 @@ def _safe_mode(status: DaemonStatus, safe_mode: SafeMode) -> SafeModeFields:
     """SAFE_MODE as JSON values; `text` is its reason in the terms of the governed system."""
     text = safe_mode.reason
     if status.terms.is_fleet and safe_mode.cause == E.STORM_DETECTED:  # in Kubernetes, a node is a machine
-        storms = (item.event.data for _, item in reversed(status.changes) if item.event.kind is E.STORM_DETECTED)
+        storms = (change.event.data for _, change in reversed(status.changes) if change.event.kind is E.STORM_DETECTED)
         if storm := next(storms, None):
             text = f"{storm['bad']:.0f} of {storm['assessed']:.0f} servers look bad at once"
     return {
@@ -410,25 +412,25 @@ def dated_events(events: Iterable[Recorded | Entry], calendar: PlantCalendar) ->
     """Events as JSON values, each with its time of day and its sentence."""
     return [
         {
-            "seq": item.seq,
-            "at_s": item.event.at_s,
-            "at": calendar.event_iso(item.event, item.wall_time),
-            "kind": item.event.kind.value,
-            "text": calendar.sentence(item.event),
+            "seq": recorded.seq,
+            "at_s": recorded.event.at_s,
+            "at": calendar.event_iso(recorded.event, recorded.wall_time),
+            "kind": recorded.event.kind.value,
+            "text": calendar.sentence(recorded.event),
         }
-        for item in events
+        for recorded in events
     ]
 
 
-def entry(item: Entry, calendar: PlantCalendar) -> EntryFields:
+def entry(journal_entry: Entry, calendar: PlantCalendar) -> EntryFields:
     """A journal entry as JSON values, with its time of day and its sentence."""
-    (fields,) = dated_events([item], calendar)
-    return {**fields, "epoch": item.epoch, "hash": item.hash, "data": dict(item.event.data)}
+    (fields,) = dated_events([journal_entry], calendar)
+    return {**fields, "epoch": journal_entry.epoch, "hash": journal_entry.hash, "data": dict(journal_entry.event.data)}
 
 
-def subjects(item: Event) -> set[str]:
+def subjects(event: Event) -> set[str]:
     """The nodes, clusters and proposals that an event is about."""
-    return {str(item.data[name]) for name in _ABOUT if name in item.data}
+    return {str(event.data[name]) for name in _ABOUT if name in event.data}
 
 
 def _waiting(status: DaemonStatus, proposal: ProposalRecord) -> WaitingFields:

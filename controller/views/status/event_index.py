@@ -50,17 +50,17 @@ class EventIndex:
 
     def extended(self, events: Sequence[Recorded]) -> Self:
         """Return the index with those of these events that it has not read yet."""
-        new = [*takewhile(lambda item: item.seq > self.seq, reversed(list(events)))][::-1]
+        new = [*takewhile(lambda recorded: recorded.seq > self.seq, reversed(list(events)))][::-1]
         if not new:
             return self
         isolations = dict(self.isolations)
         confirmations = dict(self.confirmations)
-        for event in (item.event for item in new):
+        for event in (recorded.event for recorded in new):
             if event.kind is E.ISOLATION_INTENDED:
                 _put_last(isolations, event.data["node"], _with_first_reason(event.data, isolations))
             elif event.kind is E.GRAVITY_WELL_CONFIRMED:
                 _put_last(confirmations, str(event.data["subject"]), event.data)
-        changes = [*self.changes, *(item for item in new if shown_kind(item.event) in CHANGES)]
+        changes = [*self.changes, *(recorded for recorded in new if shown_kind(recorded.event) in CHANGES)]
         return type(self)(new[-1].seq, isolations, confirmations, changes[-CHANGES_CONSIDERED:])
 
 

@@ -46,7 +46,7 @@ def explained_cluster(status: DaemonStatus, name: str) -> ClusterFields | None:
     elif cluster["at_fault"]:
         does_not = status.terms.fill("it {isolates} no single server if a whole group is bad")
         first = clusters(status, len(status.at_fault))
-        to_do = shared_cause([item["cluster"] for item in first if item["at_fault"]])
+        to_do = shared_cause([group["cluster"] for group in first if group["at_fault"]])
     elif cluster["stands_out"]:
         idleness = why_idle(status)
         does = status.terms.fill("{isolates} servers that are clearly worse than their peers")

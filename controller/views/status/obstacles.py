@@ -87,8 +87,8 @@ def _are_all_in_service(status: DaemonStatus, servers: Sequence[NodeId], service
     view = status.view
     if view is None:
         return False
-    others = view.topology.service_of[view.active & ~view.among(servers)]
-    return {view.topology.services[index] for index in set(others.tolist())}.isdisjoint(services)
+    other_server_services = view.topology.service_of[view.active & ~view.among(servers)]
+    return {view.topology.services[index] for index in set(other_server_services.tolist())}.isdisjoint(services)
 
 
 def _sentence(obstacle: Obstacle, subject: str) -> str:

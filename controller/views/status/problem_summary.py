@@ -66,7 +66,7 @@ def summary(status: DaemonStatus, problems: Sequence[ShownProblem]) -> SummaryFi
         )
     )
     worse_s = min((problem.since_s for problem in problems if problem.alert not in _NO_CAUSE), default=None)
-    latest = [item for at_s, item in status.changes[-CHANGES_MAX:] if worse_s is None or at_s >= worse_s]
+    latest = [change for at_s, change in status.changes[-CHANGES_MAX:] if worse_s is None or at_s >= worse_s]
     earlier = [] if worse_s is None else _between(status, worse_s - BEFORE_S, worse_s)
     verdicts = {} if status.assessment is None else status.assessment.kpis
     return {
@@ -114,7 +114,9 @@ def explained_alert(
     alert = by_name()[name]
     out = nodes(status, OUT_LISTED)
     idleness = why_idle(status)
-    matches, ended = ([item for item in items if item.alert in (name, alert.implied_by)] for items in (problems, over))
+    matches, ended = (
+        [problem for problem in items if problem.alert in (name, alert.implied_by)] for items in (problems, over)
+    )
     long_ago = iso_time(time.time() - OUT_LONG_S)
     # A node drained by others has no known start time, and counts as out for long.
     concerned = {
@@ -167,7 +169,7 @@ def _problems(
     """Problems as JSON values; `out` has the nodes out of service, of which the advice names the first."""
     refused = status.refused(status.now_s - HELD_BACK_S)
     held_back = {  # once for each alert, which hundreds of services may have
-        name: _held_back(status, (item for item in refused if item.latest.rule in by_name()[name].remedies))
+        name: _held_back(status, (action for action in refused if action.latest.rule in by_name()[name].remedies))
         for name in {problem.alert for problem in problems}
     }
     return [_problem(problem, status, out, held_back[problem.alert]) for problem in problems]
@@ -227,23 +229,23 @@ def _between(
     status: DaemonStatus, from_s: float, to_s: float, kinds: Collection[EventKind] = CHANGES
 ) -> list[ChangeFields]:
     """The latest changes of some kinds between two Unix times, as JSON values, oldest first."""
-    in_time = (item for at_s, item in reversed(status.changes) if from_s <= at_s < to_s)
-    latest = islice((item for item in in_time if shown_kind(item.event) in kinds), EVENTS_MAX)
+    in_time = (change for at_s, change in reversed(status.changes) if from_s <= at_s < to_s)
+    latest = islice((change for change in in_time if shown_kind(change.event) in kinds), EVENTS_MAX)
     return dated_events([*latest][::-1], status.calendar)
 
 
 def _held_back(status: DaemonStatus, refused: Iterable[Refused]) -> list[HeldBackFields]:
     """The refusals as JSON values, one for each reason, those by safety guards first."""
     reasons: dict[tuple[str, str], list[Refused]] = {}
-    for item in refused:
-        reasons.setdefault((item.latest.rule, item.latest.guard), []).append(item)
+    for action in refused:
+        reasons.setdefault((action.latest.rule, action.latest.guard), []).append(action)
     return [
         {
             "rule": rule,
             "guard": guard,
             "because": why_refused(items[0].latest, status.terms),
-            "subjects": [item.latest.subject for item in items[:SUBJECTS_MAX]],
-            "count": sum(item.count for item in items),
+            "subjects": [action.latest.subject for action in items[:SUBJECTS_MAX]],
+            "count": sum(action.count for action in items),
             "last_s": items[0].latest.at_s,
             "last": time_of_day(status.calendar, items[0].latest.at_s),
         }

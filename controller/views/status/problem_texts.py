@@ -38,17 +38,17 @@ def shown_problems(
                 entries[condition.alert, "" if _shares_entry(condition) else condition.key].append(
                     (problem.since_s, condition)
                 )
-    shown = []
+    listed_problems = []
     for members in entries.values():
         since_s, first = min(members, key=lambda member: member[0])
         conditions = sorted((condition for _, condition in members), key=lambda condition: condition.subject)
         subject = status.decided.naming.short(first.subject) if first.kind is SubjectKind.SERVICE else first.subject
         subject = "" if _shares_entry(first) else subject
-        shown.append(
+        listed_problems.append(
             ShownProblem(first.alert, subject, wording(status, conditions), since_s, may_be_older(first, since_s))
         )
     order = list(by_name())
-    return sorted(shown, key=lambda entry: order.index(entry.alert))
+    return sorted(listed_problems, key=lambda entry: order.index(entry.alert))
 
 
 def wording(status: DaemonStatus, conditions: Sequence[Condition]) -> Wording:
@@ -66,12 +66,12 @@ def wording(status: DaemonStatus, conditions: Sequence[Condition]) -> Wording:
     if first.kind is not SubjectKind.SERVER:
         text = status.terms.fill(alert.sentence, **figures)
         return Wording(text, figures.get("to_do") or to_do, figures.get("cause", ""))
-    words = Wording(servers_text(first.alert, conditions, status.terms), to_do, server=first.subject)
+    server_wording = Wording(servers_text(first.alert, conditions, status.terms), to_do, server=first.subject)
     groups = [condition.subject for condition in conditions if condition.figures.get("is_group")]
     if first.alert != BLOCKED or not groups:
-        return words
+        return server_wording
     cause = likely_cause(status.assessment, status.parameters, status.policies.common.gravity_critical)
-    return replace(words, to_do=shared_cause(groups), likely_cause=cause, server="")
+    return replace(server_wording, to_do=shared_cause(groups), likely_cause=cause, server="")
 
 
 def event_data(status: DaemonStatus, problem: Problem) -> dict[str, object]:

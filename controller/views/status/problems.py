@@ -140,7 +140,7 @@ class ProblemFollower:
             if verdict.persistent is KpiStatus.HEALTHY:
                 self._healthy_s.setdefault(name, now_s)
         is_gathering = self._judged_s is None and running_s < GATHERING_S
-        if self._judged_s is None and any(metrics.nodes.get(judged.value) for judged in _JUDGED):
+        if self._judged_s is None and any(metrics.nodes.get(node_status.value) for node_status in _JUDGED):
             self._judged_s = now_s
 
         def increase(name: str, value: float, window_s: float) -> float:

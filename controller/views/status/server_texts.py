@@ -185,7 +185,7 @@ class ServerTexts:
     def early_return(self) -> Mapping[str, Any]:
         """The data of the event by which it got its weight back without a recovery; empty if it has not."""
         changes = reversed(self.status.changes) if self.server.was_reduced else ()
-        events = (item.event for _, item in changes if item.event.kind is EventKind.RESTORATION_INTENDED)
+        events = (change.event for _, change in changes if change.event.kind is EventKind.RESTORATION_INTENDED)
         latest = next((event.data for event in events if event.data["node"] == self.name), {})
         return latest if latest.get("outage") else {}
 
@@ -197,9 +197,12 @@ class ServerTexts:
     @property
     def _was_worse(self) -> bool:
         """Whether its fault is confirmed, and its figures are still worse than those of its peers."""
-        own, peers = self.server.finding.own, self.server.finding.peers
+        measurement, peers = self.server.finding.own, self.server.finding.peers
         return (
-            self.server.state is ServerState.BAD and own is not None and peers is not None and own.value > peers.value
+            self.server.state is ServerState.BAD
+            and measurement is not None
+            and peers is not None
+            and measurement.value > peers.value
         )
 
     @property
@@ -436,48 +439,50 @@ def _service(subject: ServerTexts) -> str:
 
 _FIELDS: Mapping[str, Callable[[Any], object]] = {
     # The server.
-    "by": lambda own: own.server.by,
-    "earliest_return": lambda own: own.status.calendar.text(own.server.earliest_return_s),
+    "by": lambda subject: subject.server.by,
+    "earliest_return": lambda subject: subject.status.calendar.text(subject.server.earliest_return_s),
     "from_when": _from_when,
-    "how_often": lambda own: own.clause("how_often") if own.server.isolations > 1 else "",
-    "offences": lambda own: own.server.isolations,
+    "how_often": lambda subject: subject.clause("how_often") if subject.server.isolations > 1 else "",
+    "offences": lambda subject: subject.server.isolations,
     "reduced": _reduced,
-    "since": lambda own: own.status.calendar.text(own.server.since_s),
+    "since": lambda subject: subject.status.calendar.text(subject.server.since_s),
     # Its evidence.
-    "critical": lambda own: own.status.policies.common.gravity_critical,
-    "evidence": lambda own: own.evidence,
-    "failing_share": lambda own: percent(own.server.failing_share),
-    "isolation_reason": lambda own: own.isolation["reason"],
+    "critical": lambda subject: subject.status.policies.common.gravity_critical,
+    "evidence": lambda subject: subject.evidence,
+    "failing_share": lambda subject: percent(subject.server.failing_share),
+    "isolation_reason": lambda subject: subject.isolation["reason"],
     "remaining": lambda subject: subject.remaining,
     "remaining_text": lambda subject: subject.clause("remaining"),
     "end_remaining": lambda subject: subject.clause("end_remaining"),
-    "score": lambda own: own.view.findings.shown_score(own.index),
+    "score": lambda subject: subject.view.findings.shown_score(subject.index),
     # What keeps it in its state.
-    "errors_moved": lambda own: errors_moved(*own.server.moved_errors),
-    "exemption_reason": lambda own: own.status.decided.exemptions[own.name].reason,
-    "exemption_until": lambda own: own.status.calendar.text(own.status.decided.exemptions[own.name].until_s),
+    "errors_moved": lambda subject: errors_moved(*subject.server.moved_errors),
+    "exemption_reason": lambda subject: subject.status.decided.exemptions[subject.name].reason,
+    "exemption_until": lambda subject: subject.status.calendar.text(
+        subject.status.decided.exemptions[subject.name].until_s
+    ),
     "repair": lambda subject: repair_text(subject.server, subject.status.terms),
-    "limited_by": lambda own: own.limited_by,
+    "limited_by": lambda subject: subject.limited_by,
     "reason": ServerTexts.reason,
-    "refused_share": lambda own: percent(own.server.refusal.observed),
-    "return_reason": lambda own: own.early_return["reason"],
+    "refused_share": lambda subject: percent(subject.server.refusal.observed),
+    "return_reason": lambda subject: subject.early_return["reason"],
     "session_reason": lambda subject: why_refused(subject.server.session_refusal, subject.status.terms),
-    "slower_figures": lambda own: own.view.findings.counts.slower[own.name],
-    "watched_because": lambda own: own.view.findings.watched_because(own.index),
+    "slower_figures": lambda subject: subject.view.findings.counts.slower[subject.name],
+    "watched_because": lambda subject: subject.view.findings.watched_because(subject.index),
     # Its group and service.
-    "group": lambda own: own.group,
-    "servers": lambda own: len(own.status.peers(own.name)),
-    "service_key": lambda own: toml_key(_service(own)),
+    "group": lambda subject: subject.group,
+    "servers": lambda subject: len(subject.status.peers(subject.name)),
+    "service_key": lambda subject: toml_key(_service(subject)),
     "with_those_out": _with_those_out,
     # Advice.
     "by_hand": _by_hand,
     "drain": _drain,
-    "end_deployment": lambda own: iace_command("deploy-ended", _service(own)),
-    "explain_group": lambda own: iace_command("explain", own.group),
-    "missing_data_to_do": lambda own: own.view.findings.missing_data_of(own.name).to_do,
+    "end_deployment": lambda subject: iace_command("deploy-ended", _service(subject)),
+    "explain_group": lambda subject: iace_command("explain", subject.group),
+    "missing_data_to_do": lambda subject: subject.view.findings.missing_data_of(subject.name).to_do,
     "move_sessions": _move_sessions,
     "session_command": lambda subject: subject.view.servers.session_commands[subject.name],
-    "note_to_do": lambda own: own.note.to_do,
-    "resume": lambda own: iace_command("resume", _service(own)),
-    "start": lambda own: start_advice([own.name]),
+    "note_to_do": lambda subject: subject.note.to_do,
+    "resume": lambda subject: iace_command("resume", _service(subject)),
+    "start": lambda subject: start_advice([subject.name]),
 }

@@ -109,7 +109,7 @@ def node_fields(texts: ServerTexts) -> NodeFields:
     components = zip(findings.names, map(findings.shown, findings.signal_scores[index].tolist()), strict=True)
     exemption = status.decided.exemptions.get(name)
     is_held = view.held is not None and view.held[index]
-    shown = shown_status(server)
+    node_status = shown_status(server)
     fields: NodeFields = {
         "node": name,
         "service": status.service_of(name),
@@ -125,7 +125,7 @@ def node_fields(texts: ServerTexts) -> NodeFields:
         "trusted": bool(findings.trusted[index]),
         "active": texts.is_active,
         "down": not texts.is_active and view.is_admitted(name) is True and not is_held,
-        "status": OUT_ELSEWHERE if texts.state is ServerState.OUT_ELSEWHERE else shown,
+        "status": OUT_ELSEWHERE if texts.state is ServerState.OUT_ELSEWHERE else node_status,
         "guard": texts.guard,
         "weight_share": server.weight_share,
         "limited_by": texts.limited_by,
@@ -226,7 +226,7 @@ def explained(status: DaemonStatus, subject: str) -> ExplanationFields | None:
             "to_do": note.to_do,
         }
     refusals = status.refused(subject=subject)
-    events = [item for item in list(status.record.events) if subject in subjects(item.event)]
+    events = [recorded for recorded in list(status.record.events) if subject in subjects(recorded.event)]
     if node is None and not refusals and not events and (view is None or subject not in view.topology.clusters):
         return None
     return {
@@ -236,21 +236,23 @@ def explained(status: DaemonStatus, subject: str) -> ExplanationFields | None:
         "cluster": None,
         "well": subject in status.decided.confirmed,
         "blocked_by": status.decided.blocked.get(subject),
-        "not_done": [_not_done(status, item) for item in refusals],
+        "not_done": [_not_done(status, refused) for refused in refusals],
         "events": latest_events(status, events),
     }
 
 
 def latest_events(status: DaemonStatus, events: Sequence[Recorded]) -> list[ChangeFields]:
     """The latest events as JSON values, with one renewal; after an hour of isolation the others would hide the rest."""
-    renewals = [item.seq for item in events if item.event.kind in RENEWALS]
+    renewals = [recorded.seq for recorded in events if recorded.event.kind in RENEWALS]
     superseded = set(renewals[:-1])
-    return dated_events([item for item in events if item.seq not in superseded][-EVENTS_LISTED:], status.calendar)
+    return dated_events(
+        [recorded for recorded in events if recorded.seq not in superseded][-EVENTS_LISTED:], status.calendar
+    )
 
 
-def _not_done(status: DaemonStatus, item: Refused) -> NotDoneFields:
+def _not_done(status: DaemonStatus, refused: Refused) -> NotDoneFields:
     """A refused action, with the guard's observed value and its limit."""
-    refusal = item.latest
+    refusal = refused.latest
     observed, limit = compared(refusal.rule, refusal.guard, refusal.observed, refusal.limit, status.calendar.text)
     return {
         "rule": refusal.rule,
@@ -259,11 +261,11 @@ def _not_done(status: DaemonStatus, item: Refused) -> NotDoneFields:
         "limit": _number(refusal.limit),
         "text": f"{observed}, limit {limit}",
         "because": why_refused(refusal, status.terms),
-        "first_s": item.first_s,
+        "first_s": refused.first_s,
         "last_s": refusal.at_s,
-        "count": item.count,
-        "lasts": lasts(item, status.now_s, status.decided.confirmed),
-        "first": time_of_day(status.calendar, item.first_s),
+        "count": refused.count,
+        "lasts": lasts(refused, status.now_s, status.decided.confirmed),
+        "first": time_of_day(status.calendar, refused.first_s),
         "last": time_of_day(status.calendar, refusal.at_s),
     }
 

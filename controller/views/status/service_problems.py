@@ -70,8 +70,8 @@ def service_problem(status: DaemonStatus, condition: Condition) -> ServiceProble
         cause = max(at_onset, key=lambda change: change.kind is not ChangeKind.ANNOUNCED, default=None)
         slower = slowdown_text(slowdown, figures["usual_ms"], "" if cause is None else change_text(status, cause))
         text = "; ".join(filter(None, (slower, text)))
-    if others := [change for change in changes if change is not cause]:
-        text += f". {changes_text(status, others)}"
+    if other_changes := [change for change in changes if change is not cause]:
+        text += f". {changes_text(status, other_changes)}"
     to_do = _fill(row["to_do"], figures)
     if row.get("is_shared") and (undo := _how_to_undo(changes)):
         to_do = f"{undo}. Otherwise: {to_do}"

@@ -52,7 +52,9 @@ def service_report(status: DaemonStatus, service: str, store: Reader, period: Re
     would_isolate = _would_isolate(status, samples, server_events)
     known_bad = status.decided.confirmed.union(isolation.node for isolation in history.isolations)
     report: ServiceActions = {
-        "totals": totals_fields(len(incidents), totals, (item.node for item in isolations if item.helped is not False)),
+        "totals": totals_fields(
+            len(incidents), totals, (isolation.node for isolation in isolations if isolation.helped is not False)
+        ),
         "only_observes": status.decided.services[service].mode is not Mode.ACT or status.idleness in _NOT_ALLOWED,
         "avoided_requests": round(sum(avoided.values()), 1),
         "avoided": [{"node": node, "requests": requests} for node, requests in avoided.items() if requests],
@@ -67,11 +69,18 @@ def service_report(status: DaemonStatus, service: str, store: Reader, period: Re
         ],
         "isolated": [_isolation_fields(isolation, iso) for isolation in isolations],
         "zones": _zone_shifts(status, service, period.zone_shifts),
-        "incidents": [_incident_fields(item, isolations, iso) for item in incidents],
-        "problems": [item.to_json() for item in period.problems if item.concerns(status.decided.naming.short(service))],
+        "incidents": [_incident_fields(incident, isolations, iso) for incident in incidents],
+        "problems": [
+            problem.to_json() for problem in period.problems if problem.concerns(status.decided.naming.short(service))
+        ],
         "repetitions": [
-            {"pattern": item.pattern.value, "text": item.text, "nodes": item.subjects, "incidents": item.indices}
-            for item in repetitions
+            {
+                "pattern": repetition.pattern.value,
+                "text": repetition.text,
+                "nodes": repetition.subjects,
+                "incidents": repetition.indices,
+            }
+            for repetition in repetitions
         ],
     }
     if repairs := repairs_in(server_events):
@@ -125,7 +134,11 @@ def _incident_fields(
         "node": incident.server,
         "at": iso(incident.start.at_s),
         "until": None if incident.end is None else iso(incident.end.at_s),
-        "isolations": [place for place, item in enumerate(isolations) if incident.covers(item.node, item.started_at_s)],
+        "isolations": [
+            index
+            for index, isolation in enumerate(isolations)
+            if incident.covers(isolation.node, isolation.started_at_s)
+        ],
     }
 
 

@@ -196,17 +196,20 @@ def _with_problem(
     fields = {**fields, "worst_nodes": [server.name for server in first] if has_worst else []}
     if shared is not None:
         # The problem of a zone or a backup includes its servers.
-        others = [] if fields["alert"] in (APPROVAL, REDUCED) else servers
-        treated = [server for server in others if server.state in (ServerState.REDUCED, ServerState.ISOLATED)][
-            :SERVERS_MAX
-        ]
+        separate_servers = [] if fields["alert"] in (APPROVAL, REDUCED) else servers
+        treated = [
+            server for server in separate_servers if server.state in (ServerState.REDUCED, ServerState.ISOLATED)
+        ][:SERVERS_MAX]
         reduced = [server for server in treated if server.state is ServerState.REDUCED]
         texts = [
             shared.text,
             *(_server_text(node_fields(server), is_serving=server.name in serving) for server in treated),
         ]
         stuck = [server for server in treated if server.name in serving and server.note and server.note.needs_action]
-        steps = [shared.to_do, *_steps([*reduced, *stuck, *(server for server in others if server.fails_check)])]
+        steps = [
+            shared.to_do,
+            *_steps([*reduced, *stuck, *(server for server in separate_servers if server.fails_check)]),
+        ]
     elif servers:
         nodes = [node_fields(server) for server in first]
         more = [f"{len(indices) - len(first)} more"] if len(indices) > len(first) else []
@@ -338,8 +341,8 @@ def _with_rollback(
     if not suspects or not suspects <= new:
         return steps
     command = "; ".join(sorted({rollbacks[name] for name in suspects}))
-    others = [status.server(view, servers[name]) for name in new - bad if view.active[servers[name]]]
-    healthy = sum(server.finding.verdict is Verdict.HEALTHY for server in others)
+    other_new_servers = [status.server(view, servers[name]) for name in new - bad if view.active[servers[name]]]
+    healthy = sum(server.finding.verdict is Verdict.HEALTHY for server in other_new_servers)
     is_most = alert is None and len(bad) >= healthy
     is_release = alert == "IaceReleaseFailing" and len(steps) == 1
     if is_release or (is_most and servers.keys().isdisjoint(decided.requests)):

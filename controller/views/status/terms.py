@@ -59,20 +59,24 @@ def explained_term(status: DaemonStatus, term: Term, catalogue: Mapping[str, Kpi
     if term.about == "trials":
         events = _latest_trial(events, term)
     else:
-        events = [item for item in events if shown_kind(item.event) in EVENTS.get(term.about, ())][-EVENTS_LISTED:]
+        events = [recorded for recorded in events if shown_kind(recorded.event) in EVENTS.get(term.about, ())][
+            -EVENTS_LISTED:
+        ]
     return {"term": {**fields, "acts": bool(term.about)}, "events": dated_events(events, status.calendar)}
 
 
 def _latest_trial(events: Sequence[Recorded], term: Term) -> list[Recorded]:
     """The events of the latest trial that concerns a term, and a later end of healing."""
     steps = (E.TRIAL_STARTED, E.TRIAL_STEERED)
-    started = [item for item in events if item.event.kind in steps and _concerns(item.event.data, term)]
+    started = [recorded for recorded in events if recorded.event.kind in steps and _concerns(recorded.event.data, term)]
     number = started[-1].event.data["trial"] if started else -1
-    since = next((item.seq for item in started if item.event.data["trial"] == number), 0)
-    later = [item for item in events if item.seq >= since]
-    ends = [item for item in later if item.event.kind in (E.HEALING_EXHAUSTED, E.HEALING_REVIEWED)]
+    since = next((recorded.seq for recorded in started if recorded.event.data["trial"] == number), 0)
+    later = [recorded for recorded in events if recorded.seq >= since]
+    ends = [recorded for recorded in later if recorded.event.kind in (E.HEALING_EXHAUSTED, E.HEALING_REVIEWED)]
     kinds = TRIALS | {E.TRIAL_ROLLED_BACK}
-    return [item for item in later if item.event.kind in kinds and item.event.data.get("trial") == number] + ends[-1:]
+    return [
+        recorded for recorded in later if recorded.event.kind in kinds and recorded.event.data.get("trial") == number
+    ] + ends[-1:]
 
 
 def _concerns(trial: Mapping[str, Any], term: Term) -> bool:

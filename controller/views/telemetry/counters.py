@@ -293,7 +293,7 @@ def _excess_rate(node: NodeId, observation: Observation, assessment: Assessment)
     # In a bad zone its peers are as bad, and the service as a whole is the better reference.
     peers = {figure.signal: np.fmin(figure.peers, figure.everyone) for figure in reading.figures(index)}
     rates = []  # a request may be both slow and an error, so the signals are not added up
-    for counts in (own for own in fleet.counts.requests if own.name in peers):
+    for counts in (signal for signal in fleet.counts.requests if signal.name in peers):
         bad, total = counts.bad[0, index], counts.of[0, index]
         rates.append((bad - peers[counts.name] * total) / counts.windows_s[0])
     return float(np.nan_to_num(rates).max(initial=0.0))

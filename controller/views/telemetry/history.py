@@ -227,11 +227,11 @@ def as_overview(histories: Sequence[History]) -> str:
     text_width = width + max(map(len, figures.values())) + 4  # with the gaps beside the curve
     length = max(terminal_width(text_width + OVERVIEW_CHARACTERS) - text_width, CURVE_CHARACTERS_MIN)
     for column, name in enumerate(by_name):
-        course = sparkline([math.nan if (own := row[column]) is None else own for _, row in rows], length)
+        course = sparkline([math.nan if (sample := row[column]) is None else sample for _, row in rows], length)
         lines.append(f"{labels[name]:{width}}  {course:{length}}  {figures[name]}")
     if is_fleet:
-        first, *others = (FLEET_COUNTS.get(name, name) for name in by_name)
-        alternatives = f" (or {', '.join(others)})" if others else ""
+        first, *other_names = (FLEET_COUNTS.get(name, name) for name in by_name)
+        alternatives = f" (or {', '.join(other_names)})" if other_names else ""
         lines.append(f"one of these in detail: {iace_command('history', first)}{alternatives}")
     return "\n".join(lines) + "\n"
 

@@ -87,7 +87,11 @@ def _node_samples(
             repairing=1.0 if repair is not None and repair.stage in OUT_OF_SERVICE else math.nan,
         )
 
-    shares = {node: item.weight_share for node, item in records.items() if item.weight_share and node in topology.index}
+    shares = {
+        node: isolation.weight_share
+        for node, isolation in records.items()
+        if isolation.weight_share and node in topology.index
+    }
     listed = worst_nodes(node_view, config.prometheus.node_series_max).tolist()
     return _Deferred(lambda: tuple(map(sample, sorted({*listed, *(topology.index[node] for node in shares)}))))
 
@@ -125,11 +129,11 @@ def _latest_isolations(record: RunRecord, nodes: Collection[str]) -> dict[str, M
     """The data of these nodes' latest isolations, if the events are still in memory; no older event is read."""
     latest: dict[str, Mapping[str, Any]] = {}
     missing, intended = set(nodes), EventKind.ISOLATION_INTENDED
-    for item in reversed(record.events):
+    for recorded in reversed(record.events):
         if not missing:
             break
-        if item.event.kind is intended and (node := item.event.data["node"]) in missing:
-            latest[node] = item.event.data
+        if recorded.event.kind is intended and (node := recorded.event.data["node"]) in missing:
+            latest[node] = recorded.event.data
             missing.remove(node)
     return latest
 

@@ -127,17 +127,19 @@ class Fault:
         is_down = self._is_down(reading)
         lacking = self._count_lacking(reading) if is_limited and not is_down and not self._is_excluded else 0.0
         if looks_bad or (is_down and not self._has_been_down):
-            counted = lacking + self._owed
+            credited_requests = lacking + self._owed
             self._owed = 0.0
             self._has_been_down = is_down
         else:
             is_tried = reading.name in tick.servers.probation_shares or (
                 tick.servers.admitted[reading.index] and reading.name not in tick.servers.reduced
             )
-            counted = 0.0 if is_tried or self._has_been_down or not self._is_measured else UNSEEN_PART * lacking
-            self._owed += lacking - counted
-        self._unproven_failed += counted * self._failed.value * self._visible()
-        self._unproven_slow += counted * max(self._slow_share(reading) - self._slowed_at_peers(reading), 0.0)
+            credited_requests = (
+                0.0 if is_tried or self._has_been_down or not self._is_measured else UNSEEN_PART * lacking
+            )
+            self._owed += lacking - credited_requests
+        self._unproven_failed += credited_requests * self._failed.value * self._visible()
+        self._unproven_slow += credited_requests * max(self._slow_share(reading) - self._slowed_at_peers(reading), 0.0)
         sees_users = reading.counts.service_requests is not None
         if not (self._has_helped or (sees_users and self._limited_s >= VERDICT_S)):
             return RequestTotals(failed=failed, slow=slow)

@@ -104,10 +104,10 @@ class Reading:
         signal = next((signal for signal in self.counts.requests if signal.kpi == ERROR_RATIO), None)
         if signal is None or not self.peers.size or self.counts.evidence_s[self.index] < signal.windows_s[-1]:
             return 1.0
-        own = float(signal.of[-1, self.index])
+        requests = float(signal.of[-1, self.index])
         peer = float(np.nan_to_num(signal.of[-1, self.peers]).mean())
-        is_chance = not abs(own - peer) > 3.0 * math.sqrt(peer)
-        return 1.0 if is_chance or not peer or self.name in self.tick.servers.chosen_by_load else own / peer
+        is_chance = not abs(requests - peer) > 3.0 * math.sqrt(peer)
+        return 1.0 if is_chance or not peer or self.name in self.tick.servers.chosen_by_load else requests / peer
 
     def pull_by_load(self, own_ms: float) -> float:
         """Its requests relative to a peer's, if a server gets the next one after its answer and some idle time."""

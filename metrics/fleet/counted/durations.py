@@ -172,7 +172,7 @@ class Durations(PerServerArrays):
         ]
         self._past[2] = np.minimum(self._past[2], PAST_S)
         past = np.where(known_s > 0.0, self._past[:2], np.nan)
-        mean, variance = (group_quantile(own, service_of, 0.5)[service_of] for own in past)
+        mean, variance = (group_quantile(moment, service_of, 0.5)[service_of] for moment in past)
         self.peers_ms = np.exp(mean)
         times = np.maximum(np.exp(DEVIATIONS * np.sqrt(variance)), SLOWER_TIMES)
         has_learned = np.bincount(service_of, self._counted_s >= LEARN_S)[service_of] > 0.0

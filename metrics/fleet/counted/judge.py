@@ -52,8 +52,8 @@ class CounterJudge:
     def __init__(self) -> None:
         self.detector = Detector(symptom for symptom in Symptom if symptom not in _UNSEEN)
         self.group: Indices = np.zeros(0, np.intp)
-        self._symptoms = [Symptom(own) for own in self.detector.hypotheses.symptom]
-        self._signals = np.array([signal_of(own) for own in self._symptoms])
+        self._symptoms = [Symptom(symptom) for symptom in self.detector.hypotheses.symptom]
+        self._signals = np.array([signal_of(symptom) for symptom in self._symptoms])
         self._is_late = self.detector.hypotheses.symptom == Symptom.LATE
 
     def follow(self, positions: Indices, group_of: Indices, service_of: Indices) -> None:
@@ -161,5 +161,5 @@ class CounterJudge:
         is_showing = self.detector.is_showing()
         is_showing[self._is_late] &= ~is_showing[self.detector.hypotheses.symptom == Symptom.SILENT]  # it hangs
         rows = np.argwhere(is_showing & (self._signals == signal)[:, None]).tolist()
-        rows.sort(key=lambda own: (self._symptoms[own[0]] >= Symptom.SLOW, -own[0]))
+        rows.sort(key=lambda cell: (self._symptoms[cell[0]] >= Symptom.SLOW, -cell[0]))
         return {server: row for row, server in rows}

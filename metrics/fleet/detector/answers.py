@@ -54,10 +54,10 @@ class BadAnswers(PerServerArrays):
         nats /= requests_per_cause
         return nats
 
-    def learn(self, compared: Comparison, learning: Floats, kept: Floats) -> None:
-        """Add the part `learning` of an interval to each server's past, of which the part `kept` stays."""
-        self._surplus = self._surplus * kept + (compared.bad - compared.peers_share * compared.requests) * learning
-        self._requests = self._requests * kept + compared.requests * learning
+    def learn(self, compared: Comparison, learning: Floats, retention: Floats) -> None:
+        """Add the part `learning` of an interval to each server's past, of which the part `retention` stays."""
+        self._surplus = self._surplus * retention + (compared.bad - compared.peers_share * compared.requests) * learning
+        self._requests = self._requests * retention + compared.requests * learning
 
 
 class MissingAnswers(PerServerArrays):
@@ -129,7 +129,7 @@ class MissingAnswers(PerServerArrays):
         )
         return np.asarray(traffic_s * rates)
 
-    def learn(self, interval: Interval, totals: Floats, learning: Floats, kept: Floats) -> None:
-        """Add the part `learning` of an interval to each server's past, of which the part `kept` stays."""
-        self._answers = self._answers * kept + (totals[Sum.REQUESTS] - totals[BY_SYMPTOM]) * learning
-        self._offered_s = self._offered_s * kept + interval.weights * interval.seconds * learning
+    def learn(self, interval: Interval, totals: Floats, learning: Floats, retention: Floats) -> None:
+        """Add the part `learning` of an interval to each server's past, of which the part `retention` stays."""
+        self._answers = self._answers * retention + (totals[Sum.REQUESTS] - totals[BY_SYMPTOM]) * learning
+        self._offered_s = self._offered_s * retention + interval.weights * interval.seconds * learning

@@ -40,6 +40,6 @@ def fails_everywhere(cause: Indices, group: Indices, failed: Floats, requests: F
 
     # If everything fails, that is the state of the service, and each server is compared with it.
     others_failed = np.bincount(group, all_failed * ~is_common)[group]
-    others = np.bincount(group, all_requests * ~is_common)[group]
-    has_others = others >= OTHERS_SHARE * np.bincount(group, all_requests)[group]
-    return np.asarray(is_common & has_others & (2.0 * others_failed <= share * others))
+    other_requests = np.bincount(group, all_requests * ~is_common)[group]
+    has_others = other_requests >= OTHERS_SHARE * np.bincount(group, all_requests)[group]
+    return np.asarray(is_common & has_others & (2.0 * others_failed <= share * other_requests))

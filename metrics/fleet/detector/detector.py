@@ -365,11 +365,11 @@ class Detector(PerServerArrays):
         group = interval.group
         usual_requests = np.bincount(group, compared.totals[Sum.REQUESTS])[group] / np.bincount(group, is_peer)[group]
         passed = np.minimum(interval.seconds / PAST_S, usual_requests / PAST_REQUESTS)
-        kept = np.exp(-passed * learning)
-        self._references.learn(learning, kept)
-        self._bad.learn(compared, learning, kept)
-        self._missing.learn(interval, compared.totals, learning, kept)
-        self._durations.learn(compared, learning, kept)
+        retention = np.exp(-passed * learning)
+        self._references.learn(learning, retention)
+        self._bad.learn(compared, learning, retention)
+        self._missing.learn(interval, compared.totals, learning, retention)
+        self._durations.learn(compared, learning, retention)
 
     def _learning(self) -> Floats:
         """float64[N], how fast each server's past may learn, from 0 to nearly 1."""

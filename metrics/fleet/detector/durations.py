@@ -83,12 +83,12 @@ class Durations(PerServerArrays):
         nats = faulty_lag * self._unexplained(compared, variance, tolerated, is_new) * precision
         return self._limit_by_outliers(nats, timed, trust, interval.group)
 
-    def learn(self, compared: Comparison, learning: Floats, kept: Floats) -> None:
-        """Add the part `learning` of the latest interval to each server's past, of which the part `kept` stays."""
+    def learn(self, compared: Comparison, learning: Floats, retention: Floats) -> None:
+        """Add the part `learning` of the latest interval to each server's past, of which the part `retention` stays."""
         for mean in (self._habit, self._scatter, self._wander):
-            mean.fade(kept)
-        self._tail *= kept
-        self._outliers *= kept
+            mean.fade(retention)
+        self._tail *= retention
+        self._outliers *= retention
         self._habit.add(self._lag * compared.timed * learning, compared.timed * learning)
 
     def forget_outliers(self, servers: Indices | Bools, had_fault: Bools) -> None:
@@ -113,9 +113,9 @@ class Durations(PerServerArrays):
         intervals = (timed > 0.0).astype(np.float64)
         self._scatter.add(per_request**2, intervals)
 
-        kept = np.exp(-seconds / WANDER_S)
-        self._drift.total *= kept
-        self._drift.weight *= kept**2  # the variance of a sum fades with the square
+        retention = np.exp(-seconds / WANDER_S)
+        self._drift.total *= retention
+        self._drift.weight *= retention**2  # the variance of a sum fades with the square
         self._drift.add(per_request, intervals)
         self._wander.add(intervals * self._drift.total**2 / (self._drift.weight + TINY), intervals)
 

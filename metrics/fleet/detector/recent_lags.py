@@ -26,12 +26,12 @@ class RecentLags(PerServerArrays):
 
     def add(self, interval: Interval, timed: Floats, lag: Floats, tolerated: Floats, precision: Floats) -> None:
         """Take in the mean `lag` of so many requests, of which a part is always `tolerated`."""
-        kept = np.exp(-interval.seconds / RECENT_S)
-        self._timed = self._timed * kept + timed
-        self._lag = self._lag * kept + lag * timed
-        self._beyond = self._beyond * kept + (lag - np.maximum(tolerated, np.log(SLOW_TIMES))) * timed
-        self._precision = self._precision * kept + precision
-        self._stuck *= kept
+        retention = np.exp(-interval.seconds / RECENT_S)
+        self._timed = self._timed * retention + timed
+        self._lag = self._lag * retention + lag * timed
+        self._beyond = self._beyond * retention + (lag - np.maximum(tolerated, np.log(SLOW_TIMES))) * timed
+        self._precision = self._precision * retention + precision
+        self._stuck *= retention
         if interval.stuck is not None and has_any(interval.stuck):
             peers_stuck, peers_timed = sums_of_peers(np.array([interval.stuck, timed]), interval.group)
             self._stuck += interval.stuck - timed * peers_stuck / np.maximum(peers_timed, 1.0)
@@ -45,10 +45,10 @@ class RecentLags(PerServerArrays):
         """False if `slower` would return no server, whatever the durations are."""
         return has_any(self._beyond > 0.0)
 
-    def slower(self, own: Floats, peers: Floats) -> list[int]:
+    def slower(self, means_ms: Floats, peers: Floats) -> list[int]:
         """The servers that are slower, and neither slightly nor by chance. The durations to be shown must agree."""
         is_clear = self._lag * np.sqrt(self._precision) > 2.0 * BY_CHANCE * self._timed
-        return list(np.flatnonzero(is_clear & (self._beyond > 0.0) & (own > peers)).tolist())
+        return list(np.flatnonzero(is_clear & (self._beyond > 0.0) & (means_ms > peers)).tolist())
 
     def is_like_cold_cache(self) -> Bools:
         """bool[N], the servers that are not clearly slower than the misses of a cache would make them."""

@@ -131,15 +131,15 @@ class References:
         moved = np.full(max(self._server.max(initial=0), positions.max(initial=0)) + 2, -1)
         moved[positions] = np.arange(len(positions))
         server = moved[self._server]
-        kept = np.flatnonzero(server >= 0)
-        routes = self._keys[kept] % (1 << 2 * _BITS) - self._server[kept]
-        keys = (group[server[kept]].astype(np.int64) << 2 * _BITS) + routes + server[kept]
-        self._arrange(np.sort(keys), self._memories[..., kept[keys.argsort()]])
+        kept_cells = np.flatnonzero(server >= 0)
+        routes = self._keys[kept_cells] % (1 << 2 * _BITS) - self._server[kept_cells]
+        keys = (group[server[kept_cells]].astype(np.int64) << 2 * _BITS) + routes + server[kept_cells]
+        self._arrange(np.sort(keys), self._memories[..., kept_cells[keys.argsort()]])
 
     def usual_levels(self, group: Indices, server: Indices, route: Indices, trust: Floats) -> tuple[Floats, Floats]:
         """The level of the peers on these routes, and the higher one of that and the own past; NaN if it is unknown."""
-        cells, _, others = self._layout(group, server, route)
-        peers = others.sums(self._memories[:, _DURATIONS], trust[self._server[others.members]])
+        cells, _, peer_cells = self._layout(group, server, route)
+        peers = peer_cells.sums(self._memories[:, _DURATIONS], trust[self._server[peer_cells.members]])
         levels = np.fmax(*_levels(peers))
         peers_level = levels[: len(cells)]
         slack = np.exp(levels[len(cells) :] + _LOG_SLACK)[server]
@@ -151,7 +151,7 @@ class References:
         """Add an interval to the present, and compare it. Servers without `has_past` get the past of their peers."""
         server = interval.server
         group = interval.group
-        cells, wholes, others = self._layout(group, server, interval.route)
+        cells, wholes, peer_cells = self._layout(group, server, interval.route)
         self._latest = np.zeros(self._memories.shape[1:])
         self._latest[:, cells] = interval.sums
         is_broken = self._broken_routes(wholes)[self._route[cells]]
@@ -160,7 +160,7 @@ class References:
         self._add_to_present(totals[Sum.REQUESTS], group)
 
         remembered = np.maximum(self._memories[_PRESENT, Sum.REQUESTS], self._memories[_PAST, Sum.REQUESTS])
-        reference = self._reference(others, remembered, trust)
+        reference = self._reference(peer_cells, remembered, trust)
         by_route = reference.take(slice(len(cells)))
         overall = reference.take(slice(len(cells), None))
 
@@ -200,9 +200,9 @@ class References:
             past_lag=mean_past_lag,
         )
 
-    def learn(self, learning: Floats, kept: Floats) -> None:
-        """Add the part `learning` of the latest interval to each server's past, of which the part `kept` stays."""
-        self._memories[_PAST] *= kept[self._server]
+    def learn(self, learning: Floats, retention: Floats) -> None:
+        """Add the part `learning` of the latest interval to each server's past, of which the part `retention` stays."""
+        self._memories[_PAST] *= retention[self._server]
         self._latest *= learning[self._server]
         self._memories[_PAST] += self._latest
 
@@ -227,14 +227,14 @@ class References:
         self._memories[_PRESENT] *= np.exp(-passed)
         self._memories[_PRESENT] += self._latest
 
-    def _reference(self, others: _Peers, remembered: Floats, trust: Floats) -> _Reference:
+    def _reference(self, peer_cells: _Peers, remembered: Floats, trust: Floats) -> _Reference:
         """Return what these peers did. `remembered` has the requests of every cell."""
-        weights = trust[self._server[others.members]]
-        peers = others.sums(self._memories, weights)
+        weights = trust[self._server[peer_cells.members]]
+        peers = peer_cells.sums(self._memories, weights)
         shares = peers[:, BY_SYMPTOM] / np.maximum(peers[:, Sum.REQUESTS, None], WEIGHT_MIN)
         present, past = _levels(peers[:, _DURATIONS])
         return _Reference(
-            requests=others.sums(remembered, weights > 0.0),
+            requests=peer_cells.sums(remembered, weights > 0.0),
             share=np.maximum(shares[_PRESENT], shares[_PAST]),
             present_level=np.where(np.isnan(present), past, present),
             past_level=np.where(np.isnan(past), present, past),
@@ -253,10 +253,10 @@ class References:
         is_needed = np.zeros(len(self._route_starts), np.bool_)
         is_needed[self._route[cells]] = True
         members = np.flatnonzero(is_needed[self._route])
-        place = np.empty(len(self._keys), np.intp)
-        place[members] = np.arange(len(members))
+        member_index = np.empty(len(self._keys), np.intp)
+        member_index[members] = np.arange(len(members))
         route = (is_needed.cumsum() - 1)[self._route[cells]]
-        return _Peers(members, place[self._route_starts[is_needed]], place[cells], route)
+        return _Peers(members, member_index[self._route_starts[is_needed]], member_index[cells], route)
 
     def _cells(self, group: Indices, server: Indices, route: Indices) -> tuple[Indices, Indices]:
         """The cells of these pairs, and those of all servers on `NO_ROUTE`. Missing ones are added."""
@@ -272,12 +272,12 @@ class References:
         """Add empty cells with these keys, and drop the cells that have faded and are not `in_use`."""
         is_kept = self._memories[:, Sum.REQUESTS].max(axis=0) > WEIGHT_MIN
         is_kept[in_use] = True
-        kept = np.flatnonzero(is_kept)
-        keys = np.concatenate([self._keys[kept], new_keys])
+        kept_cells = np.flatnonzero(is_kept)
+        keys = np.concatenate([self._keys[kept_cells], new_keys])
         order = keys.argsort(kind="stable")
-        if kept.size:
-            memories = self._memories.take(kept.take(order, mode="clip"), axis=-1, mode="wrap")
-            memories[..., np.flatnonzero(order >= len(kept))] = 0.0
+        if kept_cells.size:
+            memories = self._memories.take(kept_cells.take(order, mode="clip"), axis=-1, mode="wrap")
+            memories[..., np.flatnonzero(order >= len(kept_cells))] = 0.0
         else:
             memories = np.zeros((*self._memories.shape[:-1], len(keys)))
         self._arrange(keys[order], memories)

@@ -92,14 +92,14 @@ class Scores(PerServerArrays):
         steps = np.minimum(np.maximum(evidence.nats, -step_max), step_max)
         self.nats = accumulated(self.nats, steps, SCORE_MAX)
 
-        kept = goes_on.astype(np.float64)
-        _carry_on(self.requests, kept, evidence.requests)
-        _carry_on(self.bad, kept, evidence.bad)
-        _carry_on(self.explained, kept, evidence.explained)
-        _carry_on(self.peers_requests, kept, evidence.peers_requests)
-        _carry_on(self.age_s, kept, evidence.seconds)
-        _carry_on(self._idle_s, kept, evidence.seconds)
-        _carry_on(self.shown_s, kept, self._idle_s * rises)
+        retention = goes_on.astype(np.float64)
+        _carry_on(self.requests, retention, evidence.requests)
+        _carry_on(self.bad, retention, evidence.bad)
+        _carry_on(self.explained, retention, evidence.explained)
+        _carry_on(self.peers_requests, retention, evidence.peers_requests)
+        _carry_on(self.age_s, retention, evidence.seconds)
+        _carry_on(self._idle_s, retention, evidence.seconds)
+        _carry_on(self.shown_s, retention, self._idle_s * rises)
         self._idle_s *= evidence.nats == 0.0
         np.copyto(self.needed_s, evidence.backlog_s, where=~goes_on)
         np.maximum(self.needed_s, evidence.busy_period_s, out=self.needed_s)
@@ -126,7 +126,7 @@ class Scores(PerServerArrays):
         np.minimum(self.nats, SUSPECT_NATS, out=self.nats, where=(is_same @ is_over) & (evidence < 0.0))
 
 
-def _carry_on(sums: Floats, kept: Floats, added: Floats | float) -> None:
-    """Add to the sums that are `kept`, and begin the others anew. New arrays would be slow for thousands of servers."""
-    sums *= kept
+def _carry_on(sums: Floats, retention: Floats, added: Floats | float) -> None:
+    """Add to the sums with `retention` 1, and restart the others. New arrays would be slow for thousands of servers."""
+    sums *= retention
     sums += added

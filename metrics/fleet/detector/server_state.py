@@ -57,10 +57,10 @@ class FadingMean(PerServerArrays):
         self.total += total
         self.weight += weight
 
-    def fade(self, kept: Floats | float) -> None:
+    def fade(self, retention: Floats | float) -> None:
         """Keep only this part of the weight so far."""
-        self.total *= kept
-        self.weight *= kept
+        self.total *= retention
+        self.weight *= retention
 
     def mean(self) -> Floats:
         """float64[N]; 0 without any values."""

@@ -35,9 +35,9 @@ class Stops(PerServerArrays):
 
     def evidence(self, interval: Interval, is_peer: Bools | np.bool_ = np.True_) -> Floats:
         """Count the stops of an interval; returns the evidence that only this server keeps stopping, float64[N]."""
-        kept = np.exp(-interval.seconds / PAST_S)
-        self._count *= kept
-        self._total_s *= kept
+        retention = np.exp(-interval.seconds / PAST_S)
+        self._count *= retention
+        self._total_s *= retention
         self._calm_s += interval.seconds
         nats = np.full(len(self._count), -STOPS_PER_S * interval.seconds)
         if interval.stops:

@@ -139,12 +139,12 @@ def _lost_rate(silence: Fault, servers: LoggedServers, recent: RecentReadings) -
     during, during_s = recent.between(silence.since_s, math.inf, Tally.TRIES)
     if not (before[silence.server] and before[is_peer].any() and before_s and during_s):
         return 0.0
-    own, peers_before = float(before[silence.server]), float(before[is_peer].sum())
+    server_before, peers_before = float(before[silence.server]), float(before[is_peer].sum())
     # The log-likelihood ratio of the peers' requests before and since: at the same rate, or with those of the server.
-    with_moved_s = (1.0 + own / peers_before) * during_s
+    with_moved_s = (1.0 + server_before / peers_before) * during_s
     shares = during_s / (during_s + before_s), with_moved_s / (with_moved_s + before_s)
     nats, expected_nats = (
         float(share_nats(tries, tries + peers_before, *shares))
         for tries in (float(during[is_peer].sum()), peers_before * during_s / before_s)
     )
-    return own / before_s if nats > min(NOT_MOVED_NATS, expected_nats / 2.0) else 0.0
+    return server_before / before_s if nats > min(NOT_MOVED_NATS, expected_nats / 2.0) else 0.0

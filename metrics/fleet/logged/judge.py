@@ -135,7 +135,9 @@ class LogJudge:
         self._rejected_s[(servers.isolated | servers.partly) & self._has_rejected()] = at_s  # its probation needs them
         self._isolated_s[servers.isolated | servers.partly] = at_s
         self._is_displaced = self._displaced()
-        self.hangs.unexplained = [own for own in self.hangs.unexplained if not self._is_displaced[own.server]]
+        self.hangs.unexplained = [
+            silence for silence in self.hangs.unexplained if not self._is_displaced[silence.server]
+        ]
 
     @property
     def up_s(self) -> Floats:
@@ -206,8 +208,8 @@ class LogJudge:
         """
         servers = len(by_model)
         proven = np.zeros((5, servers))
-        if (own := counts.proven) is not None:
-            proven[:] = np.where(by_model, 0.0, [own.excess, own.bad, own.share, own.peers_share, own.age_s])
+        if (proof := counts.proven) is not None:
+            proven[:] = np.where(by_model, 0.0, [proof.excess, proof.bad, proof.share, proof.peers_share, proof.age_s])
         texts: dict[int, str] = {}
         for fault in self._faults:
             server = fault.server
@@ -227,24 +229,26 @@ class LogJudge:
             excess_max=np.where(
                 by_model, UNPROVEN_MAX * suspicion, np.inf if counts.excess_max is None else counts.excess_max
             ),
-            descriptions={server: own for server, own in counts.descriptions.items() if not by_model[server]} | texts,
+            descriptions={server: text for server, text in counts.descriptions.items() if not by_model[server]} | texts,
         )
 
     def suspects(self) -> Mapping[int, Suspect]:
         """The servers that may be bad, and have no proven fault."""
         proven = {fault.server for fault in self._faults}
-        return {server: own for server, own in self._suspects.items() if server not in proven}
+        return {server: suspect for server, suspect in self._suspects.items() if server not in proven}
 
     def early_signs(self) -> dict[int, str]:
         """The servers with a clear sign of a fault in the latest reading, each with the name of the signal."""
-        return {server: signal_of(own) for server, own in early_signs(self._model.detector, may_stall=True).items()}
+        return {
+            server: signal_of(symptom) for server, symptom in early_signs(self._model.detector, may_stall=True).items()
+        }
 
     def slower_servers(self) -> dict[int, str]:
         """The figures of the servers that are slower than their peers beyond chance, even if that is no fault."""
         if not self._model.detector.recent_lags.may_have_slower:
             return {}
         sums = self.windows[-1, [Tally.BUSY_S, Tally.TRIES]]
-        took_s, tries = (np.array([own, sum_of_others(own, self._servers.group)]) for own in sums)
+        took_s, tries = (np.array([row, sum_of_others(row, self._servers.group)]) for row in sums)
         means_ms = 1000.0 * took_s / np.where(tries > 0.0, tries, np.nan)
         slower = self._model.detector.recent_lags.slower(*means_ms)
         return {server: response_times(*means_ms[:, server]) for server in slower}
@@ -286,14 +290,14 @@ class LogJudge:
         if servers.keys == earlier.keys and np.array_equal(servers.serving, earlier.serving):
             return
         positions = previous_positions(earlier.keys, servers.keys)
-        kept = {}
+        samples = {}
         for server in np.flatnonzero(~servers.serving & (positions >= 0)).tolist():
             position = positions.item(server)
             if earlier.serving[position]:
-                kept[server] = self._latest_sample(position)
+                samples[server] = self._latest_sample(position)
             elif position in self._last_in_service:
-                kept[server] = self._last_in_service[position]
-        self._last_in_service = kept
+                samples[server] = self._last_in_service[position]
+        self._last_in_service = samples
 
     def _latest_sample(self, server: int) -> RequestSample:
         fault = next((fault.kind for fault in self._faults if fault.server == server), None)
@@ -314,7 +318,7 @@ class LogJudge:
         is_failing = np.zeros(len(tries), np.bool_)
         if not self._faults:
             return is_failing
-        is_failing[[own.server for own in self._faults if _SIGNALS.get(own.kind, ERRORS) == ERRORS]] = True
+        is_failing[[fault.server for fault in self._faults if _SIGNALS.get(fault.kind, ERRORS) == ERRORS]] = True
         is_taken_over = np.bincount(group, tries * is_failing) > TAKEN_OVER * np.bincount(group, tries)
         return np.asarray(is_taken_over[group] & ~is_failing & self._servers.serving)
 

@@ -65,8 +65,8 @@ def answers_promptly(counts: Floats) -> Bools:
 
     A queue delays every client, so the slow requests of a single client are left out.
     """
-    others = counts[Tally.TRIES] - counts[Tally.SLOW_BY_CLIENT]
-    return np.asarray(counts[Tally.QUICK] >= np.maximum(PROMPT_MIN, PROMPT_SHARE * others))
+    relevant_tries = counts[Tally.TRIES] - counts[Tally.SLOW_BY_CLIENT]
+    return np.asarray(counts[Tally.QUICK] >= np.maximum(PROMPT_MIN, PROMPT_SHARE * relevant_tries))
 
 
 class OpenRequests:

@@ -45,17 +45,19 @@ class Suspect(NamedTuple):
 
     def text(self) -> str:
         """The evidence, as a sentence without a full stop."""
-        what = "failed" if math.isnan(self.took_ms) else f"were far slower than usual, at {milliseconds(self.took_ms)}"
-        text = f"at least {self.bad} of its last {self.requests} requests {what} (peers {percent(self.peers_share)})"
+        symptom = (
+            "failed" if math.isnan(self.took_ms) else f"were far slower than usual, at {milliseconds(self.took_ms)}"
+        )
+        text = f"at least {self.bad} of its last {self.requests} requests {symptom} (peers {percent(self.peers_share)})"
         return f"{text}, and the balancer now avoids it" if self.is_starved else text
 
 
 def suspects(model: RequestModel, servers: LoggedServers, windows: Floats) -> dict[int, Suspect]:
     """The suspects by index. `windows` are those of `LogJudge`."""
-    detector, found = model.detector, dict[int, Suspect]()
+    detector, by_index = model.detector, dict[int, Suspect]()
     is_suspect = detector.is_suspect & ~detector.is_proven & servers.serving & ~servers.partly
     if not has_any(is_suspect):
-        return found
+        return by_index
     is_starved = _starved(servers, windows)
     for hypothesis, index in np.argwhere(is_suspect).tolist():
         symptom = Symptom(detector.hypotheses.symptom[hypothesis])
@@ -64,18 +66,18 @@ def suspects(model: RequestModel, servers: LoggedServers, windows: Floats) -> di
             may_be = detector.scores.bad[attempt] >= RARE_MIN and not servers.keeps_clients[index]
         else:
             may_be = is_starved[index] and symptom in _OF_STARVED and detector.scores.shown_s[attempt] > SPREAD_S
-        if may_be and index not in found:
+        if may_be and index not in by_index:
             fault = model.attempt(index, hypothesis)
             took_ms = fault.took_ms if symptom.is_slowness else math.nan
-            found[index] = Suspect(fault.bad, fault.requests, took_ms, fault.peers_share, bool(is_starved[index]))
-    return found
+            by_index[index] = Suspect(fault.bad, fault.requests, took_ms, fault.peers_share, bool(is_starved[index]))
+    return by_index
 
 
 def _starved(servers: LoggedServers, windows: Floats) -> Bools:
     """bool[N], the servers that have lately got far fewer requests than their weights stand for."""
     weight, is_starved = servers.weight * servers.serving, np.zeros(len(servers.keys), np.bool_)
     peers_weight = sum_of_others(weight, servers.group)
-    for own in windows[1:, Tally.TRIES]:
-        expected = weight * sum_of_others(own, servers.group) / np.where(peers_weight > 0.0, peers_weight, np.inf)
-        is_starved |= (expected >= KNOWN_REQUESTS) & (own <= STARVED_SHARE * expected)
+    for tries in windows[1:, Tally.TRIES]:
+        expected = weight * sum_of_others(tries, servers.group) / np.where(peers_weight > 0.0, peers_weight, np.inf)
+        is_starved |= (expected >= KNOWN_REQUESTS) & (tries <= STARVED_SHARE * expected)
     return is_starved

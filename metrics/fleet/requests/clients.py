@@ -84,11 +84,11 @@ def common_failures(requests: Requests, failed: Indices, group: Indices, latest:
     return failed[is_common]
 
 
-def _failing_senders(sender: Integers, server: Indices, has_failed: Bools, wanted: Integers) -> list[int]:
-    """Return the senders that fail at all servers, by a sample of one group; none if no `wanted` one can."""
-    failures = _occurrences(wanted, sender[has_failed])
+def _failing_senders(sender: Integers, server: Indices, has_failed: Bools, suspects: Integers) -> list[int]:
+    """Return the senders that fail at all servers, by a sample of one group; none if no suspect can."""
+    failures = _occurrences(suspects, sender[has_failed])
     is_frequent = failures >= FAILED_MIN
-    candidates = dict(zip(wanted[is_frequent].tolist(), failures[is_frequent].tolist(), strict=True))
+    candidates = dict(zip(suspects[is_frequent].tolist(), failures[is_frequent].tolist(), strict=True))
     if all(count < FAILED_SHARE * np.count_nonzero(sender == candidate) for candidate, count in candidates.items()):
         return []
     senders, cause = np.unique(sender, return_inverse=True)
@@ -111,7 +111,7 @@ def _is_proxy(sender: Integers, server: Integers, group: Indices, latest: Latest
     return np.asarray((at_peers > 1) & (at_peers >= PROXY_SHARE * peers_requests))
 
 
-def _occurrences(wanted: Integers, values: Integers) -> Indices:
-    """How often each of the `wanted` numbers is among the values."""
+def _occurrences(numbers: Integers, values: Integers) -> Indices:
+    """How often each of the `numbers` is among the values."""
     ordered = np.sort(values, axis=None)
-    return ordered.searchsorted(wanted, side="right") - ordered.searchsorted(wanted)
+    return ordered.searchsorted(numbers, side="right") - ordered.searchsorted(numbers)

@@ -123,21 +123,21 @@ class Fault:
 
     def text(self, route_name: str = "") -> str:
         """The server beside its peers, as a sentence without a full stop; `route_name` is that of `route`."""
-        where = f" for {route_name}" if route_name and self.route != ALL_ROUTES else ""
+        for_route = f" for {route_name}" if route_name and self.route != ALL_ROUTES else ""
         if self.kind is FaultKind.SILENT:
             return f"no answer for {duration(self.until_s - self.since_s)}, while its peers answered"
         if self.stop_s:
             return f"{stops_text(self.stop_s)}: {percent(self.share)} of requests waited"
-        own = milliseconds(self.took_ms)
+        took = milliseconds(self.took_ms)
         peers = milliseconds(self.peers_ms)
         if self.kind is FaultKind.SLOW:
-            return f"median response time{where} {own}, peers {peers}"
+            return f"median response time{for_route} {took}, peers {peers}"
         if self.kind is FaultKind.SLOW_TAIL and self.route != ALL_ROUTES:
-            return f"slow requests{where} took about {own}, where peers usually take {peers}"
+            return f"slow requests{for_route} took about {took}, where peers usually take {peers}"
         shares = percent(self.share), percent(self.peers_share)
         if self.kind is FaultKind.SLOW_TAIL:
-            return f"{shares[0]} of requests took about {own}, where peers usually take {peers}"
-        return f"{shares[0]} of requests{where} {self.kind.meaning}, peers {shares[1]}"
+            return f"{shares[0]} of requests took about {took}, where peers usually take {peers}"
+        return f"{shares[0]} of requests{for_route} {self.kind.meaning}, peers {shares[1]}"
 
 
 def milliseconds(took_ms: float) -> str:

@@ -39,11 +39,11 @@ class LatestRequests(PerServerArrays):
     def add(self, requests: Requests, by_server: ByServer, symptoms: Integers) -> None:
         """Take in requests, the oldest first. `symptoms` has a bit for each `Symptom` of a request."""
         later = by_server.ends[by_server.server] - np.arange(1, len(requests) + 1)  # requests of the same server
-        kept = indices_of(later < KEPT)
-        rows = by_server.order[kept]
-        server = by_server.server[kept]
+        kept_indices = indices_of(later < KEPT)
+        rows = by_server.order[kept_indices]
+        server = by_server.server[kept_indices]
         self.count = self.count + by_server.counts
-        cells = (self.count[server] - 1 - later[kept]) % KEPT * len(self.count) + server
+        cells = (self.count[server] - 1 - later[kept_indices]) % KEPT * len(self.count) + server
         self.client.put(cells, requests.client[rows])
         self._route.put(cells, requests.route[rows])
         self._at_s.put(cells, requests.at_s[rows])
@@ -145,8 +145,8 @@ def _within(rows: Bools, part: Bools) -> Bools:
 
 
 def _median(values: Floats) -> float:
-    known = np.sort(values[values >= 0.0])
-    return float(known[len(known) // 2]) if known.size else math.nan
+    valid_values = np.sort(values[values >= 0.0])
+    return float(valid_values[len(valid_values) // 2]) if valid_values.size else math.nan
 
 
 def _main_route(route: Integers, is_bad: Bools) -> int:

@@ -174,11 +174,11 @@ class RequestModel:
 
     def open_faults(self) -> list[Fault]:
         """The faults that `add` has not returned yet, apart from silences."""
-        return [own.fault for own in self._open.values() if own.fault.kind is not FaultKind.SILENT]
+        return [state.fault for state in self._open.values() if state.fault.kind is not FaultKind.SILENT]
 
     def silent(self) -> list[Fault]:
         """The servers that answer nothing while their peers go on: they hang, or get no requests any more."""
-        silences = (own.fault for own in self._open.values() if own.fault.kind is FaultKind.SILENT)
+        silences = (state.fault for state in self._open.values() if state.fault.kind is FaultKind.SILENT)
         return [replace(fault, until_s=self.at_s) for fault in silences]
 
     def attempt(self, server: int, hypothesis: int) -> Fault:
@@ -198,7 +198,7 @@ class RequestModel:
     def acquit(self, servers: Indices) -> None:
         """Drop the evidence against these servers, for example after a drain, and keep what is usual for them."""
         if servers.size:
-            self._open = {key: own for key, own in self._open.items() if key[0] not in servers}
+            self._open = {key: state for key, state in self._open.items() if key[0] not in servers}
             self.detector.acquit(servers)
             self.latest.forget(servers)
             self._clients.forget(servers)
@@ -224,22 +224,24 @@ class RequestModel:
         due += [(server, Symptom(symptom)) for server, symptom in sorted(proven.keys() - self._open.keys())]
         for key in due:
             server, symptom = key
-            own = by_server.rows(server)
+            server_rows = by_server.rows(server)
             if key not in self._open:
                 state = _OpenFault(self.attempt(server, proven[key]))
             elif symptom is Symptom.SILENT:
-                until_s = float(requests.at_s[own[0]]) if own.size else self.at_s
+                until_s = float(requests.at_s[server_rows[0]]) if server_rows.size else self.at_s
                 state = _OpenFault(replace(self._open[key].fault, until_s=until_s))
             else:
                 hypotheses = proven.get(key, detector.hypotheses.symptom == symptom)
                 goes_on = bool(scores[hypotheses, server].max() >= PROOF_NATS)
-                state = _extended(self._open[key], requests.at_s[own], symptoms[own] >> symptom & 1, goes_on=goes_on)
+                state = _extended(
+                    self._open[key], requests.at_s[server_rows], symptoms[server_rows] >> symptom & 1, goes_on=goes_on
+                )
             if key in proven:
                 excuse = detector.excuse(server, symptom) if state.fault.excuse else None
                 self._open[key] = state._replace(fault=_with_excuse(state.fault, excuse))
                 continue
             del self._open[key]
-            waited_s = requests.took_ms[own[0]] / 1000.0 if own.size else 0.0
+            waited_s = requests.took_ms[server_rows[0]] / 1000.0 if server_rows.size else 0.0
             if symptom is not Symptom.SILENT or waited_s >= WAITED * (state.fault.until_s - state.fault.since_s):
                 ended.append(state.fault)
         return ended

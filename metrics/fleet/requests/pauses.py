@@ -43,21 +43,23 @@ class Pauses(PerServerArrays):
         is_sudden = shifted(took_s, first, self._last_took_s[answering]) < BRIEF * gap_s
         waited_long = is_late & (requests.took_ms > 1000.0 * BRIEF * STOP_MIN_S)
         may_have_stopped = np.bincount(requests.server[waited_long], minlength=len(group)) >= WAITING_MIN
-        places = indices_of((gap_s > STOP_MIN_S) & is_sudden)
-        places = places[may_have_stopped[by_server.server[places]]]
-        places = places[at_s.take(places + WAITING_MIN - 1, mode="clip") - at_s[places] <= RELEASE * gap_s[places]]
+        gap_indices = indices_of((gap_s > STOP_MIN_S) & is_sudden)
+        gap_indices = gap_indices[may_have_stopped[by_server.server[gap_indices]]]
+        gap_indices = gap_indices[
+            at_s.take(gap_indices + WAITING_MIN - 1, mode="clip") - at_s[gap_indices] <= RELEASE * gap_s[gap_indices]
+        ]
         stops = []
-        for place in places.tolist():
-            server = int(by_server.server[place])
-            later = slice(place, by_server.ends[server])
+        for gap_index in gap_indices.tolist():
+            server = int(by_server.server[gap_index])
+            later = slice(gap_index, by_server.ends[server])
             rows = by_server.order[later]
-            oldest = _oldest_in_stop(gap_s[place], at_s[later] - at_s[place], took_s[later], is_late[rows])
+            oldest = _oldest_in_stop(gap_s[gap_index], at_s[later] - at_s[gap_index], took_s[later], is_late[rows])
             if oldest is not None and not self._is_same_client(server, requests.client[rows], oldest):
-                stops.append((server, float(gap_s[place])))
+                stops.append((server, float(gap_s[gap_index])))
 
         # The time for which a request has waited is a hang, and no pause.
-        places = indices_of(gap_s - took_s >= PAUSE_S)
-        restarts = self._restarts(from_s, requests, by_server.order[places], gap_s[places], group)
+        gap_indices = indices_of(gap_s - took_s >= PAUSE_S)
+        restarts = self._restarts(from_s, requests, by_server.order[gap_indices], gap_s[gap_indices], group)
         self.starts.count(to_s - from_s, by_server.counts.astype(np.float64), group)
         if restarts.size:
             self.starts.note_pause(requests.server[restarts].astype(np.intp), to_s - requests.at_s[restarts])
@@ -111,8 +113,8 @@ class Pauses(PerServerArrays):
     @staticmethod
     def _missed(requests: Requests, server: int, from_s: float, until_s: float, group: Indices) -> float:
         """Return the requests that an average peer of a server had in this part of the interval."""
-        others = requests.server[requests.at_s.searchsorted(from_s, "right") : requests.at_s.searchsorted(until_s)]
-        counts = np.bincount(others[group[others] == group[server]])
+        servers = requests.server[requests.at_s.searchsorted(from_s, "right") : requests.at_s.searchsorted(until_s)]
+        counts = np.bincount(servers[group[servers] == group[server]])
         return float(counts.sum() / max(int(np.count_nonzero(counts)), 1))
 
 
