@@ -77,7 +77,7 @@ def find_faults(series: Sequence[Series], times_s: Floats, planned_s: float, *, 
         has_ended: whether the new version has stopped answering. It can then no longer clear itself, so its bad
             answers need not last.
     """
-    rows = np.flatnonzero(np.any([own.counts.any(axis=1) for own in series], axis=0))
+    rows = np.flatnonzero(np.any([one_series.counts.any(axis=1) for one_series in series], axis=0))
     if not len(rows):
         return [None] * len(series)
     step_s = float(np.median(np.diff(times_s))) if len(times_s) > 1 else INTERVAL_S
@@ -85,19 +85,19 @@ def find_faults(series: Sequence[Series], times_s: Floats, planned_s: float, *, 
         round(min(INTERVAL_S, planned_s / INTERVALS_MIN) / step_s), math.ceil(len(rows) / INTERVALS_MAX)
     )
     starts = np.arange(0, len(rows), rows_per_interval)
-    sums = np.concatenate([_sums(own, rows, starts) for own in series], axis=2)
-    all_signs = _detect(sums, np.array([own.symptom for own in series]), rows_per_interval * step_s)
+    sums = np.concatenate([_sums(one_series, rows, starts) for one_series in series], axis=2)
+    all_signs = _detect(sums, np.array([one_series.symptom for one_series in series]), rows_per_interval * step_s)
 
     faults = []
-    for own, signs in zip(series, all_signs, strict=True):
-        is_answer = not own.symptom.is_slowness
+    for one_series, signs in zip(series, all_signs, strict=True):
+        is_answer = not one_series.symptom.is_slowness
         is_final = is_answer and has_ended
         candidates = []
         if signs.latest_from is not None:
             latest_rows = rows[starts[signs.latest_from] :]
-            candidates.append(_fault(own, latest_rows, is_proven=signs.is_latest_proven or is_final))
+            candidates.append(_fault(one_series, latest_rows, is_proven=signs.is_latest_proven or is_final))
         if is_answer and signs.bad_intervals >= (1 if is_final else BAD_INTERVALS):
-            candidates.append(_fault(own, rows, is_proven=True))
+            candidates.append(_fault(one_series, rows, is_proven=True))
         faults.append(max(filter(None, candidates), key=lambda fault: fault.is_proven, default=None))
     return faults
 
@@ -126,9 +126,11 @@ def _detect(sums: Floats, symptoms: Indices, interval_s: float) -> list[_Signs]:
     detector.expect_alike(servers)
     rises: Bools = np.zeros((len(sums), len(detector.latest_nats), len(new)), np.bool_)
     bad_intervals = np.zeros(len(new), np.intp)
-    for index, own in enumerate(sums):
+    for index, interval_sums in enumerate(sums):
         # A new version has no past that shows which rejections come in addition, so all of them are evidence.
-        detector.add(Interval(interval_s, servers // 2, servers, no_routes, own, own, knows_clients=True))
+        detector.add(
+            Interval(interval_s, servers // 2, servers, no_routes, interval_sums, interval_sums, knows_clients=True)
+        )
         rises[index] = detector.latest_nats[:, new] > 0.0
         bad_intervals += detector.stands_out[symptoms, new] | (rises[index] & detector.is_proven[:, new]).any(axis=0)
 

@@ -45,15 +45,17 @@ def _old_rows(versions: Versions) -> int:
     """The number of rows up to the last one with data of the old version."""
     of_requests = (measure for measure in versions.measures if measure.kind is not Kind.RESTARTS)
     rows = (np.flatnonzero(measure.has_data[:, ~versions.is_new].any(axis=1)) for measure in of_requests)
-    return max((int(own[-1]) + 1 for own in rows if len(own)), default=0)
+    return max((int(measure_rows[-1]) + 1 for measure_rows in rows if len(measure_rows)), default=0)
 
 
 def _rows(versions: Versions, rows: slice) -> Versions:
     """The versions in some of the rows, without the measures that have no data there."""
-    measures = [replace(own, amounts=own.amounts[rows], counts=own.counts[rows]) for own in versions.measures]
+    measures = [
+        replace(measure, amounts=measure.amounts[rows], counts=measure.counts[rows]) for measure in versions.measures
+    ]
     return replace(
         versions,
         times_s=versions.times_s[rows],
         measures=[measure for measure in measures if measure.has_data.any()],
-        answers=[replace(own, counts=own.counts[rows]) for own in versions.answers],
+        answers=[replace(answers, counts=answers.counts[rows]) for answers in versions.answers],
     )

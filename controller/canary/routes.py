@@ -41,7 +41,9 @@ class Route(NamedTuple):
 
     def fits(self, patterns: Sequence[str]) -> bool:
         """Whether a pattern matches it, with or without the method."""
-        return bool(self.path) and any(fnmatchcase(text, own) for text in (self.path, str(self)) for own in patterns)
+        return bool(self.path) and any(
+            fnmatchcase(text, pattern) for text in (self.path, str(self)) for pattern in patterns
+        )
 
 
 def route_in(labels: Mapping[str, str]) -> Route:
@@ -92,14 +94,16 @@ def with_same_mix(recording: Recording, is_new: Bools) -> Recording | None:
         by_route = _by_route(recording, columns[f"{stem}_count"])
         if meaning_of(stem) is not Meaning.SLOWNESS or not 1 < len(by_route) <= ROUTES_MAX:
             continue
-        requests = np.array([np.nansum(counts_in(recording, own), axis=0) for own in by_route.values()])
+        requests = np.array(
+            [np.nansum(counts_in(recording, route_columns), axis=0) for route_columns in by_route.values()]
+        )
         old, new = (requests[:, servers].sum(axis=1) for servers in (~is_new, is_new))
         if not (old.any() and new.any()):
             continue
         weights = np.clip(new / new.sum() * old.sum() / np.maximum(old, 1.0), *WEIGHTS)
         weights[old < WEIGHTED_MIN] = 1.0
         of_route = dict(zip(by_route, weights * old.sum() / (weights @ old), strict=True))
-        for column in (own for part in ("count", "sum", "bucket") for own in columns.get(f"{stem}_{part}", ())):
+        for column in (column for part in ("count", "sum", "bucket") for column in columns.get(f"{stem}_{part}", ())):
             factors[column] = of_route.get(_route_of(recording.metrics[column]), 1.0)
     if (factors == 1.0).all():
         return None
@@ -129,34 +133,34 @@ def columns_by_answer(recording: Recording, name: str, columns: Sequence[int]) -
 def answers_in(recording: Recording) -> Iterator[Answers]:
     """The answers of each metric that counts requests by status, or else by the metrics of requests and of errors."""
     columns, has_statuses = columns_by_name(recording.metrics), False
-    for name, own in columns.items():
-        if (by_answer := columns_by_answer(recording, name, own)).keys() - {Answer.ERROR}:
+    for name, metric_columns in columns.items():
+        if (by_answer := columns_by_answer(recording, name, metric_columns)).keys() - {Answer.ERROR}:
             has_statuses = True
             yield _answers(recording, name, by_answer)
     if has_statuses:
         return
     by_answer = defaultdict(list)
-    for name, own in columns.items():  # such as the columns 2xx, 4xx and 5xx
+    for name, metric_columns in columns.items():  # such as the columns 2xx, 4xx and 5xx
         if (
             (match := _CLASS_NAME.search(name))
             and not _NO_COUNT.search(name)
             and meaning_of(name) is not Meaning.SLOWNESS
         ):
-            by_answer[answer_of({"code": match[1]}) or Answer.SUCCESS] += own
-    classified = {column for own in by_answer.values() for column in own}
+            by_answer[answer_of({"code": match[1]}) or Answer.SUCCESS] += metric_columns
+    classified = {column for answer_columns in by_answer.values() for column in answer_columns}
     errors = [
         signal for signal in signals_in(recording.metrics) if signal.meaning is Meaning.ERRORS and signal.requests
     ]
     if errors and Answer.ERROR not in by_answer:
         by_answer[Answer.ERROR] = [*errors[0].bad]
     totals = [
-        own
-        for name, own in columns.items()
-        if (meaning_of(name) is Meaning.REQUESTS or name.endswith("_count")) and classified.isdisjoint(own)
+        metric_columns
+        for name, metric_columns in columns.items()
+        if (meaning_of(name) is Meaning.REQUESTS or name.endswith("_count")) and classified.isdisjoint(metric_columns)
     ]
     if Answer.SUCCESS in by_answer:
         yield _answers(recording, "statuses", by_answer)
-    elif totals := sorted(totals, key=lambda own: not errors or own[0] not in errors[0].requests):
+    elif totals := sorted(totals, key=lambda total_columns: not errors or total_columns[0] not in errors[0].requests):
         answers = _answers(
             recording, base_name(recording.metrics[totals[0][0]]), {**by_answer, Answer.SUCCESS: totals[0]}
         )
@@ -166,15 +170,15 @@ def answers_in(recording: Recording) -> Iterator[Answers]:
 
 
 def _answers(recording: Recording, name: str, by_answer: Mapping[Answer, Sequence[int]]) -> Answers:
-    by_route = {answer: _by_route(recording, own) for answer, own in by_answer.items()}
-    routes = sorted({route for own in by_route.values() for route in own})
-    places = {route: place for place, route in enumerate(routes)}
+    by_route = {answer: _by_route(recording, columns) for answer, columns in by_answer.items()}
+    routes = sorted({route for route_columns in by_route.values() for route in route_columns})
+    route_indices = {route: index for index, route in enumerate(routes)}
     if len(routes) > ROUTES_MAX or Route() in routes:  # paths with identifiers, or routes in only some of the metrics
         routes = [Route(), *(route for route in routes if is_probe(route.path))][:ROUTES_MAX]
-        places = {route: place for place, route in enumerate(routes)}
+        route_indices = {route: index for index, route in enumerate(routes)}
     counts: Floats = np.zeros((*recording.values.shape[:2], len(routes), len(Answer)))
-    for answer, own in by_route.items():
-        for route, columns in own.items():
-            counts[:, :, places.get(route, 0), answer] += np.fmax(counts_in(recording, columns), 0.0)
+    for answer, route_columns in by_route.items():
+        for route, columns in route_columns.items():
+            counts[:, :, route_indices.get(route, 0), answer] += np.fmax(counts_in(recording, columns), 0.0)
     are_probes = np.array([is_probe(route.path) for route in routes])
     return Answers(name, tuple(map(str, routes)), are_probes & ~are_probes.all(), counts)

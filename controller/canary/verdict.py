@@ -191,7 +191,9 @@ def judge(versions: Versions, look: int | None = None, *, needs_proof: bool = Tr
     measures = [measure for measure in versions.measures if _is_common(versions, measure)]
     measures.sort(key=lambda measure: list(Kind).index(measure.kind))
     compared = tuple(_compare_all(versions, measures, look, needs_proof=needs_proof))
-    reasons = {result: tuple(item.reason for item in compared if item.result is result) for result in Result}
+    reasons = {
+        result: tuple(comparison.reason for comparison in compared if comparison.result is result) for result in Result
+    }
     if reasons[Result.WORSE]:
         return Verdict(Result.WORSE, reasons[Result.WORSE], compared, versions.notes)
     of_requests = [measure for measure in measures if measure.kind is not Kind.RESTARTS]
@@ -206,7 +208,9 @@ def is_final(verdict: Verdict, elapsed_s: float, within_s: float) -> bool:
     if elapsed_s >= min(WARM_UP_S, within_s / 3.0):
         return verdict.result is not Result.UNCLEAR
     slowness = (Kind.DURATION.unit, Kind.SLOW.unit)
-    return any(item.result is Result.WORSE and item.unit not in slowness for item in verdict.comparisons)
+    return any(
+        comparison.result is Result.WORSE and comparison.unit not in slowness for comparison in verdict.comparisons
+    )
 
 
 def _compare_all(
@@ -225,7 +229,11 @@ def _compare_all(
     faults = find_faults(series, versions.times_s, planned_s, has_ended=has_ended)
     fault_of = dict(zip((sample.measure for sample in detected), faults, strict=False))
 
-    missing = {own.reason: own.name for answers in versions.answers for own in differences(answers, versions.is_new)}
+    missing = {
+        difference.reason: difference.name
+        for answers in versions.answers
+        for difference in differences(answers, versions.is_new)
+    }
     yield from (Comparison(name, Result.UNCLEAR, reason) for reason, name in missing.items())
     for sample in samples:
         measure, fault = sample.measure, fault_of.get(sample.measure)
@@ -240,7 +248,7 @@ def _compare_all(
             if fault is not None and comparison.result is Result.GOOD:
                 comparison = _described(versions.times_s, measure, fault, Result.UNCLEAR, _TOO_RECENT)
             yield comparison
-    yield from (_compare_restarts(versions, own, looks) for own in measures if own.kind is Kind.RESTARTS)
+    yield from (_compare_restarts(versions, measure, looks) for measure in measures if measure.kind is Kind.RESTARTS)
     yield from _worst_routes(versions.times_s, zip(shares, faults[len(detected) :], strict=True))
 
 
@@ -251,7 +259,13 @@ def _worst_routes(times_s: Floats, faults: Iterable[tuple[RouteShare, Fault | No
         if fault is not None:
             by_shift.setdefault(share.shift, []).append((share, fault))
     for shift, routes in by_shift.items():
-        share, fault = max(routes, key=lambda own: (own[1].is_proven, (own[1].new - own[1].old) * own[1].requests_new))
+        share, fault = max(
+            routes,
+            key=lambda route_fault: (
+                route_fault[1].is_proven,
+                (route_fault[1].new - route_fault[1].old) * route_fault[1].requests_new,
+            ),
+        )
         result = Result.WORSE if shift.is_bad and fault.is_proven else Result.UNCLEAR
         reason = f"{share.name}: {_values_text(times_s, Kind.ERRORS, fault, 'requests')}"
         if result is Result.UNCLEAR:
@@ -492,9 +506,9 @@ def _described(times_s: Floats, measure: Measure, part: _Part | Fault, result: R
     return Comparison(measure.name, result, reason, kind.unit, part.old, part.new, limit, *requests)
 
 
-def _values_text(times_s: Floats, kind: Kind, part: _Part | Fault, counted: str) -> str:
-    """The values of both versions, with how many requests or values were `counted`, and when."""
+def _values_text(times_s: Floats, kind: Kind, part: _Part | Fault, count_unit: str) -> str:
+    """The values of both versions, with how many requests or values (`count_unit`) were counted, and when."""
     # A row has the requests since the row before it.
     begin, end = (duration(float(times_s[row] - times_s[0])) for row in (max(part.rows[0] - 1, 0), part.rows[-1]))
-    evidence = f"{part.requests_new:,.0f} {counted} of the new one, compared from {begin} to {end}"
+    evidence = f"{part.requests_new:,.0f} {count_unit} of the new one, compared from {begin} to {end}"
     return f"{kind.text(part.new)} with the new version, {kind.text(part.old)} with the old one ({evidence})"

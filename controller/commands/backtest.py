@@ -143,8 +143,8 @@ def _prepare_outputs(options: argparse.Namespace) -> None:
 
 def _is_only_text(options: argparse.Namespace) -> bool:
     """Whether nothing but the text is asked for: no other output, comparison or exit code needs all decisions."""
-    others = (options.report, options.html, options.against, options.fail_on_isolation)
-    return options.format == "text" and not any(others)
+    other_outputs = (options.report, options.html, options.against, options.fail_on_isolation)
+    return options.format == "text" and not any(other_outputs)
 
 
 def _is_configured(options: argparse.Namespace) -> bool:

@@ -232,15 +232,27 @@ def _document(verdict: Verdict, new: Sequence[str], old: Sequence[str]) -> Canar
         "new": list(new),
         "old": list(old),
         "notes": list(verdict.notes),
-        "comparisons": [cast("CanaryMeasure", jsonable(asdict(item))) for item in verdict.comparisons],
+        "comparisons": [cast("CanaryMeasure", jsonable(asdict(comparison))) for comparison in verdict.comparisons],
     }
 
 
 def _checks(verdict: Verdict) -> Iterator[CheckResult]:
     """A check for each comparison, and one for the result."""
-    for item in verdict.comparisons:
-        evidence = {"old": item.old, "requests_old": item.requests_old, "requests_new": item.requests_new}
-        yield CheckResult(item.measure, STATUSES[item.result], item.reason, item.new, item.limit, item.unit, evidence)
+    for comparison in verdict.comparisons:
+        evidence = {
+            "old": comparison.old,
+            "requests_old": comparison.requests_old,
+            "requests_new": comparison.requests_new,
+        }
+        yield CheckResult(
+            comparison.measure,
+            STATUSES[comparison.result],
+            comparison.reason,
+            comparison.new,
+            comparison.limit,
+            comparison.unit,
+            evidence,
+        )
     yield CheckResult("result", STATUSES[verdict.result], "; ".join([HEADLINES[verdict.result], *verdict.causes]))
 
 
@@ -263,10 +275,12 @@ def _page(document: Canary) -> str:
     """The result in Markdown, for the summary of a pipeline."""
     lines = [f"## {document['headline']}", "", *(f"- {inline(cause)}" for cause in document["causes"]), ""]
     rows: list[Sequence[str]] = [("measure", "old version", "new version", "worse above", "requests", "result")]
-    for item in document["comparisons"]:
-        values = [_value(value, item["unit"]) for value in (item["old"], item["new"], item["limit"])]
-        requests = "" if item["requests_new"] is None else f"{item['requests_new']:,}"
-        rows.append((item["measure"], *values, requests, item["result"]))
+    for comparison in document["comparisons"]:
+        values = [
+            _value(value, comparison["unit"]) for value in (comparison["old"], comparison["new"], comparison["limit"])
+        ]
+        requests = "" if comparison["requests_new"] is None else f"{comparison['requests_new']:,}"
+        rows.append((comparison["measure"], *values, requests, comparison["result"]))
     lines += [*markdown_table(rows), ""] if document["comparisons"] else []
     lines += [f"- {version} version: {inline(servers)}" for version, servers in _servers(document).items()]
     lines += [f"- {inline(note)}" for note in document["notes"]]

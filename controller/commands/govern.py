@@ -53,8 +53,8 @@ def _govern(options: argparse.Namespace) -> int:
     check_url(config.notify)
     set_up_log(config.log.level, config.log.format)
     # The URL is a secret, and the command is journaled.
-    words = [word.replace(options.notify, "URL") if options.notify else word for word in sys.argv[1:]]
-    command = shell_command("iace", *words)
+    arguments = [word.replace(options.notify, "URL") if options.notify else word for word in sys.argv[1:]]
+    command = shell_command("iace", *arguments)
     with RunConsole(config.catalogue(), system=config.plant.kind, real_time=True) as console:
         job = GovernJob(
             config,

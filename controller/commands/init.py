@@ -143,19 +143,21 @@ def find_proposal(prometheus: Prometheus, options: argparse.Namespace, access: M
         metrics = fleet_choice.united_metrics(counters, backends, options.job) or counters
     choice = fleet_choice.choose(metrics, backends)
     if choice is None:
-        raise BadDataError(_no_usable_metric(prometheus.url, options.job, [item.metric.counter for item in counters]))
+        raise BadDataError(
+            _no_usable_metric(prometheus.url, options.job, [candidate.metric.counter for candidate in counters])
+        )
     if choice.services:
         groups = fleet_choice.Grouping((), choice.services, {})
     else:
         ends_s = time.monotonic() + DEADLINE_S
-        own = next((item for item in reversed(choice.signals) if item.backend is None), choice.signals[0])
-        values_by_label = discovery.traits(own, Moment(prometheus, prometheus.now_s(ends_s), ends_s))
+        main_signal = next((signal for signal in reversed(choice.signals) if signal.backend is None), choice.signals[0])
+        values_by_label = discovery.traits(main_signal, Moment(prometheus, prometheus.now_s(ends_s), ends_s))
         names = {node: server for server, node in choice.joined.items()}
         groups = fleet_choice.grouping(
             choice.nodes,
             {
-                label: {names.get(node, node): value for node, value in own.items()}
-                for label, own in values_by_label.items()
+                label: {names.get(node, node): value for node, value in node_values.items()}
+                for label, node_values in values_by_label.items()
             },
         )
     return Proposal(prometheus.url, access, choice, groups, has_balancer=bool(balancers), left_out=left_out)
@@ -266,7 +268,7 @@ def _fleet(proposal: Proposal) -> Iterator[str]:
 
 
 def _signals(choice: Choice) -> Iterator[str]:
-    further = {name: signal for own in choice.signals for name, signal in own.signals.items()}
+    further = {name: signal for counter in choice.signals for name, signal in counter.signals.items()}
     if errors := choice.errors:
         yield "[fleet.signals.errors]"
         yield from _facts(errors, _service_term(choice))
@@ -287,7 +289,7 @@ def _signals(choice: Choice) -> Iterator[str]:
         yield "# There is no histogram of response times, so Prometheus shows no slow servers. If you have one:"
         yield "# [fleet.signals.slow]"
         yield "# histogram = 'my_request_duration_seconds'"
-    for name, counter in {name: own for own in choice.signals for name in own.signals}.items():
+    for name, counter in {name: source for source in choice.signals for name in source.signals}.items():
         yield from ("", _comment(further[name]["why"]), f"[fleet.signals.{name}]")
         for key, value in further[name].items():
             if key not in ("name", "why"):

@@ -44,17 +44,17 @@ def explain_past(options: argparse.Namespace) -> int:
     period: Period = options.at
     if not period.since_start and period.start_s > time.time():
         return cli.usage_error("explain", f"--at: {period} is in the future; it is {date_time(time.time())} now")
-    counted = _counted_servers(options.data_dir, period)
-    past = _best(list(_pasts(options, period, counted)), period)
+    counted_servers = _counted_servers(options.data_dir, period)
+    past = _best(list(_pasts(options, period, counted_servers)), period)
     if not past.episodes:
-        named = {event.server for event in past.events}
-        if counted and past.server not in counted | named:
+        event_servers = {event.server for event in past.events}
+        if counted_servers and past.server not in counted_servers | event_servers:
             sys.stderr.write(
-                printable(f"iace: there was no server {past.server}{suggestion(past.server, counted)}") + "\n"
+                printable(f"iace: there was no server {past.server}{suggestion(past.server, counted_servers)}") + "\n"
             )
             return NOT_FOUND
-        if past.server not in counted | named:  # a healthy server leaves no trace in the journal
-            hint = did_you_mean(nearest(past.server, named | _lately_named(options.data_dir, past.run)))
+        if past.server not in counted_servers | event_servers:  # a healthy server leaves no trace in the journal
+            hint = did_you_mean(nearest(past.server, event_servers | _lately_named(options.data_dir, past.run)))
             sys.stderr.write(printable(f"iace: no event names {past.server}, so check its spelling{hint}") + "\n")
     document = explanation(past.server, period, past.events, past.episodes)
     if options.format == "json":
@@ -118,28 +118,28 @@ def _lately_named(data_dir: Path, run: int | str) -> set[str]:
         return {past.server for past in dated_events(journal.entries(journal.tip.seq - EVENTS_FOR_HINT))}
 
 
-def _pasts(options: argparse.Namespace, period: Period, counted: set[str]) -> Iterator[ServerPast]:
+def _pasts(options: argparse.Namespace, period: Period, counted_servers: set[str]) -> Iterator[ServerPast]:
     """The server's past in the journal of `--run`; or else in the daemon's, and in those of the runs since `period`."""
     if options.run is not None:
-        yield _read(options, options.run, counted)
+        yield _read(options, options.run, counted_servers)
         return
     runs = [run for run in run_numbers(options.data_dir) if has_journal(journal_path(options.data_dir, run))]
     if has_journal(journal_path(options.data_dir, DAEMON)) and not (period.since_start and runs):
-        yield _read(options, DAEMON, counted)
+        yield _read(options, DAEMON, counted_servers)
     elif not runs:
         raise BadDataError(f"no journal in {options.data_dir}: name the directory of `iace govern` with --data-dir")
     for run in reversed(runs):
-        past = _read(options, run, counted)
+        past = _read(options, run, counted_servers)
         yield past
         if past.events and past.events[0].time_for(period) <= period.start_s:
             return
 
 
-def _read(options: argparse.Namespace, run: int | str, counted: set[str]) -> ServerPast:
+def _read(options: argparse.Namespace, run: int | str, counted_servers: set[str]) -> ServerPast:
     with closing(open_stored(journal_path(options.data_dir, run))) as journal:
         # A saved incident also has what happened to the server's peers.
         events = events_about(journal, options.subject) if options.save is None else list(past_events(journal))
-    server = full_name(options.subject, counted | {past.server for past in events})
+    server = full_name(options.subject, counted_servers | {past.server for past in events})
     return ServerPast(run, server, events, episodes_of(server, events, daemon=run == DAEMON))
 
 

@@ -67,8 +67,8 @@ def _actuator(kind: str, addresses: Sequence[str], settings: Mapping[str, Any]) 
     from controller.fleet.balancers.settings import KINDS
 
     configured = settings.get("fleet", {}).get("actuator", {})
-    own = configured if configured.get("kind") == kind else {}
-    return {"kind": kind, **KINDS[kind].govern_all(addresses, own)}
+    kind_settings = configured if configured.get("kind") == kind else {}
+    return {"kind": kind, **KINDS[kind].govern_all(addresses, kind_settings)}
 
 
 def balancer_flags(options: argparse.Namespace) -> list[str]:
@@ -85,14 +85,14 @@ def overrides(options: argparse.Namespace) -> dict[str, dict[str, object]]:
     balancer = balancer_overrides(options)
     usual_kind = "fleet" if balancer else "http" if options.url else "replay" if options.source else None
     flags = vars(options)  # not every command has all of them
-    own = ("url", "nodes", "clusters", "seed", "allow_probes", "allow_fault_injection")
+    plant_flags = ("url", "nodes", "clusters", "seed", "allow_probes", "allow_fault_injection")
     return {
         **balancer,
         "plant": {
             "kind": options.plant or usual_kind,
             "recording": _recording(options),
             "recording_as": options.reading or None,
-            **{name: flags.get(name) for name in own},
+            **{name: flags.get(name) for name in plant_flags},
         },
         "schedule": {"interval_s": options.interval, "ticks": flags.get("ticks"), "deadline_s": flags.get("deadline")},
         "notify": {"url": flags.get("notify")},

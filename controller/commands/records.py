@@ -166,8 +166,8 @@ def _latest_events(options: argparse.Namespace, calendar: PlantCalendar) -> str:
     kinds = set(texts()["milestones"]) - {"PROPOSAL_WRITTEN"}
     lines = deque[str]()
     with suppress(IaceError), _opened(options) as journal:
-        shown = (entry for entry in journal.latest() if shown_kind(entry.event) in kinds)
-        for entry in islice(shown, _EVENTS_SHOWN):
+        entries = (entry for entry in journal.latest() if shown_kind(entry.event) in kinds)
+        for entry in islice(entries, _EVENTS_SHOWN):
             at = calendar.event_text(entry.event, entry.wall_time)
             lines.appendleft(f"  {at}  {calendar.sentence(entry.event)}\n")
     everything = f"iace journal show {command_options(options.data_dir, options.run)}"
@@ -244,8 +244,10 @@ def _selected(journal: Journal, options: argparse.Namespace) -> Iterator[PastEve
         events = events_about(journal, server)
         server = full_name(server, {past.server for past in events})
         if all(past.server != server for past in events):
-            named = {past.server for past in past_events(journal)}
-            sys.stderr.write(harmless(f"iace: no event names {server}{did_you_mean(nearest(server, named))}") + "\n")
+            event_servers = {past.server for past in past_events(journal)}
+            sys.stderr.write(
+                harmless(f"iace: no event names {server}{did_you_mean(nearest(server, event_servers))}") + "\n"
+            )
     for past in events:
         is_early = since is not None and past.time_for(since) < since.start_s
         is_late = until is not None and past.time_for(until) >= until.end_s

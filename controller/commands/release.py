@@ -95,7 +95,7 @@ def _end_readmissions(data_dir: Path, deadline_s: float) -> None:
             left = release_at_each(
                 balancer, nodes, now_s=0.0, grace_s=-math.inf, deadline_s=deadline_s, data_dir=data_dir, dry_run=True
             )
-            is_done = all(isinstance(item, Release) and item.outcome is Outcome.HELD for item in left)
+            is_done = all(isinstance(release, Release) and release.outcome is Outcome.HELD for release in left)
             if is_done and not is_governed(file):
                 with file.open("r+b") as opened:
                     overwrite(opened.fileno(), RELEASED)
@@ -261,7 +261,7 @@ def _latest(data_dir: Path, run: str | None) -> tuple[list[Entry], str]:
 
 
 def _last_known(entry: Entry, events: list[Entry]) -> str:
-    calendar = PlantCalendar((item.event, item.wall_time) for item in events)
+    calendar = PlantCalendar((event_entry.event, event_entry.wall_time) for event_entry in events)
     return f"{calendar.event_text(entry.event, entry.wall_time)}: {calendar.sentence(entry.event)}"
 
 

@@ -158,14 +158,14 @@ def _again(options: argparse.Namespace, config: Config) -> str:
 
     It has the settings that a flag can set, also where they came from a variable.
     """
-    own = {"deadline_s", "allow_probes", "allow_fault_injection"}
-    plant = config.plant.model_dump(exclude=own, exclude_defaults=True)
+    run_only_fields = {"deadline_s", "allow_probes", "allow_fault_injection"}
+    plant = config.plant.model_dump(exclude=run_only_fields, exclude_defaults=True)
     settings = plant | config.schedule.model_dump(exclude_defaults=True)
     arguments = ["iace", "run"]
     for name, flag_value in vars(options).items():
         flag, value = f"--{name.replace('_', '-')}", settings.get(_KEYS.get(name, name), flag_value)
         flag = {"source": "--from", "reading": "--as"}.get(name, flag)
-        for item in () if name in _ONLY_HERE else value if isinstance(value, list | tuple) else [value]:
-            if item is not None and item is not False:
-                arguments += [flag] if item is True else [flag, str(item)]
+        for argument in () if name in _ONLY_HERE else value if isinstance(value, list | tuple) else [value]:
+            if argument is not None and argument is not False:
+                arguments += [flag] if argument is True else [flag, str(argument)]
     return shell_command(*arguments, AGAIN)

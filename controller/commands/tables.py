@@ -130,7 +130,9 @@ def anomalies(answer: AnomaliesAnswer) -> RenderableType:
 
 def proposals(items: Sequence[ProposalFields]) -> RenderableType:
     """A table of proposals."""
-    rows = [(item.get("id"), item.get("status"), item.get("kind"), item.get("title")) for item in items]
+    rows = [
+        (proposal.get("id"), proposal.get("status"), proposal.get("kind"), proposal.get("title")) for proposal in items
+    ]
     return _rows(rows, "id", "status", "kind", "title") if items else Text("no proposals yet")
 
 
@@ -155,9 +157,9 @@ def proposal(document: ProposalFields) -> RenderableType:
     if anchor := document.get("anchor"):
         lines.append(f"anchored at journal event {anchor.get('seq')}, {anchor.get('hash')}")
     parts += [Padding.indent(plain(line), 2 + len(line) - len(line.lstrip())) for line in lines]
-    for item in document.get("commands") or ():
+    for command in document.get("commands") or ():
         # Each command stays on one line, so that it can be copied into a shell.
-        text = f"\n# {printable(str(item.get('does')))}\n{item.get('command')}"
+        text = f"\n# {printable(str(command.get('does')))}\n{command.get('command')}"
         parts.append(Text(text, no_wrap=True, overflow="ignore"))
     return Group(*parts)
 
@@ -171,7 +173,8 @@ def tokens(items: Sequence[TokenFields]) -> RenderableType:
         return date_time(unix_time(at)) if at else "never"
 
     rows = [
-        (item["name"], item["role"], dated(item["created"]), dated(item["expires"]), item["standing"]) for item in items
+        (token["name"], token["role"], dated(token["created"]), dated(token["expires"]), token["standing"])
+        for token in items
     ]
     return _rows(rows, "name", "role", "created", "expires", "standing")
 
@@ -179,8 +182,10 @@ def tokens(items: Sequence[TokenFields]) -> RenderableType:
 def findings(results: Sequence[dict[str, str]]) -> RenderableType:
     """The doctor's verdict, the problems with their remedies, advice, what is in order, and what was not checked."""
     parts: list[RenderableType] = [_verdict(results)]
-    advice = [item | {"standing": "advice", "text": item["mend"]} for item in results if item["standing"] == "ok"]
-    results = [*results, *(item for item in advice if item["text"])]
+    advice = [
+        result | {"standing": "advice", "text": result["mend"]} for result in results if result["standing"] == "ok"
+    ]
+    results = [*results, *(tip for tip in advice if tip["text"])]
     for standing, title in _STANDINGS.items():
         names: dict[tuple[str, str], list[str]] = {}  # checks with the same result share a line
         for result in results:
@@ -224,7 +229,9 @@ def approvals(waiting: Sequence[ApprovalFields]) -> RenderableType:
     """The isolations that wait for approval, with the command that approves the first."""
     if not waiting:
         return Text("no isolation waits for approval")
-    rows = [(item["node"], _action(item), item.get("reason"), when(item, "until")) for item in waiting]
+    rows = [
+        (approval["node"], _action(approval), approval.get("reason"), when(approval, "until")) for approval in waiting
+    ]
     table = _rows(rows, "name", "action", "reason", "expires")
     return Group(table, line(f"To approve: {iace_command('approve', waiting[0]['node'])}"))
 
@@ -278,14 +285,14 @@ def _report_lines(document: ShownReport) -> Iterator[str]:
     yield ""
     yield from (f"Repeated: {repetition['text']}" for repetition in document.get("repetitions", ()))
     actions = list(_actions(document))
-    lowered = [item for item, _ in actions if item.get("weight_share")]
-    isolated = [item for item, _ in actions if not item.get("weight_share")]
+    lowered = [action for action, _ in actions if action.get("weight_share")]
+    isolated = [action for action, _ in actions if not action.get("weight_share")]
     if isolated or not (document["isolated"] and document.get("repetitions")):
         yield f"IACE drained {_servers(isolated)}" + (":" if isolated else "")
-    yield from (text for item, text in actions if not item.get("weight_share"))
+    yield from (text for action, text in actions if not action.get("weight_share"))
     if lowered:
         yield f"It lowered the weight of {_servers(lowered)}:"
-        yield from (text for item, text in actions if item.get("weight_share"))
+        yield from (text for action, text in actions if action.get("weight_share"))
     if zones := document.get("zones"):
         yield from ("It moved requests away from zones:", *map(_zone_line, zones))
     yield from _benefit_lines(document)
@@ -330,12 +337,12 @@ def _not_isolated_lines(document: ShownReport) -> Iterator[str]:
         yield f"For a time, it could not take action on {servers}"
     if not would_isolate:
         return
-    for item in would_isolate:
-        requests = f"{counted(round(item['requests']), 'bad request')} avoidable"
-        reason = item["reason"] or "the reason is no longer known"
-        share = item.get("weight_share")
+    for isolation in would_isolate:
+        requests = f"{counted(round(isolation['requests']), 'bad request')} avoidable"
+        reason = isolation["reason"] or "the reason is no longer known"
+        share = isolation.get("weight_share")
         lower = f", only by a weight of {percent(share)}" if share else ""
-        yield f"  {item['node']} from {when(item, 'from')}{lower}: {requests}; {reason}"
+        yield f"  {isolation['node']} from {when(isolation, 'from')}{lower}: {requests}; {reason}"
     yield ""
     healthy = document["healthy"]
     spared = counted(round(document["avoidable_requests"]), "bad request")
@@ -361,8 +368,8 @@ def _repair_line(step: RepairStepFields) -> str:
     return f"  step {step['step']} ({step['program']}): {'; '.join(parts)}"
 
 
-def _zone_line(item: ZoneShiftFields) -> str:
-    return f"  {item['zone']} from {when(item, 'at')}{by_hand(item['by'])}: {item['reason']}"
+def _zone_line(shift: ZoneShiftFields) -> str:
+    return f"  {shift['zone']} from {when(shift, 'at')}{by_hand(shift['by'])}: {shift['reason']}"
 
 
 def _actions(document: ShownReport) -> Iterator[tuple[IsolationFields, str]]:
@@ -371,67 +378,72 @@ def _actions(document: ShownReport) -> Iterator[tuple[IsolationFields, str]]:
     lines = dict(enumerate(map(_action_line, isolations)))
     repeated = {number for repetition in document.get("repetitions", ()) for number in repetition["incidents"]}
     for number, incident in enumerate(document.get("incidents", ())):
-        places = incident["isolations"]
+        indices = incident["isolations"]
         if number in repeated:
-            for place in places:
-                if isolations[place]["by"] == POLICY and not _has_failed(isolations[place]):
-                    lines.pop(place, None)
+            for index in indices:
+                if isolations[index]["by"] == POLICY and not _has_failed(isolations[index]):
+                    lines.pop(index, None)
             continue
-        if len(places) > 1:
+        if len(indices) > 1:
             end = f"until {when(incident, 'until')}" if incident["until"] else "which goes on"
-            lines[places[0]] += f"; one incident with {len(places)} isolations, {end}"
-        for place in places[1:]:
-            if _is_repetition(isolations[place], isolations[places[0]]):
-                lines.pop(place, None)
-    return ((isolations[place], text) for place, text in lines.items())
+            lines[indices[0]] += f"; one incident with {len(indices)} isolations, {end}"
+        for index in indices[1:]:
+            if _is_repetition(isolations[index], isolations[indices[0]]):
+                lines.pop(index, None)
+    return ((isolations[index], text) for index, text in lines.items())
 
 
-def _has_failed(item: IsolationFields) -> bool:
-    return item["helped"] is False or "harm" in item
+def _has_failed(isolation: IsolationFields) -> bool:
+    return isolation["helped"] is False or "harm" in isolation
 
 
-def _is_repetition(item: IsolationFields, first: IsolationFields) -> bool:
+def _is_repetition(isolation: IsolationFields, first: IsolationFields) -> bool:
     """Whether an isolation is of the same kind as an earlier one, and has no other verdict."""
-    is_same_kind = item["by"] == first["by"] and bool(item["weight_share"]) == bool(first["weight_share"])
-    return is_same_kind and item["helped"] in (None, first["helped"]) and "harm" not in item
+    is_same_kind = isolation["by"] == first["by"] and bool(isolation["weight_share"]) == bool(first["weight_share"])
+    return is_same_kind and isolation["helped"] in (None, first["helped"]) and "harm" not in isolation
 
 
-def _action_line(item: IsolationFields) -> str:
-    weight_share = item.get("weight_share")
+def _action_line(isolation: IsolationFields) -> str:
+    weight_share = isolation.get("weight_share")
     share = f" got {percent(weight_share)} of its requests" if weight_share else ""
-    helped = {True: "; that helped", False: "; that did not help", None: ""}[item.get("helped")]
-    if "harm" in item and item.get("helped"):
-        helped += f", until IACE undid it for an overload at {when(item, 'undone_at')}: {item['harm']}"
-    elif "harm" in item:
-        helped = f"; users fared worse, so IACE undid it at {when(item, 'undone_at')}: {item['harm']}"
-    return f"  {item['node']}{share} from {when(item, 'at')}{by_hand(item['by'])}: {item['reason']}{helped}"
+    helped = {True: "; that helped", False: "; that did not help", None: ""}[isolation.get("helped")]
+    if "harm" in isolation and isolation.get("helped"):
+        helped += f", until IACE undid it for an overload at {when(isolation, 'undone_at')}: {isolation['harm']}"
+    elif "harm" in isolation:
+        helped = f"; users fared worse, so IACE undid it at {when(isolation, 'undone_at')}: {isolation['harm']}"
+    return (
+        f"  {isolation['node']}{share} from {when(isolation, 'at')}{by_hand(isolation['by'])}: "
+        f"{isolation['reason']}{helped}"
+    )
 
 
 def _benefit_lines(document: ShownReport) -> Iterator[str]:
     """What the isolations have gained, how often operators undid them, and which ones a limit prevented."""
     repairs = document.get("repairs", [])
     if avoided := document.get("avoided"):
-        ranked = sorted(avoided, key=lambda item: -item["requests"])
-        servers = named([f"{item['requests']:,.0f} at {item['node']}" for item in ranked])
+        ranked = sorted(avoided, key=lambda saving: -saving["requests"])
+        servers = named([f"{saving['requests']:,.0f} at {saving['node']}" for saving in ranked])
         total = f"{document['avoided_requests']:,.0f} bad requests"
         yield f"This spared clients about {total} ({servers})"
-    elif document.get("isolated") and not any(item.get("helped") for item in (*document["isolated"], *repairs)):
+    elif document.get("isolated") and not any(action.get("helped") for action in (*document["isolated"], *repairs)):
         yield "The service as a whole has shown no benefit of that so far"
-    if harmful := [item for item in document.get("isolated", ()) if "harm" in item and not item.get("helped")]:
+    if harmful := [
+        isolation for isolation in document.get("isolated", ()) if "harm" in isolation and not isolation.get("helped")
+    ]:
         yield f"Users fared worse after {len(harmful)} of {counted(len(document['isolated']), 'isolation')}"
     if (undone := document.get("undone")) and undone["of"]:
         share = f"{undone['times']} of {counted(undone['of'], 'isolation')}"
         yield f"Operators undid {share} within {duration(undone['within_s'])}" + (
             ":" if undone["times"] else ", so far"
         )
-        yield from (f"  {times(item['times'])}: {item['reason']}" for item in undone["reasons"])
+        yield from (f"  {times(cause['times'])}: {cause['reason']}" for cause in undone["reasons"])
     if blocked := document.get("kept_in_service"):
         yield f"A limit kept {_servers(blocked)} in service that looked bad:"
-        yield from (f"  {item['node']} at {when(item, 'at')}: {item['reason']}" for item in blocked)
+        yield from (f"  {refusal['node']} at {when(refusal, 'at')}: {refusal['reason']}" for refusal in blocked)
 
 
 def _servers(items: Sequence[IsolationFields | KeptFields | WouldIsolateFields]) -> str:
-    return counted(len({item["node"] for item in items}), "server") if items else "no server"
+    return counted(len({action["node"] for action in items}), "server") if items else "no server"
 
 
 def mode_text(service: ServiceFields) -> str:
@@ -520,10 +532,10 @@ def past(unix_s: float) -> str:
     return date_time_and_age(min(unix_s, now_s), now_s)
 
 
-def when(item: Mapping[str, object], name: TimeField) -> str:
+def when(record: Mapping[str, object], name: TimeField) -> str:
     """The time in the field `name`, with its age; in plant seconds if there is no time of day."""
-    value = item.get(name)
-    plant_s = item.get(f"{name}_s")
+    value = record.get(name)
+    plant_s = record.get(f"{name}_s")
     if isinstance(value, str):
         return past(unix_time(value)) if name in _PAST else date_time_and_age(unix_time(value), time.time())
     return moment(round(plant_s)) if isinstance(plant_s, int | float) else "?"

@@ -46,14 +46,14 @@ def governor_settings(
 
     @cache
     def policy(service: ServiceId, nodes: int, texts: tuple[tuple[str, str], ...]) -> IsolationPolicy:
-        own = config.model_copy(update={"services": annotated(config.services, service, dict(texts))})
-        settings = own.isolation_of(service, nodes)
+        service_config = config.model_copy(update={"services": annotated(config.services, service, dict(texts))})
+        settings = service_config.isolation_of(service, nodes)
         repair = _repair_policy(config, service) if repairs else None  # no text at a balancer can name a program
-        configured = own.configured_isolation(service)
+        configured = service_config.configured_isolation(service)
         fitted = replace(
             common,
             **settings.model_dump(),
-            mode=Mode(own.mode_of(service)),
+            mode=Mode(service_config.mode_of(service)),
             repair=repair,
             may_leave_one=may_leave_one(nodes, configured),
         )

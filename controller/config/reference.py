@@ -179,8 +179,8 @@ def _rows(table: Table, name: str) -> Iterator[_Row]:
         yield _Row(f"{inner}.…", "as in [isolation]", accepts="as in [isolation]", meaning=names)
         return
     yield from _described(model, inner)
-    for key, item in items:
-        within = as_table(item.annotation)
+    for key, field in items:
+        within = as_table(field.annotation)
         if within is not None:
             yield from _rows(within, f"{inner}.{key}")
 

@@ -84,8 +84,8 @@ def _services(config: Config) -> Problems:
                 existing = f"[fleet.signals] has {', '.join(config.fleet.signals)}"
                 counters = "with a balancer's own counters, only `slow.slower_by_s` can be set"
                 yield path, f"there is no such signal: {existing}" if config.fleet.signals else counters
-        own = merged(IsolationSettings, config.isolation, [settings.isolation])
-        for path, problem in _order(config.model_copy(update={"isolation": own})):
+        isolation = merged(IsolationSettings, config.isolation, [settings.isolation])
+        for path, problem in _order(config.model_copy(update={"isolation": isolation})):
             if path not in common:
                 yield f"services.{service}.{path}", problem
 

@@ -47,12 +47,12 @@ def annotated(
         return services
     if problem := annotation_problem(service, texts):
         _log.warning(problem)
-    own = ServiceSettings(mode="observe") if problem else service_settings(texts, service)
+    text_settings = ServiceSettings(mode="observe") if problem else service_settings(texts, service)
     common = services.get(service, ServiceSettings())
-    isolation = common.isolation.model_dump(exclude_unset=True) | own.isolation.model_dump(exclude_unset=True)
+    isolation = common.isolation.model_dump(exclude_unset=True) | text_settings.isolation.model_dump(exclude_unset=True)
     return {
         **services,
-        service: ServiceSettings.model_validate({"mode": own.mode or common.mode, "isolation": isolation}),
+        service: ServiceSettings.model_validate({"mode": text_settings.mode or common.mode, "isolation": isolation}),
     }
 
 

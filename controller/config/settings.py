@@ -187,8 +187,8 @@ class ServiceFleet(_Limits):
             name: merged(SignalSettings, signal, [self.signals[name]] if name in self.signals else [])
             for name, signal in (built_in | fleet.signals).items()
         }
-        own = self.model_dump(exclude_none=True, exclude={"signals"})
-        return fleet.model_copy(update={**own, "signals": signals})
+        overrides = self.model_dump(exclude_none=True, exclude={"signals"})
+        return fleet.model_copy(update={**overrides, "signals": signals})
 
 
 class ServiceSettings(Section):
@@ -623,8 +623,8 @@ class Config(Section):
 
     def isolation_of(self, service: str, nodes: int | None = None) -> IsolationSettings:
         """The isolation settings of a service; budgets that are not configured fit a service of `nodes` nodes."""
-        own = [settings.isolation for settings in self.tables_of(service)]
-        settings = merged(IsolationSettings, self.isolation, own)
+        overrides = [settings.isolation for settings in self.tables_of(service)]
+        settings = merged(IsolationSettings, self.isolation, overrides)
         configured = self.configured_isolation(service)
         fitted = {} if nodes is None else for_size(nodes, settings.quorum)
         return settings.model_copy(update={key: value for key, value in fitted.items() if key not in configured})
@@ -650,13 +650,13 @@ class Config(Section):
     def fleet_of(self, service: str) -> FleetSettings:
         """The settings by which the nodes of a service are compared."""
         fleet = self.fleet
-        for own in self.tables_of(service):
-            fleet = own.fleet.applied_to(fleet)
+        for table in self.tables_of(service):
+            fleet = table.fleet.applied_to(fleet)
         return fleet
 
     def mode_of(self, service: str) -> str:
         """What IACE does about a bad server of a service: "observe", "approve" or "act"."""
-        return next((own.mode for own in reversed(self.tables_of(service)) if own.mode), "act")
+        return next((table.mode for table in reversed(self.tables_of(service)) if table.mode), "act")
 
     def tables_of(self, service: str) -> list[ServiceSettings]:
         """The tables that apply to a service, the strongest last; recordings and logs may have only its short name."""

@@ -177,32 +177,32 @@ class Admissions:
         self._ours: frozenset[str] = frozenset()
 
     def look(
-        self, members: Sequence[Member], ours: frozenset[str], now_s: float, repaired: Collection[str] = ()
+        self, members: Sequence[Member], isolated_nodes: frozenset[str], now_s: float, repaired: Collection[str] = ()
     ) -> Admission:
         """Return which nodes are in service at `now_s` (time of day).
 
-        `ours` are the nodes that IACE has isolated. The return of `repaired` ones counts as a start, even if no health
-        check has noticed one.
+        `isolated_nodes` are the nodes that IACE has isolated. The return of `repaired` ones counts as a start, even if
+        no health check has noticed one.
         """
         if (names := [member.name for member in members]) != self._names:
             self._names, self._servers = names, {name: self._servers.get(name) or _History() for name in names}
             self._in_order = [self._servers[name] for name in names]
-            for name in self._absences.expired(self._addresses, self._servers.keys() | ours, now_s):
+            for name in self._absences.expired(self._addresses, self._servers.keys() | isolated_nodes, now_s):
                 del self._addresses[name]
         notes, replaced = dict[NodeId, BalancerNote](), set[NodeId]()
         servers = self._in_order
         unchanged_s = np.array([member.unchanged_s for member in members], np.float64)
         since_s = np.maximum(np.array([server.since_s for server in servers], np.float64), now_s - unchanged_s)
-        let_in_s, recently_ours, addresses = since_s.copy(), ours | self._ours, self._addresses
-        held = np.zeros(len(members), np.bool_)
-        partly = held.copy()
-        admitted = ~held
-        serving = ~held
+        let_in_s, recently_ours, addresses = since_s.copy(), isolated_nodes | self._ours, self._addresses
+        is_held = np.zeros(len(members), np.bool_)
+        partly = is_held.copy()
+        admitted = ~is_held
+        serving = ~is_held
         for number, (member, server) in enumerate(zip(members, servers, strict=True)):
             name = member.name
             if server.is_unchanged(member) and name not in recently_ours and addresses.get(name) == member.address:
                 continue  # as nearly all are
-            is_isolated = name in ours
+            is_isolated = name in isolated_nodes
             if member.address is not None:
                 if self._addresses.get(name, member.address) != member.address:
                     replaced.add(name)
@@ -227,10 +227,10 @@ class Admissions:
                 notes[name] = _FAILING
             # An isolation that only some balancers have carried out leaves the node admitted.
             admitted[number] = member.admitted or (is_isolated and not member.drained and not member.held)
-            serving[number], held[number], partly[number] = member.serving, member.held, member.partly
-        self._ours = ours
+            serving[number], is_held[number], partly[number] = member.serving, member.held, member.partly
+        self._ours = isolated_nodes
         restarted = frozenset(name for name, server in self._servers.items() if server.has_restarted)
-        standing = admitted, serving, held, partly, since_s, let_in_s
+        standing = admitted, serving, is_held, partly, since_s, let_in_s
         return Admission(*standing, notes, frozenset(replaced), restarted, members)
 
     def _stops_of_peers(self, member: Member, members: Sequence[Member]) -> Iterator[_Stops]:

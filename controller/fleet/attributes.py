@@ -68,7 +68,12 @@ class LabelAttributes:
 
     def _read(self, scrape: Scrape, moment: Moment) -> Iterator[_Fact]:
         signal, jobs = scrape.signals[0], promql.one_of(scrape.survey.jobs)
-        names = [*signal.node, "instance", *sorted(_OF_PODS), *(name for own in self._labels.values() for name in own)]
+        names = [
+            *signal.node,
+            "instance",
+            *sorted(_OF_PODS),
+            *(name for labels in self._labels.values() for name in labels),
+        ]
         names, window_s = list(dict.fromkeys(names)), scrape.survey.scraped[-1].windows_s[-1]
         measured, described, *of_hosts = moment.ask(
             promql.label_sets(signal.measure, window_s, names),
@@ -107,9 +112,11 @@ def _unambiguous(facts: Iterable[_Fact]) -> Attributes:
     """The attributes of each server; a label with several values, such as `host`, describes its requests instead."""
     values: dict[NodeId, dict[str, str]] = {}
     for server, attribute, value in facts:
-        own = values.setdefault(server, {})
-        own[attribute] = value if own.get(attribute, value) == value else ""
-    return {server: {name: value for name, value in own.items() if value} for server, own in values.items()}
+        attributes = values.setdefault(server, {})
+        attributes[attribute] = value if attributes.get(attribute, value) == value else ""
+    return {
+        server: {name: value for name, value in attributes.items() if value} for server, attributes in values.items()
+    }
 
 
 class ServerAttributes:
@@ -157,9 +164,9 @@ class ServerAttributes:
 def _joined(server: NodeId, member: Member | None, started_s: float, from_labels: Labels) -> dict[str, str]:
     """The attributes of a server; `member` is None without balancers."""
     address = server if member is None else member.address or ""
-    own: dict[str, str] = {Attribute.ADDRESS: address, Attribute.HOST: host_of(address)}
+    attributes: dict[str, str] = {Attribute.ADDRESS: address, Attribute.HOST: host_of(address)}
     if math.isfinite(started_s):
-        own[Attribute.STARTED] = f"{started_s:.0f}"
+        attributes[Attribute.STARTED] = f"{started_s:.0f}"
     for source in (from_labels, {} if member is None else member.attributes):
-        own |= {name: value for name, value in source.items() if value}
-    return own
+        attributes |= {name: value for name, value in source.items() if value}
+    return attributes

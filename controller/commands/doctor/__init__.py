@@ -43,7 +43,7 @@ def examine(options: argparse.Namespace) -> int:
     with Doctor(config, client, options, progress_bar) as doctor:
         results = run_checks(doctor)
     irrelevant = _irrelevant_checks(doctor)
-    show(options, results, "tables.findings", [item for item in results if item["name"] not in irrelevant])
+    show(options, results, "tables.findings", [result for result in results if result["name"] not in irrelevant])
     return int(any(result["standing"] == "finding" for result in results))
 
 

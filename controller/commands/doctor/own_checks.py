@@ -262,7 +262,7 @@ def check_clock(doctor: Doctor) -> str:
             skews[name] = time.time() - parsedate_to_datetime(date).timestamp()
     if not skews:
         raise NotApplicableError("no server to compare the clock with")
-    name, worst = max(skews.items(), key=lambda item: abs(item[1]))
+    name, worst = max(skews.items(), key=lambda server_skew: abs(server_skew[1]))
     text = f"this machine's clock differs by {worst:+.0f} s from that of {name}"
     require(abs(worst) <= SKEW_MAX_S, text, SYNCHRONISE)
     return f"within {abs(worst):.0f} s of {', '.join(skews)}"

@@ -79,7 +79,7 @@ def explanation(data: ShownExplanation) -> RenderableType:
         )
     if proposal and (to_do := proposal.get("to_do")):
         parts.append(advice_table({"to_do": to_do}, terms))
-    return Group(*parts, *(line(cluster_text(item, gravity)) for item in data.get("clusters") or ()))
+    return Group(*parts, *(line(cluster_text(cluster, gravity)) for cluster in data.get("clusters") or ()))
 
 
 def _request_lines(data: ExplanationFields) -> Iterator[RenderableType]:
@@ -98,8 +98,8 @@ def _request_lines(data: ExplanationFields) -> Iterator[RenderableType]:
         yield line("examples:")
     for example in recent["examples"]:
         took = "" if example["took_ms"] is None else f"{quantity(example['took_ms'])} ms"
-        words = (date_time(unix_time(example["at"])), example["route"], example["status"], took)
-        yield line(", ".join(filter(None, words)), indent=4)
+        details = (date_time(unix_time(example["at"])), example["route"], example["status"], took)
+        yield line(", ".join(filter(None, details)), indent=4)
 
 
 def _term(term: TermFields, data: ExplanationFields) -> Iterator[RenderableType]:
@@ -107,9 +107,10 @@ def _term(term: TermFields, data: ExplanationFields) -> Iterator[RenderableType]
     yield styled(term["name"], "bold")
     yield line(term["meaning"])
     values = [
-        f"{item['symbol']} ({item['name']}): {'unknown' if item['value'] is None else quantity(item['value'])}; "
-        f"allowed from {quantity(item['min'])} to {quantity(item['max'])}"
-        for item in term["parameters"]
+        f"{parameter['symbol']} ({parameter['name']}): "
+        f"{'unknown' if parameter['value'] is None else quantity(parameter['value'])}; "
+        f"allowed from {quantity(parameter['min'])} to {quantity(parameter['max'])}"
+        for parameter in term["parameters"]
     ]
     for kpi in term["kpis"]:
         outside = f" ({kpi['status']} now)" if kpi["status"] in ("warning", "critical") else ""
@@ -130,8 +131,8 @@ def _events(data: ExplanationFields) -> Iterator[RenderableType]:
             yield plain(json.dumps(event["data"], sort_keys=True))
     events = text_grid()
     events.columns[0].justify, events.columns[0].no_wrap = "right", True
-    for item in list(data.get("events") or ())[-EXPLAINED_EVENTS_MAX:]:
-        events.add_row(str(item.get("seq")), plain(f"{when(item, 'at')}  {item.get('text')}"))
+    for recent_event in list(data.get("events") or ())[-EXPLAINED_EVENTS_MAX:]:
+        events.add_row(str(recent_event.get("seq")), plain(f"{when(recent_event, 'at')}  {recent_event.get('text')}"))
     if events.rows:
         yield Padding.indent(events, 2)
 
@@ -139,8 +140,8 @@ def _events(data: ExplanationFields) -> Iterator[RenderableType]:
 def _refusals(data: ExplanationFields) -> Iterator[str]:
     """The actions that IACE did not take on a subject that is no server, each with the reason."""
     return (
-        _refusal(item, data.get("subject") or "it", vocabulary(data.get("system", "")))
-        for item in data.get("not_done") or ()
+        _refusal(refusal, data.get("subject") or "it", vocabulary(data.get("system", "")))
+        for refusal in data.get("not_done") or ()
     )
 
 
@@ -151,25 +152,27 @@ def _server_refusals(data: ExplanationFields, node: NodeFields) -> Iterator[str]
     terms = vocabulary(data.get("system", ""))
     is_isolated = node.get("status") in ("isolated", "isolating")
     if node.get("weight_share"):
-        current = (item for item in refusals if item.get("lasts") and item["rule"] == "restore")
-        yield from (f"its weight stays lower: {item['because']}" for item in current)
+        current = (refusal for refusal in refusals if refusal.get("lasts") and refusal["rule"] == "restore")
+        yield from (f"its weight stays lower: {refusal['because']}" for refusal in current)
         return
     if (guard := data.get("blocked_by")) and not refusals and not is_isolated:  # after a restart
         yield f"{refused_action('isolate', [subject], terms)}: {plain_reason(guard, terms)}"
-    for item in refusals:
-        guard = item.get("guard")
+    for refusal in refusals:
+        guard = refusal.get("guard")
         since_s = node.get("since_s")
-        is_of_earlier_state = since_s is not None and item.get("last_s", since_s) <= since_s
-        is_outdated = not item.get("lasts", True) and (guard == "backoff" or is_of_earlier_state)
-        is_over = is_outdated or item.get("rule") == ("isolate" if is_isolated else "restore")
+        is_of_earlier_state = since_s is not None and refusal.get("last_s", since_s) <= since_s
+        is_outdated = not refusal.get("lasts", True) and (guard == "backoff" or is_of_earlier_state)
+        is_over = is_outdated or refusal.get("rule") == ("isolate" if is_isolated else "restore")
         is_explained = guard == "observe_only" and node.get("outlook") and node.get("guard")
         if not (is_over or is_explained or node.get("disposable")):  # the latter is never readmitted
-            yield _refusal(item, subject, terms)
+            yield _refusal(refusal, subject, terms)
 
 
-def _refusal(item: NotDoneFields, subject: str, terms: Vocabulary) -> str:
-    earlier = "" if item.get("lasts", True) else f" (last at {when(item, 'last')})"
-    return f"{refused_action(item['rule'], [subject], terms)}: {item.get('because') or item.get('text')}{earlier}"
+def _refusal(refusal: NotDoneFields, subject: str, terms: Vocabulary) -> str:
+    earlier = "" if refusal.get("lasts", True) else f" (last at {when(refusal, 'last')})"
+    return (
+        f"{refused_action(refusal['rule'], [subject], terms)}: {refusal.get('because') or refusal.get('text')}{earlier}"
+    )
 
 
 def _server_advice(data: ShownExplanation) -> Advised | None:

@@ -125,11 +125,11 @@ def cluster_text(cluster: ClusterFields, gravity: str) -> str:
 
 def _condition(service: ServiceFields) -> str:
     """How a service without a problem is, and which of its servers are on probation."""
-    named = service.get("on_probation")
-    if not named:
+    servers = service.get("on_probation")
+    if not servers:
         return _health(service)
-    more = service.get("on_probation_total", 0) - len(named)
-    return f"{_health(service)}; on probation: {', '.join(named)}" + (f" and {more} more" if more > 0 else "")
+    more = service.get("on_probation_total", 0) - len(servers)
+    return f"{_health(service)}; on probation: {', '.join(servers)}" + (f" and {more} more" if more > 0 else "")
 
 
 def _health(service: ServiceFields) -> str:

@@ -80,10 +80,10 @@ def _status(state: StateFields, services_max: int) -> RenderableType:
         parts += _only_service(services[0], state, explained)
     elif state.get("system") != "fleet":
         parts += _cluster(state)
-    for item in state.get("not_judged") or ():
-        names = list(map(str, item["services"]))
-        scope = f" in {named(names, int(item['count']))}" if counts["total"] > 1 else ""
-        parts.append(line(f"not judged{scope}: {item['text']}. More: {iace_command('explain', names[0])}"))
+    for judging_gap in state.get("not_judged") or ():
+        names = list(map(str, judging_gap["services"]))
+        scope = f" in {named(names, int(judging_gap['count']))}" if counts["total"] > 1 else ""
+        parts.append(line(f"not judged{scope}: {judging_gap['text']}. More: {iace_command('explain', names[0])}"))
     if slower := state.get("slower_nodes"):
         more = iace_command("explain", slower[0])
         parts.append(line(f"slower than peers, too slightly or briefly to drain: {named(slower)}. More: {more}"))
@@ -118,8 +118,8 @@ def _problem_lines(problems: Sequence[ProblemFields]) -> Iterator[RenderableType
 def _unchecked(state: StateFields) -> Iterator[str]:
     """The checks without a result; those with the same reason share a line."""
     names_by_reason: dict[str, list[str]] = {}
-    for item in state.get("unchecked") or ():
-        names_by_reason.setdefault(item["reason"], []).append(item["check"])
+    for skipped_check in state.get("unchecked") or ():
+        names_by_reason.setdefault(skipped_check["reason"], []).append(skipped_check["check"])
     for reason, names in names_by_reason.items():
         yield f"{joined(names, UNCHECKED_NAMED)}: {reason}"
 
@@ -153,17 +153,17 @@ def _problems(state: StateFields) -> list[ProblemFields]:
 def _inactive(state: StateFields) -> Iterator[str]:
     """Why IACE isolates no server at present, and which settings have no effect."""
     phase = str(state.get("phase"))
-    words = vocabulary(state.get("system", "")).words
-    isolated = words["isolated"]
-    isolates = words["isolates"]
+    phrases = vocabulary(state.get("system", "")).words
+    isolated = phrases["isolated"]
+    isolates = phrases["isolates"]
     if held_by := state.get("held_by"):
         yield f"This IACE only observes, because another one governs these servers ({held_by})"
     elif is_outdated(state):
         yield outdated(state)
-    if held := state.get("safe_mode"):
-        reason = held.get("text") or held.get("reason")
-        yield f"IACE has {isolated} no server since {when(held, 'since')} (SAFE_MODE): {reason}"
-        yield f"  {held.get('way_out')}"
+    if safe_mode := state.get("safe_mode"):
+        reason = safe_mode.get("text") or safe_mode.get("reason")
+        yield f"IACE has {isolated} no server since {when(safe_mode, 'since')} (SAFE_MODE): {reason}"
+        yield f"  {safe_mode.get('way_out')}"
     if pause := state.get("pause"):
         yield f"{pause.get('by')} has paused IACE until {when(pause, 'until')}: {pause.get('reason')}"
     if state.get("dry_run"):
@@ -230,9 +230,9 @@ def _cluster(state: StateFields) -> Iterator[RenderableType]:
     if missing and missing.get("count"):
         why = "; too few others are left to compare with" if missing.get("forbids") else ""
         yield line(f"not measured: {named(list(map(str, missing.get('nodes') or ())), int(missing['count']))}{why}")
-    for item in state.get("exemptions") or ():
-        lasts = f"{item.get('kind')}, {when(item, 'from')} to {when(item, 'until')}"
-        yield line(f"exempt: {item.get('node')} ({lasts}) by {item.get('owner')}: {item.get('reason')}")
+    for exemption in state.get("exemptions") or ():
+        lasts = f"{exemption.get('kind')}, {when(exemption, 'from')} to {when(exemption, 'until')}"
+        yield line(f"exempt: {exemption.get('node')} ({lasts}) by {exemption.get('owner')}: {exemption.get('reason')}")
     if trial := state.get("trial"):
         tried = changes(trial.get("previous") or {}, trial.get("proposed") or {})
         yield line(f"trial {trial.get('number')}" + (f": {tried}, since {when(trial, 'started')}" if tried else ""))
@@ -271,7 +271,9 @@ def _to_do(
         problems = distinct_problems(state.get("problems") or ())  # those of the nodes that are out of service
     for problem in problems[:1]:
         yield f"{problem.get('to_do')}"
-    if more := [iace_command("explain", str(item.get("subject") or item.get("alert"))) for item in problems[1:]]:
+    if more := [
+        iace_command("explain", str(problem.get("subject") or problem.get("alert"))) for problem in problems[1:]
+    ]:
         yield f"More about the others: {'; '.join(more[:LISTED_MAX])}"
     failing = [service for service in services if service.get("problem")]
     steps = {str(service["service"]): service.get("steps") or [str(service["to_do"])] for service in failing}

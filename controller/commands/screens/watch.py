@@ -141,7 +141,7 @@ def _follow(
 ) -> None:
     """Show the ticks as they arrive, and each absence of the daemon once."""
     last_id: str | None = None
-    shown = 0
+    shown_count = 0
     attempts = 0
     while True:
         problem = ApiUnreachableError(f"{client.url} keeps ending the event stream; see the daemon's log")
@@ -150,8 +150,8 @@ def _follow(
                 show(tick)
                 last_id = event_id
                 attempts = 0
-                shown += 1
-                if shown == count:
+                shown_count += 1
+                if shown_count == count:
                     return
         except ApiUnreachableError as error:
             if last_id is None:

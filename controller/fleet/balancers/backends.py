@@ -51,8 +51,10 @@ class GovernedBackends:
 
     def names(self, backend: str) -> bool:
         """Whether this governed backend is meant by more than "all"."""
-        own = tuple(pattern for pattern in self.patterns if pattern != ALL and not pattern.startswith(_NOT))
-        return not self.patterns or (bool(own) and _fits(backend, own))
+        explicit_patterns = tuple(
+            pattern for pattern in self.patterns if pattern != ALL and not pattern.startswith(_NOT)
+        )
+        return not self.patterns or (bool(explicit_patterns) and _fits(backend, explicit_patterns))
 
     def problems(self) -> Iterator[tuple[str, str]]:
         """Yield each setting with an invalid name, with an explanation."""
@@ -102,8 +104,12 @@ EVERY_BACKEND = GovernedBackends(patterns=(ALL,))
 def group_by_backend(members: Iterable[Member], settings: Callable[[str], BalancerKind]) -> list[Backend]:
     """Every backend that has servers in use, from those of `EVERY_BACKEND`; `settings` govern the one of a name."""
     backends = []
-    for name, own in groupby((member for member in members if not member.waiting), lambda member: member.service):
-        servers = tuple(replace(member, name=member.name.removeprefix(f"{name}/"), service="") for member in own)
+    for name, backend_members in groupby(
+        (member for member in members if not member.waiting), lambda member: member.service
+    ):
+        servers = tuple(
+            replace(member, name=member.name.removeprefix(f"{name}/"), service="") for member in backend_members
+        )
         backends.append(Backend(name, servers, settings(name)))
     return backends
 

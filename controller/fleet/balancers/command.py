@@ -104,12 +104,12 @@ class Command(ListingDriver):
             "at the load balancer"
         )
 
-    def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
+    def nodes(self, isolated_nodes: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """The nodes in the program's order, with a note on those that have lost their mark."""
         from metrics.observation import BalancerNote  # it loads numpy
 
-        isolated = self._ours | self._unmarked | ours
-        members = super().nodes(ours, deadline_s)
+        isolated = self._ours | self._unmarked | isolated_nodes
+        members = super().nodes(isolated_nodes, deadline_s)
         self._unmarked = frozenset(
             name for name in isolated & self._servers.keys() if self._servers[name].state.is_held
         )

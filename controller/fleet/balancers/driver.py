@@ -77,7 +77,7 @@ class Driver(Actuator):
         self._carry_out(Order(node, Goal.IN_SERVICE, mark, time.monotonic() + deadline_s), self.find)
 
     def _carry_out(self, order: Order, find: Callable[[Order], Target]) -> None:
-        others = self._ours - {order.node}
+        other_isolated = self._ours - {order.node}
         is_ours = order.node in self._ours
 
         def attempt() -> None:
@@ -89,7 +89,7 @@ class Driver(Actuator):
 
         retry_conflicts(attempt, order.request, order.deadline)
         if order.goal is Goal.IN_SERVICE:
-            self._ours = others
+            self._ours = other_isolated
 
 
 def retry_conflicts(attempt: Callable[[], None], request: str, deadline: float) -> None:
@@ -139,13 +139,15 @@ class ListingDriver(Driver):
         """Set weights in this order, and store or delete the note of each; needed if `read` returns weights."""
         raise NotImplementedError
 
-    def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
+    def nodes(self, isolated_nodes: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """The servers in the order of `read`."""
-        self._ours = ours
+        self._ours = isolated_nodes
         servers = self._list(time.monotonic() + deadline_s)
-        listing = list(servers), list(servers.values()), ours
+        listing = list(servers), list(servers.values()), isolated_nodes
         if listing != self._members_listing:
-            self._listed_members = [_member(name, server, is_ours=name in ours) for name, server in servers.items()]
+            self._listed_members = [
+                _member(name, server, is_ours=name in isolated_nodes) for name, server in servers.items()
+            ]
             self._members_listing = listing
         return list(self._listed_members)
 
@@ -156,14 +158,16 @@ class ListingDriver(Driver):
     def weights(self, nodes: Collection[str], deadline_s: float) -> Sequence[WeightTable]:
         """The weights of the servers, if they have any."""
         servers = self._list(time.monotonic() + deadline_s) if nodes else self._servers
-        known = filter(None, map(attrgetter("weight"), servers.values()))  # this runs several times in each tick
-        if not any(known if nodes else map(attrgetter("note"), known)):
+        server_weights = filter(
+            None, map(attrgetter("weight"), servers.values())
+        )  # this runs several times in each tick
+        if not any(server_weights if nodes else map(attrgetter("note"), server_weights)):
             return ()
         weights = {
             name: replace(server.weight, serves=server.serves) for name, server in servers.items() if server.weight
         }
-        held = {name for name, server in servers.items() if server.state.is_held}
-        return [WeightTable(weights, self.weight_max, self._set_weights, held=held)]
+        held_servers = {name for name, server in servers.items() if server.state.is_held}
+        return [WeightTable(weights, self.weight_max, self._set_weights, held=held_servers)]
 
     def begin_batch(self, nodes: Collection[str]) -> None:
         """Let the next changes share one listing."""

@@ -246,12 +246,12 @@ class Actuator(Protocol):
     reports_open_requests: bool = False  # whether it sets `Member.open_requests`
     joins_changes: bool = False  # whether reloads are so scarce that servers return together with their full weight
 
-    def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
+    def nodes(self, isolated_nodes: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """All nodes, read now, in the balancer's order.
 
         Args:
-            ours: the nodes that the caller's journal records as isolated, verified or not. If the balancer stores no
-                marks, `isolate` uses the latest of these sets.
+            isolated_nodes: the nodes that the caller's journal records as isolated, verified or not. If the balancer
+                stores no marks, `isolate` uses the latest of these sets.
             deadline_s: total time limit, s.
         """
 
@@ -308,14 +308,14 @@ class Actuator(Protocol):
         del deadline_s
         return {}
 
-    def keep(self, ours: frozenset[str], deadline_s: float) -> None:
+    def keep(self, isolated_nodes: frozenset[str], deadline_s: float) -> None:
         """Repeat calls of this object that a balancer has missed or forgotten.
 
         Args:
-            ours: as for `nodes`; isolations that are no longer included were ended by others.
+            isolated_nodes: as for `nodes`; isolations that are no longer included were ended by others.
             deadline_s: total time limit, s.
         """
-        del ours, deadline_s
+        del isolated_nodes, deadline_s
 
     def complete(self, on_probation: frozenset[str], deadline_s: float, *, renew: bool = True) -> None:
         """Finish restorations, and remove what ended isolations have left behind.

@@ -95,7 +95,7 @@ class EnvoyKind(BalancerKind):
         watched = "; ".join(f"{name} is only watched: {problem}" for name, problem in problems.items() if problem)
         drainable = [name for name, problem in problems.items() if not problem]
         require(drainable, watched, to_do)
-        unweighted = {naming.full(own.service) for own in members if not own.has_weight} & {*drainable}
+        unweighted = {naming.full(member.service) for member in members if not member.has_weight} & {*drainable}
         weights = (
             f"IACE lowers no weights in {listed(sorted(unweighted))}, where Envoy would not follow them: use "
             "ROUND_ROBIN or LEAST_REQUEST, without weights of localities"

@@ -212,7 +212,7 @@ class Admin:
         """One field of all entries of some parts of the configuration, such as "cluster" of "static_clusters"."""
         with self._expecting():
             dumps = [load_json(self._get(f"/config_dump?resource={name}", ends_s)) for name in resources]
-            return [item[field] for dump in dumps for item in dump.get("configs", ())]
+            return [config[field] for dump in dumps for config in dump.get("configs", ())]
 
     def _read_config(self, ends_s: float) -> None:
         def get(route: str) -> Any:  # noqa: ANN401 - any document
@@ -222,7 +222,9 @@ class Admin:
         configs = self.configs("cluster", CLUSTERS, ends_s)
         self.clusters = {config["name"]: _cluster(config, override) for config in configs}
         uses = Counter(cluster.stat_name for cluster in self.clusters.values())
-        self._by_stat_name = {own.stat_name: name for name, own in self.clusters.items() if uses[own.stat_name] == 1}
+        self._by_stat_name = {
+            cluster.stat_name: name for name, cluster in self.clusters.items() if uses[cluster.stat_name] == 1
+        }
         (dump,) = get("/config_dump?mask=bootstrap.node.locality,bootstrap.stats_flush_interval")["configs"]
         bootstrap = dump.get("bootstrap", {})
         is_prompt = float(bootstrap.get("stats_flush_interval", "5s").removesuffix("s")) <= 1.0

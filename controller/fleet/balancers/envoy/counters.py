@@ -182,10 +182,12 @@ def _add_totals(
 ) -> None:
     """Add to the servers' `counts` what Envoy counts only for their `zones`, or for their whole cluster."""
     by_cluster = dict[str, list[ServerKey]]()
-    for key, own in counts.items():
+    for key, server_counts in counts.items():
         by_cluster.setdefault(key[0], []).append(key)
         if key in zones:
-            own[[Count.REDIRECTED, Count.REJECTED]] = [risen[key[0], zones[key], name] for name in ("3xx", "4xx")]
+            server_counts[[Count.REDIRECTED, Count.REJECTED]] = [
+                risen[key[0], zones[key], name] for name in ("3xx", "4xx")
+            ]
     for cluster, keys in by_cluster.items():
         of_servers, first = np.sum([counts[key] for key in keys], axis=0), counts[keys[0]]
         given_up = of_servers[Count.GIVEN_UP] + risen[cluster, "", "cancelled"]
@@ -248,7 +250,11 @@ class _Balancer:
             retrying = {cluster for cluster, at_s in self._retried_s.items() if self._read_s - at_s < RETRY_S}
             in_handover = self.admin.in_handover
             untimed = retrying | in_handover
-            durations = {key: own for key, own in self.admin.durations(hosts, ends_s).items() if key[0] not in untimed}
+            durations = {
+                key: server_durations
+                for key, server_durations in self.admin.durations(hosts, ends_s).items()
+                if key[0] not in untimed
+            }
             counts = {key: server.take() for key, server in self.servers.items()}
             _count_by_servers(risen, counts, in_handover)
             _add_totals(counts, self.admin.timed(hosts), risen, totals)
@@ -384,7 +390,7 @@ class EnvoyCounters(ServerCounters):
     def read(self, servers: Sequence[str], at_s: float, ends_s: float) -> Activity:
         """The activity of these servers since the last call; NaN for those that no Envoy has."""
         readings = self._fan_out.ask_each(self._balancers, _Balancer.read, ends_s)
-        silent = (own.admin.url for own in self._balancers if own not in readings)
+        silent = (balancer.admin.url for balancer in self._balancers if balancer not in readings)
         self.missing = tuple(MissingSource(url, f"{url} does not answer") for url in silent)
         totals: dict[str, Floats] = {}
         for reading in readings.values() if self._last_s is not None else ():

@@ -131,16 +131,20 @@ class Envoy(Driver):
         self._choices: Sequence[Mapping[str, Choice]] = ()  # by cluster, at each Envoy
         self._with_zones: Collection[str] = ()  # the clusters in which servers share a zone
 
-    def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
+    def nodes(self, isolated_nodes: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """The servers by cluster and address."""
-        self._ours = ours
+        self._ours = isolated_nodes
         servers = self._read(time.monotonic() + deadline_s)
-        groups = {(own.key[0], own.hosts[0].priority): own for own in servers.values() if own.hosts[0].is_available}
+        groups = {
+            (server.key[0], server.hosts[0].priority): server
+            for server in servers.values()
+            if server.hosts[0].is_available
+        }
         panics = {group: self._panic_problem(server) for group, server in groups.items()}
-        first = dict(sorted({(own.key[0], own.hosts[0].priority) for own in servers.values()}, reverse=True))
+        first = dict(sorted({(server.key[0], server.hosts[0].priority) for server in servers.values()}, reverse=True))
         return [
-            self._member(name, own, first[own.key[0]], panics.get((own.key[0], own.hosts[0].priority), ""))
-            for name, own in servers.items()
+            self._member(name, server, first[server.key[0]], panics.get((server.key[0], server.hosts[0].priority), ""))
+            for name, server in servers.items()
         ]
 
     def obstacles(self) -> Sequence[Obstacle]:
@@ -203,11 +207,13 @@ class Envoy(Driver):
             self._write({order.node: entry}, order.request)
         self._require_loading(order.node, server, order.deadline)
 
-    def keep(self, ours: frozenset[str], deadline_s: float) -> None:
+    def keep(self, isolated_nodes: frozenset[str], deadline_s: float) -> None:
         """End isolations that cause panic mode since other servers have failed."""
         with suppress(PlantError):  # repeated at the next call
-            servers = self._read(time.monotonic() + deadline_s) if ours else {}
-            isolated = {name: server for name, server in servers.items() if name in ours and server.entry.is_isolated}
+            servers = self._read(time.monotonic() + deadline_s) if isolated_nodes else {}
+            isolated = {
+                name: server for name, server in servers.items() if name in isolated_nodes and server.entry.is_isolated
+            }
             keys = {server.key for server in isolated.values()}
             for name, server in isolated.items():
                 if self._panics(server) and not self._panics(server, returning=keys):
@@ -233,9 +239,9 @@ class Envoy(Driver):
     def weights(self, nodes: Collection[str], deadline_s: float) -> Sequence[WeightTable]:
         """The weights of each cluster, as they are in its file."""
         servers = self._read(time.monotonic() + deadline_s) if nodes else self._servers
-        wanted = nodes or [name for name, server in servers.items() if server.entry.has_weight_note]
+        node_names = nodes or [name for name, server in servers.items() if server.entry.has_weight_note]
         tables = []
-        for cluster in sorted({servers[name].key[0] for name in wanted if name in servers}):
+        for cluster in sorted({servers[name].key[0] for name in node_names if name in servers}):
             members = {name: servers[name] for name in self._names[cluster] if servers[name].entry.fields}
             first = min((server.hosts[0].priority for server in members.values()), default=0)
             weights = {
@@ -244,8 +250,8 @@ class Envoy(Driver):
                 )
                 for name, server in members.items()
             }
-            held = {name for name, server in members.items() if server.state.is_held}
-            tables.append(WeightTable(weights, WEIGHT_MAX, partial(self._set_weights, weights), held=held))
+            held_servers = {name for name, server in members.items() if server.state.is_held}
+            tables.append(WeightTable(weights, WEIGHT_MAX, partial(self._set_weights, weights), held=held_servers))
         return tables
 
     def _set_weights(self, before: Mapping[str, Weight], weights: Mapping[str, Weight], deadline: float) -> None:
@@ -278,12 +284,12 @@ class Envoy(Driver):
 
     def _member(self, name: str, server: _Server, first_priority: int, panic_problem: str) -> Member:
         host, entry, (cluster, address) = server.hosts[0], server.entry, server.key
-        is_out = entry.is_out or any(own.flags & _BY_FILE for own in server.hosts)
+        is_out = entry.is_out or any(host.flags & _BY_FILE for host in server.hosts)
         is_backup = host.priority > first_priority and not entry.is_isolated
         is_held = server.state.is_held_by_others(is_ours=name in self._ours)
         # A hash is rebuilt for other weights, which moves the requests of healthy servers.
         has_weight = not server.problem and server.cluster.follows_weights and not server.cluster.is_hashed
-        is_unloaded = is_held and not any(own.flags & _BY_FILE for own in server.hosts)
+        is_unloaded = is_held and not any(host.flags & _BY_FILE for host in server.hosts)
         notes = {_BACKUP: is_backup, _UNLOADED: is_unloaded, _HELD: server.state.is_held}
         notes[_UNKNOWN_MARK] = is_held and server.has_unknown_mark
         notes[_EJECTED] = "failed_outlier_check" in host.flags and not is_out
@@ -292,7 +298,7 @@ class Envoy(Driver):
             address=address,
             alias=f"{host.hostname}:{address.rpartition(':')[2]}" if host.hostname else None,
             admitted=not is_out,
-            serving=any(own.is_available for own in server.hosts),
+            serving=any(host.is_available for host in server.hosts),
             held=is_held,
             drained=server.is_out,
             waiting=is_backup,
@@ -307,7 +313,7 @@ class Envoy(Driver):
             goes_by_load=server.cluster.goes_by_load,
             choice=tightest(*(choices[cluster] for choices in self._choices if cluster in choices)),
             attributes=self._locality(server),
-            open_requests=sum(own.active for own in server.hosts) if server.is_out else 0,
+            open_requests=sum(host.active for host in server.hosts) if server.is_out else 0,
         )
 
     def _locality(self, server: _Server) -> Mapping[str, str]:
@@ -327,9 +333,9 @@ class Envoy(Driver):
     def _unloaded(self, server: _Server) -> str:
         """Report an edit that Envoy has not loaded, since it would take effect with the isolation; else ""."""
         entries = server.file.entries(server.cluster.assignment) if server.file else {}
-        own = [self._servers[name] for name in self._names[server.key[0]]]
-        loaded = {other.key[1] for other in own if "pending_dynamic_removal" not in other.hosts[0].flags}
-        if loaded != entries.keys() or not all(other.is_loaded for other in own):
+        cluster_servers = [self._servers[name] for name in self._names[server.key[0]]]
+        loaded = {other.key[1] for other in cluster_servers if "pending_dynamic_removal" not in other.hosts[0].flags}
+        if loaded != entries.keys() or not all(other.is_loaded for other in cluster_servers):
             return f"Envoy has not loaded the present {server.cluster.path}: replace it by a rename, or see Envoy's log"
         return ""
 
@@ -347,8 +353,10 @@ class Envoy(Driver):
         for hosts in self._hosts:
             priority = server.hosts[0].priority
             peers = {key: hosts[key] for key in keys if key in hosts and hosts[key].priority == priority}
-            peers |= {key: replace(own, flags=own.flags - _BY_FILE) for key, own in peers.items() if key in returning}
-            available = [own.is_available and key not in leaving for key, own in peers.items()]
+            peers |= {
+                key: replace(host, flags=host.flags - _BY_FILE) for key, host in peers.items() if key in returning
+            }
+            available = [host.is_available and key not in leaving for key, host in peers.items()]
             if 100.0 * sum(available) < server.cluster.panic_percent * len(available):
                 return True
         return False
@@ -364,9 +372,11 @@ class Envoy(Driver):
                 self._originals.setdefault(name, server)
                 self._servers[name] = server.with_entry(entries[name])
             return
-        places = {(server.cluster.assignment, server.key[1]): entries[name] for name, server in servers.items()}
+        endpoint_entries = {
+            (server.cluster.assignment, server.key[1]): entries[name] for name, server in servers.items()
+        }
         try:
-            first.file.change(places)
+            first.file.change(endpoint_entries)
         except FileChangedError:
             if first.problem:  # such as an unfinished edit
                 raise BalancerRefusedError(request, first.problem) from None
@@ -437,7 +447,7 @@ class Envoy(Driver):
                 servers[name] = replace(server, has_unknown_mark=True)
         self._names = names
         self._originals = {} if self._is_batching else None
-        zones = Counter((own.key[0], own.hosts[0].zone) for own in servers.values())
+        zones = Counter((server.key[0], server.hosts[0].zone) for server in servers.values())
         self._servers, self._with_zones = servers, {key[0] for key, count in zones.items() if key[1] and count > 1}
         return servers
 

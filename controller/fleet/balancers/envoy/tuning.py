@@ -33,16 +33,18 @@ def read_tuning(admin: Admin, governed: GovernedBackends, ends_s: float) -> Tuni
     with expecting(f"Envoy's configuration from {admin.url}", "use the port of `admin` in its bootstrap"):
         clusters = admin.configs("cluster", CLUSTERS, ends_s)
         routes = admin.configs("route_config", ROUTE_CONFIGS, ends_s)
-        return tuning_of([own for own in clusters if own["name"] in several and own["name"] in governed], routes)
+        return tuning_of(
+            [cluster for cluster in clusters if cluster["name"] in several and cluster["name"] in governed], routes
+        )
 
 
 def tuning_of(clusters: Iterable[Config], route_configs: Iterable[Config]) -> Tuning:
     """The defences of these clusters. Only those that a route names can have retries."""
     services, repeating_posts = dict[str, dict[Defence, bool]](), set()
     for cluster in clusters:
-        own = services[cluster["name"]] = {Defence.PASSIVE_CHECKS: "outlier_detection" in cluster}
+        defences = services[cluster["name"]] = {Defence.PASSIVE_CHECKS: "outlier_detection" in cluster}
         if (policy := _policy(cluster)) in _FOLLOWS_LOAD:
-            own[Defence.LEAST_LOAD] = _FOLLOWS_LOAD[policy]
+            defences[Defence.LEAST_LOAD] = _FOLLOWS_LOAD[policy]
     for name, match, retry_policy, _ in routes_in(route_configs):
         if name in services:
             retries = not _PROCESSED.isdisjoint(retry_policy.get("retry_on", "").replace(",", " ").split())

@@ -42,8 +42,10 @@ def configured_choice(lines: Lines, variables: Variables) -> Choice:
     """The choice in the backend with these lines, apart from rules that name single servers."""
     balance = [line for line in lines if line[0] == "balance"][-1:]
     retries = [line for line in lines if line[0] == "retry-on"][-1:]
-    others = [line for line in lines if line[0] in ("stick", "cookie", "use-server")]
-    return tightest(*(choice for line in balance + retries + others for choice in _choices(line, lines, variables)))
+    affinity_lines = [line for line in lines if line[0] in ("stick", "cookie", "use-server")]
+    return tightest(
+        *(choice for line in balance + retries + affinity_lines for choice in _choices(line, lines, variables))
+    )
 
 
 def rule_choices(lines: Lines) -> dict[str, Choice]:

@@ -42,18 +42,18 @@ def backend_settings(config: Iterable[str]) -> dict[str, list[tuple[str, ...]]]:
     sections: dict[tuple[str, str], list[tuple[str, ...]]] = {}  # by their kind and name
     defaults = ("defaults", "")
     lines: list[tuple[str, ...]] = []
-    for keyword, *words in _split(config):
+    for keyword, *arguments in _split(config):
         if keyword in _PROXIES:
-            name = "" if words[:1] in ([], ["from"]) else words[0]
-            inherits = ("defaults", words[-1]) if words[-2:-1] == ["from"] else defaults
-            is_new_default = keyword == "defaults" and "from" not in words
+            name = "" if arguments[:1] in ([], ["from"]) else arguments[0]
+            inherits = ("defaults", arguments[-1]) if arguments[-2:-1] == ["from"] else defaults
+            is_new_default = keyword == "defaults" and "from" not in arguments
             lines = sections[keyword, name] = [] if is_new_default else [*sections.get(inherits, ())]
             defaults = (keyword, name) if keyword == "defaults" else defaults
         elif keyword in _OTHER_SECTIONS:
             lines = []
         else:
-            lines.append((keyword, *words))
-    return {name: own for (kind, name), own in sections.items() if kind in ("backend", "listen")}
+            lines.append((keyword, *arguments))
+    return {name: section_lines for (kind, name), section_lines in sections.items() if kind in ("backend", "listen")}
 
 
 def differences(config: Sequence[str], running: RunningSetup) -> Iterator[str]:
@@ -89,12 +89,12 @@ def _backend_differences(name: str, lines: Lines, algorithm: str, servers: Seque
         yield f"{name} has other servers"
 
 
-def _is_among(value: str, words: Iterable[str]) -> bool:
+def _is_among(value: str, tokens: Iterable[str]) -> bool:
     """Whether one of these words can mean the value. An environment variable may stand for any text."""
-    return any(value == word or fnmatchcase(value, _VARIABLE.sub("*", word)) for word in words)
+    return any(value == word or fnmatchcase(value, _VARIABLE.sub("*", word)) for word in tokens)
 
 
 def _split(config: Iterable[str]) -> Lines:
     """The words of each line that has some, without comments and quotes."""
     lines = (line.partition("#")[0].replace('"', "").replace("'", "").split() for line in config)
-    return [tuple(words) for words in lines if words]
+    return [tuple(tokens) for tokens in lines if tokens]

@@ -116,7 +116,9 @@ class ConnectionCounts:
         self._idle = 0 if started.any() else self._idle + 1
         ended = np.maximum(started - now["scur"] + before["scur"], 0.0)
         ended_without = np.where((risen["bin"] > 0.0) & (risen["bout"] == 0.0), ended, 0.0)
-        silent, not_greeted = (np.array([own[server] for server in servers], np.float64) for own in unanswered)
+        silent, not_greeted = (
+            np.array([server_counts[server] for server in servers], np.float64) for server_counts in unanswered
+        )
         closed = np.zeros(len(servers))
         for number, server in enumerate(servers):
             if risen["bout"][number] > 0.0:
@@ -130,15 +132,15 @@ class ConnectionCounts:
         self._without_greeting.update(unanswered.greetings)
         backend_of = np.array([server.rpartition("/")[0] for server in servers])
         for backend in np.unique(backend_of):
-            own = backend_of == backend
-            names = [servers[number] for number in np.flatnonzero(own).tolist()]
+            in_backend = backend_of == backend
+            names = [servers[number] for number in np.flatnonzero(in_backend).tolist()]
             if any(map(self._greets, names)):
-                silent[own] += not_greeted[own]
+                silent[in_backend] += not_greeted[in_backend]
             all_started = sum(self._started[name] for name in names)
             if sum(self._without_answer[name] for name in names) > NORMAL_SHARE * all_started:
-                closed[own] = silent[own] = 0.0
-            if np.median(now["rtime"][own]) > SHORT_MS:
-                counts[np.ix_([Count.ANSWERED, Count.TOOK_MS], own)] = 0.0
+                closed[in_backend] = silent[in_backend] = 0.0
+            if np.median(now["rtime"][in_backend]) > SHORT_MS:
+                counts[np.ix_([Count.ANSWERED, Count.TOOK_MS], in_backend)] = 0.0
         counts[Count.ERRORS] = closed + risen["econ"] + np.maximum(risen["wredis"], risen["wretr"] / 2.0)
         counts[Count.ENDED] = np.maximum(started - silent, counts[Count.ERRORS])
         counts[Count.GIVEN_UP], counts[Count.WAITING] = silent, 0.0

@@ -93,7 +93,7 @@ class HAProxy(Actuator):
         """What operators should know of how IACE treats some servers, as of the latest `nodes`."""
         for balancer in self._balancers:
             for note in dict.fromkeys(balancer.down_by_design.values()):
-                names = [name for name, own in balancer.down_by_design.items() if own is note]
+                names = [name for name, server_note in balancer.down_by_design.items() if server_note is note]
                 yield f"IACE does not report {listed(names)}, which it takes for {note.text}"
             is_known = balancer.config.lines(time.monotonic() + deadline_s) is not None
             if not is_known:
@@ -113,15 +113,15 @@ class HAProxy(Actuator):
         balancers = (balancer for balancer in self._balancers if node in balancer.servers and not balancer.is_away)
         return next((balancer.probe_hint(node, ends_s) for balancer in balancers), NO_HINT)
 
-    def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
+    def nodes(self, isolated_nodes: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """All servers of the backends; for a balancer that does not answer, its last maintenance states still count.
 
         `PlantRefusedError` if several backends may be governed and none has a server.
         """
-        self._ours, ends_s = ours, time.monotonic() + deadline_s
+        self._ours, ends_s = isolated_nodes, time.monotonic() + deadline_s
         request = f"to list the servers of {self._backends}"
         answering = self._look(request, ends_s)
-        members, *other_lists = (balancer.members(ours) for balancer in answering)
+        members, *other_lists = (balancer.members(isolated_nodes) for balancer in answering)
         for name in dict.fromkeys(name for other in other_lists for name in other):
             members[name] = _merged([table[name] for table in (members, *other_lists) if name in table])
             if members[name].held and members[name].serving:
@@ -242,10 +242,10 @@ class HAProxy(Actuator):
                     latest[name] = mark
         return latest
 
-    def keep(self, ours: frozenset[str], deadline_s: float) -> None:
+    def keep(self, isolated_nodes: frozenset[str], deadline_s: float) -> None:
         """Repeat drains that a reload has ended, and changes that a balancer has missed."""
         ends_s = time.monotonic() + deadline_s
-        if ended := self._isolated.keys() - ours:
+        if ended := self._isolated.keys() - isolated_nodes:
             with suppress(PlantError):  # the previous reading counts instead
                 self._look("to keep nodes isolated", ends_s, ended)
         for node in ended:
@@ -283,8 +283,15 @@ class HAProxy(Actuator):
         """The weights of each backend at each balancer that answers."""
         ends_s = time.monotonic() + deadline_s
         answering = self._look("to read the weights", ends_s, set(nodes)) if nodes else self._balancers
-        wanted = nodes or {name for own in self._balancers for name in own.weights.maybe_noted(own.servers.values())}
-        return [table for own in answering if not own.is_away for table in own.weight_tables(wanted, ends_s)]
+        node_names = nodes or {
+            name for balancer in self._balancers for name in balancer.weights.maybe_noted(balancer.servers.values())
+        }
+        return [
+            table
+            for balancer in answering
+            if not balancer.is_away
+            for table in balancer.weight_tables(node_names, ends_s)
+        ]
 
     def keep_notes_in(self, directory: Path) -> None:
         """Keep a copy of the notes on weights, which a reload deletes, and the times of ended drains."""
@@ -373,8 +380,8 @@ def _merged(members: Sequence[Member]) -> Member:
         waiting=all(member.waiting for member in members),
         note=next((member.note for member in members if member.note), None),
         passes_check=False if False in checks else None if None in checks else True,
-        still_runs=False in checks and all(own.still_runs for own in members if own.passes_check is False),
-        check_hangs=False in checks and all(own.check_hangs for own in members if own.passes_check is False),
+        still_runs=False in checks and all(member.still_runs for member in members if member.passes_check is False),
+        check_hangs=False in checks and all(member.check_hangs for member in members if member.passes_check is False),
         drain_moves_clients=any(member.drain_moves_clients for member in members),
         choice=tightest(*(member.choice for member in members)),
         keeps_sessions=any(member.keeps_sessions for member in members),

@@ -39,7 +39,7 @@ class Ejections:
                 series = self._series.setdefault(name, _Series(server.changed_s, server.changed_s))
                 series.is_repeated |= server.changed_s > series.latest_s + SAME_S
                 series.latest_s = server.changed_s
-        self._series = {name: own for name, own in self._series.items() if _goes_on(own, servers.get(name))}
+        self._series = {name: series for name, series in self._series.items() if _goes_on(series, servers.get(name))}
         if not self._series:
             return {}
         lead = Counter[str]()  # of the serving servers of each backend over those that are down

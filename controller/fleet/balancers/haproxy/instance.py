@@ -163,10 +163,10 @@ class Balancer:
             _log.info("%s answers again", self.socket.address)
         self.is_away = error is not None
 
-    def members(self, ours: frozenset[str]) -> dict[str, Member]:
+    def members(self, isolated_nodes: frozenset[str]) -> dict[str, Member]:
         """Its servers, as of the latest read."""
         backups, with_backup = self._waiting_backups()
-        waiting = (backups | answers.unused_entries(self.servers) | self.down_by_design.keys()) - ours
+        waiting = (backups | answers.unused_entries(self.servers) | self.down_by_design.keys()) - isolated_nodes
         drain_problems = {**dict.fromkeys(self.routing.by_rules, BY_RULES), **self._drain_problems}
         members = {}
         for name, server in {**self.servers, **self._flapping}.items():
@@ -194,12 +194,12 @@ class Balancer:
             )
             if not serves or server.passes_check is False or name in backups or name in self.down_by_design:
                 returns_by_weight = has_weight and name not in backups and self._keeps_marks is not False
-                self._add_outage(member, server, in_journal=name in ours, by_weight=returns_by_weight)
+                self._add_outage(member, server, in_journal=name in isolated_nodes, by_weight=returns_by_weight)
             if name in backups:
                 member.note = _BACKUP
             members[name] = member
-        self._drained_late &= ours
-        self._isolated_before = {name for name in self._isolated_before | ours if name in members}
+        self._drained_late &= isolated_nodes
+        self._isolated_before = {name for name in self._isolated_before | isolated_nodes if name in members}
         for name in self._isolated_before:
             members[name].session_command = self._session_command(name)
         return members
@@ -303,12 +303,12 @@ class Balancer:
 
     def _still_served(self, server: Server) -> BalancerNote | None:
         """Which backends that IACE does not govern still send requests to a drained server; None if there are none."""
-        others = self._served_elsewhere.get(server.address or "")
-        if not others:
+        other_paths = self._served_elsewhere.get(server.address or "")
+        if not other_paths:
             return None
-        command = "; ".join(f"set server {path} state drain" for path in others)
+        command = "; ".join(f"set server {path} state drain" for path in other_paths)
         return BalancerNote(
-            f"it still gets requests as {listed(others)}, in a backend that IACE does not govern",
+            f"it still gets requests as {listed(other_paths)}, in a backend that IACE does not govern",
             "Drain it there as well, and readmit it there yourself: "
             f"{answers.shell_command(command, self.socket.address)}",
         )
@@ -423,9 +423,12 @@ class Balancer:
         changed = {server.name for server in servers if server.weight != server.configured}
         return changed | (self._old_drains & self._once_ours)
 
-    def complete(self, on_probation: Collection[str], ours: frozenset[str], ends_s: float) -> None:
-        """End old drains that a state file has brought back, unless in `ours`. Find an earlier release's probations."""
-        for server in sorted(self._old_drains & self._once_ours - ours):
+    def complete(self, on_probation: Collection[str], isolated_nodes: frozenset[str], ends_s: float) -> None:
+        """End old drains that a state file has brought back, unless in `isolated_nodes`.
+
+        Find an earlier release's probations.
+        """
+        for server in sorted(self._old_drains & self._once_ours - isolated_nodes):
             if not self.set_state(server, "ready", ends_s):
                 _log.warning(
                     "%s is back in service: HAProxy had loaded an old drain of IACE from its state file; write it "

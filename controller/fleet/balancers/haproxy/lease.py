@@ -99,10 +99,10 @@ class HAProxyLeaseKeeper(LeaseKeeper):
                 return True
             return (lease.holder, lease.epoch) == (claim.holder, claim.epoch)
 
-        held = {backend: lease for backend, lease in leases.items() if lease and not is_free(lease)}
-        if held:
-            first = next(iter(held.values()))
-            part = listed(held) if len(held) < len(leases) else ""
+        held_leases = {backend: lease for backend, lease in leases.items() if lease and not is_free(lease)}
+        if held_leases:
+            first = next(iter(held_leases.values()))
+            part = listed(held_leases) if len(held_leases) < len(leases) else ""
             raise PlantHeldError(Holder(first.name, first.epoch, first.silent_s, part))
 
     def _read(self, socket: StatsSocket, ends_s: float) -> tuple[_Leases, int]:

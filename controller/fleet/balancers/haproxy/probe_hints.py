@@ -42,13 +42,13 @@ def probe_hint(lines: Lines, server: str, *, in_tcp_mode: bool) -> ProbeHint:
 def _options(lines: Lines, server: str) -> set[str]:
     """The words of the server's line and of its defaults, without those that a `no-` cancels."""
     options = set[str]()
-    for keyword, *words in lines:
-        name = "".join(words[:1])
+    for keyword, *arguments in lines:
+        name = "".join(arguments[:1])
         is_template = keyword == "server-template" and server.removeprefix(name).isdecimal()
         is_own = is_template or (keyword, name) == ("server", server)
         if is_own or keyword == "default-server":
-            options.update(words[2:] if is_own else words)
-            options -= {word.removeprefix("no-") for word in words if word.startswith("no-")}
+            options.update(arguments[2:] if is_own else arguments)
+            options -= {word.removeprefix("no-") for word in arguments if word.startswith("no-")}
         if is_own:
             break
     return options

@@ -54,7 +54,7 @@ class Routing:
         """Take in HAProxy's latest statistics; errors as for `StatsSocket.ask`."""
         # Cookies, stick tables and `prefer-last-server` bypass the algorithm too, but only after it has chosen once.
         # The last of them does not lead to a drained server.
-        bypassing = {path for path, own in servers.items() if 2 * own.chosen < own.requests}
+        bypassing = {path for path, server in servers.items() if 2 * server.chosen < server.requests}
         by_rules = {
             path
             for path in bypassing
@@ -80,9 +80,9 @@ class Routing:
         self.by_load = {name for name, backend in backends.items() if backend.algorithm == "leastconn"}
         self.remapping = self.hashed - consistent_backends(self._lines or ()) if self.hashed else set()
         self._drained = {
-            path: min(own.requests, self._drained.get(path, own.requests))
-            for path, own in servers.items()
-            if own.is_drained
+            path: min(server.requests, self._drained.get(path, server.requests))
+            for path, server in servers.items()
+            if server.is_drained
         }
 
     def _follow_config(self, statistics: Statistics, ends_s: float) -> None:

@@ -177,9 +177,9 @@ def _aliases(backends: Sequence[str], hosts: Sequence[str], ports: Sequence[str]
     """The `alias` of each server. Servers of one template share the name of their host, so they have none."""
     if hosts.count(_NOTHING) == len(hosts):
         return repeat(None)
-    places = list(zip(backends, hosts, ports, strict=True))
-    counts = Counter(places)
-    return (_joined(host, port) if counts[backend, host, port] == 1 else None for backend, host, port in places)
+    endpoints = list(zip(backends, hosts, ports, strict=True))
+    counts = Counter(endpoints)
+    return (_joined(host, port) if counts[backend, host, port] == 1 else None for backend, host, port in endpoints)
 
 
 def _joined(host: str, port: str) -> str | None:
@@ -334,10 +334,10 @@ def drain_problems(statistics: Mapping[str, ServerStatistics]) -> Mapping[str, s
     """
     followers = defaultdict[str, set[str]](set)
     usable = defaultdict[str, set[str]](set)  # the servers of each backend that could serve, without backups
-    for name, own in statistics.items():
-        if own.follows:
-            followers[own.follows].add(name)
-        if own.can_serve:
+    for name, server_statistics in statistics.items():
+        if server_statistics.follows:
+            followers[server_statistics.follows].add(name)
+        if server_statistics.can_serve:
             usable[name.partition("/")[0]].add(name)
 
     def all_followers(server: str) -> Iterator[str]:  # HAProxy allows no circles

@@ -53,18 +53,22 @@ class Standbys:
         """The standbys, each with a note; none in a backend without any server that is up."""
         by_backend, standbys = _by_backend(servers), {}
         self._most_up = {
-            backend: max(self._most_up.get(backend, 0), sum(own.is_up and bool(own.passes_check) for own in members))
+            backend: max(
+                self._most_up.get(backend, 0), sum(server.is_up and bool(server.passes_check) for server in members)
+            )
             for backend, members in by_backend.items()
         }
         answering = {name for name, server in servers.items() if self._answers_no(server, statistics)}
         self._known &= answering
-        passing = {own.address for own in statistics.values() if own.can_serve and own.check} if answering else ()
+        passing = (
+            {server.address for server in statistics.values() if server.can_serve and server.check} if answering else ()
+        )
         for name in answering:
             server = servers[name]
-            up = [own for own in by_backend[server.backend] if own.is_up]
+            up = [peer for peer in by_backend[server.backend] if peer.is_up]
             if not up:
                 continue
-            has_served_beside = server.changed_s > max(own.changed_s for own in up) + HANDOVER_S
+            has_served_beside = server.changed_s > max(peer.changed_s for peer in up) + HANDOVER_S
             is_complete = len(up) >= self._most_up[server.backend]
             if is_complete and not has_served_beside and (len(up) == 1 or server.address in passing):
                 self._known.add(name)
@@ -76,9 +80,13 @@ class Standbys:
         """Whether a server is down because of its answer to the health check."""
         if server.is_up or not server.admitted:
             return False
-        own = statistics.get(self._backends.path(server.name))
+        server_statistics = statistics.get(self._backends.path(server.name))
         # `tcp-check expect` waits for the text of a role until its time is up.
-        is_waiting = server.check_status == CheckStatus.NO_ANSWER and own is not None and own.in_tcp_mode
+        is_waiting = (
+            server.check_status == CheckStatus.NO_ANSWER
+            and server_statistics is not None
+            and server_statistics.in_tcp_mode
+        )
         return is_waiting or server.check_status in _ANSWERED
 
 
@@ -119,7 +127,8 @@ class IdleBackends:
         stopped = {
             backend: down
             for backend, members in by_backend.items()
-            if not any(own.is_up for own in members) and (down := [own for own in members if own.admitted])
+            if not any(server.is_up for server in members)
+            and (down := [server for server in members if server.admitted])
         }
         self._demands = {backend: demand for backend, demand in self._demands.items() if backend in stopped}
         if not stopped or not any(server.is_up for server in servers.values()):
@@ -140,10 +149,10 @@ class IdleBackends:
     ) -> _Demand:
         """What HAProxy's counters show of the past of a backend without a running server."""
         paths = (self._backends.path(server.name) for server in servers)
-        own = [statistics[path] for path in paths if path in statistics]
+        server_statistics = [statistics[path] for path in paths if path in statistics]
         stopped_s = min(server.unchanged_s for server in servers)
-        was_unused = min((server.idle_s for server in own), default=0.0) >= stopped_s + UNUSED_S
-        earlier_down_s = min((server.down_s for server in own), default=0.0) - stopped_s
+        was_unused = min((server.idle_s for server in server_statistics), default=0.0) >= stopped_s + UNUSED_S
+        earlier_down_s = min((server.down_s for server in server_statistics), default=0.0) - stopped_s
         is_usually_down = earlier_down_s > max(UNUSED_S, (self._socket.uptime_s(ends_s) - stopped_s) / 2)
         tolerated = STRAY_MAX if is_usually_down else 0.5 if was_unused else -1.0
         recent = refused * min(1.0, MEMORY_S / max(1.0, stopped_s + earlier_down_s))

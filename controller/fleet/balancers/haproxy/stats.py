@@ -146,8 +146,8 @@ class HAProxyCounters(ServerCounters):
     @property
     def not_judged(self) -> Mapping[str, BalancerNote]:
         """For each server the faults that HAProxy does not recognise, or that its answers lack a field for."""
-        notes = [item for balancer in self._balancers for item in balancer.not_judged().items()]
-        return dict(sorted(notes, key=lambda item: item[1].is_missing_field))
+        notes = [server_note for balancer in self._balancers for server_note in balancer.not_judged().items()]
+        return dict(sorted(notes, key=lambda server_note: server_note[1].is_missing_field))
 
     @property
     def with_own_clients(self) -> frozenset[str]:
@@ -247,15 +247,15 @@ class _Balancer:
         has_waited = reading.at_s - self._since_s > ANSWER_S + 1.0
         in_tcp_mode = np.array([server in reading.in_tcp_mode for server in servers], np.bool_)
         counts = _between(before, now, reading.groups_max, in_tcp_mode, has_waited=has_waited)
-        own = np.flatnonzero(in_tcp_mode & np.isfinite(counts[0])).tolist()
+        tcp_indices = np.flatnonzero(in_tcp_mode & np.isfinite(counts[0])).tolist()
         open_count = float(np.nansum(now[_COLUMNS.index("scur")]))
-        if own:
-            names = [servers[number] for number in own]
-            old, new = (dict(zip(_COLUMNS, values[:, own], strict=True)) for values in (before, now))
+        if tcp_indices:
+            names = [servers[number] for number in tcp_indices]
+            old, new = (dict(zip(_COLUMNS, values[:, tcp_indices], strict=True)) for values in (before, now))
             unanswered = self._connections.find_unanswered(names, open_count, ends_s)
-            counts[:, own] = self._connections.corrected(counts[:, own], names, old, new, unanswered)
-        known = np.flatnonzero(np.isfinite(counts[0])).tolist()
-        for backend, number in {reading.backend_of[servers[number]]: number for number in known}.items():
+            counts[:, tcp_indices] = self._connections.corrected(counts[:, tcp_indices], names, old, new, unanswered)
+        measured_indices = np.flatnonzero(np.isfinite(counts[0])).tolist()
+        for backend, number in {reading.backend_of[servers[number]]: number for number in measured_indices}.items():
             if backend in previous.totals and backend in reading.totals:
                 counts[_OF_SERVICE, number] = _of_backend(previous.totals[backend], reading.totals[backend])
         in_http_mode = np.flatnonzero(~in_tcp_mode & np.isfinite(counts[0])).tolist()
@@ -526,8 +526,10 @@ def check_counters(sockets: Sequence[str], governed: GovernedBackends, deadline_
             if names := {backends[server] for server, why in reading.watched_only.items() if why == reason}:
                 text += f"; {listed(sorted(names))} only watched: {reason}"
         for note in dict.fromkeys((_NOT_JUDGED, *reading.not_judged.values())):
-            own = [server for server in reading.servers if reading.not_judged.get(server, _NOT_JUDGED) is note]
-            if names := {backends[server] for server in own}:
+            noted_servers = [
+                server for server in reading.servers if reading.not_judged.get(server, _NOT_JUDGED) is note
+            ]
+            if names := {backends[server] for server in noted_servers}:
                 advice.append(f"IACE cannot see these faults in {listed(sorted(names))}: {note.text}. {note.to_do}")
         texts.append(text)
     return "\n".join(["; ".join(texts), *dict.fromkeys(advice)])

@@ -31,7 +31,7 @@ def read_tuning(socket: StatsSocket, governed: GovernedBackends, ends_s: float, 
     servers = [path.partition("/")[0] for path in read_statistics(socket, ends_s)]
     several = {name for name, following in pairwise(servers) if name == following}
     backends = read_backends(socket, ends_s)
-    algorithms = {name: own.algorithm for name, own in backends.items() if name in several and name in governed}
+    algorithms = {name: backend.algorithm for name, backend in backends.items() if name in several and name in governed}
     return tuning_of(algorithms, LoadedConfig(socket, files).lines(ends_s))
 
 

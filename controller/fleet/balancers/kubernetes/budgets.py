@@ -70,11 +70,11 @@ class Budgets:
 
 def read_budgets(items: Sequence[Document]) -> Iterator[Budget]:
     """The budgets of a list. An empty selector matches all pods, and a missing one none."""
-    for item in items:
-        spec = item.get("spec") or {}
+    for manifest in items:
+        spec = manifest.get("spec") or {}
         if spec.get("selector") is not None:
             selector = selector_text(spec["selector"])
-            yield Budget(item["metadata"]["name"], selector, spec.get("minAvailable"), spec.get("maxUnavailable"))
+            yield Budget(manifest["metadata"]["name"], selector, spec.get("minAvailable"), spec.get("maxUnavailable"))
 
 
 def _pod_count(limit: int | str, pods: int) -> int:

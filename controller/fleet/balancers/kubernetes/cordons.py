@@ -148,8 +148,8 @@ class Cordons:
 
 
 def _read_nodes(items: Sequence[Document]) -> Iterator[_Node]:
-    for item in items:
-        metadata = item["metadata"]
+    for manifest in items:
+        metadata = manifest["metadata"]
         annotations = metadata.get("annotations") or {}
         mark = Mark.read(annotations.get(CORDONED) or "")
         witnesses = Witnesses.read(annotations.get(WITNESSES) or "")
@@ -158,7 +158,7 @@ def _read_nodes(items: Sequence[Document]) -> Iterator[_Node]:
             for entry in metadata.get("managedFields") or ()
             if "f:unschedulable" in ((entry.get("fieldsV1") or {}).get("f:spec") or {})
         }
-        if (item.get("spec") or {}).get("unschedulable"):
+        if (manifest.get("spec") or {}).get("unschedulable"):
             is_ours = mark is not None and CORDONED in (metadata.get("labels") or {}) and managers <= {MANAGER}
             state = Cordon.OURS if is_ours else Cordon.BY_OTHERS
         else:

@@ -156,10 +156,10 @@ def kubeconfig_files(configured: Path | None) -> list[Path]:
         return [Path(name) for name in listed.split(os.pathsep) if name]
     if service_account() is not None:
         return []
-    own = Path.home() / USERS_OWN
-    if own.exists():
-        return [own]
-    problem = f"there is no {own}, no variable KUBECONFIG, and this is no pod: name a kubeconfig in it"
+    user_kubeconfig = Path.home() / USERS_OWN
+    if user_kubeconfig.exists():
+        return [user_kubeconfig]
+    problem = f"there is no {user_kubeconfig}, no variable KUBECONFIG, and this is no pod: name a kubeconfig in it"
     raise ConfigInvalidError("fleet.actuator.kubeconfig", [problem])
 
 

@@ -129,7 +129,9 @@ def _ignored_label(fleet: Fleet, pods: Sequence[Pod], settings: KubernetesSettin
     }
     if alone := [name for name, selecting in services.items() if not selecting]:
         return [f"no Service selects {alone[0]}"]
-    ignoring = sorted({own.name for pod in labelled for own in services[pod.name] if label not in own.selector})
+    ignoring = sorted(
+        {service.name for pod in labelled for service in services[pod.name] if label not in service.selector}
+    )
     return [
         f"the Service {name} does not select by {label}, and still sends requests to isolated pods" for name in ignoring
     ]
@@ -156,7 +158,8 @@ def _selectors(api: KubernetesApi, resource: str, ends_s: float) -> Sequence[tup
 
     def read(items: Sequence[Document]) -> Iterator[tuple[str, str]]:
         return (
-            (item["metadata"]["name"], selector_text((item.get("spec") or {}).get("selector") or {})) for item in items
+            (manifest["metadata"]["name"], selector_text((manifest.get("spec") or {}).get("selector") or {}))
+            for manifest in items
         )
 
     return api.list(resource, read, ends_s)[0]
@@ -174,5 +177,5 @@ def can_only_replace(settings: KubernetesSettings, ends_s: float) -> bool:
     if not fleets:
         text = f"no Service in {api.place} has the label {GOVERN}: add it, or name the pods as in shop/app=shop"
         raise ConfigInvalidError("--pods", [text])
-    pods = [pod for _, own in fleets for pod in own]
+    pods = [pod for _, fleet_pods in fleets for pod in fleet_pods]
     return bool(pods) and all(pod.serving_label is None and pod.is_replaceable for pod in pods)

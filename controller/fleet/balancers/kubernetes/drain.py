@@ -90,9 +90,9 @@ class Kubernetes(Driver):
         self._routes = RouteChoices(self._api)
         self._remedy = f'add the label {label}: "{SERVES}" to the pod template, and then to the selector of the Service'
 
-    def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
+    def nodes(self, isolated_nodes: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """All pods that have not ended; one behind several Services belongs to the first."""
-        self._ours = ours
+        self._ours = isolated_nodes
         snapshot = self._read(time.monotonic() + deadline_s)
         if not self._may_be_empty and not snapshot.pods_of(self._fleets[""]):
             scope = f"{self._api.place} with the labels {self._selector!r}"
@@ -267,8 +267,10 @@ class Kubernetes(Driver):
         admitted = is_kept or (pod.serving_label == SERVES and not pod.isolated)
         if pod.serving_label is None:  # while a rollout adds the label, older pods serve without it
             is_used = any(peer.serving_label == SERVES and not peer.removed for peer in peers)
-            admitted = not is_used or not any(self._label in own.selector for own in snapshot.services_of(pod))
-        held = DrainState(not admitted, pod.isolated).is_held_by_others(is_ours=name in self._ours)
+            admitted = not is_used or not any(
+                self._label in pod_service.selector for pod_service in snapshot.services_of(pod)
+            )
+        is_held = DrainState(not admitted, pod.isolated).is_held_by_others(is_ours=name in self._ours)
         endpoints = snapshot.endpoints(pod.namespace) or {}
         if admitted:
             serving = not snapshot.unrouted(pod) and (pod.ready or pod.name in endpoints)
@@ -280,7 +282,7 @@ class Kubernetes(Driver):
             self._leaving[name] = pod
             note: BalancerNote | None = self._replacements.note(pod, is_serving=serving)
         else:
-            note = kubernetes.held_note(pod, self._label) if held else self._note(name, pod, peers, snapshot)
+            note = kubernetes.held_note(pod, self._label) if is_held else self._note(name, pod, peers, snapshot)
         self._probe_hints[name] = pod.probe_hint
         address, *other_addresses = self._addresses_of(pod, peers, snapshot)
         return Member(
@@ -292,7 +294,7 @@ class Kubernetes(Driver):
             serving=serving,
             # Without any ready pod the service is down.
             waiting=pod.is_placeholder or (is_starting and any(peer.ready for peer in peers)),
-            held=held,
+            held=is_held,
             drained=pod.isolated,
             unchanged_s=pod.unchanged_s(snapshot.now_s),
             note=note,
@@ -353,7 +355,9 @@ class Kubernetes(Driver):
             return kubernetes.kept_problem(pod, self._label)
         if not self._replace or pod.isolated or self._is_replaceable(pod, snapshot.ends_s):
             return ""
-        if pod.serving_label is not None and any(self._label in own.selector for own in snapshot.services_of(pod)):
+        if pod.serving_label is not None and any(
+            self._label in service.selector for service in snapshot.services_of(pod)
+        ):
             return ""
         if pod.is_replaceable:
             return self._replacements.problem(pod, snapshot.ends_s)
@@ -397,10 +401,10 @@ class Kubernetes(Driver):
         siblings = defaultdict[tuple[str, str], list[Pod]](list)
         for pod in pods:
             siblings[pod.owner].append(pod)
-        for own in siblings.values():
+        for owner_pods in siblings.values():
             # An operator may have removed the label of a single one.
-            if own[0].owners and len(own) >= _SIBLINGS_MIN and all(pod.lacks_label for pod in own):
-                for pod in own:
+            if owner_pods[0].owners and len(owner_pods) >= _SIBLINGS_MIN and all(pod.lacks_label for pod in owner_pods):
+                for pod in owner_pods:
                     services = snapshot.unrouted(pod) if pod.serving_label is None else ()
                     if services and not self._ignoring_label(services):
                         self._unlabelled.append(pod)

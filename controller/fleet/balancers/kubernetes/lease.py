@@ -63,9 +63,9 @@ def is_of_another(lease: LeaseRecord, claim: Claim, now_s: float | None) -> bool
 
 def read_leases(items: Sequence[Document]) -> Iterator[LeaseRecord]:
     """The leases of IACE's controllers in a list."""
-    for item in items:
-        metadata = item["metadata"]
-        spec = item.get("spec") or {}
+    for manifest in items:
+        metadata = manifest["metadata"]
+        spec = manifest.get("spec") or {}
         annotations = metadata.get("annotations") or {}
         if CONTROLLER in annotations:
             renewed_s = datetime.fromisoformat(spec["renewTime"]).timestamp() if spec.get("renewTime") else 0.0
@@ -111,23 +111,23 @@ class KubernetesLeaseKeeper(LeaseKeeper):
         ends_s = time.monotonic() + deadline_s
         while True:  # until the deadline, since another controller may write at the same time
             leases, now_s = self._api.list("leases", read_leases, ends_s)
-            own = next((lease for lease in leases if lease.lease == self._name), None)
+            current_lease = next((lease for lease in leases if lease.lease == self._name), None)
             if self._selector == OPTED_IN_EVERYWHERE:
                 leases, _ = _list_leases(self._api.within(""), ends_s)
             conflicts = [lease for lease in leases if self._is_in_conflict(lease, claim, now_s, ends_s)]
             # A later holder is an error even if its lease has expired, because our view of the pods is outdated.
             renewing = self._held == claim.epoch
-            if own is not None and is_of_another(own, claim, None if renewing else now_s):
-                conflicts.insert(0, own)
+            if current_lease is not None and is_of_another(current_lease, claim, None if renewing else now_s):
+                conflicts.insert(0, current_lease)
             blocking = [lease for lease in conflicts if not (take_over and self._may_take(lease, ends_s))]
             if blocking:
                 first = blocking[0]
                 raise PlantHeldError(Holder(first.name, first.epoch, max(0.0, now_s - first.renewed_s)))
             with suppress(ConflictError):
                 for lease in conflicts:
-                    if lease is not own:
+                    if lease is not current_lease:
                         self._write(claim, lease, now_s, ends_s)  # so that its holder notices the loss
-                self._write(claim, own, now_s, ends_s)
+                self._write(claim, current_lease, now_s, ends_s)
                 self._held = claim.epoch
                 return
 
@@ -155,10 +155,12 @@ class KubernetesLeaseKeeper(LeaseKeeper):
             return False  # ours is older, or both have the same age
         if OPTED_IN_EVERYWHERE in (self._selector, lease.selector):
             return self._selector == lease.selector
-        ours, theirs = (
+        selectors, other_selectors = (
             _governed_selectors(self._api, selector, ends_s) for selector in (self._selector, lease.selector)
         )
-        return any(_has_pods(self._api, f"{own},{other}", ends_s) for own in ours for other in theirs)
+        return any(
+            _has_pods(self._api, f"{selector},{other}", ends_s) for selector in selectors for other in other_selectors
+        )
 
     def _write(self, claim: Claim, lease: LeaseRecord | None, now_s: float, ends_s: float) -> None:
         lasts = claim.ttl_s > 0

@@ -43,9 +43,13 @@ def released(pod: Pod, mark: str, label: str, replacement: Replacement, controll
         return changes
     if SAFE_TO_EVICT not in pod.annotations:  # the cluster autoscaler only knows the usual controllers
         changes["annotations"][SAFE_TO_EVICT] = "true"
-    replica_set, *others = original_owners(pod)
+    replica_set, *other_owners = original_owners(pod)
     reference = {key: controller[key] for key in ("apiVersion", "kind", "name", "uid")}
-    changes["ownerReferences"] = [{**replica_set, "controller": False}, *others, {**reference, "controller": True}]
+    changes["ownerReferences"] = [
+        {**replica_set, "controller": False},
+        *other_owners,
+        {**reference, "controller": True},
+    ]
     return changes
 
 
@@ -62,5 +66,5 @@ def restored(pod: Pod, label: str) -> Metadata:
 
 def original_owners(pod: Pod) -> list[Document]:
     """The owner references of a pod with its ReplicaSet as the controller."""
-    others = [owner for owner in pod.owners[1:] if not owner.get("controller")]
-    return [{**owner, "controller": True} for owner in pod.owners[:1]] + others
+    other_owners = [owner for owner in pod.owners[1:] if not owner.get("controller")]
+    return [{**owner, "controller": True} for owner in pod.owners[:1]] + other_owners

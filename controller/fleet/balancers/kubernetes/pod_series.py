@@ -62,14 +62,18 @@ def _of_cluster(signal: Signal, series: Sequence[Labels], names: AbstractSet[str
 
     for label in CLUSTERS:
         clusters = {labels.get(label, "") for labels in series}
-        own = sorted({labels.get(label, "") for labels in series if node_text(labels, signal.node) in names})
-        if len(own) > 1:
+        matches = sorted({labels.get(label, "") for labels in series if node_text(labels, signal.node) in names})
+        if len(matches) > 1:
             raise PlantUnavailableError(
-                f"{signal.path}: the clusters {' and '.join(own)} have pods of the same names, so their measurements "
-                f'would be mixed: add {label}="{own[0]}", or the name of your cluster, to the selectors of all signals'
+                f"{signal.path}: the clusters {' and '.join(matches)} have pods of the same names, "
+                f'so their measurements would be mixed: add {label}="{matches[0]}", or the name of your cluster, '
+                "to the selectors of all signals"
             )
         if len(clusters) > 1:
-            signal, series = signal.where(label, own[0]), [labels for labels in series if labels.get(label) == own[0]]
+            signal, series = (
+                signal.where(label, matches[0]),
+                [labels for labels in series if labels.get(label) == matches[0]],
+            )
     return signal, series
 
 

@@ -174,10 +174,10 @@ def read_pods(items: Sequence[Document], label: str) -> Iterator[Pod]:
     `label` says whether a pod may serve. Items of another form raise `LookupError`, `TypeError`, `ValueError` or
     `AttributeError`, as for all functions that read items.
     """
-    for item in items:
-        metadata, status = item["metadata"], item.get("status") or {}
+    for manifest in items:
+        metadata, status = manifest["metadata"], manifest.get("status") or {}
         if not metadata.get("deletionTimestamp") and status.get("phase") not in _ENDED:
-            yield _pod(metadata, item.get("spec") or {}, status, label)
+            yield _pod(metadata, manifest.get("spec") or {}, status, label)
 
 
 def _pod(metadata: Document, spec: Document, status: Document, label: str) -> Pod:
@@ -187,8 +187,10 @@ def _pod(metadata: Document, spec: Document, status: Document, label: str) -> Po
     ready: Document = next((entry for entry in status.get("conditions") or () if entry["type"] == "Ready"), {})
     label_changes, ready_s = [*_changes(metadata, "f:labels", label)], _time_s(ready.get("lastTransitionTime"))
     was_ready = bool(status.get("startTime")) and ready_s > _time_s(status["startTime"]) + _SETTLED_S
-    running = [(own.get("state") or {}).get("running") or {} for own in status.get("containerStatuses") or ()]
-    is_older = [-math.inf < _time_s(own.get("startedAt")) < ready_s - _SETTLED_S for own in running]
+    running = [
+        (container.get("state") or {}).get("running") or {} for container in status.get("containerStatuses") or ()
+    ]
+    is_older = [-math.inf < _time_s(run_state.get("startedAt")) < ready_s - _SETTLED_S for run_state in running]
     return Pod(
         name=metadata["name"],
         namespace=metadata.get("namespace", ""),
@@ -343,8 +345,8 @@ class Service:
 
 def read_services(items: Sequence[Document]) -> Iterator[Service]:
     """The Services of a list that select pods; the endpoints of others are managed manually."""
-    for item in items:
-        metadata, spec = item["metadata"], item.get("spec") or {}
+    for manifest in items:
+        metadata, spec = manifest["metadata"], manifest.get("spec") or {}
         if selector := spec.get("selector"):
             settings = {
                 key.removeprefix(_SETTING): value
@@ -353,7 +355,7 @@ def read_services(items: Sequence[Document]) -> Iterator[Service]:
             }
             headless = spec.get("clusterIP") == "None"
             yield Service(
-                metadata.get("namespace", ""), metadata["name"], selector, headless, settings, service_choice(item)
+                metadata.get("namespace", ""), metadata["name"], selector, headless, settings, service_choice(manifest)
             )
 
 
@@ -474,11 +476,11 @@ class Snapshot:
 
 def read_endpoints(items: Sequence[Document]) -> Iterator[Endpoint]:
     """The pods in EndpointSlices."""
-    for item in items:
-        labels = item["metadata"].get("labels") or {}
+    for endpoint_slice in items:
+        labels = endpoint_slice["metadata"].get("labels") or {}
         service = labels.get("kubernetes.io/service-name")
-        ports = [port["port"] for port in item.get("ports") or () if port.get("port")]
-        for endpoint in item.get("endpoints") or ():
+        ports = [port["port"] for port in endpoint_slice.get("ports") or () if port.get("port")]
+        for endpoint in endpoint_slice.get("endpoints") or ():
             target = endpoint.get("targetRef") or {}
             # The API defines that an unknown readiness counts as ready.
             is_ready = (endpoint.get("conditions") or {}).get("ready") is not False
@@ -599,11 +601,11 @@ class Rollouts:
             if (recent := {name: times for name, times in revisions.items() if now_s - times[1] < RECENT_S})
         }
         commands: dict[PodKey, str] = {}
-        for (namespace, kind, name), own in workloads.items():
+        for (namespace, kind, name), workload_pods in workloads.items():
             revisions = self._revisions[namespace, kind, name]
             latest = max(revisions, key=revisions.__getitem__)
-            new = [pod for pod in own if pod.attributes[Attribute.REVISION] == latest]
-            older = [pod for pod in own if pod.attributes[Attribute.REVISION] != latest]
+            new = [pod for pod in workload_pods if pod.attributes[Attribute.REVISION] == latest]
+            older = [pod for pod in workload_pods if pod.attributes[Attribute.REVISION] != latest]
             # If an older revision gets pods again the rollout is being undone, and a second `undo` would repeat it.
             if len(revisions) > 1 and new and all(pod.created_s <= new[0].created_s for pod in older):
                 is_argo = kind == "Rollout"

@@ -106,7 +106,9 @@ class Replacements:
         self._refused &= nodes.keys()
         self._obstacles = {uid: reason for uid, reason in self._obstacles.items() if uid in nodes}
         self._given_up = {uid: end for uid, end in self._given_up.items() if time.monotonic() < end[0] + RETRY_S}
-        self._no_room_since_s = {place: at for place, at in self._no_room_since_s.items() if place[2] in bad_hosts}
+        self._no_room_since_s = {
+            placement: at for placement, at in self._no_room_since_s.items() if placement[2] in bad_hosts
+        }
         for example in {(pod.namespace, pod.owner): pod for pod in leaving.values()}.values():
             with suppress(PlantError):
                 self._advance_siblings(self._siblings(example, ends_s), nodes, ends_s)
@@ -239,9 +241,9 @@ class Replacements:
 
     def _give_back(self, pod: Pod, siblings: Siblings, ends_s: float) -> None:
         """Make a pod an ordinary one again. Its ReplicaSet should delete the replacement, since it asks no budget."""
-        others = [other for other in siblings.staying if DELETION_COST not in other.annotations]
-        if pod.is_released and not pod.is_placeholder and siblings.missing <= 0 and others:
-            newest = max(others, key=lambda other: other.created_s)
+        candidates = [other for other in siblings.staying if DELETION_COST not in other.annotations]
+        if pod.is_released and not pod.is_placeholder and siblings.missing <= 0 and candidates:
+            newest = max(candidates, key=lambda other: other.created_s)
             with suppress(PlantRefusedError):
                 self._change(newest, {"annotations": {DELETION_COST: LOWEST_COST}}, ends_s)
         self._change(pod, pod_changes.restored(pod, self._label), ends_s)

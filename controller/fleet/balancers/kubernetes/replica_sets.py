@@ -100,16 +100,16 @@ def read_siblings(api: KubernetesApi, pod: Pod, label: str, ends_s: float) -> Si
 
 def read_replica_sets(items: Sequence[Document]) -> Iterator[ReplicaSet]:
     """The ReplicaSets of a list."""
-    for item in items:
-        annotations = item["metadata"].get("annotations") or {}
+    for manifest in items:
+        annotations = manifest["metadata"].get("annotations") or {}
         may_surge = MAX_REPLICAS not in annotations or annotations[MAX_REPLICAS] != annotations.get(DESIRED_REPLICAS)
         deployments = (
             owner
-            for owner in item["metadata"].get("ownerReferences") or ()
+            for owner in manifest["metadata"].get("ownerReferences") or ()
             if owner.get("controller") and (owner.get("apiVersion"), owner.get("kind")) == ("apps/v1", "Deployment")
         )
-        replicas = (item.get("spec") or {}).get("replicas")
-        conditions = (item.get("status") or {}).get("conditions") or ()
+        replicas = (manifest.get("spec") or {}).get("replicas")
+        conditions = (manifest.get("status") or {}).get("conditions") or ()
         yield ReplicaSet(
             replicas=math.inf if replicas is None else int(replicas),
             deployment=next(deployments, None) if may_surge else None,

@@ -84,7 +84,7 @@ class _OwnerState(NamedTuple):
     kept: int = 0  # the number of pods, from the first one on, that its rolling update has not reached
 
 
-def check_witnesses(api: KubernetesApi, host: str, noted: Witnesses, ends_s: float) -> tuple[Finding, Witnesses]:
+def check_witnesses(api: KubernetesApi, host: str, previous: Witnesses, ends_s: float) -> tuple[Finding, Witnesses]:
     """What has happened since the latest check, and the witnesses to store. Without any, new ones are chosen.
 
     Raises `PlantError`, or `ConflictError` if the pods have changed during the check.
@@ -92,27 +92,27 @@ def check_witnesses(api: KubernetesApi, host: str, noted: Witnesses, ends_s: flo
     on_host = f"spec.nodeName={host}"
     residents, now_s = api.list("pods", read_residents, ends_s, fieldSelector=on_host)
     replaced = {pod.uid for pod in residents if pod.is_replaced}
-    witnesses = {uid: witness for uid, witness in noted.pods.items() if uid not in replaced}
+    witnesses = {uid: witness for uid, witness in previous.pods.items() if uid not in replaced}
     if any(pod.is_evicted and pod.uid in witnesses for pod in residents):
-        return Finding.DRAINED, noted
+        return Finding.DRAINED, previous
     running = {pod.uid: pod.witness for pod in residents if not (pod.is_replaced or pod.is_terminating)}
     gone = {uid: witness for uid, witness in witnesses.items() if uid not in running}
     owners = _Owners(api, ends_s)
-    was_watched = now_s - noted.checked_at <= UNWATCHED_MAX_S
+    was_watched = now_s - previous.checked_at <= UNWATCHED_MAX_S
     unexplained = {
         uid: Witness()
         for uid, witness in gone.items()
-        if not (was_watched and owners.has_removed(witness, [*gone.values()], noted.checked_at))
+        if not (was_watched and owners.has_removed(witness, [*gone.values()], previous.checked_at))
     }
     remaining = [uid for uid in witnesses if uid in running]
     if unexplained and not remaining:
-        return Finding.DRAINED, noted
+        return Finding.DRAINED, previous
     if gone and not running:
         is_drained = any(pod.is_evicted and not pod.is_replaced for pod in residents)
         return Finding.DRAINED if is_drained else Finding.EMPTIED_BY_OWNERS, Witnesses()
     pods = unexplained | {uid: owners.with_size(running[uid]) for uid in remaining or [*running][:WITNESSES_MAX]}
-    if pods == noted.pods and (not pods or now_s - noted.checked_at < RENEW_S):
-        return Finding.NOTHING, noted
+    if pods == previous.pods and (not pods or now_s - previous.checked_at < RENEW_S):
+        return Finding.NOTHING, previous
     # An owner's new size must not be stored with a pod that it has removed in the meantime.
     if api.list("pods", read_residents, ends_s, fieldSelector=on_host)[0] != residents:
         raise ConflictError
@@ -163,9 +163,9 @@ class _Owners:
 
 def read_residents(items: Sequence[Document]) -> Iterator[Resident]:
     """The pods of a list, without those that a drain leaves and those that end by themselves."""
-    for item in items:
-        metadata = item["metadata"]
-        status = item.get("status") or {}
+    for manifest in items:
+        metadata = manifest["metadata"]
+        status = manifest.get("status") or {}
         kinds = {owner.get("kind") for owner in metadata.get("ownerReferences") or ()}
         is_evicted = any(entry.get("reason") == "EvictionByEvictionAPI" for entry in status.get("conditions") or ())
         is_terminating = bool(metadata.get("deletionTimestamp"))
@@ -196,20 +196,20 @@ def _read_witness(metadata: Document) -> Witness:
 
 
 def _read_owners(items: Sequence[Document]) -> Iterator[_OwnerState]:
-    for item in items:
-        spec = item.get("spec") or {}
-        status = item.get("status") or {}
+    for manifest in items:
+        spec = manifest.get("spec") or {}
+        status = manifest.get("status") or {}
         strategy = spec.get("updateStrategy") or {}
-        wanted = spec.get("replicas") or 0
+        desired_replicas = spec.get("replicas") or 0
         partition = (strategy.get("rollingUpdate") or {}).get("partition") or 0
         # The update begins at the last pod, and goes on only while all others are ready.
-        is_going_on = (status.get("readyReplicas") or 0) >= wanted - 1
+        is_going_on = (status.get("readyReplicas") or 0) >= desired_replicas - 1
         reached = (status.get("updatedReplicas") or 0) + int(is_going_on)
-        not_reached = max(partition, wanted - reached)
+        not_reached = max(partition, desired_replicas - reached)
         yield _OwnerState(
-            wanted=wanted,
-            size=max(wanted, status.get("replicas") or 0),
+            wanted=desired_replicas,
+            size=max(desired_replicas, status.get("replicas") or 0),
             first_ordinal=(spec.get("ordinals") or {}).get("start") or 0,
             new_revision=status.get("updateRevision") or "",
-            kept=wanted if strategy.get("type") == "OnDelete" else min(wanted, not_reached),
+            kept=desired_replicas if strategy.get("type") == "OnDelete" else min(desired_replicas, not_reached),
         )

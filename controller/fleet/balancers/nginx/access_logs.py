@@ -66,31 +66,35 @@ def choose_logs(configuration: Configuration, upstreams: Collection[str], prefix
                 pages += [(key, reader.logs_of_page(*page)) for page in error_pages(directive, blocks)]
     if not uses:  # yet
         uses = [("", reader.logs_in([block])) for block in configuration.directives if block.name == "http"]
-    places = [*uses, *pages]
-    usable = [[own for own in logs if not own.problem] for _, logs in places]
+    contexts = [*uses, *pages]
+    usable = [[candidate for candidate in logs if not candidate.problem] for _, logs in contexts]
     chosen = _cover(usable)
-    warnings = [text for logs in usable for own in logs if own.log in chosen for text in own.warnings]
+    warnings = [text for logs in usable for candidate in logs if candidate.log in chosen for text in candidate.warnings]
     warnings += _mixed_formats(configuration, reader, chosen)
     for logs in usable:
-        if len(twice := sorted({own.log.source for own in logs if own.log in chosen})) > 1:
+        if len(twice := sorted({candidate.log.source for candidate in logs if candidate.log in chosen})) > 1:
             warnings.append(f"some requests are in {' and '.join(twice)}, and count twice: write all to one of them")
     gaps = dict[str, list[str]]()
-    for (name, place_logs), good in zip(places, usable, strict=True):
+    for (name, place_logs), good in zip(contexts, usable, strict=True):
         for log in () if good else place_logs:
             gaps.setdefault(log.problem, []).append(name)
-    covered = {name for (name, _), good in zip(places, usable, strict=True) if good}
+    covered = {name for (name, _), good in zip(contexts, usable, strict=True) if good}
     uncovered = sorted({name for name, _ in uses} - covered - {""})
     return LogChoice(tuple(chosen), tuple(dict.fromkeys(warnings)), gaps, tuple(uncovered))
 
 
-def _cover(places: Sequence[Sequence[_Log]]) -> list[AccessLog]:
+def _cover(contexts: Sequence[Sequence[_Log]]) -> list[AccessLog]:
     """Few logs of which each place has one; among equals, those without warnings and with more fields."""
     chosen: list[AccessLog] = []
-    while places := [logs for logs in places if logs and not any(own.log in chosen for own in logs)]:
-        counts = Counter(own.log for logs in places for own in logs)
+    while contexts := [logs for logs in contexts if logs and not any(candidate.log in chosen for candidate in logs)]:
+        counts = Counter(candidate.log for logs in contexts for candidate in logs)
         best = max(
-            (own for logs in places for own in logs),
-            key=lambda own: (counts[own.log], -len(own.warnings), "proxy_host" in own.log.format),
+            (candidate for logs in contexts for candidate in logs),
+            key=lambda candidate: (
+                counts[candidate.log],
+                -len(candidate.warnings),
+                "proxy_host" in candidate.log.format,
+            ),
         )
         chosen.append(best.log)
     return chosen
@@ -100,9 +104,9 @@ def _mixed_formats(configuration: Configuration, reader: "_Reader", chosen: Coll
     sources = {log.source for log in chosen}
     for directive, blocks in configuration.walk():
         if directive.name == "access_log" and directive.arguments and blocks:
-            own = reader.log(directive, blocks[0].name)
-            if own.log.source in sources and own.log not in chosen:
-                yield f"{own.place} writes another format into {own.log.source}: give each format its own file"
+            log_use = reader.log(directive, blocks[0].name)
+            if log_use.log.source in sources and log_use.log not in chosen:
+                yield f"{log_use.place} writes another format into {log_use.log.source}: give each format its own file"
 
 
 class _Reader:
@@ -114,19 +118,19 @@ class _Reader:
         self._default = _Log("", AccessLog(""), f"nginx's default log {prefix / default} does not name the server")
         self._logs: dict[tuple[str, int], _Log] = {}
         self._mapped_from: Mapping[str, str] = {
-            item.arguments[-1].removeprefix("$"): " ".join(
-                [*item.arguments[:-1], *(word for entry in item.block or () for word in entry.arguments)]
+            directive.arguments[-1].removeprefix("$"): " ".join(
+                [*directive.arguments[:-1], *(word for entry in directive.block or () for word in entry.arguments)]
             )
-            for item, _ in configuration.walk()
-            if item.name in ("map", "geo", "split_clients") and item.arguments
+            for directive, _ in configuration.walk()
+            if directive.name in ("map", "geo", "split_clients") and directive.arguments
         }
 
     def logs_in(self, blocks: Sequence[Directive]) -> list[_Log]:
         """The logs of the innermost of these blocks."""
         for block in reversed(blocks):
-            if directives := [item for item in block.children("access_log") if item.arguments]:
-                off = [item for item in directives if item.arguments == ("off",)]
-                return [self.log(item, blocks[0].name) for item in off or directives]
+            if directives := [directive for directive in block.children("access_log") if directive.arguments]:
+                off = [directive for directive in directives if directive.arguments == ("off",)]
+                return [self.log(directive, blocks[0].name) for directive in off or directives]
         if blocks[0].name == "stream":
             return [_Log("", AccessLog(""), "`stream` has no `access_log`")]
         return [self._default]
@@ -145,7 +149,7 @@ class _Reader:
         return self._logs[key]
 
     def _judged(self, directive: Directive, section: str) -> _Log:
-        place = self._configuration.place(directive)
+        location = self._configuration.place(directive)
         target, name, *_ = [*directive.arguments, "combined"]
         options = dict(word.partition("=")[::2] for word in directive.arguments[2:])
         log_format = self._formats.get(section, {}).get(name)
@@ -167,7 +171,7 @@ class _Reader:
             ),
         }
         if problem := next((text for text, applies in problems.items() if applies), ""):
-            return _Log(place, log, f"{place}: {problem}")
+            return _Log(location, log, f"{location}: {problem}")
         durations = _STREAM_DURATIONS if section == "stream" else _HTTP_DURATIONS
         warnings = {
             f"`if={options.get('if')}` hides some requests from IACE": "if" in options,
@@ -181,7 +185,9 @@ class _Reader:
                 "upstream_status" not in variables and section == "http"
             ),
         }
-        return _Log(place, log, warnings=tuple(f"{place}: {text}" for text, applies in warnings.items() if applies))
+        return _Log(
+            location, log, warnings=tuple(f"{location}: {text}" for text, applies in warnings.items() if applies)
+        )
 
     def _is_of_request(self, condition: str | None) -> bool:
         """Whether a condition depends only on what the client has sent."""

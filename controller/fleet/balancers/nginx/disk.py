@@ -107,11 +107,11 @@ def _largest_by_folder(configuration: Configuration) -> list[Path]:
 
 
 def _words(directives: Sequence[Directive], text: str) -> Iterator[object]:
-    for item in directives:
-        yield item.name, item.arguments, item.block and len(item.block)
-        if item.name.endswith("_by_lua_block"):
-            yield text[item.spans[-1][1] : item.end]
-        yield from _words(item.block or (), text)
+    for directive in directives:
+        yield directive.name, directive.arguments, directive.block and len(directive.block)
+        if directive.name.endswith("_by_lua_block"):
+            yield text[directive.spans[-1][1] : directive.end]
+        yield from _words(directive.block or (), text)
 
 
 def _version(file: str) -> tuple[int, ...]:

@@ -58,7 +58,9 @@ def check_reload(nginx: Nginx, deadline_s: float) -> str:
         state = nginx.read(deadline_s)
     lines = ["drained servers stay drained after a reload or restart, because nginx's configuration stores them"]
     directives = state.disk.configuration.directives if state.disk else ()
-    if timeouts := [" ".join(item.arguments) for item in directives if item.name == "worker_shutdown_timeout"]:
+    if timeouts := [
+        " ".join(directive.arguments) for directive in directives if directive.name == "worker_shutdown_timeout"
+    ]:
         lines.append(
             f"each drain reloads nginx, and `worker_shutdown_timeout` ends WebSockets and downloads {timeouts[0]} later"
         )
@@ -81,43 +83,51 @@ def logs_of(nginx: Nginx, state: State) -> LogChoice:
 def missing_log(choice: LogChoice, state: State) -> MissingLogError:
     """Why there is no log, and the lines that add one."""
     is_stream = bool(choice.uncovered) and all(name.startswith(STREAM) for name in choice.uncovered)
-    where, lines = _lines_to_add(state, "stream" if is_stream else "http")
+    instruction, lines = _lines_to_add(state, "stream" if is_stream else "http")
     return MissingLogError(
         str(state.master.config),
         f"no access log of nginx shows which server has answered ({listed(choice.gaps, '; ') or 'it has no `http`'})",
-        f"add {where}. Then run `{state.master.command('-s', 'reload')}`",
+        f"add {instruction}. Then run `{state.master.command('-s', 'reload')}`",
         lines,
     )
 
 
 def _lines_to_add(state: State, section: str) -> tuple[str, list[str]]:
     """Where to add which lines, for a log of the section "http" or "stream"."""
-    directives = [item for item, _ in state.disk.configuration.walk()] if state.disk else []
-    files = [item.arguments[0] for item in directives if item.name in ("access_log", "error_log") and item.arguments]
+    directives = [directive for directive, _ in state.disk.configuration.walk()] if state.disk else []
+    files = [
+        directive.arguments[0]
+        for directive in directives
+        if directive.name in ("access_log", "error_log") and directive.arguments
+    ]
     usual = next((file for file in files if file.endswith(".log")), state.master.default_log)
     formats = state.disk.configuration.log_formats(section) if state.disk else {}
     text, stem = (NGINX_STREAM_LOG_FORMAT, "iace_stream") if section == "stream" else (NGINX_LOG_FORMAT, "iace")
     # nginx refuses a second `log_format` of the same name.
     names = chain([stem], (f"{stem}{number}" for number in count(2)))
-    name = next(own for own in names if own not in formats or formats[own].text == text)
+    name = next(candidate for candidate in names if candidate not in formats or formats[candidate].text == text)
     lines = [f"access_log {(state.master.prefix / usual).with_name(f'{stem}.log')} {name};"]
     if name not in formats:
         lines.insert(0, f"log_format {name} '{text}';")
-    if section == "http" and not any(item.children("access_log") for item in directives if item.name == "http"):
+    if section == "http" and not any(
+        directive.children("access_log") for directive in directives if directive.name == "http"
+    ):
         # The built-in log ends as soon as the block has any other.
         lines.insert(0, f"access_log {state.master.prefix / state.master.default_log} combined;")
     blocks = "`server`" if section == "stream" else "`server` or `location`"
     if len(lines) == 1:
         return f"this line to the `{section}` block, and to each {blocks} with an `access_log`, if it lacks it", lines
-    where = f"these lines to the `{section}` block, before its `include` lines, and the last also to each {blocks} "
-    return f"{where}that has its own `access_log`", lines
+    instruction = (
+        f"these lines to the `{section}` block, before its `include` lines, and the last also to each {blocks} "
+    )
+    return f"{instruction}that has its own `access_log`", lines
 
 
 def _log_advice(logs: LogChoice, state: State) -> Iterator[str]:
     """What the logs that IACE reads cannot show, and which requests they lack."""
     yield from logs.warnings
     directives = state.disk.configuration.walk() if state.disk else ()
-    has_grpc = any(item.name == "grpc_pass" for item, _ in directives)
+    has_grpc = any(directive.name == "grpc_pass" for directive, _ in directives)
     for log in logs.logs:
         fields = variables_in(log.format).keys()
         if "server_status" not in fields:  # a log of `stream`, or one with a warning about that
@@ -136,8 +146,8 @@ def _log_advice(logs: LogChoice, state: State) -> Iterator[str]:
         unjudged = f", so IACE cannot judge {listed(logs.uncovered)}" if logs.uncovered else ""
         to_do = f"repeat the `access_log` for {logs.logs[0].source} there"
         if any(name.startswith(STREAM) for name in logs.uncovered):
-            where, lines = _lines_to_add(state, "stream")
-            to_do = f"in `http`, {to_do}. Add {where}: {' '.join(lines)}"
+            instruction, lines = _lines_to_add(state, "stream")
+            to_do = f"in `http`, {to_do}. Add {instruction}: {' '.join(lines)}"
         yield f"some requests are in no log that IACE can use{unjudged} ({listed(logs.gaps, '; ')}): {to_do}"
 
 
@@ -169,5 +179,7 @@ def _upstream_advice(nginx: Nginx, state: State) -> Iterator[str]:
         yield from (f"{upstream.name} has servers that are only watched: {problem}" for problem in problems)
         if weights and not problems:
             yield f"IACE lowers no weights in {upstream.name}: {weights}"
-    if streams := [name for name, own in state.upstreams.items() if name.startswith(STREAM) and own not in governed]:
+    if streams := [
+        name for name, upstream in state.upstreams.items() if name.startswith(STREAM) and upstream not in governed
+    ]:
         yield f"not governed, unless fleet.actuator.upstreams names them: {listed(streams)}"

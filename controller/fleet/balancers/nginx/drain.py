@@ -72,9 +72,9 @@ class Nginx(Actuator):
         self._due: set[str] = set()  # their restoration has failed, so they return as soon as nginx can be reloaded
         self._retry_at_s = 0.0  # monotonic time
 
-    def nodes(self, ours: frozenset[str], deadline_s: float) -> Sequence[Member]:
+    def nodes(self, isolated_nodes: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """The servers as nginx has loaded them, in the order of its configuration."""
-        self._ours = ours
+        self._ours = isolated_nodes
         state = self.read(deadline_s)
         blocked = state.master.access_problem() or state.problem or self._reloads.limit(state)
         # One server at a time returns with a lower weight, or their reloads would delay the next drain.
@@ -82,7 +82,7 @@ class Nginx(Actuator):
         spares_reloads = not has_notes and self._reloads.remaining(state) >= PROBATION_RELOADS
         members = [
             member if spares_reloads or not member.returns_by_weight else replace(member, returns_by_weight=False)
-            for member in self._listed(state, ours | self._due, blocked)
+            for member in self._listed(state, isolated_nodes | self._due, blocked)
         ]
         self._members = [self._as_drained(member, state) if member.drained else member for member in members]
         return self._members
@@ -176,9 +176,9 @@ class Nginx(Actuator):
         self._due.discard(node)
         self._ours -= {node}
 
-    def keep(self, ours: frozenset[str], deadline_s: float) -> None:
+    def keep(self, isolated_nodes: frozenset[str], deadline_s: float) -> None:
         """Return the servers whose restoration is still due."""
-        del ours
+        del isolated_nodes
         if self._due:
             self._repeat("to restore servers", lambda state: self._returns(state, self._due), deadline_s)
 
@@ -213,8 +213,8 @@ class Nginx(Actuator):
             if nodes or any(server.note for server in upstream.servers):
                 servers = {self._governed.node(upstream.name, server.address): server for server in upstream.servers}
                 weights = {name: _weight(server) for name, server in servers.items() if not server.is_backup}
-                held = {name for name, server in servers.items() if server.state.is_held}
-                tables.append(WeightTable(weights, WEIGHT_MAX, partial(self._set_weights, upstream), held=held))
+                held_servers = {name for name, server in servers.items() if server.state.is_held}
+                tables.append(WeightTable(weights, WEIGHT_MAX, partial(self._set_weights, upstream), held=held_servers))
         return tables
 
     def read(self, deadline_s: float) -> State:
@@ -237,11 +237,14 @@ class Nginx(Actuator):
         problems = dict.fromkeys(drain_problem(server, self._addresses) for server in upstream.servers)
         return [*filter(None, problems)], weights_problem(upstream, self._addresses)
 
-    def _listed(self, state: State, ours: frozenset[str], blocked: str) -> Sequence[Member]:
+    def _listed(self, state: State, isolated_nodes: frozenset[str], blocked: str) -> Sequence[Member]:
         """The members of all upstreams. They are the same in most ticks, and are then not made again."""
-        sources = dict(state.upstreams), ours, blocked, self._addresses.resolved()
+        sources = dict(state.upstreams), isolated_nodes, blocked, self._addresses.resolved()
         if sources != self._listing[0]:
-            lists = (members_of(item, self._governed, self._addresses, ours, blocked) for item in self.upstreams(state))
+            lists = (
+                members_of(upstream, self._governed, self._addresses, isolated_nodes, blocked)
+                for upstream in self.upstreams(state)
+            )
             self._listing = sources, [member for members in lists for member in members]
         return self._listing[1]
 

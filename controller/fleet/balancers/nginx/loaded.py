@@ -60,8 +60,8 @@ class Record:
         """The record in a document; None if it has none."""
         with suppress(LookupError, TypeError, AttributeError):
             upstreams = {
-                name: Upstream(name, tuple(Server(**server) for server in own["servers"]), own["method"])
-                for name, own in document["upstreams"].items()
+                name: Upstream(name, tuple(Server(**server) for server in upstream["servers"]), upstream["method"])
+                for name, upstream in document["upstreams"].items()
             }
             return cls(
                 document["master"],
@@ -117,13 +117,13 @@ class LoadedConfiguration:
         if record is not None:
             self._record = record = replace(record, upstreams=_with_comments(record, disk))
         if record is None and disk is not None:
-            known = disk.upstreams.by_name
+            upstreams = disk.upstreams.by_name
         elif self._record is not None:
-            known = self._record.upstreams
+            upstreams = self._record.upstreams
         else:
             raise PlantUnavailableError(f"the servers of nginx are unknown: {mistake}")
         problem = _problem(master, workers, mistake, unloaded) or self._disk_problem(disk)
-        return State(master, workers, disk, record, known, frozenset(unloaded), problem)
+        return State(master, workers, disk, record, upstreams, frozenset(unloaded), problem)
 
     @property
     def latest(self) -> Record:
@@ -181,7 +181,7 @@ class LoadedConfiguration:
         document = self.folder.read(RECORD)
         if document != self._saved_document or not document:
             self._saved_document, self._saved = document, Record.from_json(document)
-        records = [own for own in (self._saved, self._record) if own and own.master == master.process.key]
+        records = [record for record in (self._saved, self._record) if record and record.master == master.process.key]
         if self._saved and self._record and self._saved.workers == self._record.workers:
             records.insert(0, replace(self._saved, upstreams=self._record.upstreams))  # which has the latest marks
         for record in records:
@@ -196,8 +196,10 @@ class LoadedConfiguration:
 def _differences(record: Record, disk: Disk) -> list[str]:
     """The files that others have changed, added or removed."""
     files = disk.configuration.files
-    own = {file for file, text in record.change.after.items() if files.get(file) == text} if record.change else set()
-    return sorted({file for file, _ in record.digests.items() ^ disk.digests.items()} - own)
+    changed_by_iace = (
+        {file for file, text in record.change.after.items() if files.get(file) == text} if record.change else set()
+    )
+    return sorted({file for file, _ in record.digests.items() ^ disk.digests.items()} - changed_by_iace)
 
 
 def _with_comments(record: Record, disk: Disk | None) -> Mapping[str, Upstream]:

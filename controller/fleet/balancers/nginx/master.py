@@ -107,13 +107,13 @@ class Master:
             ) from error
         processes = {process.pid: process for process in _processes() if process.title.startswith(_MASTER)}
         masters = [cls._of(process) for process in processes.values() if process.parent not in processes]
-        own = [master for master in masters if master.runs_with(config)]
-        if len(own) > 1:
-            pids = ", ".join(str(master.process.pid) for master in own)
+        matches = [master for master in masters if master.runs_with(config)]
+        if len(matches) > 1:
+            pids = ", ".join(str(master.process.pid) for master in matches)
             raise PlantUnavailableError(f"several nginx run with {config} (processes {pids}): stop all but one")
-        if not own:
-            others = sorted({str(master.config) for master in masters if master.config != config})
-            hint = f"; name the main file of a running one: {', '.join(others[:3])}" if others else ""
+        if not matches:
+            other_configs = sorted({str(master.config) for master in masters if master.config != config})
+            hint = f"; name the main file of a running one: {', '.join(other_configs[:3])}" if other_configs else ""
             if not os.access(_PROC / "1/cmdline", os.R_OK):
                 raise PlantUnavailableError(
                     f"IACE sees no nginx with {config}, but other users' processes are hidden from it: start nginx, "
@@ -123,7 +123,7 @@ class Master:
                 f"no master process of nginx runs with {config}: start nginx, and run IACE as the same user, on the "
                 f"same machine or in the same container{hint}"
             )
-        return own[0]
+        return matches[0]
 
     @classmethod
     def _of(cls, process: Process) -> Self:
@@ -134,8 +134,8 @@ class Master:
             folder = (_PROC / f"{process.pid}/cwd").readlink()
         prefix = folder / options.get("p", build.get("prefix", "/usr/local/nginx"))
         config = prefix / options.get("c", build.get("conf-path", "conf/nginx.conf"))
-        words = tuple(word for name, value in options.items() for word in (f"-{name}", value))
-        return cls(process, config, prefix, words, build.get("http-log-path", "logs/access.log"))
+        arguments = tuple(word for name, value in options.items() for word in (f"-{name}", value))
+        return cls(process, config, prefix, arguments, build.get("http-log-path", "logs/access.log"))
 
     def runs_with(self, config: Path) -> bool:
         """Whether this is its main file."""
@@ -246,8 +246,8 @@ class Master:
     def command(self, *arguments: str) -> str:
         """A call of this nginx, as an operator would type it."""
         options = zip(self.options[::2], self.options[1::2], strict=True)
-        words = [word for option in options if option[0] != "-g" or "pid" in option[1] for word in option]
-        return shell_command("nginx", *words, *arguments)
+        option_arguments = [word for option in options if option[0] != "-g" or "pid" in option[1] for word in option]
+        return shell_command("nginx", *option_arguments, *arguments)
 
     def log_size(self) -> int:
         """The size of its error log; 0 unless that is a file."""
@@ -299,8 +299,8 @@ def _children(pid: int) -> list[Process]:
 @lru_cache(maxsize=64)
 def _build_options(process: Process) -> dict[str, str]:
     """The default paths of a master, read from its program. That is not run, as any process may have such a title."""
-    named = process.title.removeprefix(_MASTER).partition(" ")[0]
-    for program in (_PROC / f"{process.pid}/exe", Path("/usr/sbin") / named):
+    program_name = process.title.removeprefix(_MASTER).partition(" ")[0]
+    for program in (_PROC / f"{process.pid}/exe", Path("/usr/sbin") / program_name):
         with suppress(OSError):
             if program.is_file():
                 with program.open("rb") as file:

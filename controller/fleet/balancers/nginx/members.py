@@ -23,7 +23,7 @@ _BACKUP = BalancerNote(
 
 
 def members_of(
-    upstream: Upstream, governed: GovernedBackends, addresses: Addresses, ours: Collection[str], blocked: str
+    upstream: Upstream, governed: GovernedBackends, addresses: Addresses, isolated_nodes: Collection[str], blocked: str
 ) -> Iterator[Member]:
     """The servers of an upstream; a host name of several machines is a member for each of them.
 
@@ -31,7 +31,7 @@ def members_of(
         upstream: as nginx has loaded it.
         governed: names the members.
         addresses: has those of the host names.
-        ours: the members that the journal records as isolated.
+        isolated_nodes: the members that the journal records as isolated.
         blocked: why nginx cannot be reloaded for a drain now; "" if it can.
     """
     up = [server for server in upstream.servers if not server.is_down]
@@ -40,13 +40,13 @@ def members_of(
     goes_by_times = upstream.method in ("least_time", "fair")  # so a low weight gives a server no requests, or all
     listed = {server.address for server in upstream.servers}
     for server in upstream.servers:
-        name, own = governed.node(upstream.name, server.address), addresses.of(server)
+        name, server_addresses = governed.node(upstream.name, server.address), addresses.of(server)
         is_waiting = server.is_backup and bool(primaries) and not server.is_down
-        is_held = server.state.is_held_by_others(is_ours=name in ours)
+        is_held = server.state.is_held_by_others(is_ours=name in isolated_nodes)
         problem = drain_problem(server, addresses) or (LAST_SERVER if up == [server] else blocked)
         member = Member(
             name=name,
-            address=_address(server, own),
+            address=_address(server, server_addresses),
             alias=None,
             admitted=not server.is_down,
             serving=not server.is_down and not is_waiting,
@@ -59,7 +59,7 @@ def members_of(
             has_backup=primaries == [server] and len(up) > 1,
             has_weight=has_weights and not server.is_backup,
             returns_by_weight=has_weights and server.state.is_isolated and not (server.is_backup or goes_by_times),
-            other_addresses=own,
+            other_addresses=server_addresses,
             keeps_clients=upstream.is_hashed or goes_by_times,
             goes_by_times=goes_by_times,
             goes_by_load=upstream.method == "least_conn",
@@ -67,25 +67,28 @@ def members_of(
             choice=upstream.choice,
             turns=server.weight if upstream.deals_requests else 0.0,
         )
-        if is_one_machine(own) or server.is_down or server.note:
+        if is_one_machine(server_addresses) or server.is_down or server.note:
             yield member
             continue
-        for address in (address for address in own if address not in listed):
+        for address in (address for address in server_addresses if address not in listed):
             listed.add(address)
             yield replace(member, name=governed.node(upstream.name, address), address=address, other_addresses=())
 
 
 def drain_problem(server: Server, addresses: Addresses) -> str:
     """Why a `down` in its line may take out other servers too, or none; else ""."""
-    own = addresses.of(server)
+    resolved = addresses.of(server)
     if server.problem:
         return server.problem
     if server.follows_dns:
         return f"nginx takes the addresses of {server.address} from DNS (`resolve`), and `down` would drain all of them"
-    if not own:
+    if not resolved:
         return f"IACE cannot resolve {server.address}, which may stand for several servers: check DNS on this machine"
-    if not is_one_machine(own):
-        return f"{server.address} has {len(own)} addresses, and `down` would drain all of them: give each its own line"
+    if not is_one_machine(resolved):
+        return (
+            f"{server.address} has {len(resolved)} addresses, and `down` would drain all of them: "
+            "give each its own line"
+        )
     return ""
 
 
