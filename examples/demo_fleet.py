@@ -4,7 +4,7 @@ Two equal shops have clients. One server of each fails in the same way, which it
 governs only the first shop: it drains the server, restarts it, and lets it return. Everything runs on this machine, at
 free loopback ports, and ends with the demo. The configuration, the files of IACE and a picture of the run remain.
 
-    python examples/demo_fleet.py --picture docs/fleet-run.png    # renews the picture in the manual
+    python examples/demo_fleet.py --picture docs/pictures/fleet-run.png    # renews the picture in the manual
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Renews the screens in docs/incident.md, and with `--picture` also docs/report.png, which needs Chromium.
+"""Renews the screens in docs/incident.md, and with `--picture` also docs/pictures/report.png, which needs Chromium.
 
 The real daemon governs simulated servers in virtual time, and the real commands ask it through its API on loopback. The
 page asks for a screen with `<!-- screen: NAME -->` on a line of its own, and ends it with `<!-- end -->`.
@@ -28,7 +28,7 @@ from testbed.simulated.runtime_api import RuntimeApi
 from testbed.simulated.virtual_daemon import VirtualDaemon, virtual_machine
 
 PAGE = ROOT / "docs" / "incident.md"
-PICTURE = ROOT / "docs" / "report.png"
+PICTURE = ROOT / "docs" / "pictures" / "report.png"
 SCREEN = re.compile(r"^<!-- screen: (\S+) -->\n.*?^<!-- end -->$", re.MULTILINE | re.DOTALL)
 COLUMNS = 100
 PICTURE_PIXELS = "1000,700"

@@ -1,4 +1,4 @@
-"""Draw docs/run.svg: the terminal of a real run, `iace run --scenario byzantine-node`, as rich exports it.
+"""Draw docs/pictures/run.svg: the terminal of a real run, `iace run --scenario byzantine-node`, as rich exports it.
 
 Nothing is staged: it is a normal run, and both views are drawn by its console. The live view is from shortly after the
 isolation of the node, and below it is the summary at the end. Repeat this after every change of the console; the same
@@ -29,7 +29,7 @@ from controller.views.report.run_record import KpiHistory, RunRecord
 from state.machine.event import Event, EventKind, Phase
 
 SCENARIO = "byzantine-node"
-TARGET = Path(__file__).resolve().parents[1] / "docs" / "run.svg"
+TARGET = Path(__file__).resolve().parents[1] / "docs" / "pictures" / "run.svg"
 WIDTH = 80
 LATER_TICKS = 40  # so that the dip of the KPIs and their recovery are visible
 

@@ -1,4 +1,4 @@
-"""Draws docs/qecs/healing.png: the drift of the scenario `heal-lambda`, in one run with healing and one without.
+"""Draws docs/pictures/healing.png: the drift of the scenario `heal-lambda`, in one run with healing and one without.
 
 Both are normal runs with the same seed and the defaults of a real cluster, which makes no preventive trials.
 """
@@ -21,7 +21,7 @@ from controller.views.report.run_record import RunRecord
 from controller.views.report.run_summary import limit_text
 
 SCENARIO = "heal-lambda"
-TARGET = Path(__file__).resolve().parents[1] / "docs" / "qecs" / "healing.png"
+TARGET = Path(__file__).resolve().parents[1] / "docs" / "pictures" / "healing.png"
 TITLES = {"gas": "GAS, the alignment of the nodes", "action_cost": "I_eff, the cost of a transaction"}
 WITHOUT_COLOUR, LIMIT_COLOUR = "#cf222e", "#bf8700"
 TICKS = 240  # of the governing window; the picture shows only that

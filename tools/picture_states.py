@@ -1,4 +1,4 @@
-"""Draws docs/states.svg, the picture of the state machine; `iace diagram` has every transition with its events.
+"""Draws docs/pictures/states.svg, the state machine; `iace diagram` has every transition with its events.
 
 The places of the states are fixed here, and the arrows come from the machine's table. The states that almost all others
 lead to stand apart, with a note in place of these arrows. tests/project/test_docs.py checks that the file is current.
@@ -14,7 +14,7 @@ from typing import NamedTuple
 from state.machine.event import Phase
 from state.machine.state_machine import TABLE
 
-TARGET = Path(__file__).resolve().parents[1] / "docs" / "states.svg"
+TARGET = Path(__file__).resolve().parents[1] / "docs" / "pictures" / "states.svg"
 WIDTH, HEIGHT = 960, 270
 BOX_WIDTH, BOX_HEIGHT = 128, 48
 PITCH = 160  # from one column to the next

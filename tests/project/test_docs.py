@@ -181,15 +181,15 @@ def test_the_precedence_is_that_of_the_code():
 
 
 def test_the_diagram_is_that_of_the_table():
-    """The state diagram in docs/states.mmd is what `iace diagram` prints."""
-    assert text("docs/states.mmd") == mermaid()
+    """The state diagram in docs/pictures/states.mmd is what `iace diagram` prints."""
+    assert text("docs/pictures/states.mmd") == mermaid()
 
 
 def test_the_picture_of_the_states_is_that_of_the_table(monkeypatch):
     """It shows every state but IDLE; if it is outdated, run `python tools/picture_states.py`."""
     monkeypatch.syspath_prepend(ROOT / "tools")
     picture = importlib.import_module("picture_states")
-    assert text("docs/states.svg") == picture.draw()
+    assert text("docs/pictures/states.svg") == picture.draw()
     assert {*picture.CONNECTED, *picture.APART} == set(Phase) - {Phase.IDLE}
 
 
@@ -381,7 +381,7 @@ def test_the_picture_of_a_run_is_up_to_date():
 
     Processors may round differently, so figures may differ by a hundredth.
     """
-    committed, current = (shown(svg) for svg in ((DOCS / "run.svg").read_text(encoding="utf-8"), drawn()))
+    committed, current = (shown(svg) for svg in ((DOCS / "pictures/run.svg").read_text(encoding="utf-8"), drawn()))
     assert committed[0] == current[0]
     assert committed[1] == pytest.approx(current[1], rel=0.01, abs=1e-5)
     assert len(committed[1]) > 50
