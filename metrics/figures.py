@@ -173,6 +173,20 @@ class FleetFigure:
 
 
 @dataclass(frozen=True, slots=True)
+class MoreRequests:
+    """A rise in the requests of a service that came together with its slowness.
+
+    Attributes:
+        before_rate, rate: its requests a second before the slowness, and now.
+        route: the route that has most of the additional work; "" if there is no such route, or no log.
+    """
+
+    before_rate: float
+    rate: float
+    route: str = ""
+
+
+@dataclass(frozen=True, slots=True)
 class Slowdown:
     """A service that is slower than usual as a whole. Times are Unix times.
 
@@ -180,6 +194,8 @@ class Slowdown:
         at_s, time_ms: the latest measurement, and the response time of its typical server then.
         since_s: since when it is known to be slow.
         before_ms, calm_until_s: the response time in its last calm minutes, and their end.
+        more_requests: None unless its requests rose at the same time.
+        may_be_other_requests: whether only these additional requests may be slow. Counters cannot show that.
     """
 
     at_s: float
@@ -187,6 +203,8 @@ class Slowdown:
     since_s: float
     before_ms: float
     calm_until_s: float
+    more_requests: MoreRequests | None = None
+    may_be_other_requests: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
