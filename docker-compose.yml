@@ -1,6 +1,7 @@
 # The whole stack: `make stack`, docs/operation.md. The controller governs a reference cluster (qecs), and tells Prometheus and
 # InfluxDB; Alertmanager and Grafana tell people. Secrets come from .env (see .env.example). Ports are published on
 # loopback only. To govern a cluster of yours, change plant.url in deploy/compose/iace.toml.
+# To remove the reference cluster then, run `docker compose down`, and delete `qecs` from `services` and `depends_on`.
 # The mount option `z` lets containers read a file under SELinux. CPU_LIMIT=0 in .env removes the limits on CPUs.
 
 x-iace: &iace

@@ -1,4 +1,7 @@
-"""Replaces characters that the output's encoding lacks, as a pipe on Windows lacks λ and →."""
+"""Replaces characters that the output's encoding lacks, as a pipe on Windows lacks λ and →.
+
+With `PYTHONUTF8=1` in the environment, the encoding lacks none.
+"""
 
 import codecs
 import io

@@ -1,4 +1,9 @@
-"""Holds what is counted over several ticks for the nodes of all services together."""
+"""Holds what is counted over several ticks for the nodes of all services together.
+
+A restart or a failover forgets it: suspicions and the good requests of a probation are counted anew. Stages, weights,
+back-offs, baselines, verdicts, repairs and budgets are in the journal, and stay. The servers' recent past is read again
+from stored counts, the log or Prometheus. Without these, learning takes a minute.
+"""
 
 import math
 from collections.abc import Collection

@@ -4,6 +4,9 @@ A host is proven bad if its servers are bad more often than chance explains: see
 servers then count once against the limit for the whole site, and one of them returns before the others.
 `bad_hosts.py` decides on the cordons of Kubernetes nodes.
 
+If every service has one server on each host, that proof takes three services on five hosts or more, or four services
+on three or four hosts. With fewer, each server is a fault of its own.
+
 Source: docs/isolation.md.
 """
 

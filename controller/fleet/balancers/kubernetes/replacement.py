@@ -5,6 +5,11 @@ making the Deployment its controller. The pod keeps its labels. Network policies
 it, and its node does not look empty to the scheduler. An annotation says what the pod waits for and since when, so any
 later IACE can end the replacement. `Replacements._advance_pod` has the rules.
 
+A pod is *needed* if it still answers most of its requests, and the others may have no room for them, or are fewer than
+a quorum that the operator has raised. Such a pod never leaves before its replacement is ready, and is given back at the
+deadline. Its ReplicaSet then deletes the replacement. A pod is never released if its owner allows no extra pod, as with
+`Recreate`, `maxSurge: 0`, or anything but a Deployment.
+
 A replacement that is scheduled on a bad node is released too. It fills that node as a *placeholder* until the scheduler
 chooses another one.
 """
