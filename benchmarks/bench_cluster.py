@@ -12,6 +12,15 @@ its own copy of the cluster with the same seed. The exit code is 1 if a run has 
 
 Finished cases are in FILE, and are not repeated, so that an interrupted benchmark continues. With --save, only
 those of the same commit count. Seeds from 40000 on are reserved for measuring: nothing is tuned on them.
+
+IACE has the defaults for a real cluster, so it uses no probes and no preventive trials. A run lasts at least 300 ticks
+after its fault, unless a phase fails.
+
+With --oracle, the clusters have 10 or 50 nodes. In half of them the coupling, noise and prices are up to 40 % off the
+model, and parameters apply up to six ticks late. A cluster that fails a phase before its fault is replaced by another.
+The violation is averaged over 300 ticks, and a cluster is *worse off* if its violation is over 0.001 higher. Noisy
+sensors get a noise of 0.5 to 1.2 rad, up to 30 ticks before the fault. The violation follows the published KPIs, so it
+includes that noise, for the oracle too. With --combined, a transaction is *lost* if it is shed or invalid.
 """
 
 from __future__ import annotations

@@ -4,6 +4,12 @@
 
 Nothing governs the simulated clusters, so their own KPIs show when a limit breaks, by IACE's rule for broken limits.
 IACE gets only the KPIs. A healthy cluster also shows its nodes, which can only add anomalies.
+
+Each drift grows steadily over 600, 1,000 or 2,000 ticks. A forecast of any KPI counts as a warning of the first broken
+limit of coherence, GAS or I_eff. Until then, the range of every forecast in every tick is compared with the time at
+which its own KPI breaks, unless the run ends too early for that. A range's *width* is its end divided by its start.
+A step is *harmless* if no limit breaks in the 400 ticks after it. The random steps of wandering KPIs are given for
+coherence, and are half as large for GAS and I_eff.
 """
 
 import argparse

@@ -7,6 +7,9 @@ two synchronous workers each. All cases run side by side, and both setups of a c
 pace. After a healthy time, one server becomes faulty until the end. The figures are the users' own records.
 
 A machine that is too busy to send the requests in time spoils the run: nothing is saved, and the exit code is 1.
+
+A request sleeps for half a second on average, a fifth are POSTs, and HAProxy has `maxconn 2` for each server. The
+*load* is the share of the time for which healthy workers are busy. The fault begins after 75 s, and lasts for 150 s.
 """
 
 import argparse

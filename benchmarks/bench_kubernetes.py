@@ -4,6 +4,9 @@
     python benchmarks/bench_kubernetes.py --cases disturbed scraped
 
 Each group of cases takes about four minutes for a seed. The exit code is 1 if a claim was untrue, or IACE did harm.
+
+Each pod gets five requests a second, and a bad node has two of six pods. IACE may not cordon. An ungoverned twin of
+each Service has the same requests and fault.
 """
 
 import argparse

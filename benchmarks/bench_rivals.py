@@ -19,6 +19,10 @@ With --check the exit code is 1 if a run is spoilt, or a line of the table misse
 - IACE names the bad server in every run in which it gives more than one bad answer, and no other.
 
 It needs Linux, and the programs of `.ci/packages` and `.ci/conda-packages`.
+
+The servers fail one request in a thousand. A fifth of the requests are POSTs, which no balancer repeats. IACE reads the
+counters of HAProxy, and the access log of nginx. An action has the time at which its tick was due, which can be up to a
+second early.
 """
 
 from __future__ import annotations

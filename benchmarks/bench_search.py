@@ -4,6 +4,8 @@ The reference cluster hides its nodes, and `iace run` and `iace govern` take tur
 less than 70 % of the oracle's gain.
 
     python benchmarks/bench_search.py --rounds 2
+
+The oracle also opens I_lim, which the search does not.
 """
 
 from __future__ import annotations

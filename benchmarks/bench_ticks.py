@@ -4,6 +4,10 @@
     python benchmarks/bench_ticks.py --against main    # the ticks beside another commit's
 
 The servers and the logs are simulated. Both sides of each ratio take turns, so that a busy machine slows both alike.
+
+A tick's time includes the simulated balancer's answers, but not the daemon's stores, metrics and API. In the autoscaled
+log, a server fails for 8 s every two minutes, and is then replaced. For output as text, the backtest runs the daemon
+only until the reported fault is over.
 """
 
 import argparse

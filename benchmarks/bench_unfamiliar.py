@@ -5,6 +5,9 @@ claims, or gets too little of the oracle's gain.
 
     python benchmarks/bench_unfamiliar.py --sample                          # 16 clusters, as in the gate
     python benchmarks/bench_unfamiliar.py --clusters 200 --first-seed 70000 # on seeds that you have not tuned on
+
+Delays reach three minutes, and IACE is restarted in a fifth of the runs. A harm is a share of what the cluster suffers
+without IACE, which counts as at least a violation of 0.001, or 1,000 lost transactions.
 """
 
 from __future__ import annotations

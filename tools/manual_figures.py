@@ -102,6 +102,14 @@ def _healing_headline(tables: Tables) -> str:
     )
 
 
+def _forecasts_headline(tables: Tables) -> str:
+    totals = _cells(tables["drifts"])["**all reference clusters**"]
+    return (
+        f"IACE warned at least 30 ticks ahead in {totals['warned 30 ticks ahead']} drifts, and "
+        f"{totals['ranges that hold']} of its ranges held the true time."
+    )
+
+
 def _scoreboard_harm(tables: Tables) -> str:
     """Sum all samples. Only some of them are audited for untrue claims."""
     samples = _cells(tables["totals"]).values()
@@ -165,17 +173,12 @@ def _canary_summary(tables: Tables) -> str:
     return markdown(rows)
 
 
-def _canary_by_traffic(tables: Tables) -> str:
-    header, *rows = tables["traffic"]
-    return markdown([header, *(row for row in rows if "requests/s" in row[0])])
-
-
 _SUMMARIES = {
-    "canary.by_traffic": _canary_by_traffic,
     "canary.summary": _canary_summary,
     "cluster.headline": _cluster_headline,
     "cluster.isolated": _cluster_isolated,
     "days.headline": _days_headline,
+    "forecasts.headline": _forecasts_headline,
     "healing.collapsed": _healing_collapsed,
     "healing.headline": _healing_headline,
     "rivals.headline": _rivals_headline,
