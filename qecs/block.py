@@ -6,7 +6,7 @@ Three kinds of block, heights from 0 without a gap:
 - *tick*: the flows of one tick, aggregated per node;
 - *commit*: one single transaction from `POST /ledger/commit`.
 
-docs/qecs/model.md section 7 defines the bytes over which they are hashed.
+docs/reference/formats.md defines the bytes over which they are hashed.
 """
 
 import json

@@ -1,5 +1,7 @@
 # Two jobs for GitHub Actions, to be copied to .github/workflows/governance.yml beside your iace.toml.
 # docs/ci.md says which variables they need.
+# If a daemon already governs the cluster, the run changes nothing, unless you add --take-over.
+# Two runs on one machine at the same time each need their own --report and --data-dir.
 name: governance
 on: {push: , schedule: [{cron: "17 3 * * *"}]}
 permissions: {contents: read}

@@ -1,5 +1,6 @@
 # A job for GitHub Actions that deploys a new version to a few servers, judges it, and goes on or back.
 # Copy it to .github/workflows/deploy.yml. docs/ci.md says which variables and which deploy.sh it needs.
+# A self-hosted runner other than Ubuntu needs its own Python 3.11 or newer, with venv.
 name: deploy
 on: {push: {branches: [main]}}
 permissions: {contents: read}

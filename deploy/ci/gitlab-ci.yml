@@ -1,5 +1,7 @@
 # Two jobs for GitLab CI, to be copied to .gitlab-ci.yml beside your iace.toml.
 # docs/ci.md says which variables they need.
+# If a daemon already governs the cluster, the run changes nothing, unless you add --take-over.
+# Two runs on one machine at the same time each need their own --report and --data-dir.
 stages: [check, govern]
 default:
   image: python:3.12-bookworm

@@ -270,7 +270,11 @@ class Signals(Message):
     balance: Readings | None = None
     """The node's tokens."""
     gravity: Annotated[Readings | None, BeforeValidator(_list_or_none)] = None
-    """The cluster's own measure of how bad each node is. It counts only together with `gravity_limit`."""
+    """The cluster's own measure of how bad each node is. It counts only together with `gravity_limit`.
+
+    Send the present value in every tick, and null for an isolated node that you cannot measure. For a gravity of each
+    sender, list the senders as nodes.
+    """
 
 
 class Tick(Message):
