@@ -55,7 +55,6 @@ class LoadedConfig:
         self._pid = ""
         self._uptime_s = 0
         self._valid_until = -math.inf  # monotonic time
-        self._statistics: Statistics | None = None  # of the latest call of `lines`
 
     def lines(self, ends_s: float, statistics: Statistics | None = None) -> Sequence[str] | None:
         """All its lines, or None if they are unknown; errors as for `StatsSocket.ask`.
@@ -63,7 +62,6 @@ class LoadedConfig:
         They stay known until the next reload, even if the files are edited or removed. A caller that has just read the
         `statistics` passes them, since a large site takes long to list its servers again.
         """
-        self._statistics = statistics
         info = self._socket.info(ends_s)
         uptime = info.get("Uptime_sec", "")
         uptime_s = int(uptime) if uptime.isdecimal() else 0
@@ -75,24 +73,28 @@ class LoadedConfig:
         self._uptime_s = uptime_s
         may_change = self._lines is None or self._configured
         if may_change and time.monotonic() >= self._valid_until:
-            self._refresh(info, time.time() - uptime_s, ends_s)
+            self._refresh(info, time.time() - uptime_s, statistics, ends_s)
             self._valid_until = time.monotonic() + VALID_S
         return self._lines
 
-    def _refresh(self, info: Mapping[str, str], started_at: float, ends_s: float) -> None:
+    def _refresh(
+        self, info: Mapping[str, str], started_at: float, statistics: Statistics | None, ends_s: float
+    ) -> None:
         self.problem = ""
         if self._configured:
             try:
-                self._lines = self._read(self._configured, math.inf, ends_s)
+                self._lines = self._read(self._configured, math.inf, statistics, ends_s)
             except _UnusableError as error:
                 self.problem = str(error)
         if self._lines is None:
             try:
-                self._lines = self._find(info, started_at, ends_s)
+                self._lines = self._find(info, started_at, statistics, ends_s)
             except _UnusableError as error:
                 self.problem = self.problem or str(error)
 
-    def _find(self, info: Mapping[str, str], started_at: float, ends_s: float) -> Sequence[str]:
+    def _find(
+        self, info: Mapping[str, str], started_at: float, statistics: Statistics | None, ends_s: float
+    ) -> Sequence[str]:
         """The lines of the files that HAProxy names."""
         names = self._socket.variable("HAPROXY_CFGFILES", ends_s)
         if not names:
@@ -103,7 +105,7 @@ class LoadedConfig:
         if not all(path.is_absolute() for path in paths):
             folder = self._working_directory(paths, ends_s)
             paths = [folder / path for path in paths]
-        return self._read(paths, started_at + UPTIME_ERROR_S, ends_s)
+        return self._read(paths, started_at + UPTIME_ERROR_S, statistics, ends_s)
 
     def _runs_here(self, info: Mapping[str, str], ends_s: float) -> bool:
         """Whether HAProxy has the same process id for us as for itself, or else this machine's name."""
@@ -122,7 +124,9 @@ class LoadedConfig:
                     return folder
         raise _UnusableError(f"HAProxy was started with {listed(map(str, paths))} in an unknown folder. {_NAME_IT}")
 
-    def _read(self, paths: Sequence[Path], loaded_at: float, ends_s: float) -> Sequence[str]:
+    def _read(
+        self, paths: Sequence[Path], loaded_at: float, statistics: Statistics | None, ends_s: float
+    ) -> Sequence[str]:
         """The lines of these files and folders, if they fit this HAProxy and have not changed since `loaded_at`."""
         names = listed(map(str, paths))
         lines: list[str] = []
@@ -139,12 +143,14 @@ class LoadedConfig:
             raise _UnusableError(f"{error.filename} may not be read. {remedy}") from error
         except (OSError, LimitError, ValueError) as error:
             raise _UnusableError(f"{names} cannot be read ({error}). {_NAME_IT}") from error
-        if lines != self._lines and (difference := next(differences(lines, self._running_setup(ends_s)), "")):
+        if lines == self._lines:
+            return lines
+        running_setup = self._running_setup(statistics, ends_s)
+        if difference := next(differences(lines, running_setup), ""):
             raise _UnusableError(f"{names} is not what this HAProxy has loaded: {difference}. {_NAME_IT}")
         return lines
 
-    def _running_setup(self, ends_s: float) -> RunningSetup:
-        statistics = self._statistics
+    def _running_setup(self, statistics: Statistics | None, ends_s: float) -> RunningSetup:
         if statistics is None:
             statistics = Statistics(read_statistics(self._socket, ends_s), read_backends(self._socket, ends_s))
         algorithms = {name: backend.algorithm for name, backend in statistics.backends.items()}
