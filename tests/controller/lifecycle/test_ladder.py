@@ -182,9 +182,9 @@ def test_unusable_parameters_do_not_stop_watching(site, governed, methods):
     assert (governed.phase, alerts(governed)) == (Phase.PHASE_I, set())
 
 
-def break_parameters(site, method, answer):
+def break_parameters(site, method, answer, step="heal"):
     """Let the route answer otherwise while `is_broken` is set; also returns the methods of its requests."""
-    site.offer("heal")
+    site.offer(step)
     is_broken, methods = threading.Event(), []
     is_broken.set()
 
@@ -225,6 +225,19 @@ def test_an_announced_route_that_stays_broken_does_not_stop_isolation(site, gove
     governed.ticks(claim.CONNECTIONS_MAX + 1)
     assert governed.daemon.state()["connected"]
     assert "PUT /parameters" in governed.daemon.state()["not_healed"]
+
+
+@pytest.mark.parametrize("status", [404, 405, 501])
+def test_an_announced_route_that_is_missing_stops_only_healing(site, governed, monkeypatch, status):
+    """The first connection stays, the status says why IACE does not heal, and the route is asked again later."""
+    is_broken, methods = break_parameters(site, "PUT", ({}, status), step="isolate")
+    governed.ticks(5)
+    assert (governed.daemon.state()["connected"], methods.count("PUT")) == (True, 1)
+    assert "PUT /parameters" in governed.daemon.state()["not_healed"]
+    is_broken.clear()
+    monkeypatch.setattr(claim.EpochClaim, "is_retry_due", True)
+    governed.ticks(1)
+    assert governed.daemon.state()["not_healed"] is None
 
 
 def test_without_healing_an_unannounced_route_gets_no_write(site, monkeypatch, request):
