@@ -38,6 +38,7 @@ from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.rich_console import rich_console
 from controller.views.report.run_record import KpiHistory, RunRecord
 from controller.views.report.run_summary import limit_text, sparkline
+from controller.views.report.what_happened import what_happened
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi, KpiStatus, shown
 from metrics.time_text import date_time
 from state.exit_codes import CheckStatus, PhaseResult, PhaseVerdict
@@ -322,6 +323,8 @@ def summary(record: RunRecord, paths: Sequence[Path], *, is_fleet: bool = False)
         verdict, *causes = run_summary.fleet_result(record, outcome) if is_fleet else (verdict, *outcome.causes)
         parts += [Text(""), Text(visible(verdict), "bold green" if outcome.coherent else "bold red")]
         parts += [Text(f"  {printable(cause)}") for cause in causes]
+        if not is_fleet:  # a fleet's causes already say it
+            parts += [Text(printable(paragraph), "bold") for paragraph in what_happened(record)]
         parts += [Text(f"  {line}", "bold") for line in healing_result(record)]
         parts.append(Text(run_summary.advice(record, daemon=False), "dim"))
         if paths:
