@@ -27,3 +27,15 @@ def percent(share: float) -> str:
         return "under 0.1 %"
     digits = 0 if 10.0 <= percent <= 99.0 else 1  # noqa: PLR2004 - two digits are enough, but 99.6 must not read 100
     return f"{percent:.{digits}f}".removesuffix(".0") + " %"
+
+
+def time_beside_usual(time_ms: float | None, usual_ms: float | None) -> str:
+    """A service's response time, such as "requests take 352 ms, usually 48 ms"; "" if that is unknown."""
+    if time_ms is None:
+        return ""
+    usually = "" if usual_ms is None else f", usually {_milliseconds(usual_ms)}"
+    return f"requests take {_milliseconds(time_ms)}{usually}"
+
+
+def _milliseconds(time_ms: float) -> str:
+    return f"{time_ms:.1f} ms" if time_ms < 1.0 else f"{time_ms:,.0f} ms"

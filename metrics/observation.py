@@ -391,6 +391,8 @@ class Traffic:
         is_prompt: bool[N], the nodes whose log shows that at most a single client waits; None without a log.
         durations: float64[W, 2, N], the timed requests and their summed durations in ms, in this window and longer
             ones. They decide nothing.
+        queued_ms: float64[W, N], the summed wait in the balancer's queue, which `durations` lack; add it up over a
+            service's servers. None if the source does not show it. It decides nothing either.
     """
 
     window_s: float
@@ -401,6 +403,7 @@ class Traffic:
     waiting: Floats | None = None
     is_prompt: Bools | None = None
     durations: Floats | None = None
+    queued_ms: Floats | None = None
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -276,7 +276,9 @@ class ActivityEvidence:
         is_open = np.maximum(rates[Count.TOOK_MS] / 1000.0, backlog - 1.0)  # a single one is there by chance
         started, ended, errors = rates.take([Count.STARTED, Count.ENDED, Count.ERRORS], axis=0)
         durations = self._counts.totals(WINDOWS_S).take([Count.ANSWERED, Count.TOOK_MS], axis=1)
-        return Traffic(window_s, started, ended, errors, np.maximum(is_open, 0.0), backlog, durations=durations)
+        queued_ms = 1000.0 * self._counts.totals(WINDOWS_S)[:, Count.SERVICE_QUEUED]  # with a reading each second
+        is_open = np.maximum(is_open, 0.0)
+        return Traffic(window_s, started, ended, errors, is_open, backlog, durations=durations, queued_ms=queued_ms)
 
     def service_requests(self, services: int, *, sees_clients_leave: bool) -> ServiceRequests:
         """Return what the clients of each service got. `services` is the number of services.

@@ -23,7 +23,7 @@ from metrics.fleet.comparison import SignalComparison
 from metrics.fleet.detector.signals import response_times
 from metrics.fleet.failing_nodes import failing_nodes
 from metrics.fleet.group_failures import GroupFigures, failing_releases, outages
-from metrics.fleet.server_load import times_beside_peers
+from metrics.fleet.server_load import lasting_times_ms, times_beside_peers
 from metrics.fleet.service_totals import ServiceTotals
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.number_text import percent
@@ -34,7 +34,6 @@ from metrics.observation import (
     Fleet,
     Floats,
     MissingData,
-    PerNode,
     ResponseTimes,
     Topology,
 )
@@ -301,7 +300,8 @@ class PeerFindings(Findings):
         if node in counts.descriptions:
             text = counts.descriptions[node]
         elif counts.response_times is not None:
-            text = _response_time(counts.response_times, counts.worse_by, node, node_value, peers)
+            is_often_slow = bool(node_value > np.max(counts.worse_by))
+            text = self._response_time(counts.response_times, node, is_often_slow=is_often_slow)
         else:
             meaning = counts.meaning_in(self.topology.services[service])
             text = f"{percent(node_value)} of requests {meaning}, peers {percent(peers)}"
@@ -322,6 +322,16 @@ class PeerFindings(Findings):
             kpi=counts.kpi,
             effect=effect,
         )
+
+    def _response_time(self, times: ResponseTimes, node: int, *, is_often_slow: bool) -> str:
+        """A node's response time beside its peers'. A longer window is used if the latest one does not show it."""
+        limit_ms, own_ms, peers_ms = (float(values[node]) for values in times)
+        if own_ms >= 0.0 and peers_ms >= 0.0 and (own_ms > limit_ms or not is_often_slow):
+            return response_times(own_ms, peers_ms)
+        own_ms, peers_ms = lasting_times_ms(self.fleet, self.topology, node)
+        if math.isnan(own_ms):
+            return "often slower than usual" if is_often_slow else "too few answers for a response time"
+        return f"response time {own_ms:.0f} ms" if math.isnan(peers_ms) else response_times(own_ms, peers_ms)
 
     def _why_unknown(self, node: int) -> tuple[Unjudged, str]:
         name, servers, counts = self.topology.nodes[node], self.fleet.servers, self.counts
@@ -370,17 +380,6 @@ class PeerFindings(Findings):
 def _coverage_of(fleet: Fleet, topology: Topology) -> tuple[Bools, Bools, NDArray[np.int64]]:
     """`requested` and `starved`, and the number of servers of each service; the same for each node of a tick."""
     return coverage.requested(fleet), coverage.starved(fleet), np.bincount(topology.service_of)
-
-
-def _response_time(times: ResponseTimes, worse_by: PerNode, node: int, share: float, peers_share: float) -> str:
-    """A node's response time beside its peers'; how often it was slow if that is unknown, or usual at the moment."""
-    limit_ms, own_ms, peers_ms = (float(values[node]) for values in times)
-    if own_ms >= 0.0 and peers_ms >= 0.0 and (own_ms > limit_ms or share <= np.max(worse_by)):
-        return response_times(own_ms, peers_ms)
-    # Beside slow peers, `peers_share` is about a higher limit.
-    shows_time = peers_ms > limit_ms or (peers_ms >= 0.0 and share > np.max(worse_by))
-    peers = f"take {peers_ms:.0f} ms" if shows_time else percent(peers_share)
-    return f"slower than {limit_ms:.0f} ms for {percent(share)} of the time, peers {peers}"
 
 
 def _number(value: float) -> str:

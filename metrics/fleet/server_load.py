@@ -14,6 +14,7 @@ from metrics.kpi import ERROR_RATIO
 from metrics.observation import Bools, Counts, Fleet, Indices, Topology
 
 ROUNDINGS_MIN = 4.0  # a sum of durations must be this multiple of its rounding error, or a longer window is used
+ROUNDING_MAX_MS = 10.0  # of a response time that is shown
 
 
 class RequestRate(NamedTuple):
@@ -38,14 +39,15 @@ def request_rate(findings: Findings, node: int) -> RequestRate:
     return RequestRate(float(counts.traffic.started[node]))
 
 
-def response_ms(counts: Counts, nodes: int | Bools | Indices, tolerated_ms: float = math.inf) -> float:
+def response_ms(counts: Counts, nodes: int | Bools | Indices, tolerated_ms: float = math.inf, window: int = 0) -> float:
     """The mean response time of the server at an index, or of several together; NaN without a timed answer.
 
-    It is also NaN if the source's rounding may be a large part of it, and more than `tolerated_ms`.
+    It is that of the first window from `window` on whose sum is precise enough. It is also NaN if the source's rounding
+    may be a large part of it, and more than `tolerated_ms`.
     """
     if counts.traffic is None or counts.traffic.durations is None:
         return math.nan
-    durations = counts.traffic.durations[:, :, nodes]
+    durations = counts.traffic.durations[window:, :, nodes]
     sums = np.where(np.isnan(durations), 0.0, durations).reshape(len(durations), 2, -1).sum(axis=2).tolist()
     error_ms = 0.0 if counts.traits is None else counts.traits.took_error_ms
     precise = ((answers, took_ms) for answers, took_ms in sums if answers and took_ms >= ROUNDINGS_MIN * error_ms)
@@ -57,8 +59,21 @@ def response_ms(counts: Counts, nodes: int | Bools | Indices, tolerated_ms: floa
 
 def times_beside_peers(fleet: Fleet, topology: Topology, node: int) -> str:
     """The mean response times of a server and its peers, to follow a share of slow requests; "" unless it is slower."""
+    own_ms = response_ms(fleet.counts, node)
+    peers_ms = response_ms(fleet.counts, _peers(fleet, topology, node))
+    return f" ({response_times(own_ms, peers_ms)})" if own_ms > peers_ms else ""
+
+
+def lasting_times_ms(fleet: Fleet, topology: Topology, node: int) -> tuple[float, float]:
+    """The mean response times of a server and of its peers, in the middle window or the longest one; else NaN."""
+    traffic = fleet.counts.traffic
+    middle = 0 if traffic is None or traffic.durations is None else len(traffic.durations) // 2
+    own_ms = response_ms(fleet.counts, node, ROUNDING_MAX_MS, middle)
+    peers_ms = response_ms(fleet.counts, _peers(fleet, topology, node), ROUNDING_MAX_MS, middle)
+    return own_ms, peers_ms
+
+
+def _peers(fleet: Fleet, topology: Topology, node: int) -> Bools:
     is_peer = fleet.servers.active() & (topology.cluster_of == topology.cluster_of[node])
     is_peer[node] = False
-    own_ms = response_ms(fleet.counts, node)
-    peers_ms = response_ms(fleet.counts, is_peer)
-    return f" ({response_times(own_ms, peers_ms)})" if own_ms > peers_ms else ""
+    return np.asarray(is_peer)

@@ -8,6 +8,7 @@ import numpy as np
 from metrics.figures import FAILURES_MIN, MANY_LATE, Account, BlindSpot
 from metrics.findings import Findings, Unjudged
 from metrics.fleet.coverage import seen
+from metrics.fleet.service_times import known_ms, mean_times, usual_ms_of
 from metrics.fleet.service_totals import DEVIATIONS
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi, KpiStatus, Limit
 from metrics.observation import Bools, Floats, NodeId, RequestCounts, ServiceId, Topology
@@ -25,6 +26,8 @@ class OverLimit:
         meaning: what makes a request bad, as in `RequestCounts`.
         is_at_balancer: whether the requests fail at the balancer, without an error of a server.
         main_source: the server that has most of them, if the others together stay within the limit.
+        time_ms, usual_ms: if `is_share_of_time`, the service's response time and its usual one; None if unknown. Texts
+            state these, since a share of the time says little about what users get.
     """
 
     kpi: str
@@ -35,6 +38,8 @@ class OverLimit:
     is_share_of_time: bool = False
     is_at_balancer: bool = False
     main_source: NodeId | None = None
+    time_ms: float | None = None
+    usual_ms: float | None = None
 
 
 def over_limits(
@@ -146,6 +151,9 @@ def _of_servers(
     if not has_any(is_deploying | (bad > limit.healthy * total)):
         return
     shares = _shares_above(recent, by_service(-1), limit, is_deploying & counts.counts_requests)
+    if not has_any(shares > 0.0):
+        return
+    times_ms = mean_times(findings.counts, topology.service_of.astype(np.intp), len(shares)).time_ms
     for index in np.flatnonzero(shares).tolist():
         service, share = topology.services[index], float(shares[index])
         over = OverLimit(
@@ -157,6 +165,8 @@ def _of_servers(
             is_share_of_time=not counts.counts_requests,
             main_source=_main_source(findings, topology, counts, index, limit.healthy),
         )
+        if over.is_share_of_time:
+            over = replace(over, time_ms=known_ms(times_ms[index]), usual_ms=usual_ms_of(findings.counts, service))
         yield service, over
 
 

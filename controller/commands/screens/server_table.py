@@ -71,13 +71,12 @@ class ServerTable:
 def figures(server: NodeFields) -> tuple[str, str, str, str]:
     """The requests a second, the errors, the response time and the weight of a server."""
     rate = server.get("requests_per_s")
-    errors = server.get("error_ratio")
     response_ms = server.get("response_ms")
     weight = server.get("weight")
     missing = NO_REQUESTS if rate == 0 else UNKNOWN
     return (
         UNKNOWN if rate is None else _rounded(rate),
-        missing if errors is None else percent(errors),
+        _errors(server) or missing,
         missing if response_ms is None else f"{_rounded(response_ms)} ms",
         UNKNOWN if weight is None else percent(weight),
     )
@@ -87,6 +86,14 @@ def figures_text(server: NodeFields) -> str:
     """The name of a server and its figures, as a part of a line."""
     labelled = ", ".join(f"{title} {value}" for title, value in zip(_FIGURES, figures(server), strict=True))
     return f"{server.get('node')}: {labelled}"
+
+
+def _errors(server: NodeFields) -> str:
+    """A failing server shows the figure of its finding, since the latest window also has requests from before that."""
+    if failures := server.get("failures"):
+        return f"{percent(failures['share'])} ({failures['bad']:,} of {failures['requests']:,})"
+    share = server.get("error_ratio")
+    return "" if share is None else percent(share)
 
 
 def _status(server: NodeFields) -> RenderableType:

@@ -65,7 +65,7 @@ def tick_line(tick: Current) -> str:
     if _is_fleet(tick):
         bad = f"{counted(int(tick.get('gravity_well_count') or 0), 'bad server')} in service"
         unseen = [f"{number(tick['unseen_nodes'])} without data"] if tick["unseen_nodes"] else []
-        shares = bad_shares(tick, None, tick.get("blind_spot"))
+        shares = bad_shares(tick, tick.get("slow_share_of"), tick.get("blind_spot"))
         return plain(f"{at}  {tick.get('phase')}  {'; '.join([*shares, bad, *unseen])}").plain
     counts = [f"bad nodes {number(tick['gravity_well_count'])}"] if "gravity_well_count" in tick else []
     head = f"{at}  tick {tick.get('tick')}  {tick.get('phase')}"

@@ -75,6 +75,14 @@ class StageFields(TypedDict):
     owner: Annotated[str, "Who has brought it there: policy, an operator's name, or others.", "policy"]
 
 
+class FailuresFields(TypedDict):
+    """The failed requests for which a server looks bad."""
+
+    bad: Annotated[int, "The requests that failed.", 19]
+    requests: Annotated[int, "All of its requests in that time.", 24]
+    share: Annotated[float, "The share that `reason` states.", 0.79]
+
+
 class NodeFields(OutFields, total=False):
     """A node. One that is not in use, such as a waiting backup, has only a few fields."""
 
@@ -94,6 +102,7 @@ class NodeFields(OutFields, total=False):
     ]
     requests_per_s: Annotated[float | None, "Of a fleet: its latest requests a second; null: not known.", 12.4]
     error_ratio: Annotated[float | None, "The share of them that failed; null without requests, or not known.", 0.3]
+    failures: NotRequired[Annotated[FailuresFields, "The counts behind `reason`, if that is about present failures."]]
     response_ms: Annotated[float | None, "Their mean response time; null without answers, or not known.", 42.0]
     weight: Annotated[float | None, "Of a fleet: the part of its configured weight that it has; null: not known.", 1.0]
     exemption: Annotated[ExemptionFields | None, "Its exemption from isolation; null without one.", None]

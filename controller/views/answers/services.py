@@ -39,7 +39,19 @@ class ServiceAdviceFields(TypedDict):
     shared_with: NotRequired[Annotated[list[str], "The services that fail together, if the first step names them.", []]]
 
 
-class ServiceFields(ServiceAdviceFields, UsualFields):
+class SpeedFields(TypedDict):
+    """How long the users of a service wait."""
+
+    slow_requests: NotRequired[
+        Annotated[int | None, "By a log: its requests that took far longer than at other servers; else null.", None]
+    ]
+    response_ms: NotRequired[
+        Annotated[float | None, "The mean response time of its requests at all servers; null: not known.", 42.0]
+    ]
+    response_window_s: NotRequired[Annotated[float | None, "The time that `response_ms` covers.", 15.0]]
+
+
+class ServiceFields(ServiceAdviceFields, SpeedFields, UsualFields):
     """A service: servers that do the same work."""
 
     service: Annotated[str, "Its name; the only service may have none.", SERVICE]

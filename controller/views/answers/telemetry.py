@@ -45,6 +45,7 @@ class Current(TickKpis):
     blind_spot: NotRequired[
         Annotated[str | None, "servers_only if `error_ratio` is their own report; else null.", None]
     ]
+    slow_share_of: NotRequired[Annotated[str, "What `slow_ratio` is a share of: requests, or the time.", "requests"]]
     forecasts: NotRequired[Annotated[list[ForecastFields], "The limits that are about to break, the earliest first."]]
     tick: Annotated[int, "Its number."]
     plant_time_s: Annotated[float, "`timestamp` in plant time."]

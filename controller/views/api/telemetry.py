@@ -16,7 +16,7 @@ import numpy as np
 from controller.system.suggestions import did_you_mean, nearest
 from controller.views.api.auth import ApiError
 from controller.views.api.port import Port
-from controller.views.report.event_text import blind_spot_of_kpi
+from controller.views.report.event_text import blind_spot_of_kpi, slow_share_of
 from metrics.kpi import Kpi, KpiStatus, Limit
 from metrics.store.frame_stream import Frame
 from metrics.store.rollups import HOUR_NS, MINUTE_NS, Aggregate, Sample, Store
@@ -71,6 +71,7 @@ def current(
         "system_health": NO_DATA if outdated else health(frame, catalogue, is_damaged=is_damaged),
         "outdated": outdated,
         "blind_spot": blind_spot_of_kpi(catalogue),
+        "slow_share_of": slow_share_of(catalogue),
         "forecasts": [
             {
                 "kpi": forecast.kpi,

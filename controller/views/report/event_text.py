@@ -14,7 +14,7 @@ from controller.system.suggestions import joined
 from controller.views.report.former_answers import former_refusal
 from metrics.figures import BlindSpot
 from metrics.kpi import ERROR_RATIO, KPI_LABELS, REPORTED_ERRORS, SLOW_RATIO, SLOW_TIME, Kpi
-from metrics.number_text import counted, moment, percent, quantity
+from metrics.number_text import counted, moment, percent, quantity, time_beside_usual
 from metrics.time_text import date_time, duration
 from state.journal.moves import GONE, cause_of
 from state.journal.records import EXPIRY, POLICY
@@ -32,7 +32,6 @@ _ROUNDING = 1.0015  # an answer has a third as 0.333
 _UNCHANGED = 0.75  # ratio of two shares of bad requests from which they show that nothing has improved
 NAMED_MAX = 10  # maximum number of names in a sentence
 _OUTPUT_MAX = 200  # characters of a program's output in a sentence
-_SLOW = {"requests": "{} of requests were slow", "the time": "responses were slow {} of the time"}
 
 
 class _Figure(float):
@@ -245,8 +244,11 @@ def _benefit_by_shares(data: Mapping[str, Any]) -> str:
     share_before, share_after = percent(data["before"]), percent(data["after"])
     # The window may begin before the fault. Events of earlier releases do not name it.
     period = f"in the {duration(data['window_s'])} before" if "window_s" in data else "before"
-    denominator = "the time at its service's servers" if data.get("is_share_of_time") else "its service's requests"
-    figures = f"{data['signal']}: {share_before} of {denominator} {period}, {share_after} after"
+    figures = f"{data['signal']}: {share_before} of its service's requests {period}, {share_after} after"
+    if data.get("is_share_of_time"):
+        # A service with few answers has no response time, and neither have the events of earlier releases.
+        time = time_beside_usual(data.get("service_ms"), data.get("usual_ms"))
+        figures = f"{data['signal']}: {f'now {time}' if time else 'by the response times of its service'}"
     if "rejected_share" in data:
         figures += f"; users now get a 4xx for {percent(data['rejected_share'])} of their requests"
     if data["helped"] is None:
@@ -286,24 +288,33 @@ def errors_moved(source: str, target: str) -> str:
 
 
 def headline(service: "ServiceFields") -> str:
-    """How many servers of a service are in service, and how many of its requests are bad."""
-    in_service, total = int(service["nodes"]) - int(service["out"]), service["nodes"]
-    shares = bad_shares(service, service.get("slow_share_of"), blind_spot(service))
+    """How many servers of a service are in service, how many of its requests are bad, and how long they take."""
+    in_service = int(service["nodes"]) - int(service["out"])
     name = f"{service['service']}: " if service["service"] else ""
-    return "; ".join([f"{name}{in_service} of {total} servers in service", *shares])
+    parts = [f"{name}{in_service} of {service['nodes']} servers in service"]
+    parts += bad_shares(service, service.get("slow_share_of"), blind_spot(service))
+    parts.append(time_beside_usual(service.get("response_ms"), service.get("usual_ms")))
+    if slow_requests := service.get("slow_requests"):
+        parts.append(f"{counted(slow_requests, 'request')} took far longer than at other servers")
+    return "; ".join(filter(None, parts))
 
 
 def bad_shares(values: Json, share_of: str | None = None, unseen: str | None = None) -> Iterator[str]:
-    """Describe `error_ratio` and `slow_ratio` if they are known; the latter is a share of "requests" or "the time".
+    """Describe `error_ratio` if it is known, and `slow_ratio` if it is known and a share of "requests".
 
-    `unseen` is the blind spot of the account. With one, the text says only what was measured.
+    A share of the time says little about what users get, so no text states it. `unseen` is the blind spot of the
+    account. With one, the text says only what was measured.
     """
     errors = values.get(ERROR_RATIO)
     case = "unknown" if errors is None else "some" if errors else "none"
     if template := texts()["failures"].get(unseen or "users", {}).get(case):
-        yield template.format(percent(errors or 0.0))
-    if (slow := values.get(SLOW_RATIO)) is not None:
-        yield _SLOW.get(share_of or "", "{} slow").format(percent(slow))
+        account = values.get("account")
+        has_counts = account is not None and errors is not None and unseen is None
+        counts = f" ({account['bad']:,} of {account['good'] + account['bad']:,})" if has_counts else ""
+        yield template.format(percent(errors or 0.0)) + counts
+    slow = values.get(SLOW_RATIO)
+    if slow is not None and share_of == "requests":
+        yield f"{percent(slow)} of requests were slow"
 
 
 def blind_spot(service: "ServiceFields") -> str | None:

@@ -20,6 +20,7 @@ from controller.views.report.event_text import (
     reduced,
     refused_action,
     sentence,
+    slow_share_of,
     texts,
     vocabulary,
     why_refused,
@@ -80,6 +81,8 @@ def kpis(record: RunRecord) -> Table:
     """The KPIs with a limit, and those that count bad nodes."""
     rows, is_fleet = [], vocabulary(record.system).is_fleet
     for name, kpi in record.catalogue.items():
+        if name == SLOW_RATIO and slow_share_of(record.catalogue) != "requests":
+            continue
         values = record.history.values.get(name, [])
         summary = kpi_summary(kpi, values)
         as_text = percent if name in (ERROR_RATIO, SLOW_RATIO) else quantity
@@ -254,7 +257,9 @@ def fleet_result(record: RunRecord, outcome: Outcome) -> list[str]:
         if kpi.limit is not None and math.isfinite(values[-1]):
             relation = "within" if kpi.limit.status(values[-1]) is KpiStatus.HEALTHY else above
             limit = f"{relation} the limit of {percent(kpi.limit.healthy)}"
-            shares = bad_shares({name: values[-1]}, "requests", blind_spot_of_kpi(record.catalogue))
+            shares = bad_shares(
+                {name: values[-1]}, slow_share_of(record.catalogue), blind_spot_of_kpi(record.catalogue)
+            )
             lines += [f"at the end {text}, {limit}" for text in shares]
     if record.unseen:
         lines.append(f"no data on {named(record.unseen)}")

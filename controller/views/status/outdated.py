@@ -53,6 +53,9 @@ def service(fields: ServiceFields) -> ServiceFields:
         withdrawn["error_ratio"] = None
         withdrawn["account"] = None
         withdrawn["slow_ratio"] = None
+        withdrawn["slow_requests"] = None
+        withdrawn["response_ms"] = None
+        withdrawn["response_window_s"] = None
         withdrawn["unjudged"] = None
     return withdrawn
 

@@ -21,7 +21,8 @@ from controller.views.status.server_texts import ServerTexts
 from controller.views.telemetry.counters import REASONS, fault_label
 from controller.views.telemetry.server_states import OUT_ELSEWHERE, shown_status
 from metrics.figures import Account, BlindSpot, NodeFigure
-from metrics.fleet.server_load import request_rate, response_ms
+from metrics.fleet.server_load import ROUNDING_MAX_MS, request_rate, response_ms
+from metrics.kpi import ERROR_RATIO
 from metrics.observation import BalancerNote, NodeId
 from metrics.shell_text import iace_command
 from state.governor_inputs import NodeView
@@ -32,7 +33,6 @@ from state.status import HELD_OUT, ServerState
 
 FORKED = "its ledger has forked: its chain differs from the cluster's"
 RENEWALS = (EventKind.RENEWAL_INTENDED, EventKind.RENEWAL_VERIFIED)
-ROUNDING_MAX_MS = 10.0  # of a response time that is shown
 UNUSED = "not in use"  # status of a waiting backup, a free slot or a server disabled by configuration
 
 
@@ -171,6 +171,15 @@ def _add_figures(fields: NodeFields, texts: ServerTexts) -> None:
     time_ms = response_ms(findings.counts, texts.index, ROUNDING_MAX_MS)
     fields["response_ms"] = _number(round(time_ms, 1)) if rate.per_s else None
     fields["weight"] = _weight(texts)
+    finding = texts.server.finding
+    signal = findings.counts.named(finding.signal)
+    is_failing = texts.server.looks_bad and signal is not None and signal.kpi == ERROR_RATIO
+    if is_failing and not texts.isolation and finding.own is not None and finding.own.total:
+        fields["failures"] = {
+            "bad": round(finding.own.bad or 0.0),
+            "requests": round(finding.own.total),
+            "share": finding.own.value,
+        }
 
 
 def _weight(texts: ServerTexts) -> float | None:

@@ -13,7 +13,7 @@ from controller.views.status.daemon_status import SEPARATOR, DaemonStatus
 from controller.views.status.slowdowns import acceptance_text, slowdown_text
 from metrics.fleet.service_limits import OverLimit
 from metrics.kpi import ERROR_RATIO
-from metrics.number_text import counted, percent
+from metrics.number_text import counted, percent, time_beside_usual
 from metrics.observation import ServiceId
 from metrics.shell_text import iace_command, shell_command
 from state.nodes.changes.change import NOTICED_S, Change, ChangeKind
@@ -96,13 +96,11 @@ def _how_to_undo(changes: Sequence[Change]) -> str:
 
 
 def _limit_text(over: OverLimit) -> str:
-    if over.is_at_balancer:
-        text = f"{percent(over.share)} of requests fail at the balancer"
-    elif over.is_share_of_time:
-        text = f"responses are {over.meaning} {percent(over.share)} of the time"
+    if over.is_share_of_time:
+        text = time_beside_usual(over.time_ms, over.usual_ms) or f"responses are {over.meaning}"
     else:
-        text = f"{percent(over.share)} of requests {over.meaning}"
-    text += f", above the limit of {percent(over.limit)}"
+        meaning = "fail at the balancer" if over.is_at_balancer else over.meaning
+        text = f"{percent(over.share)} of requests {meaning}, above the limit of {percent(over.limit)}"
     return text if over.main_source is None else f"{text}, mostly at {over.main_source}"
 
 

@@ -16,6 +16,7 @@ from controller.views.status.records import approval_fields, pause_fields
 from controller.views.status.server_texts import ServerTexts, start_advice, why_idle
 from controller.views.status.servers import account_fields, node_fields, note_fields
 from controller.views.status.service_problems import ServiceProblem, failures_problem, service_problems
+from controller.views.status.service_speed import speed_fields
 from controller.views.status.slowdowns import usual_fields
 from controller.views.telemetry.server_states import service_samples
 from metrics.export.snapshot import ServiceSample
@@ -51,6 +52,7 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
     on_probation = defaultdict[str, list[str]](list)
     for server in status.decided.in_state(ServerState.PROBATION).values():
         on_probation[server.service].append(server.server)
+    speeds = speed_fields(view)
     summaries = []
     for index, (name, sample) in enumerate(samples.items()):
         fields = _fields(status, status.decided.services[name], sample)
@@ -58,7 +60,7 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
         fields["on_probation_total"] = len(on_probation[name])
         if account := view.findings.account(index):
             fields["account"] = account_fields(account)
-        fields = {**fields, **usual_fields(status, view, index)}
+        fields = {**fields, **speeds[index], **usual_fields(status, view, index)}
         if index in notes:
             fields["not_judged"] = note_fields(notes[index])
         errors = conditions.limits.get(name, {}).get(ERROR_RATIO)

@@ -18,6 +18,7 @@ from metrics.fleet.detector.signals import (
     ERRORS_WORSE_BY,
     PROBATION_SHARE,
     REJECTED,
+    SLOW_REQUESTS,
     UNANSWERED,
     UNPROVEN_MAX,
     rejected_signal,
@@ -41,7 +42,6 @@ from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import Floats, PerNode, ProvenFaults, RequestCounts, ServiceRequests, Traffic
 from metrics.small_arrays import has_all, has_any
 
-SLOW_REQUESTS = "slow requests"  # the name of a signal
 TAKEN_OVER = 0.75  # share of a group's requests
 
 _SIGNALS = {

@@ -8,6 +8,7 @@ from dataclasses import asdict, replace
 import numpy as np
 
 from metrics.figures import FAILURES_MIN
+from metrics.fleet.service_times import known_ms, mean_times, usual_ms_of
 from metrics.observation import Bools, NodeId, ServiceId
 from state.governor_inputs import Draft, ServicePart, known
 from state.journal.baseline_records import Baseline, Symptom
@@ -240,10 +241,19 @@ class EffectWatch:
             without=before.share_without,
             after=verdict.after,
             **known(moved_to=verdict.moved_to, is_share_of_time=is_share_of_time or None),
+            **(_response_times(part) if is_share_of_time else {}),
             **record.reduction,
             **verdict.facts,
             **sparing,
         )
+
+
+def _response_times(part: ServicePart) -> dict[str, object]:
+    """The response time of a service now, and its usual one, where they are known."""
+    topology = part.view.topology
+    times = mean_times(part.view.findings.counts, topology.service_of.astype(np.intp), len(topology.services))
+    usual_ms = usual_ms_of(part.view.findings.counts, topology.services[part.index])
+    return known(service_ms=known_ms(times.time_ms[part.index]), usual_ms=usual_ms)
 
 
 def did_most_work(record: NodeRecord) -> bool:

@@ -146,7 +146,20 @@ def test_advice_of_a_check_that_has_passed_comes_before_the_passed_checks():
 def test_slow_periods_are_not_called_slow_requests():
     """A balancer's counters only show for how much of the time the mean duration was high."""
     assert "99 % of requests were slow" in text(one_service({**SERVICE, "slow_share_of": "requests"}))
-    assert "slow 99 % of the time" in text(one_service({**SERVICE, "slow_share_of": "the time"}))
+    assert "99 %" not in text(one_service({**SERVICE, "slow_share_of": "the time"}))
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({"response_ms": 352.0, "usual_ms": 48.2}, "0 % of requests failed; requests take 352 ms, usually 48 ms"),
+        ({"response_ms": 1352.0, "slow_requests": 80}, "requests take 1,352 ms; 80 requests took far longer"),
+        ({"account": {"good": 240, "bad": 0, "blind_spot": None}}, "0 % of requests failed (0 of 240)"),
+    ],
+)
+def test_the_first_line_of_a_service_has_milliseconds_and_counts(fields, expected):
+    """They are measured, whatever the source is."""
+    assert expected in text(one_service({**SERVICE, "slow_share_of": "the time", **fields}))
 
 
 def test_a_server_that_another_iace_has_isolated_is_not_called_drained_by_others():

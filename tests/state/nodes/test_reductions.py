@@ -84,7 +84,9 @@ def test_a_far_slower_server_stays_reduced_when_its_peer_slows_down():
 
 
 @pytest.mark.quick
-@pytest.mark.parametrize(("fault", "whole"), [(SLOW, "of the time"), (FAILING, "of its service's requests")])
+@pytest.mark.parametrize(
+    ("fault", "whole"), [(SLOW, "slow: now requests take"), (FAILING, "of its service's requests")]
+)
 def test_a_verdict_says_what_its_shares_count(fault, whole):
     """Counters show slow seconds, and no slow requests."""
     stage = WeightedStage(2, healthy_s=LEARNED_S if fault is SLOW else 15)

@@ -1,0 +1,63 @@
+"""Measures how long the users of each service wait for an answer.
+
+The time is the mean of all timed requests, so it includes those at a single slow server, and the wait in the balancer's
+queue. It decides nothing, and is only computed for a screen or a message.
+
+Source: docs/account.md.
+"""
+
+from typing import NamedTuple
+
+import numpy as np
+
+from metrics.fleet.server_load import ROUNDINGS_MIN
+from metrics.fleet.windows import USUAL_WINDOWS_S
+from metrics.observation import Counts, Floats, Indices
+
+
+class MeanTimes(NamedTuple):
+    """The mean response time of each service or group, and the window that it covers; NaN where it is unknown."""
+
+    time_ms: Floats
+    window_s: Floats
+
+
+def mean_times(counts: Counts, group_of: Indices, groups: int) -> MeanTimes:
+    """The times of the services or groups to which `group_of` assigns the servers.
+
+    They cover the middle window, or the longest one if the source's rounding would be a large part of the sum.
+    """
+    time_ms = np.full(groups, np.nan)
+    window_s = np.full(groups, np.nan)
+    traffic = counts.traffic
+    if traffic is None or traffic.durations is None:
+        return MeanTimes(time_ms, window_s)
+    windows_s = USUAL_WINDOWS_S if len(traffic.durations) > 1 else (traffic.window_s,)
+    error_ms = 0.0 if counts.traits is None else counts.traits.took_error_ms
+
+    def total(values: Floats) -> Floats:
+        return np.asarray(np.bincount(group_of, np.nan_to_num(values), groups), np.float64)
+
+    for window in range(len(windows_s) // 2, len(windows_s)):
+        server_answers, server_took_ms = traffic.durations[window]
+        answers = total(server_answers * np.isfinite(server_took_ms))
+        took_ms = total(server_took_ms)
+        if traffic.queued_ms is not None:
+            took_ms += total(traffic.queued_ms[window])
+        # Each server's sum is rounded by itself, so their errors partly cancel out.
+        rounding_ms = error_ms * np.sqrt(total(np.sign(server_answers)))
+        is_first = np.isnan(time_ms) & (answers >= 1.0) & (took_ms > ROUNDINGS_MIN * rounding_ms)
+        time_ms[is_first] = took_ms[is_first] / answers[is_first]
+        window_s[is_first] = windows_s[window]
+    return MeanTimes(time_ms, window_s)
+
+
+def known_ms(time_ms: float) -> float | None:
+    """A response time for a JSON field or a text; None for NaN."""
+    return None if np.isnan(time_ms) else round(float(time_ms), 1)
+
+
+def usual_ms_of(counts: Counts, service: str) -> float | None:
+    """The usual response time of a service; None while that is unknown."""
+    usual = counts.usual.get(service)
+    return None if usual is None else known_ms(usual.time_ms)
