@@ -78,13 +78,6 @@ def service_problem(status: DaemonStatus, condition: Condition) -> ServiceProble
     return ServiceProblem(text, to_do, row.get("is_shared", False))
 
 
-def failures_problem(errors: OverLimit) -> ServiceProblem:
-    """Return the words for too many failed requests, in a service whose servers give no other reason to act."""
-    row = texts()["problems"]["failures" if errors.main_source is None else "one_source"]
-    figures = {"limits": {ERROR_RATIO: errors}, "server": errors.main_source}
-    return ServiceProblem(_fill(row["text"], figures), _fill(row["to_do"], figures))
-
-
 def _how_to_undo(changes: Sequence[Change]) -> str:
     """The advice for changes that may have caused a problem of all servers; "" if there is none."""
     moves = [change for change in changes if change.kind in (ChangeKind.REQUESTS_CAME, ChangeKind.REQUESTS_LEFT)]

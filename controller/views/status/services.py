@@ -15,87 +15,78 @@ from controller.views.status.daemon_status import SEPARATOR, DaemonStatus
 from controller.views.status.records import approval_fields, pause_fields
 from controller.views.status.server_texts import ServerTexts, start_advice, why_idle
 from controller.views.status.servers import account_fields, node_fields, note_fields
-from controller.views.status.service_problems import ServiceProblem, failures_problem, service_problems
+from controller.views.status.service_problems import ServiceProblem, service_problem, service_problems
 from controller.views.status.service_speed import speed_fields
 from controller.views.status.slowdowns import usual_fields
 from controller.views.telemetry.server_states import service_samples
 from metrics.export.snapshot import ServiceSample
-from metrics.figures import Account
 from metrics.findings import Verdict
-from metrics.fleet.service_limits import answers_too_late, has_failed_until_now, is_too_slow
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import BalancerNote
 from state.governor_inputs import NodeView
 from state.journal.records import POLICY, NodeStatus
-from state.nodes.guards.guards import Guard
 from state.nodes.isolation import Mode
+from state.problems.problem import Condition
 from state.problems.service_conditions import APPROVAL, REDUCED
-from state.status import ServerState, ServerStatus, ServiceStatus
+from state.problems.service_health import ServiceHealth
+from state.status import ServerState, ServiceStatus
 
 SERVERS_MAX = 3  # named with a service; `iace nodes --service` lists the others
 SERVICES_NAMED = 5
 DESCRIBED_MAX = 10  # servers of a service that its advice is taken from
+_TREATED = (ServerState.REDUCED, ServerState.ISOLATED)
 
 
 def services(status: DaemonStatus) -> list[ServiceFields]:
     """Each service, those with a problem first; empty if the plant is not a fleet."""
     view = status.view
-    all_samples = () if view is None else service_samples(view, status.decided)
+    samples = () if view is None else service_samples(view, status.decided)
     conditions = status.service_conditions
-    if view is None or conditions is None or not all_samples:
+    if view is None or conditions is None or not samples:
         return []
-    samples = dict(zip(view.topology.services, all_samples, strict=True))
+    health = ServiceHealth(status.decided, view, status.record.catalogue, conditions)
     problems = service_problems(status, conditions.by_service)
     incomparable = np.bincount(view.topology.service_of, view.findings.incomparable(), len(samples))
     notes = _first_notes(view)
-    with_relapse = {server.service for server in status.decided.servers.values() if _has_relapsed(server)}
     on_probation = defaultdict[str, list[str]](list)
     for server in status.decided.in_state(ServerState.PROBATION).values():
         on_probation[server.service].append(server.server)
     speeds = speed_fields(view)
     summaries = []
-    for index, (name, sample) in enumerate(samples.items()):
-        fields = _fields(status, status.decided.services[name], sample)
+    for index, (name, sample) in enumerate(zip(view.topology.services, samples, strict=True)):
+        service = status.decided.services[name]
+        fields: ServiceFields = {
+            **_fields(status, service, sample),
+            **speeds[index],
+            **usual_fields(status, view, index),
+        }
         fields["on_probation"] = on_probation[name][:SERVERS_MAX]
         fields["on_probation_total"] = len(on_probation[name])
+        fields["is_healthy"] = health.is_healthy(index)
         if account := view.findings.account(index):
             fields["account"] = account_fields(account)
-        fields = {**fields, **speeds[index], **usual_fields(status, view, index)}
         if index in notes:
             fields["not_judged"] = note_fields(notes[index])
-        errors = conditions.limits.get(name, {}).get(ERROR_RATIO)
-        doubt = _doubt(status, view, index, account) if account else None
-        if status.decided.services[name].is_idle and name not in problems:
+        notable = health.notable_servers.get(name, ())
+        if name in problems:
+            fields["alert"] = conditions.by_service[name].alert
+            fields = _with_shared_problem(fields, status, view, notable, sample, problems[name])
+        elif service.is_idle:
             fields["unjudged"] = why_unused(status, name)
-        elif name in problems or sample.has_problem or name in with_relapse or errors or doubt:
-            members = np.flatnonzero(view.topology.service_of == index).tolist()
-            if name in problems:
-                fields["alert"] = conditions.by_service[name].alert
-            fields = _with_problem(fields, status, view, members, sample, problems.get(name))
-            failures = failures_problem(errors) if errors else doubt
-            if failures and name not in problems and not _needs_action(status, view, members):
-                fields = _with_failures(fields, failures)
-            if fields["problem"] and conditions.is_only_slow(name):
+        else:
+            fields = _with_server_problems(fields, status, view, notable, sample, health.doubts.get(name))
+        # The text of a problem of the whole service names the changes itself.
+        bad_servers = () if name in problems else fields["worst_nodes"]
+        fields["changes"], fields["changed"] = change_summary(status, name, bad_servers)
+        if fields["problem"]:
+            if conditions.is_only_slow(name):
                 fields["is_only_slow"] = True
-        fields["changes"], fields["changed"] = change_summary(
-            status, name, () if name in problems else fields["worst_nodes"]
-        )
-        if not fields["problem"] and not fields["unjudged"] and incomparable[index]:
+        elif incomparable[index] and not service.is_idle:
             fields["unjudged"] = "too few requests" if sample.servers > 1 else "a single server, which has no peers"
-        elif not fields["problem"] and sample.unmeasured == sample.servers:
+        elif sample.unmeasured == sample.servers:
             fields = {**fields, **advice_fields(["Run `iace doctor`: it says how to get measurements of its servers"])}
-        fields["is_healthy"] = _is_healthy(status, fields, account)
         summaries.append(fields)
     return sorted(summaries, key=_urgency)
-
-
-def _is_healthy(status: DaemonStatus, fields: ServiceFields, account: Account | None) -> bool:
-    """Whether all servers of a service are judged to be good, and its account shows that users are served."""
-    if fields["problem"] or fields["unseen"] or fields["unjudged"] or account is None or not account.sees_users:
-        return False
-    kpi = status.record.catalogue.get(ERROR_RATIO)
-    limit = None if kpi is None else kpi.alert_limit
-    return limit is not None and account.share <= limit.healthy
 
 
 def _first_notes(view: NodeView) -> dict[int, BalancerNote]:
@@ -180,79 +171,68 @@ def _share(sample: ServiceSample, kpi: str) -> float | None:
     return None if math.isnan(share) else share
 
 
-def _with_problem(
+def _with_shared_problem(
     fields: ServiceFields,
     status: DaemonStatus,
     view: NodeView,
-    members: Sequence[int],
+    notable: Sequence[int],
     sample: ServiceSample,
-    shared: ServiceProblem | None,
+    problem: ServiceProblem,
 ) -> ServiceFields:
-    """A service with what is wrong, and what to do; `shared` is its problem as a whole."""
-    indices = _notable_servers(status, view, members)
-    servers = [ServerTexts(status, view, index) for index in indices[:DESCRIBED_MAX]]
-    first = servers[:SERVERS_MAX]
-    serving = {server.name for server in servers if view.has_balancer and view.servers.serving[server.index]}
+    """A service with its problem as a whole, and with what IACE has done to its `notable` servers."""
+    servers = [ServerTexts(status, view, index) for index in notable[:DESCRIBED_MAX]]
     # If a whole group is bad, no server is the worst.
-    has_worst = sample.has_problem and (shared is None or sample.outage or sample.release_failing)
-    fields = {**fields, "worst_nodes": [server.name for server in first] if has_worst else []}
-    if shared is not None:
-        # The problem of a zone or a backup includes its servers.
-        separate_servers = [] if fields["alert"] in (APPROVAL, REDUCED) else servers
-        treated = [
-            server for server in separate_servers if server.state in (ServerState.REDUCED, ServerState.ISOLATED)
-        ][:SERVERS_MAX]
-        reduced = [server for server in treated if server.state is ServerState.REDUCED]
-        texts = [
-            shared.text,
-            *(_server_text(node_fields(server), is_serving=server.name in serving) for server in treated),
-        ]
-        stuck = [server for server in treated if server.name in serving and server.note and server.note.needs_action]
-        steps = [
-            shared.to_do,
-            *_steps([*reduced, *stuck, *(server for server in separate_servers if server.fails_check)]),
-        ]
-    elif servers:
-        nodes = [node_fields(server) for server in first]
-        more = [f"{len(indices) - len(first)} more"] if len(indices) > len(first) else []
-        texts = [*(_server_text(node, is_serving=node["node"] in serving) for node in nodes), *more]
-        steps = _steps(servers)
-        fields["bad_nodes"] = [_bad_node(node) for node in nodes if node["active"]]
-    else:
+    worst = servers[:SERVERS_MAX] if sample.outage or sample.release_failing else []
+    if fields["alert"] in (APPROVAL, REDUCED):  # the problem of a zone or a backup includes its servers
+        servers = []
+    treated = [server for server in servers if server.state in _TREATED][:SERVERS_MAX]
+    reduced = [server for server in treated if server.state is ServerState.REDUCED]
+    still_serving = [server for server in treated if _is_serving(view, server)]
+    stuck = [server for server in still_serving if server.note and server.note.needs_action]
+    down = [server for server in servers if server.fails_check]
+    texts = [_server_text(node_fields(server), is_serving=_is_serving(view, server)) for server in treated]
+    steps = _with_rollback([problem.to_do, *_steps([*reduced, *stuck, *down])], status, view, fields)
+    return {
+        **fields,
+        "worst_nodes": [server.name for server in worst],
+        "problem": "; ".join([problem.text, *texts]),
+        **advice_fields(steps, problem.shared_with),
+    }
+
+
+def _with_server_problems(
+    fields: ServiceFields,
+    status: DaemonStatus,
+    view: NodeView,
+    notable: Sequence[int],
+    sample: ServiceSample,
+    doubt: Condition | None,
+) -> ServiceFields:
+    """A service without a problem as a whole, with its `notable` servers and the `doubt` about its users."""
+    if not notable and doubt is None:
         return fields
-    shared_with = () if shared is None else shared.shared_with
-    advice = advice_fields(_with_rollback(steps, status, view, members, fields["alert"]), shared_with)
-    return {**fields, "problem": "; ".join(texts), **advice}
+    servers = [ServerTexts(status, view, index) for index in notable[:DESCRIBED_MAX]]
+    texts = []
+    for server in servers[:SERVERS_MAX]:
+        node = node_fields(server)
+        texts.append(_server_text(node, is_serving=_is_serving(view, server)))
+        if sample.has_problem:
+            fields["worst_nodes"].append(server.name)
+        if node["active"]:
+            fields["bad_nodes"].append(_bad_node(node))
+    if len(notable) > SERVERS_MAX:
+        texts.append(f"{len(notable) - SERVERS_MAX} more")
+    if doubt is None or any(server.advice().needs_action for server in servers):
+        steps = _with_rollback(_steps(servers), status, view, fields)
+    else:  # "nothing to do" would be untrue while users may be failing
+        problem = service_problem(status, doubt)
+        texts.append(problem.text)
+        steps = [problem.to_do]
+    return {**fields, "problem": "; ".join(texts), **advice_fields(steps)}
 
 
-def _needs_action(status: DaemonStatus, view: NodeView, members: Sequence[int]) -> bool:
-    """Whether the advice about these servers asks an operator to do anything."""
-    indices = _notable_servers(status, view, members)[:DESCRIBED_MAX]
-    return any(ServerTexts(status, view, index).advice().needs_action for index in indices)
-
-
-def _with_failures(fields: ServiceFields, failures: ServiceProblem) -> ServiceFields:
-    """A service whose users meet too many failures always has something to do. The alert is that of its bad server."""
-    problem = "; ".join(filter(None, (fields["problem"], failures.text)))
-    return {**fields, "problem": problem, **advice_fields([failures.to_do])}
-
-
-def _doubt(status: DaemonStatus, view: NodeView, service: int, account: Account) -> ServiceProblem | None:
-    """Return why users may be failing or waiting, although no failures are known to continue."""
-    if account.blind_spot and answers_too_late(view.findings, service, status.record.catalogue):
-        text = "many answers come so late that their users may have left"
-        return ServiceProblem(text, "Look for an overload, or a queue at the load balancer")
-    if account.has_unseen:
-        text = "many requests are still waiting when the balancer is reloaded, so IACE cannot see whether they fail"
-        to_do = "Look for an overload or a slow server: iace nodes. To see all results, let IACE read the access log"
-        return ServiceProblem(text, to_do)
-    if account.past and has_failed_until_now(view.findings, service, status.record.catalogue):
-        text = "requests have failed until a moment ago"
-        return ServiceProblem(text, "Check again in a minute that the failures have ended")
-    if account.slow_share > 0.0 and is_too_slow(view.findings, service, status.record.catalogue):
-        to_do = "If that lasts, look for an overload, a queue at the load balancer, or a slow server: iace nodes"
-        return ServiceProblem("many of its requests are slow", to_do)
-    return None
+def _is_serving(view: NodeView, server: ServerTexts) -> bool:
+    return view.has_balancer and bool(view.servers.serving[server.index])
 
 
 def _bad_node(node: NodeFields) -> BadNodeFields:
@@ -266,33 +246,6 @@ def _bad_node(node: NodeFields) -> BadNodeFields:
         "balancer_note": node["balancer_note"],
         "since": node["since"],
     }
-
-
-def _notable_servers(status: DaemonStatus, view: NodeView, members: Sequence[int]) -> list[int]:
-    """The servers of a service whose isolation waits for approval, then bad, reduced, isolated and down ones."""
-    decided, ranks = status.decided, {}
-    for index in members:
-        server, is_active = decided.servers.get(view.topology.nodes[index]), view.active[index]
-        if server is None:
-            continue
-        is_bad = server.server in decided.confirmed or _has_relapsed(server)
-        kinds = (
-            server.server in decided.requests,
-            is_active and is_bad and server.weight_share is None,
-            is_active and server.weight_share is not None,
-            not is_active and server.state is not ServerState.OUT_ELSEWHERE,
-            not is_active,
-        )
-        if any(kinds):
-            ranks[index] = kinds.index(True)
-    return sorted(ranks, key=ranks.__getitem__)
-
-
-def _has_relapsed(server: ServerStatus) -> bool:
-    """Whether a server has returned and looks bad. Its fault is known, so the status waits for no new confirmation."""
-    after_undoing = (Guard.NO_HELP, Guard.NEEDED_NODE, Guard.CAPACITY_UNDONE)
-    was_undone = server.refusal is not None and server.refusal.guard in after_undoing
-    return (was_undone or server.state is ServerState.PROBATION) and server.looks_bad
 
 
 def _server_text(node: NodeFields, *, is_serving: bool) -> str:
@@ -329,14 +282,15 @@ def _steps(servers: Sequence[ServerTexts]) -> list[str]:
     return [step for step, is_needed in needs_action.items() if is_needed] or list(needs_action)[:1]
 
 
-def _with_rollback(
-    steps: Sequence[str], status: DaemonStatus, view: NodeView, members: Sequence[int], alert: str | None
-) -> Sequence[str]:
+def _with_rollback(steps: Sequence[str], status: DaemonStatus, view: NodeView, fields: ServiceFields) -> Sequence[str]:
     """The advice with the command that undoes a recent rollout, if only new servers fail, or the whole service does."""
-    decided, rollbacks = status.decided, view.servers.rollbacks
+    decided = status.decided
+    rollbacks = view.servers.rollbacks
     if not rollbacks:
         return steps
-    servers = {view.topology.nodes[index]: index for index in members}
+    alert = fields["alert"]
+    members = np.flatnonzero(view.topology.service_of == view.topology.services.index(fields["service"]))
+    servers = {view.topology.nodes[index]: index for index in members.tolist()}
     new = servers.keys() & rollbacks.keys()
     bad = servers.keys() & decided.confirmed.union(decided.isolated_by_policy())
     suspects = bad if alert is None else new
