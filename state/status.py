@@ -143,7 +143,6 @@ class ServiceStatus:
         mode: what is done about a bad server; it is only observed if all of its servers are.
         has_too_few: whether it has too few servers to know which one is bad.
         pause, deployment: its pause and its announced deployment; None without one.
-        troubled_since_s: since when too many requests fail or are slow, or most servers are down; else None.
         is_harmed: whether its users are harmed, or about to be; only known if it has a problem or a bad server.
         is_idle: whether it has no server in service, and no user needs one.
         failing_at_stops: the servers that were stopped, if its requests fail only there.
@@ -161,7 +160,6 @@ class ServiceStatus:
     has_too_few: bool = False
     pause: PauseRecord | None = None
     deployment: PauseRecord | None = None
-    troubled_since_s: float | None = None
     is_harmed: bool = True
     is_idle: bool = False
     failing_at_stops: tuple[NodeId, ...] = ()

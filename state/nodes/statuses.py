@@ -257,7 +257,7 @@ class StatusKeeper:
             for server in servers.values()
             if server.looks_bad or server.blocked_by or server.weight_share
         }
-        notable = {*watch.troubled_since_s, *watch.idle, *at_stops, *with_bad}
+        notable = {*watch.idle, *at_stops, *with_bad}
         problems: dict[ServiceState, Mapping[ServiceId, object]] = {
             ServiceState.OUTAGE: outages,
             ServiceState.RELEASE_FAILING: releases,
@@ -295,7 +295,6 @@ class StatusKeeper:
                 has_too_few=has_too_few,
                 pause=None if record is None else record.pause,
                 deployment=None if record is None else record.deployment,
-                troubled_since_s=watch.troubled_since_s.get(service),
                 is_harmed=(service not in states and service not in with_bad) or watch.is_harmed(view, number),
                 is_idle=service in watch.idle,
                 failing_at_stops=at_stops.get(service, ()),

@@ -119,6 +119,10 @@ class Condition:
         """The key of its problem."""
         return self.kind.key(f"{self.subject} {self.topic}" if self.topic else self.subject)
 
+    def is_about_requests(self, kinds: Mapping[str, ProblemKind]) -> bool:
+        """Return whether it is about the requests of a whole service, unlike the condition of its zone or host."""
+        return self.kind is SubjectKind.SERVICE and (not self.alert or kinds[self.alert].subject is SubjectKind.SERVICE)
+
     def group(self, kinds: Mapping[str, ProblemKind]) -> tuple[object, ...]:
         """Return a value that conditions share if they probably have one cause, so that they are reported together."""
         if self.kind is SubjectKind.SERVER:
@@ -150,6 +154,7 @@ class Problem:
         alerts: those that operators should know of now, oldest first.
         opened_s, opened_as: when it was opened, and the alert that names it until its end.
         needed_operator: whether any of its alerts has asked something of operators.
+        onset_s: when it last set in anew, if not at `since_s`. The changes just before are its likely causes.
         worsened_s: when it last stopped being mere slowness.
         gone_s: since when it has no condition that can be reported, and is known to have none.
         ends_s: when it ends if it stays away.
@@ -175,6 +180,7 @@ class Problem:
     relapses: int = 0
     longest_pause_s: float = 0.0
     part_of: str | None = None
+    onset_s: float | None = None
 
     def is_due(self, kinds: Mapping[str, ProblemKind], now_s: float) -> bool:
         """Return whether operators who have not heard of it yet may be told of its condition now.

@@ -156,7 +156,10 @@ class Problems:
         has_changed |= self._wait(condition) is not self._wait(earlier)
         has_changed |= problem.part_of is not None and part_of is None and not problem.has_lasted
         has_worsened = earlier.is_only_slow and not condition.is_only_slow and self._wait(condition) is Wait.USUAL
-        is_return = not is_pending and pause_s >= self.waits.end_wait_s and _may_return(problem)
+        has_paused = pause_s >= self.waits.end_wait_s
+        is_return = has_paused and not is_pending and _may_return(problem)
+        # A zone or a host may have been bad for hours when a release makes the requests of its service fail.
+        has_spread = condition.is_about_requests(self._kinds) and not earlier.is_about_requests(self._kinds)
         return replace(
             problem,
             condition=condition,
@@ -168,6 +171,7 @@ class Problems:
             relapses=max(problem.relapses, condition.relapses),
             longest_pause_s=max(problem.longest_pause_s, pause_s if is_return else 0.0),
             part_of=part_of,
+            onset_s=now_s if has_paused or has_spread else problem.onset_s,
         )
 
     def _without_condition(

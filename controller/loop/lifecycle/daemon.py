@@ -651,6 +651,7 @@ class Daemon(DaemonQueries):
     def _publish_status(self, *, at_once: bool = False, is_routine: bool = False) -> None:
         last = self._status
         self._status = self._new_status(self._status, is_routine=is_routine)
+        self._governor.watch.onsets_s = self._status.onsets_s
         now_s = self._clock.monotonic_s()
         if is_due := now_s - self._metrics_s >= METRICS_EVERY_S:
             self._metrics_s = now_s
@@ -691,6 +692,7 @@ class Daemon(DaemonQueries):
             policies=self._governor.policies,
             only_service=self._config.only_service,
             annotations=self.connection.plant.service_settings(),
+            onsets_s=self._follower.onsets_s(self.calendar),
             earlier_index=EventIndex() if last is None else last.index,
         )
 

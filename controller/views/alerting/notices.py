@@ -91,12 +91,10 @@ class Notices:
                 notice.problem = replace(notice.problem, stage=ProblemStage.ENDED, is_present=False, gone_s=gone_s)
         for key, problem in current.items():
             self.by_key.setdefault(key, Notice(problem, problem.since_s)).problem = problem
-        if of_services := [notice for notice in self.by_key.values() if _is_about_requests(notice)]:
-            serving = _bad_servers_with_requests(current.values())
-            for notice in of_services:
-                self._join(
-                    notice, serving[notice.condition.service], now_s, has_returned=notice.condition.key in returned
-                )
+        of_services = [notice for notice in self.by_key.values() if notice.condition.is_about_requests(by_name())]
+        serving = _bad_servers_with_requests(current.values()) if of_services else {}
+        for notice in of_services:
+            self._join(notice, serving[notice.condition.service], now_s, has_returned=notice.condition.key in returned)
 
     def _join(self, notice: Notice, serving: list[str], now_s: float, *, has_returned: bool) -> None:
         """Let the problem of a service share the messages of the bad servers that get its requests."""
@@ -161,12 +159,6 @@ class Notices:
 def _ends_soon(notice: Notice, now_s: float) -> bool:
     ends_s = notice.problem.ends_s
     return notice.ended_s is not None or (ends_s is not None and ends_s <= now_s + ENDS_APART_S)
-
-
-def _is_about_requests(notice: Notice) -> bool:
-    """Whether it is a problem of a service that a bad server may cause, unlike that of a zone or a host."""
-    condition = notice.condition
-    return condition.kind is SubjectKind.SERVICE and by_name()[condition.alert].subject is SubjectKind.SERVICE
 
 
 def _bad_servers_with_requests(problems: Iterable[Problem]) -> Mapping[str, list[str]]:

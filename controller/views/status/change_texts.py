@@ -23,9 +23,9 @@ _TEXTS: Mapping[ChangeKind, str] = {
 
 
 def before_problem(status: DaemonStatus, service: ServiceId, began_s: float | None = None) -> list[Change]:
-    """The changes just before a problem of a whole service; by default it began with the service's trouble."""
-    if began_s is None and service in status.decided.services:
-        began_s = status.decided.services[service].troubled_since_s
+    """The changes just before a problem of a whole service; by default before the onset of its present one."""
+    if began_s is None:
+        began_s = status.onsets_s.get(service)
     changes = status.decided.changes.get(service, ())
     return just_before(changes, status.now_s if began_s is None else began_s)[-NAMED_MAX:]
 

@@ -91,6 +91,7 @@ class DaemonStatus:
         no_healing: why the parameters of a cluster cannot be used; "" if nothing has failed.
         only_service: the balancer's single service, which users may put before the names of its servers.
         annotations: the settings of services that are stored at the balancer, as texts.
+        onsets_s: the plant time at which the problem of each service has set in; none for one that begins just now.
         earlier_index: the `index` of an earlier status with the same record, so that only later events are read.
     """
 
@@ -110,6 +111,7 @@ class DaemonStatus:
     no_healing: str = ""
     only_service: str = ""
     annotations: Mapping[ServiceId, Mapping[str, str]] = field(default_factory=dict)
+    onsets_s: Mapping[ServiceId, float] = field(default_factory=dict)
     earlier_index: EventIndex = field(default_factory=EventIndex)
 
     @cached_property

@@ -221,8 +221,13 @@ def _service_changes(problem: ShownProblem, status: DaemonStatus) -> Sequence[Ch
     if problem.wording.server:
         return before_faults(status, status.service_of(problem.wording.server), [problem.wording.server])
     services = status.decided.services
-    service = next(iter(services)) if len(services) == 1 else problem.subject
-    return before_problem(status, service) if service in services else ()
+    if problem.subject in services:
+        return before_problem(status, problem.subject)
+    if len(services) != 1:
+        return ()
+    # The problem of a KPI or a cause concerns the only service, which may have no problem itself.
+    (service,) = services
+    return before_problem(status, service, status.onsets_s.get(service) or status.calendar.plant_s(problem.since_s))
 
 
 def _between(

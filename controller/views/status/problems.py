@@ -14,6 +14,7 @@ from controller.views.alerting.alerts import LiveStatus, by_name, checked_alerts
 from controller.views.alerting.stored_notices import HELD_BACK
 from controller.views.answers.services import CauseFields
 from controller.views.report.likely_cause import likely_cause, remedy
+from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.status.daemon_status import DaemonStatus
 from controller.views.status.problem_texts import ShownProblem, event_data, shown_problems
 from controller.views.status.shared_causes import causes
@@ -21,6 +22,7 @@ from controller.views.telemetry.server_states import unseen_nodes
 from metrics.export.snapshot import ExportSnapshot
 from metrics.fleet.common_causes import SERVERS_MIN
 from metrics.kpi import KpiStatus
+from metrics.observation import ServiceId
 from state.governor_inputs import ProblemEvent
 from state.journal.records import NodeStatus
 from state.machine.event import BEFORE_GOVERNING, Phase
@@ -85,6 +87,16 @@ class ProblemFollower:
         """Return the entries of the status: what the present conditions of all problems are."""
         turn = self._turn
         return [] if turn is None else shown_problems(turn.status, turn.problems.values(), self._may_be_older)
+
+    def onsets_s(self, calendar: PlantCalendar) -> dict[ServiceId, float]:
+        """Return the plant time at which the problem of each service has set in."""
+        onsets_s = {}
+        for problem in self.tracker.by_key.values():
+            if problem.condition.kind is SubjectKind.SERVICE:
+                onset_s = calendar.plant_s(problem.onset_s or problem.since_s)
+                if onset_s is not None:
+                    onsets_s[problem.condition.subject] = onset_s
+        return onsets_s
 
     def _note_over(self, previous: _Turn, conditions: Sequence[Condition], now_s: float) -> None:
         present = {(condition.key, condition.alert) for condition in conditions}

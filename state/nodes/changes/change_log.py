@@ -27,15 +27,15 @@ class ChangeLog:
     def __init__(self) -> None:
         self.by_service: Mapping[ServiceId, tuple[Change, ...]] = {}
 
-    def add(self, new: Collection[tuple[ServiceId, Change]], troubled_since_s: Mapping[ServiceId, float]) -> None:
-        """Add changes. A full list keeps those from just before its service's trouble, however long that lasts."""
+    def add(self, new: Collection[tuple[ServiceId, Change]], onsets_s: Mapping[ServiceId, float]) -> None:
+        """Add changes. A full list keeps those from just before its service's problem, however long that lasts."""
         if not new:
             return
         by_service = dict(self.by_service)
         for service, change in new:
             changes = _with_change(by_service.pop(service, ()), change)
             if len(changes) > CHANGES_MAX:
-                changes.remove(_least_needed(changes, troubled_since_s.get(service, math.inf)))
+                changes.remove(_least_needed(changes, onsets_s.get(service, math.inf)))
             by_service[service] = tuple(changes)
         self.by_service = by_service
 
@@ -46,9 +46,9 @@ class ChangeLog:
             self.by_service = {name: changes for name, changes in self.by_service.items() if name not in forgotten}
 
 
-def _least_needed(changes: list[Change], troubled_since_s: float) -> Change:
+def _least_needed(changes: list[Change], onset_s: float) -> Change:
     """The oldest change of the most frequent kind, so that autoscaling does not displace the last release."""
-    needed = just_before(changes, troubled_since_s)
+    needed = just_before(changes, onset_s)
     counts = Counter(change.kind for change in changes)
     return min(changes[:-1], key=lambda change: (change in needed, -counts[change.kind]))
 

@@ -1,8 +1,4 @@
-"""Keeps the changes of all services, and says whose users are harmed.
-
-A service is *troubled* while too many of its requests fail or are slow, while it is slower than usual, or while most of
-its servers are down. The changes from just before the trouble began are its likely causes.
-"""
+"""Keeps the changes of all services, and says whose users are harmed."""
 
 import json
 import math
@@ -27,7 +23,7 @@ from state.nodes.changes.moved_requests import moved_requests
 from state.nodes.changes.server_changes import ServerChanges
 from state.nodes.changes.stop_failures import StopFailures
 
-CALM_S = 60.0  # after which trouble has ended
+REMEMBERED_S = 60.0  # for which a lack of servers still counts, since the windows still have its failed requests
 FULL_LOAD = 0.9  # of the remaining servers, from which their users are about to be harmed
 CHANGES_NOTE = "service_changes"
 STORED_VERSION = 1
@@ -52,30 +48,28 @@ class _Stored:
     """The note with the changes; each is the row of its fields."""
 
     changes: dict[ServiceId, list[tuple[ChangeKind, float, float, tuple[str, ...], int, ServiceId]]]
-    troubled_since_s: dict[ServiceId, float]
     needed: list[ServiceId]
 
 
 class ServiceWatch:
-    """The changes and the trouble of the services of a fleet. All times are plant seconds.
+    """The changes of the services of a fleet. All times are plant seconds.
 
     Attributes:
         limits: up to which users are fine.
-        troubled_since_s: the troubled services, each with the time at which that began.
+        onsets_s: when the problem of each service has set in. The changes from just before are kept while it lasts.
         short_groups_s: the groups in which most servers are down or have just been, each with the latest such time.
         idle: the services whose servers are all down, and that no user needs.
     """
 
     def __init__(self) -> None:
         self.limits = HealthyShares()
-        self.troubled_since_s: dict[ServiceId, float] = {}
+        self.onsets_s: Mapping[ServiceId, float] = {}
         self.short_groups_s: dict[str, float] = {}
         self.idle: frozenset[ServiceId] = frozenset()
         self._log = ChangeLog()
         self._servers = ServerChanges()
         self._moves = RequestMoves()
         self._stops = StopFailures()
-        self._troubled_s: dict[ServiceId, float] = {}  # the latest time
         self._needed_s: dict[ServiceId, float] = {}  # when a service last lacked servers, after a request for it
         self._deployments_s: Mapping[str, float] = {}  # when each began, by the short name of its service
         self._services: tuple[ServiceId, ...] = ()
@@ -97,12 +91,12 @@ class ServiceWatch:
         passed_s = max(0.0, now_s - self._at_s)
         self._at_s = now_s
         new = [*self._servers.update(view, state, now_s), *moved_requests(self._moves, view, now_s, passed_s)]
-        self._log.add([*new, *self._announcements(topology, state)], self.troubled_since_s)
+        self._log.add([*new, *self._announcements(topology, state)], self.onsets_s)
         if topology.services != self._services:
             self._services = topology.services
             self._log.forget_gone(set(topology.services))
         self._stops.update(view, self._servers.stopped, now_s, self.limits.errors)
-        self._note_trouble({*self._note_down_servers(view), *self._over_limits(view)})
+        self._note_down_servers(view)
 
     def is_harmed(self, view: NodeView, service: int) -> bool:
         """Whether the users of the service at this index are harmed, or about to be. Missing data shows no health."""
@@ -118,14 +112,12 @@ class ServiceWatch:
     def stored(self) -> str:
         """The changes as JSON, for the next process."""
         changes = {service: [astuple(change) for change in history] for service, history in self.changes.items()}
-        trouble = {"troubled_since_s": self.troubled_since_s, "needed": sorted(self._needed_s)}
-        return json.dumps({"version": STORED_VERSION, "changes": changes, **trouble})
+        return json.dumps({"version": STORED_VERSION, "changes": changes, "needed": sorted(self._needed_s)})
 
     def resume(self, text: str) -> None:
         """Continue with what `stored` has returned; any other text is discarded."""
         stored = read_note(CHANGES_NOTE, text, {STORED_VERSION: _Stored}, "earlier changes are not named as causes")
         if stored is not None:
-            self.troubled_since_s = stored.troubled_since_s
             self._needed_s = dict.fromkeys(stored.needed, math.inf)
             self._log.by_service = {name: tuple(starmap(Change, rows)) for name, rows in stored.changes.items()}
 
@@ -147,29 +139,24 @@ class ServiceWatch:
         is_slow = account.slow_share > self.limits.slow and account.slow_share * account.slow_samples > FAILURES_MIN
         return has_failures or is_slow or account.lacks_requests
 
-    def _over_limits(self, view: NodeView) -> Iterator[ServiceId]:
-        limits = {ERROR_RATIO: self.limits.errors, SLOW_RATIO: self.limits.slow}
-        for kpi, shares in (view.findings.service_shares() or {}).items():
-            for index in (shares > limits[kpi]).nonzero()[0].tolist():
-                yield view.topology.services[index]
-        yield from (service for service, usual in view.findings.counts.usual.items() if usual.slowdown)
-
-    def _note_down_servers(self, view: NodeView) -> set[ServiceId]:
-        """Note the groups that lack most servers, and return those of their services that are not idle."""
-        topology, servers, now_s = view.topology, view.servers, self._at_s
-        self.short_groups_s = {name: at_s for name, at_s in self.short_groups_s.items() if now_s - at_s <= CALM_S}
-        self._needed_s = {name: min(at_s, now_s) for name, at_s in self._needed_s.items() if now_s - at_s <= CALM_S}
+    def _note_down_servers(self, view: NodeView) -> None:
+        """Note the groups that lack most servers, and the services that are idle."""
+        topology = view.topology
+        servers = view.servers
+        now_s = self._at_s
+        from_s = now_s - REMEMBERED_S
+        self.short_groups_s = {name: at_s for name, at_s in self.short_groups_s.items() if at_s >= from_s}
+        self._needed_s = {name: min(at_s, now_s) for name, at_s in self._needed_s.items() if at_s >= from_s}
         if has_all(view.active):
             self.idle = frozenset()
-            return set()
+            return
         is_down = servers.admitted & ~servers.held & ~servers.serving
-        down, up = (np.bincount(topology.cluster_of, mask, len(topology.clusters)) for mask in (is_down, view.active))
-        short_groups = np.flatnonzero(down > up).tolist()
-        self.short_groups_s |= {topology.clusters[group]: now_s for group in short_groups}
+        down = np.bincount(topology.cluster_of, is_down, len(topology.clusters))
+        up = np.bincount(topology.cluster_of, view.active, len(topology.clusters))
+        self.short_groups_s |= {topology.clusters[group]: now_s for group in np.flatnonzero(down > up).tolist()}
         serving = np.bincount(topology.service_of, view.active, len(topology.services))
         without_servers = np.flatnonzero(serving == 0).tolist()
         self.idle = frozenset(topology.services[index] for index in without_servers if self._is_idle(view, index))
-        return {topology.services[topology.cluster_service(group)] for group in short_groups} - self.idle
 
     def _is_idle(self, view: NodeView, service: int) -> bool:
         """Whether no user needs a service that has no server.
@@ -188,9 +175,3 @@ class ServiceWatch:
             return False
         # After a move, a monitor may still ask, and the stop cuts open connections.
         return not (recent.bad and overall.bad > FAILURES_MIN) if has_moved else overall.sees_users
-
-    def _note_trouble(self, troubled: set[ServiceId]) -> None:
-        now_s = self._at_s
-        latest_s = dict.fromkeys(self.troubled_since_s, now_s) | self._troubled_s | dict.fromkeys(troubled, now_s)
-        self._troubled_s = {service: at_s for service, at_s in latest_s.items() if now_s - at_s <= CALM_S}
-        self.troubled_since_s = {service: self.troubled_since_s.get(service, now_s) for service in self._troubled_s}

@@ -127,6 +127,32 @@ def test_only_the_controller_and_kpis_have_checks():
     assert all(alert.wait is not Wait.NEVER for alert in SENT)
 
 
+@pytest.mark.parametrize(
+    ("first_alert", "pause_s", "onset_s"),
+    [("IaceErrorRatioUnhealthy", 0, None), ("IaceOutage", 30, None), ("IaceTrafficReduced", 0, 1600)],
+)
+def test_a_problem_sets_in_anew_when_it_spreads_to_the_requests(first_alert, pause_s, onset_s):
+    """The changes before that time are its likely causes. A brief pause or a more urgent alert does not move it."""
+    daemon = Scripted(lambda: loader.load(None, {}, {}).notify, conditions=[of_service("shop", first_alert)])
+    daemon.update(*range(1000, 1600 - pause_s, 10))
+    daemon.conditions = []
+    daemon.update(*range(1600 - pause_s, 1600, 10))
+    daemon.conditions = [of_service("shop")]
+    (problem,) = daemon.update(1600, 1610).problems.by_key.values()
+    assert (problem.since_s, problem.onset_s) == (1000, onset_s)
+
+
+def test_a_problem_sets_in_anew_when_it_returns_before_its_end():
+    """A server with relapses keeps its problem open for minutes, in which a new release may fail."""
+    failing = [of_server("shop/web-1", relapses=1)]
+    daemon = Scripted(lambda: loader.load(None, {}, {}).notify, conditions=failing).update(1000, 1010)
+    daemon.conditions = []
+    daemon.update(1020, 1100)
+    daemon.conditions = failing
+    (problem,) = daemon.update(1110).problems.by_key.values()
+    assert (problem.since_s, problem.onset_s) == (1000, 1110)
+
+
 def released_note(folder, tmp_path):
     with tarfile.open(ROOT / "tests/data/released/86561589/data.tar.gz") as archive:
         (member,) = [item for item in archive if item.name.endswith(f"{folder}-data/govern/journal.db")]

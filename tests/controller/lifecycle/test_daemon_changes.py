@@ -110,6 +110,11 @@ def test_a_bad_release_is_named_also_after_a_restart_of_iace(site):
     assert "were restarted between 2026-01-07 00:00:31Z" in site.service()["problem"]
     problems = site.port.state()["problems"]
     assert {change["kind"] for problem in problems for change in problem["service_changes"]} == {"restarted"}
+    # What an operator tries against the problem is not its cause.
+    site.port.command(StartDeployment("shop", 600.0), by="pipeline", reason="a fix", key=None)
+    site.govern(5)
+    assert site.changes()[-1] == ("shop", "deployment_announced")
+    assert "announced" not in site.service()["problem"]
 
 
 def test_the_idle_colour_is_an_outage_only_once_it_gets_requests(site):

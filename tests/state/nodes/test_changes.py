@@ -83,7 +83,6 @@ def test_restarts_do_not_excuse_a_bad_release(balancer, share):
     restart_in_turn(stage, balancer, Fault(errors=share))
     stage.run(95)
     assert (service_of(stage).state, service_of(stage).failing_at_stops) == (ServiceState.OUTAGE, ())
-    assert 30.0 <= service_of(stage).troubled_since_s - (stage.now_s - 95.0) <= 36.0
 
 
 def test_a_restart_does_not_excuse_the_later_failures_of_that_server():
@@ -173,14 +172,14 @@ def test_a_rollout_is_one_change():
     assert (change.from_s, change.until_s, change.count, len(change.servers)) == (0.0, 490.0, 50, NAMES_MAX)
 
 
-@pytest.mark.parametrize(("kind", "troubled_since_s"), [(ChangeKind.RESTARTED, {}), (ChangeKind.CAME, {"shop": 30.0})])
-def test_a_month_of_autoscaling_keeps_the_release(kind, troubled_since_s):
+@pytest.mark.parametrize(("kind", "onsets_s"), [(ChangeKind.RESTARTED, {}), (ChangeKind.CAME, {"shop": 30.0})])
+def test_a_month_of_autoscaling_keeps_the_release(kind, onsets_s):
     """The list is bounded, and gives up the frequent changes first, except for those before lasting trouble."""
     log = ChangeLog()
     release = of_server(kind, 0.0, "web0")
     log.add([("shop", release)], {})
     for hour in range(1, 720):
-        log.add([("shop", of_server(ChangeKind.CAME, 3600.0 * hour, f"web{hour}"))], troubled_since_s)
+        log.add([("shop", of_server(ChangeKind.CAME, 3600.0 * hour, f"web{hour}"))], onsets_s)
     assert (len(log.by_service["shop"]), log.by_service["shop"][0]) == (CHANGES_MAX, release)
 
 
