@@ -179,11 +179,13 @@ class MoreRequests:
     Attributes:
         before_rate, rate: its requests a second before the slowness, and now.
         route: the route that has most of the additional work; "" if there is no such route, or no log.
+        may_be_only_slow_ones: whether the usual requests may be as quick as ever. Counters cannot show that.
     """
 
     before_rate: float
     rate: float
     route: str = ""
+    may_be_only_slow_ones: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -195,7 +197,6 @@ class Slowdown:
         since_s: since when it is known to be slow.
         before_ms, calm_until_s: the response time in its last calm minutes, and their end.
         more_requests: None unless its requests rose at the same time.
-        may_be_other_requests: whether only these additional requests may be slow. Counters cannot show that.
     """
 
     at_s: float
@@ -204,7 +205,6 @@ class Slowdown:
     before_ms: float
     calm_until_s: float
     more_requests: MoreRequests | None = None
-    may_be_other_requests: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -213,14 +213,18 @@ class Usual:
 
     Attributes:
         time_ms: the response time of a typical server at the present load; NaN while that is unknown.
+        measured_ms: the same without an allowance for more load than it has calmly had. Texts state this one.
         allowed_ms: a longer one that is no problem now, as it recurs at this time or has just been accepted; else 0.
         carried_rate: the most good answers a second that such servers have each given in calm time; 0 if unknown.
         slowdown: None unless the service is slower than all of that.
         returned_at: the Unix time at which its old speed ended the latest acceptance of slowness; else 0.
+        more_requests: None unless its requests and its response time have risen together, even without a slowdown.
     """
 
     time_ms: float = math.nan
+    measured_ms: float = math.nan
     allowed_ms: float = 0.0
     carried_rate: float = 0.0
     slowdown: Slowdown | None = None
     returned_at: float = 0.0
+    more_requests: MoreRequests | None = None

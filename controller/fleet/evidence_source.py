@@ -10,6 +10,7 @@ import numpy as np
 from controller.fleet.admission import Admission, all_admitted
 from controller.fleet.balancers.kind import Member
 from controller.fleet.prometheus.prometheus_client import Span
+from metrics.fleet.usual.request_mix import LoggedRequests
 from metrics.observation import Counts, Fleet, Observation, PerNode, Servers, ServiceId, Topology
 from metrics.recent_requests import RecentRequests
 
@@ -102,6 +103,10 @@ class EvidenceSource(Protocol):
     def skip(self) -> None:
         """Drop what has arrived, in a tick without any servers."""
         return
+
+    def note_requests(self, members: Sequence[Member], logged: LoggedRequests) -> None:
+        """Take in the requests to these servers that a log has shown since the last call."""
+        del members, logged
 
     def accept_slowness(self, accepted_at: Mapping[ServiceId, float]) -> None:
         """Accept the slowness that these services had at these times of day as their new normal."""

@@ -4,11 +4,12 @@ import math
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import closing
-from dataclasses import astuple
+from dataclasses import astuple, fields
 from pathlib import Path
 
 from metrics.errors import StoreFailedError
 from metrics.fleet.usual.periods import KEPT_DAYS, PERIOD_S, Period, Periods
+from metrics.fleet.usual.request_rise import RequestRise
 from metrics.fleet.usual.service import Present, ServiceMemory
 from metrics.observation import ServiceId
 from metrics.store.sqlite import DiskSpace, errors_explained, open_database, reading
@@ -43,10 +44,15 @@ _END_OF_ACCEPTANCE = tuple(
     f"ALTER TABLE services ADD COLUMN {column} REAL NOT NULL DEFAULT 0"
     for column in ("former_ms", "accepted_rate", "returned_at")
 )
-_UPGRADES = (_TABLES, _END_OF_ACCEPTANCE)
+_RISE_IN_REQUESTS = tuple(
+    f"ALTER TABLE services ADD COLUMN {column} REAL NOT NULL DEFAULT 0"
+    for column in ("before_rate", "before_ms", "before_s", "rate", "time_ms", "longer_s", "extra_rate", "extra_ms")
+)
+_UPGRADES = (_TABLES, _END_OF_ACCEPTANCE, _RISE_IN_REQUESTS)
+_PRESENT_COLUMNS = len(fields(Present))
 _WRITE_SERVICE = (
-    "INSERT OR REPLACE INTO services "
-    "VALUES ((SELECT id FROM services WHERE name = ?), ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
+    "INSERT OR REPLACE INTO services VALUES ((SELECT id FROM services WHERE name = ?), "
+    "?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
 )
 
 
@@ -82,10 +88,12 @@ class UsualStore:
         are_valid = all(_are_numbers(present) for _, _, _, *present in services)
         if not are_valid or not all(_is_valid(period) for stored in periods.values() for period in stored):
             raise StoreFailedError(f"{self.path}: the file is damaged, as it has impossible values: move it aside")
-        return {
-            name: ServiceMemory(Periods(periods[service_id]), Present(*present))
-            for service_id, name, _, *present in services
-        }
+        memories = {}
+        for service_id, name, _, *columns in services:
+            present = Present(*columns[:_PRESENT_COLUMNS])
+            rise = RequestRise(*columns[_PRESENT_COLUMNS:])
+            memories[name] = ServiceMemory(Periods(periods[service_id]), present, rise)
+        return memories
 
     def write(
         self, memories: Mapping[ServiceId, ServiceMemory], since_s: float, rewritten: Collection[ServiceId] = ()
@@ -111,7 +119,7 @@ class UsualStore:
                     connection.execute("DELETE FROM periods WHERE service_id NOT IN (SELECT id FROM services)")
                 connection.execute("DELETE FROM periods WHERE number < ?", (oldest_s // PERIOD_S,))
                 for name, memory in changed.items():
-                    row = (name, name, self._source, *astuple(memory.present))
+                    row = (name, name, self._source, *astuple(memory.present), *astuple(memory.rise))
                     service_id = connection.execute(_WRITE_SERVICE, row).lastrowid
                     periods = memory.periods.since(0.0 if name in rewritten else since_s)
                     rows = [(service_id, *period) for period in periods]

@@ -60,4 +60,4 @@ def known_ms(time_ms: float) -> float | None:
 def usual_ms_of(counts: Counts, service: str) -> float | None:
     """The usual response time of a service; None while that is unknown."""
     usual = counts.usual.get(service)
-    return None if usual is None else known_ms(usual.time_ms)
+    return None if usual is None else known_ms(usual.measured_ms)

@@ -127,9 +127,11 @@ class ServiceConditions:
             condition = self._of_limits(service, limits)
         if self._is_governing:
             condition = self._of_storm(service, index, is_described=condition is not None) or condition
-        if name in self._slowdowns and (condition is None or condition.is_only_slow):
-            return self._with_slowdown(condition, name, index)
-        return condition
+        if condition is not None and not condition.is_only_slow:
+            return condition
+        if name in self._slowdowns:
+            condition = self._with_slowdown(condition, name, index)
+        return None if condition is None else self._with_more_requests(condition, index)
 
     def _of_most_servers(self, service: ServiceStatus, index: int, errors: OverLimit | None) -> Condition | None:
         """An outage, a failing release or a bad group; `errors` says whether too many of its requests fail."""
@@ -222,9 +224,25 @@ class ServiceConditions:
         figures = {
             **condition.figures,
             "slowdown": slowdown,
-            "usual_ms": self._view.findings.counts.usual[name].time_ms,
+            "usual_ms": self._view.findings.counts.usual[name].measured_ms,
         }
         return replace(condition, alert=alert, wait=None if alert else Wait.NEVER, figures=figures)
+
+    def _with_more_requests(self, condition: Condition, index: int) -> Condition:
+        """The condition of a slow service, with a rise in its requests that came at the same time."""
+        usual = self._view.findings.counts.usual.get(condition.service)
+        rise = None if usual is None else usual.more_requests
+        if rise is None:
+            return condition
+        condition = replace(condition, figures={**condition.figures, "more_requests": rise})
+        # A histogram counts the slow requests, and can show that half of the usual ones are among them.
+        slow_share, _ = self._view.findings.counted_slowness(index)
+        are_visitors_slow = slow_share > 1.0 - 0.5 * rise.before_rate / rise.rate
+        has_failures = ERROR_RATIO in self.limits.get(condition.service, ())
+        if has_failures or are_visitors_slow or not rise.may_be_only_slow_ones or not condition.alert:
+            return condition
+        # A crawler's expensive pages raise the mean, while no visitor waits. That is no reason to wake anybody.
+        return replace(condition, alert=kpi_alert(SLOW_RATIO, "Unhealthy"))
 
     def _is_warming_up(self, index: int, slowdown: Slowdown) -> bool:
         """Whether a slowdown is new, and most servers have started since. Restarts during a lasting one end nothing."""

@@ -83,7 +83,7 @@ class LoggingServers(QueueingServers):
     def _answer(self, request, server, is_error):
         if self._server_of.pop(request, None):
             status = (502 if server.fault.refuses else 500) if is_error else self.status(server.name) or request.status
-            sender = {"client": ONE_CLIENT} if request.client else {}
+            sender = {"client": ONE_CLIENT, "path": request.client.path} if request.client else {}
             self.log(server.name, status, self.now_s - request.sent_s, **sender)
         super()._answer(request, server, is_error)
 

@@ -58,6 +58,8 @@ class Client(NamedTuple):
     status: int = 200
     server: str = ""  # with which it stays, or with the next one in service; "" if it goes to all
     returns: bool = True  # to that server when it is back, as by a hash; with a cookie it stays at the next one
+    late_s: float = 0.0  # by which its answers are late, without keeping a worker busy
+    path: str = "/"  # in a log
 
 
 class Mix(NamedTuple):
@@ -514,8 +516,11 @@ class QueueingServers(Actuator, ServerCounters):
         server.busy -= 1
         if server.queue:
             self._work(server)
+        late_s = request.client.late_s if request.client else 0.0
         if server.fault.late_s and request.luck * 983 % 1 < server.fault.late_share:
-            self._at(self.now_s + server.fault.late_s, self._answer, request, server, is_error)
+            late_s += server.fault.late_s
+        if late_s:
+            self._at(self.now_s + late_s, self._answer, request, server, is_error)
         else:
             self._answer(request, server, is_error)
 

@@ -29,6 +29,7 @@ from metrics.fleet.detector.references import PAST_S
 from metrics.fleet.ejected_servers import EjectedServers
 from metrics.fleet.excused_signals import apply_excuses
 from metrics.fleet.usual.memory import Reading
+from metrics.fleet.usual.request_mix import LoggedRequests
 from metrics.fleet.warm_up import STEP_S, learned_warm_up_s
 from metrics.observation import (
     Activity,
@@ -53,6 +54,7 @@ KEPT_MIN = 10  # seconds; shorter histories, such as those of read-only commands
 FLUSH_S = 60.0  # interval of writes; a killed process loses at most this much
 _UNKNOWN = Usual()
 USUAL_EVERY_S = 5.0  # between two readings for the memory of what is usual
+LOGGED_MAX = 10  # readings of a log that wait for that memory
 WARM_UPS_S = 86_400.0  # how far back to search for starts of servers, to learn how long they take to warm up
 
 
@@ -93,6 +95,8 @@ class BalancerEvidence(EvidenceSource):
         self._unsaved: list[Activity] = []
         self._saved_s = 0.0
         self._usual_at = 0.0  # the time of the latest reading for the memory
+        self._logged: list[LoggedRequests] = []  # since then
+        self._logged_servers: tuple[str, ...] = ()
 
     @property
     def other_names(self) -> frozenset[str]:
@@ -180,6 +184,15 @@ class BalancerEvidence(EvidenceSource):
         self._save()
         self._services.usual.save()
 
+    def note_requests(self, members: Sequence[Member], logged: LoggedRequests) -> None:
+        """Keep the new requests in a log of these servers for the memory of what is usual."""
+        if (servers := _names(members)) != self._logged_servers:
+            self._logged.clear()
+            self._logged_servers = servers
+        self._logged.append(logged)
+        # While the counters cannot be read, no reading takes the requests.
+        del self._logged[:-LOGGED_MAX]
+
     def accept_slowness(self, accepted_at: Mapping[ServiceId, float]) -> None:
         """Accept the slowness that these services had at these times of day as their new normal."""
         self._services.usual.accept(accepted_at)
@@ -197,10 +210,20 @@ class BalancerEvidence(EvidenceSource):
         evidence_s = min(length_s, USUAL_EVERY_S)
         tolerated_ms = self._evidence.slower_by_ms
         usual = self._services.usual
-        usual.add(
-            Reading(activity.at_s, length_s, evidence_s, topology.services, topology.service_of, servers, tolerated_ms)
+        reading = Reading(
+            activity.at_s, length_s, evidence_s, topology.services, topology.service_of, servers, tolerated_ms
         )
+        usual.add(reading._replace(logged=self._take_logged(activity.servers)))
         self._evidence.note_usual([usual.figures.get(service, _UNKNOWN) for service in topology.services])
+
+    def _take_logged(self, servers: tuple[str, ...]) -> LoggedRequests | None:
+        """Return the logged requests to these servers since the last call; None without a log."""
+        parts = self._logged
+        self._logged = []
+        if not parts or servers != self._logged_servers:
+            return None
+        first, *later = (part.requests for part in parts)
+        return parts[-1]._replace(requests=first.followed_by(*later))
 
     def _with_own_clients(self, members: Sequence[Member]) -> frozenset[str]:
         """The servers at which one client or key may be the cause of a difference. A log knows its clients itself."""

@@ -31,8 +31,8 @@ def usual_fields(status: DaemonStatus, view: NodeView, index: int) -> UsualField
     """Return the usual response time of the service at this index, and a new normal of the last day."""
     fields: UsualFields = {}
     usual = view.findings.counts.usual.get(view.topology.services[index])
-    if usual is not None and not math.isnan(usual.time_ms):
-        fields["usual_ms"] = round(usual.time_ms, 1)
+    if usual is not None and not math.isnan(usual.measured_ms):
+        fields["usual_ms"] = round(usual.measured_ms, 1)
     record = status.durable.services.get(view.topology.short_name(index))
     accepted = None if record is None else record.accepted
     if accepted is not None and status.assessment and status.assessment.plant_time_s - accepted.at_s < DAY_S:

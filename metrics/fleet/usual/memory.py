@@ -12,6 +12,8 @@ from metrics.figures import Usual
 from metrics.fleet.request_moves import RequestMoves
 from metrics.fleet.statistics import group_quantile
 from metrics.fleet.usual.periods import KEPT_DAYS
+from metrics.fleet.usual.request_mix import LoggedRequests, RequestMixes
+from metrics.fleet.usual.request_rise import RequestRise
 from metrics.fleet.usual.service import Sample, ServiceMemory
 from metrics.fleet.windows import USUAL_WINDOWS_S
 from metrics.observation import Floats, PerNode, ServiceId
@@ -37,7 +39,10 @@ class ServerTimes(NamedTuple):
 
 
 class Reading(NamedTuple):
-    """The servers of some services at a Unix time; `length_s` and `evidence_s` are as in `Sample`."""
+    """The servers of some services at a Unix time; `length_s` and `evidence_s` are as in `Sample`.
+
+    `logged` is None without an access log.
+    """
 
     at_s: float
     length_s: float
@@ -46,6 +51,7 @@ class Reading(NamedTuple):
     service_of: NDArray[np.integer]
     servers: ServerTimes
     tolerated_ms: PerNode = 0.0
+    logged: LoggedRequests | None = None
 
 
 class UsualMemory:
@@ -62,22 +68,28 @@ class UsualMemory:
         self.figures: Mapping[ServiceId, Usual] = {}
         self.rewritten: set[ServiceId] = set()
         self._moves = RequestMoves()
+        self._mixes = RequestMixes()
 
     def add(self, reading: Reading) -> None:
         """Take in a reading. A service without answers keeps its figures, and is not called slow."""
         time_ms, rate, bad_rate = reading.servers
         count = len(reading.services)
         service_of = reading.service_of
+        totals, bad = (np.bincount(service_of, values, count).tolist() for values in (rate, bad_rate))
+        is_failing = np.array(bad) > FAILING_SHARE * np.array(totals)
+        # A server on probation can fail all of its few requests at once, and is the median of a service of two.
+        has_only_quick_errors = (2.0 * bad_rate > rate) & ~is_failing[service_of]
+        time_ms = np.where(has_only_quick_errors, np.nan, time_ms)
         good_rate = np.where(np.isnan(time_ms), np.nan, rate - bad_rate)
         typical_ms, typical_rate = (group_quantile(values, service_of, 0.5).tolist() for values in (time_ms, good_rate))
-        totals, bad = (np.bincount(service_of, values, count).tolist() for values in (rate, bad_rate))
         tolerated_ms = np.zeros(count)
         tolerated_ms[service_of] = reading.tolerated_ms
-        window_s = max(RATE_WINDOW_S, reading.length_s)
-        for move in self._moves.update(reading.services, [window_s], window_s * np.array([totals]), reading.length_s):
-            # Its servers may have requests before they have a response time, or are seen to be in service.
-            rates = rate[(service_of == reading.services.index(move.target)) & (rate > 0.0)]
-            self._inherit(move.source, move.target, float(np.median(rates)))
+        self._follow_moves(reading, totals)
+        mixes = {}
+        if reading.logged is not None:
+            mixes = self._mixes.add(reading.length_s, reading.services, service_of, reading.logged)
+        is_calm = np.zeros(count, np.bool_)
+        is_ordinary = np.zeros(count, np.bool_)
         figures = {}
         for index, name in enumerate(reading.services):
             if totals[index] == 0.0 and name in self.services:
@@ -92,8 +104,11 @@ class UsualMemory:
                 evidence_s=min(reading.evidence_s, totals[index] * reading.length_s),  # one answer is worth a second
                 time_ms=max(typical_ms[index], TIME_MIN_MS),
                 rate=max(typical_rate[index], 1.0 / DAY_S),
-                is_failing=bad[index] > FAILING_SHARE * totals[index],
+                is_failing=is_failing.item(index),
                 tolerated_ms=tolerated_ms.item(index),
+                service_rate=totals[index],
+                knows_mix=name in mixes,
+                heavier_mix=mixes.get(name),
             )
             if name not in self.services:
                 self._forget_old(reading.at_s)
@@ -101,6 +116,10 @@ class UsualMemory:
             figures[name] = self.services[name].add(sample)
             if figures[name].returned_at == reading.at_s:
                 self.rewritten.add(name)
+            is_calm[index] = self.services[name].is_calm
+            is_ordinary[index] = self.services[name].is_ordinary
+        if reading.logged is not None:
+            self._mixes.learn(reading.length_s, is_calm, is_ordinary)
         self.figures = figures
 
     def accept(self, service: ServiceId, at_s: float) -> None:
@@ -109,6 +128,18 @@ class UsualMemory:
         if memory is not None and memory.accept(at_s):
             self.rewritten.add(service)
             self.figures = {**self.figures, service: Usual(allowed_ms=memory.present.accepted_ms)}
+
+    def _follow_moves(self, reading: Reading, totals: Sequence[float]) -> None:
+        """Follow the requests that have moved to another service; `totals` are those of each service in a second."""
+        window_s = max(RATE_WINDOW_S, reading.length_s)
+        rate = reading.servers.rate
+        for move in self._moves.update(reading.services, [window_s], window_s * np.array([totals]), reading.length_s):
+            # Its servers may have requests before they have a response time, or are seen to be in service.
+            rates = rate[(reading.service_of == reading.services.index(move.target)) & (rate > 0.0)]
+            self._inherit(move.source, move.target, float(np.median(rates)))
+            if move.target in self.services:
+                # A switch of colours is a release, and no rise in requests.
+                self.services[move.target].rise = RequestRise()
 
     def _inherit(self, source: ServiceId, target: ServiceId, rate: float) -> None:
         """Give a service without a past that of the one whose requests it has taken over, as another colour does.

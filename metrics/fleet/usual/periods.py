@@ -37,6 +37,18 @@ class Period(NamedTuple):
     slow_ms: float = 0.0
 
 
+class UsualTimes(NamedTuple):
+    """The usual response time at some load.
+
+    Attributes:
+        expected_ms: allows for a queue. Above the load of a period, it rises by as much as the load does.
+        measured_ms: what that period really had.
+    """
+
+    expected_ms: float
+    measured_ms: float
+
+
 _NUMBER, _CALM_S, _TIME_MS, _RATE, _SLOW_MS = range(len(Period._fields))
 
 
@@ -71,24 +83,27 @@ class Periods:
         """Forget all calm time, and keep when the service was slow."""
         self._rows[:, _CALM_S : _RATE + 1] = 0.0
 
+    def calm_s(self) -> float:
+        """Return the length of all calm time."""
+        return float(self._rows[:, _CALM_S].sum())
+
     def calm_answers(self) -> float:
         """Return how many good answers a typical server has given in all calm time."""
         return float(self._rows[:, _CALM_S] @ self._rows[:, _RATE])
 
-    def usual_ms(self, rate: float) -> float:
-        """Return the response time of the calm periods whose load was nearest to `rate`; NaN without any.
-
-        A queue grows with the load. So beyond the load of a period, the time may rise by as much as the load does.
-        """
+    def usual_times(self, rate: float) -> UsualTimes:
+        """Return the response time of the calm periods whose load was nearest to `rate`; NaN without any."""
         _, calm_s, time_ms, rates, _ = self._rows.T
         is_known = (calm_s >= CALM_MIN_S) & (calm_s * rates >= ANSWERS_MIN)
         if not is_known.any():
-            return math.nan
+            return UsualTimes(math.nan, math.nan)
         busier = rate / rates[is_known]
         distance = np.maximum(QUIETER_WEIGHT * np.log(busier), -np.log(busier))
-        expected_ms = (time_ms[is_known] * np.maximum(busier, 1.0))[distance <= distance.min() + SIMILAR_LOAD]
-        expected_ms.sort()
-        return float(expected_ms[int(USUAL_QUANTILE * (len(expected_ms) - 1))])
+        is_similar = distance <= distance.min() + SIMILAR_LOAD
+        measured_ms = time_ms[is_known][is_similar]
+        expected_ms = measured_ms * np.maximum(busier[is_similar], 1.0)
+        chosen = expected_ms.argsort()[int(USUAL_QUANTILE * (len(expected_ms) - 1))]
+        return UsualTimes(expected_ms.item(chosen), measured_ms.item(chosen))
 
     def recurring_ms(self, at_s: float) -> float:
         """Return how slow the service was around this time of day on most earlier days, and on at least two; else 0."""

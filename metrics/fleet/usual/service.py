@@ -3,6 +3,8 @@
 Slow time teaches nothing, however long it lasts. It stops being a problem only if it recurs at the same time of most
 days, or if it is accepted as the new normal, which the governor decides. An acceptance ends when the old speed returns.
 
+Other requests are not slower requests. Where a log shows a heavier mix, only the time of the usual mix is judged.
+
 Source: docs/usual.md.
 """
 
@@ -13,6 +15,7 @@ from typing import NamedTuple
 
 from metrics.figures import Slowdown, Usual
 from metrics.fleet.usual.periods import ANSWERS_MIN, CALM_MIN_S, Periods
+from metrics.fleet.usual.request_rise import RequestRise
 from metrics.time_text import DAY_S, HOUR_S
 
 SLOWER_TIMES = 1.75  # multiple of the usual response time from which a service, or a second of a server, is slow
@@ -25,6 +28,23 @@ ALIKE_TIMES = 1.3  # a response time up to this multiple of the usual one shows 
 LATELY_S = 300.0  # time constant of the latest calm response time
 SETTLING_S = HOUR_S  # in which the sources' limits for single servers follow an accepted response time
 OUTDATED_S = DAY_S / 2.0  # without requests, after which earlier slowness says nothing about the present
+LASTING_S = 2.0 * HOUR_S  # after which a far quicker time is no odd stretch, however long the past is
+
+
+class HeavierMix(NamedTuple):
+    """The requests in a service's log, while they are more work than those of its last calm minutes.
+
+    Attributes:
+        slower_times: how many times as long the requests of those minutes take now.
+        time_ms: the duration of the requests that bring most of the additional work.
+        route: their route; "" if no route has most of that work.
+        is_slower: whether the additional requests have themselves become slow since they came.
+    """
+
+    slower_times: float
+    time_ms: float
+    route: str
+    is_slower: bool = False
 
 
 class Sample(NamedTuple):
@@ -36,6 +56,8 @@ class Sample(NamedTuple):
         time_ms, rate: the response time, and the good answers a second.
         is_failing: whether many of the service's requests fail, or wait at the balancer.
         tolerated_ms: by how much the user's settings allow it to be slower in any case.
+        service_rate: the requests a second of the whole service, good or not.
+        knows_mix, heavier_mix: whether a log shows its usual mix of requests, and the present one if that is heavier.
     """
 
     at_s: float
@@ -45,6 +67,9 @@ class Sample(NamedTuple):
     rate: float
     is_failing: bool = False
     tolerated_ms: float = 0.0
+    service_rate: float = 0.0
+    knows_mix: bool = False
+    heavier_mix: HeavierMix | None = None
 
 
 @dataclass(slots=True)
@@ -75,17 +100,28 @@ class Present:
 
 
 class ServiceMemory:
-    """The past and the present of one service."""
+    """The past and the present of one service.
 
-    def __init__(self, periods: Periods | None = None, present: Present | None = None) -> None:
+    Attributes:
+        is_calm: whether the latest sample has shown no sign of slowness.
+        is_ordinary: whether it has not shown heavier requests either.
+    """
+
+    def __init__(
+        self, periods: Periods | None = None, present: Present | None = None, rise: RequestRise | None = None
+    ) -> None:
         self.periods = periods or Periods()
         self.present = present or Present()
+        self.rise = rise or RequestRise()
+        self.is_calm = False
+        self.is_ordinary = False
+        self._quick_s = 0.0  # for how much longer it has lately been far quicker than usual than not
         self._latest = Sample(at_s=0.0, length_s=0.0, evidence_s=0.0, time_ms=0.0, rate=1.0)
         self._return_evidence = 0.0  # that the speed before an acceptance is back
 
     def copy(self) -> "ServiceMemory":
         """Return a copy that changes independently."""
-        return ServiceMemory(self.periods.copy(), replace(self.present))
+        return ServiceMemory(self.periods.copy(), replace(self.present), replace(self.rise))
 
     def add(self, sample: Sample) -> Usual:
         """Take in a sample, and return what is usual at its time and load."""
@@ -93,21 +129,28 @@ class ServiceMemory:
         if abs(sample.at_s - present.seen_at) > OUTDATED_S:
             present.evidence = 0.0
             present.slow_at = 0.0
+        if abs(sample.at_s - present.seen_at) > sample.length_s + LATELY_S:
+            self.rise = RequestRise()  # the time of day has changed the requests while IACE did not run
         present.seen_at = sample.at_s
         self._latest = sample
         if present.former_ms and not sample.is_failing:  # errors are often quick
             self._weigh_return(sample)
-        usual_ms = self.periods.usual_ms(sample.rate)
+        usual_ms, measured_ms = self.periods.usual_times(sample.rate)
         limit_ms = math.inf if math.isnan(usual_ms) else _limit_ms(usual_ms, sample)
+        sample = self._with_usual_mix(sample, usual_ms)
         self.weigh(sample, limit_ms)
         if present.slow_at:
             self.periods.add_slow(sample.at_s, sample.time_ms)
         elif sample.time_ms <= limit_ms and not sample.is_failing:
             self._learn(sample, usual_ms)
-        return self._figures(sample, usual_ms)
+        self.is_calm = present.calm_at == sample.at_s
+        self.is_ordinary = self.is_calm and sample.heavier_mix is None
+        self.rise.add(sample.length_s, sample.service_rate, self._latest.time_ms, is_calm=self.is_ordinary)
+        return self._figures(sample, usual_ms, measured_ms)
 
     def note_idle(self, at_s: float) -> None:
         """Take in that it has no requests. If it is slow when they return, that has not begun before."""
+        self.rise = RequestRise()
         if not self.present.evidence:
             self.present.calm_at = at_s
 
@@ -119,7 +162,7 @@ class ServiceMemory:
         present = self.present
         if not (0.0 < present.slow_at <= at_s or present.seen_at < at_s):
             return False
-        former_ms = present.calm_ms or self.periods.usual_ms(self._latest.rate)
+        former_ms = present.calm_ms or self.periods.usual_times(self._latest.rate).expected_ms
         self.periods.forget_calm()
         now_s = max(present.seen_at, at_s)
         self.present = Present(
@@ -130,6 +173,19 @@ class ServiceMemory:
         )
         self._return_evidence = 0.0
         return True
+
+    def _with_usual_mix(self, sample: Sample, usual_ms: float) -> Sample:
+        """Return the sample with the time that the usual requests take, if heavier ones have raised its mean."""
+        mix = sample.heavier_mix
+        calm_ms = self.present.calm_ms
+        # A heavier mix that is still quick is ordinary traffic. In the balancer's queue, all kinds of requests wait.
+        if mix is None or not calm_ms or sample.is_failing or not sample.time_ms > ALIKE_TIMES * usual_ms:
+            return sample._replace(heavier_mix=None)
+        if mix.is_slower:
+            return sample
+        if mix.slower_times <= ALIKE_TIMES:
+            return sample._replace(time_ms=usual_ms)
+        return sample._replace(time_ms=min(sample.time_ms, calm_ms * mix.slower_times))
 
     def _weigh_return(self, sample: Sample) -> None:
         """End an acceptance once the response time has long enough been nearer to the former one than to that."""
@@ -167,35 +223,59 @@ class ServiceMemory:
 
     def _learn(self, sample: Sample, usual_ms: float) -> None:
         present = self.present
-        self.periods.add_calm(sample.at_s, sample.length_s, sample.time_ms, sample.rate)
+        has_other_requests = sample.heavier_mix is not None or self.rise.is_raised()
+        is_typical = not has_other_requests and not self._is_odd_stretch(sample, usual_ms)
+        if is_typical:
+            self.periods.add_calm(sample.at_s, sample.length_s, sample.time_ms, sample.rate)
         if present.evidence:
             return
-        if not math.isnan(usual_ms):
+        if is_typical and not math.isnan(usual_ms):
             earlier_ms = present.calm_ms or usual_ms
             part = min(abs(sample.at_s - present.calm_at) / LATELY_S, 1.0)
             present.calm_ms = earlier_ms + part * (sample.time_ms - earlier_ms)
         present.calm_at = sample.at_s
 
-    def _figures(self, sample: Sample, usual_ms: float) -> Usual:
+    def _is_odd_stretch(self, sample: Sample, usual_ms: float) -> bool:
+        """Count the sample, and return whether the service is far quicker than usual, and has not been so for long.
+
+        A maintenance page or a flood of cached requests must not set the standard: the ordinary speed would be slow by
+        it, and slow time never corrects it. A real gain in speed outlasts the calm time that speaks against it.
+        """
+        before_ms = min(usual_ms, self.present.calm_ms or usual_ms)
+        if not _limit_ms(sample.time_ms, sample) < before_ms:
+            self._quick_s = max(self._quick_s - sample.length_s, 0.0)
+            return False
+        self._quick_s = min(self._quick_s + sample.length_s, LASTING_S)
+        return self._quick_s < min(self.periods.calm_s(), LASTING_S)
+
+    def _figures(self, sample: Sample, usual_ms: float, measured_ms: float) -> Usual:
         present = self.present
         allowed_ms = self.periods.recurring_ms(sample.at_s)
         if sample.at_s - present.accepted_at < SETTLING_S:
             allowed_ms = max(allowed_ms, present.accepted_ms)
         is_allowed = allowed_ms > 0.0 and sample.time_ms <= _limit_ms(allowed_ms, sample)
+        # A log shows itself which requests are slow. Failures and a queue at the balancer show an overload.
+        route = "" if sample.heavier_mix is None else sample.heavier_mix.route
+        rise = self.rise.more_requests(route, are_all_slow=sample.knows_mix or sample.is_failing)
         slowdown = None
         # The evidence takes a while to fade, and a service that has recovered is not called slow meanwhile.
         if present.slow_at and not is_allowed and sample.time_ms > ALIKE_TIMES * usual_ms:
             before_ms = present.calm_ms or usual_ms
-            slowdown = Slowdown(sample.at_s, sample.time_ms, present.slow_at, before_ms, present.calm_at)
+            slowdown = Slowdown(sample.at_s, sample.time_ms, present.slow_at, before_ms, present.calm_at, rise)
+        elif sample.heavier_mix is not None:
+            # A server's mean in a single second can be that of the heavy requests alone.
+            allowed_ms = max(allowed_ms, sample.heavier_mix.time_ms)
         # Servers that take longer at the same load are smaller, or do heavier work.
         are_alike = not present.slow_at and 0.0 < present.calm_ms <= ALIKE_TIMES * usual_ms
         carried_rate = self.periods.carried_rate(sample.at_s, present.calm_ms / ALIKE_TIMES) if are_alike else 0.0
         return Usual(
             time_ms=usual_ms,
+            measured_ms=measured_ms,
             allowed_ms=allowed_ms,
             carried_rate=carried_rate,
             slowdown=slowdown,
             returned_at=present.returned_at,
+            more_requests=rise,
         )
 
 

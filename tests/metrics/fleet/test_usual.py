@@ -250,3 +250,96 @@ def test_the_memory_is_bounded():
     shop.run(60, 40.0, 0.1, service="next preview")
     assert shop.memory.services.keys() == {"shop", "next preview"}
     assert len(shop.memory.services["shop"].periods.since(0.0)) == KEPT_DAYS * PERIODS_A_DAY + 1
+
+
+@pytest.mark.parametrize(("calm_s", "quick_s"), [(70, 60), (HOUR_S, 1800), (DAY_S, HOUR_S)])
+def test_an_odd_stretch_sets_no_standard(calm_s, quick_s):
+    """A maintenance page is answered at once, and the ordinary speed afterwards is not slow."""
+    shop = Shop()
+    shop.run(calm_s, 130.0, step_s=max(5.0, calm_s / 200))
+    shop.run(quick_s, 3.0, step_s=max(5.0, quick_s / 100))
+    assert (shop.run(600, 130.0).time_ms, shop.slow_at) == (pytest.approx(130.0), [])
+
+
+@pytest.mark.parametrize(("calm_s", "quick_s"), [(70, 400), (4 * HOUR_S, 4 * HOUR_S)])
+def test_a_lasting_gain_in_speed_becomes_usual(calm_s, quick_s):
+    """A return to the former time is then a slowdown."""
+    shop = Shop()
+    shop.run(calm_s, 500.0, step_s=max(5.0, calm_s / 200))
+    shop.run(quick_s, 50.0, step_s=max(5.0, quick_s / 200))
+    assert shop.run(60, 500.0).slowdown
+
+
+def test_the_quick_errors_of_servers_on_probation_are_not_usual():
+    """They are half of the servers, and get so few requests that the service is not failing."""
+    shop = Shop()
+    shop.run(60, 130.0)
+    shop.run(HOUR_S, [130.0, 130.0, 1.0, 1.0], [9.0, 9.0, 0.5, 0.5], bad_rate=[0.0, 0.0, 0.5, 0.5], step_s=60.0)
+    assert (shop.run(600, 130.0, 9.0).time_ms, shop.slow_at) == (pytest.approx(130.0), [])
+
+
+@pytest.mark.parametrize(
+    ("time_ms", "rate", "bad_rate", "may_be_crawler"),
+    [
+        pytest.param(400.0, 8.0, 0.0, True, id="pages of a second"),
+        pytest.param(2500.0, 8.0, 0.0, False, id="too slow for the additional requests alone"),
+        pytest.param(400.0, 8.0, 2.0, False, id="failures"),
+    ],
+)
+def test_a_rise_in_requests_with_the_slowness_is_noticed(time_ms, rate, bad_rate, may_be_crawler):
+    """Only the additional requests may be slow, unless something shows an overload."""
+    shop = Shop()
+    shop.run(300, 40.0)
+    rise = shop.run(60, time_ms, rate, bad_rate=bad_rate).slowdown.more_requests
+    assert (rise.before_rate, rise.rate) == pytest.approx((20.0, 32.0))
+    assert rise.may_be_only_slow_ones == may_be_crawler
+
+
+@pytest.mark.parametrize(
+    "stretches",
+    [
+        pytest.param([(600, 400.0, 5.0)], id="no rise"),
+        pytest.param([(900, 40.0, 8.0), (60, 400.0, 8.0)], id="an earlier rise"),
+        pytest.param([(600, 400.0, 5.0), (120, 400.0, 8.0)], id="a later rise"),
+        pytest.param([(300, 400.0, 8.0), (120, 400.0, 5.0)], id="the slowness outlasts the rise"),
+        pytest.param([(300, 200.0, 8.0), (120, 700.0, 8.0)], id="a further slowdown during the rise"),
+    ],
+)
+def test_other_rises_do_not_explain_slowness(stretches):
+    """Each stretch has its length, its response time and the requests a second of a server."""
+    shop = Shop()
+    shop.run(300, 40.0)
+    for stretch in stretches:
+        usual = shop.run(*stretch)
+    assert usual.slowdown.more_requests is None
+
+
+def test_a_crawler_is_followed_into_the_night():
+    """The visitors' requests fall by more than it has added."""
+    shop = Shop()
+    shop.run(15 * HOUR_S, 40.0, daily_rate, step_s=60.0)
+
+    def mean_ms(at_s):
+        return (40.0 * daily_rate(at_s) + 1000.0 * 5.0) / (daily_rate(at_s) + 5.0)
+
+    usual = shop.run(6 * HOUR_S, mean_ms, lambda at_s: daily_rate(at_s) + 5.0, step_s=60.0)
+    assert usual.more_requests.may_be_only_slow_ones
+
+
+def test_a_switch_of_colours_is_no_rise():
+    """The other colour had a few requests of its own, and is slow after the switch."""
+    memory = UsualMemory()
+    for step in range(140):
+        rates, times_ms = ([20.0, 0.5], [40.0, 40.0]) if step < 120 else ([0.0, 20.5], [math.nan, 400.0])
+        servers = ServerTimes(np.array(times_ms), np.array(rates), np.zeros(2))
+        memory.add(Reading(MIDNIGHT_S + 5.0 * step, 5.0, 5.0, ["blue", "green"], np.arange(2), servers))
+    assert memory.figures["green"].more_requests is None
+
+
+def test_the_stated_usual_time_was_measured():
+    """Twice the load allows twice the time, but the service has never taken so long."""
+    shop = Shop()
+    shop.run(300, 40.0)
+    usual = shop.run(600, 100.0, 10.0)
+    assert usual.slowdown is None
+    assert (usual.time_ms, usual.measured_ms) == pytest.approx((80.0, 40.0), rel=0.05)

@@ -1,0 +1,159 @@
+"""Separates other requests from slower requests, by the routes and the clients in an access log.
+
+A *kind* of request is a route of a service, either for a heavy client or for all others. So a crawler's requests are a
+kind of their own even on the visitors' routes. Each kind is remembered for the latest seconds, and for the last calm
+minutes of its service. The *usual mix* weighs the kinds as they were requested in those minutes.
+
+A heavier mix can stay, as when users arrive at nine after a night with nothing but monitors. So its additional kinds
+are compared with their own last hour.
+"""
+
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from metrics.fleet.requests.table import NO_ROUTE, UNKNOWN_CLIENT, Answer, Bools, Integers, Requests, answers_of
+from metrics.fleet.statistics import TINY
+from metrics.fleet.usual.service import ALIKE_TIMES, LATELY_S, SLOWER_TIMES, HeavierMix
+from metrics.observation import Floats, ServiceId
+from metrics.time_text import HOUR_S
+
+LATEST_S = 10.0  # time constant of the latest requests
+REQUESTS_MAX = 20_000  # of a reading; an even sample of more shows the same mix
+HEAVY_SHARE = 0.1  # of a service's requests in a reading, from which their client is a heavy one
+HEAVY_MIN = 3
+PROXY_SHARE = 0.9  # an address that sends more is a proxy in front of many clients
+CALM_MIN = 30.0  # requests that show the usual mix
+RECENT_MIN = 0.01  # a single request has faded to this after 45 s
+RECENT_SHARE_MIN = 0.5  # of the usual mix, which must still be requested
+FADED = 0.005  # a kind with fewer latest and calm requests is forgotten
+_KINDS_A_SERVICE = 1 << 32
+_COUNT = 0
+_LOG_MS = 1
+
+
+class LoggedRequests(NamedTuple):
+    """The requests since the previous reading; their servers have the indices of this one."""
+
+    requests: Requests
+    route_name: Callable[[int], str]
+
+
+class RequestMixes:
+    """The kinds of requests of all services."""
+
+    def __init__(self) -> None:
+        self._services: Sequence[ServiceId] = ()  # of the latest reading
+        self._keys = np.zeros(0, np.int64)  # of each kind, ascending: service, route, and 1 for a heavy client
+        # Each of these has the requests of each kind, and the sum of the logarithms of their durations.
+        self._new = np.zeros((2, 0))
+        self._latest = np.zeros((2, 0))
+        self._calm = np.zeros((2, 0))
+        self._last_hour = np.zeros((2, 0))
+
+    def add(
+        self, length_s: float, services: Sequence[ServiceId], service_of: Integers, logged: LoggedRequests
+    ) -> dict[ServiceId, HeavierMix | None]:
+        """Take in a reading, and return the services whose usual mix is known, each with a heavier one if it has it."""
+        self._follow(services)
+        self._count(logged.requests, service_of)
+        self._latest = self._latest * np.exp(-length_s / LATEST_S) + self._new
+        service = self._keys // _KINDS_A_SERVICE
+
+        def total(values: Floats) -> Floats:
+            return np.asarray(np.bincount(service, values, len(services)), np.float64)
+
+        latest_ms = _typical_ms(self._latest)
+        usual = self._calm[_COUNT] * (self._latest[_COUNT] >= RECENT_MIN)
+        # A release can rename all routes, and then says nothing about how quick the former ones are.
+        is_known = total(usual) >= np.maximum(CALM_MIN, RECENT_SHARE_MIN * total(self._calm[_COUNT]))
+        usual_share = usual / (total(usual)[service] + TINY)
+        latest_share = self._latest[_COUNT] / (total(self._latest[_COUNT])[service] + TINY)
+        usual_mix_ms = total(usual_share * latest_ms)
+        is_heavier = total(latest_share * latest_ms) > ALIKE_TIMES * usual_mix_ms
+        slower_times = usual_mix_ms / (total(usual_share * _typical_ms(self._calm)) + TINY)
+        additional_ms = np.maximum(latest_share - usual_share, 0.0) * latest_ms
+        # A single client may ask for ever larger pages, and that harms no other.
+        of_users_ms = additional_ms * (self._keys % 2 == 0) * (self._last_hour[_COUNT] > 0.0)
+        earlier_ms = of_users_ms * _typical_ms(self._last_hour) / latest_ms
+        are_additional_slower = total(of_users_ms - earlier_ms) > (1.0 - 1.0 / SLOWER_TIMES) * total(additional_ms)
+
+        mixes: dict[ServiceId, HeavierMix | None] = {}
+        for number, name in enumerate(services):
+            if is_known[number] and is_heavier[number]:
+                of_service_ms = additional_ms * (service == number)
+                main = int(of_service_ms.argmax())
+                route = self._route_of(main, of_service_ms)
+                route_name = "" if route == NO_ROUTE else logged.route_name(route)
+                mixes[name] = HeavierMix(
+                    slower_times.item(number), latest_ms.item(main), route_name, are_additional_slower.item(number)
+                )
+            elif is_known[number]:
+                mixes[name] = None
+        return mixes
+
+    def learn(self, length_s: float, is_calm: Bools, is_ordinary: Bools) -> None:
+        """Remember the latest reading; the arguments are bool[S], as the attributes of `ServiceMemory`."""
+        service = self._keys // _KINDS_A_SERVICE
+        for memory, kept_s, learns in ((self._calm, LATELY_S, is_ordinary), (self._last_hour, HOUR_S, is_calm)):
+            kinds = learns[service]
+            memory[:, kinds] = memory[:, kinds] * np.exp(-length_s / kept_s) + self._new[:, kinds]
+        self._keep((self._calm[_COUNT] >= FADED) | (self._latest[_COUNT] >= FADED))
+
+    def _follow(self, services: Sequence[ServiceId]) -> None:
+        """Number the services in this order, and forget all others."""
+        if self._services == services:
+            return
+        numbers = {name: number for number, name in enumerate(services)}
+        moved = np.array([numbers.get(name, -1) for name in self._services], np.int64)
+        service, rest = np.divmod(self._keys, _KINDS_A_SERVICE)
+        self._keys = moved[service] * _KINDS_A_SERVICE + rest
+        order = self._keys.argsort()
+        self._keep(order[self._keys[order] >= 0])
+        self._services = services
+
+    def _count(self, requests: Requests, service_of: Integers) -> None:
+        """Make the good answers among these requests the new ones of their kinds. Errors are often quick."""
+        stride = 1 + len(requests) // REQUESTS_MAX
+        requests = requests[::stride]
+        is_timed = (requests.took_ms >= 0.0) & (requests.took_ms < np.inf)
+        requests = requests[is_timed & (answers_of(requests.status) <= Answer.NOT_MODIFIED)]
+        service = service_of[requests.server].astype(np.int64)
+        is_heavy = _are_of_heavy_clients(service, requests.client)
+        keys = service * _KINDS_A_SERVICE + 2 * (requests.route - NO_ROUTE) + is_heavy
+        all_keys = np.union1d(self._keys, keys)
+        memories = np.zeros((3, 2, len(all_keys)))
+        memories[..., all_keys.searchsorted(self._keys)] = self._latest, self._calm, self._last_hour
+        self._keys = all_keys
+        self._latest, self._calm, self._last_hour = memories
+        kind = all_keys.searchsorted(keys)
+        log_ms = np.log(requests.took_ms + requests.resolution_ms)
+        self._new = stride * np.array([np.bincount(kind, weights, len(all_keys)) for weights in (None, log_ms)], float)
+
+    def _keep(self, kinds: Bools | Integers) -> None:
+        self._keys = self._keys[kinds]
+        self._new = self._new[:, kinds]
+        self._latest = self._latest[:, kinds]
+        self._calm = self._calm[:, kinds]
+        self._last_hour = self._last_hour[:, kinds]
+
+    def _route_of(self, kind: int, additional_ms: Floats) -> int:
+        """Return the route of a kind if it has most of the additional work, and otherwise `NO_ROUTE`."""
+        routes = self._keys % _KINDS_A_SERVICE // 2
+        has_most = 2.0 * additional_ms[routes == routes[kind]].sum() > additional_ms.sum()
+        return int(routes[kind]) + NO_ROUTE if has_most else NO_ROUTE
+
+
+def _typical_ms(memory: Floats) -> Floats:
+    """Return the geometric mean of each kind's durations, in which a single long request counts little."""
+    return np.asarray(np.exp(memory[_LOG_MS] / (memory[_COUNT] + TINY)))
+
+
+def _are_of_heavy_clients(service: Integers, client: Integers) -> Bools:
+    """Return for each request whether its client has sent a large share of those of its service."""
+    clients = np.unique(client, return_inverse=True)[1]
+    _, sender, counts = np.unique(service * len(client) + clients, return_inverse=True, return_counts=True)
+    share = counts[sender] / np.bincount(service)[service]
+    is_large = (counts[sender] >= HEAVY_MIN) & (share >= HEAVY_SHARE) & (share <= PROXY_SHARE)
+    return np.asarray(is_large & (client != UNKNOWN_CLIENT))

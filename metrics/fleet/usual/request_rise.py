@@ -1,0 +1,105 @@
+"""Notices that the requests of a service have risen at the same time as its response time.
+
+A crawler raises the mean response time with its expensive pages, although visitors may be as quick as ever. Counters
+cannot separate the two. They do show that the additional requests came at the same time, so a release is not the cause.
+"""
+
+import math
+from dataclasses import dataclass
+
+from metrics.figures import MoreRequests
+
+CALM_S = 300.0  # time constant of the figures before a rise
+LATEST_S = 60.0  # time constant of those since
+LONGER_TIMES = 1.3  # the multiple of the earlier response time from which a rise is looked for
+ONSET_S = 180.0  # within which the requests must have risen as well
+RISE_MIN = 0.15  # of the earlier requests; the time of day adds far less within `ONSET_S`
+DEVIATIONS = 3.5  # of chance, which is high because every sample of the onset is a further test
+FOLLOW_S = 1200.0  # time constant with which the earlier requests follow the time of day during a rise
+ORDINARY_S = 1800.0  # after which a rise is ordinary traffic, if the service is not slow for that load
+EXPENSIVE_MS = 3000.0  # if each additional request would have to take longer, the others are slow too
+WORSE_TIMES = 2.0  # the same, as a multiple of what they took at the onset
+
+
+@dataclass(slots=True)
+class RequestRise:
+    """The requests a second of a whole service, and its response time.
+
+    Attributes:
+        before_rate, before_ms, before_s: both before the response time rose, and the time behind them; at first 0.
+        rate, time_ms, longer_s: both in the latest minute since then, and how long ago that was.
+        extra_rate, extra_ms: the requests that came at the onset, and how long each takes if it alone is slow; else 0.
+    """
+
+    before_rate: float = 0.0
+    before_ms: float = 0.0
+    before_s: float = 0.0
+    rate: float = 0.0
+    time_ms: float = 0.0
+    longer_s: float = 0.0
+    extra_rate: float = 0.0
+    extra_ms: float = 0.0
+
+    def add(self, length_s: float, rate: float, time_ms: float, *, is_calm: bool) -> None:
+        """Take in the latest seconds; `is_calm` says whether the service is as quick as usual for its load."""
+        has_settled = is_calm and self.longer_s > (ORDINARY_S if self.extra_rate else ONSET_S)
+        if has_settled:
+            self.before_s = 0.0
+            self.extra_rate = 0.0
+        is_as_before = not self.before_s or time_ms <= LONGER_TIMES * self.before_ms
+        if is_as_before and not self.extra_rate:
+            self._add_before(length_s, rate, time_ms)
+        else:
+            self._add_longer(length_s, rate, time_ms)
+
+    def is_raised(self) -> bool:
+        """Return whether there is such a rise now."""
+        # The rate of a minute varies much by chance, so a third of the rise is enough to continue it.
+        return self.extra_rate > 0.0 and self.rate - self.before_rate > self.extra_rate / 3.0
+
+    def more_requests(self, route: str, *, are_all_slow: bool) -> MoreRequests | None:
+        """Return the rise, or None. `route` is the one that a log has found, and other evidence says `are_all_slow`."""
+        if not self.is_raised():
+            return None
+        may_be_only_slow_ones = not are_all_slow and self._additional_ms(self.extra_rate) <= EXPENSIVE_MS
+        return MoreRequests(self.before_rate, self.rate, route, may_be_only_slow_ones)
+
+    def _add_before(self, length_s: float, rate: float, time_ms: float) -> None:
+        self.before_s = min(self.before_s + length_s, max(CALM_S, length_s))
+        part = length_s / self.before_s
+        self.before_rate += part * (rate - self.before_rate)
+        self.before_ms += part * (time_ms - self.before_ms)
+        self.longer_s = 0.0
+
+    def _add_longer(self, length_s: float, rate: float, time_ms: float) -> None:
+        self.longer_s += length_s
+        measured_s = min(self.longer_s, max(LATEST_S, length_s))
+        part = length_s / measured_s
+        self.rate += part * (rate - self.rate)
+        self.time_ms += part * (time_ms - self.time_ms)
+        extra_rate = self.rate - self.before_rate
+        if self.longer_s <= ONSET_S and self._is_clear(extra_rate, measured_s):
+            self.extra_rate = extra_rate
+            self.extra_ms = self._additional_ms(extra_rate)
+        elif self.extra_rate and self._has_ended():
+            self.extra_rate = 0.0
+        elif self.is_raised():
+            # A crawler can stay for hours, while the visitors go to bed.
+            drift = (extra_rate - self.extra_rate) * min(length_s / FOLLOW_S, 1.0)
+            self.before_rate = max(self.before_rate + drift, 0.0)
+
+    def _is_clear(self, extra_rate: float, measured_s: float) -> bool:
+        variance = max(self.before_rate, 1.0 / self.before_s) * (1.0 / measured_s + 1.0 / self.before_s)
+        return extra_rate > max(RISE_MIN * self.before_rate, DEVIATIONS * math.sqrt(variance))
+
+    def _has_ended(self) -> bool:
+        """Whether the additional requests have gone, or no longer go together with the response time."""
+        if self.rate <= self.before_rate or self.time_ms <= LONGER_TIMES * self.before_ms:
+            return True
+        # A slow release or database can come during a crawl.
+        extra_rate = max(self.extra_rate, self.rate - self.before_rate)
+        return self.longer_s > ONSET_S and self._additional_ms(extra_rate) > WORSE_TIMES * self.extra_ms
+
+    def _additional_ms(self, extra_rate: float) -> float:
+        """Return how long each of so many additional requests must take, if all others are as quick as before."""
+        return self.before_ms + (self.time_ms - self.before_ms) * self.rate / extra_rate
