@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+from http import HTTPStatus
 
 from controller.commands import parser as cli
 from controller.commands.client import client_of, show
@@ -31,7 +32,8 @@ def _report(options: argparse.Namespace) -> int:
 
     Begin with the totals: the incidents, and the failed and slow requests with IACE and with the balancer alone. Then
     show for each service which servers IACE drained, which it would have drained if it had been allowed to act, how
-    many bad requests that would have avoided, and whether a healthy server was among them.
+    many bad requests that would have avoided, and whether a healthy server was among them. For a QECS cluster, list
+    the problems that IACE has reported.
 
     With --html, write a page with each incident: its evidence, the actions, and what users got before and after.
 
@@ -46,6 +48,8 @@ def _report(options: argparse.Namespace) -> int:
         return write_page(options, chosen)
     if options.run is not None:
         return cli.usage_error("report", "--run needs --html FILE")
+    from controller.views.api.client import ApiRefusedError
+
     client = client_of(options)
     try:
         services = client.get("api", "services")["services"]
@@ -54,6 +58,12 @@ def _report(options: argparse.Namespace) -> int:
 
         print_end(options, client)
         raise
+    if not services and chosen is None and options.format != "json":  # JSON is always a list of services
+        try:
+            return show(options, client.get("api", "problems", last_s=options.last)["data"], "tables.problem_report")
+        except ApiRefusedError as refusal:
+            if refusal.status != HTTPStatus.NOT_FOUND:  # a daemon of an earlier release has no such route
+                raise
     problems = {service["service"]: service.get("problem") for service in services}
     names = list(problems) if chosen is None else [chosen]
     documents = []

@@ -44,6 +44,7 @@ if TYPE_CHECKING:
     from controller.views.answers.service_report import (
         IsolationFields,
         KeptFields,
+        ProblemReportFields,
         RepairStepFields,
         ReportedProblemFields,
         ServiceReportFields,
@@ -254,6 +255,13 @@ def reports(documents: Sequence[ShownReport], services: int) -> RenderableType:
     texts = [text for document in documents for text in (*_report_lines(document), "")]
     lines = (line(text) if text.startswith(" ") else plain(text) for text in texts)
     return Group(*_totals(documents, more), *lines, *note)
+
+
+def problem_report(document: ProblemReportFields) -> RenderableType:
+    """The report on a system without services, such as a QECS cluster."""
+    texts = list(_problem_lines(document["problems"])) or ["IACE reported no problem"]
+    lines = (line(text) if text.startswith(" ") else plain(text) for text in texts)
+    return Group(styled(f"Since {when(document, 'since')}", "bold"), *lines)
 
 
 def _totals(documents: Sequence[ShownReport], more: int) -> Iterator[RenderableType]:

@@ -174,6 +174,9 @@ class FakePort:
         report = {"avoidable_requests": last_s, "would_isolate": [], "healthy": [], "isolated": []}
         return {"service": service, "mode": "observe", "since": None, "since_s": 1.0, **report}
 
+    def problem_report(self, _last_s):
+        return {"since": None, "problems": []}
+
     def approvals(self):
         return self.told_approvals
 

@@ -32,7 +32,7 @@ from controller.views.answers.explanation import ExplanationFields
 from controller.views.answers.proposals import ProposalFields
 from controller.views.answers.records import ApprovalFields
 from controller.views.answers.servers import ClusterFields, NodeFields
-from controller.views.answers.service_report import ServiceReportFields
+from controller.views.answers.service_report import ProblemReportFields, ServiceReportFields
 from controller.views.answers.services import ServiceCountsFields, ServiceFields
 from controller.views.answers.status import StateFields
 from controller.views.report import terms
@@ -282,25 +282,32 @@ class DaemonQueries(ABC):
         present = next((summary for summary in self.services() if summary["service"] == service), None)
         if present is None:
             return None
-        period = self._reported
         with closing(self.history()) as store:
-            if period is None or not period.answers(status, last_s):
-                with closing(self._journal.reader()) as journal:
-                    period = self._reported = ReportedPeriod(
-                        status, last_s, journal, store, self.problems.by_key.values()
-                    )
+            period = self._period(status, last_s, store)
             actions = service_report(status, service, store, period)
-        # The first event may have no time.
-        since = max(status.calendar.iso(at_s) or "" for at_s in (period.from_s, period.first_s))
         return {
             "service": present["service"],
             "mode": present["mode"],
             "inactive": present["inactive"],
             "unseen": present["unseen"],
             "unjudged": present["unjudged"],
-            "since": since or None,
+            "since": period.since,
             **actions,
         }
+
+    def problem_report(self, last_s: float) -> ProblemReportFields:
+        """The problems that were reported in the last `last_s` seconds."""
+        with closing(self.history()) as store:
+            period = self._period(self._status, last_s, store)
+        return {"since": period.since, "problems": [problem.to_json() for problem in period.problems]}
+
+    def _period(self, status: DaemonStatus, last_s: float, store: SqliteStore) -> ReportedPeriod:
+        period = self._reported
+        if period is None or not period.answers(status, last_s):
+            with closing(self._journal.reader()) as journal:
+                period = ReportedPeriod(status, last_s, journal, store, self.problems.by_key.values())
+            self._reported = period
+        return period
 
     def approvals(self) -> Sequence[ApprovalFields]:
         """The isolations that wait for approval."""

@@ -1,4 +1,4 @@
-"""Defines the answer of `/api/report`, which `iace report` shows."""
+"""Defines the answers of `/api/report` and `/api/problems`, which `iace report` shows."""
 
 from typing import Annotated, NotRequired, TypedDict
 
@@ -131,6 +131,13 @@ class ReportedProblemFields(TypedDict):
     text: Annotated[str, "The problem in a sentence.", f"{SERVER} is out of service"]
     at: Annotated[str, "When it began.", AT]
     until: Annotated[str | None, "When it had gone; null unless it has ended.", LATER]
+
+
+class ProblemReportFields(TypedDict):
+    """The problems that IACE has reported in a period."""
+
+    since: Annotated[str | None, "Start of the report.", AT]
+    problems: Annotated[list[ReportedProblemFields], "Oldest first."]
 
 
 class ServiceActions(TypedDict):

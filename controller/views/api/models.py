@@ -126,11 +126,20 @@ class AnomaliesQuery(Strict):
     limit: int = Field(default=100, ge=1, le=EVENTS_MAX, description="The newest, at most this many.")
 
 
+_PeriodSeconds = Annotated[float, Field(gt=0, le=DURATION_MAX_S, description="How much of the past, s; a week.")]
+
+
+class PeriodQuery(Strict):
+    """For how long."""
+
+    last_s: _PeriodSeconds = 604_800.0
+
+
 class ReportQuery(Strict):
     """Which service, and for how long."""
 
     service: ServiceName
-    last_s: float = Field(default=604_800.0, gt=0, le=DURATION_MAX_S, description="How much of the past, s; a week.")
+    last_s: _PeriodSeconds = 604_800.0
 
 
 class ProposalsQuery(Strict):

@@ -11,7 +11,7 @@ from controller.views.answers.explanation import ExplanationFields
 from controller.views.answers.proposals import ProposalFields
 from controller.views.answers.records import ApprovalFields
 from controller.views.answers.servers import ClusterFields, NodeFields
-from controller.views.answers.service_report import ServiceReportFields
+from controller.views.answers.service_report import ProblemReportFields, ServiceReportFields
 from controller.views.answers.services import ServiceFields
 from controller.views.answers.status import StateFields
 from controller.views.report.event_text import named
@@ -114,6 +114,9 @@ class Port(Protocol):
 
         None if there is no such service.
         """
+
+    def problem_report(self, last_s: float) -> ProblemReportFields:
+        """The problems that were reported in the last `last_s` seconds."""
 
     def approvals(self) -> Sequence[ApprovalFields]:
         """The isolations that wait for approval."""

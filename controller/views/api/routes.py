@@ -20,7 +20,7 @@ from controller.views.answers.explanation import ExplanationFields
 from controller.views.answers.proposals import ProposalFields
 from controller.views.answers.records import ApprovalFields
 from controller.views.answers.servers import ClustersAnswer, NodeFields, NodesAnswer
-from controller.views.answers.service_report import ServiceReportFields
+from controller.views.answers.service_report import ProblemReportFields, ServiceReportFields
 from controller.views.answers.services import ServiceFields
 from controller.views.answers.status import StateFields
 from controller.views.answers.telemetry import Current, History, Metric, StatusAnswer
@@ -52,6 +52,7 @@ def add_routes(routes: Routes, port: Port, hub: StreamHub, access: Access) -> No
     _add_telemetry(routes, port, hub)
     _add_commands(routes, port)
     _add_queries(routes, port)
+    _add_services(routes, port)
     _add_anomalies(routes, port)
     _add_proposals(routes, port)
     _add_events(routes, port, hub, access)
@@ -368,7 +369,7 @@ def _attempted(attempt: Callable[[], _T]) -> _T:
 
 
 def _add_queries(routes: Routes, port: Port) -> None:
-    """Add the controller's state, nodes with their clusters or groups, and services."""
+    """Add the controller's state, and nodes with their clusters or groups."""
 
     @routes.get("/api/control/state", tag="control", answer={"data": Annotated[StateFields, "The status."]})
     def control_state(_call: Call) -> Json:
@@ -425,6 +426,10 @@ def _add_queries(routes: Routes, port: Port) -> None:
             raise telemetry.unknown(f"such {kinds}", subject, port.names())
         return {"data": explanation}
 
+
+def _add_services(routes: Routes, port: Port) -> None:
+    """Add the services, the reports, and what waits for approval."""
+
     @routes.get(
         "/api/services",
         tag="services",
@@ -454,6 +459,16 @@ def _add_queries(routes: Routes, port: Port) -> None:
     def service_report(call: Call) -> Json:
         """The isolations in a service, and the benefit of those that only would have been made."""
         return existing(port.service_report(call.query.service, call.query.last_s), call.query.service)
+
+    @routes.get(
+        "/api/problems",
+        tag="services",
+        answer={"data": Annotated[ProblemReportFields, "The report."]},
+        query=models.PeriodQuery,
+    )
+    def problem_report(call: Call) -> Json:
+        """The problems that IACE has reported in a period, in all services or in a QECS cluster."""
+        return {"data": port.problem_report(call.query.last_s)}
 
     @routes.get(
         "/api/approvals", tag="services", answer={"approvals": Annotated[list[ApprovalFields], "The oldest first."]}

@@ -92,6 +92,7 @@ class Disturbance:
     events: list[PastEvent] = field(default_factory=list)
     is_counted: bool = False  # whether the counts show its end, and not the journal
     symptom: Symptom = Symptom.OTHER
+    is_unreported: bool = False  # whether the daemon has reported no problem for it, as for a brief burst of errors
 
     def overlaps(self, other: "Disturbance") -> bool:
         """Whether both lasted at some time."""
@@ -202,14 +203,23 @@ def review_of(
     services = {*filter(None, service_names), *(incident.service for incident in incidents), *courses}
     disturbances = [_of_group(group, episode, services) for group in sorted(groups) for episode in episodes[group]]
     reported = list(_of_problems(problems, counts))
-    count_disturbances = _as_reported(_of_counts(courses, incidents, counts, recorded_until), reported, events)
+    count_disturbances = list(_of_counts(courses, incidents, counts, recorded_until))
     if any(services):  # the worst service's shares name no service, so a bad group at the same time says more
         count_disturbances = [
             disturbance
             for disturbance in count_disturbances
             if disturbance.service or not any(map(disturbance.overlaps, disturbances))
         ]
-    disturbances += [*_storms(events), *count_disturbances, *reported]
+    disturbances += _storms(events)
+    _mark_unreported(disturbances, [problem for problem in problems if _is_shared(problem, groups)], events)
+    _mark_unreported(count_disturbances, list(filter(_is_about_requests, problems)), events)
+    # Failed requests are a fact, but what counts as slow is the daemon's verdict.
+    disturbances += [
+        disturbance
+        for disturbance in count_disturbances
+        if disturbance.symptom is Symptom.FAILING or not disturbance.is_unreported
+    ]
+    disturbances += reported
 
     def is_shown(name: str | None, until: Instant | None) -> bool:
         is_chosen = service is None or not name or name == service
@@ -346,34 +356,42 @@ def _storms(events: Sequence[PastEvent]) -> list[Disturbance]:
 
 
 def _of_problems(problems: Iterable[ReportedProblem], counts: StoredCounts) -> Iterator[Disturbance]:
-    """The reported problems of whole services, except those about a zone, a host or a decision."""
-    for problem in problems:
-        if problem.about_kind == SubjectKind.SERVICE and not {APPROVAL, CONTAINED, REDUCED}.issuperset(problem.alerts):
-            start = counts.instant(problem.since_s)
-            yield Disturbance(problem.services[0], start, _end_of(problem, counts), [problem.text])
+    for problem in filter(_is_about_requests, problems):
+        start = counts.instant(problem.since_s)
+        yield Disturbance(problem.services[0], start, _end_of(problem, counts), [problem.text])
+
+
+def _is_about_requests(problem: ReportedProblem) -> bool:
+    """Whether it is the problem of a whole service, except one about a zone, a host or a decision."""
+    return problem.about_kind == SubjectKind.SERVICE and not {APPROVAL, CONTAINED, REDUCED}.issuperset(problem.alerts)
+
+
+def _is_shared(problem: ReportedProblem, groups: Collection[str]) -> bool:
+    """Whether it is about many servers at once."""
+    is_of_many = problem.about_kind in (SubjectKind.SERVICE, SubjectKind.CAUSE)
+    return is_of_many or problem.about in groups or "IaceStorm" in problem.alerts
 
 
 def _end_of(problem: ReportedProblem, counts: StoredCounts) -> Instant | None:
     return None if problem.until_s is None else counts.instant(problem.until_s)
 
 
-def _as_reported(
-    count_disturbances: Iterable[Disturbance], reported: Sequence[Disturbance], events: Sequence[PastEvent]
-) -> list[Disturbance]:
-    """Failures that were counted, and other bad times unless a daemon that journals its problems has reported none."""
-    since = min((instant_of(past) for past in events if past.event.data.get("journals_problems")), default=None)
-    return [
-        disturbance
-        for disturbance in count_disturbances
-        if since is None
-        or disturbance.start < since
-        or disturbance.symptom is Symptom.FAILING
-        or any(
-            disturbance.overlaps(other)
-            for other in reported
-            if other.service == disturbance.service or not disturbance.service
-        )
-    ]
+def _mark_unreported(
+    disturbances: Iterable[Disturbance], problems: Sequence[ReportedProblem], events: Sequence[PastEvent]
+) -> None:
+    """Mark the disturbances during which a daemon that journals its problems has reported none of these."""
+    starts = (instant_of(past) for past in events if past.event.data.get("journals_problems"))
+    journaled_from = min(starts, default=None)
+    for disturbance in disturbances:
+        if journaled_from is not None and disturbance.start >= journaled_from:
+            disturbance.is_unreported = not any(_is_reported_as(disturbance, problem) for problem in problems)
+
+
+def _is_reported_as(disturbance: Disturbance, problem: ReportedProblem) -> bool:
+    is_same_subject = not disturbance.service or disturbance.service in problem.services
+    end_s = math.inf if disturbance.end is None else disturbance.end.unix_s
+    until_s = math.inf if problem.until_s is None else problem.until_s
+    return is_same_subject and problem.since_s <= end_s and disturbance.start.unix_s <= until_s
 
 
 def _of_counts(
@@ -431,6 +449,7 @@ def _merged(disturbances: Sequence[Disturbance]) -> list[Disturbance]:
         last = max(previous, disturbance, key=_latest_end_s)
         previous.end = last.end
         previous.is_counted = last.is_counted
+        previous.is_unreported &= disturbance.is_unreported
         previous.evidence += disturbance.evidence
         by_seq = {past.entry.seq: past for past in (*previous.events, *disturbance.events)}
         previous.events = [by_seq[seq] for seq in sorted(by_seq)]

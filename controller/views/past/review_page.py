@@ -116,10 +116,13 @@ def headline(review: Review) -> str:
         sentences.append(f"{counted(len(kept_servers), noun)} looked bad and stayed in service.")
     if not review.incidents:
         sentences.append("It found none that was worse than its peers.")
-    if review.disturbances:
-        sentences.append(f"A whole service was disturbed {times(len(review.disturbances))}.")
+    unreported = sum(disturbance.is_unreported for disturbance in review.disturbances)
+    if disturbed := len(review.disturbances) - unreported:
+        sentences.append(f"A whole service was disturbed {times(disturbed)}.")
     if review.problems:
         sentences.append(f"{problems_text([problem.severity for problem in review.problems])}.")
+    if unreported:
+        sentences.append(f"The records show {counted(unreported, 'disturbance')} that IACE did not report.")
     repairs = {
         incident.server: outcome for incident in review.incidents if (outcome := repair_outcome(incident.events))
     }
@@ -156,7 +159,10 @@ def _summary(review: Review, items: Sequence[Incident | Disturbance]) -> str:
     for number, problem in enumerate(items, start=1):
         name = html_text(f"{number}. {_subject(review, problem)}")
         link = f'<a href="#incident-{number}">{name}</a>' if number > len(items) - DETAILS_MAX else name
-        outcome = _outcome(review, problem) if isinstance(problem, Incident) else problem.evidence[0]
+        if isinstance(problem, Incident):
+            outcome = _outcome(review, problem)
+        else:
+            outcome = problem.evidence[0] + (" (not reported)" if problem.is_unreported else "")
         cells = elements("td", [date_time(problem.start.unix_s), _lasted(review, problem), outcome])
         rows[id(problem)] = f"<tr><td>{link}</td>{cells}</tr>"
     repeated = {id(problem) for repetition in review.repetitions for problem in repetition.items}

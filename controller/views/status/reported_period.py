@@ -23,7 +23,7 @@ class ReportedPeriod:
     """The last `last_s` seconds at `status`; `IaceError` if the journal or the store cannot be read.
 
     Attributes:
-        first_s, from_s: the plant time of the journal's first event, and the start of the period.
+        from_s, since: the start of the period, as plant time and as ISO 8601; None if it has no time of day.
         events: by service, those about its servers.
         zone_shifts: the events that have begun one, in any service.
         problems: those that were reported, with the present `problems` that have begun before the period.
@@ -40,8 +40,10 @@ class ReportedPeriod:
     ) -> None:
         self._question = (last_s, status.tip)
         self._until_s = status.now_s
-        self.first_s = next((entry.event.at_s for entry in journal.entries()), 0.0)
-        self.from_s = max(status.now_s - last_s, self.first_s)
+        first_s = next((entry.event.at_s for entry in journal.entries()), 0.0)
+        self.from_s = max(status.now_s - last_s, first_s)
+        # The first event may have no time.
+        self.since = max(status.calendar.iso(at_s) or "" for at_s in (self.from_s, first_s)) or None
         events = [entry.event for entry in journal.entries(journal.first_seq_from(self.from_s))]
         service_of = _services_of_servers(status, events)
         self.events = _by_service(status, events, service_of)

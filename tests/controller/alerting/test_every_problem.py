@@ -7,7 +7,7 @@ import sqlite3
 import tarfile
 import time
 from contextlib import closing, redirect_stdout
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from string import Formatter
 
 import pytest
@@ -19,12 +19,15 @@ from controller import cli
 from controller.commands import tables
 from controller.commands.screens.status import status
 from controller.config import loader
+from controller.config.settings import ApiSettings
 from controller.views.alerting import notifications
-from controller.views.alerting.alerts import Severity, by_name, checked_alerts, never
+from controller.views.alerting.alerts import Reader, Severity, by_name, checked_alerts, never
 from controller.views.alerting.messages import Delivery
+from controller.views.api.server import ApiServer
 from controller.views.status import problems
 from state.problems.problem import Condition, SubjectKind, Wait
 from state.problems.service_conditions import ServiceConditions
+from testbed.real.child_process import Governing
 from testbed.repository import ROOT
 
 NOTIFY = {"url": "http://webhook.invalid/"}
@@ -68,10 +71,8 @@ def printed(screen):
     return console.file.getvalue()
 
 
-def test_every_kind_of_problem_is_shown_and_ended_everywhere(tmp_path, monkeypatch, messages):
-    """A daemon gets one condition after the other. Prometheus' rules judge the controller and KPIs by other metrics."""
-    present = []
-    clock = ProblemClock(monkeypatch, time.time())
+def prescribe(monkeypatch, present):
+    """Let a daemon have the conditions in this list, and no others."""
     monkeypatch.setattr(problems, "_of_controller", lambda _: [item for item in present if not item.kind.is_measured])
     monkeypatch.setattr(problems, "server_conditions", lambda *_: [item for item in present if item.kind in OF_SERVERS])
     monkeypatch.setattr(problems, "_unknown", lambda *_: set())
@@ -80,6 +81,13 @@ def test_every_kind_of_problem_is_shown_and_ended_everywhere(tmp_path, monkeypat
         "_by_service",
         lambda _: {item.service: item for item in present if item.kind is SubjectKind.SERVICE},
     )
+
+
+def test_every_kind_of_problem_is_shown_and_ended_everywhere(tmp_path, monkeypatch, messages):
+    """A daemon gets one condition after the other. Prometheus' rules judge the controller and KPIs by other metrics."""
+    present = []
+    clock = ProblemClock(monkeypatch, time.time())
+    prescribe(monkeypatch, present)
     fleet = GoverningFleet(tmp_path, monkeypatch, ("shop", "api"), {"notify": NOTIFY}).governing()
     daemon = fleet.daemon
 
@@ -112,13 +120,61 @@ def test_every_kind_of_problem_is_shown_and_ended_everywhere(tmp_path, monkeypat
         fleet.lease.__exit__(None, None, None)
     total = f"IACE reported {len(SENT)} problems, {sum(item.severity is Severity.CRITICAL for item in SENT)} critical"
     assert printed(tables.reports([report], 1)).count(total) == 2
-    page = tmp_path / "page.html"
-    with redirect_stdout(io.StringIO()):
-        assert cli.main(["report", "--data-dir", str(tmp_path), "--html", str(page)]) == 0
+    assert_page_lists(report["problems"], total, tmp_path)
+
+
+def test_every_problem_of_a_cluster_is_in_both_reports(tmp_path, monkeypatch):
+    """A QECS cluster has no services, so its report in the terminal is the list of its problems."""
+    alerts = [alert for alert in SENT if Reader.QECS in alert.readers]
+    present = []
+    clock = ProblemClock(monkeypatch, time.time())
+    prescribe(monkeypatch, present)
+    cluster = Governing(tmp_path).governing()
+    daemon = cluster.daemon
+    server = ApiServer(daemon, ApiSettings(), tmp_path)
+    monkeypatch.setenv("IACE_API", f"http://127.0.0.1:{server.start(0)}")
+    monkeypatch.setenv("COLUMNS", "500")
+    try:
+        assert "IACE reported no problem" in report_of(tmp_path)
+        for alert in alerts:
+            for conditions, seconds in (([replace(condition_of(alert), service="")], 40), ([], 70)):
+                present[:] = conditions
+                cluster.ticks(1)
+                clock.reports(daemon, seconds)
+                if alert is alerts[0]:
+                    assert ("not ended" in report_of(tmp_path)) == bool(conditions)
+            clock.now_s += 1850.0
+        listed = daemon.problem_report(3600.0)["problems"]
+        text = report_of(tmp_path)
+        assert json.loads(report_of(tmp_path, "--format", "json")) == []
+        daemon.flush()
+    finally:
+        server.stop()
+        cluster.die()
+        cluster.lease.__exit__(None, None, None)
+    assert [problem["alerts"] for problem in listed] == [[alert.name] for alert in alerts]
+    critical = [problem for problem in listed if problem["severity"] == "critical"]
+    total = f"IACE reported {len(alerts)} problems, {len(critical)} critical"
+    assert total in text
+    assert "not ended" not in text
+    assert all(problem["text"] in text for problem in critical[-tables.PROBLEMS_LISTED :])
+    assert_page_lists(listed, total, tmp_path)
+
+
+def report_of(data_dir, *options):
+    with redirect_stdout(io.StringIO()) as output:
+        assert cli.main(["report", "--data-dir", str(data_dir), *options]) == 0
+    return output.getvalue()
+
+
+def assert_page_lists(ended_problems, total, data_dir):
+    page = data_dir / "page.html"
+    report_of(data_dir, "--html", str(page))
     text = html.unescape(page.read_text(encoding="utf-8"))
     assert total in text
     assert "has not ended" not in text
-    assert all(f"<td>{item['alert']}</td>" in text and item["text"] in text for item in report["problems"])
+    assert "did not report" not in text
+    assert all(f"<td>{problem['alert']}</td>" in text and problem["text"] in text for problem in ended_problems)
 
 
 def test_only_the_controller_and_kpis_have_checks():

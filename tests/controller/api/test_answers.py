@@ -22,7 +22,7 @@ READ_EVERY_S = 20
 ROUTES = (
     *("/api/control/state", "/api/nodes", "/api/clusters", "/api/services", "/api/approvals", "/api/anomalies"),
     *("/api/events", "/api/journal", "/api/proposals", "/api/tokens", "/api/telemetry/current"),
-    *("/api/telemetry/status", "/api/telemetry/metrics?detail=1"),
+    *("/api/telemetry/status", "/api/telemetry/metrics?detail=1", "/api/problems"),
 )
 
 

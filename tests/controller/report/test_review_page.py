@@ -182,7 +182,11 @@ def test_each_service_of_a_prometheus_has_its_own_figures(tmp_path, monkeypatch,
         fleet.ticks(20)
         assert report()[1]["incidents"] == 0
         fleet.ticks(90)
-        assert report("api")[1]["disturbances"] == 1
+        # The test's minutes take the daemon no time, so its problem has not lasted.
+        of_api = report("api")[1]
+        assert (of_api["disturbances"], of_api["problems"]) == (1, 0)
+        assert "1 disturbance that IACE did not report" in of_api["headline"]
+        assert "was disturbed" not in of_api["headline"]
         assert report("shoq")[0] == 1
         assert report("shop")[1]["incidents"] == 1
     finally:
