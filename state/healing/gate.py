@@ -1,7 +1,7 @@
 """Decides whether the KPIs need healing, and which guard forbids a trial now.
 
 Healing is needed if a KPI is persistently outside its limit. It is needed sooner if the identified environment explains
-the problem, which single bad nodes and noise seldom do, and at once if the cluster is about to collapse.
+the problem, which single bad nodes and noise seldom do, and immediately if the cluster is about to collapse.
 
 Isolation comes first, so a trial waits for a node that is about to be isolated. It does not wait for a node that a
 guard keeps in service, or for a cluster that is out of step as a whole.
@@ -11,6 +11,7 @@ import math
 from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
+from itertools import chain
 
 import numpy as np
 
@@ -66,7 +67,7 @@ class Need:
 
 
 class TrialGate:
-    """Follows the KPIs and the nodes of one cluster; volatile.
+    """Follows the KPIs and the nodes of one cluster. What it learns is not stored, so a restart loses it.
 
     Args:
         policy: the settings.
@@ -82,47 +83,62 @@ class TrialGate:
         self.is_model_checked = False
         self._policy = policy
         self._gravity_critical = gravity_critical
-        self._broken: deque[frozenset[str]] = deque(maxlen=policy.trigger_ticks)
-        self._close: deque[frozenset[str]] = deque(maxlen=policy.trigger_ticks)
-        self._drifted_at_s = self._doubted_at_s = -math.inf
+        self._broken_by_tick: deque[frozenset[str]] = deque(maxlen=policy.trigger_ticks)
+        self._near_limit_by_tick: deque[frozenset[str]] = deque(maxlen=policy.trigger_ticks)
+        self._drifted_at_s = -math.inf
+        self._doubted_at_s = -math.inf
         self._suspect_since_s: float | None = None
-        self._values: dict[str, float] = {}
+        self._kpi_values: dict[str, float] = {}
         self._now_s = 0.0
 
     def note_refusals(self, refusals: Iterable[Refusal]) -> None:
         """Note the refused isolations of this tick."""
-        self.awaiting_isolation = {
-            refusal.subject: refusal.guard
-            for refusal in refusals
-            if refusal.rule == "isolate" and refusal.guard in DELAYING_GUARDS
-        }
+        awaiting = {}
+        for refusal in refusals:
+            if refusal.rule == "isolate" and refusal.guard in DELAYING_GUARDS:
+                awaiting[refusal.subject] = refusal.guard
+        self.awaiting_isolation = awaiting
 
     def doubt(self, assessment: Assessment) -> None:
         """Add one tick whose evidence is doubted: it forbids trials for a while."""
-        self._now_s = self._doubted_at_s = assessment.plant_time_s
-        self._broken.clear()
-        self._close.clear()
+        self._now_s = assessment.plant_time_s
+        self._doubted_at_s = assessment.plant_time_s
+        self._broken_by_tick.clear()
+        self._near_limit_by_tick.clear()
 
     def count(self, assessment: Assessment) -> None:
         """Add one tick."""
-        self._now_s = now_s = assessment.plant_time_s
-        tuned = {name: assessment.trusted_kpis[name] for name in TUNABLE_KPIS if name in assessment.trusted_kpis}
+        self._now_s = assessment.plant_time_s
         if assessment.disagreement > DISAGREEMENT_NAMED:  # too little for SAFE_MODE, but enough to mislead the model
-            self._doubted_at_s = now_s
-        earlier = self._values
-        self._values = {name: verdict.value for name, verdict in tuned.items()}
-        # The KPIs are moving averages. One that only still contains a problem of the past needs no healing.
-        latest = {
-            name: value + (SMOOTHING_TICKS - 1) * (value - earlier.get(name, value))
-            for name, value in self._values.items()
-        }
+            self._doubted_at_s = self._now_s
+        self._count_kpis(assessment)
+        self._watch_suspects(assessment)
+
+    def _count_kpis(self, assessment: Assessment) -> None:
+        """Note which tunable KPIs are outside their limits in this tick, and which are near them."""
+        verdicts = assessment.trusted_kpis
+        earlier_values = self._kpi_values
+        self._kpi_values = {name: verdicts[name].value for name in TUNABLE_KPIS if name in verdicts}
         margins = self._policy.limits.with_margins()
-        tuned = {name: verdict for name, verdict in tuned.items() if margins.excess(name, latest[name]) > 0.0}
-        broken = frozenset(name for name, verdict in tuned.items() if verdict.status in OUTSIDE)
-        self._broken.append(broken)
-        self._close.append(broken | {name for name, kpi in tuned.items() if margins.excess(name, kpi.value) > 0.0})
+        broken = set()
+        near_limit = set()
+        for name, value in self._kpi_values.items():
+            # The KPIs are moving averages. A KPI that is bad only because of a past problem needs no healing.
+            unsmoothed = value + (SMOOTHING_TICKS - 1) * (value - earlier_values.get(name, value))
+            if margins.excess(name, unsmoothed) > 0.0:
+                if verdicts[name].status in OUTSIDE:
+                    broken.add(name)
+                if margins.excess(name, value) > 0.0:
+                    near_limit.add(name)
+        self._broken_by_tick.append(frozenset(broken))
+        self._near_limit_by_tick.append(frozenset(broken | near_limit))
+
+    def _watch_suspects(self, assessment: Assessment) -> None:
+        """Note since when a single node may be the cause of bad KPIs."""
+        now_s = self._now_s
         if assessment.findings is not None and assessment.findings.spread >= DRIFT_SPREAD:
             self._drifted_at_s = now_s  # the spread of all nodes exceeds that of healthy ones, not a single node
+        # In a drift all nodes move apart, so a high gravity does not point to one of them.
         has_drifted = now_s - self._drifted_at_s <= DRIFT_S
         if has_drifted or worst_gravity(assessment) <= SUSPECT_SHARE * self._gravity_critical:
             self._suspect_since_s = None
@@ -133,9 +149,11 @@ class TrialGate:
         """Why the couplings should be steered, or None."""
         assessment = tick.assessment
         persistent = TUNABLE_KPIS.keys() & set(assessment.unhealthy(trusted=True))
-        broken_now = self._broken[-1] if self._broken else frozenset()
-        breached = _most(self._broken)
-        heading = _most(self._close) | _drifting(assessment) if self._policy.preventive else set()
+        broken_now = self._broken_by_tick[-1] if self._broken_by_tick else frozenset()
+        breached = _in_most_ticks(self._broken_by_tick)
+        heading: set[str] = set()
+        if self._policy.preventive:
+            heading = _in_most_ticks(self._near_limit_by_tick) | _forecast_to_break(assessment)
         predicted = self.predicted_violation(tick) if breached or heading or broken_now else 0.0
         if predicted > COLLAPSE_VIOLATION:
             breached |= broken_now
@@ -156,20 +174,26 @@ class TrialGate:
 
     def nodes_await_return(self, assessment: Assessment) -> bool:
         """Whether several isolated nodes look healthy again; a trial that can wait would hold back their capacity."""
-        findings, active = assessment.findings, assessment.active
+        findings = assessment.findings
+        active = assessment.active
         if findings is None or active is None:
             return False
-        return int(np.count_nonzero(~active & findings.trusted & ~findings.above(self._gravity_critical))) > 1
+        has_recovered = ~active & findings.trusted & ~findings.above(self._gravity_critical)
+        return int(np.count_nonzero(has_recovered)) > 1
 
     def forbid(self, state: DurableState, tick: Assessed, forbidden_by: Guard | None, need: Need) -> Refusal | None:
         """The first guard that forbids a trial now, or None if it may be made."""
-        policy, now_s, assessment, parameters = self._policy, self._now_s, tick.assessment, tick.parameters
+        policy = self._policy
+        now_s = self._now_s
+        assessment = tick.assessment
+        parameters = tick.parameters
         holdoff_s = min(policy.holdoff_s, policy.holdoff_model_s) if need.modelled else policy.holdoff_s
         quiet_s = self._quiet_s(state, assessment)
         # The KPIs are averages: doubtful ticks affect them for as long as nodes that left or returned.
         undoubted_s = now_s - self._doubted_at_s
         suspect_s = policy.suspect_s if self._suspect_since_s is None else now_s - self._suspect_since_s
         tokens = policy.tokens(state.trial_tokens, now_s - state.trial_tokens_at_s)
+        # Each row: whether it forbids the trial, the guard, the observed value, and its limit.
         guards: tuple[tuple[bool, str, float, float], ...] = (
             (parameters is None, Guard.CAPABILITY, 0.0, 1.0),
             (forbidden_by is not None, forbidden_by or "", 0.0, 1.0),
@@ -186,7 +210,8 @@ class TrialGate:
             if forbids:
                 return Refusal("heal", guard, need.subject, observed, limit, now_s)
         # Steering corrects the model by measurements. Before the first one, and for a proposal, it must fit as it is.
-        contradiction = contradicted(assessment, parameters) if need.proposal or not self.is_model_checked else None
+        must_fit = bool(need.proposal) or not self.is_model_checked
+        contradiction = contradicted(assessment, parameters) if must_fit else None
         if contradiction is None:
             return None
         subject = need.proposal or contradiction.kpi
@@ -195,14 +220,15 @@ class TrialGate:
     def _quiet_s(self, state: DurableState, assessment: Assessment) -> float:
         """Time since the last disturbance; nodes that left or returned count only if there are enough of them."""
         nodes = 1 if assessment.topology is None else len(assessment.topology.nodes)
-        switched = [
-            record.since_s
-            for node, record in state.nodes.items()
-            if state.is_isolated(node) or state.is_on_probation(node)
-        ]
-        recent = [at_s for at_s in switched if self._now_s - at_s < self._policy.holdoff_s]
-        disturbed = bool(recent) and len(recent) >= DISTURBING_SHARE * nodes
-        return self._now_s - max(state.last_disturbance_s, max(recent) if disturbed else 0.0)
+        switch_times = []
+        for node, record in state.nodes.items():
+            has_switched = state.is_isolated(node) or state.is_on_probation(node)
+            if has_switched and self._now_s - record.since_s < self._policy.holdoff_s:
+                switch_times.append(record.since_s)
+        # The KPIs are means over the nodes: the isolation of one in 50 moves them, and that of one in 200 does not.
+        is_disturbed = bool(switch_times) and len(switch_times) >= DISTURBING_SHARE * nodes
+        switched_at_s = max(switch_times) if is_disturbed else 0.0
+        return self._now_s - max(state.last_disturbance_s, switched_at_s)
 
 
 def typical(environment: plant_model.Environment) -> plant_model.Environment:
@@ -212,7 +238,7 @@ def typical(environment: plant_model.Environment) -> plant_model.Environment:
 
 
 def contradicted(assessment: Assessment, parameters: Parameters | None) -> plant_model.Contradiction | None:
-    """What the identified environment does not explain of the present; None also without an environment.
+    """The first KPI that differs too much from the model's prediction; None also without an environment.
 
     In a collapse the model misses the present, but still knows the couplings that would lock the phases.
     """
@@ -228,10 +254,12 @@ def contradicted(assessment: Assessment, parameters: Parameters | None) -> plant
 
 def worst_gravity(assessment: Assessment) -> float:
     """Largest |g| of an active node with trusted evidence; 0 without one."""
-    reading, active = assessment.findings, assessment.active
+    reading = assessment.findings
+    active = assessment.active
     if reading is None or active is None:
         return 0.0
-    return reading.shown(reading.score.max(initial=0.0, where=active & reading.trusted & np.isfinite(reading.score)))
+    has_evidence = active & reading.trusted & np.isfinite(reading.score)
+    return reading.shown(reading.score.max(initial=0.0, where=has_evidence))
 
 
 def _is_held_by_plant(assessment: Assessment) -> bool:
@@ -241,21 +269,22 @@ def _is_held_by_plant(assessment: Assessment) -> bool:
     return bool(assessment.plant_safe_mode) and not is_explained
 
 
-def _drifting(assessment: Assessment) -> set[str]:
-    """Tuned KPIs within their limits now whose whole forecast interval is outside them."""
+def _forecast_to_break(assessment: Assessment) -> set[str]:
+    """The tunable KPIs that are healthy now, but forecast to be outside their limits even in the best case."""
     if isinstance(assessment.forecasts, KpiForecasts) and assessment.forecasts.are_surely_healthy:
         return set()
-    return {
-        name
-        for name, forecast in assessment.forecasts.items()
-        if forecast.limit is not None
-        and name in TUNABLE_KPIS
-        and assessment.trusted_kpis[name].status is KpiStatus.HEALTHY
-        and all(forecast.limit.status(value) in OUTSIDE for value in (forecast.low, forecast.high))
-    }
+    names = set()
+    for name, forecast in assessment.forecasts.items():
+        if forecast.limit is None or name not in TUNABLE_KPIS:
+            continue
+        if assessment.trusted_kpis[name].status is not KpiStatus.HEALTHY:
+            continue
+        if forecast.limit.status(forecast.low) in OUTSIDE and forecast.limit.status(forecast.high) in OUTSIDE:
+            names.add(name)
+    return names
 
 
-def _most(ticks: deque[frozenset[str]]) -> set[str]:
+def _in_most_ticks(ticks: deque[frozenset[str]]) -> set[str]:
     """The KPIs that are in more than half of the ticks of a full window."""
-    names = [name for tick in ticks for name in tick]
+    names = list(chain.from_iterable(ticks))
     return {name for name in names if 2 * names.count(name) > (ticks.maxlen or 0)}

@@ -25,7 +25,7 @@ from state.healing.usual_values import ReturnWatch, usual_values
 from state.journal.records import ALPHA, GRAY_BOX, IMPROVEMENT, UNDO, DurableState
 from state.machine.event import Phase
 
-LOOK_TICKS = 10  # between two searches for a better setting while all limits hold
+IMPROVEMENT_CHECK_TICKS = 10  # between two searches for a better setting while all limits hold
 CALM_S = 600.0  # couplings that were needed within this time are not given up to save cost
 WORSE = "the cluster has not done clearly better than before healing"
 
@@ -38,7 +38,7 @@ class Plan(NamedTuple):
 
 
 class Planner:
-    """What healing knows of one cluster; volatile.
+    """Plans the trials of one cluster. What it learns is not stored, so a restart loses it.
 
     Args:
         policy: the settings.
@@ -53,7 +53,7 @@ class Planner:
         self.supply = SupplyBalance(policy)
         self.returns = ReturnWatch(policy)
         self.before = BeforeHealing(policy, self.search)
-        self._needed_at_s = -math.inf  # when the default couplings would last have broken a limit
+        self._couplings_needed_at_s = -math.inf  # when the default couplings would last have broken a limit
 
     def count(self, tick: Assessed, *, doubted: bool) -> None:
         """Add one tick; nothing is learned from a `doubted` one."""
@@ -69,19 +69,26 @@ class Planner:
         kpis = {name: verdict.value for name, verdict in assessment.trusted_kpis.items()}
         self.expectations.count(assessment.environment, tick.parameters, kpis)
         self.gate.is_model_checked |= self.expectations.is_measured
-        if assessment.tick % LOOK_TICKS == 0 and self.gate.predicted_violation(replace(tick, parameters=Parameters())):
-            self._needed_at_s = assessment.plant_time_s
+        if assessment.tick % IMPROVEMENT_CHECK_TICKS == 0:
+            with_defaults = replace(tick, parameters=Parameters())
+            if self.gate.predicted_violation(with_defaults):
+                self._couplings_needed_at_s = assessment.plant_time_s
 
     def plan(self, state: DurableState, tick: Assessed) -> Plan | None:
         """What the next trial should do; None if nothing needs one."""
         is_undoing = state.healing is not None and state.healing.suspected is not None
-        if is_undoing and tick.parameters is not None and (usual := self._restorable(state, tick.parameters)):
-            return Plan(Change(UNDO, replace(tick.parameters, **usual), WORSE), Need(_broken(tick.assessment)))
+        if is_undoing and tick.parameters is not None:
+            usual = self._restorable_values(state, tick.parameters)
+            if usual:
+                undo = Change(UNDO, replace(tick.parameters, **usual), WORSE)
+                return Plan(undo, Need(_broken_kpis(tick.assessment)))
         plan = self._plan(state, tick)
         if plan is None or plan.change is None or tick.parameters is None:
             return plan
-        change = self._at_alphas_pace(state, tick.assessment, tick.parameters, plan.change)
-        return None if change is None and not plan.need.breached else Plan(change, plan.need)
+        change = self._without_early_alpha_step(state, tick.assessment, tick.parameters, plan.change)
+        if change is None and not plan.need.breached:
+            return None
+        return Plan(change, plan.need)
 
     def hold_back(self, state: DurableState, plan: Plan, now_s: float) -> Refusal | None:
         """The refusal of a trial that would hide what the previous values do to the cluster."""
@@ -100,36 +107,39 @@ class Planner:
         """The present parameters beside those that the cluster would have without healing."""
         trial = state.trial
         earlier = present if trial is None else Parameters.parse(trial.previous)
-        usual = replace(earlier, **self._restorable(state, earlier))
-        is_steered = GRAY_BOX in (state.last_direction, trial and trial.direction)
+        usual = replace(earlier, **self._restorable_values(state, earlier))
+        is_steered = state.last_direction == GRAY_BOX or (trial is not None and trial.direction == GRAY_BOX)
         may_predict = usual != present and (is_steered or self.expectations.has_model)
-        return Tuning(present, usual, self.expectations.predicted_violation(usual) if may_predict else None)
+        usual_violation = self.expectations.predicted_violation(usual) if may_predict else None
+        return Tuning(present, usual, usual_violation)
 
     def allow_search(self, state: DurableState, now_s: float) -> None:
-        """Tell the search what it may do now."""
+        """Update the search's budget, the values that it must avoid, and whether it may change α."""
         before = self.before
         is_alpha_due = _is_alpha_due(state, now_s, self._policy.alpha_every_s)
         harmful = before.harmful_values(state, now_s)
         self.search.reach.allowance = Allowance(before.level, before.credit(state), harmful, is_alpha_due)
 
-    def _restorable(self, state: DurableState, parameters: Parameters) -> dict[str, float]:
+    def _restorable_values(self, state: DurableState, parameters: Parameters) -> dict[str, float]:
         """The usual value of each parameter that IACE has changed for the KPIs; α may follow the supply instead."""
         usual = usual_values(state, parameters)
         return {name: value for name, value in usual.items() if name != ALPHA or not self.supply.is_known}
 
-    def _at_alphas_pace(
+    def _without_early_alpha_step(
         self, state: DurableState, assessment: Assessment, parameters: Parameters, change: Change
     ) -> Change | None:
         """The change without its step of α, if that comes too early; the usual α may return at any time."""
-        alphas = (parameters.alpha, usual_values(state, parameters).get(ALPHA))
+        always_allowed = (parameters.alpha, usual_values(state, parameters).get(ALPHA))
         every_s = self._policy.urgent_alpha_every_s if self.supply.is_known else self._policy.alpha_every_s
-        if change.parameters.alpha in alphas or _is_alpha_due(state, assessment.plant_time_s, every_s):
+        if change.parameters.alpha in always_allowed or _is_alpha_due(state, assessment.plant_time_s, every_s):
             return change
         rest = replace(change.parameters, alpha=parameters.alpha)
         return None if rest == parameters else replace(change, parameters=rest)
 
     def _plan(self, state: DurableState, tick: Assessed) -> Plan | None:
-        assessment, parameters = tick.assessment, tick.parameters
+        """The most urgent change: for the KPIs, then for the supply, then an optional one."""
+        assessment = tick.assessment
+        parameters = tick.parameters
         need = self.gate.need(tick)
         if parameters is None:
             return None if need is None else Plan(None, need)
@@ -137,21 +147,26 @@ class Planner:
         if need is not None:
             self.returns.interrupt()
             change = self.step(state, assessment, parameters, need)
-            if change is None and (lower := self.supply.end_relief(parameters, usual_alpha, assessment)):
-                return Plan(lower, Need(heading=(SUPPLY_KPI,)))
+            if change is None:
+                # In a lasting overload the KPIs stay bad, and an α that was raised for them would inflate the supply.
+                lower_alpha = self.supply.end_relief(parameters, usual_alpha, assessment)
+                if lower_alpha is not None:
+                    return Plan(lower_alpha, Need(heading=(SUPPLY_KPI,)))
             return Plan(change, need)
-        if change := self._raise_emission(parameters) or self.supply.stabilise(parameters, usual_alpha):
-            is_breached = SUPPLY_KPI in assessment.unhealthy()
-            return Plan(change, Need(breached=(SUPPLY_KPI,)) if is_breached else Need(heading=(SUPPLY_KPI,)))
-        if SUPPLY_KPI in assessment.unhealthy() and not (self.supply.is_known or self.expectations.has_model):
+        change = self._raise_emission(parameters) or self.supply.stabilise(parameters, usual_alpha)
+        is_supply_breached = SUPPLY_KPI in assessment.unhealthy()
+        if change is not None:
+            return Plan(change, Need(breached=(SUPPLY_KPI,)) if is_supply_breached else Need(heading=(SUPPLY_KPI,)))
+        if is_supply_breached and not (self.supply.is_known or self.expectations.has_model):
             self.returns.interrupt()
-            return Plan(self._search(state, assessment, parameters, [SUPPLY_KPI]), Need((SUPPLY_KPI,)))
+            return Plan(self._start_search(state, assessment, parameters, [SUPPLY_KPI]), Need((SUPPLY_KPI,)))
         return self._optional_plan(state, assessment, parameters)
 
     def _optional_plan(self, state: DurableState, assessment: Assessment, parameters: Parameters) -> Plan | None:
         """A return to the usual values, or a preventive trial."""
         if state.phase is not Phase.GOVERNING or self.gate.nodes_await_return(assessment):
             return None
+        # Bad sensors can hide a drift that still lasts. And the KPIs can hold with values that starve the supply.
         if are_phases_unreliable(assessment) or self._would_drain_supply(state, parameters):
             self.returns.interrupt()
         change = self.returns.next_change(
@@ -168,11 +183,13 @@ class Planner:
         policy = self._policy
         # At the edge of a collapse the model is far too pessimistic, but blind steps would undo what it has healed.
         has_steered = self.expectations.environment is not None and state.tuned and state.last_direction == GRAY_BOX
+        # Steering does not learn how late a cluster responds. So after harmful values the search takes over.
         has_done_harm = self.before.harmful_values(state, assessment.plant_time_s) is not None
         if has_done_harm or not (self.expectations.has_model or has_steered):
-            broken = list(_broken(assessment))
-            points_to_supply = broken and SUPPLY_KPI in assessment.unhealthy() and not self.supply.is_known
-            change = self._search(state, assessment, parameters, [*broken, SUPPLY_KPI] if points_to_supply else broken)
+            broken = list(_broken_kpis(assessment))
+            if broken and SUPPLY_KPI in assessment.unhealthy() and not self.supply.is_known:
+                broken.append(SUPPLY_KPI)
+            change = self._start_search(state, assessment, parameters, broken)
         elif self.expectations.is_calm:
             change = None  # a KPI is only briefly outside, as happens in small healthy clusters
         elif need.breached:
@@ -185,10 +202,11 @@ class Planner:
         has_settled = self.expectations.is_measured or self.expectations.environment is None
         if has_settled and "action_cost" in need.breached:
             change = self.supply.relieve(parameters, change, assessment)
-            return change and self._at_alphas_pace(state, assessment, parameters, change)
+            if change is not None:
+                return self._without_early_alpha_step(state, assessment, parameters, change)
         return change
 
-    def _search(
+    def _start_search(
         self, state: DurableState, assessment: Assessment, parameters: Parameters, broken: list[str]
     ) -> Change | None:
         """The first step of a search for these broken limits, unless healing pauses after one for the same problem."""
@@ -203,11 +221,13 @@ class Planner:
         usual = usual_values(state, parameters)
         if not usual or not self.expectations.has_model:
             return False
-        is_level, stays_level = (
-            self.supply.can_stay_level(self.expectations.kpis(setting)["coherence"])
-            for setting in (parameters, replace(parameters, **usual))
-        )
+        is_level = self._keeps_supply_level(parameters)
+        stays_level = self._keeps_supply_level(replace(parameters, **usual))
         return is_level and not stays_level
+
+    def _keeps_supply_level(self, parameters: Parameters) -> bool:
+        """Whether the model expects enough coherence for a level supply with these parameters."""
+        return self.supply.can_stay_level(self.expectations.kpis(parameters)["coherence"])
 
     def _raise_emission(self, parameters: Parameters) -> Change | None:
         """Better couplings for a supply that α cannot hold, because emission follows coherence."""
@@ -217,27 +237,34 @@ class Planner:
 
     def _improvement(self, state: DurableState, assessment: Assessment, parameters: Parameters) -> Change | None:
         """Couplings that restore the margins of a healthy cluster, or lower its cost."""
-        policy, expectations, now_s = self._policy, self.expectations, assessment.plant_time_s
-        if assessment.tick % LOOK_TICKS or not (expectations.has_model and expectations.is_measured):
+        policy = self._policy
+        expectations = self.expectations
+        now_s = assessment.plant_time_s
+        is_check_due = assessment.tick % IMPROVEMENT_CHECK_TICKS == 0
+        if not (is_check_due and expectations.has_model and expectations.is_measured):
             return None
         present = expectations.kpis(parameters)
         if not expectations.holds(parameters) or contradicted(assessment, parameters) is not None:
             return None
         if not expectations.holds(parameters, margins=True):
             return self.step(state, assessment, parameters, Need())
-        if now_s - state.trial_tokens_at_s < policy.improve_every_s / state.trust or now_s - self._needed_at_s < CALM_S:
+        # A trial that was rolled back halves the trust, so the next attempt to save cost waits twice as long.
+        is_too_soon = now_s - state.trial_tokens_at_s < policy.improve_every_s / state.trust
+        were_couplings_needed = now_s - self._couplings_needed_at_s < CALM_S
+        if is_too_soon or were_couplings_needed:
             return None
         best = expectations.best()
         # Stronger couplings would hide a node that is going bad, and what they save is mostly noise.
         is_weaker = best.lambda1 + best.lambda2 < parameters.lambda1 + parameters.lambda2
         model_error = 0.0 if assessment.environment is None else abs(assessment.environment.bias.action_cost)
         saving = present["action_cost"] - expectations.kpis(best)["action_cost"] - model_error
-        if not is_weaker or saving <= max(policy.min_effect, policy.improve_gain * present["action_cost"]):
+        saving_min = max(policy.min_effect, policy.improve_gain * present["action_cost"])
+        if not is_weaker or saving <= saving_min:
             return None
         return Change(IMPROVEMENT, best, "the limits can be held at a lower cost")
 
 
-def _broken(assessment: Assessment) -> tuple[str, ...]:
+def _broken_kpis(assessment: Assessment) -> tuple[str, ...]:
     """The KPIs that the couplings affect, and that are persistently outside their limits."""
     return tuple(sorted(TUNABLE_KPIS.keys() & set(assessment.unhealthy(trusted=True))))
 

@@ -22,19 +22,29 @@ UNMEASURED_GAIN = 0.12  # a step that gains less, and leaves a limit broken, wai
 
 
 def steer(expectations: Expectations, parameters: Parameters, gain_min: float, reason: str) -> Change | None:
-    """The step to the best setting, if it gains more than `gain_min` and than chance, or ends a measured violation."""
-    present = expectations.penalty(parameters)
+    """The step to the best setting; None if it is not worth taking.
+
+    A step must end a measured violation, or else gain more than `gain_min` and more than chance explains.
+    """
+    present_penalty = expectations.penalty(parameters)
     best = expectations.best()
     samples = sum(estimate.nodes for estimate in expectations.steady.estimates) or 1
-    by_chance = max(CHANCE_OF_NODE / math.sqrt(samples), CHANCE_MIN)
-    if not expectations.holds(best):  # it may turn out worse, and the model errs by a share of the whole cost
-        error = by_chance * max(present, expectations.kpis(parameters)["action_cost"])
-        gain_min = max(gain_min, min(error, GAIN_ENOUGH) if expectations.is_measured else max(error, UNMEASURED_GAIN))
+    chance_share = max(CHANCE_OF_NODE / math.sqrt(samples), CHANCE_MIN)
+    if not expectations.holds(best):
+        # No setting holds all limits, as in an overload. The step may turn out worse, because the model errs by a
+        # share of the whole cost.
+        error = chance_share * max(present_penalty, expectations.kpis(parameters)["action_cost"])
+        if expectations.is_measured:
+            gain_min = max(gain_min, min(error, GAIN_ENOUGH))
+        else:
+            unmeasured_gain_min = max(error, UNMEASURED_GAIN)
+            gain_min = max(gain_min, unmeasured_gain_min)
     elif expectations.is_measured and not expectations.holds(parameters):
-        gain_min = 0.0
+        gain_min = 0.0  # the step ends a measured violation
     else:
-        gain_min = max(gain_min, by_chance * present)
-    return Change(GRAY_BOX, best, reason) if present - expectations.penalty(best) > gain_min else None
+        gain_min = max(gain_min, chance_share * present_penalty)
+    gain = present_penalty - expectations.penalty(best)
+    return Change(GRAY_BOX, best, reason) if gain > gain_min else None
 
 
 def labels(kpis: Iterable[str]) -> str:

@@ -3,7 +3,7 @@
 The values from before the trial are journaled first, and so is every further step. A trial ends once its latest step
 has settled and has been measured. It is compared with what the cluster would do now without it, where that can be
 estimated, and otherwise with the time before it. After a crash an open trial cannot be judged, so it is rolled back.
-Steps and rollbacks name the values that they replace, so that those which somebody else has set meanwhile stay.
+Steps and rollbacks name the values that they replace, so they never overwrite a concurrent manual change.
 
 Source: docs/qecs/model.md section 6.
 """
@@ -30,11 +30,11 @@ from state.nodes.actions.verification import REPLY_EVENTS, Replies
 from state.nodes.guards.guards import Guard
 
 STEER_TICKS = 5  # between two steps of a trial: the environment is estimated as often
-STEPS_MAX = 8  # of one steered trial, so that it ends; the next one goes on if need be
-ABORT_TICKS = 5
+STEPS_MAX = 8  # of one steered trial, so that an environment that keeps changing cannot keep it open
+ABORT_TICKS = 5  # in a row with a clearly higher violation, which end a trial early
 RETURN_ABORT_TICKS = 3  # outside a limit, that end a return without a model, so that it seldom raises an alert
 ABORT_RISE = 0.03  # rise of the violation that ends a trial early
-EXTENSION = 2  # windows over which an inconclusive trial is measured before it is given up
+WINDOWS_MAX = 2  # windows over which an inconclusive trial is measured before it is given up
 FADING_FACTOR = 2  # wait for the effect of a trial to fade, as a multiple of the settling time
 REPLACED_TICKS = 2  # consecutive ticks with other values than those on trial, which others must have set
 IDLE_FACTOR = 2  # windows without a promising change, after which that is reported
@@ -79,45 +79,49 @@ class TrialGovernance(Trials):
         self._gate = self._planner.gate
         self._expectations = self._planner.expectations
         self._search = self._planner.search
-        self._before = self._planner.before
+        self._before_healing = self._planner.before
         self._kpis: Mapping[str, float] = {}  # of the latest tick; empty if one is unknown
         self._is_searching = False  # the open trial is one of the search
         self._nodes_in_service = 0
-        self._published: tuple[str, ...] = ()  # the KPIs that have had a value; trials are judged on these
-        self._recent = Window(max(policy.measure_ticks, policy.baseline_ticks), policy.limits)
-        self._settled = Window(EXTENSION * policy.measure_ticks, policy.limits)  # since the latest step has settled
+        self._published_kpis: tuple[str, ...] = ()  # the KPIs that have had a value; trials are judged on these
+        self._recent_window = Window(max(policy.measure_ticks, policy.baseline_ticks), policy.limits)
+        self._settled_window = Window(
+            WINDOWS_MAX * policy.measure_ticks, policy.limits
+        )  # since the latest step has settled
         self._progress = _Progress()
         self._idle_ticks = 0
         self._fading_ticks = 0  # in which the KPIs still contain the effect of a rolled-back trial
         self._replies = Replies()
         self._observation_count = 0  # since the plant was reached
         # How often a rollback is repeated, in case the change of an earlier controller arrives after it.
-        self._repeats = 0
-        self._doubted = False
-        self._present: Mapping[str, float] = {}  # the parameters that the plant has last shown
+        self._rollback_repeats_left = 0
+        self._is_doubted = False
+        self._present_parameters: Mapping[str, float] = {}  # the parameters that the plant has last shown
         self._works_despite_doubt = False  # the model may be misled, but commits and retries support the latest trial
         self._service = ServiceRecord(policy.limits)
 
     def count(self, tick: Assessed, *, doubted: bool = False) -> None:
         """Add the tick's KPIs; `doubted` ones are unknown."""
         self._observation_count += 1
-        self._doubted = doubted
-        self._present = {} if tick.parameters is None else tick.parameters.as_dict()
+        self._is_doubted = doubted
+        self._present_parameters = {} if tick.parameters is None else tick.parameters.as_dict()
         self._fading_ticks = max(0, self._fading_ticks - 1)
         kpis = {} if doubted else {name: verdict.value for name, verdict in tick.assessment.trusted_kpis.items()}
-        self._published = tuple(
-            name for name in JUDGED_KPIS if name in self._published or math.isfinite(kpis.get(name, math.nan))
+        self._published_kpis = tuple(
+            name for name in JUDGED_KPIS if name in self._published_kpis or math.isfinite(kpis.get(name, math.nan))
         )
-        self._recent.add(kpis, self._published)
-        self._settled.add(kpis, self._published)
+        self._recent_window.add(kpis, self._published_kpis)
+        self._settled_window.add(kpis, self._published_kpis)
         in_service = 0 if tick.assessment.active is None else int(tick.assessment.active.sum())
-        if abs(in_service - self._nodes_in_service) > DISTURBING_SHARE * in_service and not self._is_searching:
+        have_nodes_changed = abs(in_service - self._nodes_in_service) > DISTURBING_SHARE * in_service
+        if have_nodes_changed and not self._is_searching:
             self._search.restart()  # the KPIs change with the nodes
         self._nodes_in_service = in_service
-        self._kpis = complete(kpis, self._published)
+        self._kpis = complete(kpis, self._published_kpis)
         self._search.count(tick.parameters, self._kpis, on_trial=self._is_searching)
         self._service.count(tick.assessment)
-        self._works_despite_doubt = (doubted or are_phases_unreliable(tick.assessment)) and self._service.has_improved
+        are_sensors_in_doubt = doubted or are_phases_unreliable(tick.assessment)
+        self._works_despite_doubt = are_sensors_in_doubt and self._service.has_improved
         self._planner.count(tick, doubted=doubted)
 
     def note_refusals(self, refusals: Iterable[Refusal]) -> None:
@@ -128,16 +132,21 @@ class TrialGovernance(Trials):
         """Handle the plant's reply to a change of parameters."""
         self._replies.add(key, received_s)
         if reply is Reply.APPLIED:
-            self._repeats = 0  # the plant has this controller's epoch, and refuses requests with an earlier one
+            self._rollback_repeats_left = (
+                0  # the plant has this controller's epoch, and refuses requests with an earlier one
+            )
             self._progress.unanswered_step_back = ""
         draft.record(REPLY_EVENTS[reply], key=key, **known(reason=reason or None))
-        if reply is Reply.REFUSED and (trial := self._open(draft)) and trial.rollback_key is None:
-            # A refused rollback is verified like any other, by the current values.
-            self._step_failed(draft, trial, f"the plant refused the change: {reason}")
+        if reply is not Reply.REFUSED:
+            return
+        trial = self._open_trial(draft)
+        # A refused rollback is verified like any other, by the current values.
+        if trial is not None and trial.rollback_key is None:
+            self._handle_failed_step(draft, trial, f"the plant refused the change: {reason}")
 
     def advance(self, draft: Draft, tick: Assessed) -> None:
         """Advance the open trial by one tick."""
-        trial = self._open(draft)
+        trial = self._open_trial(draft)
         self._is_searching = trial is not None and _is_search(trial)
         self._compare_with_before(draft, tick.parameters)
         if trial is None or self._observation_count == 1:
@@ -149,17 +158,20 @@ class TrialGovernance(Trials):
         elif not trial.applied:
             self._verify_step(draft, trial, tick)
         elif tick.parameters is not None and tick.parameters.as_dict() != trial.proposed:
+            # An operator has set other values. The trial cannot be judged, and a rollback must not overwrite them.
             self._progress.replaced_ticks += 1
             if self._progress.replaced_ticks >= REPLACED_TICKS:
-                self._keep(draft, trial, REPLACED, interrupted=True, replaced=True)
+                self._keep_trial(draft, trial, REPLACED, interrupted=True, replaced=True)
         elif self._is_service_decisive(tick):
+            # Commits and retries need no sensors, so they can show that the values work while the KPIs are wrong.
             if not self._service.is_pending:
-                self._keep(draft, trial, WORKS, interrupted=True)
+                self._keep_trial(draft, trial, WORKS, interrupted=True)
         elif tick.assessment.sensors_doubted and not self._expectations.is_measured:
             self.roll_back(draft, SUSPECT)  # the same sensors may have caused the trial
-        elif self._doubted:
+        elif self._is_doubted:
             self.interrupt(draft, SUSPECT)
         elif waiting - self._progress.known_wells:
+            # Isolation comes first, but a well that was there before the trial does not end it.
             self.interrupt(draft, "a gravity well is to be isolated")
         else:
             self._measure(draft, trial, tick)
@@ -176,19 +188,20 @@ class TrialGovernance(Trials):
                 draft.record(EventKind.LIMITS_RECOVERED)
             return
         change, need = plan
-        refusal = self._gate.forbid(state, tick, forbidden_by, need) or self._planner.hold_back(
-            state, plan, draft.now_s
-        )
+        refusal = self._gate.forbid(state, tick, forbidden_by, need)
+        if refusal is None:
+            refusal = self._planner.hold_back(state, plan, draft.now_s)
         is_paused = draft.now_s < state.exhausted_until_s
         if refusal is None and is_paused and change is None:
             self._idle_ticks += 1  # so that a problem which lasts is reported again without a gap
             refusal = Refusal("heal", "exhausted", need.subject, draft.now_s, state.exhausted_until_s, draft.now_s)
-        if refusal is None and change is None:
-            self._hold(draft, tick, need)
-        elif refusal is None and change is not None:
-            self._begin(draft, tick, change, need)
-        elif refusal is not None and need.subject:
-            draft.refuse(refusal)
+        if refusal is not None:
+            if need.subject:
+                draft.refuse(refusal)
+        elif change is None:
+            self._count_idle_tick(draft, tick, need)
+        else:
+            self._begin_trial(draft, tick, change, need)
 
     def carry_out(
         self, draft: Draft, tick: Assessed, forbidden_by: Guard | None, change: Change, proposal: str
@@ -197,7 +210,7 @@ class TrialGovernance(Trials):
         need = Need(modelled=self._gate.predicted_violation(tick) > 0.0, proposal=proposal)
         refusal = self._gate.forbid(draft.state, tick, forbidden_by, need)
         if refusal is None:
-            self._begin(draft, tick, change, need)
+            self._begin_trial(draft, tick, change, need)
         else:
             draft.refuse(refusal)
 
@@ -209,7 +222,7 @@ class TrialGovernance(Trials):
         comparison: Comparison | None = None,
     ) -> None:
         """Return to the last good values, unless the open trial is being rolled back already."""
-        trial = self._open(draft)
+        trial = self._open_trial(draft)
         if trial is None or trial.rollback_key is not None:
             return
         key = f"rollback-{draft.state.actions + 1}"
@@ -220,24 +233,24 @@ class TrialGovernance(Trials):
             to=dict(trial.previous),
             reason=reason,
             fault=fault.value,
-            **self._judgement(trial, comparison),
-            **known(healing=self._learned(trial) or None),
+            **self._judgement_fields(trial, comparison),
+            **known(healing=self._search_findings(trial) or None),
         )
-        draft.act(self._rollback(trial))
+        draft.act(self._rollback_action(trial))
 
     def interrupt(self, draft: Draft, reason: str) -> None:
         """End the open trial early: keep its values if the earlier ones would be worse, and otherwise roll it back."""
-        trial = self._open(draft)
+        trial = self._open_trial(draft)
         if trial is None or trial.rollback_key is not None:
             return
         if self._is_changed_by_others(trial) and trial.applied:
-            self._keep(draft, trial, REPLACED, interrupted=True, replaced=True)
+            self._keep_trial(draft, trial, REPLACED, interrupted=True, replaced=True)
         elif not self._is_rollback_worse(trial):
             self.roll_back(draft, reason)
         elif trial.applied:
-            self._keep(draft, trial, reason, interrupted=True)
+            self._keep_trial(draft, trial, reason, interrupted=True)
         else:
-            self._progress.ending = reason
+            self._progress.ending = reason  # values can be kept only once the plant has shown them
 
     def wind_up(self) -> None:
         """Let the open trial try no further values, because its time will soon be over."""
@@ -245,66 +258,74 @@ class TrialGovernance(Trials):
 
     def make_way(self, draft: Draft) -> None:
         """End the open trial for an operator's command on a node, if its values can stay."""
-        trial = self._open(draft)
-        takes_steps = trial is not None and (_is_steered(trial) or _is_search(trial))
-        if trial is not None and trial.applied and takes_steps and self._is_rollback_worse(trial):
+        trial = self._open_trial(draft)
+        if trial is None or not trial.applied:
+            return
+        if _takes_steps(trial) and self._is_rollback_worse(trial):
             self.interrupt(draft, "an operator's command comes first")
 
     def reconcile(self, draft: Draft, now_received_s: float, cause: str = RESTART) -> None:
         """After a restart, or another `cause`, roll an open trial back to the last good values."""
         self._observation_count = 0
         self._search.restart()
-        trial = self._open(draft)
+        trial = self._open_trial(draft)
         if trial is None:
             return
-        if cause == RELOAD and self._policy.enabled and _is_steered(trial) and trial.rollback_key is None:
-            self._replies.add(trial.key, now_received_s)  # it needs no earlier ticks, and goes on
+        is_rolling_back = trial.rollback_key is not None
+        survives_reload = self._policy.enabled and _is_steered(trial)  # steering needs no earlier ticks
+        if cause == RELOAD and survives_reload and not is_rolling_back:
+            self._replies.add(trial.key, now_received_s)
             return
-        if trial.direction == UNDO and trial.rollback_key is None:
+        if trial.direction == UNDO and not is_rolling_back:
+            # A rollback would bring the harmful values back, so the request is repeated instead.
             draft.act(ApplyParameters(trial.key, Parameters.parse(trial.proposed), (trial.previous,)))
-            self._replies.add(trial.key, now_received_s)  # its rollback would bring the harmful values back
+            self._replies.add(trial.key, now_received_s)
             return
-        self._repeats = 0 if trial.applied else REPEATS_MAX
-        if trial.rollback_key is None:
-            self.roll_back(draft, f"{cause} during the trial")
+        # If the controller died right after it sent a step, that request may still arrive after the rollback.
+        self._rollback_repeats_left = 0 if trial.applied else REPEATS_MAX
+        if is_rolling_back:
+            draft.act(self._rollback_action(trial))
         else:
-            draft.act(self._rollback(trial))
+            self.roll_back(draft, f"{cause} during the trial")
         self._replies.add(str(trial.rollback_key), now_received_s)
 
-    def _open(self, draft: Draft) -> Trial | None:
+    def _open_trial(self, draft: Draft) -> Trial | None:
         """The open trial; None in a dry run, which neither judges nor rolls back trials of earlier runs."""
         return None if self._dry_run else draft.state.trial
 
-    def _rollback(self, trial: Trial) -> ApplyParameters:
+    def _rollback_action(self, trial: Trial) -> ApplyParameters:
         """The action that takes the trial's own values back."""
         replaces = (*trial.own_settings(), *self._progress.altered)
         return ApplyParameters(str(trial.rollback_key), Parameters.parse(trial.previous), replaces)
 
     def _compare_with_before(self, draft: Draft, present: Parameters | None) -> None:
         """Undo healing if the cluster stays worse than it was before, and later say whether that was the cause."""
-        state, trial = draft.state, draft.state.trial
-        self._before.count(state, None if present is None else self._planner.tuning(state, present), self._kpis)
-        if self._dry_run or not (self._policy.enabled and self._kpis and present):
+        state = draft.state
+        trial = state.trial
+        tuning = None if present is None else self._planner.tuning(state, present)
+        self._before_healing.count(state, tuning, self._kpis)
+        may_heal = self._policy.enabled and not self._dry_run
+        if not may_heal or not self._kpis or present is None:
             return
         if trial is None:
-            self._before.review(draft)
-        if trial is None or (trial.rollback_key is None and (_is_search(trial) or _is_steered(trial))):
-            self._before.undo_if_worse(draft)
+            self._before_healing.review(draft)
+        if trial is None or (trial.rollback_key is None and _takes_steps(trial)):
+            self._before_healing.undo_if_worse(draft)
             if state.healing is not None and state.healing.suspected is not None:
                 self.roll_back(draft, WORSE, RollbackFault.VALUES)
 
-    def _learned(self, trial: Trial) -> dict[str, object]:
+    def _search_findings(self, trial: Trial) -> dict[str, object]:
         """The fields of the healing record that a search has found out so far."""
         if not _is_search(trial) or self._progress.last_shown is None:
             return {}
-        return {"delay_ticks": self._search.delay_ticks, "debt": self._before.search_debt}
+        return {"delay_ticks": self._search.delay_ticks, "debt": self._before_healing.search_debt}
 
     def _is_service_decisive(self, tick: Assessed) -> bool:
         """Whether the sensors cannot judge the open trial, while commits and retries support it or soon may."""
         are_kpis_wrong = tick.assessment.disagreement > DISAGREEMENT_NAMED
         return are_kpis_wrong and (self._service.is_pending or self._service.has_improved)
 
-    def _hold(self, draft: Draft, tick: Assessed, need: Need) -> None:
+    def _count_idle_tick(self, draft: Draft, tick: Assessed, need: Need) -> None:
         """Count a tick in which no setting is better than the present one, and report it if a limit stays broken."""
         broken = [name for name in tick.assessment.unhealthy(trusted=True) if name in need.breached]
         self._idle_ticks = self._idle_ticks + 1 if broken else 0
@@ -312,30 +333,36 @@ class TrialGovernance(Trials):
             self._idle_ticks = 0
             reason = f"IACE holds its best setting, with {labels(broken)} outside limits"
             is_budgeted = not (self._expectations.has_model or self._search.evidence.for_supply)
-            if is_budgeted and self._before.credit(draft.state) < 0.0:
+            if is_budgeted and self._before_healing.credit(draft.state) < 0.0:
                 reason += ", because further experiments could cost more than they are likely to gain"
             self._report_exhaustion(draft, tick, reason)
 
     def _has_recovered(self) -> bool:
         """Whether the limits have held in every tick of a whole window."""
-        measured = self._recent.measure(self._policy.measure_ticks)
+        measured = self._recent_window.measure(self._policy.measure_ticks)
         return measured is not None and measured["violation"] == 0.0
 
-    def _begin(self, draft: Draft, tick: Assessed, change: Change, need: Need) -> None:
-        state, policy, parameters = draft.state, self._policy, tick.parameters
+    def _begin_trial(self, draft: Draft, tick: Assessed, change: Change, need: Need) -> None:
+        """Journal the start of a trial and apply its first step, unless its baseline is still being measured."""
+        state = draft.state
+        policy = self._policy
+        parameters = tick.parameters
         # To distinguish a mere improvement from noise, the window before must be as long as the one after.
         ticks = policy.measure_ticks if change.direction == IMPROVEMENT else policy.baseline_ticks
-        baseline = self._recent.measure(ticks)
+        baseline = self._recent_window.measure(ticks)
         is_search = change.direction == SEARCH and need.proposal is None
         rests_on_baseline = change.direction not in (GRAY_BOX, UNDO) and not is_search
-        if baseline is None or parameters is None or (self._fading_ticks and rests_on_baseline):
+        # The KPIs are averages, so after a rollback they still contain the effect of the failed trial.
+        is_baseline_distorted = self._fading_ticks > 0 and rests_on_baseline
+        if baseline is None or parameters is None or is_baseline_distorted:
             if need.subject:
-                measured_ticks = max(0, min(len(self._recent), ticks - self._fading_ticks))
+                measured_ticks = max(0, min(len(self._recent_window), ticks - self._fading_ticks))
                 draft.refuse(Refusal("heal", "baseline", need.subject, measured_ticks, ticks, draft.now_s))
             return
-        if is_search and (missing := self._search.missing_ticks()):
+        missing_ticks = self._search.missing_ticks() if is_search else 0
+        if missing_ticks:
             ticks = policy.measure_ticks
-            draft.refuse(Refusal("heal", "baseline", need.subject, ticks - missing, ticks, draft.now_s))
+            draft.refuse(Refusal("heal", "baseline", need.subject, ticks - missing_ticks, ticks, draft.now_s))
             return
         key = f"apply-{state.actions + 1}"
         draft.record(
@@ -349,7 +376,7 @@ class TrialGovernance(Trials):
             diagnosis=diagnose(tick.assessment, need, parameters),
             baseline=baseline,
             tokens=policy.tokens(state.trial_tokens, draft.now_s - state.trial_tokens_at_s) - 1.0,
-            healing=self._before.at_start(state, draft.now_s),
+            healing=self._before_healing.at_start(state, draft.now_s),
             **known(proposal=need.proposal),
         )
         self._service.note_trial()
@@ -357,7 +384,7 @@ class TrialGovernance(Trials):
         if is_search:
             self._search.note_trial(parameters, change.parameters)
         self._replies = Replies()
-        self._progress = _Progress(frozenset(state.wells), self._before.own_fall())
+        self._progress = _Progress(frozenset(state.wells), self._before_healing.own_fall())
         self._idle_ticks = 0
         draft.act(ApplyParameters(key, change.parameters, (parameters.as_dict(),)))
 
@@ -365,33 +392,35 @@ class TrialGovernance(Trials):
         """Journal and apply further values within the open trial."""
         key = f"apply-{draft.state.actions + 1}"
         values = {"from": dict(trial.proposed), "to": parameters.as_dict()}
-        learned = known(healing=self._learned(trial) or None)
+        learned = known(healing=self._search_findings(trial) or None)
         draft.record(EventKind.TRIAL_STEERED, trial=trial.number, key=key, reason=reason, **values, **learned)
         self._progress.steps += 1
         draft.act(ApplyParameters(key, parameters, trial.own_settings()))
 
     def _verify_step(self, draft: Draft, trial: Trial, tick: Assessed) -> None:
+        """Start measuring once the plant shows the latest step, or handle a step that does not show in time."""
         progress = self._progress
-        confirmed = self._shown(draft, trial.key, trial.proposed, tick)
+        confirmed = self._read_back(draft, trial.key, trial.proposed, tick)
         if confirmed:
             draft.record(EventKind.TRIAL_APPLIED, trial=trial.number)
             progress.ticks = 0
             progress.last_shown = tick.parameters
-            self._settled.clear()
+            self._settled_window.clear()
             self._planner.supply.note_change()
             self._planner.returns.interrupt()
             if trial.direction == RETURN:
                 self._planner.returns.note_return(draft.now_s)
             if trial.direction == UNDO:  # `BeforeHealing` watches what follows
-                self._keep(draft, trial, "the usual values are back", interrupted=True)
+                self._keep_trial(draft, trial, "the usual values are back", interrupted=True)
             elif progress.ending:
                 self.interrupt(draft, progress.ending)
         elif confirmed is False and self._is_changed_by_others(trial):
-            self._keep(draft, trial, REPLACED, interrupted=True, replaced=True)
+            self._keep_trial(draft, trial, REPLACED, interrupted=True, replaced=True)
         elif confirmed is False:
-            if progress.steps == 1 and self._present:
-                progress.altered = (self._present,)
-            self._step_failed(draft, trial, f"the change was not seen within {self._policy.verify_s:g} s")
+            if progress.steps == 1 and self._present_parameters:
+                # The plant may have rounded the step. The rollback must replace those values too.
+                progress.altered = (self._present_parameters,)
+            self._handle_failed_step(draft, trial, f"the change was not seen within {self._policy.verify_s:g} s")
 
     def _is_changed_by_others(self, trial: Trial) -> bool:
         """Whether the plant shows a value that does not come from the trial.
@@ -400,21 +429,24 @@ class TrialGovernance(Trials):
         the trial, because the plant itself may have rounded or limited the step.
         """
         if (last_shown := self._progress.last_shown) is not None:
-            return bool(self._present) and self._present != last_shown.as_dict()
-        return any(
-            abs(value - trial.proposed[name]) > abs(trial.previous[name] - trial.proposed[name])
-            and all(value != setting[name] for setting in trial.own_settings())
-            for name, value in self._present.items()
-        )
+            return bool(self._present_parameters) and self._present_parameters != last_shown.as_dict()
+        for name, value in self._present_parameters.items():
+            step_size = abs(trial.previous[name] - trial.proposed[name])
+            is_far_from_step = abs(value - trial.proposed[name]) > step_size
+            if is_far_from_step and all(value != setting[name] for setting in trial.own_settings()):
+                return True
+        return False
 
     def _remaining_values(self, trial: Trial) -> dict[str, float]:
         """The parameters that still have the value of the trial's latest step, or of the step before it."""
         last_shown = trial.proposed if self._progress.last_shown is None else self._progress.last_shown.as_dict()
         return {
-            name: value for name, value in self._present.items() if value in (trial.proposed[name], last_shown[name])
+            name: value
+            for name, value in self._present_parameters.items()
+            if value in (trial.proposed[name], last_shown[name])
         }
 
-    def _step_failed(self, draft: Draft, trial: Trial, reason: str) -> None:
+    def _handle_failed_step(self, draft: Draft, trial: Trial, reason: str) -> None:
         """End the trial at its previous step, which is better than the values before it; without one, roll it back."""
         progress = self._progress
         self._search.note_refusal(Parameters.parse(trial.proposed))
@@ -427,22 +459,24 @@ class TrialGovernance(Trials):
             progress.ending = reason
 
     def _verify_rollback(self, draft: Draft, trial: Trial, tick: Assessed) -> None:
-        rollback = self._rollback(trial)
+        """Close the trial once the plant shows the last good values, or report that the rollback has failed."""
+        rollback = self._rollback_action(trial)
         expected = rollback.applied_to(tick.parameters or rollback.parameters)
-        confirmed = self._shown(draft, rollback.key, expected.as_dict(), tick)
-        if confirmed and self._repeats:
-            self._repeats -= 1
+        confirmed = self._read_back(draft, rollback.key, expected.as_dict(), tick)
+        if confirmed and self._rollback_repeats_left:
+            # The right values prove nothing yet: only an accepted request makes the plant refuse the old epoch.
+            self._rollback_repeats_left -= 1
             draft.act(rollback)
         elif confirmed:
             draft.record(EventKind.TRIAL_ROLLED_BACK, trial=trial.number)
-            self._recent.clear()
+            self._recent_window.clear()
             if trial.applied:
                 self._fading_ticks = FADING_FACTOR * self._policy.settle_ticks + self._policy.baseline_ticks
         elif confirmed is False:
             reason = f"the last good value was not seen within {self._policy.verify_s:g} s"
             draft.record(EventKind.ROLLBACK_FAILED, trial=trial.number, reason=reason)
 
-    def _shown(self, draft: Draft, key: str, expected: object, tick: Assessed) -> bool | None:
+    def _read_back(self, draft: Draft, key: str, expected: object, tick: Assessed) -> bool | None:
         """True once the plant shows `expected`, False once the time for it is over, None until then."""
         waited_s = self._replies.observed_for_s(key, draft.now_s, tick.assessment.received_s)
         if waited_s is None:
@@ -455,96 +489,110 @@ class TrialGovernance(Trials):
 
     def _measure(self, draft: Draft, trial: Trial, tick: Assessed) -> None:
         """Count a tick with the values of the latest step, and steer on or judge the trial when that is due."""
-        policy, progress = self._policy, self._progress
+        policy = self._policy
+        progress = self._progress
         progress.replaced_ticks = 0
         progress.ticks += 1
         record = draft.state.healing
-        settle_ticks = policy.settle_ticks + (0 if record is None else record.delay_ticks or 0)
+        delay_ticks = 0 if record is None else record.delay_ticks or 0  # how late a search has found the cluster
+        settle_ticks = policy.settle_ticks + delay_ticks
         if progress.ticks <= settle_ticks:
-            self._settled.clear()  # the transient belongs neither to the old parameters nor to the new ones
+            self._settled_window.clear()  # the transient belongs neither to the old parameters nor to the new ones
         if _is_search(trial):
-            self._search_on(draft, trial, tick)
+            self._continue_search(draft, trial, tick)
             return
         is_blind_return = trial.direction == RETURN and self._expectations.environment is None
-        if is_blind_return and min(self._recent.latest("violation", RETURN_ABORT_TICKS), default=0.0) > 0.0:
+        if is_blind_return and min(self._recent_window.latest("violation", RETURN_ABORT_TICKS), default=0.0) > 0.0:
             self.roll_back(draft, "the limits do not hold without healing", RollbackFault.VALUES)
             return
         if self._steer(draft, trial, tick):
             return
-        ticks = len(self._settled)
-        least = min(self._settled.latest("violation", ABORT_TICKS)) if ticks >= ABORT_TICKS else 0.0
-        windows = EXTENSION if ticks >= policy.measure_ticks else 1
-        if least > ABORT_RISE and self._is_harmful(trial, least):
-            reason = f"it was stopped early: limits violated by more than {least:.3f} for {ABORT_TICKS} ticks"
+        ticks = len(self._settled_window)
+        least_violation = min(self._settled_window.latest("violation", ABORT_TICKS)) if ticks >= ABORT_TICKS else 0.0
+        windows = WINDOWS_MAX if ticks >= policy.measure_ticks else 1
+        is_overdue = progress.ticks >= settle_ticks + BLIND_FACTOR * windows * policy.measure_ticks
+        is_window_full = ticks in (policy.measure_ticks, WINDOWS_MAX * policy.measure_ticks)
+        if least_violation > ABORT_RISE and self._is_harmful(trial, least_violation):
+            reason = f"it was stopped early: limits violated by more than {least_violation:.3f} for {ABORT_TICKS} ticks"
             self.roll_back(draft, reason, RollbackFault.VALUES)
-        elif progress.ticks >= settle_ticks + BLIND_FACTOR * windows * policy.measure_ticks:
+        elif is_overdue:
             # Checked before the windows: a window that has just filled stays full while the KPIs are unknown.
             self.roll_back(draft, BLIND, RollbackFault.PLANT)
-        elif ticks in (policy.measure_ticks, EXTENSION * policy.measure_ticks) and (measured := self._measured()):
+        elif is_window_full and (measured := self._settled_figures()):
             self._judge(draft, trial, measured)
 
     def _steer(self, draft: Draft, trial: Trial, tick: Assessed) -> bool:
         """Take a further step, or end a trial that is in the way of healing; returns whether either was done."""
         progress = self._progress
         need = self._gate.need(tick)
-        if tick.parameters is None or tick.lag_s > EVIDENCE_MAX_S or trial.proposal is not None:
+        is_stale = tick.lag_s > EVIDENCE_MAX_S  # a backlog is no evidence about the present
+        if tick.parameters is None or is_stale or trial.proposal is not None:
             return False
         if trial.direction in OPTIONAL_TRIALS:
+            # A trial that can wait must not block the couplings, if the KPIs need others now.
             change = self._planner.step(draft.state, tick.assessment, tick.parameters, need) if need else None
-            if change is None or change.direction == ALPHA:
-                return False
-            self.interrupt(draft, "the couplings need healing")
-            return True
+            is_in_the_way = change is not None and change.direction != ALPHA
+            if is_in_the_way:
+                self.interrupt(draft, "the couplings need healing")
+            return is_in_the_way
         is_due = (progress.ticks + 1) % STEER_TICKS == 0 and progress.steps < STEPS_MAX
-        if self._works_despite_doubt or not (is_due and _is_steered(trial) and self._expectations.has_model):
+        if self._works_despite_doubt:
+            return False  # wrong sensors mislead the model, which could undo values that work
+        if not (is_due and _is_steered(trial) and self._expectations.has_model):
             return False
         change = self._planner.step(draft.state, tick.assessment, tick.parameters, need or Need())
-        if change is not None and change.parameters.as_dict() == trial.previous:
+        if change is None:
+            return False
+        if change.parameters.as_dict() == trial.previous:
             self.roll_back(draft, "the earlier values are better", RollbackFault.VALUES)
-        elif change is not None:
+        else:
             self._take_step(draft, trial, change.parameters, change.reason)
-        return change is not None
+        return True
 
-    def _search_on(self, draft: Draft, trial: Trial, tick: Assessed) -> None:
+    def _continue_search(self, draft: Draft, trial: Trial, tick: Assessed) -> None:
         """Take the search's next step, or judge its last one."""
         progress = self._progress
-        if tick.parameters is None or tick.lag_s > EVIDENCE_MAX_S or self._recent.measure(1) is None:
+        is_stale = tick.lag_s > EVIDENCE_MAX_S
+        if tick.parameters is None or is_stale or self._recent_window.measure(1) is None:
+            # A plant that stops showing its parameters or KPIs must not keep a trial open.
             progress.blind_ticks += 1
             if progress.blind_ticks >= BLIND_FACTOR * self._policy.measure_ticks:
                 self.roll_back(draft, BLIND, RollbackFault.PLANT)
             return
         self._planner.allow_search(draft.state, draft.now_s)
         step = self._search.next_step(tick.parameters, progress.steps, may_explore=progress.may_explore)
-        is_due = self._search.is_finished and len(self._settled) >= self._policy.measure_ticks
+        is_due = self._search.is_finished and len(self._settled_window) >= self._policy.measure_ticks
         if step is not None and step.parameters is not None:
             self._take_step(draft, trial, step.parameters, step.reason)
         elif step is not None:
             self.roll_back(draft, step.reason, RollbackFault.VALUES)
-        elif is_due and (measured := self._measured()):
+        elif is_due and (measured := self._settled_figures()):
             self._judge(draft, trial, measured)
 
     def _judge(self, draft: Draft, trial: Trial, measured: Mapping[str, float]) -> None:
         """Keep the trial or roll it back; an unclear one is measured for a second window first."""
         is_best = _is_steered(trial) and self._expectations.has_model and self._progress.steps < STEPS_MAX
-        without = self._without(trial) or trial.baseline
+        without = self._figures_without_trial(trial) or trial.baseline
         is_better = self._is_rollback_worse(trial)
         verdict: Verdict | None
         if _is_search(trial):
-            verdict = judge_search(
-                self._policy, without, measured, is_proven=is_better and not self._before.is_worse(draft.state)
-            )
+            is_proven = is_better and not self._before_healing.is_worse(draft.state)
+            verdict = judge_search(self._policy, without, measured, is_proven=is_proven)
         else:
             verdict = judge(self._policy, trial, without, measured, model_agrees=is_best or is_better)
-            if verdict is not None and self._without(trial) is None:
+            if verdict is not None and self._figures_without_trial(trial) is None:
+                # Only the time before the trial is there to compare with, so a fault that fades would look like a gain.
                 verdict = without_chance_claim(verdict, self._progress.own_fall)
-        if verdict is not None and verdict.is_kept:
-            self._keep(draft, trial, verdict.reason, verdict.comparison)
-        elif verdict is not None:
+        if verdict is None:
+            return
+        if verdict.is_kept:
+            self._keep_trial(draft, trial, verdict.reason, verdict.comparison)
+        else:
             self.roll_back(draft, verdict.reason, RollbackFault.VALUES, verdict.comparison)
 
-    def _without(self, trial: Trial) -> dict[str, float] | None:
-        """The figures that the cluster would have now without the trial; None if only its baseline can tell."""
-        measured = self._measured()
+    def _figures_without_trial(self, trial: Trial) -> dict[str, float] | None:
+        """The figures that the cluster would have now without the trial; None if they cannot be estimated."""
+        measured = self._settled_figures()
         if measured is not None and _is_search(trial):
             estimate = self._search.evidence.figures_with(Parameters.parse(trial.previous))
             return measured | estimate if estimate else None
@@ -557,7 +605,8 @@ class TrialGovernance(Trials):
         """Whether a measured violation is far larger than it would be without the trial."""
         if self._is_rollback_worse(trial) or (_is_steered(trial) and self._expectations.has_model):
             return False  # the KPIs may lag, and steering corrects its own steps
-        return violation > (self._without(trial) or trial.baseline)["violation"] + ABORT_RISE
+        without = self._figures_without_trial(trial) or trial.baseline
+        return violation > without["violation"] + ABORT_RISE
 
     def _is_rollback_worse(self, trial: Trial) -> bool:
         """Whether the cluster would now do worse with the values from before the trial."""
@@ -572,7 +621,7 @@ class TrialGovernance(Trials):
         penalty = self._expectations.penalty
         return penalty(Parameters.parse(trial.previous)) > penalty(Parameters.parse(trial.proposed))
 
-    def _keep(
+    def _keep_trial(
         self,
         draft: Draft,
         trial: Trial,
@@ -582,12 +631,14 @@ class TrialGovernance(Trials):
         interrupted: bool = False,
         replaced: bool = False,
     ) -> None:
-        measured, effect = self._measured(), None if comparison is None else comparison.effect
-        healing = self._learned(trial)
+        """End the trial without a rollback; `replaced` says that an operator has set other values meanwhile."""
+        measured = self._settled_figures()
+        effect = None if comparison is None else comparison.effect
+        healing = self._search_findings(trial)
         if _is_search(trial) and replaced:
-            healing |= self._before.after_replacement(draft.state)
+            healing |= self._before_healing.after_replacement(draft.state)
         elif _is_search(trial) and measured is not None and comparison is not None:
-            healing |= self._before.after_gain(draft.state, measured["violation"])
+            healing |= self._before_healing.after_gain(draft.state, measured["violation"])
         draft.record(
             EventKind.TRIAL_KEPT,
             trial=trial.number,
@@ -598,14 +649,14 @@ class TrialGovernance(Trials):
             interrupted=interrupted,
             replaced=replaced,
             **known(remaining=self._remaining_values(trial) if replaced else None),
-            **self._judgement(trial, comparison),
+            **self._judgement_fields(trial, comparison),
             **known(healing=healing or None),
         )
         if replaced:
             self._search.restart()
 
     def _report_exhaustion(self, draft: Draft, tick: Assessed, reason: str) -> None:
-        """Tell operators that the rest is up to them. The search pauses; steering goes on if it finds better values."""
+        """Report that healing cannot restore the limits. The search pauses; steering may still find better values."""
         self._search.forget_refusals()
         exhaustions = draft.state.exhaustions + 1
         draft.record(
@@ -618,21 +669,28 @@ class TrialGovernance(Trials):
             remedy=remedy(tick.assessment, tick.parameters, self._gravity_critical),
         )
 
-    def _measured(self) -> dict[str, float] | None:
+    def _settled_figures(self) -> dict[str, float] | None:
         """The figures since the latest step has settled."""
-        return self._settled.without_lag(len(self._settled))
+        return self._settled_window.without_lag(len(self._settled_window))
 
-    def _judgement(self, trial: Trial, comparison: Comparison | None) -> dict[str, object]:
+    def _judgement_fields(self, trial: Trial, comparison: Comparison | None) -> dict[str, object]:
         """What was measured and what it was compared with, as far as that is known, for the journal."""
         if not trial.applied:
             return {}
         return known(
-            measured=self._measured(), without=self._without(trial), comparison=comparison and comparison._asdict()
+            measured=self._settled_figures(),
+            without=self._figures_without_trial(trial),
+            comparison=comparison and comparison._asdict(),
         )
 
 
+def _takes_steps(trial: Trial) -> bool:
+    """Whether the trial may take further steps after its first."""
+    return _is_steered(trial) or _is_search(trial)
+
+
 def _is_steered(trial: Trial) -> bool:
-    """Whether the trial may take further steps; an approval covers only the values of its proposal."""
+    """Whether the model chooses the trial's further steps; an approval covers only the values of its proposal."""
     return trial.direction == GRAY_BOX and trial.proposal is None
 
 

@@ -7,7 +7,7 @@ from state.healing import DELTA_ENTROPY_MAX, SUPPLY_KPI, HealingPolicy
 from state.healing.window import Comparison, Effect, compare, compare_supply, noise
 from state.journal.records import ALPHA, FORECAST, IMPROVEMENT, RETURN, Trial
 
-OWN_FALL_FACTOR = 1.5  # by which a gain must exceed what the cluster does by itself
+OWN_FALL_FACTOR = 1.5  # a gain must be this many times what the violation has lately fallen without a trial
 
 
 class Verdict(NamedTuple):
@@ -32,37 +32,42 @@ def judge(
         policy: the settings.
         trial: the open one.
         without: the figures that the cluster would have without the trial.
-        measured: those that it has.
+        measured: the figures that it has with the trial.
         model_agrees: the model sees no reason to go back; that decides only where the measurements do not.
     """
     holds = measured["violation"] == 0.0
     if trial.direction == RETURN:  # the usual values may cost more than tuned ones, as long as the limits hold
-        if trial.previous.get(ALPHA) != trial.proposed.get(ALPHA) and _unbalances_supply(policy, without, measured):
+        changes_alpha = trial.previous.get(ALPHA) != trial.proposed.get(ALPHA)
+        if changes_alpha and _unbalances_supply(policy, without, measured):
             return Verdict(is_kept=False, reason="ΔH rises without healing")
         return Verdict(holds, "the limits hold without healing" if holds else "the limits do not hold without healing")
     if trial.direction == FORECAST and holds:  # its gain lies ahead, so it cannot be measured yet
         return Verdict(is_kept=True, reason="the limits still hold")
     is_saving = trial.direction == IMPROVEMENT
     is_needed = without["violation"] > 0.0
-    for_supply = trial.direction == ALPHA and not is_needed and without.get(SUPPLY_KPI, 0.0) > DELTA_ENTROPY_MAX
-    comparison = (
-        compare_supply(without, measured, policy)
-        if for_supply
-        else compare(without, measured, policy, saving=is_saving)
-    )
+    is_supply_unbalanced = without.get(SUPPLY_KPI, 0.0) > DELTA_ENTROPY_MAX
+    for_supply = trial.direction == ALPHA and not is_needed and is_supply_unbalanced
+    if for_supply:
+        comparison = compare_supply(without, measured, policy)
+    else:
+        comparison = compare(without, measured, policy, saving=is_saving)
     is_better = comparison.effect in (Effect.HEALED, Effect.IMPROVED)
     is_worse = comparison.effect is Effect.WORSE
-    if is_better and not (is_needed or for_supply or is_saving or trial.proposal):
-        return Verdict(is_kept=True, reason="the limits still hold")
+    had_problem = is_needed or for_supply
+    if is_better and not (had_problem or is_saving or trial.proposal):
+        return Verdict(is_kept=True, reason="the limits still hold")  # nothing was broken, so no effect is claimed
     rules = (  # the first that applies: whether the trial is kept, and why
-        (is_better and (is_needed or for_supply), True, str(comparison.effect)),
+        (is_better and had_problem, True, str(comparison.effect)),
         (is_better, True, "less cost, and the limits hold" if is_saving else "the limits still hold"),
         (trial.direction == ALPHA, True, "the effect of α takes minutes to show"),
         (is_worse and not (holds and model_agrees), False, "the trial made things worse"),
         (model_agrees, True, "no better setting is known"),
         (measured["ticks"] > policy.measure_ticks, False, "no improvement beyond the noise"),
     )
-    return next((Verdict(is_kept, reason, comparison) for applies, is_kept, reason in rules if applies), None)
+    for applies, is_kept, reason in rules:
+        if applies:
+            return Verdict(is_kept, reason, comparison)
+    return None
 
 
 def judge_search(
@@ -83,10 +88,12 @@ def judge_search(
 
 
 def without_chance_claim(verdict: Verdict, own_fall: float) -> Verdict:
-    """The verdict without its claim of a gain, if the violation has lately fallen as much by itself."""
+    """Remove a verdict's claim of a gain, if the violation has lately fallen about as much without any trial."""
     comparison = verdict.comparison
-    is_claimed = comparison is not None and verdict.reason in (Effect.HEALED, Effect.IMPROVED)
-    if comparison is None or not is_claimed or own_fall <= max(comparison.fall / OWN_FALL_FACTOR, comparison.beyond):
+    if comparison is None or verdict.reason not in (Effect.HEALED, Effect.IMPROVED):
+        return verdict
+    own_fall_max = max(comparison.fall / OWN_FALL_FACTOR, comparison.beyond)
+    if own_fall <= own_fall_max:
         return verdict
     unproven = Comparison(Effect.INCONCLUSIVE, comparison.fall, OWN_FALL_FACTOR * own_fall)
     return Verdict(verdict.is_kept, "the cluster does better, but it has lately done that by itself too", unproven)
