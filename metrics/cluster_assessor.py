@@ -36,7 +36,7 @@ from metrics.weak_service import WeakServiceWatch
 
 STABLE_ORDER_MIN = 0.90  # order parameter from which a cluster counts as stable
 STABLE_TAU_TICKS = 15.0
-_OWN_KPIS = ("gravity_wells", "stable_clusters")
+_FIELD_KPIS = ("gravity_wells", "stable_clusters")
 _OUTSIDE = (KpiStatus.WARNING, KpiStatus.CRITICAL)
 
 
@@ -64,12 +64,12 @@ class Assessor(PlantAssessor):
     ) -> None:
         def start() -> Life:
             field = gravity.GravityField(g0=g0, evidence_ticks=evidence_ticks)
-            return _Run(catalogue, field, detector(len(catalogue)), gravity_critical, persistence_ticks)
+            return _ClusterState(catalogue, field, detector(len(catalogue)), gravity_critical, persistence_ticks)
 
         super().__init__(start)
 
 
-class _Run:
+class _ClusterState:
     """The learned state of a QECS cluster between two restarts."""
 
     def __init__(
@@ -86,29 +86,30 @@ class _Run:
         self._detector = detector
         self._gravity_critical = gravity_critical
         self._persistence = {name: Persistence(kpi, persistence_ticks) for name, kpi in catalogue.items()}
-        self._reported = ReportedSignals()
+        self._reported_signals = ReportedSignals()
         self._sensors = SensorCrossCheck()
         self._bad_sensors = BadSensors()
-        self._corrected = CorrectedKpis(catalogue, persistence_ticks)
+        self._corrected_kpis = CorrectedKpis(catalogue, persistence_ticks)
         self._drift = CommonDrift(gravity_critical)
-        self._weak = WeakServiceWatch()
+        self._weak_service = WeakServiceWatch()
         self._work = WorkHistory(catalogue)
         self._recomputation = Recomputation()
-        self._watch = AnomalyWatch(catalogue)
+        self._anomaly_watch = AnomalyWatch(catalogue)
         self._identifier = EnvironmentIdentifier()
-        self._ahead = KpiAhead(catalogue)
-        self._forecaster = LimitForecaster(catalogue, persistence_ticks)
+        self._kpi_forecaster = KpiAhead(catalogue)
+        self._limit_forecaster = LimitForecaster(catalogue, persistence_ticks)
         self._unpublished = frozenset(catalogue)
         self._clusters: tuple[ClusterId, ...] = ()
-        self._orders: Floats = np.zeros(0)  # smoothed R_c of each cluster; NaN before the first
+        self._cluster_orders: Floats = np.zeros(0)  # smoothed R_c of each cluster; NaN before the first
 
     def assess_nodes(self, observation: Observation) -> Assessment:
         """The gravity field, and whether its sensors are reliable."""
-        self._reported.update(observation)
-        observation = self._reported.for_comparison(observation)
+        self._reported_signals.update(observation)
+        observation = self._reported_signals.for_comparison(observation)
+        # A bad sensor would make a healthy node look like a well, so it counts only as far as service confirms.
         self._bad_sensors.update(observation)
         plausible = self._bad_sensors.with_plausible_phases(observation)
-        reading = self._field.update(plausible, has_phases=self._reported.has_phases)
+        reading = self._field.update(plausible, has_phases=self._reported_signals.has_phases)
         disagreement = self._sensors.update(observation, reading, self._bad_sensors.is_bad)
         drifting = self._drift.update(observation, reading, self._bad_sensors.is_bad)
         if reading is not None and observation.reported_gravity is not None:
@@ -134,8 +135,10 @@ class _Run:
     def assess_rest(self, observation: Observation, nodes: Assessment) -> Assessment:
         """The KPIs, anomalies and forecasts."""
         gap_ticks = 1 if self.last is None else observation.tick - self.last.tick
-        values = self._values(observation, cast("FieldReading | None", nodes.findings), gap_ticks)
-        self._unpublished = self._unpublished.difference(observation.kpis, () if nodes.findings is None else _OWN_KPIS)
+        values = self._kpi_values(observation, cast("FieldReading | None", nodes.findings), gap_ticks)
+        field_kpis = () if nodes.findings is None else _FIELD_KPIS
+        self._unpublished = self._unpublished.difference(observation.kpis, field_kpis)
+        # Some KPIs measure change, including IACE's own. Their limits do not apply for a while after an action.
         settling = settling_kpis(observation.own_changes)
         verdicts = {
             name: self._persistence[name].update(value, is_settling=name in settling) for name, value in values.items()
@@ -146,22 +149,25 @@ class _Run:
         if nodes.findings is not None:
             # A well is isolated, and a cluster that is unhealthy is healed first.
             is_unhealthy = any(verdicts[name].status in _OUTSIDE for name in SERVICE_KPIS if name in verdicts)
-            weak = self._weak.update(observation, (nodes.findings.score > self._gravity_critical) | is_unhealthy)
-            anomalies += [] if weak is None else [weak]
+            is_well = nodes.findings.score > self._gravity_critical
+            weak_anomaly = self._weak_service.update(observation, is_well | is_unhealthy)
+            if weak_anomaly is not None:
+                anomalies.append(weak_anomaly)
+        # Without these KPIs no measurement could refute the model, so healing searches instead of steering.
         can_check_model = self._unpublished.isdisjoint(SERVICE_KPIS)
         self.last = replace(
             nodes,
             kpis=MappingProxyType(verdicts),
-            corrected_kpis=self._corrected.update(observation, self._bad_sensors.is_bad, gap_ticks),
+            corrected_kpis=self._corrected_kpis.update(observation, self._bad_sensors.is_bad, gap_ticks),
             anomalies=tuple(anomalies),
-            weak=self._weak.weak,
-            shedding=self._weak.shedding,
+            weak=self._weak_service.weak,
+            shedding=self._weak_service.shedding,
             common_sensor_error=self._sensors.common_error(),
             scores=MappingProxyType(dict(zip(values, scores.score.tolist(), strict=True))),
             environment=self._identifier.environment() if can_check_model else None,
             costs=self._identifier.costs(),
-            forecasts=self._ahead.update(observation),
-            limit_forecasts=self._forecaster.update(observation, verdicts),
+            forecasts=self._kpi_forecaster.update(observation),
+            limit_forecasts=self._limit_forecaster.update(observation, verdicts),
             unpublished=self._unpublished,
         )
         return self.last
@@ -174,46 +180,58 @@ class _Run:
         scores: DetectorScores,
         gap_ticks: int,
     ) -> Iterator[Anomaly]:
-        watch, at_s, reading = self._watch, observation.plant_time_s, cast("FieldReading | None", assessed.findings)
+        """The anomalies that begin in this tick: of KPIs, of sensors, and of single nodes."""
+        watch = self._anomaly_watch
+        at_s = observation.plant_time_s
+        reading = cast("FieldReading | None", assessed.findings)
         watch.cluster_nodes = 0 if assessed.topology is None else len(assessed.topology.nodes)
         yield from watch.of_kpis(verdicts, scores, at_s, is_settling=bool(observation.own_changes))
         yield from watch.of_sensors(assessed.disagreement, at_s)
         if reading is not None and assessed.topology is not None and assessed.active is not None:
-            bad = assessed.active & reading.trusted & (reading.gravity > self._gravity_critical)
-            yield from watch.of_wells(assessed.topology, reading, bad, at_s)
+            is_well = assessed.active & reading.trusted & (reading.gravity > self._gravity_critical)
+            yield from watch.of_wells(assessed.topology, reading, is_well, at_s)
             yield from self._recomputation.update(observation, reading, gap_ticks)
             yield from watch.of_nodes(assessed.topology, self._sensors.contradictions(), at_s)
 
-    def _values(self, observation: Observation, reading: FieldReading | None, gap_ticks: int) -> dict[str, float]:
+    def _kpi_values(self, observation: Observation, reading: FieldReading | None, gap_ticks: int) -> dict[str, float]:
         """The published KPIs; gravity wells and stable clusters come from the field where there is one."""
         field_kpis: dict[str, float] = {}
-        topology, signals = observation.topology, observation.signals
+        topology = observation.topology
+        signals = observation.signals
         if reading is not None and topology is not None and signals is not None:
-            counts = self._counts(reading, topology.clusters, signals, gap_ticks)
-            field_kpis["gravity_wells"], field_kpis["stable_clusters"] = counts
+            wells, stable_clusters = self._count_wells_and_stable_clusters(
+                reading, topology.clusters, signals, gap_ticks
+            )
+            field_kpis = {"gravity_wells": wells, "stable_clusters": stable_clusters}
         return {name: field_kpis.get(name, float(observation.kpis.get(name, math.nan))) for name in self._catalogue}
 
-    def _counts(
+    def _count_wells_and_stable_clusters(
         self, reading: FieldReading, clusters: tuple[ClusterId, ...], signals: NodeSignals, gap_ticks: int
     ) -> tuple[float, float]:
         """Gravity wells and stable clusters; NaN before any active node is trusted."""
         orders = reading.cluster_order
-        if clusters != self._clusters:
-            same_clusters = np.full(orders.shape, math.nan)
-            source, target = in_both(self._clusters, clusters)
-            same_clusters[target] = self._orders[source]
-            self._clusters, self._orders = clusters, same_clusters
-        step = gap_weight(gap_ticks, STABLE_TAU_TICKS) * (orders - self._orders)
-        moved, is_unknown = self._orders + step, np.isnan(step)
-        if np.count_nonzero(is_unknown):  # a cluster keeps its value, or gets its first one
-            moved[is_unknown] = np.where(np.isnan(self._orders), orders, self._orders)[is_unknown]
-        self._orders = moved
+        self._smooth_orders(orders, clusters, gap_ticks)
         assessed = signals.active & reading.trusted
         if not np.count_nonzero(assessed):
             return math.nan, math.nan
         wells = np.count_nonzero(assessed & (reading.gravity > self._gravity_critical))
-        if not self._reported.has_phases:
+        if not self._reported_signals.has_phases:
             return float(wells), math.nan
-        in_order = (self._orders >= STABLE_ORDER_MIN) & ~np.isnan(orders)
+        in_order = (self._cluster_orders >= STABLE_ORDER_MIN) & ~np.isnan(orders)
         stable = np.count_nonzero(in_order & (reading.cluster_gravity < self._gravity_critical))
         return float(wells), float(stable)
+
+    def _smooth_orders(self, orders: Floats, clusters: tuple[ClusterId, ...], gap_ticks: int) -> None:
+        """Add this tick's order parameters to their averages, which follow the clusters by name."""
+        if clusters != self._clusters:
+            kept_orders = np.full(orders.shape, math.nan)
+            source, target = in_both(self._clusters, clusters)
+            kept_orders[target] = self._cluster_orders[source]
+            self._clusters = clusters
+            self._cluster_orders = kept_orders
+        step = gap_weight(gap_ticks, STABLE_TAU_TICKS) * (orders - self._cluster_orders)
+        moved = self._cluster_orders + step
+        is_unknown = np.isnan(step)
+        if np.count_nonzero(is_unknown):  # a cluster keeps its value, or gets its first one
+            moved[is_unknown] = np.where(np.isnan(self._cluster_orders), orders, self._cluster_orders)[is_unknown]
+        self._cluster_orders = moved

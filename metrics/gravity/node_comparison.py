@@ -49,7 +49,8 @@ REFERENCE_SPREAD = 0.18  # spread of q up to which the unit g0 stays at its base
 SHORTFALL_SHARE = 2.0 / 3.0  # of S, counted as k: keeps healthy nodes as far below the critical |g| as without S
 FAILING_MIN = 0.3  # S or k from which a node is left out of the common spread
 # A node that serves this share more of its work than its peers is in step, and they are not. Its |g| is limited.
-BETTER_MIN, BETTER_GRAVITY_MAX = 0.15, 1.35
+BETTER_MIN = 0.15
+BETTER_GRAVITY_MAX = 1.35
 EQUAL_SERVICE_MAX = 0.1  # a node that usually falls behind by less than this share of its work serves as its peers do
 SETTLED_SPREAD_MAX = 0.16  # spread of q above which the environment may be drifting: healthy in 99 ticks of 100
 USUAL_CONTRACTION = 0.5  # λ_opt at the couplings for which g0 is calibrated, 1/s; q falls in proportion as it rises
@@ -145,7 +146,8 @@ class FieldReading(Findings):
         """The finding of the node at this index; its signal is the largest component of g."""
         if self.unseen()[node]:
             return Finding(verdict=Verdict.NO_DATA)
-        gravity, parts = float(self.gravity[node]), self.parts(node)
+        gravity = float(self.gravity[node])
+        parts = self.parts(node)
         return Finding(
             verdict=Verdict.SUSPECT if gravity > critical else Verdict.HEALTHY,
             score=gravity,
@@ -197,99 +199,131 @@ class GravityField:
         restarted, which resets the field. Nodes that join start without evidence, nodes that remain keep theirs.
         Without `has_phases`, nodes are compared by their service alone.
         """
-        topology, signals, tick = observation.topology, observation.signals, observation.tick
+        topology = observation.topology
+        signals = observation.signals
+        tick = observation.tick
         if topology is None or signals is None:
             return None
-        self._follow(topology, tick)
-        h, q, commits, arrivals, shortfall, usual, stood_out, samples, seen_tick = rows = _NodeRows(*self._nodes)
+        self._follow_topology(topology, tick)
+        rows = _NodeRows(*self._nodes)
         usable, vectors = _usable_vectors(signals, has_phases=has_phases)
+        # An isolated node is in no sum. It is still compared with its peers, as if it were back.
         included = signals.active & usable
         totals, (peers, others_re, others_im) = self._sums(included, included, vectors.real, vectors.imag)
-        (count, re, im), (all_count, all_re, all_im) = totals, np.add.reduce(totals, axis=1)
+        all_count, all_re, all_im = np.add.reduce(totals, axis=1)
 
-        gap = self._new_ticks(rows, usable & (peers > 0.0), tick)
+        gap = self._count_evidence(rows, usable & (peers > 0.0), tick)
         new_h, new_q = _leave_one_out(vectors, others_re + 1j * others_im, peers)
-        _move(self._nodes[_AVERAGES], np.array([new_h, new_q, signals.commits, signals.arrivals]), gap, TAU_TICKS)
+        _move_average(
+            self._nodes[_AVERAGES], np.array([new_h, new_q, signals.commits, signals.arrivals]), gap, TAU_TICKS
+        )
         if has_phases:
             self._learn_shortfall(rows, signals, included, gap)
-
-        present = count > 0.0
-        fields: Vectors = np.divide(re + 1j * im, np.maximum(count, 1.0))
-        peer_count = max(int(np.count_nonzero(present)) - 1, 0)
-        cluster_gap = present * (tick - self._tick if peer_count else 0)
-        of_clusters = np.array(_leave_one_out(fields, np.add.reduce(fields) - fields, peer_count))
-        _move(self._clusters, of_clusters, cluster_gap, TAU_TICKS)
+        has_nodes, fields = self._compare_clusters(totals, tick)
         self._tick = tick
 
-        # A cluster without any service stands out, although its nodes are all alike.
-        (served, work), (others_served, others_work) = self._sums(included, commits, arrivals)
-        deficit = _deficit(commits, arrivals, others_served, others_work)
-        is_better, deficit = deficit < -BETTER_MIN, np.maximum(deficit, 0.0)
-        elsewhere = np.add.reduce(served) - served, np.add.reduce(work) - work
-        cluster_deficit = np.maximum(_deficit(served, work, *elsewhere), 0.0)
-        new = samples < self._evidence_ticks
-        failing = (shortfall >= FAILING_MIN) | (deficit >= FAILING_MIN)
-        measured, node_count = _spread(q, included if np.count_nonzero(new) == len(new) else included & ~new, failing)
-        spread = math.sqrt((node_count * measured**2 + PRIOR_NODES * PRIOR_SPREAD**2) / (node_count + PRIOR_NODES))
+        deficit, cluster_deficit = self._service_deficits(rows, included)
+        is_better = deficit < -BETTER_MIN
+        deficit = np.maximum(deficit, 0.0)
+        is_new = rows.samples < self._evidence_ticks
+        failing = (rows.shortfall >= FAILING_MIN) | (deficit >= FAILING_MIN)
+        # The averages of a new node start at 0, and would make the spread look too small.
+        are_all_new = np.count_nonzero(is_new) == len(is_new)
+        q_spread, node_count = _robust_spread(rows.q, included if are_all_new else included & ~is_new, failing)
+        spread = math.sqrt((node_count * q_spread**2 + PRIOR_NODES * PRIOR_SPREAD**2) / (node_count + PRIOR_NODES))
         unit = self._g0 * max(1.0, spread / REFERENCE_SPREAD)
+
         if not has_phases:
-            deficit *= GRAVITY_CRITICAL * GRAVITY_UNIT / _critical_deficit(arrivals)
-        components = np.array([np.maximum(h, 0.0), q * _coupling_factor(observation, measured), deficit]) / unit
+            deficit *= GRAVITY_CRITICAL * GRAVITY_UNIT / _critical_deficit(rows.arrivals)
+        scaled_q = rows.q * _coupling_factor(observation, q_spread)
+        components = np.array([np.maximum(rows.h, 0.0), scaled_q, deficit]) / unit
         if np.count_nonzero(is_better):
+            # A node that serves clearly better than its peers is no well, however far it is from their phase.
             components[:, is_better] /= np.maximum(_lengths(components[:, is_better]) / BETTER_GRAVITY_MAX, 1.0)
-        gravity = _lengths(components)
-        sudden = shortfall * (SHORTFALL_SHARE / unit)
-        if spread > SETTLED_SPREAD_MAX:
-            sudden *= stood_out
-        stood_out[:] = sudden >= np.maximum(gravity, GRAVITY_CRITICAL)
-        if np.count_nonzero(is_sudden := sudden > gravity):
-            components[:2, is_sudden], components[2, is_sudden] = 0.0, sudden[is_sudden]
+        gravity = _apply_shortfall(rows, components, unit, may_be_drifting=spread > SETTLED_SPREAD_MAX)
+
         cluster_components = np.array([np.maximum(self._clusters[0], 0.0), self._clusters[1], cluster_deficit])
+        mean_field = complex(all_re, all_im) / all_count if all_count and has_phases else complex(math.nan, math.nan)
         return FieldReading(
             tick=tick,
-            gravity=np.maximum(gravity, sudden),
+            gravity=gravity,
             components=components.T,
-            samples=samples.astype(np.int32),
-            trusted=(gap > 0) & ~new,
+            samples=rows.samples.astype(np.int32),
+            trusted=(gap > 0) & ~is_new,
             cluster_gravity=_lengths(cluster_components) / unit,
-            cluster_order=np.where(present & has_phases, np.abs(fields), math.nan),
-            mean_field=complex(all_re, all_im) / all_count if all_count and has_phases else complex(math.nan, math.nan),
+            cluster_order=np.where(has_nodes & has_phases, np.abs(fields), math.nan),
+            mean_field=mean_field,
             unit=unit,
             spread=unit / self._g0,
-            silent=new | (tick - seen_tick > SILENT_TICKS),
-            keeps_up=~failing & (usual < EQUAL_SERVICE_MAX),
+            silent=is_new | (tick - rows.seen_tick > SILENT_TICKS),
+            keeps_up=~failing & (rows.usual < EQUAL_SERVICE_MAX),
         )
 
-    def _follow(self, topology: Topology, tick: int) -> None:
-        """Start afresh, or continue with the nodes and clusters of another topology that were there before."""
-        before = self._topology if tick >= self._tick else None
-        if before is None or not before.same_as(topology):
-            nodes = np.zeros((len(_NodeRows._fields), len(topology.nodes)))
-            clusters = np.zeros((2, len(topology.clusters)))
-            _NodeRows(*nodes).seen_tick[:] = tick - 1
-            if before is None:
-                self._tick = tick - 1
-            else:
-                source, target = in_both(before.nodes, topology.nodes)
-                nodes[:, target] = self._nodes[:, source]
-                source, target = in_both(before.clusters, topology.clusters)
-                clusters[:, target] = self._clusters[:, source]
-            self._topology, self._nodes, self._clusters = topology, nodes, clusters
-            self._sums = _ClusterSums(topology.cluster_of, len(topology.clusters))
+    def _compare_clusters(self, totals: Floats, tick: int) -> tuple[Bools, Vectors]:
+        """Update h and q of each cluster within the system.
 
-    def _new_ticks(self, rows: _NodeRows, comparable: Bools, tick: int) -> Indices:
+        Args:
+            totals: float64[3, M], each cluster's number of included nodes, and the two parts of their summed vectors.
+            tick: the plant's tick.
+
+        Returns:
+            Which clusters have included nodes, and the mean vector of each cluster.
+        """
+        count, real, imaginary = totals
+        has_nodes = count > 0.0
+        fields: Vectors = np.divide(real + 1j * imaginary, np.maximum(count, 1.0))
+        peer_count = max(int(np.count_nonzero(has_nodes)) - 1, 0)
+        gap = has_nodes * (tick - self._tick if peer_count else 0)  # a cluster without a peer has no evidence
+        h_and_q = np.array(_leave_one_out(fields, np.add.reduce(fields) - fields, peer_count))
+        _move_average(self._clusters, h_and_q, gap, TAU_TICKS)
+        return has_nodes, fields
+
+    def _service_deficits(self, rows: _NodeRows, included: Bools) -> tuple[Floats, Floats]:
+        """How much worse each node serves than its peers (negative if better), and each cluster than the others."""
+        (served, work), (others_served, others_work) = self._sums(included, rows.commits, rows.arrivals)
+        node_deficit = _deficit(rows.commits, rows.arrivals, others_served, others_work)
+        # A cluster without any service stands out, although its nodes are all alike.
+        served_elsewhere = np.add.reduce(served) - served
+        work_elsewhere = np.add.reduce(work) - work
+        cluster_deficit = np.maximum(_deficit(served, work, served_elsewhere, work_elsewhere), 0.0)
+        return node_deficit, cluster_deficit
+
+    def _follow_topology(self, topology: Topology, tick: int) -> None:
+        """Adapt the averages to a changed topology; nodes and clusters that remain keep theirs."""
+        has_restarted = tick < self._tick  # a restarted plant counts its ticks anew, and starts without history
+        before = None if has_restarted else self._topology
+        if before is not None and before.same_as(topology):
+            return
+        nodes = np.zeros((len(_NodeRows._fields), len(topology.nodes)))
+        clusters = np.zeros((2, len(topology.clusters)))
+        _NodeRows(*nodes).seen_tick[:] = tick - 1
+        if before is None:
+            self._tick = tick - 1
+        else:
+            source, target = in_both(before.nodes, topology.nodes)
+            nodes[:, target] = self._nodes[:, source]
+            source, target = in_both(before.clusters, topology.clusters)
+            clusters[:, target] = self._clusters[:, source]
+        self._topology = topology
+        self._nodes = nodes
+        self._clusters = clusters
+        self._sums = _ClusterSums(topology.cluster_of, len(topology.clusters))
+
+    def _count_evidence(self, rows: _NodeRows, comparable: Bools, tick: int) -> Indices:
         """intp[N]: ticks since the last evidence of each comparable node, 0 where this tick brings none.
 
         After a long gap a node starts afresh: its one new value would outweigh all the rest.
         """
-        samples, seen_tick = rows.samples, rows.seen_tick
+        samples = rows.samples
+        seen_tick = rows.seen_tick
         gap: Indices = (comparable * (tick - seen_tick)).astype(np.intp)
-        if np.count_nonzero(stale := gap > self._evidence_ticks):
-            self._nodes[:, stale] = 0.0
-            gap[stale] = 1
-        is_new = gap > 0
-        samples += is_new
-        seen_tick[is_new] = tick
+        is_stale = gap > self._evidence_ticks
+        if np.count_nonzero(is_stale):
+            self._nodes[:, is_stale] = 0.0
+            gap[is_stale] = 1
+        has_evidence = gap > 0
+        samples += has_evidence
+        seen_tick[has_evidence] = tick
         return gap
 
     def _learn_shortfall(self, rows: _NodeRows, signals: NodeSignals, included: Bools, gap: Indices) -> None:
@@ -299,7 +333,8 @@ class GravityField:
         failing, slow and idle nodes are all detected. An isolated node has no work, and returns with a sum of 0.
         Invalid counts are no evidence, neither for nor against a node.
         """
-        shortfall, usual = rows.shortfall, rows.usual
+        shortfall = rows.shortfall
+        usual = rows.usual
         with np.errstate(over="ignore", invalid="ignore"):  # what is not finite is left out in the next lines
             attempts = signals.commits + signals.retries + signals.invalid
             aligned = 0.5 + 0.5 * np.cos(signals.phase)
@@ -313,9 +348,11 @@ class GravityField:
         worse = _deficit(served, work, others_served, others_work)
         excess = worse - np.maximum(usual, 0.0) - SHORTFALL_ALLOWED
         np.copyto(shortfall, clipped(shortfall + excess, 0.0, SHORTFALL_MAX), where=valid)
-        _move(usual, worse, gap * valid, USUAL_TICKS)
+        _move_average(usual, worse, gap * valid, USUAL_TICKS)
         if np.count_nonzero(signals.active) < len(usual):
-            shortfall[~signals.active] = usual[~signals.active] = 0.0
+            is_isolated = ~signals.active
+            shortfall[is_isolated] = 0.0
+            usual[is_isolated] = 0.0
 
 
 class _ClusterSums:
@@ -327,10 +364,10 @@ class _ClusterSums:
 
     def __call__(self, included: Bools, *figures: Floats | Bools) -> tuple[Floats, Floats]:
         """Sums over the included nodes of each cluster, float64[K, M], and for each node without itself, [K, N]."""
-        node_figures, bins = np.array(figures, dtype=np.float64) * included, self._bins[: len(figures)]
-        totals = np.bincount(bins.ravel(), node_figures.ravel(), len(figures) * self._clusters).astype(
-            np.float64, copy=False
-        )
+        node_figures = np.array(figures, dtype=np.float64) * included
+        bins = self._bins[: len(figures)]
+        bin_count = len(figures) * self._clusters
+        totals = np.bincount(bins.ravel(), node_figures.ravel(), bin_count).astype(np.float64, copy=False)
         return totals.reshape(len(figures), self._clusters), totals[bins] - node_figures
 
 
@@ -350,6 +387,24 @@ def _usable_vectors(signals: NodeSignals, *, has_phases: bool) -> tuple[Bools, V
     return usable, amplitude * np.exp(1j * phase)
 
 
+def _apply_shortfall(rows: _NodeRows, components: Floats, unit: float, *, may_be_drifting: bool) -> Floats:
+    """Return |g| of each node. Where its summed shortfall is larger, that replaces its `components`, in place.
+
+    The averages adapt over 20 ticks, while the sum makes a node that stops serving a well in two.
+    """
+    by_averages = _lengths(components)
+    by_shortfall = rows.shortfall * (SHORTFALL_SHARE / unit)
+    if may_be_drifting:
+        # A node that failed before the drift stays a well. Service that gets worse during it must last.
+        by_shortfall *= rows.stood_out
+    rows.stood_out[:] = by_shortfall >= np.maximum(by_averages, GRAVITY_CRITICAL)
+    is_sudden = by_shortfall > by_averages
+    if np.count_nonzero(is_sudden):
+        components[:2, is_sudden] = 0.0
+        components[2, is_sudden] = by_shortfall[is_sudden]
+    return np.maximum(by_averages, by_shortfall)
+
+
 def _critical_deficit(arrivals: Floats) -> Floats:
     """The k from which a node without a phase is a well; `arrivals` is its average in a tick."""
     by_chance = CHANCE_DEVIATIONS / np.sqrt(TAU_TICKS * np.maximum(arrivals, ARRIVALS_MIN))
@@ -364,7 +419,8 @@ def _lengths(columns: Floats) -> Floats:
 
 def _leave_one_out(vectors: Vectors, peer_sums: Vectors, peers: Floats | int) -> tuple[Floats, Floats]:
     """The components h and q of members, each with a number of peers; `peer_sums` is the sum of their vectors."""
-    share, length = peers / (peers + 1.0), np.abs(peer_sums)
+    share = peers / (peers + 1.0)
+    length = np.abs(peer_sums)
     h = length - np.abs(peer_sums + vectors) * share
     q = (vectors * peer_sums.conj()).imag / np.maximum(length, _TINY) * np.sqrt(share)
     return h, q
@@ -378,15 +434,15 @@ def _deficit(served: Floats, work: Floats, others_served: Floats, others_work: F
     return np.where(comparable, peers_served - served_share, 0.0)
 
 
-def _move(average: Floats, value: Floats, gap: Indices, tau_ticks: float) -> None:
-    """Move an average towards the new value, in place, by as much as so many ticks; after none a value may be NaN."""
+def _move_average(average: Floats, value: Floats, gap: Indices, tau_ticks: float) -> None:
+    """Move an average towards the new value, in place, as `gap` ticks would. With a gap of 0 the value may be NaN."""
     if np.count_nonzero(gap != 1):
         average += (1.0 - (1.0 - 1.0 / tau_ticks) ** gap) * (np.where(gap > 0, value, average) - average)
     else:
         average += gap_weight(1, tau_ticks) * (value - average)
 
 
-def _spread(q: Floats, included: Bools, failing: Bools) -> tuple[float, int]:
+def _robust_spread(q: Floats, included: Bools, failing: Bools) -> tuple[float, int]:
     """The robust spread of q over the counted nodes, and their number.
 
     Nodes that clearly serve worse than their peers are left out, unless they are half of all: many equally bad ones
@@ -395,7 +451,8 @@ def _spread(q: Floats, included: Bools, failing: Bools) -> tuple[float, int]:
     if 2 * np.count_nonzero(failing) < np.count_nonzero(included):
         included = included & ~failing
     distances = np.abs(q[included])
-    return NORMAL_MAD * median(distances) if len(distances) else 0.0, len(distances)
+    spread = NORMAL_MAD * median(distances) if len(distances) else 0.0
+    return spread, len(distances)
 
 
 def _coupling_factor(observation: Observation, spread: float) -> float:

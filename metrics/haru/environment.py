@@ -39,7 +39,8 @@ SLOPE_ERRORS = 3.0  # times that error, from which the latest ticks count instea
 UNLIMITED_SHARE = 0.95  # of the couplings; a smaller shortage may be the noise of the reported phases
 DEMAND_TICKS = 30.0  # time constant of a node's average arrivals: those of one tick are mostly noise
 NOISE_TICKS = 20.0
-TAU_MIN_TICKS, TAU_MAX_TICKS = 8.0, 30.0  # time constants of frequencies
+TAU_MIN_TICKS = 8.0  # the shortest time constant of frequencies
+TAU_MAX_TICKS = 30.0  # the longest
 SPREAD_SHARPNESS = 67.0  # the time constant for m frequencies is this over √m: fewer are averaged longer
 DRIFT_SHARPNESS = 1000.0  # that for the mean of m nodes is this over m
 MAD_OF_NORMAL = 1.4826  # standard deviation of a normal distribution over its median absolute deviation
@@ -51,11 +52,10 @@ BIAS_LIMIT = 0.03
 USUAL_TICKS = 300.0  # time constant of the usual error: a model that goes astray must not soon pass for a usual one
 NOISE_PRIOR = np.array([0.18**2, 0.20**2])  # σ² and σm² of a healthy plant
 NOISE_DOUBT = np.array([0.5, 2.0])  # standard deviation of this prior, relative to it
-STEP_TICKS_MIN = 3  # after a step of the environment, before it can be told from noise
+STEP_TICKS_MIN = 3  # after a step of the environment, before it can be distinguished from noise
 STEP_SIGNIFICANCE = 10.0  # noise passes for a step at a given tick with a probability below e to the minus this
-_UNSMEARED = math.exp(
-    plant_model.REPORT_NOISE**2 / 2.0
-)  # corrects an order parameter for the noise of the reported phases
+# Corrects an order parameter for the noise of the reported phases.
+_UNSMEARED = math.exp(plant_model.REPORT_NOISE**2 / 2.0)
 _HEALTHY = plant_model.Environment()
 _bias_values = attrgetter("coherence", "gas", "action_cost")
 
@@ -74,13 +74,34 @@ class CostShares:
         return {"effort": self.effort, "retries": self.retries, "shed": self.shed, "invalid": self.invalid}
 
 
-class _Known(NamedTuple):
+class _CarriedOver(NamedTuple):
     """The parts of an `Environment` that each tick passes on to the next."""
 
     price: float = _HEALTHY.price
     balance: float = _HEALTHY.balance
     bias: plant_model.Bias = _HEALTHY.bias
     usual_error: plant_model.Bias = _HEALTHY.usual_error
+
+
+class _Phases(NamedTuple):
+    """The usable phases of one tick, with N nodes in M clusters."""
+
+    phase: Floats  # float64[N]; NaN where it is not usable
+    pull: Floats  # as in `_Tick`
+    lengths: Floats  # float64[M], of the sum of each cluster's vectors
+    counts: Floats  # float64[M], the usable nodes of each cluster; at least 1
+    total: int  # the usable nodes of the system; at least 1
+    system: complex  # their mean vector
+
+    def order(self) -> tuple[float, float]:
+        """Coherence and alignment."""
+        return abs(self.system) * _UNSMEARED, float(np.add.reduce(self.lengths) / self.total) * _UNSMEARED
+
+    def full_contraction(self, parameters: Parameters) -> float:
+        """The λ_opt that these phases would have if the plant's limiter withheld no coupling."""
+        local_part = parameters.lambda1 * float(np.add.reduce(self.lengths**2 / self.counts)) / self.total
+        global_part = plant_model.GLOBAL_COUPLING * parameters.lambda2 * float(abs(self.system)) ** 2
+        return float((local_part + global_part) * _UNSMEARED**2)
 
 
 @dataclass(slots=True, eq=False, repr=False)
@@ -96,7 +117,7 @@ class _Tick:
     smear: float  # variance of the surplus that comes from the noise of reported phases
     arrivals: Floats  # float64[N]
     flows: Floats  # moving averages: arrivals, commits, retries, shed and invalid transactions of all; active nodes
-    known: _Known
+    carried: _CarriedOver
     lambda_opt: float  # as the plant has published it
     strength: float  # share of the couplings that the plant's limiter has left; 1 where unknown
     budget: float  # effort that I_lim allows for all nodes
@@ -134,40 +155,59 @@ class EnvironmentIdentifier:
         The parameters of an observation must be those that the plant used for its tick. The phases of `bad_sensors`,
         bool[N], are left out, and their earlier readings are forgotten.
         """
-        topology, signals, parameters = observation.topology, observation.signals, observation.parameters
+        topology = observation.topology
+        signals = observation.signals
+        parameters = observation.parameters
         if topology is None or signals is None or parameters is None:
             return
         if self._topology is None and not _has_flows(signals):
             return
         last_tick = self._ticks[-1].tick if self._ticks else -1
-        if self._topology is None or observation.tick < last_tick:
+        has_restarted = observation.tick < last_tick
+        if self._topology is None or has_restarted:
             self.__init__()  # type: ignore[misc]
         elif not topology.same_as(self._topology):
-            self._ticks = [_of_members(tick, self._topology, topology) for tick in self._ticks]
+            self._ticks = [_for_topology(tick, self._topology, topology) for tick in self._ticks]
         self._topology = topology
         if observation.doubted:
-            earlier_ticks = [tick for tick in self._ticks if tick.tick <= observation.tick - BACK_TICKS]
-            if len(earlier_ticks) < len(self._ticks):
-                self._ticks, self._environment = earlier_ticks, _estimated(earlier_ticks)
-            self._settling_ticks = SETTLED_TICKS
+            self._forget_before_doubt(observation.tick)
         elif observation.tick != last_tick:
-            last = self._ticks[-1] if self._ticks else None
-            latest = _learned(observation, topology, signals, parameters, last)
-            if bad_sensors is not None and bad_sensors.any():
-                self._forget(bad_sensors, topology)
-                trusted = replace(signals, phase=np.where(bad_sensors, math.nan, signals.phase))
-                # The strength follows from the plant's λ_opt, which includes the bad readings.
-                latest = replace(_learned(observation, topology, trusted, parameters, last), strength=latest.strength)
-            self._ticks = [*self._ticks[1 - WINDOW_TICKS :], latest]
-            if last is not None:
-                latest.flows = last.flows + (latest.flows - last.flows) / min(len(self._ticks), FLOW_TICKS)
+            self._add_tick(observation, topology, signals, parameters, bad_sensors)
             self._learn_costs(observation.kpis.get("action_cost", math.nan))
             if self._environment is None or observation.tick % EVERY_TICKS == 0:
-                self._environment = _estimated(self._ticks)
+                self._environment = _estimate_environment(self._ticks)
                 if self._environment is not None:
                     self._compare(self._environment, observation.kpis, parameters)
 
-    def _forget(self, bad_sensors: Bools, topology: Topology) -> None:
+    def _forget_before_doubt(self, doubted_tick: int) -> None:
+        """Drop the ticks shortly before a doubt: it shows only in averages, so they were probably false already."""
+        earlier_ticks = [tick for tick in self._ticks if tick.tick <= doubted_tick - BACK_TICKS]
+        if len(earlier_ticks) < len(self._ticks):
+            self._environment = _estimate_environment(earlier_ticks)
+            self._ticks = earlier_ticks
+        self._settling_ticks = SETTLED_TICKS
+
+    def _add_tick(
+        self,
+        observation: Observation,
+        topology: Topology,
+        signals: NodeSignals,
+        parameters: Parameters,
+        bad_sensors: Bools | None,
+    ) -> None:
+        """Add a new tick to the window, without the phases of `bad_sensors`."""
+        last = self._ticks[-1] if self._ticks else None
+        latest = _measure_tick(observation, topology, signals, parameters, last)
+        if bad_sensors is not None and bad_sensors.any():
+            self._forget_sensors(bad_sensors, topology)
+            trusted = replace(signals, phase=np.where(bad_sensors, math.nan, signals.phase))
+            # The strength follows from the plant's λ_opt, which includes the bad readings.
+            latest = replace(_measure_tick(observation, topology, trusted, parameters, last), strength=latest.strength)
+        self._ticks = [*self._ticks[1 - WINDOW_TICKS :], latest]
+        if last is not None:
+            latest.flows = last.flows + (latest.flows - last.flows) / min(len(self._ticks), FLOW_TICKS)
+
+    def _forget_sensors(self, bad_sensors: Bools, topology: Topology) -> None:
         """Take the readings of sensors that have just turned out to be bad out of the earlier ticks."""
         if not self._ticks or np.isnan(self._ticks[-1].phase[bad_sensors]).all():
             return
@@ -181,31 +221,38 @@ class EnvironmentIdentifier:
         _, commits, retries, shed, invalid, _ = self._ticks[-1].flows.tolist()
         spent = action_cost * commits - (plant_model.RETRY_COST * retries + shed + invalid)
         self._settling_ticks = max(0, self._settling_ticks - 1)
-        if math.isfinite(spent) and not self._settling_ticks:
+        if not math.isfinite(spent):
+            return
+        if not self._settling_ticks:
             self._ticks[-1].spent = spent
-            price = _price(self._ticks, spent, error=SPENT_ERROR * action_cost * commits)
+            price = _estimate_price(self._ticks, spent, error=SPENT_ERROR * action_cost * commits)
             if price > 0.0:
-                self._know(price=price)
-        if math.isfinite(spent):
-            parts = (max(spent, 0.0), plant_model.RETRY_COST * retries, shed, invalid)
-            self._costs = CostShares(*(part / commits for part in parts))
+                self._carry_over(price=price)
+        self._costs = CostShares(
+            effort=max(spent, 0.0) / commits,
+            retries=plant_model.RETRY_COST * retries / commits,
+            shed=shed / commits,
+            invalid=invalid / commits,
+        )
 
     def _compare(self, environment: plant_model.Environment, kpis: Mapping[str, float], parameters: Parameters) -> None:
         """Update the errors of the model's prediction for the present; an unknown KPI changes nothing."""
         predicted = plant_model.predict(replace(environment, bias=plant_model.Bias()), parameters)
         actual = (*self._ticks[-1].order, kpis.get("action_cost", math.nan))
         error = np.array(actual) - [predicted.coherence, predicted.gas, predicted.action_cost]
-        bias, usual = np.array(_bias_values(environment.bias)), np.array(_bias_values(environment.usual_error))
+        bias = np.array(_bias_values(environment.bias))
+        usual = np.array(_bias_values(environment.usual_error))
         change = clipped(error, -BIAS_LIMIT, BIAS_LIMIT) - bias
         bias += gap_weight(EVERY_TICKS, FLOW_TICKS) * np.where(np.isnan(change), 0.0, change)
         usual += gap_weight(EVERY_TICKS, USUAL_TICKS) * np.nan_to_num(np.abs(error) - usual)
-        self._know(bias=plant_model.Bias(*bias.tolist()), usual_error=plant_model.Bias(*usual.tolist()))
-        latest = self._ticks[-1].known
+        self._carry_over(bias=plant_model.Bias(*bias.tolist()), usual_error=plant_model.Bias(*usual.tolist()))
+        latest = self._ticks[-1].carried
         self._environment = replace(environment, bias=latest.bias, usual_error=latest.usual_error)
 
-    def _know(self, **changes: float | plant_model.Bias) -> None:
+    def _carry_over(self, **changes: float | plant_model.Bias) -> None:
+        """Store estimates with the latest tick, so that they are forgotten with it after a doubt."""
         last = self._ticks[-1]
-        last.known = last.known._replace(**changes)  # type: ignore[arg-type]
+        last.carried = last.carried._replace(**changes)  # type: ignore[arg-type]
 
 
 def _has_flows(signals: NodeSignals) -> bool:
@@ -214,29 +261,13 @@ def _has_flows(signals: NodeSignals) -> bool:
     return not any(np.isnan(flow).all() for flow in flows)
 
 
-def _learned(
+def _measure_tick(
     observation: Observation, topology: Topology, signals: NodeSignals, parameters: Parameters, last: _Tick | None
 ) -> _Tick:
-    """What a tick shows, and of the movement since the last one what the coupling does not explain."""
-    number, lambda_opt = observation.tick, observation.kpis.get("lambda_opt", math.nan)
-    cluster_of, size, weight = topology.cluster_of, len(topology.clusters), signals.participation
-    usable = signals.active & (np.abs(signals.phase) <= PHASE_MAX) & (weight >= 0.0) & (weight <= 1.0)
-    usable_count = int(np.count_nonzero(usable))
-    if usable_count == len(usable):
-        phase = angle = signals.phase.copy()
-    else:
-        phase, angle = np.where(usable, signals.phase, math.nan), np.where(usable, signals.phase, 0.0)
-        weight = np.where(usable, weight, 0.0)
-    direction = np.exp(1j * angle)
-    vectors = weight * direction
-    counts = np.maximum(np.bincount(cluster_of, usable, size), 1.0)
-    fields = np.bincount(cluster_of, vectors.real, size) + 1j * np.bincount(cluster_of, vectors.imag, size)
-    total = max(usable_count, 1)
-    system = np.add.reduce(fields) / total
-    pull = np.empty((2, len(phase)), np.complex128)
-    pull[0], pull[1] = (fields / counts)[cluster_of], 0.5 * (system + 1.0)
-    pull *= direction.conj()
-    lengths = np.abs(fields)
+    """Measure a tick's order and flows, and the movement since `last` that the coupling does not explain."""
+    lambda_opt = observation.kpis.get("lambda_opt", math.nan)
+    phases = _measure_phases(signals, topology)
+    phase = phases.phase
 
     figures = np.array([signals.arrivals, signals.commits, signals.retries, signals.shed, signals.invalid])
     valid = signals.active & (np.abs(figures) <= COUNT_MAX)
@@ -245,43 +276,43 @@ def _learned(
     effort = active * (
         plant_model.EFFORT_LAMBDA1 * parameters.lambda1 + plant_model.EFFORT_LAMBDA2 * parameters.lambda2
     )
-    latest = _Known() if last is None else last.known
+    carried = _CarriedOver() if last is None else last.carried
     holders = signals.active & (signals.balance >= 0.0) & (signals.balance <= COUNT_MAX)
     if np.count_nonzero(holders):
-        latest = latest._replace(balance=mean(signals.balance[holders]))
+        carried = carried._replace(balance=mean(signals.balance[holders]))
 
     limit = parameters.action_cost_limit
     gains = plant_model.gains_at(
-        parameters.lambda1, parameters.lambda2, price=latest.price, load=_HEALTHY.load, action_cost_limit=limit
+        parameters.lambda1, parameters.lambda2, price=carried.price, load=_HEALTHY.load, action_cost_limit=limit
     )
-    k1, k2, smear = float(gains.k1), float(gains.k2), 0.0
+    k1 = float(gains.k1)
+    k2 = float(gains.k2)
+    smear = 0.0
     strength = 1.0
-    if last is None or number != last.tick + 1:
-        surplus = np.full(len(phase), math.nan)
+    if last is None or observation.tick != last.tick + 1:
+        surplus = np.full(len(phase), math.nan)  # only two successive ticks show how the phases have moved
     else:
         surplus = phase - last.phase - k1 * last.pull[0] - k2 * last.pull[1]
         surplus -= 2.0 * math.pi * np.rint(surplus / (2.0 * math.pi))
         coherence, gas = last.order
         remaining = 1.0 - k1 * gas - k2 * 0.5 * (coherence + 1.0)  # of a deviation after a tick
         smear = 0.5 * plant_model.REPORT_NOISE**2 * (1.0 + (1.0 + remaining) ** 2 + remaining**2)
-        # This tick's contraction, from the step of its average, and what it would be with the full couplings.
+        # This tick's contraction, from the step of its average. The plant's limiter may have reduced it.
         realised = last.lambda_opt + LAMBDA_OPT_TICKS * (lambda_opt - last.lambda_opt)
-        of_clusters = parameters.lambda1 * float(np.add.reduce(lengths**2 / counts)) / total
-        global_part = plant_model.GLOBAL_COUPLING * parameters.lambda2 * float(abs(system)) ** 2
-        full = float((of_clusters + global_part) * _UNSMEARED**2)
+        full = phases.full_contraction(parameters)
         if 0.0 < realised < UNLIMITED_SHARE * full:
             strength = realised / full
     return _Tick(
-        tick=number,
+        tick=observation.tick,
         phase=phase,
-        pull=pull.imag,
-        order=(abs(system) * _UNSMEARED, float(np.add.reduce(lengths) / total) * _UNSMEARED),
+        pull=phases.pull,
+        order=phases.order(),
         surplus=_by_level(surplus, topology),
         gain=k1**2 + k2**2,
         smear=smear,
         arrivals=np.where(valid[0], signals.arrivals, math.nan),
         flows=np.maximum([*sums, active], 1e-9),
-        known=latest,
+        carried=carried,
         lambda_opt=lambda_opt,
         strength=strength,
         budget=limit * sums[0],
@@ -289,16 +320,45 @@ def _learned(
     )
 
 
+def _measure_phases(signals: NodeSignals, topology: Topology) -> _Phases:
+    """Sum the phases by cluster, and compute their pull on each node. Isolated nodes and invalid values weigh 0."""
+    cluster_of = topology.cluster_of
+    size = len(topology.clusters)
+    weight = signals.participation
+    usable = signals.active & (np.abs(signals.phase) <= PHASE_MAX) & (weight >= 0.0) & (weight <= 1.0)
+    usable_count = int(np.count_nonzero(usable))
+    if usable_count == len(usable):
+        phase = signals.phase.copy()
+        angle = phase
+    else:
+        phase = np.where(usable, signals.phase, math.nan)
+        angle = np.where(usable, signals.phase, 0.0)
+        weight = np.where(usable, weight, 0.0)
+    direction = np.exp(1j * angle)
+    vectors = weight * direction
+    counts = np.maximum(np.bincount(cluster_of, usable, size), 1.0)
+    fields = np.bincount(cluster_of, vectors.real, size) + 1j * np.bincount(cluster_of, vectors.imag, size)
+    total = max(usable_count, 1)
+    system = np.add.reduce(fields) / total
+    pull = np.empty((2, len(phase)), np.complex128)
+    pull[0] = (fields / counts)[cluster_of]
+    pull[1] = 0.5 * (system + 1.0)
+    pull *= direction.conj()
+    return _Phases(phase, pull.imag, np.abs(fields), counts, total, system)
+
+
 def _by_level(surplus: Floats, topology: Topology) -> tuple[Floats, Floats, Floats]:
     """The surplus of each node within its cluster, of each cluster within the system, and of the system."""
-    cluster_of, size, moved = topology.cluster_of, len(topology.clusters), np.isfinite(surplus)
+    cluster_of = topology.cluster_of
+    size = len(topology.clusters)
+    moved = np.isfinite(surplus)
     with np.errstate(invalid="ignore"):
         of_cluster = np.bincount(cluster_of, np.where(moved, surplus, 0.0), size) / np.bincount(cluster_of, moved, size)
         of_system = np.array([np.add.reduce(surplus[moved]) / np.count_nonzero(moved)])
     return surplus - of_cluster[cluster_of], of_cluster - of_system, of_system
 
 
-def _of_members(tick: _Tick, before: Topology, now: Topology) -> _Tick:
+def _for_topology(tick: _Tick, before: Topology, now: Topology) -> _Tick:
     """An earlier tick for the present nodes and clusters; NaN for new ones."""
     of_nodes, of_clusters, of_system = tick.surplus
     by_node = np.stack([tick.phase, *tick.pull, of_nodes, tick.arrivals])
@@ -308,37 +368,38 @@ def _of_members(tick: _Tick, before: Topology, now: Topology) -> _Tick:
     return replace(tick, phase=phase, pull=np.array(pull), surplus=surplus, arrivals=arrivals)
 
 
-def _estimated(ticks: Sequence[_Tick]) -> plant_model.Environment | None:
+def _estimate_environment(ticks: Sequence[_Tick]) -> plant_model.Environment | None:
     """The environment in these ticks; None while there is too little evidence."""
     ticks = [tick for tick in ticks if math.isfinite(tick.surplus[-1][0])]
     if len(ticks) < EVIDENCE_TICKS:
         return None
-    of_nodes, of_clusters, of_system = (np.array(rows) for rows in zip(*(tick.surplus for tick in ticks), strict=True))
-    nodes, clusters = (int(np.count_nonzero(np.isfinite(rows[-1]))) for rows in (of_nodes, of_clusters))
+    surpluses = [tick.surplus for tick in ticks]
+    of_nodes, of_clusters, of_system = map(np.array, zip(*surpluses, strict=True))
+    nodes = int(np.count_nonzero(np.isfinite(of_nodes[-1])))
+    clusters = int(np.count_nonzero(np.isfinite(of_clusters[-1])))
     if nodes <= clusters:
-        return None
-    frequencies, node_left, node_noise = _level(
+        return None  # no node has a peer, so nothing shows its own noise
+    frequencies, node_left, node_noise = _estimate_level(
         of_nodes, SPREAD_SHARPNESS / math.sqrt(nodes), nodes / (nodes - clusters)
     )
-    cluster_frequencies, cluster_left, cluster_noise = _level(
+    cluster_frequencies, cluster_left, cluster_noise = _estimate_level(
         of_clusters, SPREAD_SHARPNESS / math.sqrt(clusters), clusters / max(clusters - 1, 1)
     )
-    drift, _, system_noise = _level(of_system, DRIFT_SHARPNESS / nodes, 1.0)
+    drift, _, system_noise = _estimate_level(of_system, DRIFT_SHARPNESS / nodes, 1.0)
     steady_ticks = _ticks_of_steady_noise(node_noise, ticks[1:], nodes - clusters)
-    node_noise, cluster_noise, system_noise = (
-        rows[-steady_ticks:] for rows in (node_noise, cluster_noise, system_noise)
-    )
-    noise, noise_of_clusters, noise_of_system = map(_latest, (node_noise, cluster_noise, system_noise))
-    phase_noise, sensing_noise = _split(node_noise, ticks[-steady_ticks:], nodes - clusters)
+    noise = _recent_mean(node_noise[-steady_ticks:])
+    noise_of_clusters = _recent_mean(cluster_noise[-steady_ticks:])
+    noise_of_system = _recent_mean(system_noise[-steady_ticks:])
+    phase_noise, sensing_noise = _split_noise(node_noise[-steady_ticks:], ticks[-steady_ticks:], nodes - clusters)
     typical = (MAD_OF_NORMAL * median(np.abs(frequencies))) ** 2
 
-    demand, demand_left = _average(np.array([tick.arrivals for tick in ticks]), DEMAND_TICKS)
+    demand, demand_left = _column_averages(np.array([tick.arrivals for tick in ticks]), DEMAND_TICKS)
     load = mean(demand) if demand.size else 0.0
     # Arrivals are Poisson: their variance equals their mean, and averaging reduces it.
     load_spread = max(float(demand.var()) - load * demand_left, 0.0) / load**2 if load > 0.0 else 0.0
     arrivals, commits, _, _, invalid, active = ticks[-1].flows.tolist()
     return plant_model.Environment(
-        **ticks[-1].known._asdict(),
+        **ticks[-1].carried._asdict(),
         nodes=nodes,
         clusters=clusters,
         phase_noise=phase_noise,
@@ -364,43 +425,46 @@ def _weights(count: int, tau_ticks: float) -> Floats:
     return weights
 
 
-def _latest(values: Floats) -> float:
+def _recent_mean(values: Floats) -> float:
+    """The exponential average of one value per tick; the latest is last."""
     return float(values @ _weights(len(values), NOISE_TICKS))
 
 
-def _price(ticks: Sequence[_Tick], spent: float, *, error: float) -> float:
+def _estimate_price(ticks: Sequence[_Tick], spent: float, *, error: float) -> float:
     """κ, from the average effort `spent`, which is known to within `error`."""
     weights = _weights(len(ticks), FLOW_TICKS)
     budget, strength, full = np.array([(tick.budget, tick.strength, tick.effort) for tick in ticks]).T
-    # The average takes half a minute to show a step of the price, but its slope shows it at once.
+    # The average takes half a minute to show a step of the price, but its slope shows it immediately.
     averages = np.array([tick.spent for tick in ticks[-EVERY_TICKS - 1 :]])
-    lately = (
-        mean(averages[1:]) + (FLOW_TICKS - 1.0) * (spent - averages[0]) / EVERY_TICKS
-        if len(ticks) > FLOW_TICKS
-        else spent
-    )
+    lately = spent
+    if len(ticks) > FLOW_TICKS:
+        lately = mean(averages[1:]) + (FLOW_TICKS - 1.0) * (spent - averages[0]) / EVERY_TICKS
     if abs(lately - spent) > SLOPE_ERRORS * error:
         weights = np.repeat([0.0, 1.0 / EVERY_TICKS], [len(ticks) - EVERY_TICKS, EVERY_TICKS])
         spent = lately
-    if not 0.0 < AT_LIMIT_SHARE * min(float(weights @ budget), float(budget[-1])) <= spent + error:
+    limited_from = AT_LIMIT_SHARE * min(float(weights @ budget), float(budget[-1]))
+    may_be_limited = 0.0 < limited_from <= spent + error
+    if not may_be_limited:
         # The limiter is idle, but the average may still contain ticks from before I_lim was raised.
-        strength = np.where(ticks[-1].known.price * full > AT_LIMIT_SHARE * budget, strength, 1.0)
+        strength = np.where(ticks[-1].carried.price * full > AT_LIMIT_SHARE * budget, strength, 1.0)
     elif strength[-1] < 1.0:  # then the whole budget is spent, so that ticks before a change of κ need not count
         weights = weights * (strength < 1.0)
         spent = float(weights @ budget)
     return spent / max(float(weights @ (strength * full)), 1e-9)
 
 
-def _average(rows: Floats, tau_ticks: float) -> tuple[Floats, float]:
+def _column_averages(rows: Floats, tau_ticks: float) -> tuple[Floats, float]:
     """The average of each column whose last value is known, and the share of the noise that it still contains."""
     rows = rows[:, np.isfinite(rows[-1])]
     is_known = np.isfinite(rows)
     weights = _weights(len(rows), tau_ticks)[:, np.newaxis] * is_known
     weights /= weights.sum(axis=0)
-    return (weights * np.where(is_known, rows, 0.0)).sum(axis=0), mean(np.square(weights).sum(axis=0))
+    averages = (weights * np.where(is_known, rows, 0.0)).sum(axis=0)
+    noise_share = mean(np.square(weights).sum(axis=0))
+    return averages, noise_share
 
 
-def _level(surplus: Floats, tau_ticks: float, scale: float) -> tuple[Floats, float, Floats]:
+def _estimate_level(surplus: Floats, tau_ticks: float, scale: float) -> tuple[Floats, float, Floats]:
     """The members' frequencies, the share of noise in them, and the variance of the noise from tick to tick.
 
     `scale` corrects variances for the mean that was taken off the surplus.
@@ -411,8 +475,8 @@ def _level(surplus: Floats, tau_ticks: float, scale: float) -> tuple[Floats, flo
     squares = np.square(np.where(is_known, changes, 0.0)).sum(axis=1)
     variance = 0.5 * scale * squares / value_count
     steady_ticks = _ticks_since_step(surplus, max(mean(variance), mean(variance[-EVERY_TICKS:])))
-    means, left = _average(surplus[-steady_ticks:], min(TAU_MAX_TICKS, max(TAU_MIN_TICKS, tau_ticks)))
-    return means * math.sqrt(scale), left, variance
+    means, noise_share = _column_averages(surplus[-steady_ticks:], min(TAU_MAX_TICKS, max(TAU_MIN_TICKS, tau_ticks)))
+    return means * math.sqrt(scale), noise_share, variance
 
 
 def _ticks_since_step(rows: Floats, variance: float) -> int:
@@ -427,18 +491,19 @@ def _ticks_since_step(rows: Floats, variance: float) -> int:
     sums = np.cumsum(rows - rows.mean(axis=0), axis=0)[: len(before)]
     contrast = np.square(sums).sum(axis=1) * count / (before * (count - before))
     threshold = members + 2.0 * math.sqrt(members * STEP_SIGNIFICANCE) + 2.0 * STEP_SIGNIFICANCE
-    return int(count - before[contrast.argmax()] if contrast.max() > threshold * variance else count)
+    has_step = contrast.max() > threshold * variance
+    return int(count - before[contrast.argmax()] if has_step else count)
 
 
 def _ticks_of_steady_noise(variance: Floats, ticks: Sequence[_Tick], freedom: int) -> int:
     """The number of ticks since a step of the nodes' noise that no change of the couplings explains."""
-    phase_noise, sensing = _split(variance, ticks, freedom)
+    phase_noise, sensing = _split_noise(variance, ticks, freedom)
     explained = np.array([phase_noise + sensing * tick.gain + tick.smear for tick in ticks])
     # The logarithm of a variance has a known noise. Each tick takes part in two differences, which adds half to it.
     return _ticks_since_step(np.log(np.maximum(variance, 1e-9) / explained)[:, np.newaxis], 3.0 / freedom)
 
 
-def _split(variance: Floats, ticks: Sequence[_Tick], freedom: int) -> Floats:
+def _split_noise(variance: Floats, ticks: Sequence[_Tick], freedom: int) -> Floats:
     """σ² and σm², which add up to a node's noise σ² + g σm²: a change of the couplings, and so of g, separates them.
 
     A regression on the noise of each tick, which begins with that of a healthy plant. As each tick takes part in two
@@ -446,14 +511,15 @@ def _split(variance: Floats, ticks: Sequence[_Tick], freedom: int) -> Floats:
     """
     design = np.array([(1.0, tick.gain) for tick in ticks])
     variance = np.maximum(variance - [tick.smear for tick in ticks], 0.0)
-    weights = _weights(len(ticks), NOISE_TICKS) * len(ticks) * freedom / (3.0 * max(_latest(variance), 1e-6) ** 2)
+    weights = _weights(len(ticks), NOISE_TICKS) * len(ticks) * freedom / (3.0 * max(_recent_mean(variance), 1e-6) ** 2)
     # Until the couplings change, much more noise than usual is blamed on them: weaker couplings are the safer mistake.
-    excess = max(1.0, _latest(variance) / _latest(design @ NOISE_PRIOR))
+    excess = max(1.0, _recent_mean(variance) / _recent_mean(design @ NOISE_PRIOR))
     doubt = (NOISE_DOUBT * NOISE_PRIOR * [1.0, excess**2]) ** -2.0
     information = (design.T * weights) @ design + np.diag(doubt)
     evidence = design.T @ (weights * variance) + doubt * NOISE_PRIOR
     noise: Floats = np.linalg.solve(information, evidence)
     for low, other in ((1, 0), (0, 1)):  # neither is negative
         if noise[low] < 0.0:
-            noise[low], noise[other] = 0.0, evidence[other] / information[other, other]
+            noise[low] = 0.0
+            noise[other] = evidence[other] / information[other, other]
     return noise

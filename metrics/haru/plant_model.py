@@ -4,8 +4,8 @@ It is a second, deliberately independent gray-box model of the governed system w
 cluster in the system, system against the beacon), each a noisy oscillator with a known contraction. Their stationary
 variances give coherence, alignment and the probability of a commit, and from these follows the cost.
 
-`contradiction` says whether the model explains the present. A model that has learned from false evidence, or whose
-plant does not follow its equations, predicts KPIs that the plant does not have, and then its predictions for other
+`contradiction` says whether the model explains the present. The model may have learned from false evidence, or the
+plant may not follow its equations. Then it predicts KPIs that the plant does not have, and its predictions for other
 parameters are useless. A plant that does better than predicted contradicts the model soon. A plant that does worse does
 so later: after a step of the environment it has a backlog, which the model of a settled plant ignores, and which is a
 reason to heal it.
@@ -47,10 +47,12 @@ _TINY = 1e-9
 _VARIANCE_MAX = 3.0  # rad²; with more variance a phase is practically uniform
 # Eight equally likely values of a bell-shaped frequency of variance 1: the means of a normal's octiles.
 _OCTILES = np.array([-1.647, -0.895, -0.492, -0.158, 0.158, 0.492, 0.895, 1.647]) / 0.9795
-_UPPER = _OCTILES[4:]  # the others are their negatives
+_UPPER_OCTILES = _OCTILES[4:]  # the others are their negatives
 # Rows of an array of phases: nodes with the upper frequencies in their cluster, a cluster in the system, the system.
-_NODES, _CLUSTER, _SYSTEM = slice(len(_UPPER)), len(_UPPER), len(_UPPER) + 1
-_LOADS = np.tile(_OCTILES, len(_OCTILES))  # every one of them for every octile of something else
+_NODES = slice(len(_UPPER_OCTILES))
+_CLUSTER = len(_UPPER_OCTILES)
+_SYSTEM = len(_UPPER_OCTILES) + 1
+_LOADS = np.tile(_OCTILES, len(_OCTILES))  # the octiles of the load, repeated for each octile of the frequency
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,9 +112,10 @@ class Gains:
 
 
 def gains_at(lambda1: ArrayLike, lambda2: ArrayLike, *, price: float, load: float, action_cost_limit: float) -> Gains:
-    """Like `limited_gains`, from only the figures that the limiter uses."""
+    """Compute the gains that the plant's limiter leaves, without an `Environment`; see `limited_gains`."""
     # [()] makes a number of an array without axes, which costs several times as much in every operation.
-    lambda1, lambda2 = np.asarray(lambda1, np.float64)[()], np.asarray(lambda2, np.float64)[()]
+    lambda1 = np.asarray(lambda1, np.float64)[()]
+    lambda2 = np.asarray(lambda2, np.float64)[()]
     effort = price * (EFFORT_LAMBDA1 * lambda1 + EFFORT_LAMBDA2 * lambda2)
     scale = np.minimum(action_cost_limit * load / np.maximum(effort, _TINY), 1.0)
     return Gains(scale * lambda1, scale * GLOBAL_COUPLING * lambda2, scale * effort)
@@ -151,9 +154,9 @@ def predict(
         lambda2: likewise λ2, broadcast against `lambda1`.
     """
     if lambda1 is None and lambda2 is None:
-        prediction = _in_force(replace(environment, bias=_NO_BIAS, usual_error=_NO_BIAS), parameters)
+        prediction = _predict_current(replace(environment, bias=_NO_BIAS, usual_error=_NO_BIAS), parameters)
     else:
-        prediction = _unbiased(environment, limited_gains(environment, parameters, lambda1, lambda2))
+        prediction = _predict_unbiased(environment, limited_gains(environment, parameters, lambda1, lambda2))
     bias = environment.bias
     return Prediction(
         coherence=np.minimum(np.maximum(prediction.coherence + bias.coherence, 0.0), 1.0),
@@ -164,18 +167,20 @@ def predict(
 
 
 @lru_cache(maxsize=8)  # several parts ask the same within a tick, each with another bias
-def _in_force(environment: Environment, parameters: Parameters) -> Prediction:
+def _predict_current(environment: Environment, parameters: Parameters) -> Prediction:
     """The prediction for the current couplings, without a bias."""
-    return _unbiased(environment, limited_gains(environment, parameters))
+    return _predict_unbiased(environment, limited_gains(environment, parameters))
 
 
-def _unbiased(environment: Environment, gains: Gains) -> Prediction:
-    """The prediction at the fixed point at which the phases have the order that pulls them together.
+def _predict_unbiased(environment: Environment, gains: Gains) -> Prediction:
+    """Predict the KPIs without the bias.
 
-    It is found from all phases equal. Variance v of a phase reduces the mean pull of a sine by the factor e^{−v/2}
+    The order of the phases sets the pull on them, and the pull sets their order. So both are iterated to a fixed point,
+    starting from perfect order. Variance v of a phase reduces the mean pull of a sine by the factor e^{−v/2}
     (statistical linearisation). The axes of the candidates come last.
     """
-    clusters, per_cluster = environment.clusters, environment.nodes / environment.clusters
+    clusters = environment.clusters
+    per_cluster = environment.nodes / environment.clusters
     of_node = environment.phase_noise + (gains.k1**2 + gains.k2**2) * environment.sensing_noise
     of_cluster = environment.cluster_noise + of_node / per_cluster
     noise = np.empty((_SYSTEM + 1, *of_node.shape))  # variance of the noise that acts on each phase, rad²/s
@@ -183,15 +188,22 @@ def _unbiased(environment: Environment, gains: Gains) -> Prediction:
     noise[_CLUSTER] = of_cluster if clusters > 1 else 0.0  # a single one is the system
     noise[_SYSTEM] = environment.system_noise + of_cluster / clusters
     frequency = np.zeros((_SYSTEM + 1, *[1] * of_node.ndim))  # rad/s; those of clusters count as noise
-    frequency[_NODES].T[...] = np.sqrt(environment.frequency_spread) * _UPPER
+    frequency[_NODES].T[...] = np.sqrt(environment.frequency_spread) * _UPPER_OCTILES
     frequency[_SYSTEM] = abs(environment.drift)
     cluster_spread = environment.cluster_spread if clusters > 1 else 0.0
-    k1, beacon = np.maximum(gains.k1, _TINY), np.maximum(0.5 * gains.k2, _TINY)
-    gas = coherence = cosine_of_lag = beacon / beacon
-    free, remaining = np.empty(noise.shape), np.ones(noise.shape)  # pull without variance, and the share that it leaves
+    k1 = np.maximum(gains.k1, _TINY)
+    beacon = np.maximum(0.5 * gains.k2, _TINY)
+    ones = beacon / beacon  # in the shape of the candidates
+    gas = ones
+    coherence = ones
+    cosine_of_lag = ones
+    free = np.empty(noise.shape)  # the pull without variance
+    remaining = np.ones(noise.shape)  # the share of it that the variance leaves
     for _ in range(_ROUNDS):
         common = beacon * (coherence + cosine_of_lag)
-        free[_NODES], free[_CLUSTER], free[_SYSTEM] = k1 * gas + common, common * gas, beacon * coherence
+        free[_NODES] = k1 * gas + common
+        free[_CLUSTER] = common * gas
+        free[_SYSTEM] = beacon * coherence
         pull = free * remaining
         sine = np.minimum(frequency / pull, _LOCK_MAX)
         cosine = np.sqrt(1.0 - sine * sine)
@@ -201,29 +213,43 @@ def _unbiased(environment: Environment, gains: Gains) -> Prediction:
         variance[_CLUSTER] += cluster_spread / pull[_CLUSTER] ** 2
         variance = np.minimum(variance, _VARIANCE_MAX)
         remaining = np.exp(-0.5 * variance)
-        gas = (np.add.reduce(cosine[_NODES] * remaining[_NODES]) / len(_UPPER)) ** (1.0 - 1.0 / per_cluster)
+        gas = (np.add.reduce(cosine[_NODES] * remaining[_NODES]) / len(_UPPER_OCTILES)) ** (1.0 - 1.0 / per_cluster)
         coherence = gas * np.exp(-0.5 * variance[_CLUSTER] * (1.0 - 1.0 / clusters))
 
-    # The probability that an attempt commits, for nodes of each frequency, is the mean of 0.995 ((1 + cos θ)/2)³ for a
-    # normal θ, by ((1 + cos θ)/2)³ ≈ e^{−3θ²/4}.
-    offset = np.arcsin(sine)
-    # A cluster's frequency keeps its nodes off the beacon for good, so that they shed work; noise averages out.
+    # A cluster's frequency keeps its nodes off the beacon permanently, so that they shed work; noise averages out.
     steady = np.minimum(cluster_spread / pull[_CLUSTER] ** 2, variance[_CLUSTER]) * (1.0 - 1.0 / clusters)
-    upper, lag = np.sqrt(offset[_NODES] ** 2 + np.multiply.outer(_UPPER**2, steady)), offset[_SYSTEM]
+    success = _commit_probability(np.arcsin(sine), variance, steady)
+    return Prediction(coherence, gas, _action_cost(environment, gains, success), _mean_of_rows(success))
+
+
+def _commit_probability(offset: Floats, variance: Floats, steady: Floats) -> Floats:
+    """The probability that an attempt commits; the last axis has the octiles of the nodes' frequencies.
+
+    It is the mean of 0.995 ((1 + cos θ)/2)³ for a normal θ, by ((1 + cos θ)/2)³ ≈ e^{−3θ²/4}.
+
+    Args:
+        offset: the mean offset of each row of phases, rad.
+        variance: the variance of each row, rad².
+        steady: the part of the clusters' variance that comes from their frequencies.
+    """
+    node_offset = np.sqrt(offset[_NODES] ** 2 + np.multiply.outer(_UPPER_OCTILES**2, steady))
+    lag = offset[_SYSTEM]
     spread = 1.0 + 1.5 * (variance[_NODES] + variance[_CLUSTER] - steady + variance[_SYSTEM])
-    from_beacon, spread = np.concatenate([lag - upper[::-1], lag + upper]), np.concatenate([spread[::-1], spread])
-    success = np.moveaxis(SUCCESS_MAX * np.exp(-0.75 * from_beacon**2 / spread) / np.sqrt(spread), 0, -1)
-    return Prediction(coherence, gas, _cost(environment, gains, success), _mean_of_rows(success))
+    # Only the upper octiles were computed. The lower ones mirror them around the system's lag.
+    from_beacon = np.concatenate([lag - node_offset[::-1], lag + node_offset])
+    spread = np.concatenate([spread[::-1], spread])
+    return np.moveaxis(SUCCESS_MAX * np.exp(-0.75 * from_beacon**2 / spread) / np.sqrt(spread), 0, -1)
 
 
-def _cost(environment: Environment, gains: Gains, success: Floats) -> Floats:
+def _action_cost(environment: Environment, gains: Gains, success: Floats) -> Floats:
     """I_eff of nodes that retry failed transactions and shed those they cannot attempt in time.
 
     Load is independent of frequency, so every octile of the one is combined with every octile of the other. A node is
     offered load in proportion to its balance.
     """
     relative = clipped(1.0 + np.sqrt(environment.load_spread) * _LOADS, *LOAD_RANGE)
-    load, success = environment.load * relative, success.repeat(len(_OCTILES), axis=-1)
+    load = environment.load * relative
+    success = success.repeat(len(_OCTILES), axis=-1)
     attempts_max = np.minimum(ATTEMPTS_MAX, SPENDABLE * environment.balance * relative)
     attempts = np.minimum(load / np.maximum(success, _TINY), attempts_max)
     commits = attempts * success
@@ -290,7 +316,8 @@ def contradiction(
     # The bias follows the error, but only within its limits.
     prediction = predict(replace(environment, bias=Bias()), parameters)
     for kpi, allowed in TOLERANCES.items():
-        expected, value = float(getattr(prediction, kpi)), observed.get(kpi, math.nan)
+        expected = float(getattr(prediction, kpi))
+        value = observed.get(kpi, math.nan)
         worse = allowed.sign * (value - expected)
         usual = TIMES_USUAL * float(getattr(environment.usual_error, kpi))
         tolerated = allowed.worse if worse > 0.0 else min(BETTER_MAX, max(allowed.better, usual))
