@@ -41,7 +41,7 @@ class ClusterSystem(SystemKind):
     essential_checks = ESSENTIAL_CHECKS
 
     def make_assessor(self) -> PlantAssessor:
-        """Create what computes the gravity field, the KPIs and the model of the cluster."""
+        """Create the assessor, which computes the gravity field, the KPIs and the model of the cluster."""
         from metrics.cluster_assessor import Assessor
 
         return Assessor(
@@ -80,12 +80,12 @@ class ClusterSystem(SystemKind):
             return monitor()
         findings = StandingFindings(surroundings.journal)
         findings.refute_by_runs(surroundings.data_dir, surroundings.journal.noted(PLANT_NOTE))
-        stored = surroundings.journal.noted(AUDIT_NOTE)
-        store = partial(surroundings.journal.note, AUDIT_NOTE)
-        return monitor(stored, store, findings)
+        stored_audit = surroundings.journal.noted(AUDIT_NOTE)
+        store_audit = partial(surroundings.journal.note, AUDIT_NOTE)
+        return monitor(stored_audit, store_audit, findings)
 
     def planned_faults(self, session: Session, scenario: Scenario | None, plant: Plant) -> PlannedFaults:
-        """Create what injects the faults of `--scenario`."""
+        """Create the schedule that injects the faults of `--scenario`."""
         from controller.systems.cluster.scenario_faults import ScenarioFaults
 
         return ScenarioFaults(session, scenario, plant)

@@ -30,7 +30,8 @@ if TYPE_CHECKING:
 class FleetSystem(SystemKind):
     """Servers that do the same work.
 
-    No check is essential: each tick has the same doubts as the phases, and stops only what depends on them.
+    No check of the phases is essential, because every tick checks its evidence again. Doubtful evidence then stops only
+    the decisions that depend on it.
     """
 
     name = "fleet"
@@ -45,7 +46,7 @@ class FleetSystem(SystemKind):
         return make_fleet(self.config, options)
 
     def make_assessor(self) -> PlantAssessor:
-        """Create what compares the servers."""
+        """Create the assessor, which compares each server with its peers."""
         from metrics.fleet.assessor import FleetAssessor
 
         return FleetAssessor(
@@ -68,7 +69,7 @@ class FleetSystem(SystemKind):
         return SparedRequests()
 
     def make_follower(self, surroundings: Surroundings) -> Follower:
-        """Create what records incidents, and readmits servers after the end of this process."""
+        """Create the follower, which records incidents and lets servers return after this process has ended."""
         from controller.systems.fleet.follower import FleetFollower
 
         return FleetFollower(self.config, surroundings)

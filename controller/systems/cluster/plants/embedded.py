@@ -50,7 +50,8 @@ class EmbeddedLeaseKeeper(LeaseKeeper):
             try:
                 self._host.hold({**asdict(claim), "take_over": take_over})
             except (HeldError, StaleEpochError) as refused:
-                if (holder := self._host.gate.holder()["controller"]) is not None:
+                holder = self._host.gate.holder()["controller"]
+                if holder is not None:
                     require_ours(Lease.model_validate(holder), claim)
                 raise PlantHeldError(str(refused)) from refused
 
@@ -124,20 +125,20 @@ class EmbeddedPlant(Plant):
     def observe(self, deadline_s: float) -> Sequence[Observation]:
         """Advance the cluster by one tick and return its observation."""
         del deadline_s
-        with _translated("to live one tick"):
+        with _as_plant_errors("to live one tick"):
             record = self.host.tick()
-        snapshot, signals = record.snapshot, dict(record.snapshot.signals)
+        snapshot = record.snapshot
+        signals = dict(snapshot.signals)
         self._clock.advance_to(snapshot.time_s)
         active = signals.pop("active")
+        float_signals = {name: values.astype(np.float64, copy=False) for name, values in signals.items()}
         observation = Observation(
             tick=snapshot.tick,
             plant_time_s=snapshot.time_s,
             received_s=self._clock.monotonic_s(),
             kpis=snapshot.kpis,
             topology=self._topology,
-            signals=NodeSignals(
-                **{name: values.astype(np.float64, copy=False) for name, values in signals.items()}, active=active
-            ),
+            signals=NodeSignals(**float_signals, active=active),
             parameters=Parameters(**record.parameters.to_dict()),
             safe_mode=bool(snapshot.safe_mode),
         )
@@ -164,7 +165,7 @@ class EmbeddedPlant(Plant):
     def apply(self, parameters: Parameters, *, key: str, epoch: int, trial: bool = False) -> None:
         """Apply parameters, from the next tick on; on trial until they are kept or the controller's lease ends."""
         action = f"to apply {parameters}"
-        with _translated(action):
+        with _as_plant_errors(action):
             values = qecs_parameters.Parameters.from_dict(parameters.as_dict())
         self._write(action, key, epoch, self.host.apply, values, epoch, trial=trial)
 
@@ -175,9 +176,9 @@ class EmbeddedPlant(Plant):
     def inject(self, fault: Mapping[str, object], *, key: str, epoch: int) -> None:
         """Start a fault, in the format of `POST /faults`."""
         action = f"to inject {dict(fault)}"
-        with _translated(action):
-            fault_ = Fault.from_dict(fault)
-        self._write(action, key, epoch, self.host.inject, fault_, epoch)
+        with _as_plant_errors(action):
+            parsed_fault = Fault.from_dict(fault)
+        self._write(action, key, epoch, self.host.inject, parsed_fault, epoch)
 
     def clear(self, fault_id: str, *, key: str, epoch: int) -> None:
         """End a fault."""
@@ -195,19 +196,19 @@ class EmbeddedPlant(Plant):
 
     def blocks(self, start: int, limit: int) -> Sequence[Mapping[str, object]]:
         """Up to `limit` blocks from height `start` on, in the format of `GET /ledger/blocks`."""
-        with self.host.lock, _translated("to read blocks"):
+        with self.host.lock, _as_plant_errors("to read blocks"):
             blocks = self.host.cluster.ledger.blocks(start, limit)
         return [block.to_dict() for block in blocks]
 
     def commit(self, transaction: Mapping[str, object]) -> CommitAnswer:
         """Submit a transaction to the ledger; a refusal is an answer."""
-        with self.host.lock, _translated("to commit a transaction"):
+        with self.host.lock, _as_plant_errors("to commit a transaction"):
             answer = self.host.desk.commit(transaction)
         return CommitAnswer(HTTP_STATUS.get(answer["status"], 200), answer["status"], answer)
 
     def balance(self, account: str) -> int:
         """The balance of a node or another account, tokens."""
-        with self.host.lock, _translated(f"to look up {account!r}"):
+        with self.host.lock, _as_plant_errors(f"to look up {account!r}"):
             return self.host.desk.balance(account)
 
     def close(self) -> None:
@@ -217,7 +218,7 @@ class EmbeddedPlant(Plant):
         self, action: str, key: str, epoch: int, change: Callable[..., object], *values: object, **options: object
     ) -> None:
         """Execute a write with its idempotency key, as the server does."""
-        with _translated(action):
+        with _as_plant_errors(action):
             self.host.write(key, epoch, change, *values, **options)
 
 
@@ -234,7 +235,7 @@ def load_scenario(name_or_path: str) -> Scenario:
 
 
 @contextmanager
-def _translated(action: str) -> Iterator[None]:
+def _as_plant_errors(action: str) -> Iterator[None]:
     """Convert the cluster's errors to plant errors."""
     try:
         yield

@@ -28,7 +28,7 @@ from metrics.observation import Capability, NodeId, Observation, Parameters
 
 _ANSWER_BYTES_A_NODE = 256  # ten signals of up to twenty digits, and the name
 STALLED_S = 10.0  # without a new tick, after which a server that still answers is not connected again
-MISSING_S = 600.0  # between two requests for a lease at a server that has no such routes
+LEASE_ROUTES_RETRY_S = 600.0  # between two requests for a lease at a server that has no such routes
 
 _log = logging.getLogger(f"iace.{__name__}")
 
@@ -41,7 +41,7 @@ class HttpPlant(Plant):
         deadline_s: default for the total time of a call.
         token, headers: see `Transport`.
         monotonic_s: the clock for the times of receipt, s.
-        is_thorough: whether every breach of the contract is an error, also one that governing can do without.
+        is_thorough: whether every breach of the contract is an error, even if governing would work despite it.
 
     Raises:
         ConfigInvalidError: the URL or the token cannot be used.
@@ -63,10 +63,10 @@ class HttpPlant(Plant):
         self._client = Client(url, token, headers, is_thorough=is_thorough)
         self._info: PlantInfo | None = None
         self._has_trials = False
-        self._parameters = ParameterReader(self._client, monotonic_s)
+        self._parameter_reader = ParameterReader(self._client, monotonic_s)
         self._feed: NodeFeed | FigureFeed = FigureFeed(self._client, monotonic_s)
         self._position: float | None = None  # the server's latest tick or timestamp that was observed
-        self._advanced_s = 0.0  # when that was
+        self._advanced_at_s = 0.0  # when that position was first observed
 
     @property
     def info(self) -> PlantInfo:
@@ -77,7 +77,7 @@ class HttpPlant(Plant):
         """
         if self._info is None:
             raise PlantUnavailableError(f"{self._client.url}: its capabilities are not known yet: connect first")
-        problem = self._parameters.problem
+        problem = self._parameter_reader.problem
         return replace(self._info, no_healing=problem) if problem else self._info
 
     def connect(self, deadline_s: float) -> PlantInfo:
@@ -87,11 +87,11 @@ class HttpPlant(Plant):
             PlantUnavailableError: it does not answer, not as a QECS server does, or it has stopped ticking.
             NotPermittedError: it requires a token, or another one.
         """
-        ends_s = time.monotonic() + deadline_s
+        end_time = time.monotonic() + deadline_s
         try:
-            listed = self._client.find(contract.CAPABILITIES, ends_s)
-            self._parameters = ParameterReader(self._client, self._monotonic_s)
-            info = self._connect(listed or self._discover(ends_s), ends_s)
+            listed = self._client.find(contract.CAPABILITIES, end_time)
+            self._parameter_reader = ParameterReader(self._client, self._monotonic_s)
+            info = self._connect_feed(listed or self._discover_capabilities(end_time), end_time)
             unannounced = info.capabilities & {Capability.PARAMETERS} if listed is None else frozenset()
             self._info = replace(info, unannounced=unannounced)
         except PermissionRefusedError as error:
@@ -100,13 +100,16 @@ class HttpPlant(Plant):
 
     def observe(self, deadline_s: float) -> Sequence[Observation]:
         """The ticks since the last call, oldest first; the first call starts with the latest tick."""
-        ends_s = time.monotonic() + deadline_s
-        observations = self._feed.observe(ends_s)
-        if observations and self._feed.position != self._position:
+        end_time = time.monotonic() + deadline_s
+        observations = self._feed.observe(end_time)
+        if not observations:
+            return observations
+        if self._feed.position != self._position:
             self._position = self._feed.position
-            self._advanced_s = self._monotonic_s()
-        if observations and observations[-1].parameters is None and self._offers(Capability.PARAMETERS):
-            parameters = self._parameters.read_if_due(self._part_of(ends_s))
+            self._advanced_at_s = self._monotonic_s()
+        if observations[-1].parameters is None and self._offers(Capability.PARAMETERS):
+            # Some servers send no parameters with their ticks, and have them only at a separate route.
+            parameters = self._parameter_reader.read_if_due(self._optional_end_time(end_time))
             return [replace(observation, parameters=parameters) for observation in observations]
         return observations
 
@@ -117,16 +120,16 @@ class HttpPlant(Plant):
     def isolate(self, node: NodeId, *, key: str, epoch: int, ttl_s: float, reason: str = "") -> None:
         """Isolate a node for at most `ttl_s` of plant time; a repetition with another key renews the limit."""
         del reason
-        self._switch(node, {"idempotency_key": key, "epoch": epoch, "ttl_s": ttl_s}, isolated=True)
+        self._set_isolated(node, {"idempotency_key": key, "epoch": epoch, "ttl_s": ttl_s}, isolated=True)
 
     def restore(self, node: NodeId, *, key: str, epoch: int) -> None:
         """Restore a node."""
-        self._switch(node, {"idempotency_key": key, "epoch": epoch}, isolated=False)
+        self._set_isolated(node, {"idempotency_key": key, "epoch": epoch}, isolated=False)
 
     def parameters(self) -> Parameters:
         """The current parameters, read from the server."""
         self._require(Capability.PARAMETERS)
-        return self._parameters.read(time.monotonic() + self._deadline_s)
+        return self._parameter_reader.read(time.monotonic() + self._deadline_s)
 
     def apply(self, parameters: Parameters, *, key: str, epoch: int, trial: bool = False) -> None:
         """Apply parameters, on trial until they are kept or our lease ends; a server without trials keeps them."""
@@ -177,22 +180,22 @@ class HttpPlant(Plant):
         """Close the connection; the server is not changed."""
         self._client.transport.close()
 
-    def _discover(self, ends_s: float) -> contract.Capabilities:
+    def _discover_capabilities(self, end_time: float) -> contract.Capabilities:
         """The capabilities of a server that lists none."""
         try:
-            has_parameters = self._client.find(contract.PARAMETERS, self._part_of(ends_s)) is not None
+            has_parameters = self._client.find(contract.PARAMETERS, self._optional_end_time(end_time)) is not None
         except PlantError as error:
             if self._is_thorough:
                 raise
             # A route that hangs or fails may recover. One with another format serves another purpose.
             may_recover = isinstance(error, PlantUnavailableError) and not isinstance(error, wire.InvalidAnswerError)
             has_parameters = may_recover or self._offers(Capability.PARAMETERS)
-            self._parameters.note_failure(error)
+            self._parameter_reader.note_failure(error)
             _log.warning("IACE cannot heal without the cluster's parameters: %s", error)
         offered: list[str] = [Capability.COMMIT, Capability.PARAMETERS] if has_parameters else [Capability.COMMIT]
         return contract.Capabilities(capabilities=offered, version="1.5 (figures only)")
 
-    def _connect(self, listed: contract.Capabilities, ends_s: float) -> PlantInfo:
+    def _connect_feed(self, listed: contract.Capabilities, end_time: float) -> PlantInfo:
         """Use the capabilities that the server lists; without nodes it cannot isolate."""
         offered = set(listed.capabilities)
         capabilities = {capability for capability in Capability if capability in offered}
@@ -203,9 +206,10 @@ class HttpPlant(Plant):
             capabilities.discard(Capability.ISOLATE)
             feed = FigureFeed(self._client, self._monotonic_s)
         interval_s = listed.interval_s
-        is_same_tick = feed.connect(ends_s) == self._position
+        is_same_tick = feed.connect(end_time) == self._position
         # A new connection starts with the latest tick, which would make an old one look current.
-        if is_same_tick and self._monotonic_s() - self._advanced_s > max(STALLED_S, SILENT_TICKS * interval_s):
+        stalled_after_s = max(STALLED_S, SILENT_TICKS * interval_s)
+        if is_same_tick and self._monotonic_s() - self._advanced_at_s > stalled_after_s:
             raise PlantUnavailableError(f"{self._client.url} answers, but has stopped ticking: read its log")
         self._feed = feed
         self._has_trials = contract.TRIALS in offered
@@ -218,22 +222,22 @@ class HttpPlant(Plant):
             interval_s=interval_s,
         )
 
-    def _switch(self, node: NodeId, body: Mapping[str, object], *, isolated: bool) -> None:
+    def _set_isolated(self, node: NodeId, body: Mapping[str, object], *, isolated: bool) -> None:
+        """Isolate or restore a node, and check that the answer shows its new state."""
         self._require(Capability.ISOLATE)
         verb = "isolate" if isolated else "restore"
-        names = self._feed.topology
-        if names is not None and node not in names.index:
-            raise PlantRefusedError(
-                f"to {verb} {node!r}", f"there is no node {node!r}; there are {names.nodes[0]} to {names.nodes[-1]}"
-            )
+        topology = self._feed.topology
+        if topology is not None and node not in topology.index:
+            problem = f"there is no node {node!r}; there are {topology.nodes[0]} to {topology.nodes[-1]}"
+            raise PlantRefusedError(f"to {verb} {node!r}", problem)
         route = contract.ISOLATE if isolated else contract.RESTORE
         if self._ask(route, body, {"node": node}).isolated is not isolated:
             raise self._client.invalid(route, f"isolated should be {str(isolated).lower()}")
 
-    def _part_of(self, ends_s: float) -> float:
-        """The deadline of a request that a call can do without, which must leave time for the others."""
+    def _optional_end_time(self, end_time: float) -> float:
+        """The deadline of an optional request. It gets at most half of the time left, in case its route hangs."""
         now_s = time.monotonic()
-        return now_s + min(self._deadline_s, (ends_s - now_s) / 2)
+        return now_s + min(self._deadline_s, (end_time - now_s) / 2)
 
     def _ask(
         self,
@@ -268,25 +272,27 @@ class HttpLeaseKeeper(LeaseKeeper):
     """
 
     def __init__(self, url: str, token: Token | None = None, headers: Headers = dict) -> None:
-        self._client = Client(url, token, headers, missing_s=MISSING_S)
+        self._client = Client(url, token, headers, missing_s=LEASE_ROUTES_RETRY_S)
         self._epoch = 0
 
     def hold(self, claim: Claim, deadline_s: float, *, take_over: bool = False) -> None:
         """Take, renew or give up the lease."""
-        ends_s = time.monotonic() + deadline_s
+        end_time = time.monotonic() + deadline_s
         if claim.epoch != self._epoch:  # a new connection, perhaps to a new version of the server
             self._epoch = claim.epoch
             self._client.forget_missing()
-        body = asdict(claim) | ({"take_over": True} if take_over else {})
+        body = asdict(claim)
+        if take_over:
+            body["take_over"] = True
         try:
-            self._client.ask(contract.HOLD, ends_s, body)
+            self._client.ask(contract.HOLD, end_time, body)
         except (PlantRefusedError, UnsupportedError):
             # Without proof of another controller this is a server that grants no leases, and epochs are used.
             with suppress(PlantRefusedError):
-                answer = self._client.find(contract.CONTROLLER, ends_s)
+                answer = self._client.find(contract.CONTROLLER, end_time)
                 if answer is not None and answer.controller is not None:
                     wire.require_ours(answer.controller, claim)
-            epoch = self._client.epoch_seen(ends_s)
+            epoch = self._client.epoch_seen(end_time)
             if epoch > claim.epoch:
                 raise PlantHeldError(
                     f"a newer controller has acted there (epoch {epoch}, ours is {claim.epoch})"
