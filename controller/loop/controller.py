@@ -135,12 +135,13 @@ class Controller:
         self.interrupted = RESTART
         capabilities = connection.info.capabilities
         if self.has_started:
+            # Actions that were in flight may or may not have arrived, so the governor must read their results back.
             received_s = connection.clock.monotonic_s()
             loop.submit(Restarted(connection.epoch, capabilities, received_s, connection.facts, cause))
         else:
             loop.submit(Started(connection.epoch, capabilities, connection.facts))
         self._epoch_claim.forget_problem()
-        self._claim(connection)
+        self._claim_plant(connection)
         self._connection = connection
         self.loop = loop
         self._patience_s = connection.patience_s
@@ -155,8 +156,9 @@ class Controller:
         if self.loop is None:
             return
         if self._connection is not None and self._epoch_claim.is_retry_due:
-            self._claim(self._connection)
+            self._claim_plant(self._connection)
         for tick in self.loop.tick():
+            # Only a tick resets the waits, so that a plant which answers but does not tick is retried less and less.
             self._failed_attempts = 0
             self._last_tick_time = self._clock.monotonic_s()
             yield tick
@@ -262,7 +264,7 @@ class Controller:
             _log.warning("averages start empty, because the history could not be read: %s", error)
 
     def _recall_work(self, connection: Connection) -> None:
-        """Tell the governor of a fleet what work the servers had lately, from which it forecasts their capacity."""
+        """Give the governor of a fleet the servers' recent work, which it needs to forecast their capacity."""
         info = connection.info
         is_short = 0 < info.nodes * HISTORY_TICKS <= HISTORY_VALUES_MAX  # a longer one would delay the first tick
         if not connection.history_ticks or not is_short or not self.governor.needs_past_work:
@@ -273,10 +275,11 @@ class Controller:
             _log.warning("the servers' capacity is learned anew, because the history could not be read: %s", error)
             return
         # Where the past has other ticks than the present, it comes from another source, which measures differently.
-        if any(later.tick == earlier.tick + 1 for earlier, later in pairwise(past)):
+        has_successive_ticks = any(later.tick == earlier.tick + 1 for earlier, later in pairwise(past))
+        if has_successive_ticks:
             self.governor.recall_work(past, info.interval_s)
 
-    def _claim(self, connection: Connection) -> None:
+    def _claim_plant(self, connection: Connection) -> None:
         """Send the epoch to the plant, and let trials start only if its parameters can be set.
 
         It is not done during a trial: its rollback has already sent the epoch, and setting the parameters again could

@@ -48,7 +48,10 @@ class ActionExecutor:
         `send` is `carry_out` with the caller's own checks.
         """
         self._has_checked_leadership = False
-        nodes = {action.key: action.node for action in actions if isinstance(action, IsolateNode | RestoreNode)}
+        nodes: dict[str, NodeId] = {}  # by the action's key
+        for action in actions:
+            if isinstance(action, IsolateNode | RestoreNode):
+                nodes[action.key] = action.node
         if not nodes or not self.plant.begin_batch(frozenset(nodes.values())):
             return [send(action) for action in actions]
         try:
@@ -58,6 +61,7 @@ class ActionExecutor:
             raise
         finally:
             errors = self._end_batch(nodes.values())
+        # Within a batch the plant has only collected the changes, so the end of the batch decides their replies.
         for number, action in enumerate(actions):
             if replies[number].reply is Reply.APPLIED and action.key in nodes:
                 replies[number] = self._reply_after(action, errors.get(nodes[action.key]))
@@ -73,7 +77,8 @@ class ActionExecutor:
         Raises:
             PlantHeldError: another controller holds the plant, or has acted there under a higher epoch.
         """
-        if self.lease is not None and (doubt := self.lease.in_doubt()):
+        doubt = None if self.lease is None else self.lease.in_doubt()
+        if doubt:
             return self._reply(action, Reply.UNKNOWN, f"not sent: {doubt}")
         try:
             self._send(action, f"{self.run_id}/{action.key}", trial=trial)
@@ -104,6 +109,7 @@ class ActionExecutor:
                 self.plant.restore(action.node, key=key, epoch=self.epoch)
             case ApplyParameters():
                 self._trial_key = key if trial else ""
+                # The plant is read just before the write, so that a value which an operator has set meanwhile stays.
                 parameters = action.applied_to(self.plant.parameters()) if action.replaces else action.parameters
                 self.plant.apply(parameters, key=key, epoch=self.epoch, trial=trial)
 
@@ -123,6 +129,7 @@ class ActionExecutor:
             case NodeHeldError() | ActionBlockedError():
                 return self._reply(action, Reply.VOID, error.reason)  # no action and no failure
             case PlantRefusedError() | UnsupportedError():
+                # A plant also refuses an old epoch. Then another controller has taken over, and this one must stop.
                 if not self._has_checked_leadership:
                     self._require_leadership()
                     self._has_checked_leadership = True

@@ -102,9 +102,11 @@ class Loop:
             observation = replace(past, plant_time_s=at_s)
             nodes = self.assessor.assess_nodes(observation)
             if past.signals is not None:
-                judge = judge or Governor(GovernorSettings(self.policy, HealingPolicy(enabled=False), dry_run=True))
+                # A process that starts during a storm of false evidence must not learn from these ticks.
+                if judge is None:
+                    judge = Governor(GovernorSettings(self.policy, HealingPolicy(enabled=False), dry_run=True))
                 judge.step(NodesAssessed(nodes), at_s)
-                observation = _doubted(observation, judge)
+                observation = _mark_if_doubted(observation, judge)
             self.assessment = self.assessor.assess(observation, nodes)
 
     def reassess(self, assessor: PlantAssessor, policy: IsolationPolicy) -> None:
@@ -131,7 +133,7 @@ class Loop:
             self.programs.probe(self.governor.repair_probes())
         state = self.governor.state
         if any(map(state.is_needed, state.in_flight())):
-            # Its peers are overloaded, so it must not wait on probation until the next tick.
+            # A node returns because its peers are overloaded, so it must not wait on probation until the next tick.
             self.plant.share_work(self._nodes_with_partial_load(), self.deadline_s / 2)
 
     def replay(self, assessment: Assessment, parameters: Parameters | None, now_s: float) -> None:
@@ -147,19 +149,13 @@ class Loop:
             PlantUnavailableError: as for `tick`.
         """
         for observation, _ in self._new_ticks():
-            self._assess(_doubted(self._dated(observation), self.governor), self.governor.state.phase)
+            self._assess_and_publish(
+                _mark_if_doubted(self._with_governor_time(observation), self.governor), self.governor.state.phase
+            )
 
     def _new_ticks(self) -> Iterator[tuple[Observation, float]]:
         """The plant's new ticks, oldest first, each with its delay."""
-        self.plant.remember(frozenset(self.governor.state.out_of_service()))
-        self.plant.note_repairs(self.governor.repair_warm_ups_s())
-        self.plant.note_placement(placement(self.governor.state, self.now_s, self.governor.needed_until_replaced()))
-        if accepted := accepted_at(self.governor.state):
-            self.plant.accept_slowness(accepted)
-        on_probation = self._nodes_with_partial_load()
-        self.plant.share_work(on_probation, self.deadline_s / 2)
-        if shares := earned_shares(self.governor.state, on_probation):
-            self.plant.raise_shares(shares, self.deadline_s / 2)
+        self._update_plant()
         interval_s = self.plant.info.interval_s
         observations = self.plant.observe(self.deadline_s)
         if self.plant.info.interval_s != interval_s:
@@ -173,6 +169,18 @@ class Loop:
                 self._settled_at = {change: observation.tick + SETTLING_TICKS[change] for change in self._settled_at}
             self._last_tick = observation.tick
             yield observation, lag_s
+
+    def _update_plant(self) -> None:
+        """Pass on what the plant must know of the governor's state, and set the shares of nodes on probation."""
+        self.plant.remember(frozenset(self.governor.state.out_of_service()))
+        self.plant.note_repairs(self.governor.repair_warm_ups_s())
+        self.plant.note_placement(placement(self.governor.state, self.now_s, self.governor.needed_until_replaced()))
+        if accepted := accepted_at(self.governor.state):
+            self.plant.accept_slowness(accepted)
+        on_probation = self._nodes_with_partial_load()
+        self.plant.share_work(on_probation, self.deadline_s / 2)
+        if shares := earned_shares(self.governor.state, on_probation):
+            self.plant.raise_shares(shares, self.deadline_s / 2)
 
     def _nodes_with_partial_load(self) -> frozenset[NodeId]:
         """The nodes that should get only a part of their usual requests."""
@@ -213,15 +221,15 @@ class Loop:
             self.decided(self.governor.state, self.now_s)
         replies = self.effector.carry_out_together(decision.actions, self._send)
         for action, replied in zip(decision.actions, replies, strict=True):
-            if replied.reply in (Reply.APPLIED, Reply.UNKNOWN):
+            if replied.reply in (Reply.APPLIED, Reply.UNKNOWN):  # a request without an answer may have arrived
                 self._note_change(action)
         if replies:
             reactions = [self.governor.step(replied, self.now_s, self.time.clock_s) for replied in replies]
-            self._act_on(_joined(reactions))
+            self._act_on(_join_decisions(reactions))
         for program in decision.programs:
-            self._start(program)
+            self._start_program(program)
         if self.governor.state.trial is None:
-            self.effector.keep_trial()
+            self.effector.keep_trial()  # or a plant with trials would undo the kept values when the lease ends
         return tuple(replies)
 
     def _send(self, action: Action) -> Replied:
@@ -229,7 +237,7 @@ class Loop:
         is_trial = trial is not None and action.key == trial.key
         return self._void_if_stale(action) or self.effector.carry_out(action, trial=is_trial)
 
-    def _start(self, program: RunProgram) -> None:
+    def _start_program(self, program: RunProgram) -> None:
         """Start a program of a repair, unless another controller may be acting."""
         doubt = None if self.effector.lease is None else self.effector.lease.in_doubt()
         if self.programs is not None and not doubt:
@@ -275,18 +283,18 @@ class Loop:
     def _process_tick(self, observation: Observation, lag_s: float) -> ProcessedTick:
         """Govern the nodes first; then assess, publish and tune the rest."""
         phase = self.governor.state.phase
-        observation = self._dated(observation)
+        observation = self._with_governor_time(observation)
         nodes = self.assessor.assess_nodes(observation)
         decision = self.governor.step(NodesAssessed(nodes, lag_s), self.now_s, self.time.clock_s)
         try:
             if decision.events or decision.refusals:
                 self._act_on(decision)
         finally:  # telemetry continues if the journal fails
-            assessment = self._assess(_doubted(observation, self.governor), phase, nodes)
+            assessment = self._assess_and_publish(_mark_if_doubted(observation, self.governor), phase, nodes)
         self.submit(Assessed(assessment, observation.parameters, lag_s, nodes_governed=True))
         return ProcessedTick(observation, assessment)
 
-    def _dated(self, observation: Observation) -> Observation:
+    def _with_governor_time(self, observation: Observation) -> Observation:
         """The observation with the governor's time."""
         self.now_s = self.time.at(observation.tick, observation.plant_time_s)
         if self.recorder is not None:
@@ -297,10 +305,14 @@ class Loop:
         self._received_s = observation.received_s
         return observation
 
-    def _assess(self, observation: Observation, phase: Phase, nodes: Assessment | None = None) -> Assessment:
+    def _assess_and_publish(
+        self, observation: Observation, phase: Phase, nodes: Assessment | None = None
+    ) -> Assessment:
         """Assess a tick that started in `phase`, and publish it with the decisions about its nodes."""
-        if changes := frozenset(change for change, tick in self._settled_at.items() if observation.tick <= tick):
-            observation = replace(observation, own_changes=changes)
+        # IACE's own actions move the KPIs that measure change. That is no problem of the plant.
+        settling = frozenset(change for change, tick in self._settled_at.items() if observation.tick <= tick)
+        if settling:
+            observation = replace(observation, own_changes=settling)
         try:
             assessment = self.assessor.assess(observation, nodes)
             self.publisher.tick(observation, assessment, phase)
@@ -311,22 +323,27 @@ class Loop:
         return assessment
 
 
-def _joined(decisions: Sequence[Decision]) -> Decision:
+def _join_decisions(decisions: Sequence[Decision]) -> Decision:
     """Several decisions as one, which takes a single write of the journal."""
-    return Decision(
-        events=tuple(event for decision in decisions for event in decision.events),
-        actions=tuple(action for decision in decisions for action in decision.actions),
-        refusals=tuple(refusal for decision in decisions for refusal in decision.refusals),
-        programs=tuple(program for decision in decisions for program in decision.programs),
-    )
+    events: list[Event] = []
+    actions: list[Action] = []
+    refusals: list[Refusal] = []
+    programs: list[RunProgram] = []
+    for decision in decisions:
+        events += decision.events
+        actions += decision.actions
+        refusals += decision.refusals
+        programs += decision.programs
+    return Decision(events=tuple(events), actions=tuple(actions), refusals=tuple(refusals), programs=tuple(programs))
 
 
-def _doubted(observation: Observation, governor: Governor) -> Observation:
+def _mark_if_doubted(observation: Observation, governor: Governor) -> Observation:
     """The observation, marked as unreliable if `governor` doubts it, so that no model learns from it."""
     return replace(observation, doubted=True) if governor.evidence_doubted else observation
 
 
 def _takes_node_out(event: Event) -> bool:
+    """Whether the event starts an isolation. A node that is replaced first serves until its replacement does."""
     return event.kind is EventKind.ISOLATION_INTENDED and not event.data.get("replaces_first")
 
 
@@ -355,7 +372,8 @@ def write_events(
         StoreFailedError: the journal cannot be written.
     """
     # If the plant has lost nodes, isolations may exceed a budget without any new action.
-    isolated = [str(event.data["node"]) for event in events if _takes_node_out(event)]
+    isolations = filter(_takes_node_out, events)
+    isolated = [str(event.data["node"]) for event in isolations]
     reports_breach = any(event.kind is EventKind.INVARIANT_BREACHED for event in events)
     if not reports_breach:
         invariants.check(governor.state, governor.policies, topology, isolated=isolated)

@@ -11,10 +11,10 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from statistics import median_low
 
-REMEMBERED = 31  # tick lengths; a lasting change of the tick applies after half as many
-LEARNT_TICKS = 3  # fewer are not representative: the first may include a time in which the plant stood still
+TICK_LENGTHS_KEPT = 31  # a lasting change of the tick's length applies after half as many ticks
+TICK_LENGTHS_MIN = 3  # fewer are not representative: the first may include a time in which the plant stood still
 JUMP_FACTOR = 10.0  # ticks longer than the usual by this factor mean that the plant's clock was set
-MISSED_FACTOR = 1.5  # the same for each further missed tick: many together take about the usual time
+MISSED_FACTOR = 1.5  # usual lengths that each further missed tick may add: many together take about the usual time
 UNKNOWN_S_MAX = 3600.0  # maximum time that counts before the usual length is known, whatever ticks were missed
 
 _log = logging.getLogger(f"iace.{__name__}")
@@ -35,10 +35,10 @@ class PlantTime:
     ) -> None:
         self._clock = clock
         self._now_s = resumed_s
-        self._live = live
+        self._is_live = live
         self._offset_s = 0.0
         self._last: tuple[int, float] | None = None
-        self._tick_s: deque[float] = deque(maxlen=REMEMBERED)
+        self._tick_lengths_s: deque[float] = deque(maxlen=TICK_LENGTHS_KEPT)
 
     @property
     def now_s(self) -> float:
@@ -57,8 +57,10 @@ class PlantTime:
         count with their usual length.
         """
         if self._last is not None:
-            self._offset_s -= self._not_passed_s(max(1, tick - self._last[0]), plant_time_s - self._last[1])
+            last_tick, last_time_s = self._last
+            self._offset_s -= self._clock_jump_s(max(1, tick - last_tick), plant_time_s - last_time_s)
         elif self._now_s is not None:
+            # After a restart or a reconnection the time continues where it stopped, so down time ends no back-off.
             self._offset_s = self._now_s - plant_time_s
         self._last = tick, plant_time_s
         # Never less than before, not even by rounding.
@@ -74,24 +76,25 @@ class PlantTime:
         """
         lags_s = [0.0] * len(ticks)
         for i in range(len(ticks) - 2, -1, -1):
-            (tick, at_s), (next_tick, next_s) = ticks[i : i + 2]
-            step_s = max(next_s - at_s, (next_tick - tick) * self._usual_s) if next_s > at_s else math.inf
+            tick, at_s = ticks[i]
+            next_tick, next_s = ticks[i + 1]
+            step_s = max(next_s - at_s, (next_tick - tick) * self._usual_tick_s) if next_s > at_s else math.inf
             lags_s[i] = lags_s[i + 1] + step_s
         return lags_s
 
     @property
-    def _usual_s(self) -> float:
+    def _usual_tick_s(self) -> float:
         """The usual length of a tick; 0 while it is unknown."""
-        return median_low(self._tick_s) if len(self._tick_s) >= LEARNT_TICKS else 0.0
+        return median_low(self._tick_lengths_s) if len(self._tick_lengths_s) >= TICK_LENGTHS_MIN else 0.0
 
-    def _not_passed_s(self, ticks: int, stepped_s: float) -> float:
+    def _clock_jump_s(self, ticks: int, stepped_s: float) -> float:
         """The part of a step of the plant's clock over so many ticks that is not real time."""
-        if stepped_s <= 0.0 or not self._live:
-            return min(stepped_s, 0.0)
-        usual_s = self._usual_s
+        if stepped_s <= 0.0 or not self._is_live:
+            return min(stepped_s, 0.0)  # a step back never counts, and the gaps of a recording always do
+        usual_s = self._usual_tick_s
         set_ahead = stepped_s > self._longest_s(ticks)
         if usual_s or stepped_s <= UNKNOWN_S_MAX:
-            self._tick_s.append(stepped_s / ticks)
+            self._tick_lengths_s.append(stepped_s / ticks)
         if not set_ahead:
             return 0.0
         _log.warning("%.0f s without a measurement, or the clock was set ahead: this time does not count", stepped_s)
@@ -99,13 +102,13 @@ class PlantTime:
 
     def _longest_s(self, ticks: int) -> float:
         """The maximum duration of so many ticks."""
-        tick_s = self._usual_s or min(self._tick_s, default=math.inf)
+        tick_s = self._usual_tick_s or min(self._tick_lengths_s, default=math.inf)
         longest_s = (JUMP_FACTOR + MISSED_FACTOR * (ticks - 1)) * tick_s
-        return longest_s if self._usual_s else min(UNKNOWN_S_MAX, longest_s)
+        return longest_s if self._usual_tick_s else min(UNKNOWN_S_MAX, longest_s)
 
     def forget_tick_length(self) -> None:
         """Expect ticks of another length from now on."""
-        self._tick_s.clear()
+        self._tick_lengths_s.clear()
 
     def rebase(self) -> None:
         """Expect another plant, or a restarted one: the next observation follows the latest immediately."""

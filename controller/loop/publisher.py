@@ -27,36 +27,37 @@ class Publisher:
     console: RunConsole
     record: RunRecord
     meter: Meter
-    _probed: bool = False
+    _is_probing: bool = False
     on_forecast: Callable[[], None] | None = None  # is called when a forecast begins
-    _drifting: frozenset[str] = frozenset()
+    _forecast_kpis: frozenset[str] = frozenset()
 
     def tick(self, observation: Observation, assessment: Assessment, phase: Phase) -> None:
         """Publish one tick."""
-        self._probed = self._probed and phase is not Phase.GOVERNING
-        if self._probed and assessment.anomalies:
+        self._is_probing = self._is_probing and phase is not Phase.GOVERNING
+        if self._is_probing and assessment.anomalies:
             assessment = replace(assessment, anomalies=())
         self.meter.tick(observation, assessment)
         if self.sinks is not None:
             self.sinks.tick(observation, assessment, phase, self.meter.avoidable.points())
         self.record.history.append(assessment, phase, observation.parameters)
         self.record.anomalies.extend(assessment.anomalies)
-        self.console.tick(self.record.history, _isolated(assessment))
+        self.console.tick(self.record.history, _isolated_nodes(assessment))
         self._announce_forecasts(assessment)
 
     def _announce_forecasts(self, assessment: Assessment) -> None:
+        """Report each forecast once, when it begins."""
         for forecast in assessment.limit_forecasts:
-            if forecast.kpi not in self._drifting:
+            if forecast.kpi not in self._forecast_kpis:
                 self.record.forecasts[forecast.kpi] = (assessment.plant_time_s, forecast)
                 self.console.say(f"forecast: {forecast}")
                 if self.on_forecast is not None:
                     self.on_forecast()
-        self._drifting = frozenset(forecast.kpi for forecast in assessment.limit_forecasts)
+        self._forecast_kpis = frozenset(forecast.kpi for forecast in assessment.limit_forecasts)
 
     def event(self, recorded: Recorded) -> None:
         """Publish an event that has just been journaled."""
         if recorded.event.kind is EventKind.PROBE_INTENDED:
-            self._probed = self._probed or recorded.event.data["probe"] == DISSONANCE
+            self._is_probing = self._is_probing or recorded.event.data["probe"] == DISSONANCE
         if self.sinks is not None:
             self.sinks.event(recorded)
         self.record.add_event(recorded)
@@ -65,11 +66,12 @@ class Publisher:
             self.console.event(recorded.event, recorded.wall_time, self.record.calendar)
 
     def _proposes_nothing(self, recorded: Recorded) -> bool:
-        """Whether the event records the proposal to change nothing, which nobody needs to read."""
-        return recorded.event.kind is EventKind.PROPOSAL_WRITTEN and any(
-            (proposal["id"], proposal["kind"]) == (recorded.event.data["id"], "none")
-            for proposal in self.record.proposals
-        )
+        """Whether the event records the proposal to change nothing, which the console leaves out."""
+        event = recorded.event
+        if event.kind is not EventKind.PROPOSAL_WRITTEN:
+            return False
+        proposals = self.record.proposals
+        return any(proposal["id"] == event.data["id"] and proposal["kind"] == "none" for proposal in proposals)
 
     def refuse(self, refusals: Sequence[Refusal]) -> None:
         """Count the refusals of a decision."""
@@ -77,7 +79,7 @@ class Publisher:
         self.meter.avoidable.refuse(refusals)
 
 
-def _isolated(assessment: Assessment) -> list[NodeId]:
+def _isolated_nodes(assessment: Assessment) -> list[NodeId]:
     if assessment.topology is None or assessment.active is None:
         return []
     servers = assessment.servers

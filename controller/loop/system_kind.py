@@ -62,14 +62,14 @@ class SystemKind(SystemPolicies):
 
     @abstractmethod
     def make_follower(self, surroundings: Surroundings) -> Follower:
-        """Create what accompanies a run or a daemon."""
+        """Create the `Follower`, which does this system's own work beside the loop."""
 
     @abstractmethod
     def phases(self, follower: Follower) -> Checks:
         """The checks of phases I to III, in order; `follower` is that of `make_follower`."""
 
     def make_lease_keeper(self, host: object | None) -> LeaseKeeper | None:
-        """Create what keeps the lease; None if no other controller can act. `host` is that of `served_plant`."""
+        """Create the lease keeper; None if no other controller can act. `host` comes from `served_plant`."""
         del host
         return None
 
@@ -85,7 +85,7 @@ class SystemKind(SystemPolicies):
         return None
 
     def planned_faults(self, session: Session, scenario: Scenario | None, plant: Plant) -> PlannedFaults:
-        """Create what injects the faults of a scenario into `plant`."""
+        """Create the schedule that injects the faults of a scenario into `plant`."""
         del session, scenario, plant
         return PlannedFaults()
 

@@ -51,15 +51,17 @@ class Cleanup:
         self.undo_tests(state)
         isolated = set(filter(state.is_isolated, state.nodes))
         nodes = sorted(isolated | {intent.node for intent in state.intents.values()})
-        if nodes:
-            try:
-                out = self.plant.isolated()
-            except PlantError as error:
-                self.messages.append(f"failed: reading the state of {', '.join(nodes)} ({error})")
-                self.complete = False
-            else:
-                for node in nodes:
-                    self.messages.append(f"{node} is {'out until its time limit' if node in out else 'in service'}")
+        if not nodes:
+            return self
+        try:
+            still_out = self.plant.isolated()
+        except PlantError as error:
+            self.messages.append(f"failed: reading the state of {', '.join(nodes)} ({error})")
+            self.complete = False
+            return self
+        for node in nodes:
+            status = "out until its time limit" if node in still_out else "in service"
+            self.messages.append(f"{node} is {status}")
         return self
 
     def undo_tests(self, state: DurableState) -> Self:
@@ -83,15 +85,13 @@ class Cleanup:
         return self
 
     def _roll_back(self, trial: Trial, *, key: str, epoch: int) -> None:
-        """Take the trial's own values back, and name those that somebody else has set since."""
+        """Take the trial's own values back. Values that IACE did not set stay, and are reported."""
         rollback = ApplyParameters(key, Parameters.parse(trial.previous), trial.own_settings())
         parameters = rollback.applied_to(self.plant.parameters())
         self.plant.apply(parameters, key=key, epoch=epoch)
-        self.messages += [
-            f"{name} stays at {value:g}, which IACE did not set"
-            for name, value in parameters.as_dict().items()
-            if value != trial.previous[name]
-        ]
+        for name, value in parameters.as_dict().items():
+            if value != trial.previous[name]:
+                self.messages.append(f"{name} stays at {value:g}, which IACE did not set")
 
     def _attempt(self, text: str, action: Callable[..., None], value: object, key: str) -> None:
         """Undo one change; a refusal counts as done, because the change no longer exists."""
@@ -132,4 +132,5 @@ def leftovers(data_dir: Path) -> list[Leftover]:
 
 def still_isolated(state: DurableState) -> tuple[tuple[str, float], ...]:
     """The nodes that are out of service, with their time limits."""
-    return tuple((node, state.nodes[node].until_s) for node in sorted(state.out_of_service()) if node in state.nodes)
+    nodes = sorted(node for node in state.out_of_service() if node in state.nodes)
+    return tuple((node, state.nodes[node].until_s) for node in nodes)

@@ -44,6 +44,7 @@ from controller.system.log import set_up_log
 from controller.system.optional_outputs import optional_output
 from controller.views.alerting.notifications import Notifier
 from controller.views.alerting.stored_notices import NOTIFY_NOTE
+from controller.views.answers.proposals import ProposalFields
 from controller.views.api.port import COMMAND_WAIT_S, BusyError, Commanded, FailedError, RequestError
 from controller.views.report import report_files
 from controller.views.report.plant_calendar import RESTART_S
@@ -78,7 +79,7 @@ SNAPSHOT_EVENTS = 10_000
 METRICS_EVERY_S = 0.25
 VERIFIED_WAIT_S = 3.0  # with COMMAND_WAIT_S less than a client waits
 STOP_TIMEOUT_S = 0.5  # for calls to the plant during the shutdown
-UNDO_TIMEOUT_S = 1.5  # the same if changes of a test must be undone
+UNDO_TIMEOUT_S = 1.5  # replaces STOP_TIMEOUT_S if changes of a test must be undone
 LOG_CHANGES_EVERY_S = 10.0  # so that the servers of a rollout share a line
 
 _log = logging.getLogger(f"iace.{__name__}")
@@ -130,9 +131,9 @@ class Daemon(DaemonQueries):
         store = SqliteStore(job.data_dir / DAEMON / TELEMETRY, retention(job.config), keep_log=True, gathers=True)
         super().__init__(resumed_record(job, journal, recovered.latest, store), journal, job.data_dir / DAEMON)
         self._older_events = OlderEvents(journal, recovered.snapshots[0] if recovered.snapshots else 0)
-        self._space, self._budget = _disk_of(job, store)
-        self._steady = steady_clock(journal)
-        self._time = PlantTime(resumed_s(recovered, store, job.config.catalogue()), clock=self._steady.now_s)
+        self._space, self._budget = _disk_limits(job, store)
+        self._steady_clock = steady_clock(journal)
+        self._time = PlantTime(resumed_s(recovered, store, job.config.catalogue()), clock=self._steady_clock.now_s)
         self.connection = PlantConnection(
             job,
             self._directory,
@@ -155,7 +156,7 @@ class Daemon(DaemonQueries):
         self._stored_changes = journal.noted(CHANGES_NOTE) or self._governor.watch.stored()
         self._governor.watch.resume(self._stored_changes)
         self._logged_changes = self._governor.watch.changes
-        self._changes_logged_s = -math.inf
+        self._changes_logged_at_s = -math.inf
         self._clock = self.connection.clock
         self._meter = self.connection.meter
         self._resume_spared()
@@ -167,9 +168,9 @@ class Daemon(DaemonQueries):
         self._refused_requests: dict[str, int] = {}
         self._refused_lock = threading.Lock()
         self._status = self._new_status(None)
-        self._metrics_of: Status | None = None  # the governor's status that `_metrics` shows
+        self._metrics_source: Status | None = None  # the governor's status that `_metrics` shows
         self._metrics: ExportSnapshot = self._snapshot()
-        self._metrics_s = 0.0
+        self._metrics_at_s = 0.0
         self.notifier = Notifier(self, lambda: self._config.notify, journal.noted(NOTIFY_NOTE), self._store_notices)
         if leadership is not None:
             leadership.lease.keep(lambda: self._time.now_s, self._fail)
@@ -192,11 +193,16 @@ class Daemon(DaemonQueries):
             raise BusyError(f"another controller governs the same system: send the command to {self._status.held_by}")
         command = self._status.named(command)
         if isinstance(command, Restore | Repair):
+            # A script may send this right after `isolate`, although only the next tick verifies the isolation.
             self._await_isolation(command.node)
         with self._locked(COMMAND_WAIT_S):
             commanded = inputs.Commanded(command, by, reason, key, self._objection(command))
             loop = self._loop
-            decision, replies = (self._submit(commanded), ()) if loop is None else loop.decide_and_act(commanded)
+            replies: Sequence[inputs.Replied] = ()
+            if loop is None:
+                decision = self._submit(commanded)
+            else:
+                decision, replies = loop.decide_and_act(commanded)
             answer = self._final_answer(commanded, decision, replies)
             if isinstance(command, Propose):
                 self.report_asked.set()
@@ -217,7 +223,7 @@ class Daemon(DaemonQueries):
         names = changed(self._config, new)
         with self._locked(COMMAND_WAIT_S):
             if not names:
-                self._settle_settings(by)  # a proposal may have been approved after its settings were loaded
+                self._match_proposed_settings(by)  # a proposal may have been approved after its settings were loaded
                 return Answer(accepted=True, text="nothing has changed")
             self._config = new
             self.connection.follower.reconfigure(new)
@@ -230,7 +236,7 @@ class Daemon(DaemonQueries):
             self._controller.reload(self.connection.settings(new), assessor(new), reloaded)
             if self._runner is not None:  # from the next tick on
                 self._runner.session = replace(self._runner.session, config=new)
-            self._settle_settings(by)
+            self._match_proposed_settings(by)
         notes = self._settings_problems(self.services())
         return Answer(accepted=True, text="; ".join((f"changed: {', '.join(names)}", *notes)))
 
@@ -325,7 +331,7 @@ class Daemon(DaemonQueries):
             self._budget.make_room()
         if self.connection.sinks is not None:
             self.connection.sinks.writer.flush()
-        self._reported = None  # it may lack new series
+        self._reported_period = None  # it may lack new series
 
     def run_housekeeping(self) -> None:
         """Journal the counts of refused requests, trim the data in memory, and take a snapshot when due."""
@@ -341,8 +347,9 @@ class Daemon(DaemonQueries):
             self._record.trim(TRIM_TICKS)
             kept_max = self._config.journal.snapshots_kept
             self._snapshots.take_when_due(self._controller, after_events=SNAPSHOT_EVENTS, kept_max=kept_max)
-            if (note := self._steady.note) != self._journal.noted(CLOCK_NOTE):
-                self._journal.note(CLOCK_NOTE, note)
+            clock_note = self._steady_clock.note
+            if clock_note != self._journal.noted(CLOCK_NOTE):
+                self._journal.note(CLOCK_NOTE, clock_note)
             if self._space.problem is None:
                 self._journal.reserve()
             self._store_changes()
@@ -350,7 +357,8 @@ class Daemon(DaemonQueries):
 
     def _store_changes(self) -> None:
         """Store the changes of the services, so that the next process can name them too."""
-        if (text := self._governor.watch.stored()) != self._stored_changes:
+        text = self._governor.watch.stored()
+        if text != self._stored_changes:
             with suppress(errors.StoreFailedError):  # a full disk must not stop governing because of this
                 self._journal.note(CHANGES_NOTE, text)
                 self._stored_changes = text
@@ -358,14 +366,13 @@ class Daemon(DaemonQueries):
     def _resume_spared(self) -> None:
         """Continue the estimate of spared requests where the previous process has left it."""
         self._stored_spared = self._journal.noted(SPARED_NOTE) or ""
-        self._meter.avoidable.spared.resume(self._stored_spared, self._steady.now_s())
+        self._meter.avoidable.spared.resume(self._stored_spared, self._steady_clock.now_s())
         self._store_spared(is_final=False)  # or a crash would let the next process count the same downtime again
 
     def _store_spared(self, *, is_final: bool) -> None:
         """Store the estimate of spared requests, so that the next process continues it."""
-        if (
-            text := self._meter.avoidable.spared.stored(self._steady.now_s(), is_final=is_final)
-        ) != self._stored_spared:
+        text = self._meter.avoidable.spared.stored(self._steady_clock.now_s(), is_final=is_final)
+        if text != self._stored_spared:
             with suppress(errors.StoreFailedError):
                 self._journal.note(SPARED_NOTE, text)
                 self._stored_spared = text
@@ -405,10 +412,7 @@ class Daemon(DaemonQueries):
             if not self.ended.is_set():
                 self._store_proposals(review.new_proposals(self._each_proposal()))
         with optional_output("the report's list of proposals", self._console.say):
-            proposals = self._each_proposal()
-            record.proposals = [
-                dict(proposal) for proposal in proposals if proposal["status"] == "proposed" and proposal["intact"]
-            ]
+            record.proposals = list(map(dict, filter(_awaits_decision, self._each_proposal())))
         report_files.write(
             record,
             directory,
@@ -445,7 +449,8 @@ class Daemon(DaemonQueries):
         if failed is not None:
             raise failed
 
-    def _settle_settings(self, actor: str) -> None:
+    def _match_proposed_settings(self, actor: str) -> None:
+        """Let the governor know which approved proposals of settings the present configuration carries out."""
         for brought in self.connection.common_parts.settings_brought(self._governor.state, self._config, actor):
             self._submit(brought)
 
@@ -465,8 +470,10 @@ class Daemon(DaemonQueries):
     def stop(self, code: ExitCode, reason: str) -> None:
         """Shut down: undo the changes of tests, leave nodes isolated, and journal the end."""
         with self._lock:
-            if self._runner is not None and not isinstance(self.error, errors.NotLeaderError):
+            was_deposed = isinstance(self.error, errors.NotLeaderError)  # then the plant belongs to another controller
+            if self._runner is not None and not was_deposed:
                 self._attempt(self._runner.undo_tests)
+            # After an error the state in memory may be ahead of the journal, so nothing more is written.
             if self.error is None and not self._undecided:
                 self._attempt(self._store_changes)
                 self._attempt(lambda: self._store_spared(is_final=True))
@@ -480,6 +487,7 @@ class Daemon(DaemonQueries):
     # Ticks, under the lock.
 
     def _advance(self) -> None:
+        """Connect if necessary, and govern the plant's new ticks. Without the shared journal, only observe them."""
         if self._undecided and not self._resume_decisions():
             if self._runner is not None:
                 self._runner.loop.observe_only()
@@ -488,7 +496,7 @@ class Daemon(DaemonQueries):
         if runner is None:
             return
         if runner.loop.governor.state.probes and runner.checks is None:
-            runner.undo_probes()
+            runner.undo_probes()  # an aborted check may have left its test fault at the plant
         previous_s = self._time.now_s
         start_time = self._clock.monotonic_s()
         for tick in self._controller.tick():
@@ -501,7 +509,7 @@ class Daemon(DaemonQueries):
         now_s = time.time()
         if is_measured:  # the latest sample is from now; an older one must keep its time
             self._record.calendar.note(self._time.now_s - RESTART_S, now_s - RESTART_S)
-        self._record.calendar.ahead_s = self._steady.now_s() - now_s
+        self._record.calendar.ahead_s = self._steady_clock.now_s() - now_s
 
     def _connect(self) -> PhaseRunner | None:
         """Try to connect to the plant, if the next attempt is due."""
@@ -509,7 +517,7 @@ class Daemon(DaemonQueries):
             return None
         self._runner = self.connection.connect(self._config)
         self._sync_calendar()
-        self._settle_settings("a restart")
+        self._match_proposed_settings("a restart")
         return self._runner
 
     def _suspend_decisions(self, away: errors.JournalAwayError) -> None:
@@ -597,7 +605,7 @@ class Daemon(DaemonQueries):
         return answer
 
     def _attempt(self, action: Callable[[], object]) -> None:
-        """Run a step of the shutdown; a failure counts in the exit code."""
+        """Run a step of the shutdown or of error handling; a failure ends the daemon, and counts in the exit code."""
         try:
             action()
         except Exception as error:  # noqa: BLE001 - as the docstring says
@@ -608,8 +616,8 @@ class Daemon(DaemonQueries):
     def _locked(self, wait_s: float = -1.0, *, deciding: bool = True, is_routine: bool = False) -> Iterator[None]:
         """Hold the lock, after waiting for at most `wait_s`, and handle the errors raised meanwhile.
 
-        Callers that are `deciding` are refused while the shared journal does not answer. Work that `is_routine`
-        changes the status of servers only by a measurement or an event, so without these that is not made again.
+        Callers that are `deciding` are refused while the shared journal does not answer. After work that `is_routine`,
+        the status of the servers is reused, unless there is a new measurement or a new event.
 
         Raises:
             BusyError: the lock was not free in time, or the daemon cannot decide now.
@@ -633,11 +641,13 @@ class Daemon(DaemonQueries):
             self._lock.release()
 
     def _handle_error(self, error: Exception) -> None:
+        """Recover from an error that was raised under the lock, or else end the daemon."""
         if isinstance(error, errors.PlantError):
             self._handle_silence(error)
         elif isinstance(error, errors.InvariantBreachError):
             self._attempt(lambda: self._handle_breach(error))
         elif isinstance(error, PlantHeldError) and self._runner is None:
+            # Another controller was there first, so this one waits. A daemon that loses its lease ends instead.
             if not self._status.held_by:
                 self._console.say(f"waiting: {error}")
             self._controller.postpone_connection(RENEW_S)
@@ -653,17 +663,20 @@ class Daemon(DaemonQueries):
         self._status = self._new_status(self._status, is_routine=is_routine)
         self._governor.watch.onsets_s = self._status.onsets_s
         now_s = self._clock.monotonic_s()
-        if is_due := now_s - self._metrics_s >= METRICS_EVERY_S:
-            self._metrics_s = now_s
+        is_due = now_s - self._metrics_at_s >= METRICS_EVERY_S
+        if is_due:
+            self._metrics_at_s = now_s
         # Problems and metrics may lag behind the measurements, but must not contradict the journal.
         if at_once or is_due or last.tip != self._status.tip:
             self._metrics = self._snapshot()
             self._follow_problems()
         changes = self._status.decided.changes
-        if changes is not self._logged_changes and now_s - self._changes_logged_s >= LOG_CHANGES_EVERY_S:
+        is_log_due = now_s - self._changes_logged_at_s >= LOG_CHANGES_EVERY_S
+        if is_log_due and changes is not self._logged_changes:
             for line in log_lines(self._status, self._logged_changes):
                 self._console.say(line)
-            self._logged_changes, self._changes_logged_s = changes, now_s
+            self._logged_changes = changes
+            self._changes_logged_at_s = now_s
 
     def _new_status(self, last: DaemonStatus | None, *, is_routine: bool = False) -> DaemonStatus:
         loop = self._loop
@@ -700,8 +713,8 @@ class Daemon(DaemonQueries):
         was_deposed = isinstance(self.error, errors.NotLeaderError) or self.connection.lease.refused_by != ""
         is_leader = not (was_deposed or self._undecided)
         decided = self._status.decided
-        earlier = self._metrics if decided is self._metrics_of else None
-        self._metrics_of = decided
+        earlier = self._metrics if decided is self._metrics_source else None
+        self._metrics_source = decided
         return replace(
             self.connection.metrics(self._config, self._loop, leader=is_leader, status=decided, earlier=earlier),
             disk_free_bytes=self._space.free_bytes,
@@ -712,8 +725,13 @@ class Daemon(DaemonQueries):
         )
 
 
-def _disk_of(job: GovernJob, telemetry: SqliteStore) -> tuple[DiskSpace, HistoryBudget]:
-    """The free space of the data directory, and what keeps the history within it."""
+def _awaits_decision(proposal: ProposalFields) -> bool:
+    """Whether an operator can still approve the proposal."""
+    return proposal["status"] == "proposed" and proposal["intact"]
+
+
+def _disk_limits(job: GovernJob, telemetry: SqliteStore) -> tuple[DiskSpace, HistoryBudget]:
+    """The free space of the data directory, and the budget that keeps the history within it."""
     settings = job.config.store
     space = DiskSpace(job.data_dir / DAEMON, settings.free_min_mib * BYTES_A_MIB, history_files(job.data_dir))
     counts = ActivityStore(job.data_dir / SERVERS, settings.retention_s)

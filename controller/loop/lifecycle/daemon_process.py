@@ -11,11 +11,10 @@ from __future__ import annotations
 
 import time
 import uuid
+from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 
-from controller.leadership.election import (
-    require_driver,
-)
+from controller.leadership.election import require_driver
 from controller.leadership.journal_access import DirectoryLease, note_place
 from controller.leadership.plant_lease import RENEW_S
 from controller.loop.lifecycle.daemon import Daemon, GovernJob
@@ -73,16 +72,17 @@ def govern(job: GovernJob, console: RunConsole) -> ExitCode:
             journal.note("run_name", str(uuid.uuid4()))
         daemon = Daemon(job, lease, journal, console, leadership)
         # Standbys refer their clients to the port that this controller had as a standby.
-        code = _live(job, daemon, console, failures, None if leadership is None else leadership.port)
+        code = _run_until_stopped(job, daemon, console, failures, None if leadership is None else leadership.port)
     if leadership is not None and daemon.is_replaced:
         # In a new process, so that no thread of the old leader can act any more.
         restart.stand_by_again(stepped_down=bool(daemon.stepping_down))
     return code
 
 
-def _live(
+def _run_until_stopped(
     job: GovernJob, daemon: Daemon, console: RunConsole, failures: ThreadFailures, api_port: int | None
 ) -> ExitCode:
+    """Run the scheduler and the API until a signal, a handover or an error; then stop the daemon."""
     schedule = job.config.schedule
     meter = daemon.connection.meter
     connection = daemon.connection
@@ -122,13 +122,27 @@ def _live(
                         scheduler.run_now(REPORT)
                 if daemon.stepping_down:
                     time.sleep(WAKE_S)  # for the answer to the API client
-                if daemon.error is not None and job.api and not job.config.journal.url:  # else a standby takes over
+                is_alone = not job.config.journal.url  # with a shared journal, a standby takes over instead
+                if daemon.error is not None and job.api and is_alone:
                     time.sleep(LAST_SCRAPE_S)
         finally:
-            code = stopped[0] if stopped else ExitCode.NOT_LEADER if daemon.stepping_down else ExitCode.INTERNAL_ERROR
+            code = _stop_code(stopped, daemon)
             daemon.stop(code, daemon.stepping_down or code.name)
-    for line in () if daemon.is_replaced else connection.follower.describe_isolated():
-        console.say(line)
+    return _report_end(job, daemon, console, code)
+
+
+def _stop_code(signal_codes: Sequence[ExitCode], daemon: Daemon) -> ExitCode:
+    """The exit code for the journal: that of the first signal, of a handover, or else of an error."""
+    if signal_codes:
+        return signal_codes[0]
+    return ExitCode.NOT_LEADER if daemon.stepping_down else ExitCode.INTERNAL_ERROR
+
+
+def _report_end(job: GovernJob, daemon: Daemon, console: RunConsole, code: ExitCode) -> ExitCode:
+    """Say why the daemon has ended and which nodes stay isolated; returns `code`, or that of the daemon's error."""
+    if not daemon.is_replaced:
+        for line in daemon.connection.follower.describe_isolated():
+            console.say(line)
     if daemon.error is None:
         if not daemon.stepping_down:  # else the next leader writes the report
             daemon.write_report(job.report_dir)

@@ -93,6 +93,13 @@ class Measured(NamedTuple):
     interval_s: float  # after which the plant has the next ones
 
 
+class _CachedServices(NamedTuple):
+    """The services at the latest query, and the status that they describe."""
+
+    status: DaemonStatus
+    services: Sequence[ServiceFields]
+
+
 class DaemonQueries(ABC):
     """Implements the queries of `controller.views.api.port.Port`.
 
@@ -114,8 +121,8 @@ class DaemonQueries(ABC):
     _config: Config
     notifier: Notifier
     _measured: Measured | None = None
-    _reported: ReportedPeriod | None = None  # `iace report` asks for one service after the other
-    _described: tuple[DaemonStatus, Sequence[ServiceFields]] | None = None  # the services at the latest query
+    _reported_period: ReportedPeriod | None = None  # `iace report` asks for one service after the other
+    _cached_services: _CachedServices | None = None
 
     def __init__(self, record: RunRecord, journal: Journal, directory: Path) -> None:
         self._record = record
@@ -196,20 +203,9 @@ class DaemonQueries(ABC):
         """The controller's state, with isolated nodes, problems and recent changes."""
         status = self._status
         all_services = self.services()
-        notable = [
-            service for service in all_services if service["problem"] or service["pause"] or service["deployment"]
-        ]
-        quiet = [service for service in all_services if not service["problem"]]
-        assessed_services = [service for service in quiet if not service["unseen"] and not service["unjudged"]]
-        healthy = [service["service"] for service in assessed_services if service["is_healthy"]]
-        counts: ServiceCountsFields = {
-            "total": len(all_services),
-            "healthy": len(healthy),
-            "unconfirmed": len(assessed_services) - len(healthy),
-            "unseen": sum(bool(service["unseen"]) for service in quiet),
-            "unjudged": sum(bool(service["unjudged"]) for service in quiet),
-        }
-        of_stores = (self._budget.notice, self._older_events.damage)
+        notable = list(filter(_is_notable, all_services))
+        counts, healthy = _count_services(all_services)
+        store_problems = (self._budget.notice, self._older_events.damage)
         fields: StateFields = {
             **daemon_status.state(status),
             **problem_summary.summary(status, self._follower.shown()),
@@ -222,7 +218,7 @@ class DaemonQueries(ABC):
             "slower_nodes": servers.slower_nodes(status),
             "causes": list(shared_causes.causes(status)),
             "approvals": services.approvals(status),
-            "settings_problems": [*self._settings_problems(all_services), *filter(None, of_stores)],
+            "settings_problems": [*self._settings_problems(all_services), *filter(None, store_problems)],
             "not_healed": status.no_healing or None,
             "outdated": self.outdated(),
             "is_late": False,
@@ -236,19 +232,29 @@ class DaemonQueries(ABC):
         fields["is_late"] = fields["outdated"] is not None and self._interruption() is None
         if frame is not None:
             fields["time"] = status.calendar.sample_unix_s(frame.plant_time_s)
-        if fields["outdated"] is not None and (view := status.view) is not None:
+        if fields["outdated"] is None:
+            return
+        view = status.view
+        if view is not None:
+            # Without current measurements nothing may be called healthy, so every server in service has no data.
             names = list(compress(view.topology.nodes, view.active))
             fields["unseen"] = {"count": len(names), "nodes": names[: daemon_status.UNSEEN_LISTED], "forbids": None}
             fields["unknown"] = list(self.catalogue)
 
     def _settings_problems(self, all_services: Sequence[ServiceFields]) -> list[str]:
-        """The settings of services without an effect: tables that apply to none, and invalid annotations."""
+        """The settings without an effect: undeliverable messages, tables for no service, and invalid annotations."""
+        messages = []
+        if failure := self.notifier.failure:
+            messages.append(f"Messages about problems cannot be delivered: {failure}. See `iace doctor`")
         names = [service["service"] for service in all_services]
-        texts = {name: self._status.annotations[name] for name in names if self._status.annotations.get(name)}
-        invalid = [problem for name in texts if (problem := annotation_problem(name, texts[name]))]
-        failure = self.notifier.failure
-        undelivered = [f"Messages about problems cannot be delivered: {failure}. See `iace doctor`"] if failure else []
-        return undelivered + ([*unused(self._config.services, self._config.backends, names), *invalid] if names else [])
+        if not names:  # while no service is known, every table would seem unused
+            return messages
+        messages += unused(self._config.services, self._config.backends, names)
+        annotations = self._status.annotations
+        for name in filter(annotations.get, names):
+            if problem := annotation_problem(name, annotations[name]):
+                messages.append(problem)
+        return messages
 
     def clusters(self) -> Sequence[ClusterFields]:
         """Each cluster or group, the worst first."""
@@ -258,18 +264,25 @@ class DaemonQueries(ABC):
     def services(self) -> Sequence[ServiceFields]:
         """Each service, those with a problem first."""
         status = self._status
-        described = self._described
-        if described is None or not status.has_same_services(described[0]):
+        cached = self._cached_services
+        if cached is None or not status.has_same_services(cached.status):
             causes = shared_causes.causes(status)
             all_services = [shared_causes.with_cause(service, causes) for service in services.services(status)]
-            described = self._described = status, all_services
-        return list(map(outdated.service, described[1])) if self.outdated() else described[1]
+            cached = _CachedServices(status, all_services)
+            self._cached_services = cached
+        return list(map(outdated.service, cached.services)) if self.outdated() else cached.services
+
+    def _find_service(self, name: str) -> ServiceFields | None:
+        for service in self.services():
+            if service["service"] == name:
+                return service
+        return None
 
     def service(self, name: str) -> ServiceFields | None:
         """One service, with its servers that are not healthy."""
         if name not in self._status.decided.services:  # `explain` asks for any subject, and there may be thousands
             return None
-        service = next((summary for summary in self.services() if summary["service"] == name), None)
+        service = self._find_service(name)
         if service is None:
             return None
         members = self._as_known_now(servers.nodes(self._status, among=self._status.members(name)))
@@ -279,7 +292,7 @@ class DaemonQueries(ABC):
     def service_report(self, service: str, last_s: float) -> ServiceReportFields | None:
         """The isolations in a service in the last `last_s` seconds, and what further ones would have gained."""
         status = self._status
-        present = next((summary for summary in self.services() if summary["service"] == service), None)
+        present = self._find_service(service)
         if present is None:
             return None
         with closing(self.history()) as store:
@@ -302,11 +315,11 @@ class DaemonQueries(ABC):
         return {"since": period.since, "problems": [problem.to_json() for problem in period.problems]}
 
     def _period(self, status: DaemonStatus, last_s: float, store: SqliteStore) -> ReportedPeriod:
-        period = self._reported
+        period = self._reported_period
         if period is None or not period.answers(status, last_s):
             with closing(self._journal.reader()) as journal:
                 period = ReportedPeriod(status, last_s, journal, store, self.problems.by_key.values())
-            self._reported = period
+            self._reported_period = period
         return period
 
     def approvals(self) -> Sequence[ApprovalFields]:
@@ -355,20 +368,19 @@ class DaemonQueries(ABC):
 
     def latest_sentences(self, subject: str) -> Sequence[str]:
         """The latest events of a server, oldest first, in the words for the governed system."""
-        events = [
-            recorded.event
-            for recorded in list(self._record.events)
-            if subject in daemon_status.subjects(recorded.event)
-        ]
-        events = [event for event in events if event.kind not in servers.RENEWALS][-daemon_status.EVENTS_LISTED :]
-        return [self.calendar.sentence(event, self.terms) for event in events]
+        events = []
+        for recorded in list(self._record.events):
+            event = recorded.event
+            if subject in daemon_status.subjects(event) and event.kind not in servers.RENEWALS:
+                events.append(event)
+        return [self.calendar.sentence(event, self.terms) for event in events[-daemon_status.EVENTS_LISTED :]]
 
     def nodes(self) -> Sequence[NodeFields]:
         """Each node, the worst first."""
         return self._as_known_now(servers.nodes(self._status))
 
     def _as_known_now(self, nodes: Sequence[NodeFields]) -> Sequence[NodeFields]:
-        """The nodes of the latest tick, of which none is healthy once that is outdated."""
+        """The nodes as given; if the latest tick is outdated, none of them is called healthy."""
         reason = self.outdated()
         return nodes if reason is None else [outdated.node(node, reason) for node in nodes]
 
@@ -394,17 +406,10 @@ class DaemonQueries(ABC):
         if service is None:
             subject = status.node(subject)
         common: ExplanationFields = {"subject": subject, "system": status.record.system}
-        answer: ExplanationFields = servers.explained(status, subject) or {}
-        for cause in shared_causes.causes(status):
-            if subject in cause["servers"] and subject not in status.decided.requests and (node := answer["node"]):
-                node["to_do"] = f"{cause['text']}. {cause['to_do']}"
-        if status.view is not None and (address := status.view.servers.addresses.get(subject)):
-            answer["address"] = address
-        if answer.get("node") and (recent := self._recent_requests(subject)):
-            answer["recent_requests"] = recent_requests_fields(recent)
+        answer = self._explain_server(status, subject)
         if cluster := groups.explained_cluster(status, subject):
             answer["cluster"] = cluster
-        if kpi := next((kpi for kpi in self.catalogue.values() if subject in (kpi.name, *kpi.aliases)), None):
+        if kpi := self._find_kpi(subject):
             answer |= problem_summary.explained_kpi(status, kpi, self._follower.shown())
         if subject in by_name():
             answer |= problem_summary.explained_alert(status, subject, self._follower.shown(), self._follower.over)
@@ -420,9 +425,36 @@ class DaemonQueries(ABC):
             fields: ExplanationFields = {**common, "outdated": reason, "not_done": [], "events": [], **answer}
             return fields if reason is None else outdated.explanation(fields, reason)
         # No other subject is a number, so that is the number of an event.
-        seq = int(subject) if subject.isdecimal() else 0
-        event = next(iter(self.journal(seq - 1, 1)), None) if seq else None
-        return {**common, "subject": str(seq), "event": event} if event and event["seq"] == seq else None
+        event = self._find_event(int(subject)) if subject.isdecimal() else None
+        return None if event is None else {**common, "subject": str(event["seq"]), "event": event}
+
+    def _explain_server(self, status: DaemonStatus, name: str) -> ExplanationFields:
+        """The part of an explanation that concerns a server; empty if none has this name."""
+        answer: ExplanationFields = servers.explained(status, name) or {}
+        for cause in shared_causes.causes(status):
+            if name not in cause["servers"] or name in status.decided.requests:
+                continue
+            if node := answer["node"]:
+                node["to_do"] = f"{cause['text']}. {cause['to_do']}"
+        address = None if status.view is None else status.view.servers.addresses.get(name)
+        if address:
+            answer["address"] = address
+        recent = self._recent_requests(name) if answer.get("node") else None
+        if recent:
+            answer["recent_requests"] = recent_requests_fields(recent)
+        return answer
+
+    def _find_kpi(self, name: str) -> Kpi | None:
+        for kpi in self.catalogue.values():
+            if name in (kpi.name, *kpi.aliases):
+                return kpi
+        return None
+
+    def _find_event(self, seq: int) -> EntryFields | None:
+        """The event with this sequence number; None if the journal does not have it."""
+        entries = self.journal(seq - 1, 1) if seq else ()
+        # Old events are deleted at snapshots, so the next entry may be a later one.
+        return entries[0] if entries and entries[0]["seq"] == seq else None
 
     def _recent_requests(self, node: str) -> RecentRequests | None:
         """The last requests to a server, which only a connected plant knows."""
@@ -456,8 +488,10 @@ class DaemonQueries(ABC):
         status = self._status
         for record in reversed(status.durable.proposals.values()):
             if not only or record.id in only:
-                content, damage = _content(record, self._directory / PROPOSALS)
-                document: ProposalFields = json.loads(content) if damage is None else _journaled(record, damage)
+                content, damage = _read_proposal_file(record, self._directory / PROPOSALS)
+                document: ProposalFields = (
+                    json.loads(content) if damage is None else _proposal_from_journal(record, damage)
+                )
                 if record.over and record.approved_by:
                     document["outcome"] = outcome(record, document.get("expectation", {}))
                 yield {
@@ -474,21 +508,50 @@ class DaemonQueries(ABC):
 
     def _objection(self, command: Command) -> str | None:
         """Why a proposal cannot be approved because of its file, which must not have changed since it was written."""
-        record = self._status.durable.proposals.get(command.proposal) if isinstance(command, DecideProposal) else None
-        return None if record is None else _content(record, self._directory / PROPOSALS)[1]
+        if not isinstance(command, DecideProposal):
+            return None
+        record = self._status.durable.proposals.get(command.proposal)
+        if record is None:
+            return None
+        _, damage = _read_proposal_file(record, self._directory / PROPOSALS)
+        return damage
 
     def not_ready(self) -> Sequence[str]:
         """What prevents it from governing, or soon will; empty when ready."""
         disk_problem = self._space.problem
-        missing = daemon_status.not_ready(self._status)
-        if not missing and self.telemetry.last is not None and (reason := self._interruption()):
-            missing.append(reason)
-        return missing + ([] if disk_problem is None else [disk_problem])
+        reasons = list(daemon_status.not_ready(self._status))
+        has_measured = self.telemetry.last is not None
+        interruption = self._interruption() if has_measured and not reasons else None
+        if interruption:
+            reasons.append(interruption)
+        if disk_problem is not None:
+            reasons.append(disk_problem)
+        return reasons
 
 
 @lru_cache(maxsize=1)
 def _waits(settings: ProblemSettings) -> Waits:
     return Waits(**settings.model_dump())
+
+
+def _is_notable(service: ServiceFields) -> bool:
+    """Whether the state lists the service even if there are many."""
+    return bool(service["problem"] or service["pause"] or service["deployment"])
+
+
+def _count_services(all_services: Sequence[ServiceFields]) -> tuple[ServiceCountsFields, list[str]]:
+    """Count the services without a problem by their status, and name the healthy ones."""
+    quiet = [service for service in all_services if not service["problem"]]
+    assessed = [service for service in quiet if not service["unseen"] and not service["unjudged"]]
+    healthy = [service["service"] for service in assessed if service["is_healthy"]]
+    counts: ServiceCountsFields = {
+        "total": len(all_services),
+        "healthy": len(healthy),
+        "unconfirmed": len(assessed) - len(healthy),
+        "unseen": sum(bool(service["unseen"]) for service in quiet),
+        "unjudged": sum(bool(service["unjudged"]) for service in quiet),
+    }
+    return counts, healthy
 
 
 def _is_about(event: Event, service: str, status: DaemonStatus) -> bool:
@@ -512,7 +575,7 @@ def _proposal_to_do(proposal: ProposalFields) -> str:
     return "Nothing"
 
 
-def _content(record: ProposalRecord, directory: Path) -> tuple[bytes, str | None]:
+def _read_proposal_file(record: ProposalRecord, directory: Path) -> tuple[bytes, str | None]:
     """The bytes of a proposal's file, and how they differ from those that were journaled, if they do."""
     try:
         content = (directory / f"{record.id}.json").read_bytes()
@@ -522,17 +585,24 @@ def _content(record: ProposalRecord, directory: Path) -> tuple[bytes, str | None
     return content, None if same else "its file has been changed since it was written"
 
 
-def _journaled(record: ProposalRecord, damage: str) -> ProposalFields:
+def _proposal_from_journal(record: ProposalRecord, damage: str) -> ProposalFields:
+    """A proposal with only the facts in the journal, because its file is gone or has been changed."""
     settings = record.settings or {}
     parameters = record.parameters or {}
     previous = record.previous or {}
     title = damage[0].upper() + damage[1:]
+    if parameters:
+        carried_out_by = TRIAL
+    elif settings:
+        carried_out_by = RELOAD
+    else:
+        carried_out_by = MANUAL
     return {
         "id": record.id,
         "kind": "unknown",
         "title": title,
         "summary": f"{title}: these are the facts in the journal. It cannot be approved.",
-        "carried_out_by": TRIAL if parameters else RELOAD if settings else MANUAL,
+        "carried_out_by": carried_out_by,
         "written_s": record.written_s,
         "expires_s": record.expires_s,
         "change": {

@@ -10,7 +10,7 @@ from controller.system.clock import Clock
 from metrics import errors
 from state.exit_codes import ExitCode
 
-SILENT_LOOKS = 3  # fewest observations without a tick before the run ends
+SILENT_OBSERVATIONS_MIN = 3  # without a tick, before the run ends
 
 
 class Driver:
@@ -26,7 +26,7 @@ class Driver:
     Attributes:
         ended: set when the run has ended.
         error: what ended it, or will at the next tick.
-        signal: likewise.
+        signal: the exit code of the signal that ended it, or will at the next tick.
         overdue: whether the deadline has ended it.
     """
 
@@ -36,7 +36,7 @@ class Driver:
         self.signal: ExitCode | None = None
         self.overdue = False
         self._clock = clock
-        self._ticked = ticked
+        self._record_duration = ticked
 
     def stop(self, signal: ExitCode) -> None:
         """End the run at the next tick, or before the first one."""
@@ -68,14 +68,14 @@ class Driver:
         self._monitor = monitor
         self._unavailable_s = unavailable_s
         self._silent_s = 0.0  # the observed time without a tick
-        self._looked_s = self._clock.monotonic_s()
-        self._ends_s = self._looked_s + deadline_s
+        self._observed_at_s = self._clock.monotonic_s()
+        self._end_time = self._observed_at_s + deadline_s
         next(lifecycle)
 
     @property
     def stopping(self) -> bool:
         """Whether the next tick ends the run, without a call to the plant."""
-        self.overdue = self._clock.monotonic_s() > self._ends_s
+        self.overdue = self._clock.monotonic_s() > self._end_time
         return self.overdue or self.signal is not None or self.error is not None
 
     def run_to_end(self) -> None:
@@ -93,7 +93,7 @@ class Driver:
         began_s = self._clock.monotonic_s()
         try:
             self._advance()
-            self._ticked(self._clock.monotonic_s() - began_s)
+            self._record_duration(self._clock.monotonic_s() - began_s)
         except StopIteration:
             self.ended.set()
         except BaseException as error:  # noqa: BLE001 - any error decides the exit code
@@ -111,7 +111,7 @@ class Driver:
                 silence = error
                 tick = None
             except errors.RecordingEndedError as ended:
-                self._lifecycle.throw(ended)
+                self._lifecycle.throw(ended)  # the lifecycle knows whether that leaves a phase undecided
                 return
             if tick is None:
                 break
@@ -119,10 +119,10 @@ class Driver:
             self._monitor(tick)
             self._lifecycle.send(tick)
             self._silent_s = 0.0
-            self._looked_s = self._clock.monotonic_s()  # this time does not count as silence
+            self._observed_at_s = self._clock.monotonic_s()  # this time does not count as silence
         # End the run after several observations without a tick; a suspension of this machine counts only once.
         now_s = self._clock.monotonic_s()
-        self._silent_s += min(now_s - self._looked_s, self._unavailable_s / SILENT_LOOKS)
-        self._looked_s = now_s
+        self._silent_s += min(now_s - self._observed_at_s, self._unavailable_s / SILENT_OBSERVATIONS_MIN)
+        self._observed_at_s = now_s
         if self._silent_s > self._unavailable_s:
             raise silence

@@ -31,7 +31,7 @@ def copy_to_database(config: Config, data_dir: Path) -> Copied:
         database = _database(config, data_dir, stack)
         source = stack.enter_context(closing(Journal(data_dir / DAEMON / JOURNAL, read_only=True)))
         create_tables(database)
-        target = stack.enter_context(closing(_led(config, database, data_dir, stack)))
+        target = stack.enter_context(closing(_open_as_leader(config, database, data_dir, stack)))
         return source.path, target.path, target.copy_from(source)
 
 
@@ -39,7 +39,7 @@ def copy_to_file(config: Config, data_dir: Path) -> Copied:
     """Copy the journal from the database to the data directory, for use alone; errors as `copy_to_database`."""
     with ExitStack() as stack:
         database = _database(config, data_dir, stack)
-        source = stack.enter_context(closing(_led(config, database, data_dir, stack)))
+        source = stack.enter_context(closing(_open_as_leader(config, database, data_dir, stack)))
         path = data_dir / DAEMON / JOURNAL
         target = stack.enter_context(closing(Journal(path)))
         copied = target.copy_from(source)
@@ -57,14 +57,14 @@ def _database(config: Config, data_dir: Path, stack: ExitStack) -> Database:
     return database
 
 
-def _led(config: Config, database: Database, data_dir: Path, stack: ExitStack) -> SharedJournal:
+def _open_as_leader(config: Config, database: Database, data_dir: Path, stack: ExitStack) -> SharedJournal:
     """The shared journal, with its lease held so that no controller writes to it meanwhile."""
     plant = config.journal_name()
     lease_s = config.journal.lease_s
     name = describe_process("iace journal copy")
     lease = SharedLease(database, plant, identity=identify(data_dir), name=name, lease_s=lease_s)
-    ends_s = time.monotonic() + 2 * lease_s
-    if not lease.stand_by(lambda: time.monotonic() > ends_s, lambda _row: None):
+    end_time = time.monotonic() + 2 * lease_s
+    if not lease.stand_by(lambda: time.monotonic() > end_time, lambda _row: None):
         row = lease.read_row()
         raise errors.NotLeaderError(f"{row.name if row else 'another controller'} governs {plant}: stop it first")
     lease.keep(lambda: lease.at_s, lambda _lost: None)

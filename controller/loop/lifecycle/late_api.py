@@ -35,7 +35,7 @@ class LateApi:
         self._say = say
         self._name = name
         self._server: ApiServer | None = None
-        self._next_s = 0.0  # monotonic time of the next attempt
+        self._next_attempt_time = 0.0  # by the monotonic clock
 
     @property
     def url(self) -> str | None:
@@ -48,14 +48,15 @@ class LateApi:
         Raises:
             ConfigInvalidError: it cannot be started as configured.
         """
-        if self._server is not None or time.monotonic() < self._next_s:
+        if self._server is not None or time.monotonic() < self._next_attempt_time:
             return
         try:
             self._server = self._serve()
         except errors.AddressInUseError as error:
-            if not self._next_s:
+            is_first_attempt = not self._next_attempt_time
+            if is_first_attempt:
                 self._say(f"{self._name} starts once its address is free: {'; '.join(error.problems)}")
-            self._next_s = time.monotonic() + RETRY_S
+            self._next_attempt_time = time.monotonic() + RETRY_S
         else:
             self._say(f"{self._name} answers at {self._server.url}")
 

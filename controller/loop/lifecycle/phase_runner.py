@@ -41,7 +41,7 @@ class PhaseRunner:
             self.abandon()
             return
         if self.checks is None:
-            self.checks = self._lifecycle()
+            self.checks = self._run_checks()
             next(self.checks)
         phase = self.loop.governor.state.phase
         try:
@@ -51,7 +51,7 @@ class PhaseRunner:
             self.abandon()
             if phase in CHECKED_PHASES:
                 check = CheckResult("plant.answers", CheckStatus.ERROR, str(error))
-                self._ended(PhaseResult(phase, (check,), self.loop.now_s, self.loop.now_s))
+                self._end_phase(PhaseResult(phase, (check,), self.loop.now_s, self.loop.now_s))
 
     def abandon(self) -> None:
         """Abort the checks in progress, and undo their changes; they are repeated from the start later."""
@@ -86,7 +86,7 @@ class PhaseRunner:
             for probe in list(state.probes):
                 self.loop.submit(ProbeEnded(probe, {"undone": list(undone.messages)}))
 
-    def _lifecycle(self) -> Ticking[None]:
+    def _run_checks(self) -> Ticking[None]:
         """The checks of the current phase; there are none while governing."""
         while True:
             phase = self.loop.governor.state.phase
@@ -97,9 +97,9 @@ class PhaseRunner:
             self.session.console.phase_started(phase)
             # Each attempt has its own keys, so that the plant does not mistake it for a repetition of the previous one.
             attempt = replace(self.session, run_id=f"{self.session.run_id}/{self.loop.journal_tip[0]}")
-            self._ended((yield from checks(attempt)))
+            self._end_phase((yield from checks(attempt)))
 
-    def _ended(self, result: PhaseResult) -> None:
+    def _end_phase(self, result: PhaseResult) -> None:
         self.session.record.phases.append(result)
         self.session.console.phase_ended(result)
         goes_on_unchecked = can_go_on_unchecked(result, self.system.essential_checks)

@@ -70,7 +70,7 @@ class Job:
 
 def new_record(config: Config, run_id: str, *, dry_run: bool, **fields: object) -> RunRecord:
     """A record of a run or a daemon that has not reached its plant yet."""
-    usual = {"system": "unknown", "nodes": 0, "clusters": 0, "scenario": "none", "ticks": 0}
+    defaults = {"system": "unknown", "nodes": 0, "clusters": 0, "scenario": "none", "ticks": 0}
     return RunRecord(
         run_id=run_id,
         plant=config.plant.kind,
@@ -78,7 +78,7 @@ def new_record(config: Config, run_id: str, *, dry_run: bool, **fields: object) 
         dry_run=dry_run,
         catalogue=config.catalogue(),
         wall_started=SystemClock().wall(),
-        **usual | fields,  # type: ignore[arg-type]  # further fields of the record
+        **defaults | fields,  # type: ignore[arg-type]  # further fields of the record
     )
 
 
@@ -131,7 +131,7 @@ class PlantConnection:
         self.next_epoch: Callable[[int], int] = lambda latest_epoch: latest_epoch + 1
         self._is_daemon = time is not None
         self._space = space
-        self._bounded: BoundedPlant | None = None
+        self._bounded_plant: BoundedPlant | None = None
         self.controller = Controller(
             self.settings(job.config),
             journal=journal,
@@ -144,7 +144,7 @@ class PlantConnection:
         self.system = system_of(job.config)
         self.common_parts = load_common_parts(directory)
         surroundings = Surroundings(
-            plant=lambda: self._bounded or self._adapter,
+            plant=lambda: self._bounded_plant or self._adapter,
             journal=journal,
             record=record,
             console=console,
@@ -170,7 +170,9 @@ class PlantConnection:
         if self._is_daemon and self.system.is_virtual:
             self.plant_clock = self.virtual
         elif self._is_daemon:
-            plant = self._bounded = BoundedPlant(plant, self.job.config.plant.deadline_s)
+            # An adapter that hangs must not block the ticks or the shutdown.
+            self._bounded_plant = BoundedPlant(plant, self.job.config.plant.deadline_s)
+            plant = self._bounded_plant
         return MeteredPlant(plant, self.meter, self.clock)
 
     @property
@@ -183,8 +185,9 @@ class PlantConnection:
         """This controller's lease on the plant; `ConfigInvalidError` if the settings are invalid."""
         config = self.job.config
         served = self.served_plant
+        host = None if served is None else served.host
         return PlantLease(
-            None if self.dry_run else make_lease_keeper(config, None if served is None else served.host),
+            None if self.dry_run else make_lease_keeper(config, host),
             identity=identify(self.job.data_dir),
             name=describe_process("iace govern" if self._is_daemon else "iace run"),
             monotonic_s=self.clock.monotonic_s,
@@ -217,8 +220,8 @@ class PlantConnection:
 
     def give_up(self) -> None:
         """Abort all calls to the plant."""
-        if self._bounded is not None:
-            self._bounded.give_up()
+        if self._bounded_plant is not None:
+            self._bounded_plant.give_up()
 
     def connect(self, config: Config) -> PhaseRunner:
         """Connect the daemon to the plant and start governing.
@@ -228,20 +231,20 @@ class PlantConnection:
             PlantHeldError: another controller acts there; nothing was done.
             ConfigInvalidError: a file that the sinks need cannot be used, or the journal belongs to another plant.
         """
-        again = self.sinks is not None
+        is_reconnecting = self.sinks is not None
         state = self.governor.state
-        if not again:  # the sinks are reused, and need no file any more
+        if not is_reconnecting:  # later the sinks are reused, so a file of theirs that was deleted does no harm
             prepare(config)
         # After a refusal, ask for the lease first: surveying the plant at every attempt would be expensive.
-        epoch = self._lead(config) if self.lease.refused_by else None
-        info = self._reach(config.plant.connect_s, again=again)
+        epoch = self._take_lease(config) if self.lease.refused_by else None
+        info = self._connect_plant(config.plant.connect_s, is_reconnecting=is_reconnecting)
         if self.controller.has_started:
             require_same_plant(self.journal, info, self.system, self.job.data_dir)
         note_plant(self.journal, info, self.system)
-        epoch = epoch or self._lead(config)
+        epoch = epoch or self._take_lease(config)
         self.follower.interrupt()
         self.record.plant = info.name
-        if not again:
+        if not is_reconnecting:
             self.clear_up(cleanup.leftovers(self.job.data_dir), epoch, "govern")
         cause = self.controller.interrupted if self.controller.has_started else "start"
         facts = {"reason": "the plant is back" if cause == LOST else cause, "journals_problems": True}
@@ -340,18 +343,18 @@ class PlantConnection:
             was_changed = True
         return was_changed
 
-    def _lead(self, config: Config) -> int:
+    def _take_lease(self, config: Config) -> int:
         """Take the lease on the plant, and return its epoch; errors as for `connect`."""
         epoch = self.next_epoch(self.controller.latest_epoch(self.plant, config.plant.deadline_s))
         self.lease.take(epoch)
         return epoch
 
-    def _reach(self, connect_s: float, *, again: bool) -> PlantInfo:
+    def _connect_plant(self, connect_s: float, *, is_reconnecting: bool) -> PlantInfo:
         """Connect. After a lost connection, a rejected token is retried, because it may be accepted again."""
         try:
             return self.plant.connect(connect_s)
         except NotPermittedError as error:
-            if not again:
+            if not is_reconnecting:
                 raise
             raise PlantUnavailableError(str(error)) from error
 
@@ -388,10 +391,13 @@ class PlantConnection:
             leader=leader,
             earlier=earlier,
         )
-        if (checks := self.follower.checks()) is not None:
+        checks = self.follower.checks()
+        if checks is not None:
+            # Checks that are no longer repeated must not be shown as passed.
             is_current = loop is not None and leader and values.plant_up is not False
             values = replace(values, checks=checks if is_current else replace(checks, passed=()))
-        if self._is_daemon and self.plant_clock is self.virtual and values.received_s is not None:
+        is_virtual_daemon = self._is_daemon and self.plant_clock is self.virtual
+        if is_virtual_daemon and values.received_s is not None:
             return replace(values, received_s=self.virtual.advanced_at)
         return values
 
@@ -404,7 +410,7 @@ class PlantConnection:
             if self.sinks is not None:
                 self.sinks.close()
         finally:
-            if "plant" in vars(self):  # it was needed
+            if "plant" in vars(self):  # reading the cached property would create an adapter only to close it
                 self.plant.close()
             self.follower.flush()
             if "lease" in vars(self):

@@ -47,5 +47,9 @@ def steady_clock(journal: Journal) -> SteadyClock:
 
 def resumed_s(recovered: Recovered, store: SqliteStore, kpis: Iterable[str]) -> float | None:
     """The governor's time at which to continue: that of the last event or of the newest telemetry."""
-    newest = [sample.at_ns / NS_PER_S for name in kpis if (sample := store.latest(f"kpi.{name}")) is not None]
-    return max(newest if recovered.at_s is None else [recovered.at_s, *newest], default=None)
+    times_s = [] if recovered.at_s is None else [recovered.at_s]
+    for name in kpis:
+        sample = store.latest(f"kpi.{name}")
+        if sample is not None:
+            times_s.append(sample.at_ns / NS_PER_S)
+    return max(times_s, default=None)

@@ -96,14 +96,14 @@ class _Run:
         self._config = job.config
         self._console = console
         self._number = number
-        self._left = left
+        self._leftovers = left
         self._journal = journal
         self._started_s = self._connection.clock.monotonic_s()
         self._deadline_s = job.config.schedule.deadline_s
         self._loop: Loop | None = None
         self._driver = Driver(self._connection.clock, self._connection.meter.ticks.add)
-        self._undecided: list[str] = []  # by the lifecycle so far; counts even if the run is stopped
-        self._final = Facts()  # what the end of the lifecycle contributes to the outcome
+        self._undecided_reasons: list[str] = []  # by the lifecycle so far; counts even if the run is stopped
+        self._final_facts = Facts()  # what the end of the lifecycle contributes to the outcome
         self._fail_on_isolation = False
 
     def finish(self, *, fail_on_isolation: bool) -> Finished:
@@ -112,25 +112,26 @@ class _Run:
         failures: list[BaseException] = []
         connection = self._connection
         with signals.stopping(self._driver.stop, hangup=True):
-            with _kept(failures):
+            with _collecting(failures):
                 self._drive()
-            self._conclude(failures)
+            self._journal_outcome(failures)
             if self._loop is not None and not connection.dry_run:
-                self._undo(self._loop, failures)
+                self._undo_tests(self._loop, failures)
                 # No controller is left to end a probation.
                 connection.plant.share_work(frozenset(), self._config.plant.deadline_s)
             with suppress(errors.IaceError):  # a failed store has been reported by now
                 connection.close(all_requests=True)
             for line in self._follower.describe_isolated():
                 self._console.say(line)
-            return self._write_down(failures)
+            return self._write_report(failures)
 
-    def _undo(self, loop: Loop, failures: Sequence[BaseException]) -> None:
+    def _undo_tests(self, loop: Loop, failures: Sequence[BaseException]) -> None:
         """Undo the faults and the trial of a stopped run, since there may be no later run."""
         state = loop.governor.state
         is_virtual = self._connection.plant_clock is self._connection.virtual
-        if is_virtual or any(isinstance(error, errors.NotLeaderError) for error in failures):
-            return
+        was_deposed = any(isinstance(error, errors.NotLeaderError) for error in failures)
+        if is_virtual or was_deposed:
+            return  # a virtual plant ends with its run, and a plant that another controller holds is not ours to change
         if state.probes or state.trial is not None:
             leftover = Leftover(self._number, state, self._record.plant)
             self._connection.clear_up([leftover], state.epoch, self._record.run_id)
@@ -146,10 +147,10 @@ class _Run:
             connection.plant_clock = connection.virtual
         self._require_scenario_possible(info)
         epoch = connection.controller.latest_epoch(plant, config.plant.deadline_s) + 1
-        self._lead(epoch)
-        session = self._session(info, epoch)
+        self._take_lease(epoch)
+        session = self._start_session(info, epoch)
         if info.no_verdict:
-            self._undecided.append(info.no_verdict)
+            self._undecided_reasons.append(info.no_verdict)
             return
         if "deadline_s" not in config.schedule.model_fields_set:  # a plant may tick slowly
             window_s = config.schedule.ticks * info.interval_s
@@ -192,7 +193,7 @@ class _Run:
                 ticks.restart_if_due(jobs.run_now)
         driver.tick()  # ends the run after a signal, since the next scheduled tick may be far away
 
-    def _lead(self, epoch: int) -> None:
+    def _take_lease(self, epoch: int) -> None:
         """Take the lease on the plant, immediately or once that of a dead controller has expired.
 
         A killed run is often restarted immediately, in another directory or on another machine, so that it cannot prove
@@ -203,37 +204,40 @@ class _Run:
             PlantError: the holder is unknown.
         """
         connection = self._connection
-        waits = False
+        has_announced_wait = False
         first_s = connection.clock.monotonic_s()
         while True:
             try:
                 connection.lease.take(epoch)
             except PlantHeldError as error:
                 waited_s = connection.clock.monotonic_s() - first_s
+                # A holder that has renewed its lease during this wait is alive.
                 is_alive = error.silent_s is None or error.silent_s + LEASE_ROUNDING_S < waited_s
-                if not (is_alive or waited_s > LEASE_S + LEASE_ROUNDING_S or self._driver.signal is not None):
-                    if not waits:
+                has_waited_enough = waited_s > LEASE_S + LEASE_ROUNDING_S
+                if not (is_alive or has_waited_enough or self._driver.signal is not None):
+                    if not has_announced_wait:
                         text = f"waiting up to {LEASE_S:g} s to see whether another controller still runs: {error.by}"
                         self._console.say(text)
-                    waits = True
+                    has_announced_wait = True
                     time.sleep(WAKE_S)
                     continue
                 if self._job.scenario is not None and self._job.scenario.faults:
                     raise
                 self._console.say(f"only observing: {error}")
-                connection.dry_run = self._record.dry_run = True
+                connection.dry_run = True
+                self._record.dry_run = True
                 self._record.held_by = error.by
                 connection.controller.configure(connection.settings(self._config))
             return
 
-    def _session(self, info: PlantInfo, epoch: int) -> Session:
+    def _start_session(self, info: PlantInfo, epoch: int) -> Session:
         """Undo what earlier runs have left at this plant, and start the run."""
         connection = self._connection
         record = self._record
         record.seed = self._config.plant.seed if info.seed is None else info.seed
         self._journal.note("run_name", record.run_id if info.real_time else "run")
         record.plant = info.name
-        recovering = connection.clear_up(self._left, epoch, record.run_id)
+        recovering = connection.clear_up(self._leftovers, epoch, record.run_id)
         connection.controller.time = PlantTime(live=info.real_time, clock=SteadyClock().now_s)
         facts = {"seed": record.seed, "scenario": record.scenario, "ticks": record.ticks}
         session = connection.start(self._config, info, epoch, facts, recovering=recovering)
@@ -263,25 +267,25 @@ class _Run:
             try:
                 result = yield from checks(session)
             except errors.RecordingEndedError as ended:
-                self._undecided.append(f"{ended}, before {phase} was over")
+                self._undecided_reasons.append(f"{ended}, before {phase} was over")
                 return
             if session.loop.topology is not None:
                 topology = session.loop.topology
                 self._record.nodes = len(topology.nodes)
                 self._record.clusters = len(topology.clusters)
-            self._ended(result)
+            self._end_phase(result)
             session.loop.submit(PhaseEnded(result))
             if result.verdict in (PhaseVerdict.FAILED, PhaseVerdict.UNDECIDED):
                 if phase is Phase.PHASE_III:
                     yield from self._follower.finish(session)
                 loop = session.loop
-                self._final = Facts(
+                self._final_facts = Facts(
                     likely_cause=likely_cause(loop.assessment, loop.parameters, loop.governor.policy.gravity_critical)
                 )
                 faults.end()
                 return
         if self._system.no_verdict:  # it is governed to the end nevertheless
-            self._undecided.append(self._system.no_verdict)
+            self._undecided_reasons.append(self._system.no_verdict)
         self._console.phase_started(Phase.GOVERNING, self._config.schedule.ticks)
         crash_report.fail_if_asked()
         faults.begin(Phase.GOVERNING)
@@ -289,12 +293,12 @@ class _Run:
         if not self._follower.has_found_damage:
             self._console.phase_started(Phase.PHASE_IV)
             result = yield from self._common_parts.improve(session, self._job.report_dir / PROPOSALS, self._job.command)
-            self._ended(result)
+            self._end_phase(result)
         yield from self._follower.finish(session)
-        self._final = self._common_parts.final_facts(session)
+        self._final_facts = self._common_parts.final_facts(session)
         faults.end()
 
-    def _ended(self, result: PhaseResult) -> None:
+    def _end_phase(self, result: PhaseResult) -> None:
         self._record.phases.append(result)
         self._console.phase_ended(result)
 
@@ -313,10 +317,13 @@ class _Run:
         session.loop.submit(WindowClosing())
         state = session.loop.governor.state
         for _ in range(self._config.schedule.settle_max):
-            if not state.intents and state.trial is None and not any(repair.key for repair in state.repairs.values()):
+            is_repairing = any(repair.key for repair in state.repairs.values())
+            if not state.intents and state.trial is None and not is_repairing:
                 break
             yield
-        self._undecided += [f"{intent.kind} of {intent.node} never verified" for intent in state.intents.values()]
+        self._undecided_reasons += [
+            f"{intent.kind} of {intent.node} never verified" for intent in state.intents.values()
+        ]
         if state.trial is None and not self._follower.has_found_damage:
             yield from settled(session)
         session.loop.submit(WindowEnded())
@@ -325,29 +332,30 @@ class _Run:
         if state.phase is Phase.GOVERNING:
             session.loop.submit(WindowEnded())
 
-    def _conclude(self, failures: list[BaseException]) -> None:
+    def _journal_outcome(self, failures: list[BaseException]) -> None:
         """Close the telemetry and journal the outcome; a failure of this changes the outcome, too."""
         record = self._record
         loop = self._loop
         record.wall_s = self._connection.clock.monotonic_s() - self._started_s
-        with _kept(failures):
+        with _collecting(failures):
             if self._connection.sinks is not None:
                 self._connection.sinks.writer.flush(must_succeed=True)
         if loop is not None:
             record.unseen = unseen_nodes(loop.assessment)
             record.weak = () if loop.assessment is None else loop.assessment.weak
-            with _kept(failures):
+            with _collecting(failures):
                 loop.submit(Ended(self._outcome(failures)))
             record.still_isolated = still_isolated(loop.governor.state)
         record.outcome = self._outcome(failures)
 
     def _outcome(self, failures: Sequence[BaseException]) -> Outcome:
         """The outcome with the failures so far."""
-        undecided = list(self._undecided)
+        undecided = list(self._undecided_reasons)
         driver = self._driver
         if driver.overdue:
             undecided.append(f"the deadline of {self._deadline_s:g} s has passed (--deadline)")
-        final = Facts() if failures or driver.signal is not None or driver.overdue else self._final
+        was_cut_short = bool(failures) or driver.signal is not None or driver.overdue
+        final = Facts() if was_cut_short else self._final_facts
         outcome = decide(
             replace(
                 final,
@@ -365,18 +373,18 @@ class _Run:
             return Outcome(ExitCode.ISOLATION_BLOCKED, (cause,))
         return replace(outcome, causes=(cause,) if outcome.coherent else (*outcome.causes, cause))
 
-    def _write_down(self, failures: list[BaseException]) -> Finished:
+    def _write_report(self, failures: list[BaseException]) -> Finished:
         """Write the report, and a crash report for a bug. Without report.json or junit.xml, the run has failed."""
         tip = (self._journal.tip.seq, self._journal.tip.hash)
         record = self._record
         proposals = self._record.proposals
         paths: list[Path] = []
-        with _kept(failures):
+        with _collecting(failures):
             self._common_parts.clear_proposals(
                 self._job.report_dir / PROPOSALS, but={str(proposal["id"]) for proposal in proposals}
             )
         record.outcome = self._outcome(failures)
-        with _kept(failures):
+        with _collecting(failures):
             paths = report_files.write(
                 record,
                 self._job.report_dir,
@@ -386,7 +394,8 @@ class _Run:
                 data_dir=self._job.data_dir,
                 say=self._console.say,
             )
-        outcome = record.outcome = self._outcome(failures)
+        outcome = self._outcome(failures)  # again, because writing the report may have failed
+        record.outcome = outcome
         self._export_metrics()
         document = report_files.document(record, journal_tip=tip, proposals=proposals)
         with optional_output("the summary", self._console.say):
@@ -415,7 +424,7 @@ class _Run:
 
 
 @contextmanager
-def _kept(failures: list[BaseException]) -> Iterator[None]:
+def _collecting(failures: list[BaseException]) -> Iterator[None]:
     """Collect failures, which decide the exit code, so that the following steps are still done."""
     try:
         yield

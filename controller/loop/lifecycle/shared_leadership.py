@@ -57,7 +57,7 @@ class SharedLeadership:
         self._renewals = Database(settings.url, settings.deadline_s, connection_name(self.plant, identity.name))
         self._queries = Database(settings.url, settings.deadline_s)
         self._journal: SharedJournal | None = None
-        self._renewed = 0
+        self._renewals_at_outage = 0
         self.port = port
         self.lease = SharedLease(self._renewals, self.plant, identity=identity, name=name, lease_s=settings.lease_s)
 
@@ -103,7 +103,7 @@ class SharedLeadership:
         self._journal = SharedJournal(self._queries.another(), self.plant, self.lease)
         for name in sorted(self._stored_proposals()):  # their hash shows later changes
             path = self._proposals / Path(name.removeprefix(_PROPOSAL)).name
-            value = self._value(name)
+            value = self._read_value(name)
             if value is not None and not path.exists():
                 write_atomically(path, value.encode())
         self.exchange_tokens()
@@ -115,7 +115,7 @@ class SharedLeadership:
         A failed exchange is repeated at the next call.
         """
         with suppress(errors.IaceError):
-            before = self._value(_TOKENS)
+            before = self._read_value(_TOKENS)
             other_tokens = [token_of(entry) for entry in json.loads(before or "[]")]
             value = json.dumps([asdict(token) for token in self._tokens.learn(other_tokens)], sort_keys=True)
             if value != (before or "[]"):
@@ -135,11 +135,11 @@ class SharedLeadership:
 
     def note_outage(self) -> None:
         """Record that the journal did not answer; only a later renewal proves that it does again."""
-        self._renewed = self.lease.renewed
+        self._renewals_at_outage = self.lease.renewed
 
     def answers(self) -> bool:
         """Whether the database has answered since the last outage was noted."""
-        return self.lease.renewed > self._renewed
+        return self.lease.renewed > self._renewals_at_outage
 
     def settle(self) -> None:
         """Find out whether an append without an answer was stored; raising the epoch prevents that it still commits.
@@ -177,7 +177,7 @@ class SharedLeadership:
     def _stored_proposals(self) -> set[str]:
         return {str(row[0]) for row in self._execute(_NAMES, prefix=_PROPOSAL)}
 
-    def _value(self, name: str) -> str | None:
+    def _read_value(self, name: str) -> str | None:
         rows = self._execute(_READ, name=name)
         return str(rows[0][0]) if rows else None
 

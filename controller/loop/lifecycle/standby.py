@@ -14,9 +14,7 @@ from typing import Any, NoReturn
 from urllib.parse import urlsplit
 
 from controller.config.settings import Config
-from controller.leadership.election import (
-    LeaseRow,
-)
+from controller.leadership.election import LeaseRow
 from controller.leadership.plant_lease import describe_process, identify
 from controller.loop.lifecycle.daemon import GovernJob
 from controller.loop.lifecycle.late_api import LateApi, serve_api
@@ -46,7 +44,7 @@ class StandbyPort:
         self.system = ""  # a standby governs nothing
         self._config = config
         self._now_s = now_s
-        self._looked_s = now_s()
+        self._lease_read_at_s = now_s()
         self._meter = Meter(config)
         self._record = new_record(config, "standby", dry_run=True)
         self.catalogue = self._record.catalogue
@@ -54,7 +52,7 @@ class StandbyPort:
     def see(self, row: LeaseRow | None) -> None:
         """Store the latest lease."""
         self.leader = row
-        self._looked_s = self._now_s()
+        self._lease_read_at_s = self._now_s()
 
     def metrics(self) -> ExportSnapshot:
         """The metrics, which show that this controller does not lead."""
@@ -63,7 +61,7 @@ class StandbyPort:
 
     def live(self) -> bool:
         """Whether it still checks the lease."""
-        return self._now_s() - self._looked_s < 2 * self._config.journal.lease_s
+        return self._now_s() - self._lease_read_at_s < 2 * self._config.journal.lease_s
 
     def not_ready(self) -> Sequence[str]:
         """What prevents it from taking over; empty if it could."""
@@ -72,7 +70,7 @@ class StandbyPort:
     def refuse_request(self, why: str) -> None:
         """Do nothing: only the leader can journal refused requests."""
 
-    def _elsewhere(self, *_: object, **__: object) -> NoReturn:
+    def _refer_to_leader(self, *_: object, **__: object) -> NoReturn:
         leader = self.leader
         fields: ErrorDetails = {}
         if leader is None or not leader.holder:
@@ -85,7 +83,7 @@ class StandbyPort:
 
     def __getattr__(self, name: str) -> Any:  # noqa: ANN401 - of any type
         """Refer every other query, and every command, to the leader."""
-        return self._elsewhere
+        return self._refer_to_leader
 
 
 def stand_by(
@@ -111,17 +109,21 @@ def stand_by(
         leadership = SharedLeadership(
             config, data_dir, identity=identify(data_dir), name=describe_process("iace govern"), port=api_port
         )
-        leader: list[str | None] = [None]
+        last_message = ""
 
         def see(row: LeaseRow | None) -> None:
+            nonlocal last_message
             failures.require_none()
             if job.api:
                 server.start()
             port.see(row)
-            name = "the journal's database does not answer" if row is None else row.name or "no controller"
-            if name != leader[0]:
-                leader[0] = name
-                console.say(f"standing by: {name}" if row is None else f"standing by: {name} leads {leadership.plant}")
+            if row is None:
+                message = "standing by: the journal's database does not answer"
+            else:
+                message = f"standing by: {row.name or 'no controller'} leads {leadership.plant}"
+            if message != last_message:
+                last_message = message
+                console.say(message)
 
         try:
             if leadership.lead(lambda: bool(stopped), see, yielding=yielding):

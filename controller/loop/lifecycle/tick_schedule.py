@@ -67,5 +67,6 @@ class TickSchedule:
         if complete_at <= started_at:  # the plant has not answered in this tick
             return
         readable_at = max(complete_at, ended_at)
-        if readable_at + WAIT_MAX_S < started_at + self.job.interval_s:
+        next_tick_at = started_at + self.job.interval_s
+        if readable_at + WAIT_MAX_S < next_tick_at:
             self._restart_at = readable_at + MARGIN_S

@@ -29,7 +29,7 @@ Proposal = Mapping[str, Any]
 
 
 class Review(NamedTuple):
-    """A daemon's state at one moment, which can be read while it goes on governing."""
+    """A copy of a daemon's state, which can be read while the daemon continues to govern."""
 
     record: RunRecord  # with the verdict that a run would have
     new_proposals: Callable[[Iterable[Proposal]], Sequence[Proposal]]  # takes the earlier ones, and may be slow
@@ -55,7 +55,7 @@ class CommonParts(Protocol):
         """Copy a daemon's present state; `replayed` reads so many seconds of telemetry, and proposals cite `facts`."""
 
     def write_proposals(self, proposals: Sequence[Proposal], directory: Path) -> list[ProposalWritten]:
-        """Write proposals, and return what tells the governor of them; `ProposalFailedError` if that fails."""
+        """Write proposals, and return the governor's input for each; `ProposalFailedError` if that fails."""
 
     def clear_proposals(self, directory: Path, but: Collection[str]) -> None:
         """Remove the proposals of earlier runs, except those with these ids."""
@@ -64,7 +64,7 @@ class CommonParts(Protocol):
         """Compare a configuration with the approved proposals of settings."""
 
     def programs(self, plant: Plant, timeout_s: float) -> Programs:
-        """What runs the programs of repairs during one connection to `plant`."""
+        """Create the runner of repair programs for one connection to `plant`."""
 
 
 def load_common_parts(directory: Path) -> CommonParts:

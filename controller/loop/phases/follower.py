@@ -32,17 +32,17 @@ class Surroundings:
 
 
 class Follower:
-    """Is told of each step in the life of a controller; this base class does nothing."""
+    """Has a hook for each step in the life of a controller; this base class does nothing."""
 
     recorder: Recorder | None = None  # gets each observation, and the decisions on it
 
     @property
     def has_found_damage(self) -> bool:
-        """Whether the system is damaged beyond healing, so that a run ends early."""
+        """Whether the system has damage that healing cannot repair, so that a run ends early."""
         return False
 
     def interrupt(self) -> None:
-        """Note that a daemon's plant was out of sight, and may have restarted."""
+        """Note that a daemon was not connected to its plant, which may have restarted meanwhile."""
 
     def connecting(self, *, dry_run: bool) -> None:
         """Prepare for a new connection, before its first decision."""

@@ -69,11 +69,14 @@ class Session:
 
     def may_recover(self, check: CheckResult) -> CheckResult:
         """A problem that governing may solve: it fails a run, but a daemon only reports it and starts to govern."""
-        return replace(check, only_reported=True) if self.daemon and check.status is CheckStatus.FAILED else check
+        if self.daemon and check.status is CheckStatus.FAILED:
+            return replace(check, only_reported=True)
+        return check
 
     def apply_acceptance(self, check: CheckResult) -> CheckResult:
         """Skip a check without a result if `plant.accept_unchecked` names it. An error is never accepted."""
-        if check.status not in (CheckStatus.SKIPPED, CheckStatus.INCONCLUSIVE) or check.name not in ACCEPTABLE_CHECKS:
+        lacks_result = check.status in (CheckStatus.SKIPPED, CheckStatus.INCONCLUSIVE)
+        if not lacks_result or check.name not in ACCEPTABLE_CHECKS:
             return check
         if check.name in checks_named_by(self.config.plant.accept_unchecked):
             message = f"{check.message} (accepted by plant.accept_unchecked)"
@@ -102,13 +105,15 @@ def until(session: Session, reached: Callable[[], bool], ticks_max: int) -> Tick
 
     Ticks of a backlog do not count, unless the machine is so slow that it never catches up.
     """
-    waited = fresh_ticks = 0
+    waited = 0
+    fresh_ticks = 0
     while not reached():
         if fresh_ticks >= ticks_max or waited >= ticks_max + CATCH_UP_TICKS:
             return None
         yield
         waited += 1
-        fresh_ticks += session.loop.backlog == 0
+        if session.loop.backlog == 0:
+            fresh_ticks += 1
     return waited
 
 
@@ -117,8 +122,10 @@ def caught_up(session: Session) -> Ticking[None]:
 
     There is no backlog if two consecutive observations had one tick each. A virtual plant waits for the loop.
     """
+    if not session.info.real_time:
+        return
     single_ticks = 0
-    for _ in range(CATCH_UP_TICKS if session.info.real_time else 0):
+    for _ in range(CATCH_UP_TICKS):
         yield
         single_ticks = single_ticks + 1 if session.loop.backlog == 0 else 0
         if single_ticks == 2:  # noqa: PLR2004 - as the docstring says
@@ -133,15 +140,21 @@ def settled(session: Session) -> Ticking[None]:
     settling = [name for name, verdict in loop.assessment.kpis.items() if verdict.is_settling]
 
     def is_decided() -> bool:
-        verdicts = [] if loop.assessment is None else [loop.assessment.kpis[name] for name in settling]
-        outside = (verdict for verdict in verdicts if verdict.status in (KpiStatus.WARNING, KpiStatus.CRITICAL))
-        return all(verdict.persistent is not KpiStatus.HEALTHY and not verdict.is_settling for verdict in outside)
+        if loop.assessment is None:
+            return True
+        for name in settling:
+            verdict = loop.assessment.kpis[name]
+            is_outside = verdict.status in (KpiStatus.WARNING, KpiStatus.CRITICAL)
+            may_still_return = verdict.persistent is KpiStatus.HEALTHY or verdict.is_settling
+            if is_outside and may_still_return:
+                return False
+        return True
 
     yield from until(session, is_decided, max(SETTLING_TICKS.values()) + session.config.schedule.persistence_ticks)
 
 
-FACTOR_MAX = 3.0  # with a larger deviation the announced rate is wrong
-LOOKS = 20  # number of latest observations that count, and of further ones
+RATE_FACTOR_MAX = 3.0  # with a larger deviation the announced rate is wrong
+CADENCE_OBSERVATIONS = 20  # the latest ones give the rate; `settle` waits for at most as many more
 
 
 def cadence(observed: Sequence[ProcessedTick], interval_s: float) -> tuple[float | None, bool]:
@@ -152,14 +165,18 @@ def cadence(observed: Sequence[ProcessedTick], interval_s: float) -> tuple[float
     the same machine may tick late while that is busy, so a plant that seems to have a wrong rate is observed for
     longer; only the latest observations count.
     """
-    arrivals = list({tick.observation.received_s: tick.observation.tick for tick in observed}.items())[-LOOKS:]
-    elapsed_s = arrivals[-1][0] - arrivals[0][0]
-    ticks = arrivals[-1][1] - arrivals[0][1]
+    latest_tick_at = {tick.observation.received_s: tick.observation.tick for tick in observed}
+    arrivals = list(latest_tick_at.items())[-CADENCE_OBSERVATIONS:]
+    first_s, first_tick = arrivals[0]
+    last_s, last_tick = arrivals[-1]
+    elapsed_s = last_s - first_s
+    ticks = last_tick - first_tick
     if ticks < 1:
         return None, True
     longest_s = elapsed_s / (ticks - 1) if ticks > 1 else math.inf
     shortest_s = elapsed_s / (ticks + 1)
-    return elapsed_s / ticks, shortest_s <= interval_s * FACTOR_MAX and longest_s >= interval_s / FACTOR_MAX
+    may_be_interval = shortest_s <= interval_s * RATE_FACTOR_MAX and longest_s >= interval_s / RATE_FACTOR_MAX
+    return elapsed_s / ticks, may_be_interval
 
 
 def settle(session: Session, observed: Sequence[ProcessedTick]) -> Ticking[list[ProcessedTick]]:
@@ -167,7 +184,7 @@ def settle(session: Session, observed: Sequence[ProcessedTick]) -> Ticking[list[
     further: list[ProcessedTick] = []
     arrivals: set[float] = set()
     interval_s = session.info.interval_s
-    while session.info.real_time and interval_s > 0 and len(arrivals) < LOOKS:
+    while session.info.real_time and interval_s > 0 and len(arrivals) < CADENCE_OBSERVATIONS:
         measured_s, is_kept = cadence([*observed, *further], interval_s)
         if measured_s is not None and is_kept:
             break
@@ -186,18 +203,21 @@ def warm_up(session: Session, first: Sequence[ProcessedTick], limited: Sequence[
     """
     observed: list[ProcessedTick] = []
     while len(first) + len(observed) < session.config.schedule.warmup_ticks:
-        if _known([*first, *observed][-1], limited) and not session.recovering:
+        if _can_judge_kpis([*first, *observed][-1], limited) and not session.recovering:
             break
         observed.append((yield))
     return observed
 
 
-def _known(observed: ProcessedTick, limited: Sequence[str]) -> bool:
+def _can_judge_kpis(observed: ProcessedTick, limited: Sequence[str]) -> bool:
     """Whether every published KPI with a limit can be judged."""
-    published = observed.assessment.kpis.keys() - observed.assessment.unpublished
-    verdicts = [observed.assessment.kpis[name].persistent for name in limited if name in published]
-    values = [v for name, v in observed.assessment.kpis.items() if name in observed.observation.kpis]
-    return bool(verdicts) and KpiStatus.UNKNOWN not in verdicts and not any(math.isnan(v.value) for v in values)
+    kpis = observed.assessment.kpis
+    published = kpis.keys() - observed.assessment.unpublished
+    statuses = [kpis[name].persistent for name in limited if name in published]
+    if not statuses or KpiStatus.UNKNOWN in statuses:
+        return False
+    in_this_tick = kpis.keys() & observed.observation.kpis.keys()
+    return not any(math.isnan(kpis[name].value) for name in in_this_tick)
 
 
 def connection_checks(session: Session, observed: Sequence[ProcessedTick], kpis: Sequence[str]) -> list[CheckResult]:
@@ -238,8 +258,8 @@ def modules(session: Session) -> CheckResult:
 def stream(session: Session, observed: Sequence[ProcessedTick]) -> CheckResult:
     """Observations must be fresh, in order, without gaps, and at the announced rate."""
     observations = [tick.observation for tick in observed]
-    steps = [b.tick - a.tick for a, b in pairwise(observations)]
-    backwards = sum(b.plant_time_s <= a.plant_time_s for a, b in pairwise(observations))
+    steps = [later.tick - earlier.tick for earlier, later in pairwise(observations)]
+    backwards = sum(later.plant_time_s <= earlier.plant_time_s for earlier, later in pairwise(observations))
     gaps = sum(step != 1 for step in steps)
     evidence: dict[str, object] = {"observations": len(observations), "gaps": gaps, "not_monotone": backwards}
     problems = []
@@ -263,14 +283,15 @@ def round_trip(session: Session, last: ProcessedTick, kpis: Sequence[str]) -> Ch
     """Check that the store holds every published value."""
     name = "telemetry.round_trip"
     at_ns = round(last.observation.plant_time_s * NS_PER_S)
+    values = {kpi: last.assessment.kpis[kpi].value for kpi in kpis if kpi in last.assessment.kpis}
     different = []
     try:
         session.writer.flush(must_succeed=True)
         accounts = session.writer.accounts()
-        for kpi in (kpi for kpi in kpis if kpi in last.assessment.kpis):
-            value = last.assessment.kpis[kpi].value
+        for kpi, value in values.items():
             stored = [sample.value for sample in session.store.range(f"kpi.{kpi}", at_ns, at_ns + 1)]
-            if stored != ([] if math.isnan(value) else [value]):  # unknown values are not written
+            expected = [] if math.isnan(value) else [value]  # unknown values are not written
+            if stored != expected:
                 different.append(kpi)
     except IaceError as error:
         return CheckResult(name, CheckStatus.ERROR, str(error))
@@ -278,7 +299,7 @@ def round_trip(session: Session, last: ProcessedTick, kpis: Sequence[str]) -> Ch
     if different:
         text = f"{', '.join(different)} read back with other values than written"
         return CheckResult(name, CheckStatus.FAILED, text, len(different), 0, "series", evidence)
-    if all(math.isnan(verdict.value) for kpi, verdict in last.assessment.kpis.items() if kpi in kpis):
+    if all(map(math.isnan, values.values())):
         return CheckResult(name, CheckStatus.SKIPPED, "the last tick has no value to read back", required=False)
     text = f"{accounts.written} points written, the last tick read back as written"
     return CheckResult(name, CheckStatus.PASSED, text, accounts.written, None, "points", evidence)

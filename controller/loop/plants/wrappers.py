@@ -114,8 +114,8 @@ class WrappedPlant(Plant):
         self._plant.close()
 
 
-def _passed_on(name: str) -> Callable[..., object]:
-    """A method that makes the same call to the wrapped plant, with the time limit that it was given, if it has one."""
+def _forwarding_method(name: str) -> Callable[..., object]:
+    """Create a method that forwards the call `name` to the wrapped plant, through `_call` and with its deadline."""
     _, *parameters = signature(getattr(Plant, name)).parameters
     position = parameters.index("deadline_s") if "deadline_s" in parameters else len(parameters)
 
@@ -128,7 +128,7 @@ def _passed_on(name: str) -> Callable[..., object]:
 
 
 for _name in (*READING, *CHANGING):
-    setattr(WrappedPlant, _name, _passed_on(_name))
+    setattr(WrappedPlant, _name, _forwarding_method(_name))
 
 
 class MeteredPlant(WrappedPlant):
@@ -197,7 +197,8 @@ class BoundedPlant(WrappedPlant):
         if not self._idle.is_set():
             raise PlantUnavailableError("an earlier request is still waiting for its answer")
         answers: SimpleQueue[tuple[T | None, BaseException | None]] = SimpleQueue()
-        done = self._done = threading.Event()
+        done = threading.Event()
+        self._done = done
 
         def work() -> None:
             try:
@@ -236,10 +237,12 @@ class ReadOnlyPlant(WrappedPlant):
         """Do nothing: a dry run does not change the shares of the nodes."""
 
     def raise_shares(self, shares: Mapping[NodeId, float], deadline_s: float) -> None:
-        """Do nothing, likewise."""
+        """Do nothing: a dry run does not raise the shares of nodes on probation."""
 
 
-def _refused(name: str) -> Callable[..., NoReturn]:
+def _refusing_method(name: str) -> Callable[..., NoReturn]:
+    """Create a method that refuses the call `name`."""
+
     def call(*_args: object, **_kwargs: object) -> NoReturn:
         raise UnsupportedError(f"{name} to a dry run, which may not act")
 
@@ -247,4 +250,4 @@ def _refused(name: str) -> Callable[..., NoReturn]:
 
 
 for _name in CHANGING:
-    setattr(ReadOnlyPlant, _name, _refused(_name))
+    setattr(ReadOnlyPlant, _name, _refusing_method(_name))
