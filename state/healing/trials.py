@@ -3,7 +3,7 @@
 The values from before the trial are journaled first, and so is every further step. A trial ends once its latest step
 has settled and has been measured. It is compared with what the cluster would do now without it, where that can be
 estimated, and otherwise with the time before it. After a crash an open trial cannot be judged, so it is rolled back.
-Steps and rollbacks name the values that they replace, so they never overwrite a concurrent manual change.
+Steps and rollbacks name the values that they replace, so that a concurrent manual change stays.
 
 Source: docs/qecs/model.md section 6.
 """
@@ -85,9 +85,8 @@ class TrialGovernance(Trials):
         self._nodes_in_service = 0
         self._published_kpis: tuple[str, ...] = ()  # the KPIs that have had a value; trials are judged on these
         self._recent_window = Window(max(policy.measure_ticks, policy.baseline_ticks), policy.limits)
-        self._settled_window = Window(
-            WINDOWS_MAX * policy.measure_ticks, policy.limits
-        )  # since the latest step has settled
+        # The ticks since the latest step has settled.
+        self._settled_window = Window(WINDOWS_MAX * policy.measure_ticks, policy.limits)
         self._progress = _Progress()
         self._idle_ticks = 0
         self._fading_ticks = 0  # in which the KPIs still contain the effect of a rolled-back trial
@@ -132,9 +131,8 @@ class TrialGovernance(Trials):
         """Handle the plant's reply to a change of parameters."""
         self._replies.add(key, received_s)
         if reply is Reply.APPLIED:
-            self._rollback_repeats_left = (
-                0  # the plant has this controller's epoch, and refuses requests with an earlier one
-            )
+            # The plant now has this controller's epoch, and refuses requests with an earlier one.
+            self._rollback_repeats_left = 0
             self._progress.unanswered_step_back = ""
         draft.record(REPLY_EVENTS[reply], key=key, **known(reason=reason or None))
         if reply is not Reply.REFUSED:
@@ -494,7 +492,8 @@ class TrialGovernance(Trials):
         progress.replaced_ticks = 0
         progress.ticks += 1
         record = draft.state.healing
-        delay_ticks = 0 if record is None else record.delay_ticks or 0  # how late a search has found the cluster
+        # A search may have found that the cluster responds late. Its effect is then measured that much later.
+        delay_ticks = 0 if record is None else record.delay_ticks or 0
         settle_ticks = policy.settle_ticks + delay_ticks
         if progress.ticks <= settle_ticks:
             self._settled_window.clear()  # the transient belongs neither to the old parameters nor to the new ones
