@@ -149,9 +149,8 @@ class Loop:
             PlantUnavailableError: as for `tick`.
         """
         for observation, _ in self._new_ticks():
-            self._assess_and_publish(
-                _mark_if_doubted(self._with_governor_time(observation), self.governor), self.governor.state.phase
-            )
+            dated = self._with_governor_time(observation)
+            self._assess_and_publish(_mark_if_doubted(dated, self.governor), self.governor.state.phase)
 
     def _new_ticks(self) -> Iterator[tuple[Observation, float]]:
         """The plant's new ticks, oldest first, each with its delay."""

@@ -214,9 +214,8 @@ class GravityField:
 
         gap = self._count_evidence(rows, usable & (peers > 0.0), tick)
         new_h, new_q = _leave_one_out(vectors, others_re + 1j * others_im, peers)
-        _move_average(
-            self._nodes[_AVERAGES], np.array([new_h, new_q, signals.commits, signals.arrivals]), gap, TAU_TICKS
-        )
+        new_values = np.array([new_h, new_q, signals.commits, signals.arrivals])
+        _move_average(self._nodes[_AVERAGES], new_values, gap, TAU_TICKS)
         if has_phases:
             self._learn_shortfall(rows, signals, included, gap)
         has_nodes, fields = self._compare_clusters(totals, tick)

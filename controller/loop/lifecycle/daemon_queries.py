@@ -489,9 +489,10 @@ class DaemonQueries(ABC):
         for record in reversed(status.durable.proposals.values()):
             if not only or record.id in only:
                 content, damage = _read_proposal_file(record, self._directory / PROPOSALS)
-                document: ProposalFields = (
-                    json.loads(content) if damage is None else _proposal_from_journal(record, damage)
-                )
+                if damage is None:
+                    document: ProposalFields = json.loads(content)
+                else:
+                    document = _proposal_from_journal(record, damage)
                 if record.over and record.approved_by:
                     document["outcome"] = outcome(record, document.get("expectation", {}))
                 yield {

@@ -321,9 +321,8 @@ class _Run:
             if not state.intents and state.trial is None and not is_repairing:
                 break
             yield
-        self._undecided_reasons += [
-            f"{intent.kind} of {intent.node} never verified" for intent in state.intents.values()
-        ]
+        for intent in state.intents.values():
+            self._undecided_reasons.append(f"{intent.kind} of {intent.node} never verified")
         if state.trial is None and not self._follower.has_found_damage:
             yield from settled(session)
         session.loop.submit(WindowEnded())
