@@ -41,15 +41,18 @@ __all__ = ["EVIDENCE_MAX_S", "Governor", "GovernorSettings", "Refusal"]
 RETRY_BASE_S = 30.0  # wait before a daemon repeats the checks of a failed phase, doubled with each failure
 RETRY_MAX_S = 600.0
 CHANGE_KPIS = frozenset({"delta_lambda", "delta_entropy"})  # every return of a node moves them, also of a healthy one
-ALWAYS_FORBID = frozenset({Guard.STALE, Guard.CAPABILITY, Guard.DRY_RUN})  # even the renewal of a time limit
+# These guards forbid even the renewal of an isolation's time limit.
+RENEWAL_GUARDS = frozenset({Guard.STALE, Guard.CAPABILITY, Guard.DRY_RUN})
 # The guard behind each cause of SAFE_MODE that only doubts the evidence.
 DOUBTS: Mapping[EventKind | None, Guard] = {
     EventKind.STORM_DETECTED: Guard.STORM,
     EventKind.SENSORS_DOUBTED: Guard.SENSORS,
 }
-ACTING = frozenset({Phase.PHASE_III, Phase.GOVERNING, Phase.ISOLATING})  # nodes may be isolated and restored
-STATIC = frozenset({Phase.SAFE_MODE, Phase.PAUSED, Phase.PHASE_IV, Phase.HEALING})  # isolated nodes stay isolated
-_BLIND = AllowedActions(armed=False, forbidden_by=Guard.STALE)  # while there is no tick to decide on
+ACTING_PHASES = frozenset({Phase.PHASE_III, Phase.GOVERNING, Phase.ISOLATING})  # nodes may be isolated and restored
+STATIC_PHASES = frozenset(
+    {Phase.SAFE_MODE, Phase.PAUSED, Phase.PHASE_IV, Phase.HEALING}
+)  # isolated nodes stay isolated
+_WITHOUT_ASSESSMENT = AllowedActions(armed=False, forbidden_by=Guard.STALE)  # there is no tick to decide on
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,8 +85,9 @@ class GovernorSettings:
     follows_changes: bool = True
 
     def with_isolation(self, **changes: object) -> Self:
-        """The same settings with changes to every isolation policy."""
-        policy_of, changed = self.own_isolation, cache(partial(replace, **changes))
+        """Return a copy of the settings with these changes to every isolation policy."""
+        policy_of = self.own_isolation
+        changed = cache(partial(replace, **changes))
         own_isolation = None if policy_of is None else lambda *service: changed(policy_of(*service))
         return replace(self, isolation=changed(self.isolation), own_isolation=own_isolation)
 
@@ -101,8 +105,8 @@ class Governor:
         self._lag_s = 0.0
         self._capabilities: frozenset[Capability] = frozenset()
         self.can_set_parameters = True  # False while the plant's route for that is known to be broken
-        self._closing = False
-        self._corrections = False
+        self._is_closing = False
+        self._may_correct = False  # whether Phase IV may start trials
         self._now_s: float = 0.0
         self._clock_s: float | None = None
 
@@ -113,10 +117,10 @@ class Governor:
         self.watch.limits = settings.healthy_shares
         watch = self.watch if settings.follows_changes else None
         self._nodes = NodeGovernance(self.policies, self._starts, self._workload, watch)
-        self._trials = _trials(settings)
+        self._trials = _make_trials(settings)
         self._proposals = ProposalGovernance(self._trials)
         self._operators = OperatorCommands(self._nodes, self._trials, self._proposals)
-        self._last_good: Mapping[str, float] | None = None  # the parameters before the latest trial
+        self._last_good_parameters: Mapping[str, float] | None = None  # the parameters before the latest trial
 
     @property
     def policy(self) -> IsolationPolicy:
@@ -136,9 +140,10 @@ class Governor:
     def step(self, stimulus: inputs.Stimulus, now_s: float, clock_s: float | None = None) -> Decision:
         """Decide what follows from `stimulus` at plant time `now_s`; `clock_s` is the Unix time, see `Draft`."""
         draft = Draft(self.state, now_s, clock_s=clock_s)
-        self._now_s, self._clock_s = now_s, clock_s
+        self._now_s = now_s
+        self._clock_s = clock_s
         self._react(draft, stimulus)
-        self._show_repairs(draft)
+        self._update_repair_phase(draft)
         return draft.finish()
 
     @property
@@ -159,7 +164,7 @@ class Governor:
 
         `assessment` is the caller's latest tick, in case the governor has not seen it, as during a journal's outage.
         """
-        allowed = _BLIND if self._assessment is None else self._allowed_actions(self._assessment)
+        allowed = _WITHOUT_ASSESSMENT if self._assessment is None else self._allowed_actions(self._assessment)
         draft = Draft(self.state, self._now_s, clock_s=self._clock_s)
         view = None if assessment is None else inputs.view_nodes(assessment)
         status = self._nodes.status(draft, allowed, self._settings.errors_max, view)
@@ -172,12 +177,12 @@ class Governor:
 
     def repair_warm_ups_s(self) -> dict[str, float]:
         """The nodes that are being repaired or are on probation after that, each with the length of its warm-up."""
-        return {
-            name: record.warm_up_s
-            for node, record in self.state.repairs.items()
-            if record.stage in AFTER_PROGRAM_BEGAN
-            for name in record.unit(node)
-        }
+        warm_ups_s = {}
+        for node, record in self.state.repairs.items():
+            if record.stage in AFTER_PROGRAM_BEGAN:
+                for name in record.unit(node):
+                    warm_ups_s[name] = record.warm_up_s
+        return warm_ups_s
 
     def repair_probes(self) -> dict[str, ProbeServer]:
         """The servers that are to be probed, because they are being repaired or may be soon."""
@@ -193,76 +198,82 @@ class Governor:
 
     def blocking_guards(self) -> dict[str, str]:
         """The safety guard that keeps each bad node or cluster in service, in the order of their names."""
-        return {
-            subject: guard
-            for subject, guard in sorted(self.state.blocked.items())
-            if subject in self.state.wells and guard in SAFETY_GUARDS and not self._nodes.would_have_isolated(subject)
-        }
+        blocking = {}
+        for subject, guard in sorted(self.state.blocked.items()):
+            is_still_bad = subject in self.state.wells
+            if is_still_bad and guard in SAFETY_GUARDS and not self._nodes.would_have_isolated(subject):
+                blocking[subject] = guard
+        return blocking
 
     def _react(self, draft: Draft, stimulus: inputs.Stimulus) -> None:  # noqa: C901, PLR0912 - a list of cases
         match stimulus:
             case inputs.NodesAssessed():
-                self._nodes_assessed(draft, stimulus)
+                self._govern_nodes(draft, stimulus)
             case inputs.Assessed():
-                self._assessed(draft, stimulus)
+                self._govern_parameters(draft, stimulus)
             case inputs.Replied(key, reply, reason, received_s):
-                is_on_node = key in self.state.intents or any(
-                    precaution.key == key for precaution in self.state.precautions.values()
-                )
-                governance = self._nodes if is_on_node else self._trials
+                governance = self._nodes if self._is_action_on_node(key) else self._trials
                 governance.replied(draft, key, reply, reason, received_s)
             case inputs.ProgramEnded():
                 program_ended(draft, stimulus)
             case inputs.ServerProbed(node, readiness):
                 self._starts.probed(node, readiness)
             case inputs.Commanded():
-                self._commanded(draft, stimulus)
+                self._take_command(draft, stimulus)
             case inputs.Started(epoch, capabilities, facts):
                 self._capabilities = capabilities
                 draft.record(EventKind.RUN_STARTED, epoch=epoch, **facts)
             case inputs.Restarted():
-                self._restarted(draft, stimulus)
+                self._resume_after_restart(draft, stimulus)
             case inputs.ConfigReloaded():
-                self._config_reloaded(draft, stimulus)
+                self._resume_after_reload(draft, stimulus)
             case inputs.PlantLost(reason):
                 self._assessment = None
                 draft.record(EventKind.PLANT_LOST, reason=reason)
             case inputs.ProbeUndone():
-                self._probe_undone(draft, stimulus)
+                self._restore_probed_node(draft, stimulus)
             case inputs.WindowClosing():
-                self._closing = True
+                self._is_closing = True
                 self._trials.wind_up()
             case inputs.WindowEnded():
-                self._window_ended(draft)
+                self._end_window(draft)
             case inputs.CorrectionsOpened():
-                self._corrections = self._settings.auto_apply
+                self._may_correct = self._settings.auto_apply
             case inputs.CorrectionsClosed():
-                self._corrections = False
+                self._may_correct = False
                 self._trials.interrupt(draft, "Phase IV is over")
             case inputs.SettingsBrought():
                 self._proposals.settle(draft, stimulus)
             case inputs.InvariantBroken(invariant, detail):
-                self._last_good = None
+                self._last_good_parameters = None
                 draft.record(EventKind.INVARIANT_BREACHED, invariant=invariant, detail=detail)
                 self._trials.roll_back(draft, "an invariant was breached during the trial")
             case _:
                 _record_fact(draft, stimulus)
 
-    def _show_repairs(self, draft: Draft) -> None:
+    def _is_action_on_node(self, key: str) -> bool:
+        """Whether the action with this key concerns a node, and not the plant's parameters."""
+        if key in self.state.intents:
+            return True
+        return any(precaution.key == key for precaution in self.state.precautions.values())
+
+    def _update_repair_phase(self, draft: Draft) -> None:
         """Be in HEALING while a node is out of service for a repair, unless something else is going on."""
         state = self.state
-        if state.phase is Phase.GOVERNING and state.pause is None and state.repairs and state.under_repair():
+        is_governing = state.phase is Phase.GOVERNING and state.pause is None
+        if is_governing and state.repairs and state.under_repair():
             draft.record(EventKind.REPAIRS_BEGAN)
         elif state.is_repairing and (state.pause is not None or not state.under_repair()):
             draft.record(EventKind.REPAIRS_ENDED)
 
-    def _nodes_assessed(self, draft: Draft, assessed: inputs.NodesAssessed | inputs.Assessed) -> None:
+    def _govern_nodes(self, draft: Draft, assessed: inputs.NodesAssessed | inputs.Assessed) -> None:
         """Isolate and restore nodes: the urgent part of a tick, which needs no KPI."""
         if self.state.phase.final:
             return
         assessment = assessed.assessment
-        self._assessment, self._lag_s = assessment, assessed.lag_s
-        self._nodes.count(assessment, self._under_maintenance(draft))
+        self._assessment = assessment
+        self._lag_s = assessed.lag_s
+        self._nodes.count(assessment, self._nodes_under_maintenance(draft))
         self._nodes.note_changes(draft)
         if self._lag_s <= EVIDENCE_MAX_S:
             # The ticks of a backlog are older than our latest actions, so they cannot show their effect.
@@ -271,22 +282,25 @@ class Governor:
             draft.record(EventKind.ACTIONS_SETTLED)
         self._enter_safe_mode_if_suspect(draft, assessment)
         self._leave_safe_mode(draft)
-        # An outage ends whatever an operator may overrule, and also in a closing window.
+        # A service without nodes in service needs its isolated ones, even if the evidence is in doubt or a run is about
+        # to end. So only a guard that would stop an operator too can keep them out.
         guards = self._forbidding_guards(assessment)
-        if self._forbids_operators(guards)[0] in (None, Guard.CLOSING):
+        forbidden_by, _ = self._guard_for_operators(guards)
+        if forbidden_by in (None, Guard.CLOSING):
             self._nodes.end_outages(draft)
         if draft.events:  # they have changed the state
             guards = self._forbidding_guards(assessment)
         self._nodes.govern(draft, assessment, self._allowed_under(guards, assessment))
+        # No node returns while a trial is open, so the trial gives way if the cluster does worse without a node.
         if self.state.phase is Phase.HEALING and Guard.STALE not in guards and self._nodes.needs_isolated_node:
             self._trials.interrupt(draft, "the cluster needs an isolated node")
         self._trials.note_refusals(draft.refusals)
         self._nodes.statuses.keep(draft)
 
-    def _assessed(self, draft: Draft, assessed: inputs.Assessed) -> None:
+    def _govern_parameters(self, draft: Draft, assessed: inputs.Assessed) -> None:
         """Advance trials, pauses and proposals, after the nodes have been governed."""
         if not assessed.nodes_governed:
-            self._nodes_assessed(draft, assessed)
+            self._govern_nodes(draft, assessed)
         if self.state.phase.final:
             return
         assessment = assessed.assessment
@@ -296,16 +310,18 @@ class Governor:
         self._trials.advance(draft, assessed)
         self._operators.advance(draft)
         self._proposals.advance(draft, assessed)
-        governing = self.state.phase is Phase.GOVERNING
-        if governing or (self.state.phase is Phase.PHASE_IV and self._corrections):
-            forbidden_by = self._forbids_trials(assessment)
-            if governing:
+        is_governing = self.state.phase is Phase.GOVERNING
+        is_correcting = self.state.phase is Phase.PHASE_IV and self._may_correct
+        if is_governing or is_correcting:
+            forbidden_by = self._guard_for_trials(assessment)
+            if is_governing:
                 self._proposals.start(draft, assessed, forbidden_by)
             self._trials.start(draft, assessed, forbidden_by)  # unless a proposal's trial has begun
 
     def _enter_safe_mode_if_suspect(self, draft: Draft, assessment: Assessment) -> None:
         """Enter SAFE_MODE when the evidence as a whole is suspect; an open trial ends first."""
-        state, doubts = self.state, self._nodes.doubts
+        state = self.state
+        doubts = self._nodes.doubts
         storm = self._nodes.storm if doubts.storm_confirmed else None
         doubted = doubts.sensors_confirmed and assessment.sensors_doubted
         if state.is_repairing and (storm or doubted):
@@ -326,15 +342,20 @@ class Governor:
 
     def _leave_safe_mode(self, draft: Draft) -> None:
         """Leave SAFE_MODE once its cause has cleared, or to retry a failed phase, if no action is in flight."""
-        policy, state = self._settings.isolation, self.state
-        if state.phase is not Phase.SAFE_MODE or self._closing or state.intents or state.trial is not None:
+        policy = self._settings.isolation
+        state = self.state
+        if state.phase is not Phase.SAFE_MODE or self._is_closing:
             return
-        held_s = draft.now_s - state.safe_mode_since_s
-        wait_s = min(RETRY_MAX_S, RETRY_BASE_S * 2.0 ** min(10, state.phase_failures - 1))
-        if policy.safe_mode_auto_clear and state.safe_mode_cause in SELF_ENDING and self._nodes.doubts.has_cleared:
+        if state.intents or state.trial is not None:
+            return
+        may_clear = policy.safe_mode_auto_clear and state.safe_mode_cause in SELF_ENDING
+        may_retry = self._settings.daemon and state.safe_mode_cause in RETRIED
+        in_safe_mode_s = draft.now_s - state.safe_mode_since_s
+        retry_after_s = min(RETRY_MAX_S, RETRY_BASE_S * 2.0 ** min(10, state.phase_failures - 1))
+        if may_clear and self._nodes.doubts.has_cleared:
             draft.record(EventKind.SAFE_MODE_LEFT, reason=f"quiet for {policy.storm_cooldown_s:g} s")
             self._nodes.restart()
-        elif self._settings.daemon and state.safe_mode_cause in RETRIED and held_s >= wait_s:
+        elif may_retry and in_safe_mode_s >= retry_after_s:
             draft.record(EventKind.SAFE_MODE_LEFT, reason=f"{state.machine.came_from} is retried")
             self._nodes.restart()
 
@@ -342,61 +363,67 @@ class Governor:
         """Leave the SAFE_MODE of a failed rollback once the plant shows the last good parameters after all."""
         state = self.state
         if state.trial is not None:
-            self._last_good = state.trial.previous
+            self._last_good_parameters = state.trial.previous
         if state.phase is not Phase.SAFE_MODE or state.safe_mode_cause is not EventKind.ROLLBACK_FAILED:
             return
-        is_restored = assessed.parameters is not None and assessed.parameters.as_dict() == self._last_good
+        is_restored = assessed.parameters is not None and assessed.parameters.as_dict() == self._last_good_parameters
         if is_restored and self._settings.daemon and self.policy.safe_mode_auto_clear:
             draft.record(EventKind.SAFE_MODE_LEFT, reason="the last good parameters are back")
             self._nodes.restart()
 
     def _isolates_in(self, phase: Phase) -> bool:
         """Whether bad nodes are isolated: in the daemon's phases, and in Phase III during a probe of a node."""
-        if phase in (Phase.GOVERNING, Phase.ISOLATING) or (phase is Phase.HEALING and self.state.is_repairing):
+        if phase in (Phase.GOVERNING, Phase.ISOLATING):
             return True
+        if phase is Phase.HEALING:  # a repair lets isolations go on, but a trial of parameters does not
+            return self.state.is_repairing
         return phase is Phase.PHASE_III and any(probe.get("node") for probe in self.state.probes.values())
 
     def _allowed_actions(self, assessment: Assessment) -> AllowedActions:
         return self._allowed_under(self._forbidding_guards(assessment), assessment)
 
     def _allowed_under(self, guards: tuple[Guard, ...], assessment: Assessment) -> AllowedActions:
-        static = self.state.phase in STATIC and not self.state.is_repairing
+        """What the policy may do while these guards forbid new actions."""
+        is_static = self.state.phase in STATIC_PHASES and not self.state.is_repairing
         machine = self.state.machine
+        main_phase = machine.came_from if machine.phase in EXCURSIONS else machine.phase
         return AllowedActions(
-            static or self._isolates_in(self.state.phase),
-            next(iter(guards), None),
-            static=static,
+            armed=is_static or self._isolates_in(self.state.phase),
+            forbidden_by=next(iter(guards), None),
+            static=is_static,
             suspected_by=self._suspected_by(assessment),
-            renewals_forbidden_by=next((guard for guard in guards if guard in ALWAYS_FORBID), None),
-            may_repair=(machine.came_from if machine.phase in EXCURSIONS else machine.phase) not in BEFORE_GOVERNING,
+            renewals_forbidden_by=next((guard for guard in guards if guard in RENEWAL_GUARDS), None),
+            may_repair=main_phase not in BEFORE_GOVERNING,
         )
 
     def _allowed_to_operators(self, assessment: Assessment) -> AllowedActions:
         """What an operator may do: doubts about the evidence, and a SAFE_MODE due to these alone, do not apply."""
         guards = self._forbidding_guards(assessment)
-        forbidden_by, doubts = self._forbids_operators(guards)
+        forbidden_by, doubts = self._guard_for_operators(guards)
         allowed = self._allowed_under(guards, assessment)
         return replace(allowed, forbidden_by=forbidden_by, overruled=tuple(sorted(doubts)))
 
-    def _forbids_operators(self, guards: tuple[Guard, ...]) -> tuple[Guard | None, set[Guard]]:
+    def _guard_for_operators(self, guards: tuple[Guard, ...]) -> tuple[Guard | None, set[Guard]]:
         """The first of `guards` that also stops operators, and the doubts that they overrule."""
         state = self.state
         doubts = {guard for guard in guards if guard in DOUBTS.values()}
         overruled = set(doubts)
         if state.phase is Phase.SAFE_MODE and state.safe_mode_cause in DOUBTS:
             doubts.add(DOUBTS[state.safe_mode_cause])
+            # If only a doubt has interrupted governing, SAFE_MODE does not stop an operator either.
             if self._isolates_in(state.machine.came_from):
                 overruled |= {*doubts, Guard.STATE}
         return next((guard for guard in guards if guard not in overruled), None), doubts
 
-    def _under_maintenance(self, draft: Draft) -> frozenset[str]:
-        return frozenset(
-            node
-            for node, exemption in self.state.exemptions.items()
-            if exemption.kind is ExemptionKind.MAINTENANCE and exemption.holds(draft.now_s, draft.clock_s)
-        )
+    def _nodes_under_maintenance(self, draft: Draft) -> frozenset[str]:
+        nodes = set()
+        for node, exemption in self.state.exemptions.items():
+            if exemption.kind is ExemptionKind.MAINTENANCE and exemption.holds(draft.now_s, draft.clock_s):
+                nodes.add(node)
+        return frozenset(nodes)
 
     def _suspected_by(self, assessment: Assessment) -> Guard | None:
+        """The guard that distrusts all evidence of this tick; None if the evidence can be trusted."""
         if self._nodes.storm is not None:
             return Guard.STORM
         return Guard.SENSORS if assessment.sensors_doubted else None
@@ -409,33 +436,36 @@ class Governor:
             is_governing=self._isolates_in(self.state.phase),
             in_storm=self._nodes.storm is not None,
             is_stale=assessment is None or self._lag_s > EVIDENCE_MAX_S,
-            is_closing=self._closing,
+            is_closing=self._is_closing,
             can_isolate=self.can_isolate,
             is_dry_run=self._settings.dry_run,
         )
         return stopping_guards(conditions)
 
-    def _forbids_trials(self, assessment: Assessment) -> Guard | None:
+    def _guard_for_trials(self, assessment: Assessment) -> Guard | None:
+        """The first guard that forbids a new trial of parameters; None if one may start."""
         if Capability.PARAMETERS not in self._capabilities or not self.can_set_parameters:
             return Guard.CAPABILITY
-        on_nodes = {Guard.STATE, Guard.TRIAL_OPEN, Guard.CAPABILITY}
-        if self.state.phase is Phase.PHASE_IV:
-            on_nodes.add(Guard.CLOSING)
-        return next((guard for guard in self._forbidding_guards(assessment) if guard not in on_nodes), None)
+        only_for_nodes = {Guard.STATE, Guard.TRIAL_OPEN, Guard.CAPABILITY}
+        if self.state.phase is Phase.PHASE_IV:  # its corrections come after the governing window has closed
+            only_for_nodes.add(Guard.CLOSING)
+        return next((guard for guard in self._forbidding_guards(assessment) if guard not in only_for_nodes), None)
 
-    def _probe_undone(self, draft: Draft, probe: inputs.ProbeUndone) -> None:
-        state, node = self.state, self.state.probes[probe.probe].get("node")
+    def _restore_probed_node(self, draft: Draft, probe: inputs.ProbeUndone) -> None:
+        """Restore the node that a probe has disturbed, if it is still out of service."""
+        state = self.state
+        node = state.probes[probe.probe].get("node")
         if node not in state.out_of_service():
             return
         # SAFE_MODE and PAUSED restore no node either, and a node can have only one action in flight.
-        guard = Guard.IN_FLIGHT if state.phase in ACTING else Guard.STATE
+        guard = Guard.IN_FLIGHT if state.phase in ACTING_PHASES else Guard.STATE
         if guard is Guard.STATE or node in state.in_flight():
             draft.refuse(Refusal("restore", guard, node, 1.0, 0.0, draft.now_s))
         else:
             cause = ReturnCause.PROBE_OVER
             restore(draft, node, cause.row.text.format(probe=probe.probe), cause=cause)
 
-    def _window_ended(self, draft: Draft) -> None:
+    def _end_window(self, draft: Draft) -> None:
         if self.state.is_repairing:
             draft.record(EventKind.REPAIRS_ENDED)
         if self.state.phase is Phase.HEALING:
@@ -443,22 +473,22 @@ class Governor:
         elif self.state.phase is Phase.GOVERNING:
             draft.record(EventKind.WINDOW_ENDED)
 
-    def _restarted(self, draft: Draft, restarted: inputs.Restarted) -> None:
+    def _resume_after_restart(self, draft: Draft, restarted: inputs.Restarted) -> None:
         """Resume after a restart or a lost plant: reset counters, read back actions, roll back an open trial."""
         self._capabilities = restarted.capabilities
         self._assessment = None
         draft.record(EventKind.RESTARTED, epoch=restarted.epoch, **restarted.facts)
         self._reconcile(draft, restarted.received_s, restarted.cause)
 
-    def _commanded(self, draft: Draft, commanded: inputs.Commanded) -> None:
-        if isinstance(commanded.command, Isolate | Restore):
+    def _take_command(self, draft: Draft, commanded: inputs.Commanded) -> None:
+        if isinstance(commanded.command, Isolate | Restore):  # an open trial would forbid these
             self._trials.make_way(draft)
-        allowed = _BLIND if self._assessment is None else self._allowed_to_operators(self._assessment)
+        allowed = _WITHOUT_ASSESSMENT if self._assessment is None else self._allowed_to_operators(self._assessment)
         self._operators.take(draft, commanded, allowed)
         if draft.answer is not None and draft.answer.accepted:
             self._nodes.statuses.outdate()
 
-    def _config_reloaded(self, draft: Draft, reloaded: inputs.ConfigReloaded) -> None:
+    def _resume_after_reload(self, draft: Draft, reloaded: inputs.ConfigReloaded) -> None:
         """Resume with new settings, as after a restart, because `configure` has reset the counters."""
         draft.record(EventKind.CONFIG_RELOADED, sha256=reloaded.sha256, changed=list(reloaded.changed), by=reloaded.by)
         self._reconcile(draft, reloaded.received_s, RELOAD)
@@ -468,8 +498,8 @@ class Governor:
         self._trials.reconcile(draft, received_s, cause)
 
 
-def _trials(settings: GovernorSettings) -> Trials:
-    """The trials of the plant."""
+def _make_trials(settings: GovernorSettings) -> Trials:
+    """Return what governs the trials of parameters; it does nothing for a plant without parameters."""
     if not settings.has_parameters:
         return Trials()
     from state.healing.trials import TrialGovernance  # noqa: PLC0415 - see `has_parameters`
@@ -478,7 +508,7 @@ def _trials(settings: GovernorSettings) -> Trials:
 
 
 def _record_phase(draft: Draft, ended: inputs.PhaseEnded) -> None:
-    """Journal the end of a phase. PHASE_PASSED leads to the next one, and names the verdict if that is another."""
+    """Journal the end of a phase. PHASE_PASSED leads to the next phase, so a skipped or unchecked one gets it too."""
     result = ended.result
     checks = {check.name: check.ending for check in result.checks}
     if ended.goes_on_unchecked or result.verdict is PhaseVerdict.SKIPPED:

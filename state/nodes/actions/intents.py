@@ -24,21 +24,30 @@ APPROVAL_MAX_S = 3600.0  # a request for approval expires after this time, and i
 
 def isolate(candidate: Candidate, benefit: EffectWatch) -> None:
     """Start draining a server, or lowering its weight. `benefit` judges later whether that has helped."""
-    situation, view, index, node = candidate.situation, candidate.view, candidate.index, candidate.server
-    draft, order, planned = situation.draft, candidate.order, candidate.reduction
-    is_next_step = candidate.origin is Origin.NEXT_STEP  # all steps together are one isolation
-    is_next_step |= candidate.origin is Origin.SESSIONS and node in draft.state.reduced()
+    situation = candidate.situation
+    draft = situation.draft
+    view = candidate.view
+    index = candidate.index
+    node = candidate.server
+    order = candidate.order
+    planned = candidate.reduction
+
+    # All steps together are one isolation. That includes the drain of a reduced server for a move of its sessions.
+    drains_for_sessions = candidate.origin is Origin.SESSIONS and node in draft.state.reduced()
+    is_next_step = candidate.origin is Origin.NEXT_STEP or drains_for_sessions
     situation.budget.add_isolated(index, is_reduced=planned is not None)
-    if is_next_step:
+    if is_next_step:  # only the first step counts against the rate of isolations
         situation.budget.tokens += 1
     situation.evidence.renewals_due.discard(node)
     is_starting = situation.evidence.starts.excuses_isolation(node, draft.now_s, draft.now_s)
     count = offences.count_with(candidate, is_next_step=is_next_step, is_starting=is_starting)
-    window_s = _window_s(candidate) if planned is None else 0.0
+    # With a long window, a server that is still bad serves for long after its return. So its back-off is longer too.
+    window_s = _evidence_window_s(candidate) if planned is None else 0.0
     backoff_s = candidate.policy.backoff_s(node, count.offences + count.relapses, window_s, situation.evidence.tick_s)
     ttl_s = candidate.policy.time_limit_s(backoff_s) if order.for_s is None else order.for_s
     score = candidate.score if math.isfinite(candidate.score) else 0.0  # the journal holds finite numbers only
-    key, reason = f"isolate-{draft.state.actions + 1}", order.reason or _fault_text(candidate)
+    key = f"isolate-{draft.state.actions + 1}"
+    reason = order.reason or _fault_text(candidate)
     if not reason:
         ticks = int(situation.evidence.detector.nodes.bad[index])
         reason = f"|g| {score:.2f} above {candidate.policy.gravity_critical:g} for {ticks} ticks"
@@ -101,11 +110,12 @@ def restore(
     draft.act(RestoreNode(key, node))
 
 
-def _window_s(candidate: Candidate) -> float:
+def _evidence_window_s(candidate: Candidate) -> float:
     """Return how many seconds back the evidence against the node can reach."""
     parts = candidate.view.findings.parts(candidate.index)
-    worst = reduction.Fault(max(parts, key=parts.__getitem__, default=""), 0.0)
-    return max(reduction.window_s(candidate.view, worst), WINDOW_SCRAPES[-1] * candidate.situation.evidence.tick_s)
+    worst_signal = max(parts, key=parts.__getitem__, default="")
+    signal_window_s = reduction.window_s(candidate.view, reduction.Fault(worst_signal, 0.0))
+    return max(signal_window_s, WINDOW_SCRAPES[-1] * candidate.situation.evidence.tick_s)
 
 
 def _figures_to_judge(candidate: Candidate, benefit: EffectWatch, *, is_next_step: bool) -> dict[str, object]:

@@ -74,9 +74,10 @@ class ActionVerification:
         self._failures = failures
         self._verify_s = verify_s
         self._replies = Replies()
-        self._refused: dict[str, str] = {}  # reasons given by the plant
-        self._deferred: dict[str, str] = {}  # the same for actions that wait for an obstacle
-        self._uncertain: set[str] = set()  # intents that may never have been sent
+        # By the key of an action: why the plant has refused it, or which obstacle it waits for.
+        self._refusal_reasons: dict[str, str] = {}
+        self._deferral_reasons: dict[str, str] = {}
+        self._maybe_unsent: set[str] = set()  # the controller may have stopped before it sent these
 
     def replied(self, draft: Draft, key: str, reply: Reply, reason: str, received_s: float) -> None:
         """Handle the plant's reply; an action that was never sent ends here."""
@@ -84,25 +85,28 @@ class ActionVerification:
         stage_field = _kept_stage(draft, draft.state.intents[key]) if reply is Reply.VOID else {}
         draft.record(REPLY_EVENTS[reply], key=key, **known(reason=reason or None), **stage_field)
         if reply is Reply.REFUSED:
-            self._refused[key] = reason
+            self._refusal_reasons[key] = reason
         elif reply is Reply.DEFERRED:
-            self._deferred[key] = reason
+            self._deferral_reasons[key] = reason
         elif reply is Reply.VOID:
             self._forget(key)
 
     def reconcile(self, draft: Draft, now_received_s: float, cause: str = RESTART) -> None:
         """After a restart, or another `cause`, treat every result in flight as unknown until it is read back."""
-        self._uncertain = {key for key, i in draft.state.intents.items() if i.reply in (None, Reply.UNKNOWN)}
-        for key in [key for key, intent in draft.state.intents.items() if intent.reply is None]:
+        intents = draft.state.intents
+        self._maybe_unsent = {key for key, intent in intents.items() if intent.reply in (None, Reply.UNKNOWN)}
+        unanswered = [key for key, intent in intents.items() if intent.reply is None]
+        for key in unanswered:
             draft.record(EventKind.ACTION_UNKNOWN, key=key, reason=cause)
-        for key in draft.state.intents:
+        for key in intents:
             self._replies.add(key, now_received_s)
 
     def settle(self, draft: Draft, view: NodeView) -> list[Intent]:
         """Complete actions whose effect is visible or overdue; returns the intents that have ended."""
-        return [intent for intent in list(draft.state.intents.values()) if self._has_ended(draft, view, intent)]
+        in_flight = list(draft.state.intents.values())  # a copy, since an action that ends is deleted there
+        return [intent for intent in in_flight if self._settle_action(draft, view, intent)]
 
-    def _has_ended(self, draft: Draft, view: NodeView, intent: Intent) -> bool:
+    def _settle_action(self, draft: Draft, view: NodeView, intent: Intent) -> bool:
         """Complete an action if its effect is visible or overdue; returns whether it has ended."""
         key = intent.key
         admitted = view.is_admitted(intent.node)
@@ -116,31 +120,29 @@ class ActionVerification:
         is_shown = _is_shown(view, intent, record, is_further_step=is_further_step)
         self._defer_if_blocked(view, intent)
         # A balancer may have drained a reduced server, and only have refused to take its lower weight back.
-        is_refused = intent.reply is Reply.REFUSED and key not in self._deferred and not (is_further_step and is_shown)
+        is_done_anyway = is_further_step and is_shown
+        is_refused = intent.reply is Reply.REFUSED and key not in self._deferral_reasons and not is_done_anyway
+        is_first_reduction = isolates and record.is_reduced and not is_further_step
         if view.is_held_by_others(intent.node):
             self._abandon(draft, intent, DRAINED_BY_OTHERS)  # a change by others is not a failure of the plant
         elif record.is_reduced and not is_restoration and intent.node in view.servers.reweighted:
             self._abandon(draft, intent, REWEIGHTED)
             zones.leave_alone(draft, intent.node, REWEIGHTED)
-        elif intent.reply is Reply.REFUSED and isolates and record.is_reduced and not is_further_step:
+        elif intent.reply is Reply.REFUSED and is_first_reduction:
             # Some balancers show only now that they have no weights.
-            self._abandon(draft, intent, self._refused.get(key, "it was refused"))
+            self._abandon(draft, intent, self._refusal_reasons.get(key, "it was refused"))
         elif is_refused and admitted is not None:
-            self._fail(draft, intent, self._refused.get(key, "it was refused"))
+            self._fail(draft, intent, self._refusal_reasons.get(key, "it was refused"))
         elif is_refused:
             self._abandon(draft, intent, GONE)  # a node that has left can be neither isolated nor restored
         elif is_shown:
-            replaced = known(replaced_node=intent.node if intent.node in view.servers.disposable else None)
-            is_down = is_restoration and not view.active[view.topology.index[intent.node]]
-            down = known(down_node=intent.node if is_down else None)
-            draft.record(_VERIFIED[intent.kind], key=key, node=intent.node, **record.reduction, **replaced, **down)
-            self._failures.forget(intent)
-            self._forget(key)
+            self._complete(draft, view, intent, record)
         elif self._is_awaited(view, intent, observed_for_s):
             return False
         elif admitted is None:
             self._abandon(draft, intent, GONE)
         elif isolates and intent.reply is Reply.APPLIED and view.held is not None:
+            # The plant has applied the isolation, and others can change its nodes too. So somebody has undone it.
             self._abandon(draft, intent, RESTORED_BY_OTHERS)
         elif isolates and draft.now_s >= intent.until_s:
             self._abandon(draft, intent, "its time limit passed before its effect was read back")
@@ -148,22 +150,38 @@ class ActionVerification:
             self._fail(draft, intent, f"it had no effect within {self._verify_s:g} s")
         return True
 
+    def _complete(self, draft: Draft, view: NodeView, intent: Intent, record: NodeRecord) -> None:
+        """Record that the plant shows the effect of an action."""
+        node = intent.node
+        is_replaced = node in view.servers.disposable
+        # A readmitted server may still fail its health check. The balancer has done its part all the same.
+        is_down = intent.kind is IntentKind.RESTORE and not view.active[view.topology.index[node]]
+        facts = known(replaced_node=node if is_replaced else None, down_node=node if is_down else None)
+        draft.record(_VERIFIED[intent.kind], key=intent.key, node=node, **record.reduction, **facts)
+        self._failures.forget(intent)
+        self._forget(intent.key)
+
     def _defer_if_blocked(self, view: NodeView, intent: Intent) -> None:
         """Let a readmission wait for an obstacle. Whatever the reply was, the balancer has not failed then."""
-        if intent.kind is IntentKind.RESTORE and (obstacle := view.servers.return_obstacle(intent.node)):
-            self._deferred.setdefault(intent.key, obstacle.text)
+        if intent.kind is not IntentKind.RESTORE:
+            return
+        obstacle = view.servers.return_obstacle(intent.node)
+        if obstacle:
+            self._deferral_reasons.setdefault(intent.key, obstacle.text)
 
     def _is_awaited(self, view: NodeView, intent: Intent, observed_for_s: float) -> bool:
         """Whether the effect of an action may still come."""
-        if intent.key in self._deferred:
+        if intent.key in self._deferral_reasons:
             return intent.node in view.servers.not_drainable or view.servers.return_obstacle(intent.node) is not None
         return observed_for_s < self._verify_s
 
     def _fail(self, draft: Draft, intent: Intent, reason: str) -> None:
-        if intent.key in self._uncertain or intent.key in self._deferred:
+        """End an action that the plant has refused, or that has had no effect."""
+        if intent.key in self._maybe_unsent or intent.key in self._deferral_reasons:
             # The controller may have stopped before it was sent, or it had to wait, so the plant has not failed.
-            self._abandon(draft, intent, self._deferred.get(intent.key, reason))
+            self._abandon(draft, intent, self._deferral_reasons.get(intent.key, reason))
             return
+        # SAFE_MODE would also stop the governing of all other servers. Only a run with one service accepts that.
         is_retried = draft.state.machine.daemon or draft.state.nodes[intent.node].has_other_services
         if is_retried and intent.kind is not IntentKind.RENEW:
             self._failures.add(intent, reason, draft.now_s)
@@ -181,9 +199,9 @@ class ActionVerification:
         self._forget(intent.key)
 
     def _forget(self, key: str) -> None:
-        self._uncertain.discard(key)
-        self._refused.pop(key, None)
-        self._deferred.pop(key, None)
+        self._maybe_unsent.discard(key)
+        self._refusal_reasons.pop(key, None)
+        self._deferral_reasons.pop(key, None)
         self._replies.forget(key)
 
 
@@ -203,4 +221,6 @@ def _is_shown(view: NodeView, intent: Intent, record: NodeRecord, *, is_further_
 def _kept_stage(draft: Draft, intent: Intent) -> dict[str, str]:
     """The field of the event that says in which stage a failed step leaves its server; empty if that is serving."""
     stage = draft.state.stage_of(intent.node)
-    return {"stage": stage.value} if intent.kind is IntentKind.ISOLATE and stage is not Stage.SERVING else {}
+    if intent.kind is IntentKind.ISOLATE and stage is not Stage.SERVING:
+        return {"stage": stage.value}
+    return {}

@@ -26,9 +26,7 @@ from metrics.observation import Bools, Floats, PerNode, Topology, columns_of
 from state.governor_inputs import Draft, NodeView, known
 from state.machine.event import EventKind
 from state.nodes.evidence.confirmation import Confirmation
-from state.nodes.evidence.doubts import (
-    suspect_nodes,
-)
+from state.nodes.evidence.doubts import suspect_nodes
 from state.nodes.evidence.usual_gravity import UsualGravity
 from state.nodes.evidence.workload import has_errors
 from state.nodes.isolation import IsolationPolicy, lasting_ticks
@@ -42,7 +40,7 @@ PULLED_MAX = 2.0
 DRIFT_TICKS = 60  # how long a drift is remembered, because isolating the worst nodes narrows the spread for a while
 DRIFTING_CONFIRM_TICKS = 90  # a trial begins within some 30 ticks of a drift, and takes 50
 LASTING_DRIFT_TICKS = 20  # a new bad node can look like a drift for a shorter time
-BACK_IN_STEP = 0.5  # below this share of the critical gravity, a drift has left no trace on a node
+BACK_IN_STEP_SHARE = 0.5  # below this share of the critical gravity, a drift has left no trace on a node
 
 
 class BadNodeDetector:
@@ -64,17 +62,18 @@ class BadNodeDetector:
         self.nodes = Confirmation(0)
         self.clusters = Confirmation(0)
         self.looking_bad = np.zeros(0, dtype=np.bool_)
-        self.in_storm = self.doubted = np.zeros(0, dtype=np.bool_)
+        self.in_storm = np.zeros(0, dtype=np.bool_)
+        self.doubted = np.zeros(0, dtype=np.bool_)
         self.storm: tuple[int, int] | None = None
         self.assessed_nodes = np.zeros(0, dtype=np.bool_)
         self.drifting = np.zeros(0, dtype=np.bool_)
         self._drifted_ticks: Floats = np.zeros(0)  # in drifts, since each node was last in step with its peers
         self._findings: Findings | None = None
         self._bad_since_s: dict[str, float] = {}  # plant time, by node
-        self._drift_ticks = 0
-        self._is_blameless = np.zeros(0, dtype=np.bool_)  # nodes that may drift for any length of time
+        self._drift_ticks_left = 0
+        self._may_keep_drifting = np.zeros(0, dtype=np.bool_)  # nodes that may drift for any length of time
         self._may_be_queued: Bools | np.bool_ = np.False_
-        self._usual = UsualGravity(policy, 0)
+        self._usual_gravity = UsualGravity(policy, 0)
 
     def count(
         self,
@@ -98,18 +97,23 @@ class BadNodeDetector:
             drifting: bool[N], nodes with no fault other than their phase; None unless all nodes drift apart.
             is_out_of_lock: whether the phases of most nodes slip.
         """
-        self.storm, self.assessed_nodes, self._may_be_queued = None, np.zeros(0, dtype=np.bool_), np.False_
+        self.storm = None
+        self.assessed_nodes = np.zeros(0, dtype=np.bool_)
+        self._may_be_queued = np.False_
         self._findings = None if view is None else view.findings
         if view is None:
             return
         if not self._topology.same_as(view.topology):
             self._update_topology(view)
         self._topology = view.topology
-        findings, policy = view.findings, self._policy
-        trusted, assessed = findings.trusted, view.assessed()
+        findings = view.findings
+        policy = self._policy
+        trusted = findings.trusted
+        assessed = view.assessed()
         if maintained:
             is_counted = ~view.among(maintained)
-            trusted, assessed = trusted & is_counted, assessed & is_counted
+            trusted = trusted & is_counted
+            assessed = assessed & is_counted
         self.looking_bad = assessed & findings.above(policy.gravity_critical) & np.isfinite(findings.score)
         self.assessed_nodes = assessed
         by_cluster = findings.separates_clusters
@@ -121,8 +125,9 @@ class BadNodeDetector:
         self.doubted = np.ones_like(self.in_storm) if doubted else self.in_storm
         self._note_drifting(view, drifting, is_out_of_lock=is_out_of_lock)
         self._count_nodes(view, trusted, extra_ticks)
-        self._note_beginnings(now_s)
-        self._count_clusters(view, doubted=doubted or (self.storm is not None and not by_cluster))
+        self._note_bad_since(now_s)
+        are_clusters_doubted = doubted or (self.storm is not None and not by_cluster)
+        self._count_clusters(view, doubted=are_clusters_doubted)
 
     def _note_drifting(self, view: NodeView, drifting: Bools | None, *, is_out_of_lock: bool) -> None:
         """Note which nodes look bad because of a drift.
@@ -132,23 +137,27 @@ class BadNodeDetector:
         """
         serves_well = view.findings.serving_as_peers()
         if drifting is None:
-            drifting = self.drifting | ((self._drifted_ticks >= LASTING_DRIFT_TICKS) & serves_well)
+            is_left_apart = (self._drifted_ticks >= LASTING_DRIFT_TICKS) & serves_well
+            drifting = self.drifting | is_left_apart
         else:
             self._drifted_ticks += drifting
         self.drifting = self.looking_bad & drifting
         self._drifted_ticks[self.drifting] = LASTING_DRIFT_TICKS
-        self._drifted_ticks *= view.findings.above(BACK_IN_STEP * self._policy.gravity_critical)
-        self._is_blameless = serves_well | is_out_of_lock
+        is_out_of_step = view.findings.above(BACK_IN_STEP_SHARE * self._policy.gravity_critical)
+        self._drifted_ticks *= is_out_of_step  # a node that is back in step starts again at 0
+        self._may_keep_drifting = serves_well | is_out_of_lock
 
     def _count_nodes(self, view: NodeView, trusted: Bools, extra_ticks: int) -> None:
-        findings, policy = view.findings, self._policy
+        """Update the counters of the nodes. A node that begins to look bad in a doubted tick needs `extra_ticks`."""
+        findings = view.findings
+        policy = self._policy
         suspect = self.doubted if np.count_nonzero(self.doubted) else None
         clean_below: PerNode = findings.limit(policy.readmit_gravity)
         if findings.sees_isolated:  # an isolated node is still measured, and returns when its score is as usual
             # The averages of a node that has looked bad need some time to fall back.
             is_healthy = self.assessed_nodes & ~self.doubted & ~self.looking_bad & (self.nodes.calm >= GONE_TICKS)
-            self._usual.learn(findings.score, is_healthy)
-            clean_below = self._usual.clean_below()
+            self._usual_gravity.learn(findings.score, is_healthy)
+            clean_below = self._usual_gravity.clean_below()
         self.nodes.update(
             findings.score,
             trusted,
@@ -160,8 +169,10 @@ class BadNodeDetector:
         if suspect is not None:
             unconfirmed = (self.nodes.bad >= 0) & (self.nodes.bad < policy.confirm_ticks)
             if findings.separates_clusters:  # slow peers cast no doubt on the errors of a single server
-                fails, cluster_of = has_errors(view, policy.gravity_critical), view.topology.cluster_of
-                unconfirmed &= ~(fails & (np.bincount(cluster_of, fails)[cluster_of] == 1))
+                fails = has_errors(view, policy.gravity_critical)
+                cluster_of = view.topology.cluster_of
+                fails_alone = fails & (np.bincount(cluster_of, fails)[cluster_of] == 1)
+                unconfirmed &= ~fails_alone
             self.nodes.delay_confirmation(self.looking_bad & suspect & unconfirmed, extra_ticks)
         if view.held is not None and np.count_nonzero(view.held):
             # Evidence from before a node is restored by hand does not count.
@@ -173,9 +184,9 @@ class BadNodeDetector:
         No cluster counts as bad during a drift. A drift moves all clusters apart, and needs healing, not isolation.
         """
         findings = view.findings
-        self._drift_ticks = DRIFT_TICKS if findings.spread >= DRIFT_SPREAD else max(0, self._drift_ticks - 1)
+        self._drift_ticks_left = DRIFT_TICKS if findings.spread >= DRIFT_SPREAD else max(0, self._drift_ticks_left - 1)
         self.clusters.update(
-            np.zeros_like(findings.cluster_score) if self._drift_ticks else findings.cluster_score,
+            np.zeros_like(findings.cluster_score) if self._drift_ticks_left else findings.cluster_score,
             _clusters_trusted(view),
             critical=findings.limit(self._policy.gravity_critical),
             clean_below=findings.limit(self._policy.readmit_gravity),
@@ -218,11 +229,11 @@ class BadNodeDetector:
 
     def awaiting_healing(self) -> NDArray[np.bool_]:
         """Return bool[N], the drifting nodes that stay unconfirmed because stronger couplings may bring them back."""
-        return np.asarray(self.drifting & (self._is_blameless | (self.nodes.bad < DRIFTING_CONFIRM_TICKS)))
+        return np.asarray(self.drifting & (self._may_keep_drifting | (self.nodes.bad < DRIFTING_CONFIRM_TICKS)))
 
     def clean_below(self, index: int) -> float:
         """Return the score below which the node at this index counts as healthy, on the scale that users see."""
-        return float(self._usual.clean_below()[index])
+        return float(self._usual_gravity.clean_below()[index])
 
     def confirmed_clusters(self) -> NDArray[np.intp]:
         """Return the indices of the clusters that have looked bad for long enough."""
@@ -230,7 +241,8 @@ class BadNodeDetector:
 
     def record(self, draft: Draft, view: NodeView, tick_s: float) -> None:
         """Record new bad nodes, the worst first, and those that have recovered; a tick lasts `tick_s`."""
-        topology, findings = view.topology, view.findings
+        topology = view.topology
+        findings = view.findings
         (nodes,) = (self.confirmed() & view.active).nonzero()
         if nodes.size:
             nodes = nodes[np.argsort(-findings.score[nodes], kind="stable")]
@@ -273,9 +285,10 @@ class BadNodeDetector:
         resettable = ~view.findings.above(keep_above)
         self.nodes.restart(np.flatnonzero(resettable & (view.topology.cluster_of == cluster)))
 
-    def _note_beginnings(self, now_s: float) -> None:
+    def _note_bad_since(self, now_s: float) -> None:
         """Remember when each node began to look bad. A tick without evidence does not reset that time."""
-        nodes, since_s = self._topology.nodes, self._bad_since_s
+        nodes = self._topology.nodes
+        since_s = self._bad_since_s
         looks_bad = (self.looking_bad | self.nodes.bad.astype(np.bool_)).nonzero()[0].tolist()
         self._bad_since_s = {nodes[index]: since_s.get(nodes[index], now_s) for index in looks_bad}
 
@@ -284,14 +297,14 @@ class BadNodeDetector:
 
         If a node that looked bad has left, the others of its cluster are confirmed again, as after an isolation.
         """
-        before, current = self._topology, view.topology
-        clusters_left = {
-            before.clusters[before.cluster_of[index]]
-            for index in np.flatnonzero(self.nodes.bad).tolist()
-            if before.nodes[index] not in current.index
-        }
+        before = self._topology
+        current = view.topology
+        clusters_left = set()
+        for index in np.flatnonzero(self.nodes.bad).tolist():
+            if before.nodes[index] not in current.index:
+                clusters_left.add(before.clusters[before.cluster_of[index]])
         self.nodes = self.nodes.moved_to(before.nodes, current.nodes)
-        self._usual = self._usual.moved_to(before.nodes, current.nodes)
+        self._usual_gravity = self._usual_gravity.moved_to(before.nodes, current.nodes)
         self.drifting = view.among([before.nodes[index] for index in np.flatnonzero(self.drifting).tolist()])
         self._drifted_ticks = np.nan_to_num(columns_of(self._drifted_ticks[None], before.nodes, current.nodes)[0])
         self.clusters = self.clusters.moved_to(before.clusters, current.clusters)
@@ -303,8 +316,10 @@ class BadNodeDetector:
 
         If a node and a cluster share a name, both must have recovered.
         """
-        index, clusters = view.topology.index.get(subject), view.topology.clusters
-        if index is not None and view.active[index] and int(self.nodes.calm[index]) < ticks:
+        index = view.topology.index.get(subject)
+        clusters = view.topology.clusters
+        is_in_service = index is not None and view.active[index]
+        if is_in_service and int(self.nodes.calm[index]) < ticks:
             return False
         return subject not in clusters or int(self.clusters.calm[clusters.index(subject)]) >= ticks
 
@@ -314,7 +329,8 @@ def _clusters_trusted(view: NodeView) -> NDArray[np.bool_]:
 
     Unless the findings list them, a cluster needs trusted evidence from at least half of its active nodes.
     """
-    if (is_judged := view.findings.judged_clusters()) is not None:
+    is_judged = view.findings.judged_clusters()
+    if is_judged is not None:
         return is_judged
     topology = view.topology
     bins = len(topology.clusters)
@@ -327,4 +343,5 @@ def _clusters_trusted(view: NodeView) -> NDArray[np.bool_]:
 def _unnamed_service(topology: Topology, index: int) -> str | None:
     """The service of a server that is not named after it, such as a pod. Reports need it once the server has left."""
     service = topology.short_name(int(topology.service_of[index]))
-    return None if not service or topology.nodes[index].startswith(f"{service}/") else service
+    is_named_after_service = topology.nodes[index].startswith(f"{service}/")
+    return service if service and not is_named_after_service else None
