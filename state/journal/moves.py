@@ -90,15 +90,16 @@ class ServerStages:
         elif event.kind in FAILURES and not event.is_echo:
             return self._fail_action(event)
         elif event.kind in _TRIGGERS:
-            return self._observe(event)
+            return self._apply_trigger(event)
         return None
 
     def follow(self, event: Event) -> Move | None:
-        """Apply the next event of a part of a journal. One that depends on missing events has no move."""
+        """Apply the next event of an incomplete journal. An event has no move if it depends on missing events."""
         try:
             if event.kind is E.ISOLATION_INTENDED:
                 server = event.data["node"]
-                if not server_machine.allows(self._stage_of(server), server_machine.trigger_of_step(event.data)):
+                trigger = server_machine.trigger_of_step(event.data)
+                if not server_machine.allows(self._stage_of(server), trigger):
                     del self.stages[server]  # its return is among the missing events
             return self.apply(event)
         except (BadDataError, KeyError):
@@ -115,7 +116,7 @@ class ServerStages:
         record = self.stages.get(server) or StageRecord(Stage.SERVING, cause, owner)
         source = record.stage
         server_machine.fire(record, trigger, cause=cause, owner=owner)
-        if record.stage in (Stage.SERVING, Stage.GONE):
+        if record.stage in (Stage.SERVING, Stage.GONE):  # a server without a record counts as serving
             self.stages.pop(server, None)
         else:
             self.stages[server] = record
@@ -125,6 +126,7 @@ class ServerStages:
         return self.stages[server].stage if server in self.stages else Stage.SERVING
 
     def _begin_action(self, event: Event) -> None:
+        """Remember an intended action. Its server moves only once the action is verified."""
         data = event.data
         until_s = float(data.get("until_s") or 0.0)  # absent for a return
         intent = Intent(data.get("key", ""), INTENTS[event.kind], data["node"], event.at_s, until_s)
@@ -152,12 +154,14 @@ class ServerStages:
         is from a release that dropped the earlier steps too.
         """
         intent = self.intents.pop(event.data["key"])
-        is_dropped = intent.kind is IntentKind.ISOLATE and "stage" not in event.data and intent.node in self.stages
+        has_earlier_steps = intent.kind is IntentKind.ISOLATE and intent.node in self.stages
+        is_dropped = has_earlier_steps and "stage" not in event.data
         is_abandoned = event.kind is E.ACTION_ABANDONED and not event.data.get("failed")
         trigger = Trigger.LEFT_ALONE if is_dropped else Trigger.STEP_FAILED
         return self.move(intent.node, trigger, event.at_s, ABANDONED if is_abandoned else FAILED)
 
-    def _observe(self, event: Event) -> Move | None:
+    def _apply_trigger(self, event: Event) -> Move | None:
+        """Move a server for an event that needs no verification."""
         server = event.data["node"]
         trigger = _trigger_of(event, self._stage_of(server))
         if trigger is None:
@@ -167,13 +171,14 @@ class ServerStages:
 
 
 def cause_of(event: Event) -> str | None:
-    """The cause of the move that an event is or intends; None if only its trigger is known."""
+    """Return why an event moves its server, or intends to; None if only its trigger is known."""
     if event.kind is E.ISOLATION_EXPIRED and event.data.get("reason") == GONE:
         return Trigger.VANISHED.value
     return event.data.get("cause") or earlier_releases.cause_of(event)
 
 
 def _trigger_of(event: Event, stage: Stage) -> Trigger | None:
+    """Return the trigger of an event that needs no verification; None if the server stays in its stage."""
     match event.kind:
         case E.PRECAUTION_ENDED if stage is not Stage.PRECAUTION:  # it was taken during a probation
             return None

@@ -1,8 +1,8 @@
-"""The life cycle of a server or a QECS node: which trigger leads from which stage to which, run by `transitions`.
+"""Defines the life cycle of a server or a QECS node as a table of stages and triggers, which `transitions` runs.
 
-A stage is what the governed system has confirmed. A step that is under way waits in its `Intent`, so one that fails
-changes nothing. Only a precaution is not read back, because it ends by itself. That a server looks bad is evidence and
-no stage, and a repair has stages of its own.
+A stage is what the governed system has confirmed. A step that is under way waits in its `Intent`, so a failed step
+changes nothing. Only a precaution is not read back, because it expires after some seconds. Looking bad is evidence, and
+not a stage. A repair has separate stages.
 
 The guards decide whether a step starts, and `return_causes.py` whether a server returns. `journal/moves.py` turns their
 events into triggers. An event that has no row here is refused before its action is carried out.
@@ -68,12 +68,14 @@ class Row(NamedTuple):
     destination: Stage | None
 
 
+# Groups of stages.
 WITH_REQUESTS = (Stage.SERVING, Stage.PRECAUTION, Stage.REDUCED, Stage.PROBATION)
 LEAVING = (Stage.REPLACING, Stage.RELEASED)
 MAY_RETURN = (Stage.REDUCED, Stage.DRAINED, Stage.MAINTENANCE, *LEAVING)
 ISOLATED = (*MAY_RETURN, Stage.EVICTED)
 EXISTING = tuple(stage for stage in Stage if stage is not Stage.GONE)
 
+# The triggers of an isolation's steps, and those that do not come from IACE.
 STEPS = (Trigger.WEIGHT_SET, Trigger.DRAIN_VERIFIED, Trigger.REPLACEMENT_BEGUN)
 BY_OTHERS = (
     Trigger.SESSIONS_ADMITTED,
@@ -134,7 +136,7 @@ def fire(server: Server, trigger: Trigger, *, cause: str, owner: str) -> None:
     try:
         _machine().events[trigger].trigger(server, cause=cause, owner=owner)
     except MachineError:
-        raise _refusal(server.stage, trigger) from None
+        raise _no_such_row(server.stage, trigger) from None
 
 
 @cache
@@ -152,16 +154,18 @@ def next_stage(stage: Stage, trigger: Trigger) -> Stage | None:
     """
     transitions = _machine().get_transitions(trigger, source=stage.name)
     if not transitions:
-        raise _refusal(stage, trigger)
+        raise _no_such_row(stage, trigger)
     destination = transitions[0].dest
     return None if destination is None else Stage[str(destination)]
 
 
 def trigger_of_step(step: Mapping[str, Any]) -> Trigger:
-    """The trigger that a step is once it is verified, from the data of its ISOLATION_INTENDED."""
+    """Return the trigger that fires when a step is verified; `step` is the data of its ISOLATION_INTENDED."""
     if step.get("weight_share") is not None:
         return Trigger.WEIGHT_SET
-    return Trigger.DRAIN_VERIFIED if step.get("replaces_first") is None else Trigger.REPLACEMENT_BEGUN
+    if step.get("replaces_first") is not None:  # False also means a replacement: the pod leaves before that is ready
+        return Trigger.REPLACEMENT_BEGUN
+    return Trigger.DRAIN_VERIFIED
 
 
 def mermaid() -> str:
@@ -178,7 +182,7 @@ def mermaid() -> str:
     return "\n".join(lines) + "\n"
 
 
-def _refusal(stage: Stage, trigger: Trigger) -> BadDataError:
+def _no_such_row(stage: Stage, trigger: Trigger) -> BadDataError:
     expected = ", ".join(_machine().get_triggers(stage.name))
     return BadDataError(f"expected one of {expected} for a server in the stage {stage}, got {trigger}")
 

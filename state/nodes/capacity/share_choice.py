@@ -1,4 +1,4 @@
-"""The rule for a bad server's share: it keeps the share of its requests with which all users together pay least.
+"""Chooses the share of its requests that a bad server keeps, so that all users together wait and fail least.
 
 The choice is made anew every few seconds, so a first step, a further one and an undo are all the same decision. This
 module knows only numbers, and `watch.py` connects it to the governor.
@@ -17,11 +17,11 @@ from state.nodes.capacity.peers import HORIZON_S, RETRIED, Group, Peers
 from state.nodes.capacity.room import RISE_USUAL, SHARES, WORSE, Limit, Room, by_forecast
 from state.nodes.evidence.workload import HARM_TIMES
 
-RISK = 0.5  # up to this share of their response time, a longer wait at the peers counts twice
+RISK_SHARE = 0.5  # a longer wait at the peers counts twice, up to this share of their response time
 # The prices of a change and of a withheld server, as shares of the cost of one server's requests.
 CHANGE_PRICE = 0.1
 WITHHELD_PRICE = 0.15
-BLIND_GAIN_TIMES = 1.5  # by which a drain in one step must lower the cost if IACE would see its harm late
+BLIND_GAIN_TIMES = 1.5  # if IACE would see an overload late, a drain in one step must divide the cost by this
 # Places in the arrays of an `Outlook`.
 DRAIN = 0
 LOWEST_WEIGHT = 1
@@ -73,6 +73,7 @@ def outlook(bad: BadServer, group: Group, demand: float) -> Outlook | None:
     own_rates = np.minimum(bad.parts(shares) / group.size, 1.0) * demand
     wait_s = bad.wait_cost_s(own_rates, peers.guesses)
 
+    # Users send a part of their failed requests again, also of those that they gave up. That adds to the load.
     given_up = np.clip(wait_s / patience_s - 1.0, 0.0, 1.0)
     repeated = np.maximum(bad.repeated * bad.failed, RETRIED * given_up)
     own_rates /= 1.0 - np.minimum(repeated, RETRIED) * own_rates / demand  # some second tries come back to it
@@ -80,9 +81,11 @@ def outlook(bad: BadServer, group: Group, demand: float) -> Outlook | None:
     peers_s = peers.cost_s(peers_rates)
     usual_s = peers_s[FULL]
 
-    if bad.only_fails:
+    if bad.only_fails:  # errors are its whole fault, so a longer wait than at its peers is chance
         wait_s = np.minimum(wait_s, usual_s)
-    own_s = (1.0 - bad.failed) * wait_s + patience_s * (1.0 - bad.repeated) * max(0.0, bad.failed - peers.failed)
+    # A failure that is sent again costs no patience, and the failures that the peers have too would stay anyway.
+    failure_cost_s = patience_s * (1.0 - bad.repeated) * max(0.0, bad.failed - peers.failed)
+    own_s = (1.0 - bad.failed) * wait_s + failure_cost_s
     if bad.is_spared:  # it gets its requests when the peers are busy, so these would have waited there too
         own_s -= (1.0 - bad.full_pull) * np.clip(own_s - usual_s, 0.0, 2.0 * usual_s)
     if bad.looks_bad and not bad.only_fails:  # the means may miss its fault, such as a slow route or a bad gauge
@@ -104,7 +107,7 @@ def best_share(outlook: Outlook, lowest: float, *, has_weight: bool, is_cautious
     | by `CHANGE_PRICE` | their probable capacity; second tries would keep an overload alive after its cause is gone |
     | to half of that with the full share | any load at which the forecast still says so, in steps of a weight |
 
-    Beyond their room, each step of a weight gives them only a little more, so that an overload shows while it is small.
+    Above their room, each step of a weight gives them only a little more, so that an overload shows while it is small.
     Peers without any room get nothing more, since a lull would sooner or later pass for a gain.
     IACE `is_cautious` after an undo and in a surge. The peers must then have room, and a lower share halve the cost.
 
@@ -125,7 +128,7 @@ def best_share(outlook: Outlook, lowest: float, *, has_weight: bool, is_cautious
     is_possible = is_allowed & can_be_set & is_bearable
     is_outranked = _is_outranked(outlook, has_weight=has_weight, may_drain=bool(is_possible[DRAIN]))
     is_candidate = is_possible & ~is_outranked
-    is_candidate[FULL] = True
+    is_candidate[FULL] = True  # so that there is always a result
     change_price_s = CHANGE_PRICE / outlook.size * outlook.costs_s[PRESENT] * (shares != present)
     costs_s = np.where(is_candidate, outlook.costs_s + change_price_s, np.inf)
     return float(shares[np.argmin(costs_s)])
@@ -144,8 +147,9 @@ def is_worth_undoing(outlook: Outlook, share: float) -> bool:
 
 
 def is_risk_without_gain(steady: Outlook, share: float) -> bool:
-    """Whether the peers are filled beyond their room, although the recent forecasts prefer the higher `share`."""
-    return bool(steady.shares[PRESENT] < steady.room.needed and steady.costs_s[PRESENT] > steady.cost_s(share))
+    """Whether the peers get more than they have room for, although the recent forecasts prefer the higher `share`."""
+    lacks_room = steady.shares[PRESENT] < steady.room.needed
+    return bool(lacks_room and steady.costs_s[PRESENT] > steady.cost_s(share))
 
 
 def is_worth_ending(outlook: Outlook, *, is_demand_rising: bool) -> bool:
@@ -160,17 +164,23 @@ def is_worth_ending(outlook: Outlook, *, is_demand_rising: bool) -> bool:
 
 
 def steady_costs_s(outlooks: Sequence[Outlook]) -> Floats:
-    """Return the median costs of these outlooks, for the shares of the last. A single one follows each lull."""
+    """Return the median costs of these outlooks, for the shares of the last one.
+
+    A single outlook would take every lull in the traffic for room.
+    """
     costs_s = np.median([earlier.costs_s[:PRESENT] for earlier in outlooks], axis=0)
     return np.append(costs_s, np.interp(outlooks[-1].shares[PRESENT], SHARES, costs_s))
 
 
 def is_worth_moving(outlook: Outlook, rate: float, saved_s: float) -> bool:
     """Whether users gain if the last `rate` requests a second leave the server, and each of them saves `saved_s`."""
-    rates = np.maximum(outlook.peers_rates[0] - np.array([rate, 0.0]), 0.0)
+    # The requests a second of the peers, before and after the move.
+    rates = np.maximum(outlook.peers_rates[DRAIN] - np.array([rate, 0.0]), 0.0)
     peers_s = outlook.peers.cost_s(rates)
     before_s, after_s = _with_risk(peers_s, peers_s[0])
-    return outlook.room.allows(0.0, is_reversible=False) and bool(rate * saved_s > rates[1] * (after_s - before_s))
+    if not outlook.room.allows(0.0, is_reversible=False):  # moved sessions cannot be taken back
+        return False
+    return bool(rate * saved_s > rates[1] * (after_s - before_s))
 
 
 def _is_bearable(outlook: Outlook, *, has_weight: bool, is_cautious: bool) -> Bools:
@@ -178,20 +188,22 @@ def _is_bearable(outlook: Outlook, *, has_weight: bool, is_cautious: bool) -> Bo
     shares = outlook.shares
     has_capacity = outlook.peers_rates <= outlook.peers.capacity(doubt=0.5)
     keeps_needed_share = shares >= min(outlook.room.needed, shares[PRESENT])
-    has_room = keeps_needed_share & has_capacity if has_weight else keeps_needed_share
+    has_room = (keeps_needed_share & has_capacity) if has_weight else keeps_needed_share
     is_far_better = _is_far_better(outlook)
-    if is_cautious:
+    if is_cautious:  # after an undo, or in a surge
         is_lower = shares < shares[PRESENT]
         return np.asarray(has_room & (is_far_better | ~is_lower))
-    if outlook.room.limit is Limit.NEARLY_FULL:
+    if outlook.room.limit is Limit.NEARLY_FULL:  # a lull would sooner or later pass for a gain
         return np.asarray(has_room)
     is_better = (1.0 + CHANGE_PRICE) * outlook.costs_s < outlook.costs_s[PRESENT]
     gains_within_capacity = is_better & has_capacity
     if not has_weight:
+        # The server can only be drained in one step, and Prometheus would show an overload some scrapes late.
         is_blind = not outlook.peers.is_seen_promptly and outlook.room.unnoticed > 0.0
         is_worth_the_risk = BLIND_GAIN_TIMES * outlook.costs_s < outlook.costs_s[FULL]
         is_gamble = is_blind & (shares < shares[PRESENT]) & ~is_worth_the_risk
         return np.asarray((has_room | gains_within_capacity) & ~is_gamble)
+    # Servers with many workers show no queue until they are full, so they are tried in small steps.
     is_small_step = outlook.peers_rates <= (1.0 + RISE_USUAL) * outlook.peers_rates[PRESENT]
     is_worth_a_step = is_small_step & (gains_within_capacity | is_far_better)
     return np.asarray(has_room | is_worth_a_step)
@@ -202,6 +214,7 @@ def _is_outranked(outlook: Outlook, *, has_weight: bool, may_drain: bool) -> Boo
     is_outranked = np.zeros(len(outlook.shares), np.bool_)
     has_busy_peers = not outlook.room.allows(0.0, is_reversible=False)
     if has_weight and has_busy_peers:
+        # The lowest weight can be corrected, and shows the server's recovery. So a drain must be clearly better.
         beats_lowest_weight = outlook.costs_s[LOWEST_WEIGHT] > WORSE * outlook.costs_s[DRAIN]
         is_outranked[DRAIN] = not (beats_lowest_weight or _is_far_better(outlook)[DRAIN])
     else:
@@ -210,8 +223,10 @@ def _is_outranked(outlook: Outlook, *, has_weight: bool, may_drain: bool) -> Boo
 
 
 def _is_far_better(outlook: Outlook) -> Bools:
+    """For each share, whether it costs less than half as much as the full share."""
     return np.asarray(HARM_TIMES * outlook.costs_s < outlook.costs_s[FULL])
 
 
 def _with_risk(peers_s: Floats, usual_s: float) -> Floats:
-    return np.asarray(peers_s + np.minimum(peers_s - usual_s, RISK * usual_s))
+    """Return the cost at the peers with the first part of their added wait counted twice, as the forecast may err."""
+    return np.asarray(peers_s + np.minimum(peers_s - usual_s, RISK_SHARE * usual_s))

@@ -1,4 +1,6 @@
-"""Judges an isolation by comparing the present with its baseline. Nothing here has a memory.
+"""Judges whether an isolation has helped users, by comparing the present with the baseline from before it.
+
+All functions are pure. In each of them, `before` is the symptom that led to the isolation, and `now` the measurements.
 
 Source: docs/account.md.
 """
@@ -17,12 +19,14 @@ from state.nodes.effect.measured import ENOUGH, LOOKS, UNCHANGED, Measured, reje
 from state.nodes.evidence.chance import CHANGE_NATS_MIN, LIKELY_NATS_MIN, beyond_chance, shares_differ
 from state.nodes.evidence.workload import IDLE_MAX
 
-PART_MIN = 1 / 3  # part of the share that the isolated nodes must have had; the others vary by less within minutes
+# A spread of bad requests shows only if the isolated nodes had this part of them. The others vary by less in minutes.
+ISOLATED_PART_MIN = 1 / 3
 GAIN_NATS_MIN = 2.0  # evidence that failures have become fewer: two standard deviations
-GAIN_DEVIATIONS = 2.0  # of the mean wait in a window, which a gain in time must exceed
-AVOIDED_MIN = 8.0  # bad requests in a window; with fewer, users might have met none without the isolation either
-KEPT_MIN = 0.9  # of the good answers a second; fewer are harm
-WAIT_MARGIN = 1.15  # by which the wait at busy peers may be longer than one window shows
+GAIN_DEVIATIONS = 2.0  # a gain in time must exceed this many standard deviations of the mean wait in a window
+# With fewer avoided bad requests in a window, users might have met none without the isolation either.
+AVOIDED_REQUESTS_MIN = 8.0
+KEPT_ANSWERS_MIN = 0.9  # users are harmed if they keep a smaller share of their good answers a second
+WAIT_MARGIN = 1.15  # the wait at busy peers may be this many times as long as one window shows
 
 
 class Effect(StrEnum):
@@ -76,62 +80,74 @@ def judge(baseline: Baseline, now: Measured) -> Verdict | None:
     before = baseline.symptom
     if before is None:
         return None
-    if verdict := _lost_answers(baseline, before, now) or _failover(before, now) or _harm(before, now):
-        return verdict
-    if verdict := _moved(baseline, before, now) or _client(baseline, before, now):
-        return verdict
+    harmed = (
+        _judge_lost_answers(baseline, before, now) or _judge_failover(before, now) or _judge_useful_answers(before, now)
+    )
+    if harmed:
+        return harmed
+    by_client = _judge_move_to_peer(baseline, before, now) or _judge_client(baseline, before, now)
+    if by_client:
+        return by_client
     if not now.is_first or _is_untried(before, now):
         return None
     if _has_improved(before, now):
-        return _gain(baseline, before, now) or _unproven(before, now)
-    return _shared_cause(before, now) or _unproven(before, now)
+        return _judge_gain(baseline, before, now) or _judge_lasting_failures(before, now)
+    return _judge_shared_cause(before, now) or _judge_lasting_failures(before, now)
 
 
-def _lost_answers(baseline: Baseline, before: Symptom, now: Measured) -> Verdict | None:
+def _judge_lost_answers(baseline: Baseline, before: Symptom, now: Measured) -> Verdict | None:
     """HARMED if the peers reject or fail the requests that have moved, so that users lose more than with the fault."""
     users = before.users
     if not users or not now.losses or now.is_held:
         return None
     saved_s = _saved_wait_s(baseline, users)
-    harm = next((losses for losses in now.losses if are_harm(users, saved_s, losses, latest=now.losses[0])), None)
-    return None if harm is None else _by_losses(before, users, harm.lost.share, harm.useful / harm.window_s)
+    for losses in now.losses:
+        if are_harm(users, saved_s, losses, latest=now.losses[0]):
+            return _verdict_by_losses(before, users, losses.lost.share, losses.useful / losses.window_s)
+    return None
 
 
-def _failover(before: Symptom, now: Measured) -> Verdict | None:
+def _judge_failover(before: Symptom, now: Measured) -> Verdict | None:
     """HARMED if most requests fail without a server whose errors no user had met. It may have been a standby."""
     users = before.users
     account = now.at_failover
     if not users or not account or now.is_held:
         return None
-    return _by_losses(before, users, account.ongoing_share, useful_answers(account) / account.window_s)
+    return _verdict_by_losses(before, users, account.ongoing_share, useful_answers(account) / account.window_s)
 
 
-def _harm(before: Symptom, now: Measured) -> Verdict | None:
+def _judge_useful_answers(before: Symptom, now: Measured) -> Verdict | None:
     """HARMED if users get fewer useful answers at the same demand, even if no error is counted.
 
     Servers report only what they have answered, so by their reports alone the demand is taken to be unchanged. If they
-    also report durations, the rule for capacity can tell an overload from a fall in demand, and decides instead.
+    also report durations, the rule for capacity can distinguish an overload from a fall in demand, and decides instead.
     """
     users = before.users
     account = now.account
-    if not users or not account or not now.is_settled or now.is_held or now.windows > LOOKS:
+    if not users or not account or now.is_held:
+        return None
+    # Before the window is filled, it mixes both times. After a few windows, a change is no effect of the isolation.
+    if not now.is_settled or now.windows > LOOKS:
         return None
     demand = unserved(account).requests
-    useful = useful_answers(account) + min(max(0.0, now.explained - account.past), account.ongoing + account.overdue)
+    # What bad or isolated servers still fail is not lost because of this isolation.
+    failed_at_bad_servers = min(max(0.0, now.explained - account.past), account.ongoing + account.overdue)
+    useful = useful_answers(account) + failed_at_bad_servers
     expected = users.useful_rate * account.window_s
-    if useful >= KEPT_MIN * expected or not demand or account.blind_spot is BlindSpot.SILENT_SERVER:
+    has_kept_answers = useful >= KEPT_ANSWERS_MIN * expected
+    if has_kept_answers or not demand or account.blind_spot is BlindSpot.SILENT_SERVER:
         return None
     if account.blind_spot is BlindSpot.SERVERS_ONLY:
         has_lost = now.wait_s is None and beyond_chance(useful / (useful + expected), useful + expected, expected=0.5)
     else:
         share_before = users.useful_rate * users.window_s / users.unserved.requests
         share = useful / demand
-        has_lost = share < KEPT_MIN * share_before and beyond_chance(share, demand, expected=share_before)
+        has_lost = share < KEPT_ANSWERS_MIN * share_before and beyond_chance(share, demand, expected=share_before)
     rates = {"good_before": users.useful_rate, "good_after": useful_answers(account) / account.window_s}
-    return _by_account(Effect.HARMED, users, now, rates) if has_lost else None
+    return _verdict_by_account(Effect.HARMED, users, now, rates) if has_lost else None
 
 
-def _moved(baseline: Baseline, before: Symptom, now: Measured) -> Verdict | None:
+def _judge_move_to_peer(baseline: Baseline, before: Symptom, now: Measured) -> Verdict | None:
     """CLIENT if the bad requests have moved to one peer. A server that has also failed itself stays out."""
     peer = next((peer for peer in now.new_bad_peers if clients.have_moved(before, peer)), None)
     if peer is None or not now.is_first or _is_untried(before, now):
@@ -139,19 +155,20 @@ def _moved(baseline: Baseline, before: Symptom, now: Measured) -> Verdict | None
     effect = Effect.CLIENT
     if before.has_own_fault:
         effect = Effect.HELPED if _is_sure_gain(baseline, before, now) else Effect.UNKNOWN
-    return _by_signal(effect, before, now.total.share, moved_rate=before.client_rate)._replace(moved_to=peer.name)
+    verdict = _verdict_by_signal(effect, before, now.total.share, moved_rate=before.client_rate)
+    return verdict._replace(moved_to=peer.name)
 
 
-def _client(baseline: Baseline, before: Symptom, now: Measured) -> Verdict | None:
+def _judge_client(baseline: Baseline, before: Symptom, now: Measured) -> Verdict | None:
     """CLIENT if the failures have followed the server's sessions, or have stayed with a client."""
     if not before.users or not now.account or not now.is_settled or now.is_held:
         return None
     has_moved_sessions = baseline.sessions_moved_s is not None and now.windows <= LOOKS
     if has_moved_sessions and clients.are_most_failures(before, now.spread_rate, now.account.window_s):
-        return _by_account(Effect.CLIENT, before.users, now, {"failures": "followed"})
+        return _verdict_by_account(Effect.CLIENT, before.users, now, {"failures": "followed"})
     may_be_client = now.account.sees_users and not now.is_own_fault and (now.is_first or now.keeps_clients)
     if now.remaining and may_be_client and clients.have_stayed(before, baseline.usual_rate, now.remaining):
-        return _by_account(Effect.CLIENT, before.users, now, {"failures": "stayed"})
+        return _verdict_by_account(Effect.CLIENT, before.users, now, {"failures": "stayed"})
     return None
 
 
@@ -160,25 +177,31 @@ def _is_untried(before: Symptom, now: Measured) -> bool:
     remaining = now.remaining
     if remaining is None or not now.keeps_clients or not clients.keeps_requests(before, remaining):
         return False
-    return remaining.bad >= ENOUGH * before.failure_rate * remaining.window_s > 0.0
+    failures_min = ENOUGH * before.failure_rate * remaining.window_s
+    return remaining.bad >= failures_min > 0.0
 
 
 def _has_improved(before: Symptom, now: Measured) -> bool:
     """Whether the service's share of bad requests has fallen by at least half of the server's part."""
-    return before in now.together and before.share - now.total.share >= ENOUGH * before.expected_gain > 0.0
+    if before not in now.together:
+        return False
+    gain = before.share - now.total.share
+    return gain >= ENOUGH * before.expected_gain > 0.0
 
 
-def _gain(baseline: Baseline, before: Symptom, now: Measured) -> Verdict | None:
+def _judge_gain(baseline: Baseline, before: Symptom, now: Measured) -> Verdict | None:
     """HELPED if the account confirms an improvement, and UNKNOWN if it cannot."""
     account = now.account
     if not beyond_chance(now.total.share, now.total.requests, expected=before.share, nats_min=LIKELY_NATS_MIN):
         return None
     if account and account.blind_spot is BlindSpot.LATE_ANSWERS:
         return None  # until it is known what has become of these requests
-    if not account or not before.users or not _users_gain(before, now, cost_s=0.0):
-        still_fails = account and account.sees_users and account.ongoing > FAILURES_MIN  # unseen by this signal
+    if not account or not before.users or not _do_users_gain(before, now, cost_s=0.0):
+        # Users may still meet failures that this signal does not count. The verdict then stays open.
+        still_fails = account and account.sees_users and account.ongoing > FAILURES_MIN
         return None if still_fails else Verdict(Effect.UNKNOWN, before.share, now.total.share)
     users = before.users
+    # The peers may have slowed down by more than the slow server had cost.
     if before.is_slowness and _added_wait_s(baseline, now) > _saved_wait_s(baseline, users):
         return None
     effect = Effect.HELPED if _is_sure_gain(baseline, before, now) else Effect.UNKNOWN
@@ -200,14 +223,14 @@ def _is_sure_gain(baseline: Baseline, before: Symptom, now: Measured) -> bool:
         return False
     moved = 1.0 - _kept_part(users, now.at_server)
     cost_s = _added_wait_s(baseline, now) + PATIENCE_S * _added_rejections(users, account)
-    avoids_many = moved * before.bad_rate * account.window_s >= AVOIDED_MIN
+    avoids_many = moved * before.bad_rate * account.window_s >= AVOIDED_REQUESTS_MIN
     if before.is_slowness:
         by_chance_s = GAIN_DEVIATIONS * (users.wait_s or 0.0) / math.sqrt(max(users.unserved.requests, 1.0))
         is_quicker = moved * _saved_wait_s(baseline, users) > cost_s + by_chance_s
         is_counted_gain = now.counts_requests and avoids_many and not cost_s  # a mean hides a slow route or tail
-        return (is_quicker or is_counted_gain) and _users_gain(before, now, cost_s)
+        return (is_quicker or is_counted_gain) and _do_users_gain(before, now, cost_s)
     have_met_failures = round(users.unserved.share * users.unserved.requests) >= FAILURES_MIN
-    return have_met_failures and avoids_many and _users_gain(before, now, cost_s)
+    return have_met_failures and avoids_many and _do_users_gain(before, now, cost_s)
 
 
 def _added_rejections(users: Users, account: Account) -> float:
@@ -223,7 +246,7 @@ def _kept_part(users: Users, at_server: Account) -> float:
     return at_server.requests / max(users.server_rate * at_server.window_s, 1e-9)
 
 
-def _users_gain(before: Symptom, now: Measured, cost_s: float) -> bool:
+def _do_users_gain(before: Symptom, now: Measured, cost_s: float) -> bool:
     """Whether the server has fewer requests, and the service fewer failures; after slowness, no more failures.
 
     The gain cannot exceed the failures of the requests that have left the server, and must outweigh `cost_s` a request.
@@ -239,11 +262,12 @@ def _users_gain(before: Symptom, now: Measured, cost_s: float) -> bool:
     earlier = users.unserved.share
     later = unserved(account).share
     if before.is_slowness:
-        return later <= earlier or not beyond_chance(
-            later, account.requests, expected=earlier, nats_min=LIKELY_NATS_MIN
-        )
+        if later <= earlier:
+            return True
+        return not beyond_chance(later, account.requests, expected=earlier, nats_min=LIKELY_NATS_MIN)
     own_share = before.failure_rate * users.window_s / max(users.unserved.requests, 1e-9)
-    later = max(later, earlier - (1.0 - kept_share) * min(own_share, earlier)) + cost_s / PATIENCE_S
+    gain_max = (1.0 - kept_share) * min(own_share, earlier)
+    later = max(later, earlier - gain_max) + cost_s / PATIENCE_S
     # Failures that mostly remain are compared again in every tick, and sooner or later they dip by chance.
     nats_min = CHANGE_NATS_MIN if later > UNCHANGED * earlier else GAIN_NATS_MIN
     return later < earlier and shares_differ(users.unserved, Share(later, account.requests), nats_min)
@@ -256,7 +280,8 @@ def _added_wait_s(baseline: Baseline, now: Measured) -> float:
     if not users or not peers or users.wait_s is None or now.wait_s is None:
         return 0.0
     rate = peers.rate + baseline.usual_rate / baseline.peer_count
-    return max(0.0, WAIT_MARGIN * now.wait_s - users.wait_s) if rate * now.wait_s > IDLE_MAX else 0.0
+    is_busy = rate * now.wait_s > IDLE_MAX  # by Little's law, this product is the number of open requests
+    return max(0.0, WAIT_MARGIN * now.wait_s - users.wait_s) if is_busy else 0.0
 
 
 def _saved_wait_s(baseline: Baseline, users: Users) -> float:
@@ -266,27 +291,31 @@ def _saved_wait_s(baseline: Baseline, users: Users) -> float:
     return max(0.0, excess_open) * users.window_s / max(users.unserved.requests, 1.0)
 
 
-def _shared_cause(before: Symptom, now: Measured) -> Verdict | None:
+def _judge_shared_cause(before: Symptom, now: Measured) -> Verdict | None:
     """NO_GAIN if healthy servers have taken over half of the bad requests of all isolated ones, as with a database."""
     if now.share_with_bad_peers is not None and now.share_with_bad_peers >= ENOUGH * before.share:
-        return _by_signal(Effect.NO_GAIN, before, now.share_with_bad_peers)
+        return _verdict_by_signal(Effect.NO_GAIN, before, now.share_with_bad_peers)
     if before not in now.together or _has_ended_most_failures(before, now):
         return None
     first = now.together[0]
     expected = min(first.share, sum(symptom.expected_gain for symptom in now.together))
-    healthy = now.at_healthy
-    have_spread = (
-        expected >= PART_MIN * first.share > 0.0
-        and healthy.share - first.at_healthy.share > ENOUGH * expected
-        and beyond_chance(healthy.share, healthy.requests, expected=first.at_healthy.share)
-        and first.at_healthy.requests > 0.0
-        and shares_differ(first.at_healthy, healthy)
-    )
-    if not have_spread:
+    if not _have_spread(first, now.at_healthy, expected):
         return None
-    return Verdict(
-        Effect.NO_GAIN, before.share, now.total.share, now.total.share * (1 - ENOUGH * expected / first.share)
-    )
+    cause_gone_below = now.total.share * (1 - ENOUGH * expected / first.share)
+    return Verdict(Effect.NO_GAIN, before.share, now.total.share, cause_gone_below)
+
+
+def _have_spread(first: Symptom, at_healthy: Share, expected_gain: float) -> bool:
+    """Whether the healthy servers have clearly more bad requests than before the `first` isolation."""
+    earlier = first.at_healthy
+    is_large_part = expected_gain >= ISOLATED_PART_MIN * first.share > 0.0
+    has_risen = at_healthy.share - earlier.share > ENOUGH * expected_gain
+    if not is_large_part or not has_risen:
+        return False
+    if not beyond_chance(at_healthy.share, at_healthy.requests, expected=earlier.share):
+        return False
+    # The earlier share is only a sample too.
+    return earlier.requests > 0.0 and shares_differ(earlier, at_healthy)
 
 
 def _has_ended_most_failures(before: Symptom, now: Measured) -> bool:
@@ -297,31 +326,39 @@ def _has_ended_most_failures(before: Symptom, now: Measured) -> bool:
     return account.ongoing + account.overdue < ENOUGH * before.failure_rate * account.window_s
 
 
-def _unproven(before: Symptom, now: Measured) -> Verdict | None:
+def _judge_lasting_failures(before: Symptom, now: Measured) -> Verdict | None:
     """NO_GAIN if failures that may be a client's still go on after three windows.
 
     Other changes and other bad servers usually postpone a verdict. They must not keep a healthy server out.
     """
-    if now.windows < LOOKS or now.is_held or not now.keeps_clients or not before.did_most_work or not now.account:
+    if now.windows < LOOKS or now.is_held or not now.account:
+        return None
+    # With cookies or a hash, one broken client makes its server look bad, but that still gives its usual good answers.
+    may_be_client = now.keeps_clients and before.did_most_work
+    if not may_be_client:
         return None
     rate = now.spread_rate
     if now.remaining and not now.is_own_fault and not clients.keeps_requests(before, now.remaining):
         rate += now.remaining.bad / now.remaining.window_s
     if not clients.are_most_failures(before, rate, now.account.window_s):
         return None
-    return _by_signal(Effect.NO_GAIN, before, now.total.share, is_unproven=not now.is_own_fault)
+    return _verdict_by_signal(Effect.NO_GAIN, before, now.total.share, is_unproven=not now.is_own_fault)
 
 
-def _by_signal(effect: Effect, before: Symptom, share: float, **facts: object) -> Verdict:
-    return Verdict(effect, before.share, share, before.share_without + ENOUGH * before.expected_gain, facts=facts)
+def _verdict_by_signal(effect: Effect, before: Symptom, share: float, **facts: object) -> Verdict:
+    """Build a verdict that compares the shares of bad requests by the signal of the isolation."""
+    cause_gone_below = before.share_without + ENOUGH * before.expected_gain
+    return Verdict(effect, before.share, share, cause_gone_below, facts=facts)
 
 
-def _by_losses(before: Symptom, users: Users, lost_share: float, useful_rate: float) -> Verdict:
+def _verdict_by_losses(before: Symptom, users: Users, lost_share: float, useful_rate: float) -> Verdict:
+    """Build the verdict HARMED, which compares the shares of requests that users have lost."""
     facts = {"lost_share": lost_share, "good_before": users.useful_rate, "good_after": useful_rate}
-    verdict = _by_signal(Effect.HARMED, before, lost_share, **facts)
+    verdict = _verdict_by_signal(Effect.HARMED, before, lost_share, **facts)
     return verdict._replace(before=users.lost.share, window_s=users.window_s)
 
 
-def _by_account(effect: Effect, users: Users, now: Measured, facts: Mapping[str, object]) -> Verdict:
+def _verdict_by_account(effect: Effect, users: Users, now: Measured, facts: Mapping[str, object]) -> Verdict:
+    """Build a verdict that compares the present share with that of the requests that users had not been served."""
     share = now.total.share
     return Verdict(effect, users.unserved.share, share, ENOUGH * share, facts=facts, window_s=users.window_s)

@@ -12,6 +12,7 @@ functions. The docstring of a check says when the guard refuses, and is copied i
 from collections.abc import Callable, Collection, Iterator
 from dataclasses import KW_ONLY, dataclass, replace
 from enum import StrEnum
+from itertools import chain
 from typing import Self
 
 import numpy as np
@@ -34,8 +35,8 @@ from state.nodes.guards.objection import Figures, Objection
 from state.nodes.guards.repair_candidate import RepairCandidate
 from state.nodes.isolation import ROUNDING, BudgetState, IsolationPolicy, Mode, Removal
 
-MINUTE_MIN = 10  # the guard `minute_rate` always allows this many isolations a minute, across all services
-REPLACEMENTS_MIN = 3  # that are always allowed in a service within a back-off
+ISOLATIONS_PER_MINUTE_MIN = 10  # the guard `minute_rate` always allows this many, across all services
+REPLACEMENTS_MIN = 3  # the guard `replacements` always allows this many in a service within a back-off
 
 
 class Kind(StrEnum):
@@ -110,6 +111,7 @@ def _is_not_bad(candidate: Candidate) -> Objection:
         return None
     evidence = candidate.situation.evidence
     index = candidate.index
+    # The only active server before a backup has no peers, so it is judged as its group.
     is_bad_alone = candidate.has_backup and evidence.in_bad_cluster(candidate.view)[index]
     is_bad = evidence.detector.confirmed()[index] or is_bad_alone
     return not is_bad or _is_out(candidate) or candidate.server in candidate.state.in_flight()
@@ -138,7 +140,9 @@ def _is_in_maintenance(candidate: Candidate) -> Objection:
 def _exemption(candidate: Candidate) -> ExemptionKind | None:
     exemption = candidate.state.exemptions.get(candidate.server)
     draft = candidate.situation.draft
-    return exemption.kind if exemption is not None and exemption.holds(draft.now_s, draft.clock_s) else None
+    if exemption is None or not exemption.holds(draft.now_s, draft.clock_s):
+        return None
+    return exemption.kind
 
 
 def _is_being_deployed(candidate: Candidate) -> Objection:
@@ -147,7 +151,8 @@ def _is_being_deployed(candidate: Candidate) -> Objection:
     if service is None or service.deployment is None:
         return None
     running_s = candidate.now_s - service.deployment.since_s
-    return candidate.up_s < running_s and Figures(candidate.up_s, running_s)
+    has_started_since = candidate.up_s < running_s
+    return has_started_since and Figures(candidate.up_s, running_s)
 
 
 def _has_failed_to_isolate(candidate: Candidate) -> Objection:
@@ -162,15 +167,17 @@ def _retry_figures(failure: FailedAction | None) -> Objection:
 
 def _did_not_help(candidate: Candidate) -> Objection:
     """An isolation [did not solve](#did-it-help) the same problem before, or left users worse off."""
-    if not candidate.state.spared or candidate.view.work is not None:
+    is_qecs_cluster = candidate.view.work is not None  # there, the guard `needed_node` applies instead
+    if not candidate.state.spared or is_qecs_cluster:
         return None
     problems = problems_of(bad_signals(candidate.view, candidate.index, candidate.policy.gravity_critical))
     is_failing = candidate.index in candidate.view.findings.failing_nodes()
     for node, earlier in candidate.state.spared.items():
+        is_same_server = node == candidate.server
         # Users who have lost their answers with the server would lose them again, whatever else is wrong with it.
-        is_needed = earlier.lost_share is not None and not (is_failing and node == candidate.server)
+        is_needed = earlier.lost_share is not None and not (is_failing and is_same_server)
         applies = is_needed or problems <= problems_of(earlier.signals)
-        if applies and (node == candidate.server or _may_stand_in_for(candidate, node)):
+        if applies and (is_same_server or _may_stand_in_for(candidate, node)):
             return Figures(earlier.after, earlier.before)
     return None
 
@@ -232,10 +239,16 @@ def _has_silent_peers(candidate: Candidate) -> Objection:
     """So many peers have stopped reporting requests that the server's users might fare worse with them."""
     view = candidate.view
     is_peer = view.active & view.group_of(candidate.index) & ~view.among([candidate.server])
-    missing = view.among(node for gap in view.findings.counts.missing_data for node in gap.nodes)
-    accounts = (view.findings.server_account(peer, 0) for peer in np.flatnonzero(is_peer & missing).tolist())
-    silent = sum(account is not None and not account.good for account in accounts)
-    harm = isolation.harm(view.findings, candidate.index) if silent else None
+    has_missing_data = view.among(chain.from_iterable(gap.nodes for gap in view.findings.counts.missing_data))
+    silent = 0
+    for peer in np.flatnonzero(is_peer & has_missing_data).tolist():
+        account = view.findings.server_account(peer, 0)
+        if account is not None and not account.good:
+            silent += 1
+    if not silent:
+        return None
+    # The silent peers may hang, and would get their part of the server's requests.
+    harm = isolation.harm(view.findings, candidate.index)
     peers = int(np.count_nonzero(is_peer))
     return harm is not None and harm < silent / peers and Figures(silent, peers)
 
@@ -272,7 +285,8 @@ def _is_only_observed(candidate: Candidate) -> Objection:
 def _needs_approval(candidate: Candidate) -> Objection:
     """The isolation waits for [approval](servers.md#trust-in-steps)."""
     earlier = candidate.state.nodes.get(candidate.server)
-    if candidate.origin is Origin.BACKUP and earlier is not None and earlier.to_backup and earlier.by == POLICY:
+    has_switched_before = earlier is not None and earlier.to_backup and earlier.by == POLICY
+    if candidate.origin is Origin.BACKUP and has_switched_before:
         # The approval of a switch to the backup lasts until the server has passed its probation.
         return candidate.mode is Mode.APPROVE and not candidate.state.is_on_probation(candidate.server)
     return candidate.mode is Mode.APPROVE
@@ -282,13 +296,16 @@ def _exceeds_minute_rate(candidate: Candidate) -> Objection:
     """More than 5 % of the servers of all services, and more than 10, would be isolated within a minute."""
     view = candidate.view
     state = candidate.state
-    if len(view.topology.services) == 1 or state.is_on_probation(candidate.server):
+    if len(view.topology.services) == 1:
+        return None
+    if state.is_on_probation(candidate.server):  # a failed probation must always be able to end
         return None
     start_time = candidate.now_s - MINUTE_S
     recent = {name for name, record in state.nodes.items() if record.by == POLICY and record.isolated_s > start_time}
-    limit = max(MINUTE_MIN, candidate.policy.minute_share_max * len(view.topology.nodes))
+    limit = max(ISOLATIONS_PER_MINUTE_MIN, candidate.policy.minute_share_max * len(view.topology.nodes))
     if len(recent) + 1 <= limit:
         return None
+    # One bad host can have a server in each of 50 services. That is one fault, and counts once.
     hosts = candidate.situation.evidence.hosts
     faults = {hosts.fault_of(server, view, state) for server in recent}
     is_new = hosts.fault_of(candidate.server, view, state) not in faults
@@ -436,7 +453,10 @@ def _could_not_end_probation(candidate: ReturnCandidate) -> Objection:
 def _exceeds_return_rate(candidate: ReturnCandidate) -> Objection:
     """Another server returns first, or has only just returned."""
     turn = candidate.turn
-    return turn is not None and (turn.position > 0 or not turn.is_due) and Figures(turn.position + 1, 1.0)
+    if turn is None:
+        return False
+    must_wait = turn.position > 0 or not turn.is_due
+    return must_wait and Figures(turn.position + 1, 1.0)
 
 
 def _is_worse_since_return(candidate: ReturnCandidate) -> Objection:
@@ -702,28 +722,27 @@ SAFETY_GUARDS = LIMIT_GUARDS | {guard for guard in Guard if guard.row.kind is Ki
 # Without these the server would be isolated: the controller only watches it.
 WATCHING_GUARDS = frozenset(guard for guard in Guard if guard.row.kind is Kind.WATCHING)
 
-_TABLE = tuple((guard, guard.row) for guard in Guard)  # an enum is slow to iterate
-_OF_RETURNS = tuple((guard, row) for guard, row in _TABLE if row.readmission or row.all_actions)
-_OF_REPAIRS = tuple((guard, row) for guard, row in _TABLE if row.repair or row.all_actions)
-_OF_BUDGETS = tuple((guard, row.budget) for guard, row in _TABLE if row.budget)
-_OF_ALL_ACTIONS = tuple((guard, row.all_actions) for guard, row in _TABLE if row.all_actions)
+_ROWS = tuple((guard, guard.row) for guard in Guard)  # an enum is slow to iterate
+_RETURN_ROWS = tuple((guard, row) for guard, row in _ROWS if row.readmission or row.all_actions)
+_REPAIR_ROWS = tuple((guard, row) for guard, row in _ROWS if row.repair or row.all_actions)
+_BUDGET_CHECKS = tuple((guard, row.budget) for guard, row in _ROWS if row.budget)
+_CONTROLLER_CHECKS = tuple((guard, row.all_actions) for guard, row in _ROWS if row.all_actions)
 
 
 def stopping_guards(conditions: Conditions) -> tuple[Guard, ...]:
     """Return the guards that currently forbid all new actions."""
-    return tuple(guard for guard, check in _OF_ALL_ACTIONS if check(conditions))
+    return tuple(guard for guard, check in _CONTROLLER_CHECKS if check(conditions))
 
 
 def refusals(candidate: Candidate, *, ignoring: Collection[Guard] = ()) -> Iterator[Refusal]:
     """Yield the refusals of an isolation in the order of the table. Guards are checked lazily."""
     removal = candidate.removal()
-    for guard, row in _TABLE:
-        if (
-            candidate.origin in row.exempt
-            or guard in ignoring
-            or (candidate.replaces_first and guard in SHORTAGE_GUARDS)
-        ):
+    for guard, row in _ROWS:
+        if candidate.origin in row.exempt or guard in ignoring:
             continue
+        if candidate.replaces_first and guard in SHORTAGE_GUARDS:
+            continue
+        # The checks of the whole controller have run once for this tick, and `stopped_by` has their result.
         objection: Objection = guard == candidate.situation.stopped_by
         if not objection and row.isolation is not None:
             objection = row.isolation(candidate)
@@ -755,10 +774,12 @@ def refusal_by(guard: Guard, candidate: Candidate, objection: Objection = None) 
 def forbid_return(candidate: ReturnCandidate) -> Refusal | None:
     """Return the first refusal of a readmission, or None if it may start.
 
-    If the check gave no figures, the refusal says how long the server has been healthy, and how long it has to be.
+    If the check gave no figures, the refusal carries the server's healthy time and the required one.
     """
-    for guard, row in _OF_RETURNS:
-        objection = guard == candidate.stopped_by or (row.readmission is not None and row.readmission(candidate))
+    for guard, row in _RETURN_ROWS:
+        objection: Objection = guard == candidate.stopped_by
+        if not objection and row.readmission is not None:
+            objection = row.readmission(candidate)
         if objection:
             figures = objection if isinstance(objection, Figures) else Figures(candidate.clean_s, candidate.clean_min_s)
             return _refusal("restore", guard, candidate.server, figures, candidate.now_s)
@@ -767,10 +788,13 @@ def forbid_return(candidate: ReturnCandidate) -> Refusal | None:
 
 def forbid_repair(candidate: RepairCandidate) -> Refusal | None:
     """Return the first refusal of a repair, or None if it may start or continue."""
-    for guard, row in _OF_REPAIRS:
+    for guard, row in _REPAIR_ROWS:
         if candidate.origin in row.exempt:
             continue
-        if objection := guard == candidate.stopped_by or (row.repair is not None and row.repair(candidate)):
+        objection: Objection = guard == candidate.stopped_by
+        if not objection and row.repair is not None:
+            objection = row.repair(candidate)
+        if objection:
             figures = objection if isinstance(objection, Figures) else Figures(0.0, 0.0)
             return _refusal("repair", guard, candidate.server, figures, candidate.draft.now_s)
     return None
@@ -790,7 +814,7 @@ def forbid_cluster(policy: IsolationPolicy, budget: BudgetState, cluster: int) -
 
 
 def _forbid_removal(removal: Removal, subject: str, at_s: float) -> Refusal | None:
-    for guard, check in _OF_BUDGETS:
+    for guard, check in _BUDGET_CHECKS:
         if objection := check(removal):
             figures = objection if isinstance(objection, Figures) else Figures(0.0, 0.0)
             return _refusal("isolate", guard, subject, figures, at_s)

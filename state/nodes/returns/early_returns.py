@@ -30,29 +30,39 @@ class EarlyReturn(NamedTuple):
 def is_possible(draft: Draft, part: ServicePart, evidence: Evidence, early: EarlyReturn) -> bool:
     """Whether the server could take requests. In an outage there is nothing to lose by trying."""
     node = early.server
-    if node in part.view.servers.disposable:
+    if node in part.view.servers.disposable:  # another server replaces it
         return False
-    is_closed = draft.state.stage_of(node) is Stage.MAINTENANCE and return_obstacles.may_be_deployed(draft, part, node)
-    return early.cause is ReturnCause.OUTAGE or not (is_closed or return_obstacles.is_down(draft, evidence, node))
+    if early.cause is ReturnCause.OUTAGE:
+        return True
+    # During a deployment, a server in maintenance waits even if its service is short of servers.
+    if draft.state.stage_of(node) is Stage.MAINTENANCE and return_obstacles.may_be_deployed(draft, part, node):
+        return False
+    return not return_obstacles.is_down(draft, evidence, node)
 
 
 def carry_out(draft: Draft, returns: Iterable[EarlyReturn]) -> None:
     """Start these returns, each for its first cause. A server on probation gets more weight, and stays on it."""
-    done = set[NodeId]()
+    handled = set[NodeId]()
     for server, cause, facts in sorted(returns, key=lambda early: early.cause.rank):
-        if server in done:
+        if server in handled:
             continue
-        done.add(server)
+        handled.add(server)
         record = draft.state.nodes[server]
         reason = cause.row.text.format_map(facts)
         if draft.state.stage_of(server) is Stage.PROBATION:
-            if cause is ReturnCause.PARTLY_NEEDED:
-                draft.record(EventKind.PROBATION_ADVANCED, node=server, needed_because=reason, **facts)
-            elif not draft.state.is_needed(server):
-                details = {"earned_share": 1.0, "reason": reason, "cause": ReturnCause.STILL_NEEDED.value, **facts}
-                draft.record(EventKind.PROBATION_ADVANCED, node=server, **details)
+            _advance_probation(draft, EarlyReturn(server, cause, facts), reason)
             continue
         if cause.row.ends_zone_shift and record.zone in draft.state.zones:
             zones.end(draft, record.zone, reason, left_alone_by=POLICY)
         flags = known(outage=cause.row.is_urgent or None, is_withdrawn=cause.row.is_withdrawn or None)
         restore(draft, server, reason, POLICY, cause=cause, **flags, **facts)
+
+
+def _advance_probation(draft: Draft, early: EarlyReturn, reason: str) -> None:
+    """Give a server on probation the share of its requests that its busy peers need, or else all of them."""
+    server, cause, facts = early
+    if cause is ReturnCause.PARTLY_NEEDED:
+        draft.record(EventKind.PROBATION_ADVANCED, node=server, needed_because=reason, **facts)
+    elif not draft.state.is_needed(server):  # otherwise it has all of its requests already
+        details = {"earned_share": 1.0, "reason": reason, "cause": ReturnCause.STILL_NEEDED.value, **facts}
+        draft.record(EventKind.PROBATION_ADVANCED, node=server, **details)

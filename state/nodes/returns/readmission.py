@@ -7,7 +7,7 @@ are more problems than when the last node returned.
 A return needs a cause from `return_causes.py`, and must then pass the guards. `probation.py` takes over from there.
 
 A long tick holds many requests, so with such ticks a reduced node returns as soon as the middle window shows its
-recovery beyond doubt.
+recovery for certain.
 
 Source: docs/isolation.md.
 """
@@ -45,7 +45,7 @@ from state.nodes.returns.probation import PROBATIONS_MAX, Probation, is_unproven
 
 
 class ReadmissionCandidate(NamedTuple):
-    """A node that may return; sorts the healthiest first."""
+    """A node that may return. The order of the fields sorts the healthiest node first."""
 
     gravity: float
     offences: int  # with failed probations
@@ -68,12 +68,12 @@ class Readmission:
     def __init__(self, policy: IsolationPolicy, evidence: Evidence, benefit: EffectWatch) -> None:
         self.policy = policy
         self._evidence = evidence
-        self._benefit = benefit
+        self._effects = benefit
         self._forgiven_s: dict[str, float] = {}  # for how long a node was calm when its last offence was forgiven
         self._renewed_at: dict[str, float] = {}
-        self._missed_since_s: dict[str, float] = {}  # nodes with a record that are missing from the plant
+        self._missing_since_s: dict[str, float] = {}  # nodes with a record that are missing from the plant
         self._returned_s: float | None = None  # when the latest node returned, including manual restorations
-        self._problem_count = 0  # at that time
+        self._problems_at_return = 0  # bad nodes and unhealthy KPIs at that time
 
     def restart(self) -> None:
         """Reset all counters."""
@@ -94,22 +94,24 @@ class Readmission:
         latest_s = _latest_return_s(draft, part)
         if latest_s != self._returned_s:
             self._returned_s = latest_s
-            self._problem_count = problem_count
+            self._problems_at_return = problem_count
         per_second, _ = self.policy.rate(int(np.count_nonzero(part.of(~part.view.not_serving()))))
         since_s = math.inf if self._returned_s is None else draft.now_s - self._returned_s
         is_due = since_s * per_second >= 1.0 - isolation.ROUNDING
-        is_on_probation = since_s <= self._probation_ticks * self._evidence.tick_s
+        # New problems are blamed on the latest return only for as long as a probation takes.
+        is_return_recent = since_s <= self._probation_ticks * self._evidence.tick_s
+        problems_before = self._problems_at_return if is_return_recent else None
         for position, waiting in enumerate(ready):
             node = waiting.node
-            turn = Turn(position, is_due, problem_count, self._problem_count if is_on_probation else None)
-            refusal = guards.forbid_return(replace(self._return_of(draft, node, allowed), turn=turn))
+            turn = Turn(position, is_due, problem_count, problems_before)
+            refusal = guards.forbid_return(replace(self._return_candidate(draft, node, allowed), turn=turn))
             if refusal is None:
-                facts = self._benefit.share(draft, part, node)
+                facts = self._effects.share(draft, part, node)
                 restore(draft, node, waiting.reason, waiting.by, cause=waiting.cause, **facts)
             else:
                 self._postpone(draft, refusal, allowed)
 
-    def _return_of(self, draft: Draft, node: str, allowed: AllowedActions) -> ReturnCandidate:
+    def _return_candidate(self, draft: Draft, node: str, allowed: AllowedActions) -> ReturnCandidate:
         """The return of a node that need not prove its health."""
         record = draft.state.nodes[node]
         if node in self._evidence.replaced:  # it was another machine that flapped
@@ -126,31 +128,38 @@ class Readmission:
             if index is None:
                 self._forget_if_gone(draft, node, record)
                 continue
-            self._missed_since_s.pop(node, None)
+            self._missing_since_s.pop(node, None)
             offences.end_flapping(draft, node, self.policy)
             if node in in_flight:
                 continue
             stage = draft.state.stage_of(node)
-            if detector.doubted[index]:
+            if detector.doubted[index]:  # a storm or faulty sensors: nothing shows whether the node is healthy
                 if stage in ISOLATED:
                     guard = allowed.suspected_by or Guard.STORM
                     self._postpone(draft, Refusal("restore", guard, node, 0.0, 0.0, draft.now_s), allowed)
                 continue
-            calm = int(detector.nodes.calm[index])
-            waited_s = draft.now_s - record.since_s
-            clean = self._clean_ticks(index, waited_s)
-            if node in part.view.servers.has_backup:  # it serves alone, and is judged as its group
-                calm = int(detector.clusters.calm[part.view.topology.cluster_of[index]])
-                calm = min(calm, int(waited_s / self._evidence.tick_s))
-                clean = calm if part.view.findings.totals(int(part.view.topology.service_of[index])) else 0
-            self._forgive(draft, node, record, calm)
+            calm, clean = self._healthy_ticks(part.view, node, index, draft.now_s - record.since_s)
+            self._forgive_offence(draft, node, record, calm)
             if stage is Stage.PROBATION:
                 probation = Probation(self.policy, draft, part.view, node, self._evidence.tick_s)
                 probation.advance(clean, may_act=allowed.forbidden_by is None)
-            elif stage in ISOLATED and (ready := self._if_ready(draft, part, node, allowed)):
-                yield ready
+            elif stage in ISOLATED:
+                ready = self._candidate_if_ready(draft, part, node, allowed)
+                if ready is not None:
+                    yield ready
 
-    def _if_ready(
+    def _healthy_ticks(self, view: NodeView, node: str, index: int, waited_s: float) -> tuple[int, int]:
+        """For how many ticks a node has not looked bad, and for how many it has been clean."""
+        detector = self._evidence.detector
+        if node not in view.servers.has_backup:
+            return int(detector.nodes.calm[index]), self._clean_ticks(index, waited_s)
+        # It serves alone, and is judged as its group. Before its return, the group's requests were the backup's.
+        group_calm = int(detector.clusters.calm[view.topology.cluster_of[index]])
+        calm = min(group_calm, int(waited_s / self._evidence.tick_s))
+        has_totals = view.findings.totals(int(view.topology.service_of[index]))
+        return calm, calm if has_totals else 0
+
+    def _candidate_if_ready(
         self, draft: Draft, part: ServicePart, node: str, allowed: AllowedActions
     ) -> ReadmissionCandidate | None:
         """The return of an isolated node; None if it stays isolated, which is recorded and renewed if necessary."""
@@ -159,45 +168,47 @@ class Readmission:
             self._await_replacement(draft, node, view, allowed)
             return None
         if repair_returns.must_stay_out(draft, node, self._evidence):
-            self._stay_for_repair(draft, node, allowed)
+            self._keep_for_repair(draft, node, allowed)
             return None
         record = draft.state.nodes[node]
-        cause = first_cause(self._causes(draft, view, node))
+        cause = first_cause(self._return_causes(draft, view, node))
         if cause is None:
             self._keep_for_operator(draft, node, allowed)
             return None
-        candidate = self._with_conditions(draft, part, self._return_of(draft, node, allowed), cause)
+        candidate = self._with_conditions(draft, part, self._return_candidate(draft, node, allowed), cause)
         refusal = guards.forbid_return(candidate)
+        # With these causes nothing has shown that the server is healthy, so IACE must be able to drain it again.
         if refusal is None and cause in (ReturnCause.RESTARTED, ReturnCause.BACKOFF_OVER):
             refusal = guards.forbid_return(self._as_probation(draft, view, candidate))
         if refusal is not None:
-            self._stay(draft, view, candidate, refusal, allowed)
+            self._keep_isolated(draft, view, candidate, refusal, allowed)
             return None
         isolated_s = draft.now_s - record.isolated_s
         reason = cause.row.text.format(zone=record.zone, clean_s=candidate.clean_s, isolated_s=isolated_s)
-        actor = record.by if _is_ordered(record) else POLICY
+        actor = record.by if _is_by_operator(record) else POLICY
         gravity = _gravity(view, view.topology.index[node])
         return ReadmissionCandidate(gravity, record.isolations, record.isolated_s, node, reason, actor, cause)
 
-    def _causes(self, draft: Draft, view: NodeView, node: str) -> Iterator[ReturnCause]:
+    def _return_causes(self, draft: Draft, view: NodeView, node: str) -> Iterator[ReturnCause]:
         """The causes for which an isolated node returns if the guards agree."""
         record = draft.state.nodes[node]
         index = view.topology.index[node]
         yield from repair_returns.causes(draft, node, view, self._evidence)
-        if _is_ordered(record):
+        if _is_by_operator(record):
             if self._is_order_over(draft, view, record):
                 yield ReturnCause.TIME_LIMIT
             return
-        if self._benefit.was_ineffective(draft, node, record):
+        if self._effects.was_ineffective(draft, node, record):
             yield ReturnCause.NO_HELP
         if draft.state.stage_of(node) is Stage.REDUCED:
-            is_overdue = draft.now_s >= record.until_s
-            if is_overdue and not self._recovery(view, index, reduction.fault_of(record))[0].has_evidence:
-                yield ReturnCause.TIME_LIMIT
+            if draft.now_s >= record.until_s:
+                recovery, _ = self._recovery(view, index, reduction.fault_of(record))
+                if not recovery.has_evidence:  # with so few requests, it could never show that it has recovered
+                    yield ReturnCause.TIME_LIMIT
             if record.zone is not None and record.zone not in draft.state.zones:
                 yield ReturnCause.ZONE_RETURNS
             yield ReturnCause.RECOVERED
-        elif view.findings.sees_isolated:
+        elif view.findings.sees_isolated:  # a QECS node is still measured, but a drained server gets no requests
             yield ReturnCause.CLEAN
         else:
             # A new process may be healthy. If it is not, its second isolation lasts for the whole back-off.
@@ -214,8 +225,9 @@ class Readmission:
         index = view.topology.index[node]
         if cause is ReturnCause.RECOVERED:
             recovery, window_s = self._recovery(view, index, reduction.fault_of(record))
+            # Until a whole window has passed, the window still has requests from before the lower weight.
             return replace(candidate, recovery=recovery, isolated_min_s=max(record.backoff_s, window_s))
-        if _is_ordered(record) or record.is_reduced:
+        if _is_by_operator(record) or record.is_reduced:
             return candidate
         is_probed = self.policy.repair is not None and node in view.servers.addresses
         candidate = replace(
@@ -224,33 +236,37 @@ class Readmission:
             awaits_probe=is_probed and self._evidence.starts.awaits_probes(draft.now_s),
             may_be_deployed=return_obstacles.may_be_deployed(draft, part, node),
         )
+        # A restarted server needs no back-off, and neither does one that has no reason to be isolated any more.
         if cause not in (ReturnCause.CLEAN, ReturnCause.BACKOFF_OVER):
             return candidate
         isolated_s = draft.now_s - record.isolated_s
         clean_s = self._clean_ticks(index, isolated_s) * self._evidence.tick_s
         clean_min_s = self._probation_ticks * self._evidence.tick_s
         is_repaired = repair_returns.is_repaired(draft, node)
+        is_clean = cause is not ReturnCause.CLEAN or bool(view.findings.trusted[index] and clean_s >= clean_min_s)
         return replace(
             candidate,
-            isolated_min_s=0.0 if is_repaired else self._benefit.min_isolation_s(record, isolated_s),
-            is_clean=cause is not ReturnCause.CLEAN or bool(view.findings.trusted[index] and clean_s >= clean_min_s),
+            isolated_min_s=0.0 if is_repaired else self._effects.min_isolation_s(record, isolated_s),
+            is_clean=is_clean,
             clean_s=clean_s,
             clean_min_s=clean_min_s,
             recovery=recovery_by_sessions(view, node, record, self._evidence.own_faults),
         )
 
-    def _stay(
+    def _keep_isolated(
         self, draft: Draft, view: NodeView, candidate: ReturnCandidate, refusal: Refusal, allowed: AllowedActions
     ) -> None:
         """Record the refusal of a return, and renew the isolation unless evidence that should exist is missing."""
         node = candidate.server
         index = view.topology.index[node]
-        if _is_ordered(candidate.record):
+        if _is_by_operator(candidate.record):
             draft.note(refusal)
             return
         draft.refuse(refusal)
         if candidate.record.is_reduced:
-            recovery = candidate.recovery or self._recovery(view, index, reduction.fault_of(candidate.record))[0]
+            recovery = candidate.recovery
+            if recovery is None:
+                recovery, _ = self._recovery(view, index, reduction.fault_of(candidate.record))
             self._renew_if_due(draft, node, allowed, trusted=recovery.has_evidence)
         elif refusal.guard != allowed.forbidden_by or allowed.static:
             trusted = not view.findings.sees_isolated or bool(view.findings.trusted[index])
@@ -260,7 +276,7 @@ class Readmission:
         """Keep a node isolated until it is deleted, and its isolation could be judged."""
         record = draft.state.nodes[node]
         isolated_s = draft.now_s - record.isolated_s
-        if node in view.servers.deleted and isolated_s >= self._benefit.min_isolation_s(record, isolated_s):
+        if node in view.servers.deleted and isolated_s >= self._effects.min_isolation_s(record, isolated_s):
             replacements.finish(draft, node)
         else:
             self._renew_if_due(draft, node, allowed, trusted=True)
@@ -271,31 +287,36 @@ class Readmission:
         state = draft.state
         host = self._evidence.hosts.bad_host_of(node, view, state)
         probation_s = PROBATIONS_MAX * self._probation_ticks * self._evidence.tick_s
-        is_delayed = bool(host) and HostTrial(host, view, state).delays(
-            node, draft.now_s, backoff_s=candidate.isolated_min_s, probation_s=probation_s
-        )
-        if is_delayed and not repair_returns.is_repaired(draft, node):
-            return replace(candidate, untried_host=host)
+        # Of the servers on a bad host, one returns first. The others wait until it has shown that the host is healthy.
+        if host:
+            trial = HostTrial(host, view, state)
+            is_delayed = trial.delays(node, draft.now_s, backoff_s=candidate.isolated_min_s, probation_s=probation_s)
+            if is_delayed and not repair_returns.is_repaired(draft, node):
+                return replace(candidate, untried_host=host)
         part = ServicePart(view, int(view.topology.service_of[view.topology.index[node]]))
         tokens = isolation.budget_state(self.policy, state, part, assessed=0, at_s=draft.now_s).tokens
+        # Each server that is on probation already may fail it, and then needs a token for its next drain.
         on_probation = sum(is_unproven(state, name) and part.has(name) for name in state.nodes)
-        obstacles = (obstacle for obstacle in view.servers.obstacles if obstacle.prevents is Prevented.PROBATION)
-        drain_obstacle = next((obstacle.text for obstacle in obstacles if node in obstacle.nodes), "")
-        return replace(candidate, drain_obstacle=drain_obstacle, spare_tokens=tokens - on_probation)
+        return replace(candidate, drain_obstacle=_drain_obstacle(view, node), spare_tokens=tokens - on_probation)
 
-    def _stay_for_repair(self, draft: Draft, node: str, allowed: AllowedActions) -> None:
+    def _keep_for_repair(self, draft: Draft, node: str, allowed: AllowedActions) -> None:
         """Keep a node isolated until its repair is over, however long its isolation was to last."""
-        refusal = guards.forbid_return(replace(self._return_of(draft, node, allowed), is_under_repair=True))
+        refusal = guards.forbid_return(replace(self._return_candidate(draft, node, allowed), is_under_repair=True))
         if refusal is not None:
             draft.note(refusal)
         self._renew_if_due(draft, node, allowed, trusted=True)
 
     def _recovery(self, view: NodeView, index: int, fault: reduction.Fault) -> tuple[reduction.Recovery, float]:
         """How far a reduced node has recovered, and the length of the window that shows it."""
-        longest = reduction.recovery(view, view.among([view.topology.nodes[index]]), view.group_of(index), fault)
+        only_this_node = view.among([view.topology.nodes[index]])
+        longest = reduction.recovery(view, only_this_node, view.group_of(index), fault)
         counts = view.findings.counts.named(fault.signal)
-        if counts is not None and self._evidence.tick_s > TICK_MAX_S and view.active[index]:
-            bad, requests = (float(values[index]) for values in view.findings.requests(fault.signal))
+        # With rare scrapes, the longest window would keep a recovered node reduced for long.
+        has_long_ticks = self._evidence.tick_s > TICK_MAX_S
+        if counts is not None and has_long_ticks and view.active[index]:
+            all_bad, all_requests = view.findings.requests(fault.signal)
+            bad = float(all_bad[index])
+            requests = float(all_requests[index])
             middle = longest._replace(requests=requests, share=bad / requests if requests else 0.0)
             is_below_fault = middle.is_proven and middle.share < fault.share
             if is_below_fault and beyond_chance(middle.share, requests, expected=fault.share):
@@ -308,7 +329,8 @@ class Readmission:
         The |g| of an unusual node may never fall below the re-admission value.
         """
         counters = self._evidence.detector.nodes
-        return int((counters.clean if waited_s < self.policy.backoff_max_s else counters.calm)[index])
+        ticks = counters.clean if waited_s < self.policy.backoff_max_s else counters.calm
+        return int(ticks[index])
 
     def _is_order_over(self, draft: Draft, view: NodeView, record: NodeRecord) -> bool:
         """Whether the time limit of an operator's isolation has passed, and the plant will not end it in time.
@@ -317,26 +339,32 @@ class Readmission:
         """
         left_s = record.left_s(draft.now_s, draft.clock_s)
         grace_s = 0.0 if view.has_balancer else self.policy.verify_s  # for a cluster that enforces the limit
-        return left_s <= -grace_s or (left_s <= 0 and record.until_s - draft.now_s > self.policy.verify_s)
+        is_plant_late = left_s <= 0 and record.until_s - draft.now_s > self.policy.verify_s
+        return left_s <= -grace_s or is_plant_late
 
     def _keep_for_operator(self, draft: Draft, node: str, allowed: AllowedActions) -> None:
         """Renew an operator's isolation if a plant with a fast clock would end it too early."""
         record = draft.state.nodes[node]
-        if record.left_s(draft.now_s, draft.clock_s) > record.until_s - draft.now_s + self.policy.verify_s:
+        left_at_plant_s = record.until_s - draft.now_s
+        if record.left_s(draft.now_s, draft.clock_s) > left_at_plant_s + self.policy.verify_s:
             self._renew_if_due(draft, node, allowed, trusted=True)
 
     def _postpone(self, draft: Draft, refusal: Refusal, allowed: AllowedActions) -> None:
         """Keep a node isolated, and renew its time limit, so that the plant does not restore all waiting nodes."""
         draft.refuse(refusal)
         node = refusal.subject
-        if not _is_ordered(draft.state.nodes[node]):
+        if not _is_by_operator(draft.state.nodes[node]):
             self._renew_if_due(draft, node, allowed, trusted=True)
 
     def _renew_if_due(self, draft: Draft, node: str, allowed: AllowedActions, *, trusted: bool) -> None:
+        """Extend the time limit of an isolation shortly before it ends; `trusted` if evidence supports it."""
         record = draft.state.nodes[node]
-        runs_out = draft.now_s >= record.until_s - RENEW_BEFORE_S and (trusted or allowed.static or record.flapping)
-        renewed_s = draft.now_s - self._renewed_at.get(node, -math.inf)
-        if not (runs_out or node in self._evidence.renewals_due) or renewed_s < self.policy.verify_s:
+        ends_soon = draft.now_s >= record.until_s - RENEW_BEFORE_S
+        # Without evidence, the isolation is left to expire, unless the node must stay out whatever the evidence says.
+        must_last = trusted or allowed.static or record.flapping
+        is_due = (ends_soon and must_last) or node in self._evidence.renewals_due
+        since_renewal_s = draft.now_s - self._renewed_at.get(node, -math.inf)
+        if not is_due or since_renewal_s < self.policy.verify_s:
             return
         self._renewed_at[node] = draft.now_s  # so that a failed renewal is not retried at every tick
         guard = allowed.renewals_forbidden_by
@@ -354,13 +382,13 @@ class Readmission:
         if record.replaces_first is not None and node in draft.state.settled_isolations():
             replacements.finish(draft, node)
             return
-        away_s = draft.now_s - self._missed_since_s.setdefault(node, draft.now_s)
+        away_s = draft.now_s - self._missing_since_s.setdefault(node, draft.now_s)
         if away_s >= self.policy.backoff_max_s and not draft.state.is_out(node):
             draft.record(EventKind.NODE_FORGOTTEN, node=node)
-            for memory in (self._missed_since_s, self._forgiven_s, self._renewed_at):
+            for memory in (self._missing_since_s, self._forgiven_s, self._renewed_at):
                 memory.pop(node, None)
 
-    def _forgive(self, draft: Draft, node: str, record: NodeRecord, calm: int) -> None:
+    def _forgive_offence(self, draft: Draft, node: str, record: NodeRecord, calm: int) -> None:
         """Forgive an offence after enough healthy evidence; time without evidence does not count."""
         if draft.state.is_withheld(node) or record.offences == 0:
             self._forgiven_s.pop(node, None)
@@ -375,13 +403,21 @@ class Readmission:
         self._forgiven_s[node] = forgiven_s
 
 
-def _is_ordered(record: NodeRecord) -> bool:
+def _is_by_operator(record: NodeRecord) -> bool:
     """Whether an isolation is an operator's, and so ends by a command or at its time limit."""
     return record.by != POLICY and not record.flapping
 
 
+def _drain_obstacle(view: NodeView, node: str) -> str:
+    """Why the balancer could not drain the server again if it failed its probation; "" if it could."""
+    for obstacle in view.servers.obstacles:
+        if obstacle.prevents is Prevented.PROBATION and node in obstacle.nodes:
+            return obstacle.text
+    return ""
+
+
 def _latest_return_s(draft: Draft, part: ServicePart) -> float | None:
-    """Plant time at which the latest node was restored that is still in flight or on probation."""
+    """Plant time of the latest return that is still in flight or on probation; None if there is none."""
     on_the_way = [intent.at_s for intent in part.intents(draft.state) if intent.kind is IntentKind.RESTORE]
     records = part.nodes(draft.state)
     on_probation = [record.since_s for node, record in records.items() if draft.state.is_on_probation(node)]
@@ -402,15 +438,17 @@ def returns_in_outage(draft: Draft, part: ServicePart) -> list[EarlyReturn]:
     returning = [intent for intent in part.intents(state) if intent.kind is IntentKind.RESTORE]
     if any(intent.reply is None for intent in returning):
         return []  # the balancer has not answered yet
-    isolated = sorted(
-        (_gravity(view, index[node]), record.isolations, record.isolated_s, node)
-        for node, record in state.settled_isolations().items()
-        if part.has(node) and not _is_ordered(record) and not view.is_held_by_others(node)
-    )
-    others_follow = returning or any(map(state.is_on_probation, records))
-    return [EarlyReturn(node, ReturnCause.OUTAGE) for *_, node in (isolated if others_follow else isolated[:1])]
+    ranked = []
+    for node, record in state.settled_isolations().items():
+        if part.has(node) and not _is_by_operator(record) and not view.is_held_by_others(node):
+            ranked.append((_gravity(view, index[node]), record.isolations, record.isolated_s, node))
+    best_first = [node for *_, node in sorted(ranked)]
+    has_tried_one = returning or any(map(state.is_on_probation, records))
+    nodes = best_first if has_tried_one else best_first[:1]
+    return [EarlyReturn(node, ReturnCause.OUTAGE) for node in nodes]
 
 
 def _gravity(view: NodeView, node: int) -> float:
+    """The score that orders the returns. A node without a score comes last."""
     gravity = view.findings.shown_score(node)
     return gravity if math.isfinite(gravity) else math.inf
