@@ -105,25 +105,29 @@ def plan(
     """Return what a driver has to write to get from the actual state to the wanted one, or a `Refusal`.
 
     For a drain, the result is one step. For weights, it has the new weights in the order in which to write them.
-    `is_ours` says that the caller's journal lists the server. A readmission needs only the mark, because
-    `iace release` must work without a journal.
+    `is_ours` says that the caller's journal lists the server, which matters only for a drain.
     """
     match actual, target:
         case DrainState() as state, Goal() as goal:
-            return _step(state, goal, is_ours=is_ours)
+            return _plan_drain(state, goal, is_ours=is_ours)
         case WeightTable() as table, Lower() as lower:
-            return _lowered(table, lower)
+            return _plan_lower_weight(table, lower)
         case WeightTable() as table, End(node):
-            return _changes(table, {name: share for name, share in shares_in(table).items() if name != node})
+            other_shares = {name: share for name, share in shares_in(table).items() if name != node}
+            return _weights_to_write(table, other_shares)
         case WeightTable() as table, Keep(shares):
-            return _kept(table, shares)
+            return _plan_kept_weights(table, shares)
     raise TypeError(f"expected a state and a goal, or a table and shares, got {actual} and {target}")
 
 
 def shares_in(table: WeightTable) -> Shares:
     """Return the share and mark of each server whose weight IACE has lowered."""
-    notes = {node: weight.note for node, weight in table.weights.items() if weight.note}
-    return {node: (note.share, note.mark) for node, note in notes.items() if note.mark}
+    shares = {}
+    for node, weight in table.weights.items():
+        note = weight.note
+        if note and note.mark:  # the note of a weight that was only multiplied has no mark
+            shares[node] = (note.share, note.mark)
+    return shares
 
 
 def probations_in(shares: Shares) -> Shares:
@@ -140,18 +144,23 @@ def is_reweighted(table: WeightTable) -> bool:
 def planned_weights(table: WeightTable, shares: Mapping[str, float]) -> dict[str, int]:
     """Return weights that give these servers their shares, and keep the ratios between the other servers."""
     usual = {node: weight.original for node, weight in table.weights.items()}
-    shares = {node: share for node, share in shares.items() if usual[node]}
+    shares = {node: share for node, share in shares.items() if usual[node]}  # a weight of 0 cannot be lowered
     serving = {node: usual[node] for node, weight in table.weights.items() if weight.serves or node in shares}
     full_weights = sum(weight for node, weight in serving.items() if node not in shares)
     if not shares or not full_weights:
         return usual
     reduced_weights = {node: share * usual[node] for node, share in shares.items()}
+    # The peers take over the requests that a reduced server loses, so its weight must fall by more than its share.
     scale = full_weights / (sum(serving.values()) - sum(reduced_weights.values()))
     exact = {node: weight * scale for node, weight in reduced_weights.items()}
 
-    largest = max(1, table.maximum // max(weight for node, weight in usual.items() if node not in shares))
-    for factor in range(1, (largest if table.may_multiply else 1) + 1):
-        lowered = {node: math.ceil(factor * weight - 1e-6) - 1 for node, weight in exact.items()}  # just below
+    # Weights are whole numbers. Find the smallest factor for all weights with which rounding does no harm:
+    # 1 and 1 become 20 and 1.
+    largest_peer_weight = max(weight for node, weight in usual.items() if node not in shares)
+    factor_max = max(1, table.maximum // largest_peer_weight) if table.may_multiply else 1
+    for factor in range(1, factor_max + 1):
+        # The largest whole number below the exact weight.
+        lowered = {node: math.ceil(factor * weight - 1e-6) - 1 for node, weight in exact.items()}
         losses = [shares[node] * (1 - lowered[node] / (factor * weight)) for node, weight in exact.items()]
         if min(lowered.values()) >= 1 and max(losses) <= ROUNDING_MAX:
             break
@@ -159,7 +168,8 @@ def planned_weights(table: WeightTable, shares: Mapping[str, float]) -> dict[str
     return {node: lowered.get(node, factor * weight) for node, weight in usual.items()}
 
 
-def _step(state: DrainState, goal: Goal, *, is_ours: bool) -> Step | Refusal:
+def _plan_drain(state: DrainState, goal: Goal, *, is_ours: bool) -> Step | Refusal:
+    # A readmission needs only the mark, because `iace release` must work without a journal.
     if state.is_held_by_others(is_ours=is_ours or goal is Goal.IN_SERVICE):
         return Refusal.HELD
     if goal is Goal.DRAINED:
@@ -169,7 +179,7 @@ def _step(state: DrainState, goal: Goal, *, is_ours: bool) -> Step | Refusal:
     return Step.REMOVE_MARK if state.is_marked else Step.NOTHING
 
 
-def _lowered(table: WeightTable, lowering: Lower) -> dict[str, Weight] | Refusal:
+def _plan_lower_weight(table: WeightTable, lowering: Lower) -> dict[str, Weight] | Refusal:
     node = lowering.node
     if lowering.returns and node in table.held:
         return Refusal.HELD
@@ -177,13 +187,14 @@ def _lowered(table: WeightTable, lowering: Lower) -> dict[str, Weight] | Refusal
         return Refusal.REWEIGHTED
     if not table.weights[node].value:
         return Refusal.NO_WEIGHT
-    changes = _changes(table, {**shares_in(table), node: (lowering.share, lowering.mark)})
+    changes = _weights_to_write(table, {**shares_in(table), node: (lowering.share, lowering.mark)})
     if lowering.returns and node in changes:
         changes[node] = replace(changes[node], serves=True)
     return changes
 
 
-def _kept(table: WeightTable, shares: Shares) -> dict[str, Weight]:
+def _plan_kept_weights(table: WeightTable, shares: Shares) -> dict[str, Weight]:
+    """Return the weights to write so that exactly these servers keep their lower weights."""
     if not shares and all(weight.note is None and weight.is_stored for weight in table.weights.values()):
         return {}
     present = shares_in(table)
@@ -192,27 +203,34 @@ def _kept(table: WeightTable, shares: Shares) -> dict[str, Weight]:
         return {}
     # Weights that were only lowered stay as they are, even if an operator changes other servers. Multiplied weights
     # are planned again, because a server that has joined the backend needs the same factor.
-    is_lowered = all(
-        weight.is_stored and weight.value < weight.original for weight in table.weights.values() if weight.note
-    )
-    if is_lowered and shares and shares.keys() == present.keys() and probations_in(shares) == probations_in(present):
+    noted_weights = [weight for weight in table.weights.values() if weight.note]
+    is_only_lowered = all(weight.is_stored and weight.value < weight.original for weight in noted_weights)
+    has_same_servers = bool(shares) and shares.keys() == present.keys()
+    if is_only_lowered and has_same_servers and probations_in(shares) == probations_in(present):
         return {}
-    return _changes(table, shares)
+    return _weights_to_write(table, shares)
 
 
-def _changes(table: WeightTable, shares: Shares) -> dict[str, Weight]:
+def _weights_to_write(table: WeightTable, shares: Shares) -> dict[str, Weight]:
     """Return the weights that must be written to reach these shares."""
-    if is_reweighted(table):
+    if is_reweighted(table):  # an operator's weight stays, and the others get their usual ones back
         shares = {}
+    planned = planned_weights(table, {node: share for node, (share, _) in shares.items()})
     changes = {}
-    for node, value in planned_weights(table, {node: share for node, (share, _) in shares.items()}).items():
+    for node, value in planned.items():
         weight = table.weights[node]
         is_noted = node in shares or value != weight.original
         note = WeightNote(weight.original, value, *shares.get(node, ())) if is_noted else None
-        is_same = value == weight.value and (note and note.text) == (weight.note and weight.note.text)
+        # Notes are compared as they are stored, since their text rounds the time and the share.
+        is_same = value == weight.value and _stored_text(note) == _stored_text(weight.note)
         if not is_same or not weight.is_stored:
             changes[node] = replace(weight, value=value, note=note)
-    # The controller may crash between two writes, and only a mark tells its successor why the other weights were
+    # The controller may crash between two writes, and only a mark shows its successor why the other weights were
     # changed. So a mark is written first, and removed last.
     present = shares_in(table)
-    return dict(sorted(changes.items(), key=lambda change: (change[0] not in shares, change[0] in present)))
+    in_order = sorted(changes, key=lambda node: (node not in shares, node in present))
+    return {node: changes[node] for node in in_order}
+
+
+def _stored_text(note: WeightNote | None) -> str | None:
+    return None if note is None else note.text

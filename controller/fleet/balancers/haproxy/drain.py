@@ -21,6 +21,7 @@ import time
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence, Set as AbstractSet
 from contextlib import suppress
 from dataclasses import replace
+from itertools import chain
 from pathlib import Path
 
 from controller.fleet.balancers.backends import EVERY_BACKEND, GovernedBackends
@@ -71,8 +72,8 @@ class HAProxy(Actuator):
         self._balancers = tuple(
             Balancer(address, self._backends, readmit_share, files) for address in dict.fromkeys(sockets)
         )
-        self._ours: frozenset[str] = frozenset()
-        self._isolated: dict[str, Mark] = {}  # the nodes that this object has isolated
+        self._drained_by_us: frozenset[str] = frozenset()  # by the caller's journal, and by our commands since
+        self._marks_to_keep: dict[str, Mark] = {}  # of this object's isolations, to repeat them after a reload
         self._fan_out = FanOut[Balancer](lambda balancer, deadline: balancer.socket.info(deadline))
 
     @property
@@ -82,12 +83,10 @@ class HAProxy(Actuator):
 
     def too_light(self) -> list[Server]:
         """Return the servers whose weight was too small for a gradual return when `nodes` was last called."""
-        return [
-            server
-            for balancer in self._balancers
-            for server in balancer.servers.values()
-            if balancer.is_too_light(server)
-        ]
+        servers: list[Server] = []
+        for balancer in self._balancers:
+            servers.extend(filter(balancer.is_too_light, balancer.servers.values()))
+        return servers
 
     def notes(self, deadline_s: float = 10.0) -> Iterator[str]:
         """What operators should know of how IACE treats some servers, as of the latest `nodes`."""
@@ -110,24 +109,26 @@ class HAProxy(Actuator):
 
     def probe_hint(self, node: str, ends_s: float) -> ProbeHint:
         """The hint of the first HAProxy that answers, and has the server."""
-        balancers = (balancer for balancer in self._balancers if node in balancer.servers and not balancer.is_away)
-        return next((balancer.probe_hint(node, ends_s) for balancer in balancers), NO_HINT)
+        for balancer in self._balancers:
+            if node in balancer.servers and not balancer.is_away:
+                return balancer.probe_hint(node, ends_s)
+        return NO_HINT
 
     def nodes(self, isolated_nodes: frozenset[str], deadline_s: float) -> Sequence[Member]:
         """All servers of the backends; for a balancer that does not answer, its last maintenance states still count.
 
         `PlantRefusedError` if several backends may be governed and none has a server.
         """
-        self._ours, ends_s = isolated_nodes, time.monotonic() + deadline_s
+        self._drained_by_us = isolated_nodes
+        ends_s = time.monotonic() + deadline_s
         request = f"to list the servers of {self._backends}"
-        answering = self._look(request, ends_s)
-        members, *other_lists = (balancer.members(isolated_nodes) for balancer in answering)
-        for name in dict.fromkeys(name for other in other_lists for name in other):
-            members[name] = _merged([table[name] for table in (members, *other_lists) if name in table])
-            if members[name].held and members[name].serving:
-                members[name] = replace(members[name], note=self._partly_out(name, answering))
+        answering = self._read_servers(request, ends_s)
+        members = self._merged_members(answering, isolated_nodes)
+        # An operator's maintenance does not end just because its balancer does not answer.
         for balancer in self._balancers:
-            for name in members.keys() & balancer.servers.keys() if balancer.is_away else ():
+            if not balancer.is_away:
+                continue
+            for name in members.keys() & balancer.servers.keys():
                 if balancer.servers[name].state.is_held:
                     note = members[name].note or balancer.note(name)
                     members[name] = replace(members[name], held=True, note=note)
@@ -142,11 +143,13 @@ class HAProxy(Actuator):
 
     def obstacles(self) -> Sequence[Obstacle]:
         """The sockets that accept no changes, or do not answer."""
-        refusing = (balancer for balancer in self._balancers if balancer.missing_level and not balancer.is_away)
-        obstacles = [
-            Obstacle(Prevented.DRAIN, balancer.missing_level, tuple(balancer.servers)) for balancer in refusing
-        ]
+        obstacles = []
+        for balancer in self._balancers:
+            if balancer.missing_level and not balancer.is_away:
+                obstacle = Obstacle(Prevented.DRAIN, balancer.missing_level, tuple(balancer.servers))
+                obstacles.append(obstacle)
         for balancer, error in self._fan_out.errors.items():
+            # A balancer that has never answered is taken to have the servers of the others.
             servers = tuple(balancer.servers or dict.fromkeys(server.name for server in self.servers))
             text = f"this concerns only one HAProxy, which gets its changes when it is back. {error}"
             obstacles.append(Obstacle(Prevented.DRAIN, text, servers))
@@ -163,7 +166,7 @@ class HAProxy(Actuator):
             balancer.begin_batch(nodes)
 
     def end_batch(self, deadline_s: float) -> Mapping[str, PlantError]:
-        """End that; each change has already been sent."""
+        """End the batch. Each change has already been sent, so there are no errors to return."""
         del deadline_s
         for balancer in self._balancers:
             balancer.end_batch()
@@ -175,9 +178,10 @@ class HAProxy(Actuator):
         Its health checks and open sessions continue, and clients with a cookie for it still reach it.
         """
         order = Order(node, Goal.DRAINED, mark, time.monotonic() + deadline_s)
-        answering = self._find(order)
+        answering = self._balancers_for(order)
         everywhere = {balancer: balancer.servers[node] for balancer in self._balancers if node in balancer.servers}
-        if len(addresses := {server.address for server in everywhere.values()} - {None}) > 1:
+        addresses = {server.address for server in everywhere.values()} - {None}
+        if len(addresses) > 1:
             raise BalancerRefusedError(
                 order.request,
                 f"its balancers use this name for different machines: {', '.join(sorted(map(str, addresses)))}; use "
@@ -185,32 +189,34 @@ class HAProxy(Actuator):
             )
         # An unreachable balancer may still show an old drain of ours, so do not take that for an operator's.
         steps = {
-            balancer: balancer.step(order, is_ours=node in self._ours or balancer.is_away) for balancer in everywhere
+            balancer: balancer.step(order, is_ours=node in self._drained_by_us or balancer.is_away)
+            for balancer in everywhere
         }
         admitted = [balancer for balancer in answering if steps[balancer] is Step.DRAIN]
         for balancer in admitted:
             if problem := balancer.drain_problem(node, order.deadline):
                 raise BalancerRefusedError(order.request, problem)
-        self._ours |= {node}  # before the command, so that our drain is recognised even if the answer is lost
-        self._isolated[node] = mark
+        self._drained_by_us |= {node}  # before the command, so that our drain is recognised even if the answer is lost
+        self._marks_to_keep[node] = mark
+        # Every balancer counts as having missed the change until it has confirmed it, so that `keep` repeats it.
         for balancer in self._balancers:
             balancer.missed[node] = mark
         for balancer in answering:  # mark first: after a crash, nothing would end a drain that has no mark
             balancer.write_mark(node, mark, order.deadline)
-        self._set(order, "drain", admitted)
+        self._set_state(order, "drain", admitted)
         for balancer in answering:
             del balancer.missed[node]
 
     def move_sessions(self, node: str, mark: Mark, deadline_s: float) -> None:
         """Turn our drain into maintenance at every balancer that answers; clients with a cookie then go elsewhere."""
         order = Order(node, Goal.DRAINED, mark, time.monotonic() + deadline_s)
-        answering = self._find(order)
+        answering = self._balancers_for(order)
         for balancer in answering:
-            if balancer.step(order, is_ours=node in self._ours) is Step.DRAIN:
+            if balancer.step(order, is_ours=node in self._drained_by_us) is Step.DRAIN:
                 raise HeldByOthersError(order.request, "it is back in service")
             if problem := balancer.socket.missing_level(order.deadline):
                 raise BalancerRefusedError(order.request, problem)
-        self._isolated[node] = mark
+        self._marks_to_keep[node] = mark
         for balancer in answering:
             balancer.write_mark(node, mark, order.deadline)
             balancer.begin_maintenance(node, order.deadline)
@@ -218,38 +224,41 @@ class HAProxy(Actuator):
     def restore(self, node: str, mark: Mark, deadline_s: float) -> None:
         """End the drain at every balancer that has one."""
         order = Order(node, Goal.IN_SERVICE, mark, time.monotonic() + deadline_s)
-        answering = self._find(order)
+        answering = self._balancers_for(order)
         drained = [balancer for balancer in answering if balancer.step(order) is Step.RESTORE]
         for balancer in drained:
             if problem := balancer.socket.missing_level(order.deadline):
                 raise BalancerRefusedError(order.request, problem)
-        self._isolated.pop(node, None)
+        self._marks_to_keep.pop(node, None)
         for balancer in self._balancers:
             balancer.missed[node] = None
-        self._set(order, "ready", drained)
-        for balancer in answering:
+        self._set_state(order, "ready", drained)
+        for balancer in answering:  # mark last: after a crash, nothing would end a drain that has no mark
             balancer.write_mark(node, None, order.deadline)
             del balancer.missed[node]
-        self._ours -= {node}
+        self._drained_by_us -= {node}
 
     def marks(self, deadline_s: float) -> Mapping[str, Mark]:
         """The marks; if the balancers have different ones, those with the latest time limit."""
         ends_s = time.monotonic() + deadline_s
         latest: dict[str, Mark] = {}
-        for balancer in self._look(f"to list {self._backends}", ends_s):
+        for balancer in self._read_servers(f"to list {self._backends}", ends_s):
             for name, mark in balancer.read_marks(ends_s).items():
-                if mark and (name not in latest or (mark.until_s or 0.0) > (latest[name].until_s or 0.0)):
+                if not mark:
+                    continue
+                if name not in latest or (mark.until_s or 0.0) > (latest[name].until_s or 0.0):
                     latest[name] = mark
         return latest
 
     def keep(self, isolated_nodes: frozenset[str], deadline_s: float) -> None:
         """Repeat drains that a reload has ended, and changes that a balancer has missed."""
         ends_s = time.monotonic() + deadline_s
-        if ended := self._isolated.keys() - isolated_nodes:
+        ended = self._marks_to_keep.keys() - isolated_nodes
+        if ended:
             with suppress(PlantError):  # the previous reading counts instead
-                self._look("to keep nodes isolated", ends_s, ended)
+                self._read_servers("to keep nodes isolated", ends_s, ended)
         for node in ended:
-            del self._isolated[node]
+            del self._marks_to_keep[node]
             # An operator has readmitted it at one balancer, which holds for all, or has taken it over.
             is_held = any(
                 node in balancer.servers and balancer.servers[node].state.is_held for balancer in self._balancers
@@ -258,12 +267,14 @@ class HAProxy(Actuator):
                 balancer.missed.pop(node, None)
                 if not is_held:
                     balancer.missed[node] = None
-        nodes = self._isolated.keys() | {node for balancer in self._balancers for node in balancer.missed}
+        nodes = set(self._marks_to_keep)
+        for balancer in self._balancers:
+            nodes.update(balancer.missed)
 
         def catch_up(balancer: Balancer, until_s: float) -> None:
-            if balancer.is_behind(self._isolated, until_s):
+            if balancer.is_behind(self._marks_to_keep, until_s):
                 balancer.look("to keep nodes isolated", until_s, nodes)
-                balancer.catch_up(self._isolated, until_s)
+                balancer.catch_up(self._marks_to_keep, until_s)
 
         if nodes:
             with suppress(PlantError):  # repeated next time; until then `nodes` shows the actual state
@@ -272,26 +283,26 @@ class HAProxy(Actuator):
     def complete(self, on_probation: frozenset[str], deadline_s: float, *, renew: bool = True) -> None:
         """End old drains of ours that HAProxy has loaded from its state file."""
         del renew
-        nodes = {node for balancer in self._balancers for node in balancer.unfinished()}
-        if nodes or not any(balancer.servers for balancer in self._balancers):
+        nodes: set[str] = set()
+        for balancer in self._balancers:
+            nodes.update(balancer.unfinished())
+        has_read_servers = any(balancer.servers for balancer in self._balancers)
+        if nodes or not has_read_servers:
             ends_s = time.monotonic() + deadline_s
             with suppress(PlantError):  # retried at the next call
-                for balancer in self._look("to end old drains", ends_s, nodes):
-                    balancer.complete(on_probation, self._ours, ends_s)
+                for balancer in self._read_servers("to end old drains", ends_s, nodes):
+                    balancer.complete(on_probation, self._drained_by_us, ends_s)
 
     def weights(self, nodes: Collection[str], deadline_s: float) -> Sequence[WeightTable]:
         """The weights of each backend at each balancer that answers."""
         ends_s = time.monotonic() + deadline_s
-        answering = self._look("to read the weights", ends_s, set(nodes)) if nodes else self._balancers
-        node_names = nodes or {
-            name for balancer in self._balancers for name in balancer.weights.maybe_noted(balancer.servers.values())
-        }
-        return [
-            table
-            for balancer in answering
-            if not balancer.is_away
-            for table in balancer.weight_tables(node_names, ends_s)
-        ]
+        answering = self._read_servers("to read the weights", ends_s, set(nodes)) if nodes else self._balancers
+        node_names = nodes or self._maybe_noted_nodes()
+        tables: list[WeightTable] = []
+        for balancer in answering:
+            if not balancer.is_away:
+                tables.extend(balancer.weight_tables(node_names, ends_s))
+        return tables
 
     def keep_notes_in(self, directory: Path) -> None:
         """Keep a copy of the notes on weights, which a reload deletes, and the times of ended drains."""
@@ -299,8 +310,26 @@ class HAProxy(Actuator):
             name = hashlib.sha256(balancer.socket.address.encode()).hexdigest()[:12]
             balancer.saved.keep_in(directory / f"weights-{name}.json")
 
-    def _partly_out(self, node: str, answering: Sequence[Balancer]) -> BalancerNote:
-        """The note on a server that an operator has taken out at some balancers, while others still use it."""
+    def _maybe_noted_nodes(self) -> set[str]:
+        """The servers whose weight IACE may have changed at any balancer."""
+        nodes: set[str] = set()
+        for balancer in self._balancers:
+            nodes.update(balancer.weights.maybe_noted(balancer.servers.values()))
+        return nodes
+
+    def _merged_members(self, answering: Sequence[Balancer], isolated_nodes: frozenset[str]) -> dict[str, Member]:
+        """One member for each server of these balancers, by name."""
+        tables = [balancer.members(isolated_nodes) for balancer in answering]
+        members, *other_tables = tables  # with a single balancer, there is nothing to merge
+        for name in dict.fromkeys(chain.from_iterable(other_tables)):
+            member = _merged([table[name] for table in tables if name in table])
+            if member.held and member.serving:
+                member = replace(member, note=self._partly_out_note(name, answering))
+            members[name] = member
+        return members
+
+    def _partly_out_note(self, node: str, answering: Sequence[Balancer]) -> BalancerNote:
+        """The note on a server that an operator has disabled at some balancers, while others still use it."""
         servers = {
             balancer.socket.address: balancer.servers[node] for balancer in answering if node in balancer.servers
         }
@@ -314,7 +343,7 @@ class HAProxy(Actuator):
             + "; ".join(answers.shell_command(command, address) for address in serving),
         )
 
-    def _look(self, request: str, ends_s: float, nodes: AbstractSet[str] | None = None) -> Sequence[Balancer]:
+    def _read_servers(self, request: str, ends_s: float, nodes: AbstractSet[str] | None = None) -> Sequence[Balancer]:
         """Read these servers, or all of them, at every balancer. Return the balancers that answer.
 
         Raises `PlantError` if none does.
@@ -332,24 +361,26 @@ class HAProxy(Actuator):
             for balancer in self._balancers:
                 balancer.note_answer(self._fan_out.errors.get(balancer))
 
-    def _find(self, order: Order) -> Sequence[Balancer]:
+    def _balancers_for(self, order: Order) -> Sequence[Balancer]:
         """Read the server of an order, and return the balancers that answer and have it."""
-        answering = self._look(order.request, order.deadline, {order.node})
+        answering = self._read_servers(order.request, order.deadline, {order.node})
         if not any(order.node in balancer.servers for balancer in answering):
-            existing = listed(dict.fromkeys(name for balancer in answering for name in balancer.servers)) or "none"
+            names = chain.from_iterable(balancer.servers for balancer in answering)
+            existing = listed(dict.fromkeys(names)) or "none"
             raise BalancerRefusedError(order.request, f"no such server in {self._backends}: there are {existing}")
         return [balancer for balancer in answering if order.node in balancer.servers]
 
-    def _set(self, order: Order, state: str, balancers: Sequence[Balancer]) -> None:
+    def _set_state(self, order: Order, state: str, balancers: Sequence[Balancer]) -> None:
+        """Send `set server ... state` to these balancers in turn."""
         for number, balancer in enumerate(balancers):
             refused = balancer.set_state(order.node, state, order.deadline)
-            if refused and number:
+            if refused and number > 0:  # the change is done in part, so it stays among those that `keep` repeats
                 raise PlantUnavailableError(
                     f"{balancer.socket.address} refused {order.request}, after other balancers had accepted it: "
                     f"{refused}"
                 )
             if refused:  # nothing was done, so there is nothing to repeat
-                self._isolated.pop(order.node, None)
+                self._marks_to_keep.pop(order.node, None)
                 for other in self._balancers:
                     del other.missed[order.node]
                 raise BalancerRefusedError(order.request, f"{balancer.socket.address}: {refused}")
@@ -364,6 +395,10 @@ def _merged(members: Sequence[Member]) -> Member:
         return definite.pop() if len(definite) == 1 else None
 
     checks = {member.passes_check for member in members}
+    failing = [member for member in members if member.passes_check is False]
+    passes_check: bool | None = not failing
+    if passes_check and None in checks:  # a balancer without a result leaves it open, unless another has a failure
+        passes_check = None
     limits = [member.request_limit for member in members]
     return replace(
         members[0],
@@ -379,15 +414,15 @@ def _merged(members: Sequence[Member]) -> Member:
         returns_by_weight=any(member.returns_by_weight for member in members),
         waiting=all(member.waiting for member in members),
         note=next((member.note for member in members if member.note), None),
-        passes_check=False if False in checks else None if None in checks else True,
-        still_runs=False in checks and all(member.still_runs for member in members if member.passes_check is False),
-        check_hangs=False in checks and all(member.check_hangs for member in members if member.passes_check is False),
+        passes_check=passes_check,
+        still_runs=bool(failing) and all(member.still_runs for member in failing),
+        check_hangs=bool(failing) and all(member.check_hangs for member in failing),
         drain_moves_clients=any(member.drain_moves_clients for member in members),
         choice=tightest(*(member.choice for member in members)),
         keeps_sessions=any(member.keeps_sessions for member in members),
         is_in_maintenance=all(member.is_in_maintenance for member in members),
         open_requests=sum(member.open_requests for member in members),
         session_command="; ".join(member.session_command for member in members if member.session_command),
-        request_limit=sum(limits) if all(limits) else 0,
+        request_limit=sum(limits) if all(limits) else 0,  # if one limit is unknown, so is their sum
         drain_problem=next((member.drain_problem for member in members if member.drain_problem), ""),
     )
