@@ -90,33 +90,38 @@ class ActivityEvidence:
     """
 
     def __init__(self, took_error_ms: float, *, judges: bool = True) -> None:
-        self._judges = judges
+        self._uses_detector = judges
         self.servers: tuple[str, ...] = ()
         self.slower_by_ms: PerNode = 0.0
-        self._usual: Floats = np.zeros(0)
-        self._error_ms = took_error_ms
-        self._judge, self._open, self._durations = CounterJudge(), OpenRequests(), Durations(took_error_ms)
+        self._usual_shares: Floats = np.zeros(0)  # the share of each server's answers that are real work
+        self._took_error_ms = took_error_ms
+        self._judge = CounterJudge()
+        self._open_requests = OpenRequests()
+        self._durations = Durations(took_error_ms)
         self._counts = RecentReadings(WINDOWS_S[-1] + ANSWER_S, divides=not judges)
         # Its rows are the slow seconds and all seconds with answers, by the peers and by what is usual. Then come the
         # delayed answers, the requests with a long wait in the balancer's queue, the answers that came too late, and
         # the requests whose results a reload has hidden.
         self._slow = RecentReadings(WINDOWS_S[-1], divides=not judges)
-        self._service_of = self._group_of = np.zeros(0, np.intp)
-        self._since_s = np.zeros(0)  # when the counts of each server begin, in wall-clock time
+        self._service_of = np.zeros(0, np.intp)
+        self._group_of = np.zeros(0, np.intp)
+        self._counted_since_s = np.zeros(0)  # when the counts of each server begin, in wall-clock time
         self._slow_by_usual = SlowSeconds(took_error_ms)
-        self._before_ms = np.zeros(0)  # the usual duration of each server's service if that has a slowdown; else NaN
+        # The usual duration of each server's service if that has a slowdown; else NaN.
+        self._before_slowdown_ms = np.zeros(0)
         self._has_slowdown = False
         self._knows_usual = np.zeros(0, np.bool_)
         self._starts = Starts()
         self._refused_s = np.zeros(0)  # when each server last refused a connection; -inf if it never has
         self._rejected_s = np.zeros(0)  # when it was last proven to reject requests, or was out or on probation for it
-        self._is_drained = self._on_probation = np.zeros(0, np.bool_)
+        self._is_drained = np.zeros(0, np.bool_)
+        self._on_probation = np.zeros(0, np.bool_)
         self._at_s = 0.0
 
     @property
     def evidence_s(self) -> Floats:
         """float64[N], for how long there have been counts of each server, s."""
-        return self._at_s - self._since_s
+        return self._at_s - self._counted_since_s
 
     @property
     def up_s(self) -> Floats:
@@ -135,26 +140,26 @@ class ActivityEvidence:
         Both arrays are int32[N]: servers of one service do the same work, and those of one group are peers. By default
         each service is one group. `weights` are the servers' weights at the balancer.
         """
-        self._arrange(activity, service_of, service_of if group_of is None else group_of)
-        self._at_s, length_s = activity.at_s, max(activity.length_s, 1e-3)
-        is_gap = self._judges and length_s > PAUSE_S  # a log knows by itself whether lines are missing
+        self._follow_servers(activity, service_of, service_of if group_of is None else group_of)
+        self._at_s = activity.at_s
+        length_s = max(activity.length_s, 1e-3)
+        # After a long pause between readings, counting begins again. A log has its own way to notice missing lines.
+        is_gap = self._uses_detector and length_s > PAUSE_S
         is_new = np.asarray(np.isnan(activity.counts).any(axis=0) | is_gap)
         self._counts.add(activity.at_s, length_s, np.where(is_new, np.float32(0.0), activity.counts))
-        counts, judge, durations = self._counts.latest, self._judge, self._durations
+        counts = self._counts.latest
+        durations = self._durations
         self._note_pauses(counts, length_s, is_new)
-        judge.drop_before(self.evidence_s - length_s + 0.5)
+        self._judge.drop_before(self.evidence_s - length_s + 0.5)
         durations.begin_again(self._is_drained | (self.evidence_s <= length_s))
 
         durations.hurry(self._on_probation | self._is_drained)
-        self._usual = self._usual_answers()
+        self._usual_shares = self._usual_answer_shares()
         error_free = self._error_free_shares()
-        means = durations.add(counts, length_s, self._service_of, self.slower_by_ms, self._usual, error_free)
-        if self._judges:
+        means = durations.add(counts, length_s, self._service_of, self.slower_by_ms, self._usual_shares, error_free)
+        if self._uses_detector:
             self._judge_reading(length_s, means, np.where(is_new, 0.0, weights))
-        answered, took_ms = self._counts.totals(WINDOWS_S)[0].take([Count.ANSWERED, Count.TOOK_MS], axis=0)
-        patience_ms = np.maximum(PATIENCE_MS, PATIENCE_TIMES * self._calm_ms)
-        is_late = (answered >= REQUESTS_MIN) & (took_ms > answered * patience_ms)
-        late = np.maximum(counts[Count.ENDED] - counts[Count.ERRORS], 0.0) * is_late
+        late = self._late_answers(counts)
         # The durations of answers lack the wait in the balancer's own queue, which follows from the queue's length.
         service_rate = self._counts.totals(WINDOWS_S)[0, Count.SERVICE_REQUESTS] / WINDOWS_S[0]
         long_queued = np.maximum(counts[Count.SERVICE_QUEUED] - ANSWER_S * service_rate, 0.0)
@@ -165,9 +170,8 @@ class ActivityEvidence:
     def note_usual(self, usual: Sequence[Usual]) -> None:
         """Note what is usual for each service, in the order of their numbers. It holds until the next call."""
         self._durations.allowed_ms = np.array([baseline.allowed_ms for baseline in usual])[self._service_of]
-        self._before_ms = np.array([baseline.time_ms if baseline.slowdown else math.nan for baseline in usual])[
-            self._service_of
-        ]
+        before_ms = [baseline.time_ms if baseline.slowdown else math.nan for baseline in usual]
+        self._before_slowdown_ms = np.array(before_ms)[self._service_of]
         self._has_slowdown = any(baseline.slowdown for baseline in usual)
         self._knows_usual = np.isfinite([baseline.time_ms for baseline in usual])[self._service_of]
 
@@ -194,7 +198,8 @@ class ActivityEvidence:
         A gap in a server's requests usually means a restart, and earns it time to warm up. A drain must not have that
         effect, so the server's slowness counts as soon as it is back. Both arguments are bool[N].
         """
-        self._is_drained, self._on_probation = drained, partly & ~drained
+        self._is_drained = drained
+        self._on_probation = partly & ~drained
         if not has_any(drained | partly):
             return
         self._starts.explain_pause(drained)
@@ -220,15 +225,16 @@ class ActivityEvidence:
     def signals(self) -> tuple[RequestCounts, ...]:
         """Return the current signals. "rejected" is included only after some server was proven to reject requests."""
         totals = self._counts.totals(WINDOWS_S).swapaxes(0, 1)
-        ended, meaning = totals[Count.ENDED], "answered with an error"
+        ended = totals[Count.ENDED]
+        meaning = "answered with an error"
         errors = RequestCounts(ERRORS, meaning, ERROR_RATIO, WINDOWS_S, totals[Count.ERRORS], ended, ERRORS_WORSE_BY)
-        signals = [errors, self._unanswered(), self._slow_seconds()]
+        signals = [errors, self._unanswered_signal(), self._slow_seconds_signal()]
         if has_any(self._rejected_s > -np.inf):
             bad = unusual_rejections(totals[Count.REDIRECTED] + totals[Count.REJECTED], ended, self._judge.group)
             signals.append(rejected_signal(WINDOWS_S, bad * self._has_rejected(), ended))
-        has_requests = (ended[1] > 0.0) | (self._open.late > 0.0)
+        has_requests = (ended[1] > 0.0) | (self._open_requests.late > 0.0)
         return tuple(
-            self._described(self._judge.judged(signal, has_requests, self._on_probation)) for signal in signals
+            self._with_descriptions(self._judge.judged(signal, has_requests, self._on_probation)) for signal in signals
         )
 
     def note_starts(self, up_s: Floats | None, warm_up_s: PerNode) -> PerNode:
@@ -241,19 +247,17 @@ class ActivityEvidence:
         `with_own_clients` names the servers with sticky clients, where a single client could cause a difference.
         """
         detector = self._judge.detector
-        detector.has_own_clients = (
-            np.array([server in with_own_clients for server in self.servers], bool) & ~self._on_probation
-        )
+        has_own_clients = np.array([server in with_own_clients for server in self.servers], bool)
+        detector.has_own_clients = has_own_clients & ~self._on_probation
         detector.is_mostly_slow = self._durations.is_steadily_slow
         return self._judge.differences(self.servers)
 
     def early_signs(self) -> dict[str, str]:
         """Return the servers that show a clear sign of a fault in the latest counts, mapped to the signal's name."""
-        signs = early_signs(self._judge.detector, may_stall=False).items()
-        return {
-            self.servers[server]: UNANSWERED if symptom is Symptom.LATE else signal_of(symptom)
-            for server, symptom in signs
-        }
+        signals = {}
+        for server, symptom in early_signs(self._judge.detector, may_stall=False).items():
+            signals[self.servers[server]] = UNANSWERED if symptom is Symptom.LATE else signal_of(symptom)
+        return signals
 
     def slower_servers(self) -> dict[str, str]:
         """Describe the response times of each server that is measurably slower than its peers, even if not faulty."""
@@ -270,15 +274,17 @@ class ActivityEvidence:
         that have not ended, so the backlog counts where it is larger. Idle streams are no part of it.
         """
         window_s = WINDOWS_S[0]
-        backlog = self._open.backlog - self._open.idle
+        backlog = self._open_requests.backlog - self._open_requests.idle
         rates = self._counts.totals(WINDOWS_S)[0] / window_s
         rates[:, self.evidence_s < 1.0] = np.nan
-        is_open = np.maximum(rates[Count.TOOK_MS] / 1000.0, backlog - 1.0)  # a single one is there by chance
+        open_requests = np.maximum(rates[Count.TOOK_MS] / 1000.0, backlog - 1.0)  # a single one is there by chance
         started, ended, errors = rates.take([Count.STARTED, Count.ENDED, Count.ERRORS], axis=0)
         durations = self._counts.totals(WINDOWS_S).take([Count.ANSWERED, Count.TOOK_MS], axis=1)
         queued_ms = 1000.0 * self._counts.totals(WINDOWS_S)[:, Count.SERVICE_QUEUED]  # with a reading each second
-        is_open = np.maximum(is_open, 0.0)
-        return Traffic(window_s, started, ended, errors, is_open, backlog, durations=durations, queued_ms=queued_ms)
+        open_requests = np.maximum(open_requests, 0.0)
+        return Traffic(
+            window_s, started, ended, errors, open_requests, backlog, durations=durations, queued_ms=queued_ms
+        )
 
     def service_requests(self, services: int, *, sees_clients_leave: bool) -> ServiceRequests:
         """Return what the clients of each service got. `services` is the number of services.
@@ -291,9 +297,9 @@ class ActivityEvidence:
         by_row = windows.swapaxes(0, 1).take((*rows, _TOO_LATE), axis=0)
         requests, failed, started, ended, errors, given_up, late = self._by_service(by_row, services)
         given_up = np.minimum(given_up, np.maximum(started - ended, 0.0))  # the others were closed after their answer
-        is_counted = requests[-1] > 0.0
-        requests = np.where(is_counted, requests, ended + given_up)
-        failed = np.minimum(np.where(is_counted, failed, errors + given_up), requests)
+        has_totals = requests[-1] > 0.0  # the balancer counts for the service as a whole
+        requests = np.where(has_totals, requests, ended + given_up)
+        failed = np.minimum(np.where(has_totals, failed, errors + given_up), requests)
         too_late = np.minimum(0.0 if sees_clients_leave else late, requests - failed)
         queued = np.bincount(self._service_of, self._counts.latest[Count.SERVICE_QUEUED], services)
         of_nodes = windows[:, Count.ERRORS] + windows[:, Count.GIVEN_UP] + windows[:, _TOO_LATE]
@@ -305,7 +311,7 @@ class ActivityEvidence:
         may_be_late = windows[:, Count.TOOK_MS] > answered * doubt_ms
         doubtful_at_servers = answered * may_be_late + windows[:, _LONG_QUEUED]
         rejections = windows[:, Count.REJECTED] + windows[:, Count.SERVICE_REJECTED]
-        # Some requests are open at every reload. While most of a server's are seen to end, they stand for the others.
+        # Some requests are open at every reload. They matter only if fewer of a server's requests are seen to end.
         unseen = windows[:, _UNSEEN] * (windows[:, _UNSEEN] > windows[:, Count.ENDED])
         answers = np.array([rejections, doubtful_at_servers, windows[:, _DELAYED], unseen])
         rejected, doubtful, delayed, unseen = self._by_service(answers, services)
@@ -318,11 +324,15 @@ class ActivityEvidence:
             of_nodes,
             rejected=rejected,
             late=None if sees_clients_leave else np.maximum(doubtful, too_late),
-            by_servers=~is_counted & (requests[-1] > 0.0),
+            by_servers=~has_totals & (requests[-1] > 0.0),
             too_late=too_late,
             delayed=delayed,
             unseen=unseen if has_any(unseen) else None,
         )
+
+    def _service_total(self, values: Floats) -> Floats:
+        """Return float64[N], for each server the sum of these values over its service."""
+        return np.asarray(np.bincount(self._service_of, values)[self._service_of])
 
     def _by_service(self, counts: Floats, services: int) -> Floats:
         """Return float64[rows, W, S], the sums of float64[rows, W, N]."""
@@ -333,14 +343,22 @@ class ActivityEvidence:
     @property
     def _calm_ms(self) -> Floats:
         """float64[N], the duration in each server's service while nothing is wrong; NaN if that is unknown."""
-        return np.fmin(self._durations.peers_ms, self._before_ms)
+        return np.fmin(self._durations.peers_ms, self._before_slowdown_ms)
+
+    def _late_answers(self, counts: Floats) -> Floats:
+        """Return the good answers in the latest `counts` that came so late that their clients have probably left."""
+        answered, took_ms = self._counts.totals(WINDOWS_S)[0].take([Count.ANSWERED, Count.TOOK_MS], axis=0)
+        # The clients of a service that is always slow wait for longer.
+        patience_ms = np.maximum(PATIENCE_MS, PATIENCE_TIMES * self._calm_ms)
+        is_late = (answered >= REQUESTS_MIN) & (took_ms > answered * patience_ms)
+        return np.asarray(np.maximum(counts[Count.ENDED] - counts[Count.ERRORS], 0.0) * is_late)
 
     def _seconds_by_usual(self) -> Floats:
         """Return float64[2, N], whether the latest reading was slow and measured by what is usual in a slowdown."""
         if not self._has_slowdown:
             return np.zeros((2, len(self.servers)))
         answered, took_ms = self._counts.latest.take([Count.ANSWERED, Count.TOOK_MS], axis=0)
-        limit_ms = alike_up_to_ms(self._before_ms, SLOWER_TIMES, self.slower_by_ms)
+        limit_ms = alike_up_to_ms(self._before_slowdown_ms, SLOWER_TIMES, self.slower_by_ms)
         return self._slow_by_usual.add(answered, took_ms, limit_ms)
 
     def _delayed_answers(self) -> Floats:
@@ -351,22 +369,27 @@ class ActivityEvidence:
         """
         answered, took_ms = self._counts.latest.take([Count.ANSWERED, Count.TOOK_MS], axis=0)
         totals = self._counts.totals(WINDOWS_S)
-        rows = (totals[0, Count.SERVICE_QUEUED], totals[0, Count.ENDED])
-        queued, ended = (np.bincount(self._service_of, row)[self._service_of] for row in rows)
+        queued = self._service_total(totals[0, Count.SERVICE_QUEUED])
+        ended = self._service_total(totals[0, Count.ENDED])
         limit_ms = self._durations.limit_ms
         has_queued = 1000.0 * queued > limit_ms * ended  # by Little's law, with a reading each second
-        if not has_any(is_long := (took_ms > DOUBT_MS * answered) & ~self._knows_usual & ~(limit_ms < DOUBT_MS)):
+
+        may_never_have_been_calm = ~self._knows_usual & ~(limit_ms < DOUBT_MS)
+        is_long = (took_ms > DOUBT_MS * answered) & may_never_have_been_calm
+        if not has_any(is_long):
             return np.asarray(answered * has_queued)
-        rows = (totals[-1, Count.ERRORS] + totals[-1, Count.GIVEN_UP], totals[-1, Count.ENDED])
-        failed, ended = (np.bincount(self._service_of, row)[self._service_of] for row in rows)
-        return np.asarray(answered * (has_queued | is_long & (failed > FAILING_SHARE * ended)))
+        failed = self._service_total(totals[-1, Count.ERRORS] + totals[-1, Count.GIVEN_UP])
+        is_failing = failed > FAILING_SHARE * self._service_total(totals[-1, Count.ENDED])
+        return np.asarray(answered * (has_queued | (is_long & is_failing)))
 
     def _judge_reading(self, length_s: float, means: Means, weights: Floats) -> None:
         """Give the latest reading to the detector."""
-        counts, judge, durations = self._counts.latest, self._judge, self._durations
+        counts = self._counts.latest
+        judge = self._judge
+        durations = self._durations
         servers = np.arange(len(self.servers))
         usual_ms = judge.detector.usual_durations(judge.group, servers)[1]
-        self._open.add(self._counts, length_s, usual_ms, self.evidence_s)
+        self._open_requests.add(self._counts, length_s, usual_ms, self.evidence_s)
         is_unknown = np.isnan(durations.limit_ms)  # the usual duration has not been learned yet
         tolerated_ms = np.where(is_unknown, 1000.0 * WINDOWS_S[-1], np.maximum(self.slower_by_ms, RESOLUTION_MS))
         # If a drained server gets requests after a pause, it has just been readmitted. If its requests never stopped,
@@ -377,23 +400,31 @@ class ActivityEvidence:
             started = self._counts.totals(WINDOWS_S)[1, Count.STARTED]
             is_out = self._is_drained & ((started == 0.0) | (started > counts[Count.STARTED]))
             shares = weights * np.where(is_withheld, PROBATION_SHARE, 1.0) * ~is_out
-        slow, measured = (np.bincount(self._service_of, seconds)[self._service_of] for seconds in durations.seconds)
-        judge.add(length_s, counts, self._open, Timing(means, self._usual, tolerated_ms, 2.0 * slow > measured), shares)
+        slow, measured = map(self._service_total, durations.seconds)
+        are_most_slow = 2.0 * slow > measured
+        judge.add(
+            length_s,
+            counts,
+            self._open_requests,
+            Timing(means, self._usual_shares, tolerated_ms, are_most_slow),
+            shares,
+        )
         for server in judge.faults(REJECTED):
             self._rejected_s[server] = self._at_s
         self._rejected_s[is_withheld & self._has_rejected()] = self._at_s
 
-    def _arrange(self, activity: Activity, service_of: NDArray[np.int32], group_of: NDArray[np.int32]) -> None:
+    def _follow_servers(self, activity: Activity, service_of: NDArray[np.int32], group_of: NDArray[np.int32]) -> None:
         """Rearrange all arrays after servers were added, removed, reordered or moved to another group."""
         self._service_of = service_of.astype(np.intp)
         if activity.servers == self.servers and np.array_equal(group_of, self._group_of):
             return
-        positions, self._group_of = previous_positions(self.servers, activity.servers), group_of.astype(np.intp)
+        positions = previous_positions(self.servers, activity.servers)
+        self._group_of = group_of.astype(np.intp)
         self._judge.follow(positions, self._group_of, self._service_of)
-        for part in (self._counts, self._slow, self._open, self._durations, self._slow_by_usual, self._starts):
+        for part in (self._counts, self._slow, self._open_requests, self._durations, self._slow_by_usual, self._starts):
             part.rearrange(positions)
-        self._since_s = rearranged(self._since_s, positions, activity.at_s)
-        self._before_ms = rearranged(self._before_ms, positions, np.nan)
+        self._counted_since_s = rearranged(self._counted_since_s, positions, activity.at_s)
+        self._before_slowdown_ms = rearranged(self._before_slowdown_ms, positions, np.nan)
         self._knows_usual = rearranged(self._knows_usual, positions, new=False)
         times_s = np.array([self._refused_s, self._rejected_s])
         self._refused_s, self._rejected_s = rearranged(times_s, positions, -np.inf)
@@ -403,53 +434,59 @@ class ActivityEvidence:
     def _note_pauses(self, counts: Floats, length_s: float, is_new: Bools) -> None:
         """Note the servers that begin anew or are back in service, and those that refuse connections."""
         is_back = self._starts.add(length_s, counts[Count.STARTED], self._service_of)
-        self._starts.explain_pause(is_new | self._open.is_silent)
-        self._since_s[is_back] = self._at_s - length_s
-        self._since_s[is_new] = self._at_s
+        self._starts.explain_pause(is_new | self._open_requests.is_silent)
+        self._counted_since_s[is_back] = self._at_s - length_s
+        self._counted_since_s[is_new] = self._at_s
         refused = counts[Count.NOT_CONNECTED]
         if has_any(refused):
             self._refused_s[refused > 0.0] = self._at_s
-            self._starts.note_refusals(refused * (counts[Count.ENDED] <= counts[Count.ERRORS]))
+            # A server that refuses connections and gives no good answer may be restarting.
+            has_no_good_answer = counts[Count.ENDED] <= counts[Count.ERRORS]
+            self._starts.note_refusals(refused * has_no_good_answer)
 
-    def _usual_answers(self) -> Floats:
+    def _usual_answer_shares(self) -> Floats:
         """Estimate the share of each server's answers that are real work, relative to the best server of its service.
 
         Errors, redirects and rejections are quick, and would distort the mean duration. If the balancer does not say
         which server has rejected requests, any server that has become quicker may have done so.
         """
-        totals, service_of = self._counts.totals(WINDOWS_S)[:2].swapaxes(0, 1), self._service_of
+        totals = self._counts.totals(WINDOWS_S)[:2].swapaxes(0, 1)
+        service_of = self._service_of
         good = totals[Count.ENDED] - (totals[Count.ERRORS] + totals[Count.REDIRECTED] + totals[Count.REJECTED])
         if has_all(good >= totals[Count.ANSWERED]) and not has_any(totals[Count.SERVICE_REJECTED]):
             return np.ones(len(service_of))
         good /= np.where(totals[Count.ANSWERED] > 0.0, totals[Count.ANSWERED], np.nan)
-        shares = [share / group_quantile(share, service_of, 1.0)[service_of] for share in good.clip(0.0, 1.0) + 0.01]
-        counts, answered = totals[:, 1], totals[Count.ANSWERED, 1]
-        unassigned = np.bincount(service_of, counts[Count.SERVICE_REJECTED])[service_of]
-        quicker = (counts[Count.TOOK_MS] + self._error_ms) / (self._durations.peers_ms * answered + TINY)
+        good_shares = good.clip(0.0, 1.0) + 0.01  # in each of the two shortest windows
+        shares = [share / group_quantile(share, service_of, 1.0)[service_of] for share in good_shares]
+        counts = totals[:, 1]
+        answered = totals[Count.ANSWERED, 1]
+        unassigned = self._service_total(counts[Count.SERVICE_REJECTED])
+        quicker = (counts[Count.TOOK_MS] + self._took_error_ms) / (self._durations.peers_ms * answered + TINY)
         shares.append(np.maximum(quicker, 1.0 - unassigned / (answered + 1.0)).clip(min=0.01))
         return np.asarray(np.fmin.reduce(shares, initial=1.0))
 
     def _error_free_shares(self) -> Floats:
         """Return the share of each server's answers in the shortest window that were not errors. It is never 0."""
-        ended, errors, answered = self._counts.totals(WINDOWS_S)[0].take(
-            [Count.ENDED, Count.ERRORS, Count.ANSWERED], axis=0
-        )
+        totals = self._counts.totals(WINDOWS_S)[0]
+        ended, errors, answered = totals.take([Count.ENDED, Count.ERRORS, Count.ANSWERED], axis=0)
         return np.asarray(np.minimum((np.maximum(ended - errors, 0.0) + 1.0) / (answered + 1.0), 1.0))
 
     def _has_rejected(self) -> Bools:
+        """Return bool[N], the servers that were proven to reject requests within the longest window."""
         return self._rejected_s > self._at_s - WINDOWS_S[-1]
 
-    def _unanswered(self) -> RequestCounts:
+    def _unanswered_signal(self) -> RequestCounts:
         """Return the signal of requests that are overdue, or that clients gave up.
 
         Their number is capped at the requests that began over `ANSWER_S` ago and have not ended.
         """
-        began, latest = self._counts.totals(WINDOWS_S, ANSWER_S)[:, Count.STARTED], self._counts.totals(WINDOWS_S)
-        bad = clipped(began - latest[:, Count.ENDED], 0.0, self._open.overdue + latest[:, Count.GIVEN_UP])
+        began = self._counts.totals(WINDOWS_S, ANSWER_S)[:, Count.STARTED]
+        latest = self._counts.totals(WINDOWS_S)
+        bad = clipped(began - latest[:, Count.ENDED], 0.0, self._open_requests.overdue + latest[:, Count.GIVEN_UP])
         meaning = f"without an answer for over {ANSWER_S:g} s"
         return RequestCounts(UNANSWERED, meaning, ERROR_RATIO, WINDOWS_S, bad, began, ERRORS_WORSE_BY, is_waiting=True)
 
-    def _slow_seconds(self) -> RequestCounts:
+    def _slow_seconds_signal(self) -> RequestCounts:
         """Return the signal of seconds with an unusually long mean duration."""
         slow, measured, *_ = self._slow.totals(WINDOWS_S).swapaxes(0, 1)
         limit_ms = self._durations.limit_ms
@@ -459,13 +496,15 @@ class ActivityEvidence:
     def _means_ms(self, window_s: float) -> Floats:
         """Return float64[2, N], the mean duration of each server and of its healthy peers. NaN means unknown."""
         totals = self._counts.totals([window_s])[0].take([Count.ANSWERED, Count.TOOK_MS], axis=0)
-        is_peer = ~self._judge.detector.is_proven.any(axis=0) * self._usual.round()
+        # A server that mostly gives errors or rejections is quick without being healthy, so it is no peer either.
+        is_peer = ~self._judge.detector.is_proven.any(axis=0) * self._usual_shares.round()
         answered, took_ms = (np.array([row, sum_of_others(row * is_peer, self._judge.group)]) for row in totals)
         return np.where((answered >= REQUESTS_MIN) & (took_ms > 0.0), took_ms / np.maximum(answered, 1.0), np.nan)
 
-    def _described(self, counts: RequestCounts) -> RequestCounts:
+    def _with_descriptions(self, counts: RequestCounts) -> RequestCounts:
         """Add a description of each slow server to the signal "slow". Other signals are returned unchanged."""
-        if counts.name != SLOW or (proven := counts.proven) is None:
+        proven = counts.proven
+        if counts.name != SLOW or proven is None:
             return counts
         texts = {}
         for server, symptom in self._judge.faults(SLOW).items():
@@ -473,9 +512,10 @@ class ActivityEvidence:
                 continue
             own_ms, peers_ms = self._means_ms(min(round(proven.age_s[server]), WINDOWS_S[-1]))[:, server]
             if symptom is Symptom.LATE:
-                shares = percent(proven.share[server]), percent(proven.peers_share[server])
+                share = percent(proven.share[server])
+                peers_share = percent(proven.peers_share[server])
                 waited = f"waited for over {LATE_TIMES:g} times the usual time"
-                texts[server] = f"requests piled up: {shares[0]} {waited}, peers {shares[1]}"
+                texts[server] = f"requests piled up: {share} {waited}, peers {peers_share}"
                 if own_ms > peers_ms:
                     texts[server] += f" ({response_times(own_ms, peers_ms)})"
             elif own_ms > peers_ms:

@@ -23,9 +23,7 @@ from metrics.fleet.gauges import compare_gauge
 from metrics.fleet.group_failures import GroupFailures
 from metrics.fleet.peer_findings import ComparedNodes, PeerFindings
 from metrics.fleet.positions import previous_positions, rearranged
-from metrics.fleet.service_totals import (
-    service_totals,
-)
+from metrics.fleet.service_totals import service_totals
 from metrics.observation import (
     Bools,
     Counts,
@@ -60,25 +58,26 @@ class PeerComparison:
             BadDataError: the observation is not that of a fleet.
         """
         fleet, topology = fleet_of(observation)
-        servers, counts = fleet.servers, fleet.counts
+        servers = fleet.servers
+        counts = fleet.counts
         nodes = _compare_nodes(fleet, topology)
-        for node in (node for missing in counts.missing_data if missing.may_hang for node in missing.nodes):
-            if (index := topology.index.get(node)) is not None and not nodes.excess[index] > 1.0:
-                nodes.excess[index] = np.nan  # the few requests that it answers do not show that it is healthy
+        _doubt_hanging_nodes(nodes.excess, counts, topology)
         is_new = observation.tick != self._tick
-        if self._tick is None or observation.tick < self._tick:
+        if self._tick is None or observation.tick < self._tick:  # the first tick, or the plant's time was reset
             self._groups = GroupFailures()
         new_evidence = ~np.isnan(nodes.excess)
         if counts.repeated is not None:
             new_evidence &= ~counts.repeated
-        trusted = self._count(observation.tick, topology.nodes, new_evidence)
+        trusted = self._count_samples(observation.tick, topology.nodes, new_evidence)
         takes_part = np.bincount(topology.cluster_of, servers.admitted & ~servers.held, len(topology.clusters))
         self._accounts = Accounts(fleet, topology, observation.plant_time_s, self._accounts)
+        signal_names = [signal.name for signal in counts.requests]
+        gauge_names = [gauge.name for gauge in counts.gauges]
         return PeerFindings(
             tick=observation.tick,
             trusted=trusted,
             samples=self._samples,
-            names=(*(signal.name for signal in counts.requests), *(gauge.name for gauge in counts.gauges)),
+            names=(*signal_names, *gauge_names),
             topology=topology,
             fleet=fleet,
             nodes=nodes,
@@ -89,20 +88,36 @@ class PeerComparison:
             accounts=self._accounts,
         )
 
-    def _count(self, tick: int, nodes: tuple[str, ...], has_evidence: Bools) -> Bools:
+    def _count_samples(self, tick: int, nodes: tuple[str, ...], has_evidence: Bools) -> Bools:
         """Count a tick of evidence, and return which nodes have new evidence: none if the tick is repeated."""
         previous = () if self._tick is None or tick < self._tick else self._nodes
         samples = self._samples
         if previous != nodes or not nodes:
             samples = rearranged(samples, previous_positions(previous, nodes))
         trusted = has_evidence & (tick != self._tick)
-        self._tick, self._nodes, self._samples = tick, nodes, samples + trusted
+        self._tick = tick
+        self._nodes = nodes
+        self._samples = samples + trusted
         return trusted
 
 
 def look_bad(fleet: Fleet, topology: Topology) -> Bools:
     """Return bool[N], the nodes that are clearly worse than their peers by at least one signal."""
     return _compare_nodes(fleet, topology).excess > 1.0
+
+
+def _doubt_hanging_nodes(excess: Floats, counts: Counts, topology: Topology) -> None:
+    """Set the excess of each node that may hang to NaN, in place, unless the node looks bad.
+
+    The few requests that such a node answers do not show that it is healthy.
+    """
+    for missing in counts.missing_data:
+        if not missing.may_hang:
+            continue
+        for node in missing.nodes:
+            index = topology.index.get(node)
+            if index is not None and not excess[index] > 1.0:
+                excess[index] = np.nan
 
 
 def _has_proven_fault(counts: Counts, by_signal: Floats) -> Bools:
@@ -126,14 +141,17 @@ def _has_proven_fault(counts: Counts, by_signal: Floats) -> Bools:
 def _compare_nodes(fleet: Fleet, topology: Topology) -> ComparedNodes:
     """Compare each node with its group. A node without peers there is compared with the wider group, if any."""
     eligible = fleet.servers.active() & (fleet.counts.evidence_s >= coverage.evidence_min_s(fleet))
-    group, wider_group = topology.cluster_of.astype(np.intp), fleet.counts.wider
+    group = topology.cluster_of.astype(np.intp)
+    wider_group = fleet.counts.wider
     in_groups = _compare_groups(fleet, group, eligible)
     if wider_group is None:
         return in_groups
-    alone = eligible & (np.bincount(group[eligible], minlength=len(topology.clusters))[group] == 1)
+    group_sizes = np.bincount(group[eligible], minlength=len(topology.clusters))
+    alone = eligible & (group_sizes[group] == 1)
     if not alone.any():
         return in_groups
-    widely = _compare_groups(fleet, wider_group.astype(np.intp), eligible & np.isin(wider_group, wider_group[alone]))
+    takes_part = eligible & np.isin(wider_group, wider_group[alone])
+    widely = _compare_groups(fleet, wider_group.astype(np.intp), takes_part)
     pairs = zip(in_groups.comparisons, widely.comparisons, strict=True)
     return ComparedNodes(
         excess=np.where(alone, widely.excess, in_groups.excess),
@@ -145,8 +163,9 @@ def _compare_nodes(fleet: Fleet, topology: Topology) -> ComparedNodes:
 
 def _compare_groups(fleet: Fleet, group: Indices, eligible: Bools) -> ComparedNodes:
     """Compare the eligible nodes of each group by every signal."""
-    counts, has_requests = fleet.counts, coverage.requested(fleet)
-    busy = eligible & has_requests.any(axis=0) if counts.requests and counts.gauges else eligible
+    counts = fleet.counts
+    has_requests = coverage.requested(fleet)
+    busy = (eligible & has_requests.any(axis=0)) if counts.requests and counts.gauges else eligible
     comparisons = [_compare_signal(signal, counts, group, eligible) for signal in counts.requests]
     comparisons += [compare_gauge(gauge, group, eligible, busy) for gauge in counts.gauges]
     by_signal = np.array([comparison.excess for comparison in comparisons]).reshape(len(comparisons), len(group))
@@ -158,8 +177,8 @@ def _compare_groups(fleet: Fleet, group: Indices, eligible: Bools) -> ComparedNo
     widely = np.zeros(len(group), np.bool_)
     if not (has_any(lacks_evidence) or has_any(np.isnan(by_signal))):
         return ComparedNodes(excess, by_signal.T, comparisons, widely)
-    has_values = [*has_requests, *(np.isfinite(gauge.value) for gauge in counts.gauges)]
-    is_required = [*(signal.counts_requests for signal in counts.requests), *(True for _ in counts.gauges)]
+    has_values = list(has_requests) + [np.isfinite(gauge.value) for gauge in counts.gauges]
+    is_required = [signal.counts_requests for signal in counts.requests] + [True] * len(counts.gauges)
     for signal_excess, has_value, required in zip(by_signal, has_values, is_required, strict=True):
         if required and has_any(np.isnan(signal_excess)):
             lacks_evidence |= np.isnan(signal_excess) & _has_peer_among(eligible & has_value, group)
@@ -175,15 +194,17 @@ def _has_peer_among(nodes: Bools, group: Indices) -> Bools:
 
 def _compare_signal(signal: RequestCounts, counts: Counts, group: Indices, eligible: Bools) -> SignalComparison:
     """Compare the nodes by one signal. Requests during a warm-up can show that a node is healthy, but not a fault."""
-    evidence_s, bad_min = counts.evidence_s, counts.bad_min
-    if not signal.warms_up or counts.up_s is None:
-        return compare_counts(signal, group, eligible, evidence_s, bad_min=bad_min)
+    evidence_s = counts.evidence_s
+    bad_min = counts.bad_min
     result = compare_counts(signal, group, eligible, evidence_s, bad_min=bad_min)
+    if not signal.warms_up or counts.up_s is None:
+        return result
     if not has_any(result.excess > NEGLIGIBLE):
         return result
     warm_s = np.minimum(evidence_s, counts.up_s - counts.warm_up_s)
     doubted = (warm_s < signal.windows_s[-1]) & (result.excess > NEGLIGIBLE)
     if has_any(doubted):
+        # Servers that were started together are equally cold, so they are compared as usual.
         doubted &= is_younger(counts.up_s, group, eligible)
     if has_any(doubted):
         evidence_s = np.where(doubted, warm_s, evidence_s)

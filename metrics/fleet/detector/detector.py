@@ -48,11 +48,11 @@ from metrics.small_arrays import has_any
 LEARNING_NATS = 2.0  # the score at which the past of a server learns half as fast
 TRUST_MIN = 1e-3  # if all peers are suspect, they are still the reference
 SAME_TIME_NATS = 8.0  # the evidence that a server's share of bad requests differs from its peers' in the same time
-BACKLOG = 3.0  # how long a backlog may last, in multiples of its requests' duration
-BUSY_PERIOD = 20.0  # how long a queue may last by chance, in the same unit
+BACKLOG_DURATIONS = 3.0  # how long a backlog may last, in multiples of its requests' duration
+BUSY_PERIOD_DURATIONS = 20.0  # how long a queue may last by chance, in the same unit
 BUSY_MAX_S = 300.0
 LATE_MAX_S = 20.0  # the longest busy period for late requests, if long requests are known not to block a server
-STOP_MAX_S = 8.0  # for which long requests may keep all workers of a server busy
+STOP_MAX_S = 8.0  # how long some long requests may keep all workers of a server busy
 
 
 class Detector(PerServerArrays):
@@ -70,7 +70,7 @@ class Detector(PerServerArrays):
         is_suspect: bool[H, N], from when it has probably become worse than them until the end of that attempt.
         stands_out: bool[len(Symptom), N], far more requests with a symptom than the peers in the latest interval.
         peers_duration: float64[N], on each server's routes in its latest interval with durations.
-        has_own_clients: bool[N], the servers with sticky clients. A source sets it if it cannot tell clients apart.
+        has_own_clients: bool[N], the servers with sticky clients. A source sets it if it does not know the clients.
         is_mostly_slow: bool[N], those of them that are slow for more requests than one client sends.
         is_absent: bool[N], set for a recording: the servers that have not joined yet, or have been replaced.
         warm_ups: knows how much slowness the start of each server explains.
@@ -80,7 +80,7 @@ class Detector(PerServerArrays):
     def __init__(self, symptoms: Iterable[Symptom] = Symptom) -> None:
         self.hypotheses = Hypotheses.of(symptoms)
         self._rows = HypothesisRows.of(self.hypotheses)
-        self._by_share = self.hypotheses.take(self._rows.by_share)
+        self._share_hypotheses = self.hypotheses.take(self._rows.by_share)
         self.scores = Scores(self.hypotheses)
         self.latest_nats = np.zeros((len(self.hypotheses.symptom), 0))
         self.is_proven = np.zeros(self.latest_nats.shape, np.bool_)
@@ -96,8 +96,8 @@ class Detector(PerServerArrays):
         self.is_mostly_slow = np.zeros(0, np.bool_)
         self._running = RunningServers()
         self._references = References()
-        self._bad = BadAnswers()
-        self._missing = MissingAnswers()
+        self._bad_answers = BadAnswers()
+        self._missing_answers = MissingAnswers()
         self._durations = Durations(len(self._rows.by_duration))
 
     @property
@@ -118,10 +118,12 @@ class Detector(PerServerArrays):
         self.rearrange(positions)
         self._group = group.copy()
         self._references.rearrange(positions, group)
-        self.expect_alike((positions < 0) & (np.bincount(service_of, positions >= 0)[service_of] > 0.0))
+        has_joined = positions < 0
+        is_service_running = np.bincount(service_of, positions >= 0)[service_of] > 0.0
+        self.expect_alike(has_joined & is_service_running)
 
     def expect_alike(self, servers: Indices | Bools) -> None:
-        """Accept no difference of these servers as one that they have always had."""
+        """Expect these servers to be like their peers, so that no difference is excused as their usual behaviour."""
         self._is_new[servers] = True
 
     def note_starts(self, up_s: Floats | None, warm_up_s: PerNode, is_active: Bools) -> PerNode:
@@ -138,12 +140,13 @@ class Detector(PerServerArrays):
 
     def acquit(self, servers: Indices | Bools) -> None:
         """Drop the evidence against these servers, and keep their past."""
-        if not self._is_new[servers].size:
+        if not self._is_new[servers].size:  # no server is selected, by indices or by a mask
             return
         self._durations.forget_outliers(servers, np.asarray(self.is_proven[:, servers].any(axis=0)))
         self.scores.forget(servers)
         self.recent_lags.forget(servers)
-        self.is_proven[:, servers] = self.is_suspect[:, servers] = False
+        self.is_proven[:, servers] = False
+        self.is_suspect[:, servers] = False
 
     def usual_durations(self, group: Indices, server: Indices, route: Indices | None = None) -> Floats:
         """Return the usual durations of these pairs of a server and a route, float64[2, n]; NaN if unknown.
@@ -151,17 +154,19 @@ class Detector(PerServerArrays):
         The first row has the peers' duration. The second has the server's own past duration where that is longer.
         """
         route = np.full(len(server), NO_ROUTE) if route is None else route
-        return np.exp(self._references.usual_levels(group, server, route, self._trust(group)))
+        return np.exp(self._references.usual_levels(group, server, route, self._trust_as_peer(group)))
 
     def add(self, interval: Interval) -> None:
         """Take in the next interval; `resize` or `regroup` must have made room for its servers."""
         self._group = interval.group.copy()
         (requests,) = sums_by(interval.server, interval.sums[None, Sum.REQUESTS], len(interval.group))
         self._running.add(interval.seconds, requests, interval.group)
-        trust = self._trust(interval.group)
-        compared = self._references.compare(interval, trust, has_past=self._durations.was_alike | ~self._is_new)
+        trust = self._trust_as_peer(interval.group)
+        has_past = self._durations.was_alike | ~self._is_new  # a new server's past counts once it was like its peers
+        compared = self._references.compare(interval, trust, has_past=has_past)
         is_alone = self._running.alone(interval.group)
-        if is_any_alone := has_any(is_alone):
+        is_any_alone = has_any(is_alone)
+        if is_any_alone:
             compared = compared._replace(timed=compared.timed * ~is_alone)
         nats = self._test_hypotheses(interval, compared, trust)
         has_attempts = self.has_attempts
@@ -170,9 +175,11 @@ class Detector(PerServerArrays):
             nats[:, slowness, is_alone] = 0.0
             self.scores.nats[:, slowness, is_alone & self._running.without_peers(interval.group)] = 0.0
         if has_attempts or has_any(nats > 0.0):
-            self._update_verdicts(is_due=self.scores.add(self._weigh(interval, compared, nats)))
+            evidence = self._gather_evidence(interval, compared, nats)
+            self._update_verdicts(is_due=self.scores.add(evidence))
         self.latest_nats = nats[AGAINST_PEERS]
-        self.stands_out = compared.bad > 2.0 * compared.peers_share * compared.requests + PROOF_NATS / REQUEST_NATS_MAX
+        requests_for_proof = PROOF_NATS / REQUEST_NATS_MAX  # the fewest bad requests that can prove a fault
+        self.stands_out = compared.bad > 2.0 * compared.peers_share * compared.requests + requests_for_proof
         self.warm_ups.add(interval.seconds, compared.timed, compared.lag, compared.past_lag)
         self._learn(interval, compared, is_peer=trust > 0.0)
 
@@ -184,7 +191,8 @@ class Detector(PerServerArrays):
         """bool[N], the servers of a recording that were replaced, and need no further proof of their silence."""
         if not has_any(self.is_absent):
             return self.is_absent
-        return np.asarray(self.is_absent & self.is_proven.take(self._rows.by_silence, axis=0).any(axis=0))
+        is_proven_silent = self.is_proven.take(self._rows.by_silence, axis=0).any(axis=0)
+        return np.asarray(self.is_absent & is_proven_silent)
 
     def looks_slow_again(self) -> Bools:
         """bool[N], the servers with a sign of slowness that the latest interval has added to. That fails probation."""
@@ -217,12 +225,16 @@ class Detector(PerServerArrays):
         if symptom <= Symptom.REFUSED:  # errors have no excuse
             return None
         hypotheses = self.hypotheses.symptom == symptom
+        # If most servers reject requests, the rest might not take their load.
         if symptom.is_rejection and self._is_shared(server, hypotheses):
             return Excuse.SHARED
-        if self.scores.is_proven[AGAINST_OWN_PAST, hypotheses, server].any():
+        has_become_worse = self.scores.is_proven[AGAINST_OWN_PAST, hypotheses, server].any()
+        if has_become_worse:
             return self._excuse_of_change(server, symptom)
         if not symptom.is_slowness:
             return Excuse.ALWAYS_REJECTING if symptom.is_rejection else None
+        # It is as fast as before. So either its peers have become faster, or it has always been slower, as with older
+        # hardware.
         was_alike = symptom is Symptom.SLOW and (self._durations.was_alike[server] or self._is_new[server])
         return Excuse.OVERTAKEN if was_alike else Excuse.ALWAYS_SLOWER
 
@@ -238,6 +250,7 @@ class Detector(PerServerArrays):
             return Excuse.COLD_CACHE
         if not self.has_own_clients[server]:
             return None
+        # With cookies or a hash, one client can make its server look bad, but it cannot spoil most of its requests.
         if symptom.is_slowness:
             hits_all = self.is_mostly_slow[server]
         else:
@@ -252,14 +265,14 @@ class Detector(PerServerArrays):
         is_like_cold_cache = bool(self.recent_lags.is_like_cold_cache()[server])
         return self.warm_ups.explains_slowness(server, self._group, is_like_cold_cache=is_like_cold_cache)
 
-    def _trust(self, group: Indices) -> Floats:
+    def _trust_as_peer(self, group: Indices) -> Floats:
         """float64[N], how much each server counts as a peer, up to 1. It is 0 only for a server that has left."""
         is_peer = self._running.peers(group)
         if not self.has_attempts:
             return _FULL_TRUST * is_peer
         return np.maximum(_weight_if_below(SUSPECT_NATS, self.scores.nats[AGAINST_PEERS]), TRUST_MIN) * is_peer
 
-    def _weigh(self, interval: Interval, compared: Comparison, nats: Floats) -> Evidence:
+    def _gather_evidence(self, interval: Interval, compared: Comparison, nats: Floats) -> Evidence:
         """Return what an interval says about each hypothesis."""
         symptom = self.hypotheses.symptom
         backlog_s, busy_period_s = self._queueing_times_s(interval, compared)
@@ -282,7 +295,9 @@ class Detector(PerServerArrays):
         rows = self._rows
         nats = np.full(self.scores.nats.shape, np.inf)  # a silence has no other evidence than the missing answers
         if rows.by_share.size:
-            nats[:, rows.by_share] = self._bad.evidence(self._by_share, compared, interval.seconds, self._is_new)
+            nats[:, rows.by_share] = self._bad_answers.evidence(
+                self._share_hypotheses, compared, interval.seconds, self._is_new
+            )
             self._limit_by_missing_answers(nats, interval, compared.totals, trust)
         if rows.by_stops.size:
             # Stops are remembered for a while, so those of a warm-up would count after it.
@@ -296,10 +311,13 @@ class Detector(PerServerArrays):
         return nats
 
     def _limit_by_missing_answers(self, nats: Floats, interval: Interval, totals: Floats, trust: Floats) -> None:
-        """Lower in place the evidence for rejections and silences. Expected answers only matter with a sign of one."""
+        """Cap the evidence for rejections and silences, in place, by how many of a server's usual answers are missing.
+
+        Usually there is no sign of either fault, and the expected answers are then not computed.
+        """
         may_reject = has_any(np.maximum(nats, self.scores.nats).take(self._rows.rejections, axis=1) > 0.0)
-        if may_reject or not self._missing.skip(interval, totals):
-            limits = self._missing.evidence_max(self.hypotheses, interval, totals, trust, self._is_new)
+        if may_reject or not self._missing_answers.skip(interval, totals):
+            limits = self._missing_answers.evidence_max(self.hypotheses, interval, totals, trust, self._is_new)
             np.minimum(nats, limits, out=nats)
             return
         answers = totals[Sum.REQUESTS] - totals[Symptom.SILENT]
@@ -315,17 +333,19 @@ class Detector(PerServerArrays):
             return backlog_s, busy_period_s
 
         late_s = LATE_TIMES * interval.unit_s * self.peers_duration
-        busy_period_s[rows.late] = np.minimum(BUSY_PERIOD * late_s, LATE_MAX_S)
+        busy_period_s[rows.late] = np.minimum(BUSY_PERIOD_DURATIONS * late_s, LATE_MAX_S)
 
+        # Under load, a healthy server has long queues by chance. The longer its requests take, the longer these last.
         timed = compared.totals[Sum.TIMED]
         level = compared.totals[Sum.LOG_DURATION] / np.maximum(timed, 1.0)
         duration_s = interval.unit_s * np.exp(level) * (timed > 0.0)
         by_chance_s = interval.unit_s * self._durations.by_chance
         may_queue = np.concatenate([rows.by_duration, rows.late]) if interval.may_stall else rows.by_duration
-        backlog_s[may_queue] = np.minimum(BACKLOG * duration_s, BUSY_MAX_S)
-        busy_period_s[may_queue] = np.minimum(BUSY_PERIOD * np.minimum(duration_s, by_chance_s), BUSY_MAX_S)
+        backlog_s[may_queue] = np.minimum(BACKLOG_DURATIONS * duration_s, BUSY_MAX_S)
+        busy_period_s[may_queue] = np.minimum(BUSY_PERIOD_DURATIONS * np.minimum(duration_s, by_chance_s), BUSY_MAX_S)
 
-        stop_s = np.where(by_chance_s > 0.0, np.minimum(BUSY_PERIOD * by_chance_s, STOP_MAX_S), STOP_MAX_S)
+        # A few long requests can occupy all workers of a healthy server, which then answers nothing.
+        stop_s = np.where(by_chance_s > 0.0, np.minimum(BUSY_PERIOD_DURATIONS * by_chance_s, STOP_MAX_S), STOP_MAX_S)
         busy_period_s[rows.by_silence] = stop_s * (compared.totals[Symptom.SILENT] > 0.0)
         return backlog_s, busy_period_s
 
@@ -343,7 +363,10 @@ class Detector(PerServerArrays):
         self.is_suspect |= self._keep_if_above_peers(may_be_suspect)[AGAINST_OWN_PAST]
 
     def _keep_if_above_peers(self, attempts: Bools) -> Bools:
-        """Clear in place the attempts, bool[TESTS, H, N], whose share of bad requests is not clearly the higher one."""
+        """Keep only the attempts with a clearly higher share of bad requests than the peers had in the same time.
+
+        `attempts` is bool[TESTS, H, N], and is changed in place. Attempts that test no share always stay.
+        """
         if not has_any(attempts):
             return attempts
         scores = self.scores
@@ -360,23 +383,24 @@ class Detector(PerServerArrays):
         return attempts
 
     def _learn(self, interval: Interval, compared: Comparison, is_peer: Bools) -> None:
-        """Add the interval to each server's past, unless it may have a fault. Else that would become its habit."""
-        learning = self._learning() * interval.learned_share
+        """Add the interval to each server's past, but hardly for a suspect one, whose fault must not become usual."""
+        learning = self._learning_speed() * interval.learned_share
         group = interval.group
         usual_requests = np.bincount(group, compared.totals[Sum.REQUESTS])[group] / np.bincount(group, is_peer)[group]
+        # The past fades with time, but more slowly while there are few requests to replace it.
         passed = np.minimum(interval.seconds / PAST_S, usual_requests / PAST_REQUESTS)
         retention = np.exp(-passed * learning)
         self._references.learn(learning, retention)
-        self._bad.learn(compared, learning, retention)
-        self._missing.learn(interval, compared.totals, learning, retention)
+        self._bad_answers.learn(compared, learning, retention)
+        self._missing_answers.learn(interval, compared.totals, learning, retention)
         self._durations.learn(compared, learning, retention)
 
-    def _learning(self) -> Floats:
+    def _learning_speed(self) -> Floats:
         """float64[N], how fast each server's past may learn, from 0 to nearly 1."""
         nats = self.scores.nats
         if not self.has_attempts:
             return _FULL_LEARNING.repeat(len(self._is_new))
-        was_alike = self._bad.was_alike.copy()
+        was_alike = self._bad_answers.was_alike.copy()
         was_alike[Symptom.SLOW] = self._durations.was_alike
         # A server that has never been like its peers must learn its difference, so only a change stops it.
         suspicion_nats = np.where(was_alike[self.hypotheses.symptom], nats[AGAINST_PEERS], nats[AGAINST_OWN_PAST])
