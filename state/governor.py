@@ -49,9 +49,8 @@ DOUBTS: Mapping[EventKind | None, Guard] = {
     EventKind.SENSORS_DOUBTED: Guard.SENSORS,
 }
 ACTING_PHASES = frozenset({Phase.PHASE_III, Phase.GOVERNING, Phase.ISOLATING})  # nodes may be isolated and restored
-STATIC_PHASES = frozenset(
-    {Phase.SAFE_MODE, Phase.PAUSED, Phase.PHASE_IV, Phase.HEALING}
-)  # isolated nodes stay isolated
+# In these phases, isolated nodes stay isolated.
+STATIC_PHASES = frozenset({Phase.SAFE_MODE, Phase.PAUSED, Phase.PHASE_IV, Phase.HEALING})
 _WITHOUT_ASSESSMENT = AllowedActions(armed=False, forbidden_by=Guard.STALE)  # there is no tick to decide on
 
 

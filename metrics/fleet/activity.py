@@ -402,13 +402,8 @@ class ActivityEvidence:
             shares = weights * np.where(is_withheld, PROBATION_SHARE, 1.0) * ~is_out
         slow, measured = map(self._service_total, durations.seconds)
         are_most_slow = 2.0 * slow > measured
-        judge.add(
-            length_s,
-            counts,
-            self._open_requests,
-            Timing(means, self._usual_shares, tolerated_ms, are_most_slow),
-            shares,
-        )
+        timing = Timing(means, self._usual_shares, tolerated_ms, are_most_slow)
+        judge.add(length_s, counts, self._open_requests, timing, shares)
         for server in judge.faults(REJECTED):
             self._rejected_s[server] = self._at_s
         self._rejected_s[is_withheld & self._has_rejected()] = self._at_s
