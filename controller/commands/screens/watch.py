@@ -10,7 +10,7 @@ import json
 import math
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
@@ -34,7 +34,8 @@ if TYPE_CHECKING:
 
 ATTEMPTS_MAX = 60  # with a limit of ticks, so that a script ends
 RETRY_S = 2.0
-WORST = 8
+WORST = 8  # servers in a line, and in a table that a long status leaves no room for
+_BESIDE_ROWS = 7  # lines: the frame of the table, its note, the count of further servers, and the cursor
 _REDRAW_S = 0.5  # limits the queries that the daemon has to answer besides the stream
 _KPIS: Final = ("coherence", "gas", "rsi", "action_cost", "lambda_opt", "delta_lambda")
 _IN_JSON: Final = ("node", "service", "status", "requests_per_s", "error_ratio", "response_ms", "weight")
@@ -110,14 +111,9 @@ class _LiveView:
         if time.monotonic() - self._drawn_s < _REDRAW_S:
             return
         state: StateFields = self._client.get("api", "control", "state")["data"]
-        answer = self._client.get("api", "nodes", limit=WORST)
-        worst: list[NodeFields] = answer["nodes"]
-        parts: list[RenderableType]
-        if worst and state.get("system") == "fleet":  # a long status must not push the figures off the screen
-            more = answer["total"] - len(worst)
-            notes = [tables.styled(f"  and {more} more: iace nodes", "dim")] if more else []
-            parts = [ServerTable(_in_steady_order(worst)), *notes, status(state)]
-        else:
+        parts = self._of_fleet(state) if state.get("system") == "fleet" else []
+        if not parts:
+            worst = self._client.get("api", "nodes", limit=WORST)["nodes"]
             parts = [plain(tick_line(tick)), status(state), tables.nodes(worst, len(worst), state.get("system", ""))]
         self._live.update(Group(*parts), refresh=True)
         self._drawn_s = time.monotonic()
@@ -126,14 +122,37 @@ class _LiveView:
         """Replace the figures, which would look current."""
         self._live.update(tables.styled(text, "yellow"), refresh=True)
 
+    def _of_fleet(self, state: StateFields) -> list[RenderableType]:
+        """As many servers as fit, above the status so that it cannot push them off the screen; empty without any."""
+        answer = self._client.get("api", "nodes")
+        servers: list[NodeFields] = answer["nodes"]
+        troubled = [service["service"] for service in state.get("services", ()) if service.get("problem")]
+        if troubled and answer["total"] > len(servers):  # the servers of a slow service are like their peers
+            of_first = self._client.get("api", "nodes", service=troubled[0])["nodes"]
+            servers = list({server["node"]: server for server in (*servers, *of_first)}.values())
+        if not servers:
+            return []
+        console = self._live.console
+        screen = status(state)
+        rows = max(WORST, console.height - len(console.render_lines(screen)) - _BESIDE_ROWS)
+        shown = sorted(servers, key=lambda server: _rank(server, troubled))[:rows]
+        more = answer["total"] - len(shown)
+        notes = [tables.styled(f"  and {more} more: iace nodes", "dim")] if more > 0 else []
+        return [ServerTable(_in_steady_order(shown, troubled)), *notes, screen]
+
 
 def _is_fleet(tick: Current) -> bool:
     return "unseen_nodes" in tick and "coherence" not in tick
 
 
-def _in_steady_order(servers: Sequence[NodeFields]) -> list[NodeFields]:
-    """The servers with a problem first, and otherwise by name, so that rows keep their places."""
-    return sorted(servers, key=lambda server: (server.get("status") == "healthy", str(server.get("node"))))
+def _in_steady_order(servers: Sequence[NodeFields], troubled: Collection[str] = ()) -> list[NodeFields]:
+    """The servers by their rank, and otherwise by name, so that rows keep their places."""
+    return sorted(servers, key=lambda server: (_rank(server, troubled), str(server.get("node"))))
+
+
+def _rank(server: NodeFields, troubled: Collection[str]) -> tuple[bool, bool]:
+    """The servers of troubled services come first, and among them and the others those with a problem."""
+    return server.get("service") not in troubled, server.get("status") == "healthy"
 
 
 def _follow(

@@ -136,6 +136,23 @@ def test_watch_has_the_figures_without_a_terminal(capsys):
     assert [server[name] for name in FIGURES] == [12.3, 0.0, 41.6, 1.0]
 
 
+@pytest.mark.parametrize(("height", "rows"), [(10, watch.WORST), (20, 12), (50, 30)])
+def test_watch_fills_the_terminal_and_begins_with_troubled_services(monkeypatch, height, rows):
+    """The servers of a slow service are like their peers, so the daemon lists them last."""
+    servers = [WEB1 | {"node": f"api/api{number}", "service": "api"} for number in range(28)]
+    servers += [WEB1 | {"node": f"shop/web{number}"} for number in (1, 2)]
+    state = {"system": "fleet", "services": [{"service": "shop", "problem": "it takes 690 ms"}]}
+    client = SimpleNamespace(get=lambda *_, **__: {"data": state, "nodes": servers, "total": len(servers)})
+    console = Console(file=io.StringIO(), width=100, height=height)
+    monkeypatch.setattr(watch, "status", lambda _: "the status")
+    live = SimpleNamespace(console=console, update=lambda screen, **_: console.print(screen))
+    watch._LiveView(client, live).show(TICK)
+    lines = console.file.getvalue().splitlines()
+    names = [line.split()[0] for line in lines if " ms " in line]
+    assert (names[:2], len(names)) == (["shop/web1", "shop/web2"], rows)
+    assert len(lines) < height or rows == watch.WORST
+
+
 @pytest.mark.parametrize("error", [ApiUnreachableError("refused"), ApiRefusedError(503, {"message": "starting"})])
 def test_watch_waits_for_a_daemon_that_is_away(error, monkeypatch, capsys):
     """It says so once, however long that takes."""
