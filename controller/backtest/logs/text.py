@@ -71,8 +71,9 @@ def answer_lines(document: Results) -> Iterator[str]:
         for previous, other in pairwise([first, *further_findings[:FINDINGS_SHOWN]]):
             yield f"{_further_subject(other, previous, document)}: {other['text']}."
             yield from _details(other, document)
-        if len(further_findings) > FINDINGS_SHOWN:
-            yield f"And {len(further_findings) - FINDINGS_SHOWN} more: see --format json."
+        if brief_findings := further_findings[FINDINGS_SHOWN:]:
+            yield f"{counted(len(brief_findings), 'further finding')}:"
+            yield from (_Verbatim(_brief(finding, document)) for finding in brief_findings)
     elif log["no_verdict"] is None:
         yield _without_findings(log)
     if log["no_verdict"] is not None:
@@ -81,6 +82,12 @@ def answer_lines(document: Results) -> Iterator[str]:
             yield "No route or client stands out."
     if log["requests"] and "slow" not in document["recording"]["metrics"]:
         yield "The log has no durations, so it cannot show slowness."
+
+
+def _brief(finding: LogFinding, document: Results) -> str:
+    """A finding in one line."""
+    span = span_text(finding["since_s"], finding["until_s"], moment)
+    return f"  From {span}, {_subject(finding, document)}: {finding['text']}."
 
 
 def _details(finding: LogFinding, document: Results) -> Iterator[str]:

@@ -1,6 +1,7 @@
 """A backtest states an incident once, and a pattern of incidents once."""
 
 import json
+import re
 
 import numpy as np
 import pytest
@@ -105,6 +106,13 @@ def test_each_burst_of_errors_is_counted(backtest, is_failing, expected):
 
 
 @pytest.mark.proof
+def test_every_finding_has_at_least_a_line(backtest, monkeypatch):
+    """Only the first ones have details."""
+    monkeypatch.setattr("controller.backtest.logs.text.FINDINGS_SHOWN", 0)
+    requests = traffic(np.arange(0, 750, 0.125), is_failing=lambda at_s, turn: turn == 2 and 100 <= at_s % 500 < 115)
+    assert re.search(r"1 further finding: From .* 00:10:\d\dZ, a server, 10.0.0.2:80: ", backtest(requests))
+
+
 def test_a_nightly_job_is_one_finding_in_the_given_zone(backtest):
     """The text has its figures, and what IACE would have done in one night."""
     times_s = np.concatenate([day * DAY + np.arange(HOUR / 2, 2 * HOUR, 1.0) for day in range(3)])
