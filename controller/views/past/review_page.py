@@ -106,7 +106,8 @@ def headline(review: Review) -> str:
     by_operators = {isolation.node for isolation in isolations if isolation.by != POLICY}
     kept_servers = {incident.server for incident in review.incidents if not incident.isolations}
     verb = _isolated(review)
-    sentences = [f"{counted(len(review.incidents), 'incident')}."] if review.incidents else []
+    total = len(review.incidents) + len(review.disturbances)  # as the table numbers them
+    sentences = [f"{counted(total, 'incident')}."] if total else []
     sentences.append(f"IACE {verb} {counted(len(drained), noun)}." if drained else f"IACE {verb} no {noun}.")
     if lowered := isolated - drained:
         sentences.append(f"It lowered the weight of {counted(len(lowered), noun)}.")

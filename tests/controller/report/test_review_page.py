@@ -74,6 +74,7 @@ def test_the_page_has_the_incident_and_a_later_outage(stage, tmp_path):
     review, page = reviewed(stage, store)
     assert [(item.server, len(item.isolations)) for item in review.incidents] == [(BAD, 1)]
     assert [(item.start.unix_s - START_S, item.end.unix_s - START_S) for item in review.disturbances] == [(240, 270)]
+    assert ("2 incidents." in page, page.count('href="#incident-')) == (True, 2)
     rows = rows_of(page)
     assert [rows[name][3] == "0 %" for name in ("earlier", "before IACE acted", "after IACE acted")] == [
         True,
