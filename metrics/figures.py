@@ -139,6 +139,7 @@ class SharedFault:
         older_share: the share of the older servers; NaN where it is no release.
         service: the service that they belong to.
         busy: how many servers of the service get requests; 0 where it is a release.
+        is_slow: whether the bad requests of an outage are slow ones, which have not failed.
     """
 
     servers: int
@@ -148,6 +149,7 @@ class SharedFault:
     older_share: float = math.nan
     service: str = ""
     busy: int = 0
+    is_slow: bool = False
 
     @property
     def extent(self) -> str:

@@ -34,6 +34,14 @@ def date_time(unix_s: float) -> str:
         return f"{unix_s:g} s"
 
 
+def time_of_day(unix_s: float, now_s: float) -> str:
+    """A recent moment in a sentence: "12:44 UTC", with its date unless that is the one of `now_s`."""
+    day, _, time = date_time(unix_s).partition(" ")
+    if not time.endswith("Z"):
+        return date_time(unix_s)
+    return f"{time[:5]} UTC" if unix_s // DAY_S == now_s // DAY_S else f"{day} {time[:5]} UTC"
+
+
 def iso_time(unix_s: float) -> str:
     """Format a Unix time for programs: "2026-01-31T12:00:00.000+00:00".
 

@@ -24,7 +24,7 @@ from metrics.fleet.coverage import served, valid_counts
 from metrics.fleet.model import limit_nats, nats_against
 from metrics.fleet.service_times import known_ms, mean_times, usual_ms_of
 from metrics.fleet.statistics import TINY, group_limits, group_quantile
-from metrics.kpi import ERROR_RATIO
+from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.number_text import percent, time_beside_usual
 from metrics.observation import Fleet, Floats, Indices, RequestCounts, Topology, in_both
 from metrics.small_arrays import clipped, has_any
@@ -208,7 +208,8 @@ def outages(fleet: Fleet, topology: Topology, share_max: float, accounts: Accoun
             if account is not None and account.sees_users and account.requests:
                 share = account.share
             figures = int(failing[service]), share, counts.meaning
-            fault = SharedFault(*figures, service=topology.services[service], busy=int(count[service]))
+            name = topology.services[service]
+            fault = SharedFault(*figures, service=name, busy=int(count[service]), is_slow=counts.kpi == SLOW_RATIO)
             faults.setdefault(service, fault)
     return [faults[service] for service in sorted(faults)]
 

@@ -621,7 +621,7 @@ groups:
           instance: ''
           to_do: ''
         annotations:
-          summary: 'Most servers of a service fail or are slow at the same time.'
+          summary: 'A failing or slow service: most of its servers are affected at the same time.'
           description: '{{ $labels.description }}'
           to_do: '{{ $labels.to_do }}'
           command: 'iace status'

@@ -66,7 +66,7 @@ def site():
 
 def assert_slow(service):
     """Check the figures in its problem, and its account."""
-    now_ms, before_ms = map(int, re.search(r"takes (\d+) ms; until .* it took (\d+) ms", service["problem"]).groups())
+    now_ms, before_ms = map(int, re.search(r"takes (\d+) ms, usually (\d+) ms, since ", service["problem"]).groups())
     assert (now_ms, before_ms) == pytest.approx((400, 40), rel=0.25)
     assert service["account"]["slow"] > 0.9 * service["account"]["good"]
     assert not service["is_healthy"]

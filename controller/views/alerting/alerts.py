@@ -224,6 +224,8 @@ class Wording:
         likely_cause: what explains it in a QECS cluster; "" if nothing does.
         server: the one that NODE stands for in `to_do`.
         details: further lines for a message.
+        does: what IACE does about a service; continues "IACE ...".
+        since: the change that may have caused a server's fault, as in "since a rolling restart at 12:44 UTC".
     """
 
     text: str
@@ -231,6 +233,8 @@ class Wording:
     likely_cause: str = ""
     server: str = ""
     details: tuple[str, ...] = ()
+    does: str = ""
+    since: str = ""
 
     @property
     def full_text(self) -> str:

@@ -1,20 +1,26 @@
 """Words the beginning and the end of problems, for messages and for Prometheus' alerts."""
 
+from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Protocol
 
 from controller.views.alerting.alerts import Wording, by_name, servers_text
 from controller.views.alerting.notices import DESCRIBED_MAX, Notice
+from controller.views.alerting.slow_times import SlowTimes
 from controller.views.answers.explanation import ExplanationFields
+from controller.views.answers.servers import NodeFields
 from controller.views.answers.services import ServiceFields
 from controller.views.report.event_text import Vocabulary, blind_spot, headline, named, refused_action
+from controller.views.report.evidence_text import without_signal
+from metrics.fleet.usual.service import ALIKE_TIMES
 from metrics.shell_text import iace_command
 from metrics.time_text import duration
 from state.journal.records import OUT, POLICY
 from state.nodes.guards.guards import Guard
 from state.problems.problem import Condition, SubjectKind
-from state.problems.server_conditions import BLOCKED
-from state.problems.service_conditions import APPROVAL, BAD
+from state.problems.server_conditions import BLOCKED, ISOLATED, OUT_LONG
+from state.problems.service_conditions import APPROVAL, BAD, REDUCED
+from state.status import ServerState
 
 EVENTS_MAX = 4  # of a server, if there was no message when its problem began
 UNCONFIRMED_END = "That is what IACE has measured. It cannot see whether all users get their answers"
@@ -47,51 +53,59 @@ class Facts(Protocol):
 def beginning_lines(facts: Facts, conditions: Sequence[Condition], *, anonymous: bool = False) -> list[str]:
     """Return the lines about present conditions with one alert; the last one says what to do, or is empty.
 
-    `anonymous` leaves out the names and reasons of operators.
+    The first line has the subject, the harm and the likely cause, and the next one what IACE does. `anonymous` leaves
+    out the names and reasons of operators.
     """
     first = conditions[0]
-    services = _services(facts, conditions)
-    if first.kind is SubjectKind.SERVER:
+    more = "iace status"
+    if first.kind is SubjectKind.SERVICE:
+        *lines, to_do = _about_services(facts, conditions)
+    elif first.kind is SubjectKind.SERVER:
         answers = [facts.explain(condition.subject) or {} for condition in conditions[:DESCRIBED_MAX]]
         answers = [_anonymous(answer, facts.terms) for answer in answers] if anonymous else answers
-        *lines, to_do = _about_servers(conditions, answers, facts.terms)
+        *lines, to_do = _about_servers(facts, conditions, answers)
+        lines += map(headline, _services(facts, conditions))
         more = iace_command("explain", first.subject)
     else:
-        wordings = [_with_servers(facts, condition) for condition in conditions[:DESCRIBED_MAX]]
+        wordings = [facts.wording(condition) for condition in conditions[:DESCRIBED_MAX]]
         lines = list(dict.fromkeys(line for wording in wordings for line in (wording.full_text, *wording.details)))
-        lines += [f"and {len(conditions) - len(wordings)} more services"] if len(conditions) > len(wordings) else []
+        services = _services(facts, conditions)
+        lines += dict.fromkeys(text for service in services if (text := service.get("changed")))
+        lines += map(headline, services)
         to_do = wordings[0].to_do
-        more = "iace status"
     if to_do and "iace " not in to_do:
         to_do += f". More: {more}"
-    changed = [text for service in services if (text := service.get("changed"))]
-    return [*lines, *changed, *map(headline, services), to_do]
+    return [*lines, to_do]
 
 
-def end_lines(facts: Facts, notices: Sequence[Notice]) -> list[str]:
+def end_lines(facts: Facts, notices: Sequence[Notice], slow_times: SlowTimes | None = None) -> list[str]:
     """Return the lines about problems that have ended. Slowness that was accepted as a new normal is not resolved."""
     of_servers = [notice for notice in notices if notice.condition.kind is SubjectKind.SERVER]
     other_notices = [notice for notice in notices if notice.condition.kind is not SubjectKind.SERVER]
     new_normals = {notice.condition.key: text for notice in other_notices if (text := _new_normal(facts, notice))}
     accepted = [notice for notice in other_notices if notice.condition.key in new_normals]
     recovered = [notice for notice in other_notices if notice.condition.key not in new_normals]
+    described = recovered[:DESCRIBED_MAX]
+    speeds = {notice.condition.key: text for notice in described if (text := _old_speed(facts, notice, slow_times))}
     lines = []
     if recovered:
-        recoveries = _listed([_recovery(facts, notice) for notice in recovered[:DESCRIBED_MAX]], len(recovered))
-        lines.append(f"Resolved after {_lasted(recovered)}: {recoveries}")
+        recoveries = [speeds.get(notice.condition.key) or _recovery(facts, notice) for notice in described]
+        title = "Resolved" if len(speeds) == len(described) else f"Resolved after {_lasted(recovered)}"
+        lines.append(f"{title}: {_listed(recoveries, len(recovered))}")
     if of_servers:
-        lines.append(
-            f"Resolved after {_lasted(of_servers)}: {named([notice.condition.subject for notice in of_servers])}"
-        )
+        title = "Also resolved" if lines else f"Resolved after {_lasted(of_servers)}"
+        lines.append(f"{title}: {named([notice.condition.subject for notice in of_servers])}")
     for notice in of_servers[:DESCRIBED_MAX]:
         # Without a message about the beginning, the reason is needed as well.
         lines += facts.latest_sentences(notice.condition.subject)[-1 if notice.sent_alerts else -EVENTS_MAX :]
     if accepted:
         texts = _listed(list(new_normals.values())[:DESCRIBED_MAX], len(accepted))
         lines.append(f"No longer reported after {_lasted(accepted)}: {texts}")
+    lines += filter(None, (_what_remains(facts, notice) for notice in described))
     services = _services(facts, [notice.condition for notice in notices])
     reservation = [UNCONFIRMED_END] if any(map(blind_spot, services)) else []
-    return [*lines, *reservation, *map(headline, services)]
+    without_figures = [service for service in services if SubjectKind.SERVICE.key(service["service"]) not in speeds]
+    return [*lines, *reservation, *map(headline, without_figures)]
 
 
 def _services(facts: Facts, conditions: Sequence[Condition]) -> list[ServiceFields]:
@@ -103,38 +117,108 @@ def _services(facts: Facts, conditions: Sequence[Condition]) -> list[ServiceFiel
     return list(filter(None, map(facts.service, sorted(names))))
 
 
-def _with_servers(facts: Facts, condition: Condition) -> Wording:
-    """The wording of a condition; for a service with what IACE has done to its servers, and what they share."""
-    service = facts.service(condition.subject) if condition.kind is SubjectKind.SERVICE else None
-    if service is None or not service.get("alert"):
-        return facts.wording(condition)
-    text = f"{condition.subject}: {service['problem']}".removeprefix(": ")
-    return Wording(text, service["to_do"] or "", details=tuple(filter(None, [service.get("cause")])))
+def _about_services(facts: Facts, conditions: Sequence[Condition]) -> list[str]:
+    """What is wrong with each service, what IACE does, and last what to do."""
+    lines = []
+    services_by_step = defaultdict[str, list[str]](list)
+    for condition in conditions[:DESCRIBED_MAX]:
+        wording = facts.wording(condition)
+        service = facts.service(condition.subject)
+        lines.append(f"Slow service: {wording.text}" if "slowdown" in condition.figures else wording.text)
+        lines += [_actions(condition, wording, service), *wording.details]
+        to_do = wording.to_do
+        if service is not None and service.get("alert"):  # its advice knows of rollouts, and of the other services
+            lines += filter(None, [service.get("cause")])
+            to_do = next(iter(service.get("steps", ())), service["to_do"] or "")
+        services_by_step[to_do].append(condition.subject)
+    if other_services := [condition.subject for condition in conditions[1:]]:
+        lines[0] += f". Also affected: {named(other_services)}"
+    # A sentence that holds for several services follows the last of them.
+    lines = list(dict.fromkeys(reversed(lines)))[::-1]
+    if len(services_by_step) == 1:
+        return [*lines, *services_by_step]
+    return [*lines, ". ".join(f"For {named(names)}: {step}" for step, names in services_by_step.items())]
+
+
+def _actions(condition: Condition, wording: Wording, service: ServiceFields | None) -> str:
+    """What IACE has done to the servers of a service, and what it does about its problem."""
+    has_zone = condition.alert == REDUCED  # its words count the servers
+    servers = () if service is None or has_zone else service.get("servers", ())
+    drained = [server["node"] for server in servers if server["status"] in OUT and server["by"] == POLICY]
+    reduced = [server["node"] for server in servers if server["status"] == ServerState.REDUCED]
+    done = [f"drained {_some(drained)}"] if drained else []
+    done += [f"lowered the weight of {_some(reduced)}"] if reduced else []
+    if not done:
+        return f"IACE {wording.does or 'is not draining any server'}"
+    return f"IACE has {', and '.join(done)}" + (f". It {wording.does}" if wording.does else "")
+
+
+def _some(servers: Sequence[str]) -> str:
+    """The first names without a count, since a service lists only some of its servers."""
+    return named(servers[:DESCRIBED_MAX]) + (" and others" if len(servers) > DESCRIBED_MAX else "")
 
 
 def _about_servers(
-    conditions: Sequence[Condition], answers: Sequence[ExplanationFields], terms: Vocabulary
+    facts: Facts, conditions: Sequence[Condition], answers: Sequence[ExplanationFields]
 ) -> Iterator[str]:
     """What is wrong with servers, why, what IACE does, and last what to do."""
-    alert = conditions[0].alert
+    terms = facts.terms
+    first = conditions[0]
+    node = answers[0].get("node")
+    subject = node or answers[0].get("cluster")
+    reasons = [_reason(answer) for answer in answers]
+    state = servers_text(BAD if first.alert == BLOCKED else first.alert, conditions, terms)
+    is_found_bad = node is not None and _is_found_bad(node) and first.alert != OUT_LONG
+    if is_found_bad:
+        title = f"Bad {terms.node}" if len(conditions) == 1 else f"{len(conditions)} bad {terms.node}s, first"
+        service = "" if first.subject.startswith(first.service) else f" of {first.service}"
+        yield ", ".join(filter(None, (f"{title} {first.subject}{service}: {reasons[0]}", facts.wording(first).since)))
+    elif len(conditions) > 1:
+        yield state
+    else:  # without evidence, the reason says who or what has taken it out
+        yield f"{state}{': ' if node is None or _is_found_bad(node) else ', '}{reasons[0]}"
+    others = slice(1 if is_found_bad or len(conditions) == 1 else 0, None)
+    for condition, reason in zip(conditions[others], reasons[others], strict=False):
+        yield f"{condition.subject}: {reason}"
+    does = "waits" if subject is None else subject.get("does", "waits")
+    if first.alert in (BAD, BLOCKED):
+        yield from _why_in_service(conditions, answers, terms) or [f"IACE {does}"]
+    elif first.alert == APPROVAL:
+        yield state if is_found_bad else "IACE waits for your decision"
+    elif not is_found_bad:
+        yield f"IACE {does}"
+    elif first.alert == ISOLATED and len(conditions) == 1:
+        yield f"It was {terms.words['isolated']} by IACE, which {does}"
+    else:
+        yield f"{state}. IACE {does}"
+    yield (None if subject is None else subject.get("to_do")) or "See `iace status`"
+
+
+def _why_in_service(
+    conditions: Sequence[Condition], answers: Sequence[ExplanationFields], terms: Vocabulary
+) -> list[str]:
+    """Why IACE has not isolated bad servers; those with the same reason share a line."""
     names = [condition.subject for condition in conditions]
     refusals = [next(iter(answer.get("not_done", ())), None) for answer in answers]
-    if alert == BAD and all(refusal and refusal["guard"] == Guard.DRY_RUN for refusal in refusals):
+    if conditions[0].alert == BAD and all(refusal and refusal["guard"] == Guard.DRY_RUN for refusal in refusals):
         would_reduce = all(refusal and refusal["rule"] == "reduce" for refusal in refusals)
         action = "lower the weight of" if would_reduce else terms.words["isolate"]
-        yield f"IACE would {action} {named(names)}, but this is a dry run"
-        refusals = []
-    else:  # a further line names the limit
-        yield servers_text(BAD if alert == BLOCKED else alert, conditions, terms)
-    yield from (f"{name}: {_reason(answer, terms)}" for name, answer in zip(names, answers, strict=False))
-    subject = answers[0].get("node") or answers[0].get("cluster")
-    if alert in (BAD, BLOCKED):
-        for name, refusal in zip(names, refusals, strict=False):
-            if refusal is not None:
-                yield f"{refused_action(refusal['rule'], ['{}'], terms).format(name)}: {refusal['because']}"
-    elif alert != APPROVAL:
-        yield f"IACE {'waits' if subject is None else subject.get('does', 'waits')}"
-    yield (None if subject is None else subject.get("to_do")) or "See `iace status`"
+        return [f"IACE would {action} {named(names)}, but this is a dry run"]
+    by_refusal = defaultdict[tuple[str, str], list[str]](list)
+    for name, refusal in zip(names, refusals, strict=False):
+        if refusal is not None:
+            by_refusal[refusal["rule"], refusal["because"]].append(name)
+    return [
+        f"{refused_action(rule, ['{}'], terms).format(named(refused))}: {because}"
+        for (rule, because), refused in by_refusal.items()
+    ]
+
+
+def _is_found_bad(node: NodeFields) -> bool:
+    """Whether IACE has evidence against a server. One that others have taken out, or that is down, has none."""
+    if node["status"] in OUT:
+        return bool(node.get("reason")) and node["by"] == POLICY
+    return bool(node.get("reason")) and node.get("active", True)
 
 
 def _anonymous(answer: ExplanationFields, terms: Vocabulary) -> ExplanationFields:
@@ -147,13 +231,10 @@ def _anonymous(answer: ExplanationFields, terms: Vocabulary) -> ExplanationField
     return {**answer, "node": {**node, "why": f"{out} by an operator", "does": f"keeps it {out}", "to_do": to_do}}
 
 
-def _reason(answer: ExplanationFields, terms: Vocabulary) -> str:
+def _reason(answer: ExplanationFields) -> str:
     """What is wrong with the server or group of an explanation."""
     if node := answer.get("node"):
-        reason = node.get("reason")
-        if node["status"] in OUT:
-            return f"{terms.words['isolated']} by IACE: {reason}" if reason and node["by"] == POLICY else node["why"]
-        return reason or node["why"]
+        return without_signal(node.get("reason") or "") if _is_found_bad(node) else node["why"]
     cluster = answer.get("cluster")
     return (cluster and cluster["reason"]) or _NO_DATA
 
@@ -178,8 +259,30 @@ def _recovery(facts: Facts, notice: Notice) -> str:
     if service is None:
         return f"IACE no longer sees {name}"
     if service["problem"]:
-        return f"{name} has no problem as a whole any more. What remains: {service['problem']}"
+        return f"{name} has no problem as a whole any more"
     return f"{name} has recovered"
+
+
+def _old_speed(facts: Facts, notice: Notice, slow_times: SlowTimes | None) -> str:
+    """Say how quick a service is again, and how slow it was; "" unless the figures show that."""
+    slow_ms = None if slow_times is None else slow_times.typical_ms(notice)
+    service = None if slow_ms is None else facts.service(notice.condition.subject)
+    if slow_ms is None or service is None or service["problem"]:
+        return ""
+    time_ms = service.get("response_ms")
+    if time_ms is None or ALIKE_TIMES * time_ms > slow_ms:
+        return ""
+    name = notice.condition.subject or "the service"
+    return f"{name} is back at {time_ms:,.0f} ms, after {_lasted([notice])} at {slow_ms:,.0f} ms"
+
+
+def _what_remains(facts: Facts, notice: Notice) -> str:
+    """What is still wrong in a service whose problem as a whole has ended; "" if nothing is."""
+    condition = notice.condition
+    service = facts.service(condition.subject) if condition.kind is SubjectKind.SERVICE else None
+    if service is None or not service["problem"]:
+        return ""
+    return f"What remains in {condition.subject or 'the service'}: {service['problem']}"
 
 
 def _listed(texts: Sequence[str], total: int) -> str:

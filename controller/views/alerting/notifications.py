@@ -29,6 +29,7 @@ from controller.views.alerting.messages import Delivery, Message, MessageFields
 from controller.views.alerting.notices import DESCRIBED_MAX, Notice, Notices
 from controller.views.alerting.problem_samples import current_reports
 from controller.views.alerting.repeats import REMINDER_S, Repeats
+from controller.views.alerting.slow_times import SlowTimes
 from controller.views.alerting.stored_notices import StoredNotices, read_notices
 from metrics.errors import ConfigInvalidError
 from metrics.export.snapshot import ProblemSample
@@ -106,6 +107,7 @@ class Notifier:
         earlier = read_notices(stored)
         source.problems.resume((notice.problem for notice in earlier.notices), earlier.ends)
         self._notices = Notices(earlier.notices)
+        self._slow_times = SlowTimes()
         self._reports = earlier.reports
         self._repeats = Repeats(earlier.patterns)
         if earlier.incidents is None:
@@ -149,6 +151,7 @@ class Notifier:
             return
         problems = source.problems.by_key
         self._notices.follow(problems, now_s)
+        self._slow_times.follow(problems, self._notices.by_key, now_s)
         self._reports = current_reports(
             self._reports, problems, partial(beginning_lines, source, anonymous=True), now_s
         )
@@ -310,7 +313,7 @@ class Notifier:
         first = notices[0]
         if first.ended_s is not None:
             alert = next(iter(first.sent_alerts), first.problem.opened_as or first.condition.alert)
-            return Message(end_lines(self._source, notices), self._fields(notices, alert))
+            return Message(end_lines(self._source, notices, self._slow_times), self._fields(notices, alert))
         *lines, to_do = beginning_lines(self._source, [notice.condition for notice in notices])
         return Message([*lines, f"To do: {to_do}"] if to_do else lines, self._fields(notices, first.condition.alert))
 

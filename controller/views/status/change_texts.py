@@ -6,10 +6,14 @@ from controller.views.answers.changes import ServiceChangeFields
 from controller.views.report.event_text import named
 from controller.views.status.daemon_status import SEPARATOR, DaemonStatus
 from metrics.observation import NodeId, ServiceId
-from state.nodes.changes.change import Change, ChangeKind, just_before
+from metrics.time_text import MINUTE_S, duration, time_of_day
+from state.nodes.changes.change import NOTICED_S, Change, ChangeKind, just_before, may_explain, related
+from state.problems.problem import Condition
+from state.status import ServerStatus
 
 NAMED_MAX = 3  # changes beside a problem; the latest ones
 LISTED_MAX = 5  # with a service
+_OF_NEW_SERVERS = ("release", "deploying")  # the cases that the start of a single server can explain
 _TEXTS: Mapping[ChangeKind, str] = {
     ChangeKind.WENT_DOWN: "{servers} went down",
     ChangeKind.RESTARTED: "{servers} {were} restarted",
@@ -23,11 +27,34 @@ _TEXTS: Mapping[ChangeKind, str] = {
 
 
 def before_problem(status: DaemonStatus, service: ServiceId, began_s: float | None = None) -> list[Change]:
-    """The changes just before a problem of a whole service; by default before the onset of its present one."""
-    if began_s is None:
-        began_s = status.onsets_s.get(service)
-    changes = status.decided.changes.get(service, ())
-    return just_before(changes, status.now_s if began_s is None else began_s)[-NAMED_MAX:]
+    """The changes that may have caused the problem of a whole service; by default it began at its onset."""
+    conditions = status.service_conditions
+    condition = None if conditions is None else conditions.by_service.get(service)
+    return [] if condition is None else before_condition(status, condition, began_s)
+
+
+def before_condition(status: DaemonStatus, condition: Condition, began_s: float | None = None) -> list[Change]:
+    """The changes that came just before the condition of a service, and can explain it."""
+    figures = condition.figures
+    if slowdown := figures.get("slowdown"):
+        began_s = min(slowdown.calm_until_s + NOTICED_S, slowdown.since_s)  # its cause follows its last calm time
+    changes = status.decided.changes.get(condition.service, ())
+    recent = just_before(changes, onset_s(status, condition) if began_s is None else began_s)
+    if not recent:
+        return []
+    members = status.members(condition.service)
+    size = 0 if members is None else int(members.sum())
+    suspects = figures.get("bad") or [figures.get("server")]
+    if figures.get("case") in _OF_NEW_SERVERS:
+        suspects = [server for change in recent for server in change.servers]
+    return related(recent, size, suspects)[-NAMED_MAX:]
+
+
+def onset_s(status: DaemonStatus, condition: Condition) -> float:
+    """When the condition of a service set in."""
+    if slowdown := condition.figures.get("slowdown"):
+        return float(slowdown.calm_until_s)
+    return status.onsets_s.get(condition.service, status.now_s)
 
 
 def before_faults(status: DaemonStatus, service: ServiceId, servers: Iterable[NodeId]) -> list[Change]:
@@ -37,9 +64,38 @@ def before_faults(status: DaemonStatus, service: ServiceId, servers: Iterable[No
     for name in servers if changes else ():
         server = status.decided.servers.get(name)
         if server is not None and (server.has_incident or server.looks_bad):
-            recent = just_before(changes, status.now_s if server.isolated_s is None else server.isolated_s)
-            causes.update(change for change in recent if name in change.servers or not change.servers)
+            recent = just_before(changes, _fault_began_s(status, server))
+            causes.update(change for change in recent if may_explain(change, [name]) or not change.servers)
     return [change for change in changes if change in causes][-NAMED_MAX:]
+
+
+def fault_cause(status: DaemonStatus, name: NodeId) -> str:
+    """The likely cause of a server's fault, as `cause_text` words it; "" if no change explains it."""
+    server = status.decided.servers.get(name)
+    cause = None if server is None else likeliest(before_faults(status, server.service, [name]))
+    if server is None or cause is None:
+        return ""
+    return cause_text(status, cause, _fault_began_s(status, server))
+
+
+def _fault_began_s(status: DaemonStatus, server: ServerStatus) -> float:
+    return min(at_s for at_s in (server.finding.since_s, server.isolated_s, status.now_s) if at_s is not None)
+
+
+def likeliest(changes: Sequence[Change]) -> Change | None:
+    """The latest change of the kind that explains most. An announcement changes nothing by itself."""
+    return max(
+        reversed(changes),
+        key=lambda change: (bool(change.other), change.kind.may_be_release, bool(change.servers)),
+        default=None,
+    )
+
+
+def cause_text(status: DaemonStatus, change: Change, began_s: float) -> str:
+    """What follows the harm and a comma, such as "since a rolling restart at 12:44 UTC"."""
+    gap_s = began_s - change.until_s
+    relation = "since" if gap_s <= NOTICED_S else f"{duration(gap_s - gap_s % MINUTE_S)} after"
+    return f"{relation} {_brief_text(status, change)}"
 
 
 def change_summary(
@@ -61,13 +117,36 @@ def why_unused(status: DaemonStatus, service: ServiceId) -> str:
 
 def changes_text(status: DaemonStatus, changes: Sequence[Change]) -> str:
     """A sentence on what came just before a problem, without a full stop; "" without changes."""
-    return f"Just before, {'; '.join(change_text(status, change) for change in changes)}" if changes else ""
+    clauses = [f"{'there was ' if change.is_rolling else ''}{_brief_text(status, change)}" for change in changes]
+    return f"Just before, {'; '.join(clauses)}" if changes else ""
+
+
+def time_text(status: DaemonStatus, at_s: float) -> str:
+    """A recent plant time in a sentence: "12:44 UTC", with its date unless that is today's."""
+    unix_s = status.calendar.unix_s(at_s)
+    today_s = status.calendar.unix_s(status.now_s)
+    return status.calendar.text(at_s) if unix_s is None or today_s is None else time_of_day(unix_s, today_s)
+
+
+def _brief_text(status: DaemonStatus, change: Change) -> str:
+    """A change with one time. Servers that were away together can only do harm after their return."""
+    if change.is_rolling:
+        return f"a rolling restart at {time_text(status, change.from_s)}"
+    is_return = change.kind in (ChangeKind.RESTARTED, ChangeKind.RETURNED)
+    text = _what(change)
+    if change.kind is ChangeKind.RETURNED:
+        text = f"{server_names(change.servers, change.count)} came back into service"
+    return f"{text} at {time_text(status, change.until_s if is_return else change.from_s)}"
+
+
+def _what(change: Change) -> str:
+    were = "was" if change.count == 1 else "were"
+    return _TEXTS[change.kind].format(servers=server_names(change.servers, change.count), were=were, other=change.other)
 
 
 def change_text(status: DaemonStatus, change: Change) -> str:
-    """A change with its time, such as "web1, web2 were restarted between 2026-01-31 12:00:00Z and 12:00:40Z"."""
-    were = "was" if change.count == 1 else "were"
-    text = _TEXTS[change.kind].format(servers=server_names(change.servers, change.count), were=were, other=change.other)
+    """A change with its exact times, such as "web1, web2 were restarted between 2026-01-31 12:00:00Z and 12:00:40Z"."""
+    text = _what(change)
     began, ended = status.calendar.text(change.from_s), status.calendar.text(change.until_s)
     if began == ended or (change.count == 1 and change.kind is ChangeKind.RESTARTED):
         return f"{text} at {ended}"

@@ -7,6 +7,7 @@ from dataclasses import dataclass, replace
 from controller.views.alerting.alerts import Wording, by_name, servers_text, shared_cause
 from controller.views.report.event_text import named
 from controller.views.report.likely_cause import likely_cause
+from controller.views.status.change_texts import fault_cause
 from controller.views.status.daemon_status import DaemonStatus
 from controller.views.status.service_problems import service_problem
 from state.machine.event import Event, EventKind
@@ -59,14 +60,16 @@ def wording(status: DaemonStatus, conditions: Sequence[Condition]) -> Wording:
     to_do = status.terms.fill(alert.to_do)
     if first.kind is SubjectKind.SERVICE:
         problem = service_problem(status, first)
-        return Wording(f"{first.subject}: {problem.text}".removeprefix(": "), problem.to_do)
+        other_changes = (problem.other_changes,) if problem.other_changes else ()
+        return Wording(problem.headline, problem.to_do, details=other_changes, does=problem.does)
     if first.kind is SubjectKind.CAUSE:
         details = (figures["reason"], f"IACE {figures['does']}")
         return Wording(f"{figures['text']}: {named(first.servers)}", figures["to_do"], details=details)
     if first.kind is not SubjectKind.SERVER:
         text = status.terms.fill(alert.sentence, **figures)
         return Wording(text, figures.get("to_do") or to_do, figures.get("cause", ""))
-    server_wording = Wording(servers_text(first.alert, conditions, status.terms), to_do, server=first.subject)
+    text = servers_text(first.alert, conditions, status.terms)
+    server_wording = Wording(text, to_do, server=first.subject, since=fault_cause(status, first.subject))
     groups = [condition.subject for condition in conditions if condition.figures.get("is_group")]
     if first.alert != BLOCKED or not groups:
         return server_wording

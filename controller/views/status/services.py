@@ -191,7 +191,9 @@ def _with_shared_problem(
     stuck = [server for server in still_serving if server.note and server.note.needs_action]
     down = [server for server in servers if server.fails_check]
     texts = [_server_text(node_fields(server), is_serving=_is_serving(view, server)) for server in treated]
-    steps = _with_rollback([problem.to_do, *_steps([*reduced, *stuck, *down])], status, view, fields)
+    steps: Sequence[str] = [problem.to_do, *_steps([*reduced, *stuck, *down]), *problem.further_steps]
+    if not problem.is_from_requests:
+        steps = _with_rollback(steps, status, view, fields)
     return {
         **fields,
         "worst_nodes": [server.name for server in worst],

@@ -3,28 +3,43 @@
 import math
 
 from controller.views.answers.usual import UsualFields
+from controller.views.report.event_text import printable
 from controller.views.status.daemon_status import DaemonStatus
-from metrics.figures import Slowdown
+from metrics.figures import MoreRequests, Slowdown
 from metrics.fleet.usual.service import ALIKE_TIMES
 from metrics.shell_text import iace_command
-from metrics.time_text import DAY_S, date_time
+from metrics.time_text import DAY_S
 from state.governor_inputs import NodeView
 from state.journal.records import EXPIRY
 from state.nodes.slowness import UNNAMED
 
+ROUTE_MAX = 80  # characters; clients choose them
+
 
 def slowdown_text(slowdown: Slowdown, usual_ms: float, change: str) -> str:
-    """Return the response times without a full stop. `change` names what ended the calm time, if anything did."""
-    text = f"it takes {slowdown.time_ms:,.0f} ms; "
-    text += f"until {change or date_time(slowdown.calm_until_s)} it took {slowdown.before_ms:,.0f} ms"
+    """Return what follows the name of a slow service. `change` says since when it is slow, as in "since 12:44 UTC"."""
+    usual_ms = slowdown.before_ms if math.isnan(usual_ms) else usual_ms
+    text = f"takes {slowdown.time_ms:,.0f} ms, usually {usual_ms:,.0f} ms, {change}"
     has_crept_up = slowdown.before_ms > ALIKE_TIMES * usual_ms
-    return f"{text}, and usually it takes {usual_ms:,.0f} ms" if has_crept_up else text
+    return f"{text}; before that it took {slowdown.before_ms:,.0f} ms" if has_crept_up else text
+
+
+def more_requests_text(more: MoreRequests) -> str:
+    """Return a rise in requests as the cause of slowness."""
+    before, now = (f"{rate:,.0f}" for rate in (more.before_rate, more.rate))
+    if before in (now, "0"):
+        before, now = (f"{rate:,.1f}" for rate in (more.before_rate, more.rate))
+    text = f"since its requests rose from {before} to {now} a second"
+    route = printable(more.route)
+    if len(route) > ROUTE_MAX:
+        route = f"{route[: ROUTE_MAX - 1]}…"
+    return f"{text}, for {route}" if route else text
 
 
 def acceptance_text(service: str) -> str:
     """Return how the slowness of a service becomes its new normal, without a full stop."""
     approve = iace_command("approve", service or UNNAMED)
-    return f"IACE accepts this as the new normal after a day. To accept it now: {approve}"
+    return f"If it is meant to be slower, accept that now, as IACE does after a day: {approve}"
 
 
 def usual_fields(status: DaemonStatus, view: NodeView, index: int) -> UsualFields:

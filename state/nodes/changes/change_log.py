@@ -13,6 +13,7 @@ NAMES_MAX = 20  # of a change
 GONE_SERVICES_MAX = 100  # that keep their lists, since a service may be scaled to zero for a while
 TOGETHER_S = 120.0  # changes of one kind that are closer are one change, such as the restarts of a rollout
 LENGTH_MAX_S = 1800.0  # of such a change
+IN_TURN_S = 5.0  # health checks may show servers that stop or start together so far apart
 _ABSENCES = (ChangeKind.WENT_DOWN, ChangeKind.LEFT)
 _RETURNS = (ChangeKind.RESTARTED, ChangeKind.RETURNED)
 
@@ -65,8 +66,16 @@ def _with_change(earlier: tuple[Change, ...], change: Change) -> list[Change]:
         until_s=max(previous.until_s, change.until_s),
         servers=(*previous.servers, *change.servers)[:NAMES_MAX],
         count=previous.count + change.count,
+        is_rolling=previous.is_rolling or _is_next_in_turn(previous, change),
+        repaired=(*previous.repaired, *change.repaired)[:NAMES_MAX],
     )
     return changes
+
+
+def _is_next_in_turn(previous: Change, change: Change) -> bool:
+    """Whether a server has both stopped and returned after the earlier ones."""
+    later_s = min(change.from_s - previous.from_s, change.until_s - previous.until_s)
+    return change.kind in _RETURNS and later_s >= IN_TURN_S
 
 
 def _without_absence(changes: tuple[Change, ...], back: Change) -> list[Change]:

@@ -43,6 +43,8 @@ class _Absence:
     refusals: float = 0.0  # since its latest answer
     missed: float = 0.0  # the answers of an average server of its service since then
     back_s: float | None = None
+    is_repair: bool = False  # IACE had found it bad before
+    up_since_s: float | None = None  # if it was back while IACE still kept it drained
 
 
 class ServerChanges:
@@ -118,23 +120,28 @@ class ServerChanges:
         for server in sorted(notable & topology.index.keys()):
             if server in servers.repaired or server in servers.disposable:
                 self._absences.pop(server, None)
-            elif change := self._follow(view, server, requests, now_s, is_ours=state.is_out(server)):
+            elif change := self._follow(view, state, server, requests, now_s):
                 yield _service_of(topology, server), change
 
     def _follow(
-        self, view: NodeView, server: NodeId, requests: "_LatestRequests", now_s: float, *, is_ours: bool
+        self, view: NodeView, state: DurableState, server: NodeId, requests: "_LatestRequests", now_s: float
     ) -> Change | None:
         """Follow a server that is out of service or was, and return the change once its absence begins or ends."""
         index, servers = view.topology.index[server], view.servers
+        is_ours = state.is_out(server)
         is_held = bool(servers.held[index]) and not is_ours
         is_down = _is_down(view, server)
         refused = float(requests.refused[index])
         is_away = is_held or is_down or refused > 0.0 or server in servers.stopped
         if not is_away and server not in self._absences:
             return None  # drained by IACE, or ejected for its errors
-        absence = self._absences.setdefault(server, _Absence(-math.inf if self._topology is None else now_s))
+        since_s = -math.inf if self._topology is None else now_s
+        absence = self._absences.setdefault(server, _Absence(since_s, is_repair=state.is_withheld(server)))
+        if is_ours and absence.up_since_s is None:  # it answers only after its readmission, which is no restart
+            absence.up_since_s = now_s
         if is_away:
             absence.back_s = None
+            absence.up_since_s = None
             absence.refusals += refused
             absence.has_stopped |= server in servers.stopped or absence.refusals >= REFUSED_MIN
         self._explained_s[server] = now_s
@@ -223,9 +230,10 @@ def _return_of(server: NodeId, absence: _Absence) -> Change | None:
         return None
     if absence.is_new:
         return Change(ChangeKind.CAME, absence.back_s, absence.back_s, (server,), 1)
-    from_s = absence.since_s if absence.back_s - absence.since_s <= RESTART_MAX_S else absence.back_s
+    back_s = absence.back_s if absence.up_since_s is None else min(absence.up_since_s, absence.back_s)
+    from_s = absence.since_s if back_s - absence.since_s <= RESTART_MAX_S else back_s
     kind = ChangeKind.RESTARTED if absence.has_stopped else ChangeKind.RETURNED
-    return Change(kind, from_s, absence.back_s, (server,), 1)
+    return Change(kind, from_s, back_s, (server,), 1, repaired=(server,) if absence.is_repair else ())
 
 
 def _have_new_counters(view: NodeView, has_started: Bools) -> Bools:

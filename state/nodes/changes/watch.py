@@ -26,7 +26,9 @@ from state.nodes.changes.stop_failures import StopFailures
 REMEMBERED_S = 60.0  # for which a lack of servers still counts, since the windows still have its failed requests
 FULL_LOAD = 0.9  # of the remaining servers, from which their users are about to be harmed
 CHANGES_NOTE = "service_changes"
-STORED_VERSION = 1
+STORED_VERSION = 2
+_FormerRow = tuple[ChangeKind, float, float, tuple[str, ...], int, ServiceId]  # of format 1
+_Row = tuple[ChangeKind, float, float, tuple[str, ...], int, ServiceId, bool, tuple[str, ...]]
 _MOVES = (ChangeKind.REQUESTS_CAME, ChangeKind.REQUESTS_LEFT)
 
 
@@ -47,7 +49,7 @@ class HealthyShares(NamedTuple):
 class _Stored:
     """The note with the changes; each is the row of its fields."""
 
-    changes: dict[ServiceId, list[tuple[ChangeKind, float, float, tuple[str, ...], int, ServiceId]]]
+    changes: dict[ServiceId, list[_Row | _FormerRow]]
     needed: list[ServiceId]
 
 
@@ -116,7 +118,8 @@ class ServiceWatch:
 
     def resume(self, text: str) -> None:
         """Continue with what `stored` has returned; any other text is discarded."""
-        stored = read_note(CHANGES_NOTE, text, {STORED_VERSION: _Stored}, "earlier changes are not named as causes")
+        formats = {1: _Stored, STORED_VERSION: _Stored}
+        stored = read_note(CHANGES_NOTE, text, formats, "earlier changes are not named as causes")
         if stored is not None:
             self._needed_s = dict.fromkeys(stored.needed, math.inf)
             self._log.by_service = {name: tuple(starmap(Change, rows)) for name, rows in stored.changes.items()}

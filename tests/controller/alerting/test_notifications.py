@@ -96,7 +96,9 @@ def test_a_server_has_one_message_when_it_is_isolated_and_one_when_it_is_well(
     problem_clock.notify(fleet.daemon, 1100, 1170, 1180)
     begun, ended = webhook.bodies
     assert (begun["status"], begun["servers"], ended["status"]) == ("problem", ["web-3"], "resolved")
-    assert "drained by IACE: errors: 30 % of requests answered with an error" in begun["text"]
+    assert re.match(
+        r"Bad server web-3: 30 % of requests answered with an error.*\nIt was drained by IACE", begun["text"]
+    )
     assert "7 of 8 servers in service" in begun["text"]
     assert "iace restore web-3" in begun["text"]
     assert "SECRET" not in f"{fleet.journal.notes()}{fleet.daemon.state()}"
@@ -415,7 +417,7 @@ EVENTS = {  # what happens, and each report: its alert, what it is about, and a 
     "all fail for 3 s": ({"faults": [ServerFault(40, 42, "errors", BOTH, share=1.0)]}, []),
     "a slow service": (
         {"faults": [ServerFault(40, 110, "slow", all_of("api"), share=0.95)]},
-        [("IaceOutage", "api", "api: all 8 servers")],
+        [("IaceOutage", "api", "api: all 8 servers are slow")],
     ),
     "both services slow": (
         {"faults": [ServerFault(40, 110, "slow", BOTH, share=0.95)]},
@@ -427,7 +429,7 @@ EVENTS = {  # what happens, and each report: its alert, what it is about, and a 
     ),
     "still bad at its return": (
         {"faults": [ServerFault(40, 90, "errors", ["api/web-2"], share=0.5)], "isolation": {"backoff_base_s": 25}},
-        [("IaceNodeIsolated", "api/web-2", "drained by IACE: errors")],
+        [("IaceNodeIsolated", "api/web-2", "with an error, peers 0")],
     ),
     "recovered while it was held back": (
         {"faults": [ServerFault(40, 52, "errors", ["api/web-2"], share=0.9)], "isolation": {"quorum": 8}},
@@ -452,7 +454,9 @@ def test_one_problem_is_one_alert_and_one_message(night, webhook, event):
     assert [(sample.alert, sample.about) for sample in spans] == [(alert, about) for alert, about, _ in expected]
     for (sample, (_, ended_s)), (_, _, text) in zip(spans.items(), expected, strict=True):
         assert text in f"{sample.description} {sample.to_do}"
-        assert "servers in service; " in sample.description
+        # A service's figures are in its first line, and a server's message ends with those of its service.
+        assert re.search("servers in service; " if sample.node else r"\A.*% of requests", sample.description)
+        assert ("drained by IACE" in sample.description) == (sample.alert == "IaceNodeIsolated")
         assert happening["faults"][0][1] - 30 < ended_s < 237
     assert [body["status"] for body in webhook.bodies] == ["problem", "resolved"] * len(expected)
 

@@ -102,12 +102,14 @@ def test_errors_during_restarts_name_the_stopped_servers(site, is_announced):
 def test_a_bad_release_is_named_also_after_a_restart_of_iace(site):
     site.restart_in_turn(FAILS, is_abrupt=False)
     site.govern(60)
-    assert "web1, web2, web3 were restarted between 2026-01-07 00:00:31Z and 00:01:08Z" in site.service()["problem"]
-    assert any("were restarted" in page and "roll it back" in page for page in site.pages())
+    assert "since a rolling restart at 00:00 UTC" in site.service()["problem"]
+    (change,) = site.service()["changes"]
+    assert change["text"] == "web1, web2, web3 were restarted between 2026-01-07 00:00:31Z and 00:01:08Z"
+    assert any("a rolling restart" in page.partition("\n")[0] and "roll it back" in page for page in site.pages())
     site.stop()
     site.start()
     site.govern(40)
-    assert "were restarted between 2026-01-07 00:00:31Z" in site.service()["problem"]
+    assert "since a rolling restart at 00:00 UTC" in site.service()["problem"]
     problems = site.port.state()["problems"]
     assert {change["kind"] for problem in problems for change in problem["service_changes"]} == {"restarted"}
     # What an operator tries against the problem is not its cause.
@@ -141,9 +143,7 @@ def test_lasting_slowness_names_the_release(site):
     site.restart_in_turn(Fault(late_s=0.4), is_abrupt=False)
     site.govern(600)
     problem = site.service()["problem"]
-    assert re.match(r"it takes 4\d\d ms; until web1, web2, web3 were restarted between .* it took 2\d ms", problem), (
-        problem
-    )
+    assert re.match(r"it takes 4\d\d ms, usually 2\d ms, since a rolling restart at 00:15 UTC", problem), problem
 
 
 def test_a_backend_that_stops_in_use_is_an_outage_although_its_requests_move(site):
@@ -163,7 +163,7 @@ def test_a_bad_server_names_its_restart(site):
     site.govern(10)
     site.servers.suffer(Fault(errors=0.6), "web1")
     site.govern(30)
-    assert "Just before, web1 was restarted" in site.messages[0].text
+    assert site.messages[0].lines[0].endswith(", since web1 was restarted at 00:00 UTC")
     assert [change["kind"] for change in site.service()["changes"]] == ["restarted"]
 
 

@@ -561,7 +561,7 @@ def test_the_only_service_is_called_by_its_backend(governing):
         ),
         (
             {"faults": [ServerFault(31, 5000, "errors", [f"web-{number}" for number in range(1, 9)], share=0.6)]},
-            ["all 8 servers fail", "drains no further server", "a database, the network"],
+            ["all 8 servers fail", "drains no server while most are affected", "a database, the network"],
         ),
         (
             {"held": [("web-5", 31)]},

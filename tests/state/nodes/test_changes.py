@@ -5,7 +5,7 @@ from dataclasses import replace
 import pytest
 
 from metrics.observation import BalancerNote
-from state.nodes.changes.change import Change, ChangeKind
+from state.nodes.changes.change import Change, ChangeKind, related
 from state.nodes.changes.change_log import CHANGES_MAX, GONE_SERVICES_MAX, NAMES_MAX, ChangeLog
 from state.nodes.changes.watch import ServiceWatch
 from state.status import ServiceState
@@ -170,6 +170,39 @@ def test_a_rollout_is_one_change():
     log.add([("shop", of_server(ChangeKind.RESTARTED, 10.0 * number, f"web{number}")) for number in range(50)], {})
     (change,) = log.by_service["shop"]
     assert (change.from_s, change.until_s, change.count, len(change.servers)) == (0.0, 490.0, 50, NAMES_MAX)
+
+
+@pytest.mark.parametrize(("second", "is_rolling"), [((21.0, 30.0), True), ((12.0, 22.0), False), ((18.0, 20.0), False)])
+def test_restarts_are_rolling_only_if_the_servers_take_turns(second, is_rolling):
+    """The next process knows that too, and reads the former format."""
+    watch = ServiceWatch()
+    restarts = [
+        Change(ChangeKind.RESTARTED, 10.0, 20.0, ("web1",), 1),
+        Change(ChangeKind.RESTARTED, *second, ("web2",), 1),
+    ]
+    watch._log.add([("shop", restart) for restart in restarts], {})
+    resumed = ServiceWatch()
+    resumed.resume(watch.stored())
+    assert [change.is_rolling for change in resumed.changes["shop"]] == [is_rolling]
+    resumed.resume('{"version": 1, "changes": {"shop": [["restarted", 10, 20, ["web1"], 1, ""]]}, "needed": []}')
+    assert resumed.changes["shop"] == (restarts[0],)
+
+
+def test_servers_that_were_replaced_explain_nothing():
+    """Without replacements, they are missed."""
+    left = Change(ChangeKind.LEFT, 10.0, 20.0, ("web1", "web2"), 2)
+    came = Change(ChangeKind.CAME, 10.0, 20.0, ("web3", "web4"), 2)
+    assert (related([left, came], 2), related([left], 2)) == ([came], [left])
+
+
+def test_the_restart_of_a_drained_server_is_a_repair_and_has_its_own_time():
+    """Its readmission comes later, and is no restart."""
+    stage = GovernedQueues(idle(20, servers=4, rate=5.0, length_s=300.0, faulty=0), simulate=LoggingServers)
+    stage.servers.schedule(20.0, Fault(errors=0.6), "web1")
+    stage.servers.schedule(40.0, STOPPED, "web1")
+    stage.servers.schedule(45.0, HEALTHY, "web1")
+    (change,) = stage.run(120).governor.status().changes[service_of(stage).service]
+    assert (change.repaired, change.until_s - change.from_s) == (("web1",), pytest.approx(5.0, abs=2.0))
 
 
 @pytest.mark.parametrize(("kind", "onsets_s"), [(ChangeKind.RESTARTED, {}), (ChangeKind.CAME, {"shop": 30.0})])
