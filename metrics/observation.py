@@ -393,6 +393,8 @@ class Traffic:
             ones. They decide nothing.
         queued_ms: float64[W, N], the summed wait in the balancer's queue, which `durations` lack; add it up over a
             service's servers. None if the source does not show it. It decides nothing either.
+        untimed: float64[W, N], the requests that `durations` lack, as a reload has hidden their ends; infinite where
+            long polls are left out. None for none.
     """
 
     window_s: float
@@ -404,6 +406,7 @@ class Traffic:
     is_prompt: Bools | None = None
     durations: Floats | None = None
     queued_ms: Floats | None = None
+    untimed: Floats | None = None
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -840,6 +843,8 @@ class Activity:
     counts: NDArray[np.float32]  # float32[len(Count), N]; NaN for a server of which there was no earlier reading
     # float64[N], the requests that a reload has left to a process that the source cannot read. They are not stored.
     unseen: Floats | None = None
+    # The servers of services with long polls, whose durations are rounded and lack these. This is not stored either.
+    coarsely_timed: frozenset[str] = frozenset()
 
     @classmethod
     def of(

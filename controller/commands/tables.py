@@ -29,7 +29,7 @@ from controller.views.report.event_text import (
 )
 from controller.views.report.fitted_text import FittedTable, text_grid
 from controller.views.report.problem_history import CRITICAL, problems_text
-from controller.views.report.request_totals import totals_notes, totals_rows
+from controller.views.report.request_totals import spared_at_server, totals_notes, totals_rows
 from metrics.number_text import counted, moment, percent, quantity
 from metrics.shell_text import iace_command
 from metrics.time_text import date_time, date_time_and_age, duration, unix_time
@@ -430,9 +430,7 @@ def _benefit_lines(document: ShownReport) -> Iterator[str]:
     repairs = document.get("repairs", [])
     if avoided := document.get("avoided"):
         ranked = sorted(avoided, key=lambda saving: -saving["requests"])
-        servers = named([f"{saving['requests']:,.0f} at {saving['node']}" for saving in ranked])
-        total = f"{document['avoided_requests']:,.0f} bad requests"
-        yield f"This spared clients about {total} ({servers})"
+        yield f"Bad requests that this spared clients: {named(list(map(spared_at_server, ranked)))}"
     elif document.get("isolated") and not any(action.get("helped") for action in (*document["isolated"], *repairs)):
         yield "The service as a whole has shown no benefit of that so far"
     if harmful := [

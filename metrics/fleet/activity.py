@@ -116,6 +116,7 @@ class ActivityEvidence:
         self._rejected_s = np.zeros(0)  # when it was last proven to reject requests, or was out or on probation for it
         self._is_drained = np.zeros(0, np.bool_)
         self._on_probation = np.zeros(0, np.bool_)
+        self._coarse_at_s: dict[str, float] = {}  # when each server's durations last lacked long polls
         self._at_s = 0.0
 
     @property
@@ -150,6 +151,7 @@ class ActivityEvidence:
         counts = self._counts.latest
         durations = self._durations
         self._note_pauses(counts, length_s, is_new)
+        self._note_coarse_times(activity.coarsely_timed)
         self._judge.drop_before(self.evidence_s - length_s + 0.5)
         durations.begin_again(self._is_drained | (self.evidence_s <= length_s))
 
@@ -282,8 +284,17 @@ class ActivityEvidence:
         durations = self._counts.totals(WINDOWS_S).take([Count.ANSWERED, Count.TOOK_MS], axis=1)
         queued_ms = 1000.0 * self._counts.totals(WINDOWS_S)[:, Count.SERVICE_QUEUED]  # with a reading each second
         open_requests = np.maximum(open_requests, 0.0)
+        untimed = self._untimed()
         return Traffic(
-            window_s, started, ended, errors, open_requests, backlog, durations=durations, queued_ms=queued_ms
+            window_s,
+            started,
+            ended,
+            errors,
+            open_requests,
+            backlog,
+            durations=durations,
+            queued_ms=queued_ms,
+            untimed=untimed,
         )
 
     def service_requests(self, services: int, *, sees_clients_leave: bool) -> ServiceRequests:
@@ -333,6 +344,19 @@ class ActivityEvidence:
     def _service_total(self, values: Floats) -> Floats:
         """Return float64[N], for each server the sum of these values over its service."""
         return np.asarray(np.bincount(self._service_of, values)[self._service_of])
+
+    def _untimed(self) -> Floats:
+        """Return float64[W, N], as `Traffic.untimed`."""
+        hidden = self._slow.totals(WINDOWS_S)[:, _UNSEEN]
+        if not self._coarse_at_s:
+            return hidden
+        ages_s = self._at_s - np.array([self._coarse_at_s.get(server, -math.inf) for server in self.servers])
+        return np.where(ages_s < np.array(WINDOWS_S)[:, None], np.inf, hidden)
+
+    def _note_coarse_times(self, servers: frozenset[str]) -> None:
+        """Remember the servers with rounded durations, for as long as a window has these."""
+        recent = {server: at_s for server, at_s in self._coarse_at_s.items() if self._at_s - at_s < WINDOWS_S[-1]}
+        self._coarse_at_s = recent | dict.fromkeys(servers, self._at_s)
 
     def _by_service(self, counts: Floats, services: int) -> Floats:
         """Return float64[rows, W, S], the sums of float64[rows, W, N]."""

@@ -14,6 +14,9 @@ from metrics.fleet.server_load import ROUNDINGS_MIN
 from metrics.fleet.windows import USUAL_WINDOWS_S
 from metrics.observation import Counts, Floats, Indices
 
+# Of the timed requests. A reload hides the long requests above all, so the mean of the others would be too low.
+UNTIMED_MAX = 0.05
+
 
 class MeanTimes(NamedTuple):
     """The mean response time of each service or group, and the window that it covers; NaN where it is unknown."""
@@ -25,7 +28,8 @@ class MeanTimes(NamedTuple):
 def mean_times(counts: Counts, group_of: Indices, groups: int) -> MeanTimes:
     """The times of the services or groups to which `group_of` assigns the servers.
 
-    They cover the middle window, or the longest one if the source's rounding would be a large part of the sum.
+    They cover the middle window, or the longest one if the source's rounding or a reload would distort them.
+    A balancer's counters give no mean for a service with long polls.
     """
     time_ms = np.full(groups, np.nan)
     window_s = np.full(groups, np.nan)
@@ -36,7 +40,7 @@ def mean_times(counts: Counts, group_of: Indices, groups: int) -> MeanTimes:
     error_ms = 0.0 if counts.traits is None else counts.traits.took_error_ms
 
     def total(values: Floats) -> Floats:
-        return np.asarray(np.bincount(group_of, np.nan_to_num(values), groups), np.float64)
+        return np.asarray(np.bincount(group_of, np.where(np.isnan(values), 0.0, values), groups), np.float64)
 
     for window in range(len(windows_s) // 2, len(windows_s)):
         server_answers, server_took_ms = traffic.durations[window]
@@ -47,6 +51,8 @@ def mean_times(counts: Counts, group_of: Indices, groups: int) -> MeanTimes:
         # Each server's sum is rounded by itself, so their errors partly cancel out.
         rounding_ms = error_ms * np.sqrt(total(np.sign(server_answers)))
         is_first = np.isnan(time_ms) & (answers >= 1.0) & (took_ms > ROUNDINGS_MIN * rounding_ms)
+        if traffic.untimed is not None:
+            is_first &= total(traffic.untimed[window]) <= UNTIMED_MAX * answers
         time_ms[is_first] = took_ms[is_first] / answers[is_first]
         window_s[is_first] = windows_s[window]
     return MeanTimes(time_ms, window_s)

@@ -23,6 +23,7 @@ OVERDUE_S = 2.0  # a request that has waited for so long may already count as fa
 NOTICE_S = 30.0  # for which failures must have lasted before the status has to give advice
 COMPARED_S = 15.0  # before an action, and before its verdict
 WITHHELD_MAX_S = 120.0
+WRONG_TIMES = 2.0  # an estimate that is off by this factor is untrue
 
 
 class Rule(StrEnum):
@@ -40,6 +41,8 @@ class Rule(StrEnum):
     STAGE = "stage of a server"
     DURATION = "duration"
     RESPONSE_TIME = "response time"
+    SERVICE_TIME = "response time of a service"
+    USUAL_TIME = "usual response time"
     SPARED = "spared requests"
     NO_HARM = "no harm"
     HEALTHY_RETURNS = "a healthy server returns"

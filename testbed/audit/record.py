@@ -60,7 +60,14 @@ class Results:
 
 
 class Claim(NamedTuple):
-    """What the status says about a service at one tick; `slow_above_s` is None unless a duration defines "slow"."""
+    """What the status says about a service at one tick.
+
+    Attributes:
+        slow_ratio: as in JSON. Texts state it only if it is a share of requests, and not `is_share_of_time`.
+        slow_above_s: None unless a duration defines "slow".
+        slow_by_log: the share of the requests that a log shows to be far slower than at other servers.
+        response_ms, response_window_s, usual_ms: its response time, the time which that covers, and the usual one.
+    """
 
     at_s: float
     error_ratio: float | None
@@ -71,11 +78,18 @@ class Claim(NamedTuple):
     problem: str | None
     slow_ratio: float | None = None
     slow_above_s: float | None = None
+    is_share_of_time: bool = False
+    slow_by_log: float | None = None
+    response_ms: float | None = None
+    response_window_s: float | None = None
+    usual_ms: float | None = None
 
 
 def claim_of(at_s: float, service: Mapping[str, Any], state: Mapping[str, Any]) -> Claim:
     """The claim in the answers of /api/services and /api/control/state, also those of a release without accounts."""
     account = service.get("account") or {}
+    requests = account.get("good", 0) + account.get("bad", 0)
+    slow_requests = service.get("slow_requests")
     return Claim(
         at_s,
         service["error_ratio"],
@@ -85,6 +99,12 @@ def claim_of(at_s: float, service: Mapping[str, Any], state: Mapping[str, Any]) 
         has_nothing_to_do=all(step.startswith("Nothing") for step in service["steps"]),
         problem=service["problem"],
         slow_ratio=service["slow_ratio"],
+        # A release without a service's response time states the share of the time in its place.
+        is_share_of_time=service.get("slow_share_of") == "the time" and "response_ms" in service,
+        slow_by_log=slow_requests / requests if slow_requests and requests else None,
+        response_ms=service.get("response_ms"),
+        response_window_s=service.get("response_window_s"),
+        usual_ms=service.get("usual_ms"),
     )
 
 

@@ -17,7 +17,7 @@ from testbed.repository import ROOT
 from testbed.scoreboard.days import claims, counts
 from testbed.scoreboard.days.lives import AFTERMATH_S, DAY_S, HOUR_S, Episode, Kind, Life, Step, Verb, draw_life
 from testbed.scoreboard.days.living_servers import LivingServers
-from testbed.scoreboard.days.record import POLL_S, DayRecord, Entry, Poll, Sent, Shown, Truth
+from testbed.scoreboard.days.record import POLL_S, DayRecord, Entry, Poll, Sent, Shown, StatedSpared, Truth
 from testbed.scoreboard.days.references import reference_of
 from testbed.scoreboard.days.scores import DayScore, Product, score_sites
 from testbed.scoreboard.days.sites import Chore, Site, Work, draw_sites
@@ -172,12 +172,20 @@ def test_a_stated_response_time_must_be_near_the_true_one(stated_ms, is_untrue):
 
 
 @pytest.mark.parametrize(
-    ("claimed", "is_close", "is_untrue"),
-    [(900, True, False), (0, False, False), (1500, False, False), (2500, False, True)],
+    ("stated", "is_close", "is_untrue"),
+    [
+        pytest.param(StatedSpared(900, least=900, most=900), True, False, id="nearly"),
+        pytest.param(StatedSpared(0, least=0, most=math.inf), False, False, id="no estimate"),
+        pytest.param(StatedSpared(1500, least=1500, most=1500), False, False, id="within the tolerance"),
+        pytest.param(StatedSpared(2500, least=0, most=5000), False, False, id="a wide range"),
+        pytest.param(StatedSpared(2500, least=2500, most=5000), False, True, id="the lower end is too high"),
+        pytest.param(StatedSpared(300, least=0, most=400), False, True, id="the upper end is too low"),
+        pytest.param(StatedSpared(900, 900, 5000, least_failed=2500), True, True, id="too many failed ones"),
+    ],
 )
-def test_spared_requests_are_those_that_only_the_run_without_iace_has(claimed, is_close, is_untrue):
+def test_spared_requests_are_those_that_only_the_run_without_iace_has(stated, is_close, is_untrue):
     """IACE has ended the failures 200 s earlier."""
-    spared = claims.spared_in(TROUBLE, claimed, users_with(90, 100), users_with(90, 300).results)
+    spared = claims.spared_in(TROUBLE, stated, users_with(90, 100), users_with(90, 300).results)
     assert (spared.least, spared.most, spared.is_close, spared.is_untrue) == (1000, 1000, is_close, is_untrue)
 
 

@@ -262,6 +262,15 @@ SLOW = TRUE._replace(at_s=180.0, error_ratio=0.0, slow_ratio=0.25)
         (SLOW._replace(has_nothing_to_do=True), [], [Rule.NOTHING_TO_DO_BUT_SLOW]),
         (SLOW._replace(has_nothing_to_do=True, slow_ratio=None, admits_blind_spot=True), [], []),
         (SLOW, [180.0], [Rule.RESOLVED_BUT_SLOW]),
+        (SLOW._replace(slow_ratio=0.9, is_share_of_time=True), [], []),
+        (SLOW._replace(is_share_of_time=True, is_healthy=True), [], [Rule.HEALTHY_BUT_SLOW]),
+        (SLOW._replace(slow_by_log=0.25), [], []),
+        (SLOW._replace(slow_by_log=0.9), [], [Rule.SLOW_SHARE]),
+        (SLOW._replace(response_ms=137.0, response_window_s=15.0, usual_ms=16.0), [], []),
+        (SLOW._replace(response_ms=16.0, response_window_s=15.0), [], [Rule.SERVICE_TIME]),
+        (SLOW._replace(response_ms=500.0, response_window_s=15.0), [], [Rule.SERVICE_TIME]),
+        (SLOW._replace(usual_ms=5.0), [], [Rule.USUAL_TIME]),
+        (SLOW._replace(usual_ms=137.0), [], [Rule.USUAL_TIME]),
     ],
 )
 def test_the_audit_finds_untrue_claims_about_slowness(claim, resolved_s, rules):

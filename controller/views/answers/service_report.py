@@ -36,11 +36,20 @@ class ZoneShiftFields(TypedDict):
     reason: Annotated[str, "The zone's problem.", BAD]
 
 
+class SparedRange(TypedDict):
+    """The range in which the number of spared requests lies, since IACE cannot see a fault end during a drain."""
+
+    least: Annotated[int, "The failed or slow requests of the times in which the fault is known to have lasted.", 400]
+    most: Annotated[int, "Those if it has lasted through every drain.", 700]
+    least_failed: Annotated[int, "The failed requests among `least`.", 400]
+
+
 class AvoidedFields(TypedDict):
     """The bad requests that the isolations of a server have avoided."""
 
     node: Annotated[str, "The server.", SERVER]
     requests: Annotated[float, "An estimate of their number.", 860.0]
+    spared_range: NotRequired[Annotated[SparedRange, "The range in which that number lies."]]
 
 
 class UndoneReason(TypedDict):
@@ -108,6 +117,7 @@ class TotalsFields(TypedDict):
     incidents: Annotated[int, "The incidents of servers.", 1]
     failed: Annotated[RequestsFields, "The failed requests."]
     slow: Annotated[RequestsFields, "The slow requests."]
+    spared_range: NotRequired[Annotated[SparedRange, "The spared requests of both kinds, as the report states them."]]
     not_estimated: Annotated[list[str], "Isolated servers for which IACE cannot tell what it has spared.", []]
 
 

@@ -6,28 +6,50 @@
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import NamedTuple, Self
 
-from controller.views.answers.service_report import RequestsFields, TotalsFields
+from controller.views.answers.service_report import AvoidedFields, RequestsFields, SparedRange, TotalsFields
 from controller.views.report.event_text import named
 from metrics.store.rollups import NS_PER_S, Aggregate, Reader
 
 PREFIX = "node."
-ENDS = (".avoided_failed", ".avoided_slow", ".failed", ".slow")  # of the series, by the fields of `RequestTotals`
+# Of the series, by the fields of `RequestTotals`.
+ENDS = (".avoided_failed", ".avoided_slow", ".failed", ".slow", ".least_failed", ".least_slow", ".most_avoided")
 # The sum of the first two. Reports do not read it, because earlier releases also wrote it for drains that did not help.
 AVOIDED_END = ".avoided"
 
 
 class RequestTotals(NamedTuple):
-    """The bad requests that IACE has spared users, and those that they still got from bad servers; all estimates."""
+    """The bad requests that IACE has spared users, and those that they still got from bad servers; all estimates.
+
+    Attributes:
+        spared_failed, spared_slow: the best guess, which only JSON has.
+        failed, slow: those that users got.
+        least_failed, least_slow: the spared requests of the times in which the fault is known to have lasted.
+        most: the spared requests of both kinds if it has lasted through every drain.
+    """
 
     spared_failed: float = 0.0
     spared_slow: float = 0.0
     failed: float = 0.0
     slow: float = 0.0
+    least_failed: float = 0.0
+    least_slow: float = 0.0
+    most: float = 0.0
 
     @property
     def spared(self) -> float:
         """The spared requests of both kinds."""
         return self.spared_failed + self.spared_slow
+
+    @property
+    def spared_range(self) -> SparedRange:
+        """The ends of the range that reports state. Earlier releases have stored none, so their guess stands in."""
+        least_failed = min(self.least_failed, self.spared_failed) if self.most else self.spared_failed
+        least_slow = min(self.least_slow, self.spared_slow) if self.most else self.spared_slow
+        return {
+            "least": round(least_failed) + round(least_slow),
+            "most": max(round(self.most), round(self.spared_failed) + round(self.spared_slow)),
+            "least_failed": round(least_failed),
+        }
 
     @classmethod
     def summed(cls, parts: Iterable["RequestTotals"]) -> Self:
@@ -48,22 +70,53 @@ def totals_fields(incidents: int, by_server: Mapping[str, RequestTotals], isolat
         "incidents": incidents,
         "failed": _requests_fields(total.failed, total.spared_failed),
         "slow": _requests_fields(total.slow, total.spared_slow),
+        "spared_range": total.spared_range,
         "not_estimated": sorted({server for server in isolated if not estimates.get(server)}),
     }
 
 
 def totals_rows(periods: Sequence[TotalsFields]) -> list[list[str]]:
-    """The table of the bad requests in these totals together, with its headings; empty if there are none."""
-    rows = [["at bad servers", "with IACE", "balancer alone", "spared"]]
-    for label, parts in (
-        ("failed requests", [totals["failed"] for totals in periods]),
-        ("slow requests", [totals["slow"] for totals in periods]),
-    ):
-        got = sum(part["with_iace"] for part in parts)
-        spared = sum(part["spared"] for part in parts)
-        if got or spared:
-            rows.append([label, *(f"{count:,}" for count in (got, got + spared, spared))])
-    return rows if rows[1:] else []
+    """The table of the bad requests in these totals together, with its headings; empty if there are none.
+
+    The requests at a slow server might have timed out instead. So beside slow ones, failed ones have no upper end.
+    """
+    got_failed = sum(totals["failed"]["with_iace"] for totals in periods)
+    got_slow = sum(totals["slow"]["with_iace"] for totals in periods)
+    ranges = [_spared_range(totals) for totals in periods]
+    least = sum(spared["least"] for spared in ranges)
+    most = sum(spared["most"] for spared in ranges)
+    least_failed = sum(spared["least_failed"] for spared in ranges)
+    headings = ["at bad servers", "with IACE", "balancer alone", "spared"]
+
+    def row(label: str, got: int) -> list[str]:
+        return [label, f"{got:,}", range_text(got + least, got + most), range_text(least, most)]
+
+    if not got_slow and not any(totals["slow"]["spared"] for totals in periods):
+        return [headings, row("failed requests", got_failed)] if got_failed or most else []
+    rows = [headings]
+    if got_failed or least_failed:
+        spared = f"at least {least_failed:,}" if least_failed else "unknown"
+        rows.append(["failed requests", f"{got_failed:,}", f"at least {got_failed + least_failed:,}", spared])
+    return [*rows, row("failed or slow requests", got_failed + got_slow)]
+
+
+def spared_at_server(avoided: AvoidedFields) -> str:
+    """The bad requests that the isolations of a server have spared users, such as "200 to 600 at web3"."""
+    spared = avoided.get("spared_range") or RequestTotals(avoided["requests"]).spared_range
+    return f"{range_text(spared['least'], spared['most'])} at {avoided['node']}"
+
+
+def range_text(least: int, most: int) -> str:
+    """A number of requests that is only known to lie between two ends."""
+    if least == most:
+        return f"{most:,}"
+    return f"{least:,} to {most:,}" if least else f"up to {most:,}"
+
+
+def _spared_range(totals: TotalsFields) -> SparedRange:
+    """The range in these totals. The daemon of an earlier release answers with its guess alone."""
+    guess = RequestTotals(totals["failed"]["spared"], totals["slow"]["spared"])
+    return totals.get("spared_range") or guess.spared_range
 
 
 def totals_notes(periods: Sequence[TotalsFields]) -> Iterator[str]:

@@ -57,7 +57,11 @@ def service_report(status: DaemonStatus, service: str, store: Reader, period: Re
         ),
         "only_observes": status.decided.services[service].mode is not Mode.ACT or status.idleness in _NOT_ALLOWED,
         "avoided_requests": round(sum(avoided.values()), 1),
-        "avoided": [{"node": node, "requests": requests} for node, requests in avoided.items() if requests],
+        "avoided": [
+            {"node": node, "requests": requests, "spared_range": totals[node].spared_range}
+            for node, requests in avoided.items()
+            if requests
+        ],
         "undone": undone_isolations(history),
         "kept_in_service": kept_in_service(server_events, history, iso),
         "avoidable_requests": round(sum(server["requests"] for server in would_isolate), 1),

@@ -28,6 +28,8 @@ LOAD_TIMES = 2.0  # the most by which further load explains longer response time
 PEERS_CHANCE = 0.1  # by which these vary anyway
 SLOW_TIMES = 2.0  # the response time of a failing server, relative to its peers', from which its errors are slow
 RECOUNTED_PART = 0.75  # of the bad requests in the window of a new fault, which the next windows show again
+SHARE_DEVIATIONS = 2.0  # by which a server's true share of failures may differ from that of its latest requests
+RETRIED_MAX = 0.5  # of the users who try again and fail again, since they give up at some point
 TIMEOUT_MS = 30_000.0  # for which a request is taken to wait at a server that gives no answers
 
 
@@ -44,6 +46,21 @@ class _Share:
         self._bad += bad
         self._requests += requests
 
+    @property
+    def lowest(self) -> float:
+        """The lowest share that its requests suggest."""
+        return max(self.value - self._margin(), 0.0)
+
+    @property
+    def highest(self) -> float:
+        """The highest share that its requests suggest."""
+        return min(self.value + self._margin(), 1.0)
+
+    def has_paused(self) -> bool:
+        """Whether the requests since the server last looked bad have far fewer bad ones than its fault would cause."""
+        expected = self.value * self._requests
+        return expected > FAILURES_MIN and 2.0 * self._bad < expected
+
     def confirm(self) -> None:
         """Add the requests since the server last looked bad."""
         requests = self._weight + self._requests
@@ -59,6 +76,9 @@ class _Share:
         self.value = min(bad / requests, 1.0) if requests else 0.0
         self._remember(requests)
         return max(bad - RECOUNTED_PART * in_window, 0.0)
+
+    def _margin(self) -> float:
+        return SHARE_DEVIATIONS * math.sqrt(self.value * (1.0 - self.value) / max(self._weight, 1.0))
 
     def _remember(self, requests: float) -> None:
         weight_max = max(EARLIER_REQUESTS_MAX, EARLIER_BAD_MAX / self.value if self.value else 0.0)
@@ -96,13 +116,19 @@ class Fault:
     _hangs_until_s: float = -math.inf
     _unproven_failed: float = 0.0  # spared requests that wait for a verdict
     _unproven_slow: float = 0.0
+    _unproven_least_failed: float = 0.0
+    _unproven_least_slow: float = 0.0
+    _unproven_most: float = 0.0
+    _unconfirmed: float = 0.0  # requests that it has lacked since it last showed its fault, or seemed to be without it
     _limited_s: float = 0.0
     _has_helped: bool = False
     _is_excluded: bool = False
 
     def forget_pending(self) -> None:
         """Drop the requests that wait to be counted."""
-        self._owed = self._unproven_failed = self._unproven_slow = 0.0
+        self._owed = 0.0
+        self._unconfirmed = 0.0
+        self._take_unproven()
 
     def note(self, isolation: Isolation) -> None:
         """Take in the latest state of its isolation."""
@@ -110,7 +136,7 @@ class Fault:
         has_harmed = isolation.harm is not None and not self._has_helped
         self._is_excluded = isolation.by != POLICY or isolation.helped is False or has_harmed
         if self._is_excluded:
-            self._unproven_failed = self._unproven_slow = 0.0
+            self._take_unproven()
             self._limited_s = 0.0
             self._has_helped = False
 
@@ -122,6 +148,8 @@ class Fault:
         if math.isnan(self._usual_pull):
             self._usual_pull = 1.0 if not tick.servers.admitted[reading.index] else reading.usual_pull()
         self._count(reading)
+        if self._failed.has_paused() or self._slow.has_paused():
+            self._unconfirmed = 0.0
         self._time_peers(reading)
         failed, slow = self._measure(reading, looks_bad=looks_bad) if looks_bad or is_limited else (0.0, 0.0)
         is_down = self._is_down(reading)
@@ -140,12 +168,56 @@ class Fault:
             self._owed += lacking - credited_requests
         self._unproven_failed += credited_requests * self._failed.value * self._visible()
         self._unproven_slow += credited_requests * max(self._slow_share(reading) - self._slowed_at_peers(reading), 0.0)
+        if is_limited and not is_down and not self._is_excluded:
+            self._count_most(reading, lacking)
+        self._count_least(reading, lacking, looks_bad=looks_bad)
         sees_users = reading.counts.service_requests is not None
         if not (self._has_helped or (sees_users and self._limited_s >= VERDICT_S)):
             return RequestTotals(failed=failed, slow=slow)
-        totals = RequestTotals(self._unproven_failed, self._unproven_slow, failed, slow)
-        self._unproven_failed = self._unproven_slow = 0.0
+        return self._take_unproven()._replace(failed=failed, slow=slow)
+
+    def _take_unproven(self) -> RequestTotals:
+        """Return the spared requests that have waited for a verdict, and forget them."""
+        totals = RequestTotals(
+            spared_failed=self._unproven_failed,
+            spared_slow=self._unproven_slow,
+            least_failed=self._unproven_least_failed,
+            least_slow=self._unproven_least_slow,
+            most=self._unproven_most,
+        )
+        self._unproven_failed = 0.0
+        self._unproven_slow = 0.0
+        self._unproven_least_failed = 0.0
+        self._unproven_least_slow = 0.0
+        self._unproven_most = 0.0
         return totals
+
+    def _count_least(self, reading: Reading, lacking: float, *, looks_bad: bool) -> None:
+        """Count the requests that it has lacked between two times at which it showed its fault."""
+        self._unconfirmed += lacking
+        if not looks_bad:
+            return
+        self._unproven_least_failed += self._unconfirmed * self._failed.lowest * self._visible()
+        # Mean durations do not show how many requests were slow: a few that pile up raise them as much as many do.
+        if _counts_slow_requests(reading):
+            slow_share = max(self._slow_share(reading) - self._slowed_at_peers(reading), 0.0)
+            self._unproven_least_slow += self._unconfirmed * slow_share
+        self._unconfirmed = 0.0
+
+    def _count_most(self, reading: Reading, lacking: float) -> None:
+        """Count a tick with less than its full weight as if its fault went on."""
+        if not lacking:
+            return
+        tick = reading.tick
+        if self._slow_share(reading):
+            # With its full weight, a queue might have made all of its requests slow, also those that it still gets.
+            bad = lacking + reading.requests * tick.passed_s
+        else:
+            bad = lacking * self._failed.highest * self._visible()
+        # Users may try again, and meet the same server as often as at their first try.
+        requests = tick.failures.total[reading.members].sum().item() * tick.passed_s
+        again = min(bad / requests, RETRIED_MAX) if requests else 0.0
+        self._unproven_most += bad / (1.0 - again)
 
     def _count(self, reading: Reading) -> None:
         """Count the requests of this tick towards its shares."""

@@ -11,6 +11,12 @@ gets. They count with the server's share of bad requests, beyond that of its pee
 - Nothing counts for an operator's drain, or for one that did not help or overloaded the peers.
 - A drain outlasts a restart of IACE. So the next process continues the estimate, and counts the time in between.
 
+That is the best guess, which JSON has. Reports state a range instead. Its lower end has only the times between two
+findings of the fault, and slow requests only where a log or a histogram counts them. Its upper end takes the fault to
+last until the server has its full weight, and any request of a slow server to be slow.
+
+A crash of IACE, or a downtime over `DOWNTIME_MAX_S`, loses that time and the requests that wait to be counted.
+
 Source: docs/screens.md.
 """
 

@@ -14,12 +14,12 @@ import numpy as np
 
 from state.machine.event import Event, EventKind
 from testbed.audit import situations
-from testbed.audit.checks import Rule, untrue_claims
+from testbed.audit.checks import WRONG_TIMES, Rule, untrue_claims
 from testbed.audit.record import Record, Results
 from testbed.audit.slowness import untrue_claims_of_speed
 from testbed.scoreboard.days.counts import FULL_SHARE, Finding, Users
 from testbed.scoreboard.days.lives import AFTERMATH_S, Episode, Verb, clock
-from testbed.scoreboard.days.record import POLL_S, DayRecord, Poll, Shown, Truth
+from testbed.scoreboard.days.record import POLL_S, DayRecord, Poll, Shown, StatedSpared, Truth
 from testbed.scoreboard.days.runs import simulated_s
 from testbed.simulated.queueing_servers import HEALTHY
 
@@ -28,7 +28,6 @@ SWITCH_S = 60.0  # after a switch of colours, in which the clients' records mix 
 SINCE_TOLERANCE_S = 60.0
 END_TOLERANCE_S = 300.0
 RESPONSE_WINDOW_S = 120.0
-WRONG_TIMES = 2.0  # an estimate that is off by this factor is untrue
 SPARED_TOLERANCE = 1 / 3
 SPARED_MIN = 20  # smaller numbers and differences are chance
 
@@ -39,33 +38,44 @@ _VERDICTS = (EventKind.ISOLATION_INTENDED, EventKind.ISOLATION_JUDGED)
 class Spared(NamedTuple):
     """The bad requests that IACE claims to have avoided in a trouble, and those by the run without it.
 
-    `least` counts failed and clearly slow requests. `most` takes the meaning of "slow" that suits IACE best.
+    `least` counts failed and clearly slow requests. `most` takes the meaning of "slow" that suits IACE best, and
+    `failed` counts no slow ones.
     """
 
-    claimed: float
+    stated: StatedSpared
     least: int
     most: int
+    failed: int
 
     @property
     def matters(self) -> bool:
-        """Whether IACE has avoided some requests, or says so."""
-        return max(self.claimed, self.least) >= SPARED_MIN
+        """Whether IACE has avoided some requests, or guesses so."""
+        return max(self.stated.guess, self.least) >= SPARED_MIN
 
     @property
     def is_close(self) -> bool:
-        """Whether the claim is within a third of the truth."""
-        return (1.0 - SPARED_TOLERANCE) * self.least <= self.claimed <= (1.0 + SPARED_TOLERANCE) * self.most
+        """Whether the guess is within a third of the truth."""
+        return (1.0 - SPARED_TOLERANCE) * self.least <= self.stated.guess <= (1.0 + SPARED_TOLERANCE) * self.most
 
     @property
     def is_untrue(self) -> bool:
-        """Whether IACE claims far more than it has done."""
-        return self.claimed > WRONG_TIMES * max(self.most, 0) + SPARED_MIN
+        """Whether the truth is far below the stated range, or far above it."""
+        stated = self.stated
+        is_too_high = _is_far_more(stated.least, self.most) or _is_far_more(stated.least_failed, self.failed)
+        return is_too_high or _is_far_more(self.least, stated.most)
 
     def __str__(self) -> str:
-        return f"IACE claims {self.claimed:.0f} spared requests, and {self.least} to {self.most} are true"
+        stated = self.stated
+        claim = f"{stated.least:.0f} to {stated.most:.0f} spared requests ({stated.least_failed:.0f} failed ones)"
+        truth = f"{self.least} to {self.most} ({self.failed} failed ones)"
+        return f"IACE claims {claim} and guesses {stated.guess:.0f}, and {truth} are true"
 
 
-def spared_in(trouble: Episode, claimed: float, users: Users, unaided: Results) -> Spared:
+def _is_far_more(requests: float, other: float) -> bool:
+    return requests > WRONG_TIMES * max(other, 0) + SPARED_MIN
+
+
+def spared_in(trouble: Episode, stated: StatedSpared, users: Users, unaided: Results) -> Spared:
     """Compare a claim with the bad requests that only the run without IACE has."""
 
     def bad_requests(results: Results, slow_s: float) -> int:
@@ -75,7 +85,7 @@ def spared_in(trouble: Episode, claimed: float, users: Users, unaided: Results) 
     usual = users.usual
     limits_s = (usual.clearly_slow_s, usual.longest_s, 2.0 * usual.median_s, np.inf)
     avoided = [bad_requests(unaided, slow_s) - bad_requests(users.results, slow_s) for slow_s in limits_s]
-    return Spared(claimed, avoided[0], max(avoided))
+    return Spared(stated, least=avoided[0], most=max(avoided), failed=avoided[-1])
 
 
 def untrue_in(day: DayRecord, users: Users, unaided: Results, starts_s: Sequence[float]) -> list[Finding]:

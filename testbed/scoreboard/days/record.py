@@ -85,6 +85,18 @@ class Sent(NamedTuple):
         return self.fields["severity"] == "critical" and self.fields["status"] != "resolved"
 
 
+class StatedSpared(NamedTuple):
+    """The spared requests in a report: the guess in JSON, and the range that operators read.
+
+    `most` is infinite if the report names servers for which it has no estimate.
+    """
+
+    guess: float
+    least: float
+    most: float
+    least_failed: float = 0.0
+
+
 @dataclass
 class DayRecord:
     """A life with IACE.
@@ -100,7 +112,7 @@ class DayRecord:
     entries: list[Entry] = field(default_factory=list)
     messages: list[Sent] = field(default_factory=list)
     resolutions: list[Claim] = field(default_factory=list)
-    spared: dict[Episode, float] = field(default_factory=dict)
+    spared: dict[Episode, StatedSpared] = field(default_factory=dict)
     results: PackedResults = field(init=False)
     costs_s: Floats = field(init=False)
 

@@ -78,4 +78,6 @@ def _usual(life: Life) -> Usual:
     service = replace(life.service, length_s=CALM_S)
     at_peak = LivingServers(Life(service, peak_s=0.0)).results().unpacked()
     at_night = LivingServers(Life(service, peak_s=DAY_S / 2)).results().unpacked()
-    return Usual(Usual.of(at_night).median_s, Usual.of(at_peak).longest_s)
+    night = Usual.of(at_night)
+    peak = Usual.of(at_peak)
+    return Usual(night.median_s, peak.longest_s, (night.means_s[0], peak.means_s[0]))

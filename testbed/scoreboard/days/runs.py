@@ -4,12 +4,13 @@ Nobody helps IACE: a server that waits for a person stays out.
 """
 
 import json
+import math
 import re
 import sys
 import time
 import traceback
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from datetime import datetime
 from pathlib import Path
 from typing import Any
@@ -22,7 +23,7 @@ from state.action import StartDeployment
 from testbed.audit.record import Claim, claim_of
 from testbed.scoreboard.days.lives import AFTERMATH_S, GREEN, HOUR_S, clock
 from testbed.scoreboard.days.living_servers import LivingServers
-from testbed.scoreboard.days.record import POLL_S, DayRecord, Entry, Poll, Sent, Shown, SiteRecord, Truth
+from testbed.scoreboard.days.record import POLL_S, DayRecord, Entry, Poll, Sent, Shown, SiteRecord, StatedSpared, Truth
 from testbed.scoreboard.days.sites import Chore, Site
 from testbed.scoreboard.runs import Variant
 from testbed.simulated.queueing_servers import HEALTHY
@@ -180,12 +181,27 @@ class SiteRun:
                     continue
                 last_s = self._second - trouble.from_s
                 reports = [port.service_report(backend, last_s) for backend in self._services[name].backends]
-                record.spared[trouble] = sum(report["avoided_requests"] for report in reports if report)
+                record.spared[trouble] = _stated_spared([report for report in reports if report])
 
 
 def simulated_s(time_text: str) -> float:
     """The second of the simulation for a time that IACE has written."""
     return datetime.fromisoformat(time_text).timestamp() - MIDNIGHT_S
+
+
+def _stated_spared(reports: Sequence[Mapping[str, Any]]) -> StatedSpared:
+    """The spared requests in the reports on both colours. A release without a range states its guess, as "about"."""
+    guess = sum(report["avoided_requests"] for report in reports)
+    ranges = [report.get("totals", {}).get("spared_range") for report in reports]
+    if not all(ranges):
+        return StatedSpared(guess, guess, math.inf)
+    is_complete = not any(report["totals"]["not_estimated"] for report in reports)
+    return StatedSpared(
+        guess,
+        least=sum(spared["least"] for spared in ranges),
+        most=sum(spared["most"] for spared in ranges) if is_complete else math.inf,
+        least_failed=sum(spared["least_failed"] for spared in ranges),
+    )
 
 
 def _shown_servers(port: Port) -> dict[str, dict[str, Shown]]:

@@ -140,7 +140,7 @@ def _by_length(days: Sequence[DayScore]) -> Rows:
                 length = next(name for name, max_s in LENGTHS_S.items() if trouble.until_s - trouble.from_s <= max_s)
                 groups[length].append((day, trouble))
                 groups["all"].append((day, trouble))
-    yield "trouble at one server", "times", "gain", "messages: median, most", "spared requests stated within a third"
+    yield "trouble at one server", "times", "gain", "messages: median, most", "spared requests guessed within a third"
     for name, troubles in groups.items():
         if not troubles:
             continue

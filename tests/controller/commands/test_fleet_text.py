@@ -10,6 +10,7 @@ from rich.console import Console
 from controller.commands import tables
 from controller.commands.questions import _in_context
 from controller.commands.screens.explanation import explanation as explanation_screen
+from controller.commands.screens.server_table import figures
 from controller.commands.screens.services import one_service
 from controller.commands.screens.status import status as status_screen
 from metrics.time_text import date_time
@@ -182,3 +183,10 @@ def test_the_doctor_begins_with_its_verdict(standings, verdict):
     """It counts the checks that failed, and those that did not run."""
     results = [{"name": standing, "standing": standing, "text": "text", "mend": ""} for standing in standings]
     assert text(tables.findings(results)).startswith(verdict)
+
+
+def test_the_table_has_the_figure_of_a_finding():
+    """The latest window also has requests from before the fault, so its share is lower."""
+    server = {"node": "web1", "requests_per_s": 4.0, "error_ratio": 0.59}
+    assert figures(server)[1] == "59 %"
+    assert figures({**server, "failures": {"bad": 19, "requests": 24, "share": 0.79}})[1] == "79 % (19 of 24)"

@@ -89,7 +89,7 @@ def test_the_report_names_gains_objections_and_limits():
     console = Console(file=io.StringIO(), width=200)
     console.print(tables.reports([document], 1))
     text = console.file.getvalue()
-    assert "about 300 bad requests" in text
+    assert "Bad requests that this spared clients: 300 at web1" in text
     assert "undid 1 of 1 isolation within 15 min:\n  once: a load test" in text
     assert text.count("2 servers of its group must stay in service") == 1
 

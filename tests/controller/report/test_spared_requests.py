@@ -147,6 +147,7 @@ class Scripted:
         self.estimate = SparedRequests()
         self.second = 0
         self.spared = 0.0
+        self.sums = Counter()
         self._by_load = by_load
         self._errors_wait = errors_wait
 
@@ -180,6 +181,7 @@ class Scripted:
             self.second += 1
             points = self.estimate.tick(float(self.second), topology, fleet.servers, findings)
             self.spared += sum(value for series, value in points.items() if series.endswith(".avoided"))
+            self.sums.update({series.rpartition(".")[2]: value for series, value in points.items()})
 
 
 @pytest.mark.parametrize(("open_requests", "least", "most"), [(5.0, 1.0, 10.0), (0.0, 300.0, 2000.0)])
@@ -208,6 +210,36 @@ def test_requests_that_become_slow_at_the_peers_are_subtracted(peers_ms, share):
     service.run(300, peers_ms=peers_ms)
     service.run(1, rate=10.0, took_ms=500.0, looks_bad=True, peers_ms=peers_ms)
     assert service.spared == pytest.approx(3000 * share, rel=0.1)
+
+
+def test_the_lower_end_has_only_the_time_between_two_findings():
+    """The server lacks 1,000 requests in each drain. Its fault may have ended just after the second one began."""
+    service = Scripted()
+    for _ in range(2):
+        service.run(3, rate=10.0, failing=1.0, looks_bad=True)
+        service.run(100)
+    assert service.sums["least_failed"] == pytest.approx(1000, rel=0.05)
+    assert 2000 <= service.sums["most_avoided"] < 3000
+
+
+def test_a_fault_that_has_paused_does_not_raise_the_lower_end():
+    """The server answers well after its drain, and fails again later."""
+    service = Scripted()
+    service.run(3, rate=10.0, failing=1.0, looks_bad=True)
+    service.run(100)
+    service.run(20, rate=10.0)
+    service.run(3, rate=10.0, failing=1.0, looks_bad=True)
+    assert service.sums["least_failed"] == 0.0
+
+
+def test_mean_durations_give_no_lower_end_for_slow_requests():
+    """A few requests that pile up raise a mean as much as many slow ones do."""
+    service = Scripted()
+    service.run(3, rate=10.0, took_ms=500.0, looks_bad=True)
+    service.run(100)
+    service.run(1, rate=10.0, took_ms=500.0, looks_bad=True)
+    assert service.sums["least_slow"] == 0.0
+    assert service.sums["most_avoided"] >= 1000
 
 
 def test_a_slow_second_of_a_server_that_only_has_errors_is_chance():
@@ -293,7 +325,7 @@ def test_stored_totals_are_those_of_the_period(tmp_path):
         for second in range(100):
             points = RequestTotals(2.0, 1.0, 0.5).points("shop/10.0.0.1:80") | {"node.old.avoided": 9.0}
             store.write(Point(series, second * NS_PER_S, value) for series, value in points.items())
-        assert stored_totals(store, "shop/10.0.0.1:80", 50.0, 200.0) == (100.0, 50.0, 25.0, 0.0)
+        assert stored_totals(store, "shop/10.0.0.1:80", 50.0, 200.0) == RequestTotals(100.0, 50.0, 25.0, 0.0)
         assert stored_totals(store, "old", 0.0, 200.0).spared == 0.0
 
 
@@ -310,8 +342,22 @@ def test_the_report_begins_with_the_totals_of_all_services():
     api = totals_fields(1, {"api1": RequestTotals(50.0, 30.0, 0.0, 4.0)}, ["api1"])
     text = report_text({"service": "shop", "totals": shop}, {"service": "api", "totals": api})
     assert text.startswith("3 incidents in 2 services")
-    assert "failed requests 50 1,600 1,550 slow requests 4 34 30" in text
+    assert "failed requests 50 at least 1,600 at least 1,550 failed or slow requests 54 1,634 1,580" in text
     assert "IACE cannot tell what taking requests from web2 has spared" in text
+
+
+@pytest.mark.parametrize(
+    ("totals", "row"),
+    [
+        (RequestTotals(400.0, failed=16.0, least_failed=200.0, most=600.0), "failed requests 16 216 to 616 200 to 600"),
+        (RequestTotals(spared_slow=400.0, slow=16.0, most=900.0), "failed or slow requests 16 16 to 916 up to 900"),
+    ],
+)
+def test_the_report_states_spared_requests_as_a_range(totals, row):
+    """The guess is only in JSON."""
+    text = report_text({"service": "shop", "totals": totals_fields(1, {"web1": totals}, ["web1"])})
+    assert row in text
+    assert "400" not in text
 
 
 def test_a_repetition_replaces_the_lines_of_its_incidents():

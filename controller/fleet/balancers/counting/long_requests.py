@@ -95,6 +95,11 @@ class LongRequests:
         self._services: dict[str, _Service] = {}
         self._first_s = math.inf  # monotonic time of the first reading
 
+    @property
+    def with_long_lived(self) -> frozenset[str]:
+        """The services whose counts and durations lack their long-lived requests."""
+        return frozenset(name for name, service in self._services.items() if service.has_long_lived)
+
     def services(self, at_s: float) -> frozenset[str]:
         """Begin a reading at this monotonic time, and return the services that have had long requests lately."""
         self._first_s = min(self._first_s, at_s)

@@ -233,6 +233,11 @@ class _Balancer:
         self._closed = threading.Event()
         self._thread: threading.Thread | None = None
 
+    @property
+    def with_long_lived(self) -> frozenset[str]:
+        """The clusters whose counts and durations lack their long-lived requests."""
+        return self._long_requests.with_long_lived
+
     def read(self, ends_s: float) -> dict[ServerKey, Floats]:
         """The counts of each server since the last call."""
         length_s, self._read_s = min(time.monotonic() - self._read_s, IDLE_S), time.monotonic()
@@ -393,14 +398,18 @@ class EnvoyCounters(ServerCounters):
         silent = (balancer.admin.url for balancer in self._balancers if balancer not in readings)
         self.missing = tuple(MissingSource(url, f"{url} does not answer") for url in silent)
         totals: dict[str, Floats] = {}
-        for reading in readings.values() if self._last_s is not None else ():
+        coarsely_timed = set[str]()
+        for balancer, reading in readings.items() if self._last_s is not None else ():
+            with_long_lived = balancer.with_long_lived
             for key, counts in reading.items():
                 name = self._governed.node(*key)
                 totals[name] = totals.get(name, 0.0) + counts
+                if key[0] in with_long_lived:
+                    coarsely_timed.add(name)
         length_s, self._last_s = 0.0 if self._last_s is None else at_s - self._last_s, at_s
         unknown = np.full(len(Count), np.nan)
         columns = np.array([totals.get(name, unknown) for name in servers], np.float32).reshape(-1, len(Count))
-        return Activity(at_s, length_s, tuple(servers), columns.T)
+        return Activity(at_s, length_s, tuple(servers), columns.T, coarsely_timed=frozenset(coarsely_timed))
 
     def describe(self, deadline_s: float) -> str:
         """Say for `iace doctor` which servers are counted, and how their durations are found."""

@@ -42,6 +42,11 @@ class LongWaits:
         self._examined: Mapping[sessions.SessionKey, int] = {}  # the age of each at the latest reading
         self._looked_at = -math.inf
 
+    @property
+    def with_long_lived(self) -> frozenset[str]:
+        """The backends whose counts and durations lack their long-lived requests."""
+        return self._long_requests.with_long_lived
+
     def remove(
         self, counts: Floats, backend_of: Mapping[str, str], open_count: float, at_s: float, ends_s: float
     ) -> None:

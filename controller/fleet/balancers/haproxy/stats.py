@@ -194,7 +194,8 @@ class HAProxyCounters(ServerCounters):
         total = np.where(unknown, np.nan, np.nansum(counts, axis=0))
         unseen = [balancer.unseen for balancer in answers if balancer.unseen is not None]
         all_unseen = np.sum(unseen, axis=0) if unseen else None
-        return Activity(at_s, length_s, tuple(servers), total.astype(np.float32), all_unseen)
+        coarsely_timed = frozenset[str]().union(*(balancer.coarsely_timed() for balancer in answers))
+        return Activity(at_s, length_s, tuple(servers), total.astype(np.float32), all_unseen, coarsely_timed)
 
     def _latest_readings(self) -> list[Reading]:
         return [balancer.reading for balancer in self._balancers if balancer.reading]
@@ -225,6 +226,13 @@ class _Balancer:
         now_s = self.reading.at_s
         self._sticky_until = {server: until for server, until in self._sticky_until.items() if now_s < until}
         return self.reading.with_own_clients.union(self._sticky_until)
+
+    def coarsely_timed(self) -> frozenset[str]:
+        """The servers of the backends with long polls."""
+        backends = self._long_waits.with_long_lived
+        if not backends or self.reading is None:
+            return frozenset()
+        return frozenset(server for server, backend in self.reading.backend_of.items() if backend in backends)
 
     def not_judged(self) -> Mapping[str, BalancerNote]:
         """Return the faults that cannot be seen at each server. A missing field of the sessions is reported first."""
