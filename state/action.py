@@ -159,6 +159,22 @@ def _plain(value: object) -> object:
 MOVE_SESSIONS = "move_sessions"
 
 
+class NoReduction(StrEnum):
+    """Why a bad server keeps its whole weight although a limit forbids its drain; texts.toml words each reason."""
+
+    SWITCHED_OFF = "switched_off"
+    NOT_ADJUSTABLE = "not_adjustable"
+    ONLY_WATCHED = "only_watched"
+    IN_FLIGHT = "in_flight"
+    RATE = "rate"
+    HAD_NO_EFFECT = "had_no_effect"
+    JUST_ENDED = "just_ended"
+    FEW_HEALTHY_PEERS = "few_healthy_peers"
+    NOT_CLEARLY_WORSE = "not_clearly_worse"
+    FEW_REQUESTS = "few_requests"
+    PEERS_BUSY = "peers_busy"
+
+
 @dataclass(frozen=True, slots=True)
 class Refusal:
     """A decision not to act. Refusals are equal if rule, guard and subject are, regardless of the values.
@@ -174,6 +190,7 @@ class Refusal:
         servers: for a guard on a share of the nodes, the number of all; else 0. Only for messages.
         neighbour: for a repair, the other server that it reaches and that the guard keeps in service; else "".
         detail: the particular reason, if it says more than the guard's text, such as a balancer's answer; else "".
+        no_reduction: for a drain that a limit forbids, why no lower weight took its place; else None.
     """
 
     rule: str
@@ -185,6 +202,7 @@ class Refusal:
     servers: int = field(default=0, compare=False)
     neighbour: str = field(default="", compare=False)
     detail: str = field(default="", compare=False)
+    no_reduction: NoReduction | None = field(default=None, compare=False)
 
 
 class Reply(StrEnum):

@@ -18,6 +18,7 @@ import numpy as np
 
 from metrics.kpi import ERROR_RATIO
 from metrics.observation import Bools, NodeId, RequestCounts
+from state.action import NoReduction
 from state.governor_inputs import Draft, NodeView, ServicePart
 from state.journal.records import NodeRecord, ZoneShift
 from state.machine.return_causes import ReturnCause
@@ -87,6 +88,13 @@ class Recovery(NamedTuple):
         return self.has_evidence and not self.share > self.limit
 
 
+class _Wait(NamedTuple):
+    """Until when a node is not reduced again, and why."""
+
+    until_s: float
+    reason: NoReduction
+
+
 class ReductionWatch:
     """The reductions in one service; its attributes are volatile."""
 
@@ -94,16 +102,25 @@ class ReductionWatch:
         self.policy = policy
         self._evidence, self._detector = evidence, evidence.detector
         self._tested: dict[NodeId, float] = {}  # the time of the baseline against which each weight was tested
-        self._not_before_s: dict[NodeId, float] = {}  # when nodes may be reduced again
+        self._waits: dict[NodeId, _Wait] = {}
 
-    def plan(self, draft: Draft, budget: BudgetState, view: NodeView, index: int) -> Reduction | None:
-        """How a bad node is reduced in favour of its group; None if too few of the group are known to be healthy."""
-        name, group = view.topology.nodes[index], view.active & ~budget.out & view.group_of(index)
+    def plan(self, draft: Draft, budget: BudgetState, view: NodeView, index: int) -> Reduction | NoReduction:
+        """How a bad node is reduced in favour of its group, or why it is not."""
+        name = view.topology.nodes[index]
+        if obstacle := _lasting_obstacle(self.policy, view, index):
+            return obstacle
+        if (wait := self._waits.get(name)) and draft.now_s < wait.until_s:
+            return wait.reason
+        group = view.active & ~budget.out & view.group_of(index)
         node = view.among([name])
         healthy = group & self._detector.assessed_nodes & ~self._detector.looking_bad & ~budget.reduced & ~node
-        fault = find_fault(view, node, healthy) if draft.now_s >= self._not_before_s.get(name, -math.inf) else None
-        if fault is None or 2 * np.count_nonzero(healthy & ~bad_too(view, fault)) < np.count_nonzero(group):
-            return None
+        fault = find_fault(view, node, healthy)
+        if fault is not None:
+            healthy = healthy & ~bad_too(view, fault)
+        if 2 * np.count_nonzero(healthy) < np.count_nonzero(group):
+            return NoReduction.FEW_HEALTHY_PEERS
+        if fault is None:
+            return NoReduction.NOT_CLEARLY_WORSE
         return plan_reduction(self.policy, budget, view, index, fault)
 
     def has_settled(self, draft: Draft, view: NodeView, node: NodeId) -> bool:
@@ -115,9 +132,10 @@ class ReductionWatch:
         view = part.view
         if cause := self._others_problem(draft, part, node):
             # Until the windows have filled again, the node may seem to be the only bad one.
-            self._not_before_s[node] = draft.now_s + settling_s(view, self._evidence.tick_s)
+            self._waits[node] = _Wait(draft.now_s + settling_s(view, self._evidence.tick_s), NoReduction.JUST_ENDED)
         elif self._has_no_effect(draft, view, node):
-            cause, self._not_before_s[node] = ReturnCause.NO_EFFECT, draft.now_s + self.policy.backoff_max_s
+            cause = ReturnCause.NO_EFFECT
+            self._waits[node] = _Wait(draft.now_s + self.policy.backoff_max_s, NoReduction.HAD_NO_EFFECT)
         return cause
 
     def _has_no_effect(self, draft: Draft, view: NodeView, node: NodeId) -> bool:
@@ -198,22 +216,34 @@ def worst_fault(view: NodeView, index: int) -> Fault | None:
 
 def plan_reduction(
     policy: IsolationPolicy, budget: BudgetState, view: NodeView, index: int, fault: Fault
-) -> Reduction | None:
-    """How the node at this index is reduced; None if that is not possible.
+) -> Reduction | NoReduction:
+    """How the node at this index is reduced, or why that is not possible.
 
     It keeps `reduced_share` of its requests, and fewer if it does more harm than a slow node. It keeps more if its
     recovery could not be seen otherwise, or if the others would be too busy.
     """
+    if obstacle := _lasting_obstacle(policy, view, index):
+        return obstacle
     requests = float(all_requests(view)[index])
-    is_adjustable = view.topology.nodes[index] in view.servers.adjustable
-    if policy.absolute_max == 0 or not is_adjustable or not requests or budget.tokens < 1 - isolation.ROUNDING:
-        return None
+    if not requests or REQUESTS_MIN / requests > SHARE_MAX:
+        return NoReduction.FEW_REQUESTS
+    if budget.tokens < 1 - isolation.ROUNDING:
+        return NoReduction.RATE
     harm = max(isolation.harm(view.findings, index) or 0.0, isolation.SLOW_HARM)
     deserved = policy.reduced_share * isolation.SLOW_HARM / harm
     share = max(deserved, REQUESTS_MIN / requests, _share_for_load(policy, budget, view, index))
-    if share > SHARE_MAX or policy.reduced_share > SHARE_MAX:
-        return None
+    if share > SHARE_MAX:  # the other two shares are known to be small enough
+        return NoReduction.PEERS_BUSY
     return Reduction(math.ceil(100 * share - isolation.ROUNDING) / 100, *fault)
+
+
+def _lasting_obstacle(policy: IsolationPolicy, view: NodeView, index: int) -> NoReduction | None:
+    """Why the settings or the balancer allow no lower weight for the node at this index; None if they do."""
+    if policy.absolute_max == 0 or policy.reduced_share > SHARE_MAX:
+        return NoReduction.SWITCHED_OFF
+    if view.topology.nodes[index] not in view.servers.adjustable:
+        return NoReduction.NOT_ADJUSTABLE
+    return None
 
 
 def bad_too(view: NodeView, fault: Fault) -> Bools:

@@ -166,6 +166,8 @@ def _server_refusals(data: ExplanationFields, node: NodeFields) -> Iterator[str]
         is_explained = guard == "observe_only" and node.get("outlook") and node.get("guard")
         if not (is_over or is_explained or node.get("disposable")):  # the latter is never readmitted
             yield _refusal(refusal, subject, terms)
+            if refusal.get("lasts") and (reason := refusal.get("weight_kept_because")):
+                yield f"its weight is not lowered either: {reason}"
 
 
 def _refusal(refusal: NotDoneFields, subject: str, terms: Vocabulary) -> str:

@@ -31,6 +31,9 @@ class NotDoneFields(_Refusal):
     first_s: Annotated[float, "`first` in plant time."]
     first: Annotated[str | None, "When it was first refused.", AT]
     lasts: Annotated[bool, "Whether it is still refused."]
+    weight_kept_because: NotRequired[
+        Annotated[str, "If a limit forbids a drain: why the weight was not lowered.", "IACE only watches this server"]
+    ]
 
 
 class AdviceFields(TypedDict):

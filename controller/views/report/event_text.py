@@ -111,6 +111,11 @@ def why_refused(refusal: "Refusal | Blocked", terms: Vocabulary | None = None) -
     return because(refusal.guard, refusal.observed, refusal.limit, refusal.servers, terms)
 
 
+def why_not_reduced(reason: str) -> str:
+    """Explain a `NoReduction`: why a server that may not be drained gets no lower weight either."""
+    return str(texts()["no_reduction"][reason])
+
+
 def plain_reason(guard: str, terms: Vocabulary | None = None) -> str:
     """Explain why `guard` refuses an action, without figures."""
     text = texts()["limits"].get(guard) or texts()["reasons"].get(guard)

@@ -11,7 +11,7 @@ from controller.views.answers.events import ChangeFields
 from controller.views.answers.explanation import ExplanationFields
 from controller.views.answers.problems import NotDoneFields
 from controller.views.answers.servers import NodeFields, SignalFields
-from controller.views.report.event_text import compared, why_refused
+from controller.views.report.event_text import compared, why_not_reduced, why_refused
 from controller.views.report.run_record import Recorded, Refused
 from controller.views.status.daemon_status import EVENTS_LISTED, DaemonStatus, dated_events, lasts, subjects
 from controller.views.status.obstacles import obstacles_of
@@ -263,7 +263,7 @@ def _not_done(status: DaemonStatus, refused: Refused) -> NotDoneFields:
     """A refused action, with the guard's observed value and its limit."""
     refusal = refused.latest
     observed, limit = compared(refusal.rule, refusal.guard, refusal.observed, refusal.limit, status.calendar.text)
-    return {
+    fields: NotDoneFields = {
         "rule": refusal.rule,
         "guard": refusal.guard,
         "observed": _number(refusal.observed),
@@ -277,6 +277,9 @@ def _not_done(status: DaemonStatus, refused: Refused) -> NotDoneFields:
         "first": time_of_day(status.calendar, refused.first_s),
         "last": time_of_day(status.calendar, refusal.at_s),
     }
+    if refusal.no_reduction is not None:
+        fields["weight_kept_because"] = why_not_reduced(refusal.no_reduction)
+    return fields
 
 
 def _signal(figure: NodeFigure) -> SignalFields:

@@ -106,7 +106,8 @@ class ZoneShifts:
         for index in np.flatnonzero(members & ~budget.reduced).tolist():
             planned = reduction.plan_reduction(self.policy, budget, view, index, fault)
             allowed = permission_for(view.topology.nodes[index], view.servers, self.policy).allowed
-            if planned is not None and allowed is Allowed.ANY_FAULT and not view.findings.watched_because(index):
+            may_act = allowed is Allowed.ANY_FAULT and not view.findings.watched_because(index)
+            if isinstance(planned, reduction.Reduction) and may_act:
                 yield index, planned._replace(zone=zone)
 
     def _members(self, zone: str) -> Bools:

@@ -6,11 +6,11 @@ import pytest
 
 from controller.fleet.balancers.kind import Weight, WeightTable
 from controller.fleet.balancers.plan import planned_weights
-from controller.views.report.event_text import sentence
-from state.action import Approve, Exempt, ExemptionKind, Pause, Restore, Resume, StartDeployment
+from controller.views.report.event_text import sentence, why_not_reduced
+from state.action import Approve, Exempt, ExemptionKind, NoReduction, Pause, Restore, Resume, StartDeployment
 from state.machine.event import EventKind as E
 from state.machine.return_causes import ReturnCause
-from state.nodes.guards.guards import Guard
+from state.nodes.guards.guards import LIMIT_GUARDS, Guard
 from state.nodes.isolation import Mode
 from testbed.simulated.idle_service import BROKEN, FAILING, LEARNED_S, SLOW, WeightedStage
 from testbed.simulated.queueing_servers import Fault
@@ -277,6 +277,29 @@ def test_a_weight_without_effect_is_noticed_after_a_restart():
     stage.restart()
     stage.suffer(40, web2=FAILING)
     assert return_reasons(stage) == [ReturnCause.NO_EFFECT.row.text]
+
+
+@pytest.mark.quick
+@pytest.mark.parametrize(
+    ("settings", "reason"),
+    [
+        ({"policy": {"reduced_share": 1.0}}, NoReduction.SWITCHED_OFF),
+        ({"policy": {"load_max": 0.8}, "capacity": 30.0}, NoReduction.PEERS_BUSY),
+        ({}, NoReduction.HAD_NO_EFFECT),
+    ],
+)
+def test_a_refused_drain_says_why_no_lower_weight_follows(settings, reason):
+    """The refusal names the limit as its guard, and carries the reason against a lower weight."""
+    stage = WeightedStage(2, **settings)
+    stage.servers.ignores_weights = True
+    stage.suffer(15 if settings else 70, web2=FAILING)
+    assert (stage.refusals[-1].guard in LIMIT_GUARDS, stage.refusals[-1].no_reduction) == (True, reason)
+
+
+@pytest.mark.quick
+def test_every_reason_against_a_lower_weight_has_its_own_words():
+    """`iace explain` prints them."""
+    assert len({why_not_reduced(reason) for reason in NoReduction}) == len(NoReduction)
 
 
 def test_a_weight_without_effect_is_restored():
