@@ -177,8 +177,8 @@ def _about_servers(
         yield state
     else:  # without evidence, the reason says who or what has taken it out
         yield f"{state}{': ' if node is None or _is_found_bad(node) else ', '}{reasons[0]}"
-    others = slice(1 if is_found_bad or len(conditions) == 1 else 0, None)
-    for condition, reason in zip(conditions[others], reasons[others], strict=False):
+    further = slice(1 if is_found_bad or len(conditions) == 1 else 0, None)
+    for condition, reason in zip(conditions[further], reasons[further], strict=False):
         yield f"{condition.subject}: {reason}"
     does = "waits" if subject is None else subject.get("does", "waits")
     if first.alert in (BAD, BLOCKED):
@@ -215,7 +215,7 @@ def _why_in_service(
 
 
 def _is_found_bad(node: NodeFields) -> bool:
-    """Whether IACE has evidence against a server. One that others have taken out, or that is down, has none."""
+    """Whether IACE has evidence against a server. It has none if others have drained it, or if it is down."""
     if node["status"] in OUT:
         return bool(node.get("reason")) and node["by"] == POLICY
     return bool(node.get("reason")) and node.get("active", True)

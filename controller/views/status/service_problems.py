@@ -159,7 +159,6 @@ _FORMATS: Mapping[str, Callable[[Any], str]] = {
     "names": named,
     "short": _short,
     "aside": _aside,
-    "evidence": without_signal,
     "servers": server_names,
     "sorted_servers": lambda servers: named(sorted(map(_short, servers))),
     "look": lambda servers: "look" if len(servers) > 1 else "looks",

@@ -45,7 +45,7 @@ class Change:
         servers: the first servers that it concerns.
         count: how many servers it concerns.
         other: the service that the requests came from, or went to.
-        is_rolling: whether its servers were away in turn, and not all at once.
+        is_rolling: whether its servers were away in turn, and not together.
         repaired: those of its servers that were restarted after IACE had found them bad.
     """
 
@@ -68,7 +68,7 @@ def related(changes: Sequence[Change], size: int, suspects: Collection[NodeId] =
     """The changes that can explain a problem of a service with `size` servers, or of these `suspects` in it.
 
     The start of a few servers does not explain why the others are bad. Servers that were replaced are not missed, and
-    requests that have left harm nobody here.
+    requests that have left do no harm here.
     """
     came = sum(change.count for change in changes if change.kind is ChangeKind.CAME)
     if came >= sum(change.count for change in changes if change.kind is ChangeKind.LEFT):

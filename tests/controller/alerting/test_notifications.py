@@ -505,7 +505,7 @@ def test_a_lower_weight_is_a_state_of_its_own(night, webhook, tmp_path, monkeypa
     with_weights(fleet.fleet, BOTH)
     (sample,) = reports(fleet, 30)
     assert (sample.alert, sample.node) == ("IaceTrafficReduced", "api/web-2")
-    assert re.match(r"api/web-2 gets \d+ % of its requests\napi/web-2: errors", sample.description)
+    assert re.match(r"Bad server api/web-2: .* an error.*\napi/web-2 gets \d+ % of its requests", sample.description)
     assert [body["alert"] for body in webhook.bodies] == ["IaceTrafficReduced"]
     client = create_app(fleet.daemon, fleet.load().api, TokenFile(tmp_path / FILE)).test_client()
     scrape = client.get("/metrics").text

@@ -351,11 +351,11 @@ def test_each_kind_of_problem_has_its_step(wells):
     assert steps[2] == "Start or repair s5, s6; the load balancer readmits them when their checks pass"
 
 
-@pytest.mark.parametrize(("nodes", "which"), [({}, "none"), ({"s7": ISOLATED}, "no further server")])
+@pytest.mark.parametrize(("nodes", "which"), [({}, "no server"), ({"s7": ISOLATED}, "no further server")])
 def test_a_bad_group_does_not_deny_an_earlier_isolation(nodes, which):
     """The line of a service says that IACE isolates none only if none is isolated."""
     (service,) = services(with_three_out(nodes=nodes, wells=["shop"]))
-    assert f"so IACE drains {which} (" in service["problem"]
+    assert f"IACE drains {which}, because" in service["problem"]
 
 
 def test_a_server_is_not_called_healthy_while_most_requests_fail():
