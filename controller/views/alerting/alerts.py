@@ -1,39 +1,24 @@
-"""Every alert with its texts for the operator, and the checks that find the conditions of IACE itself and of KPIs.
+"""Every alert with its texts for the operator.
 
 CONTRIBUTING.md says how to add one. A problem, a server, a group and a proposal have the same fields for the operator:
 `does`, `does_not` and `to_do`.
-
-A check returns the values of its alert's `sentence` for each match. A healthy system exceeds limits for single ticks
-(docs/qecs/model.md section 4), so a limit of a KPI counts as broken if the KPI was outside it for more than half of its
-window. Prometheus judges likewise, by the last minute.
 """
 
 from __future__ import annotations
 
-import math
 import tomllib
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NamedTuple, TypedDict
+from typing import TYPE_CHECKING, NamedTuple, TypedDict
 
 from controller.system import shipped_files
-from controller.views.report.event_text import (
-    Vocabulary,
-    failed_program_text,
-    named,
-    refused_action,
-    times,
-)
-from metrics.kpi import CATALOGUE, EVERY_KPI, Kpi, KpiStatus, Limit, Side, kpi_alert
-from metrics.number_text import percent, quantity
-from metrics.shell_text import iace_command
-from metrics.store.sqlite import BYTES_A_MIB
+from controller.views.report.event_text import Vocabulary, named, refused_action
+from metrics.kpi import CATALOGUE, EVERY_KPI, Kpi, Limit, Side, kpi_alert
+from metrics.number_text import percent
 from metrics.time_text import date_time, duration, unix_time
-from state.journal.records import NodeStatus
-from state.machine.event import BEFORE_GOVERNING, Phase
 from state.problems.problem import Condition, SubjectKind, Urgency, Wait
 
 if TYPE_CHECKING:
@@ -41,11 +26,6 @@ if TYPE_CHECKING:
 
     from controller.views.answers.events import ChangeFields
     from controller.views.answers.problems import AdviceFields, HeldBackFields
-    from metrics.export.snapshot import ExportSnapshot
-    from metrics.kpi import KpiVerdict
-    from metrics.observation import MissingData, MissingSource
-    from metrics.store.writer import StoreAccounts
-    from state.status import Status
 
     class Advised(TypedDict, total=False):
         """The fields for the operator, of a problem, a server, a group or a proposal."""
@@ -57,14 +37,6 @@ if TYPE_CHECKING:
         to_do: ReadOnly[str]
 
 
-Matches = Iterable[Mapping[str, Any]]  # each has the values that the sentence of its alert names
-
-_TICKS_WINDOW_S, _MISSED_SHARE = 300.0, 0.05
-_STORE_WINDOW_S, _BACKLOG_WINDOW_S = 600.0, 300.0
-_ANOMALY_WINDOW_S = 300.0
-_TRIALS_WINDOW_S, _ROLLBACK_WINDOW_S, _ROLLED_BACK_MIN = 1800.0, 600.0, 3
-
-_WITHOUT_NODES = "Find out what changed in the cluster when this began: `{history}` shows the course"
 _CLEAR = "iace safe-mode clear --reason TEXT"
 _RETRIED = f"See what the failed check reports. IACE retries the phase automatically; to retry now: {_CLEAR}"
 _SAFE_MODE_EXITS: Mapping[str, str] = {
@@ -77,11 +49,6 @@ _SAFE_MODE_EXITS: Mapping[str, str] = {
     "PROBE_ENDED": "Repair the ledger, and check the balances of the accounts probe/*. IACE repeats the forbidden "
     f"transactions only when you ask: {_CLEAR}",
 }
-_PHASE_CHECKS = ("ledger.probe.", "ledger.stress", "field.", "telemetry.")  # governing does not repeat these
-_RUN_AGAIN = (
-    "Remove the cause. Then stop the daemon, and let `iace run` pass this check, with the same data directory and "
-    "--allow-probes or --allow-fault-injection"
-)
 
 
 class Severity(StrEnum):
@@ -109,57 +76,6 @@ class SafeMode(NamedTuple):
 
 
 @dataclass(frozen=True, slots=True)
-class LiveStatus:
-    """The input of the checks: the daemon's status after a tick.
-
-    Attributes:
-        metrics: the content of `/metrics`.
-        decided: the status of the servers and services.
-        phase, safe_mode: the controller's state, and its SAFE_MODE if it is in one.
-        kpis: the verdict on each KPI; empty before the first tick.
-        catalogue: each KPI with its current limits.
-        missing_sources: sources of measurements that do not answer while others do, each with the reason.
-        missing_data: what sources that answer lack.
-        groups: the clusters of the system, or the groups of a fleet.
-        source: the source of the measurements, in the operator's terms.
-        connected: whether the source answers.
-        held_by: another controller that governs the same system; "" for none.
-        tick_age_s: seconds since the latest tick with new measurements; None before the first.
-        running_s: seconds since the daemon's first tick.
-        gathering: whether the daemon has just started, so that missing measurements are no problem yet.
-        unix_s: converts a plant time to Unix time; None if it is unknown.
-        increase: the increase of a counter, from its name, its current value, and the period in seconds.
-        likely_cause: says what explains a cluster's bad KPIs; "" if nothing does.
-        remedy: says what a person could change about that cause.
-    """
-
-    metrics: ExportSnapshot
-    decided: Status
-    phase: Phase
-    safe_mode: SafeMode | None
-    kpis: Mapping[str, KpiVerdict]
-    catalogue: Mapping[str, Kpi]
-    missing_sources: Sequence[MissingSource]
-    missing_data: Sequence[MissingData]
-    groups: Collection[str]
-    source: str
-    connected: bool
-    held_by: str
-    tick_age_s: float | None
-    running_s: float
-    gathering: bool
-    unix_s: Callable[[float], float | None]
-    increase: Callable[[str, float, float], float]
-    likely_cause: Callable[[], str]
-    remedy: Callable[[], str] = str
-
-
-def never(_now: LiveStatus) -> Matches:
-    """The check of an alert about servers or services, or of one that only Prometheus can find."""
-    return ()
-
-
-@dataclass(frozen=True, slots=True)
 class Alert:
     """A kind of problem, with all texts for the operator. These name the words of a `Vocabulary` in braces.
 
@@ -169,9 +85,6 @@ class Alert:
         does: what IACE does about it; continues "IACE ...".
         does_not: what IACE does not do, although an operator may expect it, with the reason; continues "it ...".
         to_do: what the operator should do; NODE is replaced by the name of the worst server.
-        check: finds the problem in the daemon's own status; returns the values of `sentence` for each match. These
-            values replace fields of the problem: `subject`, the KPI or store; `since_s`, a Unix time; `to_do`;
-            `cause`, the likely one; `covers`, the servers that it explains.
         sentence: the problem in `iace status`, as a format string without a full stop.
         remedies: the rules that treat it: isolate, restore, repair, heal; empty if it is not about servers or KPIs.
         implied_by: the name of a more severe alert that includes this one.
@@ -190,7 +103,6 @@ class Alert:
     does: str = ""
     does_not: str = ""
     to_do: str = ""
-    check: Callable[[LiveStatus], Matches] = never
     sentence: str = ""
     remedies: tuple[str, ...] = ()
     implied_by: str = ""
@@ -256,14 +168,8 @@ def by_name() -> Mapping[str, Alert]:
             fields["subject"] = SubjectKind(fields.get("subject", SubjectKind.CONTROLLER))
             is_told = fields["severity"] is Severity.CRITICAL or fields["subject"] is not SubjectKind.CONTROLLER
             fields["wait"] = Wait(fields.get("wait", Wait.USUAL if is_told else Wait.NEVER))
-            alerts[name] = Alert(name, check=CHECKS.get(name, never), **fields)
+            alerts[name] = Alert(name, **fields)
     return alerts
-
-
-@cache
-def checked_alerts() -> Sequence[Alert]:
-    """The alerts that have a check."""
-    return [alert for alert in by_name().values() if alert.check is not never]
 
 
 def runbook(name: str) -> str:
@@ -280,16 +186,12 @@ def _kpi_alerts(advice: Mapping[str, Mapping[str, str]]) -> Iterator[Alert]:
         if kpi.limit is None:
             continue
         has_critical = kpi.limit.critical is not None
-        healthy = {KpiStatus.WARNING: "healthy"} | ({} if has_critical else {KpiStatus.CRITICAL: "critical"})
-        for level, levels in {"healthy": healthy, "critical": {KpiStatus.CRITICAL: "critical"}}.items():
-            if level == "critical" and not has_critical:
-                continue
+        for level in ("healthy", "critical") if has_critical else ("healthy",):
             yield Alert(
                 kpi_alert(kpi.name, "Unhealthy" if level == "healthy" else "Critical"),
                 Severity.WARNING if level == "healthy" else Severity.CRITICAL,
                 f"{kpi_title(kpi)} has mostly been {wrong_side(kpi.limit)} its {level} limit.",
                 **advice.get(kpi.name, advice["default"]),
-                check=partial(kpi_limit, kpi.name, levels),
                 sentence="{title} has mostly been {side} its {level} limit of {value}, latest value {now}",
                 remedies=("isolate", "heal"),
                 implied_by=kpi_alert(kpi.name, "Critical") if level == "healthy" and has_critical else "",
@@ -339,11 +241,6 @@ def refusal(reason: HeldBackFields, terms: Vocabulary) -> str:
     return f"{undone}: {reason.get('because')}"
 
 
-def when(value: object, **values: object) -> Matches:
-    """One match if `value` is true, with it and `values` for the sentence."""
-    return [{"value": value, **values}] if value else []
-
-
 def safe_mode_exit(cause: object) -> str:
     """What ends SAFE_MODE, by the event that caused it."""
     return _SAFE_MODE_EXITS.get(str(cause), f"Remove the cause, then: {_CLEAR}")
@@ -357,113 +254,6 @@ def kpi_title(kpi: Kpi) -> str:
 def wrong_side(limit: Limit) -> str:
     """Where the unhealthy values are, relative to a limit."""
     return "below" if limit.side is Side.AT_LEAST else "above"
-
-
-def kpi_limit(name: str, levels: Mapping[KpiStatus, str], now: LiveStatus) -> Matches:
-    """A match if the KPI is persistently outside one of these limits."""
-    verdict, kpi = now.kpis.get(name), now.catalogue.get(name)
-    if verdict is None or kpi is None or kpi.limit is None or verdict.persistent not in levels:
-        return ()
-    level, limit = levels[verdict.persistent], kpi.limit
-    bound = limit.critical if level == "critical" and limit.critical is not None else limit.healthy
-    texts = {"title": kpi_title(kpi), "now": quantity(verdict.value), "side": wrong_side(limit), "level": level}
-    if name in CATALOGUE and not now.groups:  # the alert's own advice is about nodes
-        texts["to_do"] = _WITHOUT_NODES.format(history=iace_command("history", name))
-    return when(quantity(bound), subject=name, cause=now.likely_cause(), **texts)
-
-
-def _not_leading(now: LiveStatus) -> Matches:
-    if not now.held_by:
-        return when(not now.metrics.leader, why="it is not the leader")
-    to_do = (
-        "Nothing, if this one is a standby: it takes over when the other one stops. Otherwise configure different "
-        "servers for each"
-    )
-    return when(not now.metrics.leader, why=f"another controller governs: {now.held_by}", to_do=to_do)
-
-
-def _missed_ticks(now: LiveStatus) -> Matches:
-    count = now.increase("missed", sum(now.metrics.ticks_missed.values()), _TICKS_WINDOW_S)
-    share = count * (now.metrics.tick_interval_s or 0.0) / _TICKS_WINDOW_S
-    return when(share if share > _MISSED_SHARE else 0, share=percent(share))
-
-
-def _safe_mode(now: LiveStatus) -> Matches:
-    has_own_alert = now.metrics.storm or now.metrics.safe_mode_by_check
-    if now.safe_mode is not None and now.metrics.safe_mode and not has_own_alert:
-        reason, cause, since_s = now.safe_mode
-        yield {"why": reason, "since_s": now.unix_s(since_s), "to_do": safe_mode_exit(cause)}
-
-
-def _stale(now: LiveStatus) -> Matches:
-    interval_s, age_s = now.metrics.tick_interval_s, now.tick_age_s
-    if interval_s is None or age_s is None or not now.metrics.plant_up:
-        return ()
-    return when(age_s > 10 * interval_s)
-
-
-def _journal_failed(now: LiveStatus) -> Matches:
-    """A controller does not lead while its shared journal is away, so the problem has ended once it leads again."""
-    failures = now.increase("journal", now.metrics.journal_failures, _STORE_WINDOW_S)
-    if not now.metrics.journal_shared:
-        return when(failures)
-    to_do = "Check the PostgreSQL database of journal.url: iace doctor. IACE continues by itself once it answers"
-    return () if now.metrics.leader else when(failures, to_do=to_do)
-
-
-def _disk(now: LiveStatus, from_: float, below: float) -> Matches:
-    """A match if the free space is between two multiples of the minimum."""
-    free, minimum = now.metrics.disk_free_bytes, now.metrics.disk_free_min_bytes
-    if free is None or minimum is None:
-        return ()
-    return when(from_ * minimum <= free < below * minimum, free=free / BYTES_A_MIB, least=minimum / BYTES_A_MIB)
-
-
-def _points(now: LiveStatus, outcome: str, count: Callable[[StoreAccounts], float]) -> Matches:
-    """A match for each store with new points of one outcome."""
-    for store, points in now.metrics.stores.items():
-        if new := now.increase(f"{outcome} {store}", count(points), _STORE_WINDOW_S):
-            yield {"subject": store, "value": new, "reasons": ", ".join(points.refused)}
-
-
-def _backlog(now: LiveStatus) -> Matches:
-    for store, points in now.metrics.stores.items():
-        written = now.increase(f"written {store}", points.written, _BACKLOG_WINDOW_S)
-        if points.buffered > written and now.running_s >= _BACKLOG_WINDOW_S:
-            yield {"subject": store, "value": points.buffered}
-
-
-def _anomalies(now: LiveStatus, severity: str) -> Matches:
-    """A match for each KPI with new anomalies of this severity."""
-    for (kpi, severity_), count in now.metrics.anomalies.items():
-        if severity_ == severity and (new := now.increase(f"{severity} {kpi}", count, _ANOMALY_WINDOW_S)):
-            yield {"subject": kpi, "times": times(new)}
-
-
-def _trials(now: LiveStatus, outcome: str, window_s: float) -> dict[str, float]:
-    """The number of new trials with this outcome, by parameter."""
-    return {
-        parameter: now.increase(f"{outcome} {parameter}", now.metrics.trials.get((parameter, outcome), 0), window_s)
-        for parameter in sorted({name for name, _ in now.metrics.trials})
-    }
-
-
-def _healing_failed(now: LiveStatus) -> Matches:
-    kept_trials = _trials(now, "kept", _TRIALS_WINDOW_S)
-    for parameter, count in _trials(now, "rolled_back", _TRIALS_WINDOW_S).items():
-        if count >= _ROLLED_BACK_MIN and not kept_trials[parameter]:
-            yield {"subject": parameter, "value": count}
-
-
-def _healing_exhausted(now: LiveStatus) -> Matches:
-    if now.metrics.healing_exhausted:
-        remedy = now.remedy()
-        yield {"cause": now.likely_cause(), "to_do": remedy[:1].upper() + remedy[1:]}
-
-
-def _rollback_failed(now: LiveStatus) -> Matches:
-    counts = _trials(now, "rollback_failed", _ROLLBACK_WINDOW_S)
-    return [{"subject": parameter} for parameter, count in counts.items() if count]
 
 
 def servers_are(names: Collection[str]) -> str:
@@ -496,105 +286,8 @@ def servers_text(alert: str, conditions: Sequence[Condition], terms: Vocabulary)
     )
 
 
-def _unseen(now: LiveStatus) -> Matches:
-    count, kpi = now.metrics.nodes.get(NodeStatus.UNSEEN.value, 0), now.kpis.get("unseen_nodes")
-    if kpi is not None and math.isfinite(kpi.value):
-        count = min(count, round(kpi.value))  # services without any request lack nothing
-    if now.gathering or now.phase in BEFORE_GOVERNING:
-        return
-    for gap in now.missing_data:
-        names = sorted(gap.nodes)
-        yield {
-            "subject": ", ".join(names[:1]),
-            "what": f"{named(names)}: {gap.text}" if names else gap.text,
-            "to_do": gap.to_do,
-        }
-    if (count := count - len(frozenset[str]().union(*(gap.nodes for gap in now.missing_data)))) > 0:
-        servers = f"{count} server{'s' if count > 1 else ''}"
-        yield {"what": f"IACE has no measurements of {servers} in service, so it would not detect a failure there"}
-
-
 def shared_cause(groups: Sequence[str]) -> str:
     """Where to look for the cause if these groups are bad as a whole."""
     if len(groups) == 1:
         return f"Look at what only the servers of {groups[0]} share: network, clock, release"
     return f"Look at what {named(sorted(groups))} share: a database, the network, the load, a release"
-
-
-def _failed_programs(now: LiveStatus) -> Matches:
-    for program in now.decided.failed_programs:
-        step = ("--step", str(program.step)) if program.step > 1 else ()
-        test = iace_command("repair", program.node, *step, "--reason", "TEXT")
-        yield {
-            "subject": f"{program.service} {f'step {program.step}' if program.step else 'evidence'}".strip(),
-            "what": failed_program_text(program),
-            "to_do": f"Correct the program or its permissions, then test it: {test}",
-            "since_s": now.unix_s(program.since_s),
-        }
-
-
-def _storm(now: LiveStatus) -> Matches:
-    if now.safe_mode is not None and now.metrics.storm:
-        bad = tuple(name for name, server in now.decided.servers.items() if server.looks_bad)
-        yield {"why": now.safe_mode.reason, "since_s": now.unix_s(now.safe_mode.since_s), "covers": bad}
-
-
-def _damaged_ledger(now: LiveStatus) -> Matches:
-    failures = now.metrics.checks.ledger_failures
-    description = "; ".join(f"{text} ({name})" for name, text in failures.items())
-    return when(failures, what=description, to_do=_how_to_check_again(now, failures))
-
-
-def _failed_checks(now: LiveStatus) -> Matches:
-    checks = now.metrics.checks
-    names = checks.failures.keys() - checks.ledger_failures.keys()
-    return [
-        {"subject": name, "what": checks.failures[name], "to_do": _how_to_check_again(now, [name])}
-        for name in sorted(names)
-    ]
-
-
-def _how_to_check_again(now: LiveStatus, names: Iterable[str]) -> str:
-    """How a person gets these failed checks repeated; "" if the alert's own advice is enough."""
-    if not any(name.startswith(_PHASE_CHECKS) for name in names):
-        return ""
-    if now.safe_mode is not None and now.metrics.phase_failed:
-        return safe_mode_exit(now.safe_mode.cause)
-    return "Wait for the end of the phase, which is being repeated" if now.phase in BEFORE_GOVERNING else _RUN_AGAIN
-
-
-# By alert.
-CHECKS: Mapping[str, Callable[[LiveStatus], Matches]] = {
-    "IaceLeadershipLost": _not_leading,
-    "IaceTicksMissed": _missed_ticks,
-    "IaceSafeMode": _safe_mode,
-    "IaceConfigRefused": lambda now: when(
-        now.metrics.config_refused, why=" ".join((now.metrics.config_refused or "").split())
-    ),
-    "IacePlantDown": lambda now: when(
-        now.metrics.plant_up is False or not (now.connected or now.held_by), source=now.source
-    ),
-    "IaceObservationStale": _stale,
-    "IaceLedgerDamaged": _damaged_ledger,
-    "IaceClusterCheckFailed": _failed_checks,
-    "IaceSourceMissing": lambda now: [
-        {"subject": source.name, "source": source.text} for source in now.missing_sources
-    ],
-    "IaceJournalFailed": _journal_failed,
-    "IaceDiskFull": lambda now: _disk(now, 0, 1),
-    "IaceDiskFilling": lambda now: _disk(now, 1, 4),
-    "IaceStoreBacklog": _backlog,
-    "IaceStorePointsLost": lambda now: _points(now, "dropped", lambda points: points.dropped),
-    "IaceStorePointsRefused": lambda now: _points(now, "refused", lambda points: sum(points.refused.values())),
-    "IaceLimitForecast": lambda now: [
-        {"subject": forecast.kpi, "what": str(forecast)} for forecast in now.metrics.forecasts or ()
-    ],
-    "IaceAnomaly": lambda now: _anomalies(now, "warning"),
-    "IaceAnomalyCritical": lambda now: _anomalies(now, "critical"),
-    "IaceHealingFailed": _healing_failed,
-    "IaceHealingExhausted": _healing_exhausted,
-    "IaceRollbackFailed": _rollback_failed,
-    "IaceRepairProgramFailed": _failed_programs,
-    "IaceEvidenceMissing": _unseen,
-    "IaceStorm": _storm,
-}

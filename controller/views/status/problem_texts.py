@@ -6,8 +6,8 @@ from dataclasses import dataclass, replace
 
 from controller.views.alerting.alerts import Wording, by_name, servers_text, shared_cause
 from controller.views.report.event_text import named
-from controller.views.report.likely_cause import likely_cause
 from controller.views.status.change_texts import fault_cause
+from controller.views.status.controller_conditions import cause_in_cluster
 from controller.views.status.daemon_status import DaemonStatus
 from controller.views.status.service_problems import service_problem
 from state.machine.event import Event, EventKind
@@ -73,7 +73,7 @@ def wording(status: DaemonStatus, conditions: Sequence[Condition]) -> Wording:
     groups = [condition.subject for condition in conditions if condition.figures.get("is_group")]
     if first.alert != BLOCKED or not groups:
         return server_wording
-    cause = likely_cause(status.assessment, status.parameters, status.policies.common.gravity_critical)
+    cause = cause_in_cluster(status)
     return replace(server_wording, to_do=shared_cause(groups), likely_cause=cause, server="")
 
 

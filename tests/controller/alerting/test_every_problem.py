@@ -21,10 +21,11 @@ from controller.commands.screens.status import status
 from controller.config import loader
 from controller.config.settings import ApiSettings
 from controller.views.alerting import notifications
-from controller.views.alerting.alerts import Reader, Severity, by_name, checked_alerts, never
+from controller.views.alerting.alerts import Reader, Severity, by_name
 from controller.views.alerting.messages import Delivery
 from controller.views.api.server import ApiServer
 from controller.views.status import problems
+from controller.views.status.controller_conditions import CHECKS, ControllerConditions
 from state.problems.problem import Condition, SubjectKind, Wait
 from state.problems.service_conditions import ServiceConditions
 from testbed.real.child_process import Governing
@@ -35,9 +36,8 @@ NOTIFY = {"url": "http://webhook.invalid/"}
 SENT = [
     alert
     for alert in by_name().values()
-    if alert.subject.is_exported or (alert.check is not never and alert.severity is Severity.CRITICAL)
+    if alert.subject.is_exported or ((alert.name in CHECKS or alert.kpi) and alert.severity is Severity.CRITICAL)
 ]
-OF_SERVERS = (SubjectKind.SERVER, SubjectKind.CAUSE)
 CAUSE = {"text": "2 bad servers are in the zone a", "reason": "they fail", "does": "waits", "to_do": "Repair the zone"}
 
 
@@ -73,14 +73,18 @@ def printed(screen):
 
 def prescribe(monkeypatch, present):
     """Let a daemon have the conditions in this list, and no others."""
-    monkeypatch.setattr(problems, "_of_controller", lambda _: [item for item in present if not item.kind.is_measured])
-    monkeypatch.setattr(problems, "server_conditions", lambda *_: [item for item in present if item.kind in OF_SERVERS])
+
+    def about(*kinds):
+        return lambda *_: [condition for condition in present if condition.kind in kinds]
+
+    def by_service(_conditions):
+        return {condition.service: condition for condition in about(SubjectKind.SERVICE)()}
+
+    of_controller = about(SubjectKind.CONTROLLER, SubjectKind.KPI, SubjectKind.PROGRAM)
+    monkeypatch.setattr(ControllerConditions, "find", of_controller)
+    monkeypatch.setattr(problems, "server_conditions", about(SubjectKind.SERVER, SubjectKind.CAUSE))
     monkeypatch.setattr(problems, "_unknown", lambda *_: set())
-    monkeypatch.setattr(
-        ServiceConditions,
-        "_by_service",
-        lambda _: {item.service: item for item in present if item.kind is SubjectKind.SERVICE},
-    )
+    monkeypatch.setattr(ServiceConditions, "_by_service", by_service)
 
 
 def test_every_kind_of_problem_is_shown_and_ended_everywhere(tmp_path, monkeypatch, messages):
@@ -179,7 +183,7 @@ def assert_page_lists(ended_problems, total, data_dir):
 
 def test_only_the_controller_and_kpis_have_checks():
     """The condition of a service or a server belongs into state/problems, or the status would not show it."""
-    assert [alert.name for alert in checked_alerts() if alert.subject.is_measured and not alert.kpi] == []
+    assert [name for name in CHECKS if by_name()[name].subject.is_measured] == []
     assert all(alert.wait is not Wait.NEVER for alert in SENT)
 
 

@@ -10,9 +10,10 @@ from problem_stage import of_server
 from statuses import durable_state, status_of
 
 from controller.systems.cluster.plants.embedded import EmbeddedPlant
-from controller.views.alerting.alerts import SafeMode, by_name, checked_alerts
+from controller.views.alerting.alerts import SafeMode, by_name
 from controller.views.report.event_text import because, plain_reason, sentence, vocabulary
 from controller.views.report.plant_calendar import PlantCalendar
+from controller.views.status.controller_conditions import CHECKS
 from controller.views.status.problems import ProblemFollower
 from metrics.errors import PlantUnavailableError
 from metrics.export.snapshot import Durations, ExportSnapshot, RepeatedChecks
@@ -133,7 +134,7 @@ def test_every_alert_has_its_advice_and_its_check():
     of_controller = {name: alert for name, alert in by_name().items() if not alert.subject.is_measured}
     assert {name for name, alert in of_controller.items() if not alert.sentence} == SEEN_ELSEWHERE
     assert {name for name, alert in of_controller.items() if not alert.kpi} == SEEN_ELSEWHERE | set(WRONG)
-    assert {alert.name for alert in checked_alerts() if not alert.kpi} == set(WRONG)
+    assert CHECKS.keys() == WRONG.keys()
 
 
 @pytest.mark.parametrize("alert", WRONG)

@@ -10,8 +10,9 @@ import pytest
 from controller.cli import main
 from controller.fleet.live_log.files import FollowedFiles
 from controller.fleet.live_log.lines import LiveLog
-from controller.views.alerting.alerts import by_name, never
+from controller.views.alerting.alerts import by_name
 from controller.views.report.event_text import because, texts
+from controller.views.status.controller_conditions import CHECKS
 from state.nodes.guards.guards import Guard
 from testbed.repository import ROOT
 from testbed.simulated.log_lines import ZERO_S, Request, combined, log_text
@@ -140,7 +141,7 @@ def test_doctor_names_no_prometheus_without_one(iace, tmp_path):
 
 def test_texts_for_every_source_name_no_prometheus():
     """These are the texts of events and of a server's status, and the alerts that the daemon raises by itself."""
-    alerts = [alert for alert in by_name().values() if alert.check is not never]
+    alerts = [alert for alert in by_name().values() if alert.name in CHECKS or alert.kpi]
     assert alerts
     assert [alert.name for alert in alerts if "Prometheus" in repr(alert)] == []
     assert "Prometheus" not in json.dumps(texts())
