@@ -4,7 +4,6 @@ The actions come from the journal and the refusals. Changes shortly before a pro
 """
 
 import math
-import time
 from collections.abc import Collection, Iterable, Sequence
 from itertools import islice
 
@@ -32,7 +31,7 @@ from state.journal.records import OUT
 from state.machine.event import EventKind
 from state.nodes.changes.change import Change
 from state.nodes.guards.guards import SAFETY_GUARDS
-from state.problems.server_conditions import OUT_LONG_S
+from state.problems.server_conditions import ISOLATED, OUT_LONG
 
 EVENTS_MAX = 5  # of each kind beside a problem
 CHANGES_MAX = 10
@@ -70,7 +69,7 @@ def summary(status: DaemonStatus, problems: Sequence[ShownProblem]) -> SummaryFi
     earlier = [] if worse_s is None else _between(status, worse_s - BEFORE_S, worse_s)
     verdicts = {} if status.assessment is None else status.assessment.kpis
     return {
-        "out_nodes": _out_nodes(status, out),
+        "out_nodes": [_out_node(status, node) for node in out],
         "worst_cluster": ranked[0] if ranked and ranked[0]["stands_out"] else None,
         "problems": described,
         "held_back": _held_back(status, status.refused(status.now_s - HELD_BACK_S)),
@@ -114,32 +113,22 @@ def explained_alert(
     alert = by_name()[name]
     out = nodes(status, OUT_LISTED)
     idleness = why_idle(status)
-    matches, ended = (
-        [problem for problem in items if problem.alert in (name, alert.implied_by)] for items in (problems, over)
-    )
-    long_ago = iso_time(time.time() - OUT_LONG_S)
-    # A node drained by others has no known start time, and counts as out for long.
-    concerned = {
-        "IaceNodeIsolated": out,
-        "IaceNodeOutLong": [node for node in out if node["flapping"] or (node["since"] or "") < long_ago],
-    }.get(name)
+    matches = [problem for problem in problems if problem.alert in (name, alert.implied_by)]
+    ended = [problem for problem in over if problem.alert in (name, alert.implied_by)]
+    concerned = {server for problem in matches for server in problem.servers} if name in (ISOLATED, OUT_LONG) else ()
     return {
         "alert": {
             **advice(alert, status.terms, idleness or ""),
             "summary": alert.summary,
-            "holds": bool(matches if concerned is None else concerned),
+            "holds": bool(matches),
         },
         "problems": _problems(matches or ended[:1], status, out),
-        "out_nodes": _out_nodes(status, concerned or ()),
+        "out_nodes": [_out_node(status, node) for node in out if node["node"] in concerned],
     }
 
 
-def _out_nodes(status: DaemonStatus, out: Iterable[NodeFields]) -> list[OutFields]:
-    """The nodes out of service, with reason, begin and end."""
-    return [_out_node(status, node) for node in out]
-
-
 def _out_node(status: DaemonStatus, node: NodeFields) -> OutFields:
+    """A node out of service, with reason, begin and end."""
     fields: OutFields = {
         "node": node["node"],
         "cluster": node["cluster"],

@@ -24,6 +24,7 @@ class ShownProblem:
     wording: Wording
     since_s: float
     at_least: bool  # whether it may have begun earlier, because it existed when this controller started
+    servers: tuple[str, ...] = ()  # those that share it
     until_s: float | None = None  # when it ended; None while it lasts
 
 
@@ -31,25 +32,24 @@ def shown_problems(
     status: DaemonStatus, problems: Iterable[Problem], may_be_older: Callable[[Condition, float], bool]
 ) -> list[ShownProblem]:
     """Return the entries for the present conditions of problems, in the order of the table of alerts."""
-    entries = defaultdict[tuple[str, str], list[tuple[float, Condition]]](list)
+    members_by_entry = defaultdict[tuple[str, str], list[tuple[float, Condition]]](list)
     for problem in problems:
         for condition in problem.conditions:
             is_early = condition.wait is Wait.HOUR and not problem.has_lasted  # its alert says that it has lasted
             if condition.alert and not is_early:
-                entries[condition.alert, "" if _shares_entry(condition) else condition.key].append(
-                    (problem.since_s, condition)
-                )
-    listed_problems = []
-    for members in entries.values():
+                key = "" if _shares_entry(condition) else condition.key
+                members_by_entry[condition.alert, key].append((problem.since_s, condition))
+    entries = []
+    for members in members_by_entry.values():
         since_s, first = min(members, key=lambda member: member[0])
         conditions = sorted((condition for _, condition in members), key=lambda condition: condition.subject)
         subject = status.decided.naming.short(first.subject) if first.kind is SubjectKind.SERVICE else first.subject
-        subject = "" if _shares_entry(first) else subject
-        listed_problems.append(
-            ShownProblem(first.alert, subject, wording(status, conditions), since_s, may_be_older(first, since_s))
-        )
+        entry = ShownProblem(first.alert, subject, wording(status, conditions), since_s, may_be_older(first, since_s))
+        if _shares_entry(first):
+            entry = replace(entry, subject="", servers=tuple(condition.subject for condition in conditions))
+        entries.append(entry)
     order = list(by_name())
-    return sorted(listed_problems, key=lambda entry: order.index(entry.alert))
+    return sorted(entries, key=lambda entry: order.index(entry.alert))
 
 
 def wording(status: DaemonStatus, conditions: Sequence[Condition]) -> Wording:
@@ -96,7 +96,9 @@ def event_data(status: DaemonStatus, problem: Problem) -> dict[str, object]:
         data["services"] = [status.decided.naming.short(condition.service)]
     if has_ended:
         return data | {"until_clock_s": problem.gone_s or problem.since_s}
-    return data | {"text": wording(status, [condition]).full_text} if problem.is_present else data
+    if problem.is_present:  # only a present condition has the figures for a text
+        data["text"] = wording(status, [condition]).full_text
+    return data
 
 
 def opening_events(status: DaemonStatus, problems: Iterable[Problem]) -> Iterator[Event]:
@@ -109,4 +111,5 @@ def opening_events(status: DaemonStatus, problems: Iterable[Problem]) -> Iterato
 
 
 def _shares_entry(condition: Condition) -> bool:
+    """Whether servers with this condition are listed together, which they are unless each needs its own advice."""
     return condition.kind is SubjectKind.SERVER and condition.alert not in (REPAIR_FAILED, SESSIONS_STUCK)

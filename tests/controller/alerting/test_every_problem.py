@@ -213,6 +213,20 @@ def test_a_problem_sets_in_anew_when_it_returns_before_its_end():
     assert (problem.since_s, problem.onset_s) == (1000, 1110)
 
 
+def test_an_alert_holds_only_if_a_problem_has_it(tmp_path, monkeypatch):
+    """`iace explain` says of a server that others have taken out what Prometheus says: it is out long after an hour."""
+    clock = ProblemClock(monkeypatch, time.time())
+    prescribe(monkeypatch, [of_server("web-1", "IaceNodeOutLong", wait=Wait.HOUR)])
+    fleet = GoverningFleet(tmp_path, monkeypatch).governing()
+    try:
+        for seconds, holds in ((600, False), (3600, True)):
+            assert bool(clock.reports(fleet.daemon, seconds)) == holds
+            assert fleet.daemon.explain("IaceNodeOutLong")["alert"]["holds"] == holds
+    finally:
+        fleet.die()
+        fleet.lease.__exit__(None, None, None)
+
+
 def released_note(folder, tmp_path):
     with tarfile.open(ROOT / "tests/data/released/86561589/data.tar.gz") as archive:
         (member,) = [item for item in archive if item.name.endswith(f"{folder}-data/govern/journal.db")]
