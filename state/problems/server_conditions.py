@@ -36,14 +36,15 @@ def server_conditions(
         condition = Condition(SubjectKind.SERVER, name, BLOCKED if is_blocked else BAD, figures={"is_group": True})
         if not services.is_fleet:
             yield condition
-        elif is_blocked:  # it is reported with its service
+        elif is_blocked:  # a fleet's group is reported with its service
             yield replace(condition, wait=Wait.NEVER)
 
 
 def with_reminder(condition: Condition, problems: Mapping[str, Problem], now_s: float) -> Iterator[Condition]:
     """Yield a condition, and another one if its server is still drained an hour after operators were told."""
     yield condition
-    problem = problems.get(condition.key) if condition.alert == ISOLATED and condition.wait is None else None
+    is_drained_by_iace = condition.alert == ISOLATED and condition.wait is None
+    problem = problems.get(condition.key) if is_drained_by_iace else None
     if problem is not None and problem.opened_s is not None and now_s - problem.opened_s >= OUT_LONG_S:
         yield replace(condition, alert=OUT_LONG, figures={"lasted_s": now_s - problem.opened_s})
 
@@ -63,14 +64,20 @@ def _of_server(
     if server.state in (ServerState.ISOLATING, ServerState.ISOLATED):
         drained = condition(ISOLATED, since_s=since_s, relapses=max(server.offences - 1, 0))
         yield drained
-        if server.is_flapping or (server.refusal is not None and server.refusal.guard == Guard.RETURN_FAILED):
+        # IACE will not readmit such a server, so operators hear that now instead of after an hour.
+        has_return_failed = server.refusal is not None and server.refusal.guard == Guard.RETURN_FAILED
+        if server.is_flapping or has_return_failed:
             yield replace(drained, alert=OUT_LONG, figures={"is_flapping": server.is_flapping})
     elif not is_active:
-        is_down = view.is_admitted(name) is True and not (view.held is not None and view.held[index])
-        is_idle = status.services[server.service].is_idle  # such as the stopped colour of a pair
-        out = condition(ISOLATED, figures={"is_partly_out": server.is_partly_out})
-        yield replace(out, wait=Wait.RESTART if is_down and not is_idle else Wait.NEVER)
-        if not is_down and not is_idle:
+        is_held = view.held is not None and view.held[index]
+        is_down = view.is_admitted(name) is True and not is_held
+        out = condition(ISOLATED, wait=Wait.NEVER, figures={"is_partly_out": server.is_partly_out})
+        if status.services[server.service].is_idle:  # such as the stopped colour of a pair
+            yield out
+        elif is_down:
+            yield replace(out, wait=Wait.RESTART)
+        else:  # whoever has taken it out knows that, but may forget it
+            yield out
             yield replace(out, alert=OUT_LONG, wait=Wait.HOUR)
     if isinstance(request, RepairRequest):
         yield condition(APPROVAL, figures={"action": "repair"})
@@ -88,7 +95,8 @@ def _in_service(
     is_blocked = name in status.blocked
     # A server stays confirmed for a while after it has recovered, and operators know about an exempt one.
     is_bad_now = server.looks_bad and server.weight_share is None and is_active
-    is_certain = is_bad_now and (is_blocked or name in status.confirmed) and name not in status.exemptions
+    is_confirmed = is_blocked or name in status.confirmed
+    is_certain = is_bad_now and is_confirmed and name not in status.exemptions
     is_suspect = server.state in _SERVING and (server.looks_bad or server.failing_share is not None)
     if not (is_certain or is_suspect or is_blocked):
         return

@@ -104,11 +104,13 @@ class ServiceConditions:
             is_notable = service.state is not ServiceState.HEALTHY or name in self.limits or name in self._slowdowns
             if is_notable and (condition := self._of_requests(service, index)) is not None:
                 conditions[name] = replace(condition, is_only_slow=condition.is_only_slow and self._may_be_queue(name))
+        # A bad zone or a decision says more about what to do than the failures that come with it.
         for condition in (*self.zones.values(), *self._of_backups()):
             earlier = conditions.get(condition.service)
             if earlier is not None and is_failing_together(earlier):
                 self.displaced.append(replace(earlier, wait=Wait.NEVER))
             conditions[condition.service] = condition
+        # While a pod on a bad host still gets requests, the problem of that pod is the more urgent one.
         for condition in self._of_hosts():
             if not self._has_suspect(condition.service):
                 conditions.setdefault(condition.service, condition)
@@ -143,6 +145,7 @@ class ServiceConditions:
         if not service.bad_groups:
             return None
         view = self._view
+        # A group stays confirmed after its measurements have stopped, which shows nothing about it now.
         groups = map(view.topology.clusters.index, service.bad_groups)
         has_evidence = ~(view.active & view.findings.unseen())
         measured = [group for group in groups if has_evidence[view.topology.cluster_of == group].any()]
@@ -160,13 +163,17 @@ class ServiceConditions:
             signal = self._confirmations[group].get("signal", signal)
         is_slow = signal in self._slow_signals
         is_alone = self._sizes[index] == 1
-        warning = kpi_alert(SLOW_RATIO, "Unhealthy") if is_slow else BAD
+        alert = kpi_alert(SLOW_RATIO, "Unhealthy") if is_slow else BAD
+        if is_alone or errors or service.is_harmed:
+            alert = OUTAGE
+        case = "slow_group" if is_slow else "bad_group"
+        is_whole_service = group == name or len(view.topology.clusters) == 1
         condition = _condition(
             name,
-            OUTAGE if is_alone or errors or service.is_harmed else warning,
-            "only_server_bad" if is_alone else "slow_group" if is_slow else "bad_group",
+            alert,
+            "only_server_bad" if is_alone else case,
             reason=reason,
-            group="" if group == name or len(view.topology.clusters) == 1 else group,
+            group="" if is_whole_service else group,
             has_drained=any(server.state in HELD_OUT for server in self._servers[name]),
             besides=[errors] if errors is not None and is_slow else [],
         )
@@ -201,7 +208,8 @@ class ServiceConditions:
         servers = [
             server for server in service.in_storm if not view.findings.watched_because(view.topology.index[server])
         ]
-        if not servers or service.deployment or service.release or name in self._waiting:
+        has_other_explanation = service.deployment or service.release or name in self._waiting
+        if not servers or has_other_explanation:
             return None
         worst = self._status.servers[servers[0]].finding
         # Servers that reject pass their health checks and log no errors, so operators need their names in any case.
@@ -268,9 +276,8 @@ class ServiceConditions:
             if request.servers:
                 yield _condition(request.service, APPROVAL, "zone_waits", zone=zone, reason=request.reason)
         for zone, shift in status.zones.items():
-            shares = [
-                server.weight_share for server in status.servers.values() if server.zone == zone and server.weight_share
-            ]
+            members = [server for server in status.servers.values() if server.zone == zone]
+            shares = [server.weight_share for server in members if server.weight_share]
             condition = _condition(shift.service, REDUCED, "zone_shift", zone=zone, reason=shift.reason, shares=shares)
             yield replace(condition, wait=Wait.USUAL)
 
@@ -283,9 +290,11 @@ class ServiceConditions:
         """Each bad node of Kubernetes. It is only a warning: a service whose users are harmed has another condition."""
         for host, record in self._state.hosts.items():
             service = self._status.naming.full(record.service)
-            case = "host_waits" if host in self._status.requests else "cordoned" if record.is_cordoned else "bad_host"
-            alert = APPROVAL if host in self._status.requests else CONTAINED
-            yield _condition(service, alert, case, host=host, reason=record.reason)
+            if host in self._status.requests:
+                yield _condition(service, APPROVAL, "host_waits", host=host, reason=record.reason)
+            else:
+                case = "cordoned" if record.is_cordoned else "bad_host"
+                yield _condition(service, CONTAINED, case, host=host, reason=record.reason)
 
     def _with_servers(self, condition: Condition) -> Condition:
         """The condition with the zones, backups and servers that have no problem of their own beside it."""
@@ -320,11 +329,9 @@ class ServiceConditions:
 
     def _serving(self, name: ServiceId) -> Iterator[ServerStatus]:
         index = self._view.topology.index
-        return (
-            server
-            for server in self._servers[name]
-            if server.server in index and self._view.active[index[server.server]]
-        )
+        for server in self._servers[name]:
+            if server.server in index and self._view.active[index[server.server]]:
+                yield server
 
     def _has_suspect(self, name: ServiceId) -> bool:
         return any(server.looks_bad and server.weight_share is None for server in self._serving(name))

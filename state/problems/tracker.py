@@ -112,7 +112,8 @@ class Problems:
         reportable: dict[str, Condition] = {}
         for condition in conditions:
             conditions_by_key[condition.key].append(condition)
-            if self._wait(condition) is not Wait.NEVER and (is_judging or not condition.kind.is_measured):
+            is_current = is_judging or not condition.kind.is_measured
+            if is_current and self._wait(condition) is not Wait.NEVER:
                 reportable[condition.key] = condition
         wholes = self._wholes(reportable)
         unknown_keys = unknown() if any(problem.opened_as for problem in self.by_key.values()) else ()
@@ -131,18 +132,21 @@ class Problems:
 
     def _wholes(self, reportable: Mapping[str, Condition]) -> dict[str, str]:
         """The key of the problem that explains a server's condition, by the key of that server."""
-        opened = (problem.condition for problem in self.by_key.values() if problem.opened_as)
-        covering = {server: cause.key for cause in (*opened, *reportable.values()) for server in cause.servers}
+        opened = [problem.condition for problem in self.by_key.values() if problem.opened_as]
+        covering: dict[str, str] = {}
+        for cause in (*opened, *reportable.values()):
+            covering |= dict.fromkeys(cause.servers, cause.key)
         wholes = {}
         for key, condition in reportable.items():
             if condition.kind is not SubjectKind.SERVER or self._kinds[condition.alert].needs_decision:
                 continue
             service = SubjectKind.SERVICE.key(condition.service)
             # What IACE has done to a server is news even while its service fails.
-            is_own_problem = self._wait(condition) is Wait.BRIEF or (key in self.by_key and self.by_key[key].opened_as)
+            is_news = self._wait(condition) is Wait.BRIEF
+            is_open = key in self.by_key and self.by_key[key].opened_as
             if condition.subject in covering:
                 wholes[key] = covering[condition.subject]
-            elif service in reportable and not is_own_problem:
+            elif service in reportable and not (is_news or is_open):
                 wholes[key] = service
         return wholes
 
@@ -154,7 +158,10 @@ class Problems:
         # A pending problem whose symptoms alternate must be reported nevertheless.
         has_changed = pause_s > GAP_S if is_pending else condition.alert != earlier.alert
         has_changed |= self._wait(condition) is not self._wait(earlier)
-        has_changed |= problem.part_of is not None and part_of is None and not problem.has_lasted
+        # Servers recover a little later than the problem that explained them, so their wait starts when that has gone.
+        is_on_its_own_now = problem.part_of is not None and part_of is None
+        has_changed |= is_on_its_own_now and not problem.has_lasted
+        # Failures that join a long slowness may be a brief burst, so they get a wait of their own.
         has_worsened = earlier.is_only_slow and not condition.is_only_slow and self._wait(condition) is Wait.USUAL
         has_paused = pause_s >= self.waits.end_wait_s
         is_return = has_paused and not is_pending and _may_return(problem)
@@ -179,7 +186,9 @@ class Problems:
     ) -> Problem:
         """The problem at a tick that has nothing to report of it. Missing data is no recovery."""
         condition = problem.condition
-        keys = (condition.key, *map(SubjectKind.SERVER.key, condition.servers if condition.kind.is_measured else ()))
+        keys = [condition.key]
+        if condition.kind.is_measured:
+            keys += map(SubjectKind.SERVER.key, condition.servers)
         if condition.kind.is_measured and not is_judging:
             may_last = problem.gone_s is None  # a restart of IACE is no reason to doubt an end that was measured
         else:
@@ -195,7 +204,8 @@ class Problems:
         wait_s = _FIXED_WAITS_S.get(self._wait(problem.condition), self.waits.wait_s)
         if now_s - problem.changed_s >= max(wait_s, self.waits.slow_wait_s):
             return True
-        return not problem.condition.is_only_slow and now_s - max(problem.changed_s, problem.worsened_s) >= wait_s
+        since_s = max(problem.changed_s, problem.worsened_s)
+        return not problem.condition.is_only_slow and now_s - since_s >= wait_s
 
     def _change_stages(self, problems: dict[str, Problem], now_s: float) -> list[ProblemChange]:
         """Move each problem to its next stage. One that has lasted takes the others of its group with it."""
@@ -237,6 +247,7 @@ class Problems:
         return replace(problem, alerts=alerts)
 
     def _opened(self, problem: Problem, now_s: float) -> Problem:
+        """The problem once operators are told. If its last one has ended lately, its end will wait longer."""
         pause_s = problem.since_s - self.ends.get(problem.condition.key, math.inf)
         return replace(problem, opened_s=now_s, opened_as=problem.condition.alert, longest_pause_s=max(pause_s, 0.0))
 

@@ -57,16 +57,18 @@ class Notice:
         earlier_alerts = [*self.sent_alerts, *self.shared_alerts]
         if self.is_back:
             return True
+        # A mere warning about a KPI is only logged.
         if condition.kind is SubjectKind.KPI and by_name()[condition.alert].severity is not Severity.CRITICAL:
             return False
+        # While users are fine, a limit that keeps a known bad server in service is no reason to write again.
         if not condition.harms_users or condition.alert == CONTAINED:
             return not earlier_alerts
+        # After a page about their service, operators want to hear that IACE has drained the bad server.
         if condition.alert in (ISOLATED, REDUCED) and len(self.shared_alerts) < _MESSAGES_BEFORE_END:
             earlier_alerts = self.sent_alerts
         # A reminder comes later if operators have had several messages.
-        if "lasted_s" in condition.figures and now_s - self.since_s < OUT_LONG_S * len(
-            set(earlier_alerts) - {OUT_LONG}
-        ):
+        reminder_after_s = OUT_LONG_S * len(set(earlier_alerts) - {OUT_LONG})
+        if "lasted_s" in condition.figures and now_s - self.since_s < reminder_after_s:
             return False
         return not is_covered(condition.alert, earlier_alerts, by_name())
 
@@ -108,8 +110,10 @@ class Notices:
             notice.is_back = bool(notice.sent_alerts) and not is_explained
         suspects = self._suspects_of(notice)
         if is_present:
-            recent = [suspect for suspect in suspects if is_explained and now_s - suspect.since_s < SHARED_S]
-            notice.shared_alerts = [alert for suspect in recent for alert in suspect.sent_alerts]
+            notice.shared_alerts = []
+            for suspect in suspects:
+                if is_explained and now_s - suspect.since_s < SHARED_S:
+                    notice.shared_alerts += suspect.sent_alerts
         for suspect in suspects:
             suspect.shared_alerts = list(notice.sent_alerts)
 
@@ -131,9 +135,13 @@ class Notices:
 
         If an end `may_wait`, that of a service's problem waits for the incidents of its suspects.
         """
-        ending = [notice for notice in self.by_key.values() if _ends_soon(notice, now_s) and is_wanted(notice)]
-        ending = [notice for notice in ending if not (may_wait and self._waits_for_suspects(notice, now_s))]
-        suspects = {SubjectKind.SERVER.key(name) for notice in ending for name in notice.suspects}
+        ending = []
+        suspects = set[str]()
+        for notice in self.by_key.values():
+            is_due = _ends_soon(notice, now_s) and is_wanted(notice)
+            if is_due and not (may_wait and self._waits_for_suspects(notice, now_s)):
+                ending.append(notice)
+                suspects.update(map(SubjectKind.SERVER.key, notice.suspects))
         groups = defaultdict[object, list[Notice]](list)
         # The first one gives a message its alert and its service.
         ending.sort(key=lambda notice: (notice.condition.kind is not SubjectKind.SERVICE, not notice.named_alerts))
@@ -141,8 +149,11 @@ class Notices:
             condition = notice.condition
             if condition.kind is SubjectKind.SERVICE or condition.key in suspects:
                 groups[SubjectKind.SERVICE].append(notice)
+            elif condition.kind is SubjectKind.SERVER:
+                groups[condition.kind, condition.service].append(notice)
             else:
-                groups[(condition.service,) if condition.kind is SubjectKind.SERVER else condition.key].append(notice)
+                groups[condition.key].append(notice)
+        # A group waits for its last member, which ends within seconds.
         return [group for group in groups.values() if all(notice.ended_s is not None for notice in group)]
 
     def _waits_for_suspects(self, notice: Notice, now_s: float) -> bool:

@@ -40,7 +40,8 @@ from state.problems.problem import Condition, SubjectKind
 from state.problems.tracker import Problems
 
 POLL_S = 3.0
-BURST, REFILL_S = 5, 60.0  # messages in quick succession, and the time after which one more may follow
+BURST = 5  # messages in quick succession
+REFILL_S = 60.0  # after which one more may follow
 RETRIES_S = (5.0, 15.0, 60.0, 300.0)
 _MessageId = tuple[str, str, float]  # the key, alert and start of a problem
 
@@ -101,7 +102,9 @@ class Notifier:
     def __init__(
         self, source: Source, settings: Callable[[], NotifySettings], stored: str | None, store: Callable[[str], bool]
     ) -> None:
-        self._source, self._settings, self._store = source, settings, store
+        self._source = source
+        self._settings = settings
+        self._store = store
         self._stored = stored or StoredNotices(incidents={}).text()
         self.failure = ""
         earlier = read_notices(stored)
@@ -117,8 +120,10 @@ class Notifier:
         self._destination: tuple[NotifySettings, str] | None = None  # the settings and the URL of the latest update
         self._refused: dict[_MessageId, str] = {}  # with the answers; these are not sent there again
         self._failures = Counter[_MessageId]()
-        self._allowed, self._allowed_s = float(BURST), 0.0  # messages that may be sent now, and when that was counted
-        self._attempts, self._next_attempt_s = 0, 0.0
+        self._allowed = float(BURST)  # messages that may be sent now
+        self._allowed_s = 0.0  # when that was counted
+        self._attempts = 0  # failed ones in a row
+        self._next_attempt_s = 0.0
         self._stopping = threading.Event()
 
     @property
@@ -165,10 +170,10 @@ class Notifier:
             if now_s >= self._next_attempt_s:
                 self._send(settings, due, now_s)
                 self._send_pattern(settings, now_s)
-        ended = (notice for notice in notices if notice.ended_s is not None)
-        self._notices.forget(
-            notice for notice in ended if not (settings.is_configured and _needs_end(notice, settings))
-        )
+        ended = [notice for notice in notices if notice.ended_s is not None]
+        if settings.is_configured:  # an end that could not be sent yet is kept for the next attempt
+            ended = [notice for notice in ended if not _needs_end(notice, settings)]
+        self._notices.forget(ended)
         self._keys.keep_only(_possible_incidents(notices))
         source.journal_problems()
         self._save()
@@ -187,7 +192,10 @@ class Notifier:
         with suppress(ConfigInvalidError):  # `obstacle` reports it
             url = url_of(settings)
         if (settings, url) != self._destination:
-            self._destination, self._attempts, self._next_attempt_s, self._refused = (settings, url), 0, 0.0, {}
+            self._destination = (settings, url)
+            self._attempts = 0
+            self._next_attempt_s = 0.0
+            self._refused = {}
             self.failure = obstacle(settings)
             if self.failure:
                 _log.warning("messages about problems cannot be delivered: %s", self.failure)
@@ -195,7 +203,8 @@ class Notifier:
     def _send(self, settings: NotifySettings, due: list[list[Notice]], now_s: float) -> None:
         """Send the messages that are due; if there are too many, the last one only counts the others."""
         self._allowed = min(BURST, self._allowed + (now_s - self._allowed_s) / REFILL_S)
-        self._allowed_s, began_s = now_s, time.monotonic()
+        self._allowed_s = now_s
+        began_s = time.monotonic()
         current = set(map(_id, self._notices.by_key.values()))
         self._refused = {key: answer for key, answer in self._refused.items() if key in current}
         self._failures = Counter({key: count for key, count in self._failures.items() if key in current})
@@ -205,38 +214,42 @@ class Notifier:
         for _ in range(BURST):
             if not due or self._allowed < 1:
                 break
-            is_last = may_summarise and self._allowed < 2 and len(due) > 1  # noqa: PLR2004 - the last one allowed now
-            sent = due if is_last else due[:1]
-            messages = [self._message(notices) for notices in sent[:DESCRIBED_MAX]]
-            notices, due = list(chain.from_iterable(sent)), due[len(sent) :]
-            patterns = [] if is_last else self._repeats.patterns_of(notices, now_s)[:DESCRIBED_MAX]
-            message = _summary(messages, len(sent)) if is_last else self._with_patterns(messages[0], patterns, settings)
+            has_one_left = self._allowed < 2  # noqa: PLR2004 - a message takes one
+            is_summary = may_summarise and has_one_left and len(due) > 1
+            groups = due if is_summary else due[:1]
+            due = due[len(groups) :]
+            notices = list(chain.from_iterable(groups))
+            messages = [self._message(group) for group in groups[:DESCRIBED_MAX]]
+            if is_summary:
+                patterns = []
+                message = _summary(messages, len(groups))
+            else:
+                patterns = self._repeats.patterns_of(notices, now_s)[:DESCRIBED_MAX]
+                message = self._with_patterns(messages[0], patterns, settings)
             message = self._with_further_ends(message, notices)
             if is_pager(settings):
                 message = self._keys.with_keys(self._with_incidents(message, notices))
                 self._save()  # if IACE stops while the pager answers, the next process must send the same keys
             delivery = deliver(settings, message)
             if delivery.delivered:
-                self.failure, self._attempts, self._allowed = (
-                    next(iter(self._refused.values()), ""),
-                    0,
-                    self._allowed - 1,
-                )
+                self._note_delivery()
                 self._note_sent(notices, message)
                 self._repeats.note_sent(patterns, now_s)
-            elif delivery.is_final and is_last:  # each problem may be accepted by itself
-                due, may_summarise = sent, False
+            elif delivery.is_final and is_summary:  # each problem may be accepted by itself
+                due = groups
+                may_summarise = False
             elif delivery.is_final:
                 self._give_up(notices, message, delivery)
             else:
-                self._retry_later(
-                    notices, delivery, now_s + (time.monotonic() - began_s if delivery.retry_after_s else 0)
-                )
+                # A receiver that names a pause counts it from its answer, which may have taken seconds.
+                taken_s = time.monotonic() - began_s if delivery.retry_after_s else 0.0
+                self._retry_later(notices, delivery, now_s + taken_s)
                 break
 
     def _send_pattern(self, settings: NotifySettings, now_s: float) -> None:
         """Send a new pattern that no other message states. A pager has no place for it, since it would never end."""
-        if settings.repeats == "all" or self._allowed < 2 or now_s < self._next_attempt_s:  # noqa: PLR2004 - problems go first
+        has_one_to_spare = self._allowed >= 2  # noqa: PLR2004 - the last message is kept for a problem
+        if settings.repeats == "all" or not has_one_to_spare or now_s < self._next_attempt_s:
             return
         repetition = next(iter(self._repeats.unannounced(self._notices.by_key.values(), now_s)), None)
         if repetition is None or is_pager(settings):
@@ -244,14 +257,19 @@ class Notifier:
         message = _about_pattern(repetition, dry_run=self._source.is_dry_run)
         delivery = deliver(settings, message)
         if delivery.delivered:
-            self.failure, self._attempts = next(iter(self._refused.values()), ""), 0
-            self._allowed -= 1
+            self._note_delivery()
         elif delivery.is_final:
             self._give_up((), message, delivery)
         else:
             self._retry_later((), delivery, now_s)
             return
         self._repeats.note_sent([repetition], now_s)
+
+    def _note_delivery(self) -> None:
+        # While a problem whose message was refused lasts, the status keeps saying so.
+        self.failure = next(iter(self._refused.values()), "")
+        self._attempts = 0
+        self._allowed -= 1
 
     def _give_up(self, notices: Sequence[Notice], message: Message, delivery: Delivery) -> None:
         _log.warning("the message %r was refused, and is not sent again: %s", message.subject, delivery.answer)
@@ -275,7 +293,8 @@ class Notifier:
             return message
         headline, *body = message.lines
         lines = [f"It repeats: {repetition.text}" for repetition in stated]
-        lines += [_silence_text(new[0])] if new and settings.repeats == "once" else []
+        if new and settings.repeats == "once":
+            lines.append(_silence_text(new[0]))
         fields: MessageFields = {**message.fields, "pattern": stated[0].pattern}
         return replace(message, lines=[headline, *lines, *body], fields=fields)
 
@@ -293,11 +312,11 @@ class Notifier:
 
     def _with_further_ends(self, message: Message, notices: Sequence[Notice]) -> Message:
         """Add an end for each other alert and service with which a program has been told of these problems."""
-        ends = {
-            (alert, notice.condition.service): self._fields([notice], alert)
-            for notice in reversed(notices)
-            for alert in (notice.named_alerts if notice.ended_s is not None else ())
-        }
+        ended = [notice for notice in notices if notice.ended_s is not None]
+        ends = {}
+        for notice in reversed(ended):
+            for alert in notice.named_alerts:
+                ends[alert, notice.condition.service] = self._fields([notice], alert)
         ends.pop((message.fields.get("alert", ""), message.fields.get("service", "")), None)
         return replace(message, further_ends=list(ends.values()))
 
@@ -319,17 +338,18 @@ class Notifier:
 
     def _fields(self, notices: Sequence[Notice], alert: str) -> MessageFields:
         first = notices[0]
-        conditions = [notice.condition for notice in notices if notice.condition.kind.is_measured]
-        names = (
-            [condition.subject] if condition.kind is SubjectKind.SERVER else condition.servers
-            for condition in conditions
-        )
+        servers = []
+        for notice in notices:
+            if notice.condition.kind is SubjectKind.SERVER:
+                servers.append(notice.condition.subject)
+            elif notice.condition.kind.is_measured:
+                servers += notice.condition.servers
         return {
             "status": "problem" if first.ended_s is None else "resolved",
             "alert": alert,
             "severity": by_name()[alert].severity.value,
             "service": first.condition.service,
-            "servers": list(dict.fromkeys(chain.from_iterable(names))),
+            "servers": list(dict.fromkeys(servers)),
             "since": iso_time(first.since_s),
             "until": None if first.ended_s is None else iso_time(first.ended_s),
             "dry_run": self._source.is_dry_run,
@@ -355,7 +375,10 @@ def _incident(condition: Condition, alert: str) -> str:
 
 def _incidents(notices: Iterable[Notice]) -> set[str]:
     """The incidents that messages about these problems have opened."""
-    return {_incident(notice.condition, alert) for notice in notices for alert in notice.sent_alerts}
+    incidents = set[str]()
+    for notice in notices:
+        incidents.update(_incident(notice.condition, alert) for alert in notice.sent_alerts)
+    return incidents
 
 
 def _possible_incidents(notices: Collection[Notice]) -> set[str]:

@@ -57,14 +57,17 @@ class ReportedProblem:
 def problems_in(events: Iterable[Event]) -> list[ReportedProblem]:
     """Return the problems of these events, oldest first. A change that a crash has repeated counts once."""
     problems: dict[tuple[str, float], ReportedProblem] = {}
-    for data in (event.data for event in events if event.kind in PROBLEM_KINDS):
+    for event in events:
+        if event.kind not in PROBLEM_KINDS:
+            continue
+        data = event.data
         text = data.get("text") or data["about"] or "IACE"
         since_s = data["since_clock_s"]
         first = ReportedProblem(
             data["about"], data["about_kind"], data.get("services", ()), since_s, data["severity"], text
         )
         problem = problems.setdefault((data["problem"], since_s), first)
-        if data["severity"] == CRITICAL != problem.severity:
+        if data["severity"] == CRITICAL and problem.severity != CRITICAL:
             problem.severity = CRITICAL
             problem.text = text
         if data["alert"] not in problem.alerts:
