@@ -50,11 +50,11 @@ _log = logging.getLogger(f"iace.{__name__}")
 
 
 INTERVAL_S = 1.0
-KEPT_MIN = 10  # seconds; shorter histories, such as those of read-only commands, are not stored
+STORED_READINGS_MIN = 10  # shorter histories, such as those of read-only commands, are not stored
 FLUSH_S = 60.0  # interval of writes; a killed process loses at most this much
-_UNKNOWN = Usual()
-USUAL_EVERY_S = 5.0  # between two readings for the memory of what is usual
-LOGGED_MAX = 10  # readings of a log that wait for that memory
+_NOTHING_USUAL = Usual()
+USUAL_EVERY_S = 5.0  # how often the memory of what is usual gets a reading
+LOGGED_MAX = 10  # how many readings of a log may wait for that memory
 WARM_UPS_S = 86_400.0  # how far back to search for starts of servers, to learn how long they take to warm up
 
 
@@ -82,7 +82,7 @@ class BalancerEvidence(EvidenceSource):
         *,
         judges: bool = True,
     ) -> None:
-        self._judges = judges
+        self._uses_detector = judges
         self.name = counters.name
         self._counters = counters
         self._services = services
@@ -90,7 +90,8 @@ class BalancerEvidence(EvidenceSource):
         self._store = store
         self._clock_s = now_s or SteadyClock().now_s
         self._evidence = self._new_evidence()
-        self._ejected, self._suspects = EjectedServers(), SuspectReports()
+        self._ejected = EjectedServers()
+        self._suspects = SuspectReports()
         self._statuses = RecentStatuses()
         self._unsaved: list[Activity] = []
         self._saved_s = 0.0
@@ -107,18 +108,21 @@ class BalancerEvidence(EvidenceSource):
         """Read the counters for the first time, after the stored past of the servers and their services."""
         if members is None:
             raise UnsupportedError(Capability.NODES)
-        now_s, begun_s = math.floor(self._clock_s()), time.monotonic()
-        # The history of many servers takes long to read, and must not delay the first tick.
+        now_s = math.floor(self._clock_s())
+        begun_s = time.monotonic()
+        # The history of many servers takes long to read, and must not delay the first tick. So each kind of history
+        # gets a part of the time, and the last quarter is left for the counters.
         part_s = (ends_s - begun_s) / 4.0
         topology, _ = self._services.of_members(members)
         if self._store is not None:
-            totals = _in_order(self._store.totals(now_s - WARM_UPS_S, now_s, STEP_S), topology.nodes)
+            totals = _in_server_order(self._store.totals(now_s - WARM_UPS_S, now_s, STEP_S), topology.nodes)
             self._warm_up_s = learned_warm_up_s(_until(begun_s + part_s, totals), topology.service_of)
         self._services.usual.open(stored_readings(self._store, topology, now_s), time.monotonic() + part_s / 2.0)
         self._evidence = self._new_evidence()
-        for activity in _until(begun_s + 3.0 * part_s, self._stored(now_s - PAST_S, now_s, members)):
-            self._add(self._evidence, activity, members)
-        self._add(self._evidence, self._read(_names(members), now_s, ends_s), members)
+        recent = self._stored_activities(now_s - PAST_S, now_s, members)
+        for activity in _until(begun_s + 3.0 * part_s, recent):
+            self._add_activity(self._evidence, activity, members)
+        self._add_activity(self._evidence, self._read_counters(_names(members), now_s, ends_s), members)
         self._usual_at = now_s
         return Pace(INTERVAL_S, 0.0, len(members), is_live=True)
 
@@ -130,12 +134,13 @@ class BalancerEvidence(EvidenceSource):
     def latest(self, span: Span, admission: Admission | None, ends_s: float) -> Sequence[Observation]:
         """Read the counters now, for the last tick of the span; earlier ticks cannot be read any more."""
         members = () if admission is None else admission.members
-        group_of = self._services.of_members(members)[0].cluster_of
-        activity = self._read(_names(members), span.end_s, ends_s)
-        self._keep(activity)
+        topology, _ = self._services.of_members(members)
+        activity = self._read_counters(_names(members), span.end_s, ends_s)
+        self._store_activity(activity)
         self._statuses.add(activity)
-        self._add(self._evidence, activity, members)
-        if not 0.0 <= activity.at_s - self._usual_at < USUAL_EVERY_S:
+        self._add_activity(self._evidence, activity, members)
+        since_usual_s = activity.at_s - self._usual_at  # negative if the time has gone back
+        if not 0.0 <= since_usual_s < USUAL_EVERY_S:
             self._follow_usual(activity, members)
         self._evidence.note_probations(
             drained=np.array([member.drained and not member.held for member in members], np.bool_),
@@ -144,7 +149,8 @@ class BalancerEvidence(EvidenceSource):
         self._evidence.note_ejections(np.array([member.is_ejected for member in members], np.bool_))
         if admission is not None:
             self._evidence.note_admissions(admission.since_s)
-        observation, counters = self._observation(self._evidence, activity.at_s, members, admission), self._counters
+        observation = self._observation(self._evidence, activity.at_s, members, admission)
+        counters = self._counters
         traits = CounterTraits(
             counters.took_error_ms,
             counters.sees_clients_leave,
@@ -152,12 +158,13 @@ class BalancerEvidence(EvidenceSource):
             self._with_own_clients(members),
         )
         fleet, _ = fleet_of(observation)
-        ejected, errors = {member.name for member in members if member.is_ejected}, fleet.counts.requests[0]
-        reports = self._suspects.of(self._ejected.suspects(ejected, activity, errors, group_of, fleet.counts.bad_min))
-        # A lower weight does not move the clients that stay with their server.
-        signs = {
-            node: sign for node, sign in self._evidence.early_signs().items() if node not in traits.with_own_clients
-        }
+        ejected = {member.name for member in members if member.is_ejected}
+        errors = fleet.counts.requests[0]
+        suspects = self._ejected.suspects(ejected, activity, errors, topology.cluster_of, fleet.counts.bad_min)
+        reports = self._suspects.of(suspects)
+        # An early sign leads to a lower weight, and that does not move the clients that stay with their server.
+        all_signs = self._evidence.early_signs()
+        signs = {node: sign for node, sign in all_signs.items() if node not in traits.with_own_clients}
         fleet = fleet.with_counts(
             activity=activity,
             traits=traits,
@@ -171,22 +178,25 @@ class BalancerEvidence(EvidenceSource):
 
     def past(self, span: Span, members: Sequence[Member] | None, ends_s: float) -> Iterator[Observation]:
         """Read the stored counts of these servers; the usual values are learned from the time before."""
-        members, evidence = members or (), ActivityEvidence(self._counters.took_error_ms)
-        for activity in self._stored(span.start_s - PAST_S, span.end_s, members):
+        members = members or ()
+        evidence = ActivityEvidence(self._counters.took_error_ms)
+        for activity in self._stored_activities(span.start_s - PAST_S, span.end_s, members):
             if time.monotonic() > ends_s:
                 raise PlantUnavailableError(f"{self.name}: the history of its servers takes too long to read")
-            self._add(evidence, activity, members)
-            if activity.at_s >= span.start_s and (activity.at_s - span.start_s) % span.step_s < INTERVAL_S:
+            self._add_activity(evidence, activity, members)
+            is_at_step = activity.at_s >= span.start_s and (activity.at_s - span.start_s) % span.step_s < INTERVAL_S
+            if is_at_step:
                 yield self._observation(evidence, activity.at_s, members, None)
 
     def close(self) -> None:
         """Store the latest counts, and what is usual."""
-        self._save()
+        self._write_unsaved()
         self._services.usual.save()
 
     def note_requests(self, members: Sequence[Member], logged: LoggedRequests) -> None:
         """Keep the new requests in a log of these servers for the memory of what is usual."""
-        if (servers := _names(members)) != self._logged_servers:
+        servers = _names(members)
+        if servers != self._logged_servers:
             self._logged.clear()
             self._logged_servers = servers
         self._logged.append(logged)
@@ -202,7 +212,7 @@ class BalancerEvidence(EvidenceSource):
         return self._statuses.of(node)
 
     def _follow_usual(self, activity: Activity, members: Sequence[Member]) -> None:
-        """Tell the memory what the servers do, and the evidence what is usual."""
+        """Add the latest reading to the memory of what is usual, and pass the updated figures to the evidence."""
         topology, _ = self._services.of_members(members)
         length_s = min(abs(activity.at_s - self._usual_at), max(activity.length_s, USUAL_EVERY_S))
         self._usual_at = activity.at_s
@@ -214,7 +224,7 @@ class BalancerEvidence(EvidenceSource):
             activity.at_s, length_s, evidence_s, topology.services, topology.service_of, servers, tolerated_ms
         )
         usual.add(reading._replace(logged=self._take_logged(activity.servers)))
-        self._evidence.note_usual([usual.figures.get(service, _UNKNOWN) for service in topology.services])
+        self._evidence.note_usual([usual.figures.get(service, _NOTHING_USUAL) for service in topology.services])
 
     def _take_logged(self, servers: tuple[str, ...]) -> LoggedRequests | None:
         """Return the logged requests to these servers since the last call; None without a log."""
@@ -227,28 +237,31 @@ class BalancerEvidence(EvidenceSource):
 
     def _with_own_clients(self, members: Sequence[Member]) -> frozenset[str]:
         """The servers at which one client or key may be the cause of a difference. A log knows its clients itself."""
+        by_counters = self._counters.with_own_clients
+        if not self._uses_detector:
+            return by_counters
         by_settings = (member.name for member in members if member.keeps_clients and member.choice.keeps_requests)
-        return self._counters.with_own_clients.union(by_settings if self._judges else ())
+        return by_counters.union(by_settings)
 
     def _new_evidence(self) -> ActivityEvidence:
-        return ActivityEvidence(self._counters.took_error_ms, judges=self._judges)
+        return ActivityEvidence(self._counters.took_error_ms, judges=self._uses_detector)
 
-    def _read(self, servers: Sequence[str], at_s: float, ends_s: float) -> Activity:
+    def _read_counters(self, servers: Sequence[str], at_s: float, ends_s: float) -> Activity:
         """Read the counters. If the source sees only completed requests, assume that they began in the same second."""
         activity = self._counters.read(servers, at_s, ends_s)
         if self._counters.counts_open_requests:
             return activity
         counts = activity.counts.copy()
-        counts[Count.STARTED], counts[Count.WAITING] = counts[Count.ENDED] + counts[Count.GIVEN_UP], 0.0
+        counts[Count.STARTED] = counts[Count.ENDED] + counts[Count.GIVEN_UP]
+        counts[Count.WAITING] = 0.0
         return replace(activity, counts=counts)
 
-    def _add(self, evidence: ActivityEvidence, activity: Activity, members: Sequence[Member]) -> None:
+    def _add_activity(self, evidence: ActivityEvidence, activity: Activity, members: Sequence[Member]) -> None:
         """Add counts of these servers to the evidence."""
         topology, _ = self._services.of_members(members)
         evidence.slower_by_ms = slower_by_ms(self._services, topology)
-        evidence.add(
-            activity, topology.service_of, topology.cluster_of, np.array([member.weight for member in members])
-        )
+        weights = np.array([member.weight for member in members])
+        evidence.add(activity, topology.service_of, topology.cluster_of, weights)
 
     def _observation(
         self, evidence: ActivityEvidence, at_s: float, members: Sequence[Member], admission: Admission | None
@@ -284,31 +297,35 @@ class BalancerEvidence(EvidenceSource):
         differences = evidence.differences(self._with_own_clients(members))
         return replace(observation, fleet=apply_excuses(fleet, topology, differences))
 
-    def _stored(self, from_s: float, to_s: float, members: Sequence[Member]) -> Iterator[Activity]:
+    def _stored_activities(self, from_s: float, to_s: float, members: Sequence[Member]) -> Iterator[Activity]:
         """The stored counts of these servers, in their order."""
+        names = _names(members)
+        saved = () if self._store is None else self._store.read(from_s, to_s)
         latest_s = from_s
-        for activity in _in_order(() if self._store is None else self._store.read(from_s, to_s), _names(members)):
+        for activity in _in_server_order(saved, names):
             yield activity
             latest_s = activity.at_s
+        # Readings stay in `_unsaved` until their row is complete, so the store may have had some of them already.
         unsaved = (activity for activity in self._unsaved if latest_s < activity.at_s <= to_s)
-        yield from _in_order(unsaved, _names(members))
+        yield from _in_server_order(unsaved, names)
 
-    def _keep(self, activity: Activity) -> None:
+    def _store_activity(self, activity: Activity) -> None:
         """Store the counts every minute, or when the servers change."""
         if self._store is None:
             return
         first = next(iter(self._unsaved), activity)
-        if first.servers != activity.servers or activity.at_s - first.at_s >= ROW_S:
-            self._save()
+        is_row_complete = first.servers != activity.servers or activity.at_s - first.at_s >= ROW_S
+        if is_row_complete:
+            self._write_unsaved()
             self._unsaved.clear()
         self._unsaved.append(activity)
         if activity.at_s - self._saved_s >= FLUSH_S:
-            self._save()
+            self._write_unsaved()
             self._saved_s = activity.at_s
 
-    def _save(self) -> None:
+    def _write_unsaved(self) -> None:
         """Write the counts to disk; a failure is logged, and observation continues."""
-        if self._store is None or len(self._unsaved) < KEPT_MIN:
+        if self._store is None or len(self._unsaved) < STORED_READINGS_MIN:
             return
         try:
             self._store.write(self._unsaved)
@@ -333,7 +350,7 @@ def _until(ends_s: float, activities: Iterable[Activity]) -> Iterator[Activity]:
     return takewhile(lambda _: time.monotonic() < ends_s, activities)
 
 
-def _in_order(activities: Iterable[Activity], names: tuple[str, ...]) -> Iterator[Activity]:
+def _in_server_order(activities: Iterable[Activity], names: tuple[str, ...]) -> Iterator[Activity]:
     """Yield each activity with its columns in the order of `names`. A missing server gets NaN."""
     for activity in activities:
         yield Activity(activity.at_s, activity.length_s, names, columns_of(activity.counts, activity.servers, names))
