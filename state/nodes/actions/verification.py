@@ -142,7 +142,7 @@ class ActionVerification:
         elif admitted is None:
             self._abandon(draft, intent, GONE)
         elif isolates and intent.reply is Reply.APPLIED and view.held is not None:
-            # The plant has applied the isolation, and others can change its nodes too. So somebody has undone it.
+            # The plant has applied the isolation, and others can change its nodes too. So they have undone it.
             self._abandon(draft, intent, RESTORED_BY_OTHERS)
         elif isolates and draft.now_s >= intent.until_s:
             self._abandon(draft, intent, "its time limit passed before its effect was read back")

@@ -236,7 +236,7 @@ class Readmission:
             awaits_probe=is_probed and self._evidence.starts.awaits_probes(draft.now_s),
             may_be_deployed=return_obstacles.may_be_deployed(draft, part, node),
         )
-        # A restarted server needs no back-off, and neither does one that has no reason to be isolated any more.
+        # A restarted server needs no back-off, and neither does a server with no reason to be isolated any more.
         if cause not in (ReturnCause.CLEAN, ReturnCause.BACKOFF_OVER):
             return candidate
         isolated_s = draft.now_s - record.isolated_s
