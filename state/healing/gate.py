@@ -193,6 +193,8 @@ class TrialGate:
         undoubted_s = now_s - self._doubted_at_s
         suspect_s = policy.suspect_s if self._suspect_since_s is None else now_s - self._suspect_since_s
         tokens = policy.tokens(state.trial_tokens, now_s - state.trial_tokens_at_s)
+        # Values of an earlier trial that show now would be taken for the owner's.
+        unseen_until_s = 0.0 if state.healing is None else state.healing.unseen_until_s
         # Each row: whether it forbids the trial, the guard, the observed value, and its limit.
         guards: tuple[tuple[bool, str, float, float], ...] = (
             (parameters is None, Guard.CAPABILITY, 0.0, 1.0),
@@ -200,6 +202,7 @@ class TrialGate:
             (assessment.disagreement > DISAGREEMENT_NAMED, Guard.SENSORS, assessment.disagreement, DISAGREEMENT_NAMED),
             (bool(self.awaiting_isolation), "gravity_well", len(self.awaiting_isolation), 0.0),
             (bool(state.intents), Guard.IN_FLIGHT, len(state.intents), 0.0),
+            (now_s < unseen_until_s, "unseen_change", now_s, unseen_until_s),
             (_is_held_by_plant(assessment), "plant_safe_mode", 1.0, 0.0),
             (suspect_s < policy.suspect_s and not need.modelled, "suspect_node", suspect_s, policy.suspect_s),
             (quiet_s < holdoff_s, "holdoff", quiet_s, holdoff_s),

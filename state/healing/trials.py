@@ -3,7 +3,8 @@
 The values from before the trial are journaled first, and so is every further step. A trial ends once its latest step
 has settled and has been measured. It is compared with what the cluster would do now without it, where that can be
 estimated, and otherwise with the time before it. After a crash an open trial cannot be judged, so it is rolled back.
-Steps and rollbacks name the values that they replace, so that a concurrent manual change stays.
+Steps and rollbacks name the values that they replace, so that a concurrent manual change stays. A cluster may show
+its writes late, so nothing is concluded from its values while a write may still land; see `pending_writes.py`.
 
 Source: docs/qecs/model.md section 6.
 """
@@ -19,6 +20,7 @@ from state.governor_inputs import EVIDENCE_MAX_S, Assessed, Draft, known
 from state.healing import SEARCH, Change, HealingPolicy, Trials
 from state.healing.diagnosis import diagnose
 from state.healing.gate import DISTURBING_SHARE, Need
+from state.healing.pending_writes import PendingWrites
 from state.healing.planner import WORSE, Planner
 from state.healing.service_record import ServiceRecord
 from state.healing.steering import labels
@@ -38,8 +40,10 @@ WINDOWS_MAX = 2  # windows over which an inconclusive trial is measured before i
 FADING_FACTOR = 2  # wait for the effect of a trial to fade, as a multiple of the settling time
 REPLACED_TICKS = 2  # consecutive ticks with other values than those on trial, which others must have set
 IDLE_FACTOR = 2  # windows without a promising change, after which that is reported
+PROMPT_S = 1.0  # a cluster is late if its ticks show the old values for so long after it has accepted a step
 REPEATS_MAX = 10  # of a rollback that the plant has not carried out
 REPLACED = "other parameters were set at the plant during the trial; they are kept"
+OVERTAKEN = "somebody else has set parameters, which a pending write of IACE would replace; they are written again"
 BLIND = "the KPIs were unknown for too long"
 SUSPECT = "the evidence is suspect"
 WORKS = "the sensors are in doubt, but commits and retries show that the new values work"
@@ -91,6 +95,7 @@ class TrialGovernance(Trials):
         self._idle_ticks = 0
         self._fading_ticks = 0  # in which the KPIs still contain the effect of a rolled-back trial
         self._replies = Replies()
+        self._writes = PendingWrites(policy.verify_s)
         self._observation_count = 0  # since the plant was reached
         # How often a rollback is repeated, in case the change of an earlier controller arrives after it.
         self._rollback_repeats_left = 0
@@ -134,9 +139,11 @@ class TrialGovernance(Trials):
             # The plant now has this controller's epoch, and refuses requests with an earlier one.
             self._rollback_repeats_left = 0
             self._progress.unanswered_step_back = ""
+            self._writes.note_acceptance(key)
         draft.record(REPLY_EVENTS[reply], key=key, **known(reason=reason or None))
         if reply is not Reply.REFUSED:
             return
+        self._writes.note_refusal(key)
         trial = self._open_trial(draft)
         # A refused rollback is verified like any other, by the current values.
         if trial is not None and trial.rollback_key is None:
@@ -150,8 +157,11 @@ class TrialGovernance(Trials):
         if trial is None or self._observation_count == 1:
             # The first observation may be older than the controller's requests: a stalled plant has nothing newer.
             return
+        self._follow_writes(draft, trial, tick)
         waiting = {node for node, guard in self._gate.awaiting_isolation.items() if guard == Guard.TRIAL_OPEN}
-        if trial.rollback_key is not None:
+        if overtaken := self._overtaken_values(trial):
+            self._restore_overtaken(draft, trial, overtaken)
+        elif trial.rollback_key is not None:
             self._verify_rollback(draft, trial, tick)
         elif not trial.applied:
             self._verify_step(draft, trial, tick)
@@ -173,8 +183,7 @@ class TrialGovernance(Trials):
             self.interrupt(draft, "a gravity well is to be isolated")
         else:
             self._measure(draft, trial, tick)
-        if draft.state.trial is None and draft.state.failed_trials >= self._policy.trials_max:
-            self._report_exhaustion(draft, tick, f"{draft.state.failed_trials} trials in a row did not help")
+        self._report_failures(draft, tick)
 
     def start(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> None:
         """Begin a trial that the KPIs or the supply need, or one back to the usual values, if no guard forbids it."""
@@ -234,7 +243,7 @@ class TrialGovernance(Trials):
             **self._judgement_fields(trial, comparison),
             **known(healing=self._search_findings(trial) or None),
         )
-        draft.act(self._rollback_action(trial))
+        self._write(draft, self._rollback_action(trial))
 
     def interrupt(self, draft: Draft, reason: str) -> None:
         """End the open trial early: keep its values if the earlier ones would be worse, and otherwise roll it back."""
@@ -269,6 +278,11 @@ class TrialGovernance(Trials):
         trial = self._open_trial(draft)
         if trial is None:
             return
+        self._writes = self._new_writes(draft)
+        if self._writes.is_late or not trial.applied:
+            self._writes.note_restart()
+        if not trial.applied:
+            self._writes.add(trial.key, trial.proposed)
         is_rolling_back = trial.rollback_key is not None
         survives_reload = self._policy.enabled and _is_steered(trial)  # steering needs no earlier ticks
         if cause == RELOAD and survives_reload and not is_rolling_back:
@@ -282,7 +296,7 @@ class TrialGovernance(Trials):
         # If the controller died right after it sent a step, that request may still arrive after the rollback.
         self._rollback_repeats_left = 0 if trial.applied else REPEATS_MAX
         if is_rolling_back:
-            draft.act(self._rollback_action(trial))
+            self._write(draft, self._rollback_action(trial))
         else:
             self.roll_back(draft, f"{cause} during the trial")
         self._replies.add(str(trial.rollback_key), now_received_s)
@@ -295,6 +309,54 @@ class TrialGovernance(Trials):
         """The action that takes the trial's own values back."""
         replaces = (*trial.own_settings(), *self._progress.altered)
         return ApplyParameters(str(trial.rollback_key), Parameters.parse(trial.previous), replaces)
+
+    def _new_writes(self, draft: Draft) -> PendingWrites:
+        """An empty record of writes that knows whether the cluster has been late before."""
+        record = draft.state.healing
+        return PendingWrites(self._policy.verify_s, was_late=None if record is None else record.shows_late)
+
+    def _write(self, draft: Draft, action: ApplyParameters) -> None:
+        """Send parameters, and expect the cluster to show them."""
+        present = Parameters.parse(self._present_parameters) if self._present_parameters else None
+        written = action.parameters if present is None else action.applied_to(present)
+        self._writes.add(action.key, written.as_dict())
+        draft.act(action)
+
+    def _follow_writes(self, draft: Draft, trial: Trial, tick: Assessed) -> None:
+        """Note which writes the tick shows, and whether the cluster is late with the latest step."""
+        self._writes.observe(self._present_parameters, draft.now_s)
+        waited_s = self._replies.observed_for_s(trial.key, draft.now_s, tick.assessment.received_s)
+        if tick.parameters is not None and waited_s is not None and waited_s >= PROMPT_S:
+            self._writes.note_wait(trial.key)
+
+    def _overtaken_values(self, trial: Trial) -> dict[str, float]:
+        """The values that somebody else has set, and that a write which is still on its way would replace."""
+        if not (self._writes.may_land and self._writes.is_steady):
+            return {}
+        has_shown_step = trial.applied or trial.superseded is not None
+        if not has_shown_step:
+            return self._values_far_from_step(trial)
+        settings = trial.own_settings() if trial.rollback_key is None else (*trial.own_settings(), trial.previous)
+        return {
+            name: value
+            for name, value in self._present_parameters.items()
+            if all(value != setting[name] for setting in settings)
+        }
+
+    def _restore_overtaken(self, draft: Draft, trial: Trial, values: Mapping[str, float]) -> None:
+        """Roll the trial back to values that include these, so that they are the last to land."""
+        last_good = trial.proposed if trial.direction == UNDO else trial.previous
+        draft.record(
+            EventKind.ROLLBACK_INTENDED,
+            trial=trial.number,
+            key=f"rollback-{draft.state.actions + 1}",
+            to={**last_good, **values},
+            reason=OVERTAKEN,
+            fault=(trial.fault or RollbackFault.NEITHER).value,
+            restores_others=True,
+        )
+        self._search.restart()
+        self._write(draft, self._rollback_action(trial))
 
     def _compare_with_before(self, draft: Draft, present: Parameters | None) -> None:
         """Undo healing if the cluster stays worse than it was before, and later say whether that was the cause."""
@@ -384,7 +446,9 @@ class TrialGovernance(Trials):
         self._replies = Replies()
         self._progress = _Progress(frozenset(state.wells), self._before_healing.own_fall())
         self._idle_ticks = 0
-        draft.act(ApplyParameters(key, change.parameters, (parameters.as_dict(),)))
+        self._writes = self._new_writes(draft)
+        self._writes.observe(parameters.as_dict(), draft.now_s)
+        self._write(draft, ApplyParameters(key, change.parameters, (parameters.as_dict(),)))
 
     def _take_step(self, draft: Draft, trial: Trial, parameters: Parameters, reason: str) -> None:
         """Journal and apply further values within the open trial."""
@@ -393,14 +457,17 @@ class TrialGovernance(Trials):
         learned = known(healing=self._search_findings(trial) or None)
         draft.record(EventKind.TRIAL_STEERED, trial=trial.number, key=key, reason=reason, **values, **learned)
         self._progress.steps += 1
-        draft.act(ApplyParameters(key, parameters, trial.own_settings()))
+        self._write(draft, ApplyParameters(key, parameters, trial.own_settings()))
 
     def _verify_step(self, draft: Draft, trial: Trial, tick: Assessed) -> None:
         """Start measuring once the plant shows the latest step, or handle a step that does not show in time."""
         progress = self._progress
         confirmed = self._read_back(draft, trial.key, trial.proposed, tick)
+        if confirmed and self._writes.may_land:
+            return
         if confirmed:
-            draft.record(EventKind.TRIAL_APPLIED, trial=trial.number)
+            draft.record(EventKind.TRIAL_APPLIED, trial=trial.number, **known(late=self._writes.has_lagged or None))
+            self._writes.note_read_back()
             progress.ticks = 0
             progress.last_shown = tick.parameters
             self._settled_window.clear()
@@ -418,22 +485,29 @@ class TrialGovernance(Trials):
             if progress.steps == 1 and self._present_parameters:
                 # The plant may have rounded the step. The rollback must replace those values too.
                 progress.altered = (self._present_parameters,)
-            self._handle_failed_step(draft, trial, f"the change was not seen within {self._policy.verify_s:g} s")
+            self._handle_failed_step(draft, trial, f"the change was not seen within {self._writes.waited_s:g} s")
 
     def _is_changed_by_others(self, trial: Trial) -> bool:
-        """Whether the plant shows a value that does not come from the trial.
-
-        Until the first step is read back, a value counts only if it is further from that step than the value before
-        the trial, because the plant itself may have rounded or limited the step.
-        """
+        """Whether the plant shows a value that does not come from the trial."""
         if (last_shown := self._progress.last_shown) is not None:
             return bool(self._present_parameters) and self._present_parameters != last_shown.as_dict()
+        return bool(self._values_far_from_step(trial))
+
+    def _values_far_from_step(self, trial: Trial) -> dict[str, float]:
+        """The values that somebody else must have set, as long as no step has been read back.
+
+        A value counts only if it is further from the step than the value before the trial, because the plant itself
+        may have rounded or limited the step.
+        """
+        before = trial.former_targets[0] if trial.former_targets else trial.previous
+        settings = (*trial.own_settings(), trial.previous)
+        values = {}
         for name, value in self._present_parameters.items():
-            step_size = abs(trial.previous[name] - trial.proposed[name])
+            step_size = abs(before[name] - trial.proposed[name])
             is_far_from_step = abs(value - trial.proposed[name]) > step_size
-            if is_far_from_step and all(value != setting[name] for setting in trial.own_settings()):
-                return True
-        return False
+            if is_far_from_step and all(value != setting[name] for setting in settings):
+                values[name] = value
+        return values
 
     def _remaining_values(self, trial: Trial) -> dict[str, float]:
         """The parameters that still have the value of the trial's latest step, or of the step before it."""
@@ -465,13 +539,14 @@ class TrialGovernance(Trials):
             # The right values prove nothing yet: only an accepted request makes the plant refuse the old epoch.
             self._rollback_repeats_left -= 1
             draft.act(rollback)
-        elif confirmed:
-            draft.record(EventKind.TRIAL_ROLLED_BACK, trial=trial.number)
+        elif confirmed and not self._writes.may_land:
+            unseen_for_s = self._writes.timeout_s if self._writes.has_given_up else None
+            draft.record(EventKind.TRIAL_ROLLED_BACK, trial=trial.number, **known(unseen_for_s=unseen_for_s))
             self._recent_window.clear()
             if trial.applied:
                 self._fading_ticks = FADING_FACTOR * self._policy.settle_ticks + self._policy.baseline_ticks
         elif confirmed is False:
-            reason = f"the last good value was not seen within {self._policy.verify_s:g} s"
+            reason = f"the last good value was not seen within {self._writes.waited_s:g} s"
             draft.record(EventKind.ROLLBACK_FAILED, trial=trial.number, reason=reason)
 
     def _read_back(self, draft: Draft, key: str, expected: object, tick: Assessed) -> bool | None:
@@ -483,6 +558,8 @@ class TrialGovernance(Trials):
             return None  # the plant had these values before, so the request may still arrive and undo a later one
         if tick.parameters is not None and tick.parameters.as_dict() == expected:
             return True
+        if self._writes.may_land and (tick.parameters is not None or self._writes.is_late):
+            return None
         return False if waited_s >= self._policy.verify_s else None
 
     def _measure(self, draft: Draft, trial: Trial, tick: Assessed) -> None:
@@ -654,6 +731,15 @@ class TrialGovernance(Trials):
         if replaced:
             self._search.restart()
 
+    def _report_failures(self, draft: Draft, tick: Assessed) -> None:
+        """After a trial, pause healing if one of its steps has never shown, or if too many trials have failed."""
+        if draft.state.trial is not None:
+            return
+        if self._writes.has_given_up and self._writes.has_lagged:
+            self._report_unseen_step(draft)
+        elif draft.state.failed_trials >= self._policy.trials_max:
+            self._report_exhaustion(draft, tick, f"{draft.state.failed_trials} trials in a row did not help")
+
     def _report_exhaustion(self, draft: Draft, tick: Assessed, reason: str) -> None:
         """Report that healing cannot restore the limits. The search pauses; steering may still find better values."""
         self._search.forget_refusals()
@@ -666,6 +752,20 @@ class TrialGovernance(Trials):
             reason=reason,
             cause=likely_cause(tick.assessment, tick.parameters, self._gravity_critical),
             remedy=remedy(tick.assessment, tick.parameters, self._gravity_critical),
+        )
+
+    def _report_unseen_step(self, draft: Draft) -> None:
+        """Pause all trials after an accepted step that has not shown, so that none starts from its values."""
+        exhaustions = draft.state.exhaustions + 1
+        draft.record(
+            EventKind.HEALING_EXHAUSTED,
+            failed=draft.state.failed_trials,
+            exhaustions=exhaustions,
+            until_s=draft.now_s + self._policy.backoff_s(exhaustions),
+            reason=f"the cluster has accepted parameters, but has not shown them within {self._writes.timeout_s:g} s; "
+            "if it needs longer, raise healing.verify_s",
+            remedy="check that PUT /parameters takes effect, and set healing.verify_s above its delay",
+            unseen=True,
         )
 
     def _settled_figures(self) -> dict[str, float] | None:

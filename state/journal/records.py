@@ -448,6 +448,7 @@ class Trial:
         fault: why it is rolled back; see `RollbackFault`.
         proposal: the approved proposal that it carries out, or None.
         superseded: the step before `proposed`, until `proposed` is read back.
+        former_targets: earlier values of `previous`, which has since taken up what somebody else has set.
     """
 
     number: int
@@ -464,10 +465,12 @@ class Trial:
     fault: RollbackFault | None = None
     proposal: str | None = None
     superseded: Mapping[str, float] | None = None
+    former_targets: tuple[Mapping[str, float], ...] = ()
 
     def own_settings(self) -> tuple[Mapping[str, float], ...]:
         """The settings that the plant may have because of this trial."""
-        return (self.proposed,) if self.superseded is None else (self.proposed, self.superseded)
+        steps = (self.proposed,) if self.superseded is None else (self.proposed, self.superseded)
+        return *steps, *self.former_targets
 
 
 RECORDS_KEPT = 256  # above this number the oldest closed ones are dropped; the journal keeps them
@@ -636,6 +639,8 @@ class HealingRecord:
         debt: the violation that searches have added, summed over the ticks, and not yet paid off.
         suspected, suspected_violation: values that were undone, until it is known whether they were the cause.
         harmful, reviewed_s: values that were the cause, and the plant time at which that was found.
+        shows_late: whether the cluster was late to show the latest step that was read back; None before the first.
+        unseen_until_s: no trial starts before this plant time, because an accepted step has not shown and still may.
     """
 
     violation: float
@@ -647,6 +652,8 @@ class HealingRecord:
     suspected_violation: float = 0.0
     harmful: Mapping[str, float] | None = None
     reviewed_s: float = 0.0
+    shows_late: bool | None = None
+    unseen_until_s: float = 0.0
 
 
 STATE_VERSION = 11  # of the fields and the effect of events; snapshots of other versions cannot be compared

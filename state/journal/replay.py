@@ -261,6 +261,7 @@ def _trial_applied(state: DurableState, event: Event) -> None:
     trial.superseded = None
     if state.healing is not None:
         state.healing.changed_s = event.at_s
+        state.healing.shows_late = bool(event.data.get("late"))
 
 
 @_on(E.ROLLBACK_INTENDED)
@@ -269,6 +270,9 @@ def _rollback_intended(state: DurableState, event: Event) -> None:
     _note_healing(state, event)
     trial.rollback_key, trial.rollback_s = event.data["key"], event.at_s
     trial.fault = records.RollbackFault(event.data["fault"])
+    if event.data.get("restores_others"):
+        trial.former_targets += (trial.previous,)
+        trial.previous = dict(event.data["to"])
     was_refused = trial.fault is records.RollbackFault.PLANT and not trial.applied and trial.superseded is None
     if state.healing is not None and not was_refused and any(step != trial.previous for step in trial.own_settings()):
         state.healing.changed_s = event.at_s
@@ -408,6 +412,8 @@ def _healing_record(state: DurableState) -> records.HealingRecord:
 def _healing_exhausted(state: DurableState, event: Event) -> None:
     state.exhaustions, state.exhausted_until_s = event.data["exhaustions"], event.data["until_s"]
     state.failed_trials = 0
+    if state.healing is not None and event.data.get("unseen"):
+        state.healing.unseen_until_s = event.data["until_s"]
 
 
 @_on(E.LIMITS_RECOVERED)

@@ -21,6 +21,7 @@ from state.action import ApplyParameters, ExemptionKind, Reply
 from state.exit_codes import CheckStatus
 from state.governor import DOUBTS
 from state.healing import HealingPolicy
+from state.healing.pending_writes import LATE_MAX_S
 from state.journal.records import POLICY
 from state.machine.event import EventKind as E, Phase
 from state.nodes.guards.guards import Guard
@@ -296,7 +297,7 @@ class Histories(stateful.RuleBasedStateMachine):
         stage = self.stage
         stage.held.clear()
         stage.down.clear()
-        for _ in range(20):
+        for _ in range(20 + int(LATE_MAX_S) // 5):  # a write that never shows keeps its trial open for so long
             stage.command(cmd.Resume())
             stage.command(cmd.ClearSafeMode())
             for node, record in list(stage.state.nodes.items()):

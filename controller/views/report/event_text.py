@@ -385,7 +385,7 @@ def compared(
     rule: str, guard: str, observed: float, limit: float, format_time: Callable[[float], str] = moment
 ) -> tuple[str, str]:
     """The observed value and the limit of a guard; for some guards these are plant times."""
-    text = format_time if rule == "renew" or guard == "exhausted" else quantity
+    text = format_time if rule == "renew" or guard in ("exhausted", "unseen_change") else quantity
     return text(observed), text(limit)
 
 

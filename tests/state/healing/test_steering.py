@@ -11,6 +11,7 @@ from controller.views.report.timeline import timeline
 from metrics.observation import Parameters
 from state.action import ApplyParameters, Isolate, Pause, Reply
 from state.governor_inputs import ConfigReloaded, InvariantBroken
+from state.healing.pending_writes import LATE_MAX_S
 from state.healing.trials import STEPS_MAX
 from state.machine.event import Event, EventKind as E, Phase
 from state.nodes.isolation import IsolationPolicy
@@ -93,8 +94,9 @@ def test_a_rollback_is_repeated_while_a_crashed_controllers_step_may_arrive():
     stage.until(E.TRIAL_STARTED, 5)
     stage.plant.replies = [Reply.UNKNOWN] * 2
     stage.restart()
-    stage.until(E.TRIAL_ROLLED_BACK, 5)
+    stage.tick(5)
     assert stage.actions[1:] == [ApplyParameters("rollback-2", USUAL)] * 3
+    assert stage.until(E.TRIAL_ROLLED_BACK) == LATE_MAX_S + 2 - 5  # the plant may also be one that shows writes late
 
 
 def test_a_rollback_that_the_plant_ignores_leads_to_safe_mode():
@@ -131,11 +133,15 @@ def test_a_reload_does_not_interrupt_the_episode():
     assert len(stage.actions) == 1
 
 
-@pytest.mark.parametrize("plant", [{"obeys": False}, {"replies": [Reply.REFUSED]}], ids=["lost", "refused"])
-def test_a_failed_step_ends_at_the_step_before(plant):
+@pytest.mark.parametrize(
+    ("plant", "ticks_max"),
+    [({"obeys": False}, int(LATE_MAX_S) + 5), ({"replies": [Reply.REFUSED]}, 8)],
+    ids=["lost", "refused"],
+)
+def test_a_failed_step_ends_at_the_step_before(plant, ticks_max):
     """That is better than the values from before the episode."""
     stage = in_second_step(**plant)
-    stage.until(E.TRIAL_KEPT, 8)
+    stage.until(E.TRIAL_KEPT, ticks_max)
     assert timeline(stage.events).trials[0].after == stage.actions[0].parameters.as_dict()
     assert stage.of(E.ROLLBACK_INTENDED) == []
 

@@ -11,6 +11,7 @@ from state.action import ApplyParameters, DecideProposal, Reply
 from state.exit_codes import ExitCode, Outcome
 from state.governor_inputs import CorrectionsOpened, Ended, InvariantBroken, ProposalWritten, WindowClosing, WindowEnded
 from state.healing import HealingPolicy
+from state.healing.pending_writes import LATE_MAX_S
 from state.healing.window import Effect, Window, compare, t_quantile
 from state.machine.event import EventKind as E, Phase
 from state.nodes.guards.guards import Guard
@@ -175,7 +176,7 @@ def test_parameters_set_by_others_are_kept():
 
 def exhaust(stage):
     """Fail as many trials in a row as it takes."""
-    stage.plant.obeys = False
+    stage.plant.replies = [Reply.REFUSED] * 100
     stage.until(E.HEALING_EXHAUSTED)
     return stage
 
@@ -201,7 +202,7 @@ def test_refused_steps_are_tried_again_after_the_pause():
     stage = exhaust(ailing(healing=replace(QUICK, trials_max=9, backoff_base_s=20.0)))
     steps = [Parameters.parse(event.data["to"]) for event in stage.of(E.TRIAL_STARTED)]
     assert len(set(steps)) == len(steps)
-    stage.plant.obeys = True
+    stage.plant.replies = []
     stage.until(E.TRIAL_APPLIED, 30)
 
 
@@ -231,11 +232,11 @@ def test_trials_are_rationed():
 
 @pytest.mark.parametrize("reply", [Reply.UNKNOWN, Reply.APPLIED])
 def test_a_change_that_does_not_show_is_rolled_back(reply):
-    """After ten seconds without the new parameters the trial ends in the last good value."""
+    """After two minutes without the new parameters the trial ends in the last good value."""
     stage = ailing()
     stage.plant.obeys, stage.plant.replies = False, [reply]
     stage.until(E.TRIAL_STARTED)
-    assert stage.until(E.ROLLBACK_INTENDED) == 11
+    assert stage.until(E.ROLLBACK_INTENDED) == LATE_MAX_S + 1
     assert stage.until(E.TRIAL_ROLLED_BACK) == 1
 
 
@@ -273,7 +274,7 @@ def test_a_refused_change_ends_in_the_last_good_value():
 @pytest.mark.parametrize("reply", [Reply.APPLIED, Reply.UNKNOWN, Reply.REFUSED])
 def test_a_rollback_that_does_not_show_holds(reply):
     """Ten seconds without the last good value: SAFE_MODE, until an operator ends it."""
-    stage = on_trial()
+    stage = on_approved_trial()
     stage.kpis["action_cost"] = 0.2
     stage.plant.obeys, stage.plant.replies = False, [reply]
     stage.until(E.ROLLBACK_INTENDED)

@@ -10,6 +10,7 @@ from metrics.haru.plant_model import Environment
 from metrics.observation import Parameters
 from state.action import Pause
 from state.healing import HealingPolicy
+from state.healing.pending_writes import LATE_MAX_S
 from state.healing.usual_values import usual_values
 from state.journal.journal import restored
 from state.machine.event import EventKind as E
@@ -119,7 +120,8 @@ def test_a_change_while_iace_is_down_survives_the_rollback(moment, by_hand):
     stage.plant.parameters = replace(stage.plant.parameters, **by_hand)
     stage.environment = CALM
     stage.restart()
-    assert stage.until(E.TRIAL_ROLLED_BACK) == 2
+    # Until a step has been read back, the cluster may be one that shows its writes late.
+    assert stage.until(E.TRIAL_ROLLED_BACK) == 2 + (LATE_MAX_S if moment is E.TRIAL_STARTED else 0)
     assert stage.plant.parameters == replace(USUAL, **by_hand)
 
 
