@@ -7,6 +7,9 @@ A balancer's counters or log show what users got, and count a retried request on
 a balancer does not notice: requests at a server that hangs, wrong answers such as 404, and errors that only the servers
 report, as with gRPC. Without a balancer's counts it has only the servers' own reports, and says so.
 
+Some things no source can know. A balancer may count a cache hit for no backend, and a log line may name no upstream.
+A histogram counts the requests of a hang at its end, so its share of slow ones can be too high just after that.
+
 Source: docs/account.md.
 """
 

@@ -1,4 +1,4 @@
-"""Compares IACE's claims and actions with the clients' records. docs/account.md states the tolerances."""
+"""Compares IACE's claims and actions with the clients' records. docs/account.md summarises the checks."""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 All functions are pure. In each of them, `before` is the symptom that led to the isolation, and `now` the measurements.
 
+A verdict names the time that its share before covers. If IACE acts sooner than that, the window includes time before
+the fault: 5 % of failures, drained after 7 s of a window of 15 s, show as 2.3 %.
+
 Source: docs/account.md.
 """
 
