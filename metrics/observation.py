@@ -391,10 +391,10 @@ class Traffic:
         is_prompt: bool[N], the nodes whose log shows that at most a single client waits; None without a log.
         durations: float64[W, 2, N], the timed requests and their summed durations in ms, in this window and longer
             ones. They decide nothing.
-        queued_ms: float64[W, N], the summed wait in the balancer's queue, which `durations` lack; add it up over a
-            service's servers. None if the source does not show it. It decides nothing either.
-        untimed: float64[W, N], the requests that `durations` lack, as a reload has hidden their ends; infinite where
-            long polls are left out. None for none.
+        queue: float64[W, 2, N], the requests that came to the balancer, and their summed wait in its queue in ms, which
+            `durations` lack; add them up over a service's servers. None without a queue. It decides nothing either.
+        untimed: float64[W, N], the requests whose time is unknown, as a reload has hidden their ends or they were
+            queued before the window; infinite where long polls are left out. None for none.
     """
 
     window_s: float
@@ -405,7 +405,7 @@ class Traffic:
     waiting: Floats | None = None
     is_prompt: Bools | None = None
     durations: Floats | None = None
-    queued_ms: Floats | None = None
+    queue: Floats | None = None
     untimed: Floats | None = None
 
 

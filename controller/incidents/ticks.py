@@ -67,7 +67,7 @@ def _tick(service: ServiceId, observed: Observed, start_s: float) -> Tick:
             missing_data=tuple(replace(gap, text="no data", to_do="") for gap in counts.missing_data),
             not_judged={},
             traits=counts.traits and _of_servers(counts.traits, topology),
-            traffic=counts.traffic and replace(counts.traffic, durations=None, queued_ms=None, untimed=None),
+            traffic=counts.traffic and replace(counts.traffic, durations=None, queue=None, untimed=None),
             early_signs={},
             slower={},
             usual={},

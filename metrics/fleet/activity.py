@@ -27,6 +27,7 @@ from metrics.fleet.counted.open_requests import PATIENCE_TIMES, OpenRequests
 from metrics.fleet.detector.early_signs import early_signs
 from metrics.fleet.detector.hypotheses import LATE_TIMES
 from metrics.fleet.detector.interval import Symptom
+from metrics.fleet.detector.references import PAST_S
 from metrics.fleet.detector.server_state import sums_by
 from metrics.fleet.detector.signals import (
     ERRORS,
@@ -69,6 +70,7 @@ from metrics.small_arrays import clipped, has_all, has_any
 
 WINDOWS_S = USUAL_WINDOWS_S
 SLOW_WORSE_BY = 0.25  # by how much a server's share of slow seconds must exceed its peers' share
+SLOW_BY_CHANCE = 0.1  # share of a healthy service's seconds that may be slow
 PATIENCE_MS = 10_000.0  # if the balancer cannot see clients leave, they are assumed to give up after this time
 # Some clients may have left if the mean duration exceeds both `DOUBT_MS` and `DOUBT_TIMES` the usual duration.
 DOUBT_MS = 1000.0 * ANSWER_S
@@ -110,6 +112,8 @@ class ActivityEvidence:
         # The usual duration of each server's service if that has a slowdown; else NaN.
         self._before_slowdown_ms = np.zeros(0)
         self._has_slowdown = False
+        self._slowdown_at_s = np.zeros(0)  # when its service last had a slowdown; -inf if it never has
+        self._long_queued = np.zeros(0)  # the requests in the balancer's queue that are known to have waited for long
         self._knows_usual = np.zeros(0, np.bool_)
         self._starts = Starts()
         self._refused_s = np.zeros(0)  # when each server last refused a connection; -inf if it never has
@@ -162,9 +166,7 @@ class ActivityEvidence:
         if self._uses_detector:
             self._judge_reading(length_s, means, np.where(is_new, 0.0, weights))
         late = self._late_answers(counts)
-        # The durations of answers lack the wait in the balancer's own queue, which follows from the queue's length.
-        service_rate = self._counts.totals(WINDOWS_S)[0, Count.SERVICE_REQUESTS] / WINDOWS_S[0]
-        long_queued = np.maximum(counts[Count.SERVICE_QUEUED] - ANSWER_S * service_rate, 0.0)
+        long_queued = self._count_long_queued(counts)
         unseen = np.zeros(len(self.servers)) if activity.unseen is None else activity.unseen
         rows = [*durations.seconds, *self._seconds_by_usual(), self._delayed_answers(), long_queued, late, unseen]
         self._slow.add(activity.at_s, length_s, np.array(rows, np.float32))
@@ -172,9 +174,13 @@ class ActivityEvidence:
     def note_usual(self, usual: Sequence[Usual]) -> None:
         """Note what is usual for each service, in the order of their numbers. It holds until the next call."""
         self._durations.allowed_ms = np.array([baseline.allowed_ms for baseline in usual])[self._service_of]
-        before_ms = [baseline.time_ms if baseline.slowdown else math.nan for baseline in usual]
-        self._before_slowdown_ms = np.array(before_ms)[self._service_of]
-        self._has_slowdown = any(baseline.slowdown for baseline in usual)
+        is_slow = np.array([baseline.slowdown is not None for baseline in usual], np.bool_)[self._service_of]
+        self._slowdown_at_s[is_slow] = self._at_s
+        if self._has_slowdown:
+            is_slow |= self._is_still_partly_slow()
+        usual_ms = np.array([baseline.time_ms for baseline in usual])[self._service_of]
+        self._before_slowdown_ms = np.where(is_slow, usual_ms, np.nan)
+        self._has_slowdown = has_any(is_slow)
         self._knows_usual = np.isfinite([baseline.time_ms for baseline in usual])[self._service_of]
 
     def server_times(self, serving: Bools) -> ServerTimes:
@@ -282,7 +288,6 @@ class ActivityEvidence:
         open_requests = np.maximum(rates[Count.TOOK_MS] / 1000.0, backlog - 1.0)  # a single one is there by chance
         started, ended, errors = rates.take([Count.STARTED, Count.ENDED, Count.ERRORS], axis=0)
         durations = self._counts.totals(WINDOWS_S).take([Count.ANSWERED, Count.TOOK_MS], axis=1)
-        queued_ms = 1000.0 * self._counts.totals(WINDOWS_S)[:, Count.SERVICE_QUEUED]  # with a reading each second
         open_requests = np.maximum(open_requests, 0.0)
         untimed = self._untimed()
         return Traffic(
@@ -293,7 +298,7 @@ class ActivityEvidence:
             open_requests,
             backlog,
             durations=durations,
-            queued_ms=queued_ms,
+            queue=self._queue(),
             untimed=untimed,
         )
 
@@ -345,9 +350,53 @@ class ActivityEvidence:
         """Return float64[N], for each server the sum of these values over its service."""
         return np.asarray(np.bincount(self._service_of, values)[self._service_of])
 
+    def _count_long_queued(self, counts: Floats) -> Floats:
+        """Return float64[N], the requests of the latest reading that have waited for long in the balancer's queue.
+
+        The durations of answers lack that wait, which follows from the queue's length. When an overload ends, the queue
+        empties in seconds. Its requests have waited as long as before, so they count until they have ended.
+        """
+        service_rate = self._counts.totals(WINDOWS_S)[0, Count.SERVICE_REQUESTS] / WINDOWS_S[0]
+        queued = counts[Count.SERVICE_QUEUED]
+        by_length = np.maximum(queued - ANSWER_S * service_rate, 0.0)
+        earlier = self._long_queued
+        self._long_queued = np.maximum(by_length, np.minimum(earlier - counts[Count.SERVICE_REQUESTS], queued))
+        return np.maximum(by_length, earlier)
+
+    def _is_still_partly_slow(self) -> Bools:
+        """Return bool[N], whether the slowdown of a server's service has just ended, and some servers are still slow.
+
+        A slowdown ends once the typical server is quick, which is halfway through a rolling restart. The others look
+        like their own last minutes, so only what is usual still shows that they are slow.
+        """
+        seconds = self._slow.totals(WINDOWS_S)[1]
+        slow = self._service_total(seconds[_SLOW_BY_USUAL])
+        measured = self._service_total(seconds[_MEASURED_BY_USUAL])
+        has_just_ended = self._at_s - self._slowdown_at_s < PAST_S
+        is_allowed = self._durations.allowed_ms > 0.0
+        return np.asarray(has_just_ended & ~is_allowed & (slow > SLOW_BY_CHANCE * measured))
+
+    def _queue(self) -> Floats | None:
+        """Return `Traffic.queue`."""
+        totals = self._counts.totals(WINDOWS_S)
+        waited_ms = 1000.0 * totals[:, Count.SERVICE_QUEUED]  # by Little's law, with a reading each second
+        if not has_any(waited_ms):
+            return None
+        # While the queue grows, its wait belongs to more requests than have ended.
+        growth = np.maximum(self._queue_growth(), 0.0)
+        return np.stack([totals[:, Count.SERVICE_REQUESTS] + growth, waited_ms], axis=1)
+
+    def _queue_growth(self) -> Floats:
+        """Return float64[W, N], by how many requests the balancer's queue has grown in each window."""
+        at_start = np.array([self._counts.totals([1.0], window_s)[0, Count.SERVICE_QUEUED] for window_s in WINDOWS_S])
+        return np.asarray(self._counts.latest[Count.SERVICE_QUEUED] - at_start)
+
     def _untimed(self) -> Floats:
         """Return float64[W, N], as `Traffic.untimed`."""
         hidden = self._slow.totals(WINDOWS_S)[:, _UNSEEN]
+        if has_any(self._counts.totals(WINDOWS_S)[-1, Count.SERVICE_QUEUED]):
+            # While the queue empties, the answers of a window have waited before it began.
+            hidden = hidden + np.maximum(-self._queue_growth(), 0.0)
         if not self._coarse_at_s:
             return hidden
         ages_s = self._at_s - np.array([self._coarse_at_s.get(server, -math.inf) for server in self.servers])
@@ -444,6 +493,8 @@ class ActivityEvidence:
             part.rearrange(positions)
         self._counted_since_s = rearranged(self._counted_since_s, positions, activity.at_s)
         self._before_slowdown_ms = rearranged(self._before_slowdown_ms, positions, np.nan)
+        self._slowdown_at_s = rearranged(self._slowdown_at_s, positions, -np.inf)
+        self._long_queued = rearranged(self._long_queued, positions, 0.0)
         self._knows_usual = rearranged(self._knows_usual, positions, new=False)
         times_s = np.array([self._refused_s, self._rejected_s])
         self._refused_s, self._rejected_s = rearranged(times_s, positions, -np.inf)

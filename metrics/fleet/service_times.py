@@ -46,8 +46,10 @@ def mean_times(counts: Counts, group_of: Indices, groups: int) -> MeanTimes:
         server_answers, server_took_ms = traffic.durations[window]
         answers = total(server_answers * np.isfinite(server_took_ms))
         took_ms = total(server_took_ms)
-        if traffic.queued_ms is not None:
-            took_ms += total(traffic.queued_ms[window])
+        if traffic.queue is not None:
+            # Some requests time out in the queue, so its wait is shared by more than those with an answer.
+            requests, waited_ms = map(total, traffic.queue[window])
+            took_ms += waited_ms * answers / np.maximum(np.maximum(requests, answers), 1.0)
         # Each server's sum is rounded by itself, so their errors partly cancel out.
         rounding_ms = error_ms * np.sqrt(total(np.sign(server_answers)))
         is_first = np.isnan(time_ms) & (answers >= 1.0) & (took_ms > ROUNDINGS_MIN * rounding_ms)

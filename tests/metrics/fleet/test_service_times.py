@@ -1,10 +1,11 @@
-"""The response time of a service is that of its users, or unknown."""
+"""The response time of a service is that of its users, or unknown; its account sees a slow time until its end."""
 
 import math
 
 import numpy as np
 import pytest
 
+from metrics.figures import Slowdown, Usual
 from metrics.fleet.activity import ActivityEvidence
 from metrics.fleet.service_times import mean_times
 from metrics.observation import Activity, Count, CounterTraits
@@ -14,13 +15,19 @@ SERVERS = ("web1", "web2", "web3")
 SERVICE_OF = np.zeros(3, np.int32)
 
 
-def measured(took_ms, *, queued=0.0, error_ms=0.0, **latest):
-    """The time and its window after a minute with ten answers a second at each server; `latest` is of the last one."""
-    evidence = ActivityEvidence(error_ms, judges=False)
+def reading(took_ms, queued=0.0, requests=30.0):
+    """A second with ten answers at each server, and so many requests that have ended at the balancer."""
     counts = np.zeros((len(Count), 3), np.float32)
     counts[[Count.STARTED, Count.ENDED, Count.ANSWERED]] = 10.0
     counts[Count.TOOK_MS] = 10.0 * np.array(took_ms)
-    counts[Count.SERVICE_QUEUED, 0] = queued
+    counts[[Count.SERVICE_QUEUED, Count.SERVICE_REQUESTS], 0] = queued, requests
+    return counts
+
+
+def measured(took_ms, *, queued=0.0, requests=30.0, error_ms=0.0, **latest):
+    """The time and its window after a minute with ten answers a second at each server; `latest` is of the last one."""
+    evidence = ActivityEvidence(error_ms)
+    counts = reading(took_ms, queued, requests)
     for second in range(1, 63):
         evidence.add(Activity(float(second), 1.0, SERVERS, counts, **(latest if second == 62 else {})), SERVICE_OF)
     fleet = seen(errors([0] * 3, [50] * 3)).fleet
@@ -34,6 +41,7 @@ def measured(took_ms, *, queued=0.0, error_ms=0.0, **latest):
     [
         pytest.param([1000, 40, 40], {}, (360.0, 15.0), id="one slow server"),
         pytest.param([40, 40, 40], {"queued": 30.0}, (1040.0, 15.0), id="a queue at the balancer"),
+        pytest.param([40, 40, 40], {"queued": 60.0, "requests": 60.0}, (1040.0, 15.0), id="half time out in it"),
         pytest.param([4, 4, 4], {"error_ms": 512.0}, (4.0, 60.0), id="rounding needs a longer window"),
         pytest.param([1, 1, 1], {"error_ms": 512.0}, (math.nan, math.nan), id="rounding rules every window"),
         pytest.param([40, 40, 40], {"unseen": np.full(3, 10.0)}, (40.0, 60.0), id="a reload hides some requests"),
@@ -44,3 +52,40 @@ def measured(took_ms, *, queued=0.0, error_ms=0.0, **latest):
 def test_the_time_is_the_mean_of_all_requests(took_ms, options, expected):
     """It is unknown if the source lacks the requests that would rule it."""
     assert measured(took_ms, **options) == pytest.approx(expected, nan_ok=True)
+
+
+def test_answers_are_late_until_a_long_queue_is_empty():
+    """The end of an overload empties the queue in three seconds, and the users of these requests have left."""
+    evidence = ActivityEvidence(0.0)
+    queues = [(180.0, 12.0)] * 30 + [(120.0, 72.0), (60.0, 72.0), (0.0, 72.0)] + [(0.0, 12.0)] * 15
+    late = []
+    for second, (queued, requests) in enumerate(queues, 1):
+        evidence.add(Activity(float(second), 1.0, SERVERS, reading([40] * 3, queued, requests)), SERVICE_OF)
+        late.append(evidence.service_requests(1, sees_clients_leave=False).late[1, 0])
+    assert late[-2] > 10.0
+    assert late[-1] == 0.0
+
+
+def test_the_time_is_unknown_while_a_queue_empties():
+    """Its requests have waited before the window began."""
+    evidence = ActivityEvidence(0.0)
+    for second in range(1, 77):
+        counts = reading([40] * 3, queued=180.0 * (second <= 62))
+        evidence.add(Activity(float(second), 1.0, SERVERS, counts), SERVICE_OF)
+    fleet = seen(errors([0] * 3, [50] * 3)).fleet.with_counts(traffic=evidence.traffic())
+    assert math.isnan(mean_times(fleet.counts, SERVICE_OF.astype(np.intp), 1).time_ms.item())
+
+
+def test_servers_stay_slow_by_what_is_usual_during_a_rolling_restart():
+    """The slowdown ends when two of three servers are quick again, and the third is restarted half a minute later."""
+    evidence = ActivityEvidence(0.0)
+    slow = Usual(time_ms=40.0, slowdown=Slowdown(0.0, 400.0, 0.0, 40.0, 0.0))
+    phases = [([400] * 3, slow), ([40, 40, 400], Usual(time_ms=40.0)), ([40] * 3, Usual(time_ms=40.0))]
+    signals = []
+    for phase, (took_ms, usual) in enumerate(phases):
+        for second in range(30 * phase, 30 * phase + 30):
+            evidence.add(Activity(second + 1.0, 1.0, SERVERS, reading(took_ms)), SERVICE_OF)
+            evidence.note_usual([usual])
+        signals.append(evidence.slow_by_usual())
+    assert signals[1].bad[1].tolist() == [0.0, 0.0, 15.0]
+    assert signals[2] is None
