@@ -16,6 +16,7 @@ from metrics.figures import Slowdown
 from metrics.fleet.detector.signals import REJECTED
 from metrics.fleet.detector.warm_ups import WARM_UP_S
 from metrics.fleet.service_limits import OverLimit, over_limits
+from metrics.fleet.service_times import known_ms, mean_times
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi, KpiStatus, kpi_alert
 from metrics.observation import ServiceId
 from state.governor_inputs import NodeView
@@ -231,10 +232,17 @@ class ServiceConditions:
             alert = condition.alert
         figures = {
             **condition.figures,
-            "slowdown": slowdown,
+            "slowdown": self._as_users_see_it(slowdown, index),
             "usual_ms": self._view.findings.counts.usual[name].measured_ms,
         }
         return replace(condition, alert=alert, wait=None if alert else Wait.NEVER, figures=figures)
+
+    def _as_users_see_it(self, slowdown: Slowdown, index: int) -> Slowdown:
+        """A slowdown with the mean of all requests, if that is known. The time of a typical server lacks any queue."""
+        topology = self._view.topology
+        times = mean_times(self._view.findings.counts, topology.service_of.astype(np.intp), len(topology.services))
+        time_ms = known_ms(times.time_ms[index])
+        return slowdown if time_ms is None else replace(slowdown, time_ms=time_ms)
 
     def _with_more_requests(self, condition: Condition, index: int) -> Condition:
         """The condition of a slow service, with a rise in its requests that came at the same time."""
