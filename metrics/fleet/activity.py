@@ -361,7 +361,7 @@ class ActivityEvidence:
         by_length = np.maximum(queued - ANSWER_S * service_rate, 0.0)
         earlier = self._long_queued
         self._long_queued = np.maximum(by_length, np.minimum(earlier - counts[Count.SERVICE_REQUESTS], queued))
-        return np.maximum(by_length, earlier)
+        return np.asarray(np.maximum(by_length, earlier))
 
     def _is_still_partly_slow(self) -> Bools:
         """Return bool[N], whether the slowdown of a server's service has just ended, and some servers are still slow.

@@ -14,10 +14,9 @@ from controller.fleet.prometheus.prometheus_client import Span
 from controller.system.http_client import NoAnswerError
 from metrics.errors import NotPermittedError, PlantError, PlantUnavailableError, UnsupportedError
 from metrics.excuses import Excuse
-from metrics.fleet.detector.signals import AT_BALANCER, SLOW
+from metrics.fleet.detector.signals import AT_BALANCER, SLOW, SLOW_REQUESTS
 from metrics.fleet.difference import Difference
 from metrics.fleet.excused_signals import apply_excuses, excused_differences
-from metrics.fleet.logged.judge import SLOW_REQUESTS
 from metrics.fleet.peers import look_bad
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import (

@@ -314,8 +314,9 @@ def bad_shares(values: Json, share_of: str | None = None, unseen: str | None = N
     case = "unknown" if errors is None else "some" if errors else "none"
     if template := texts()["failures"].get(unseen or "users", {}).get(case):
         account = values.get("account")
-        has_counts = account is not None and errors is not None and unseen is None
-        counts = f" ({account['bad']:,} of {account['good'] + account['bad']:,})" if has_counts else ""
+        counts = ""
+        if account is not None and errors is not None and unseen is None:
+            counts = f" ({account['bad']:,} of {account['good'] + account['bad']:,})"
         yield template.format(percent(errors or 0.0)) + counts
     slow = values.get(SLOW_RATIO)
     if slow is not None and share_of == "requests":

@@ -21,8 +21,8 @@ from controller.system.http_client import NoAnswerError
 from controller.systems.fleet.plant import FleetPlant
 from metrics.errors import PlantUnavailableError
 from metrics.excuses import EXCUSED, Excuse
+from metrics.fleet.detector.signals import SLOW_REQUESTS
 from metrics.fleet.detector.warm_ups import WARM_UP_S
-from metrics.fleet.logged.judge import SLOW_REQUESTS
 from metrics.fleet.peers import PeerComparison, look_bad
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import (

@@ -23,7 +23,7 @@ from controller.system.doctor_findings import NotApplicableError, remedy, requir
 from controller.systems.fleet.doctor.readings import SKEW_MAX_S, SYNCHRONISE, Doctor
 from controller.views.report.event_text import named
 from metrics.errors import BadDataError, IaceError, PlantError
-from metrics.fleet.logged.judge import SLOW_REQUESTS
+from metrics.fleet.detector.signals import SLOW_REQUESTS
 from metrics.number_text import counted, percent
 from state.nodes.guards.bound_requests import Allowed, Permission, permission_for
 from state.nodes.isolation import ServicePolicies
