@@ -40,6 +40,7 @@ class Rule(StrEnum):
     RESOLVED_BUT_SLOW = "resolved, while slow"
     STAGE = "stage of a server"
     DURATION = "duration"
+    NEW_NORMAL = "new normal"
     RESPONSE_TIME = "response time"
     SERVICE_TIME = "response time of a service"
     USUAL_TIME = "usual response time"

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
@@ -83,6 +83,7 @@ class Claim(NamedTuple):
     response_ms: float | None = None
     response_window_s: float | None = None
     usual_ms: float | None = None
+    has_new_normal: bool = False
 
 
 def claim_of(at_s: float, service: Mapping[str, Any], state: Mapping[str, Any]) -> Claim:
@@ -105,6 +106,7 @@ def claim_of(at_s: float, service: Mapping[str, Any], state: Mapping[str, Any]) 
         response_ms=service.get("response_ms"),
         response_window_s=service.get("response_window_s"),
         usual_ms=service.get("usual_ms"),
+        has_new_normal=bool(service.get("new_normal")),
     )
 
 
@@ -120,6 +122,7 @@ class Record:
         withheld_s: the longest time for which IACE has kept most requests from each server.
         undone: the changes of people that IACE has undone.
         restarts_s: the times at which a new process of IACE has begun.
+        slow_on_purpose_s: the times of the claims at which slow requests are a crawler's, or have been accepted.
     """
 
     situation: Situation
@@ -132,6 +135,7 @@ class Record:
     withheld_s: Mapping[str, float] = field(default_factory=dict)
     undone: Iterable[str] = ()
     restarts_s: Iterable[float] = ()
+    slow_on_purpose_s: Container[float] = ()
 
     def __post_init__(self) -> None:
         """Add the restart that the situation plans."""

@@ -115,7 +115,8 @@ class _Clients:
 
 
 def _check(record: Record, claim: Claim, clients: _Clients) -> Iterator[Violation]:
-    yield from _check_times(claim, clients)
+    is_on_purpose = claim.at_s in record.slow_on_purpose_s
+    yield from _check_times(claim._replace(usual_ms=None) if is_on_purpose else claim, clients)
     if not has_had_time(record, claim):
         return
     share = clients.least(claim, clients.clearly_slow_s)
@@ -132,7 +133,7 @@ def _check(record: Record, claim: Claim, clients: _Clients) -> Iterator[Violatio
                 f"{truth}, and IACE said {claim.slow_ratio:.0%}, not {least:.0%} to {most:.0%}",
                 claim.at_s,
             )
-    if not exceeds(share, SLOW_MAX) or (claim.slow_ratio is None and claim.admits_blind_spot):
+    if is_on_purpose or not exceeds(share, SLOW_MAX) or (claim.slow_ratio is None and claim.admits_blind_spot):
         return
     if claim.is_healthy:
         yield Violation(Rule.HEALTHY_BUT_SLOW, truth, claim.at_s)

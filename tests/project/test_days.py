@@ -98,6 +98,28 @@ def test_trouble_or_failed_requests_justify_a_page(at_s, is_justified):
     assert counts.justifies_page(LIFE, users_with(1000, 1020), at_s) == is_justified
 
 
+def test_a_crawler_justifies_no_page():
+    """Its requests are slow, and the visitors' are not. Failures still do."""
+    life = Life(SERVICE, episodes=(Episode(Kind.CRAWLER, 90.0, 900.0),))
+    assert not counts.justifies_page(life, users_with(90, 900, took_s=1.0), 400)
+    assert counts.justifies_page(life, users_with(90, 900), 400)
+
+
+@pytest.mark.parametrize(("accepted_s", "count"), [([], 1), ([200.0], 0)])
+def test_accepted_slowness_is_not_missed(accepted_s, count):
+    """An acceptance that IACE has refused excuses nothing."""
+    life = Life(SERVICE, episodes=(Episode(Kind.ROLLBACK, 90.0, 900.0),))
+    assert len(list(counts.missed(life, polls_of(), users_with(90, 900, took_s=1.0), accepted_s))) == count
+
+
+@pytest.mark.parametrize(("until_s", "is_untrue"), [(1100, False), (1500, True)])
+def test_a_new_normal_must_end_after_a_rollback(until_s, is_untrue):
+    """IACE has five minutes for that."""
+    life = Life(SERVICE, episodes=(Episode(Kind.ROLLBACK, 90.0, 900.0),))
+    polls = [poll._replace(claim=poll.claim._replace(has_new_normal=poll.at_s < until_s)) for poll in polls_of()]
+    assert bool(list(claims.untrue_new_normals(DayRecord(life, polls)))) == is_untrue
+
+
 def test_a_message_is_not_about_the_services_in_its_advice():
     """Otherwise trouble anywhere would justify each page about an outage."""
     page = message(5, services=("s1", "s2"))._replace(text="s1-green: all fail\nTo do: Look at what it shares with s2")

@@ -17,8 +17,8 @@ from testbed.audit import situations
 from testbed.audit.checks import WRONG_TIMES, Rule, untrue_claims
 from testbed.audit.record import Record, Results
 from testbed.audit.slowness import untrue_claims_of_speed
-from testbed.scoreboard.days.counts import FULL_SHARE, Finding, Users
-from testbed.scoreboard.days.lives import AFTERMATH_S, Episode, Verb, clock
+from testbed.scoreboard.days.counts import FULL_SHARE, Finding, Users, is_slow_on_purpose
+from testbed.scoreboard.days.lives import AFTERMATH_S, Episode, Kind, Verb, clock
 from testbed.scoreboard.days.record import POLL_S, DayRecord, Poll, Shown, StatedSpared, Truth
 from testbed.scoreboard.days.runs import simulated_s
 from testbed.simulated.queueing_servers import HEALTHY
@@ -94,6 +94,7 @@ def untrue_in(day: DayRecord, users: Users, unaided: Results, starts_s: Sequence
     borders_s = sorted({0.0, *(episode.from_s for episode in life.episodes), life.service.settled_s})
     findings = [*untrue_stages(day.polls), *untrue_returns(day), *untrue_durations(day, users)]
     findings += untrue_response_times(day)
+    findings += untrue_new_normals(day)
     for from_s, until_s in pairwise(borders_s):
         record = _audit_record(day, from_s, until_s)
         record.restarts_s = starts_s
@@ -167,6 +168,16 @@ def untrue_response_times(day: DayRecord) -> Iterator[Finding]:
             yield Finding(entry.at_s, Rule.RESPONSE_TIME, text)
 
 
+def untrue_new_normals(day: DayRecord) -> Iterator[Finding]:
+    """The statuses that still call a slow release the new normal, well after its rollback."""
+    rollbacks = [episode for episode in day.life.episodes if episode.kind is Kind.ROLLBACK]
+    for rollback in rollbacks:
+        for poll in _polls(day, rollback.until_s + END_TOLERANCE_S, rollback.until_s + AFTERMATH_S):
+            if poll.claim is not None and poll.claim.has_new_normal:
+                text = f"the release was rolled back at {clock(rollback.until_s)}, and IACE still called it normal"
+                yield Finding(poll.at_s, Rule.NEW_NORMAL, text)
+
+
 def _contradicts(truth: Truth, display: Shown) -> bool:
     if not truth.is_up:
         return display.status == "healthy"
@@ -193,10 +204,14 @@ def _audit_record(day: DayRecord, from_s: float, until_s: float) -> Record:
         if from_s <= step.at_s < until_s and (step.fault == HEALTHY or step.fault.is_down)
     )
     record = Record(situations.Situation(situations.Setup.HAPROXY, life.service, recoveries))
+    accepted_s = day.accepted_s
     switches_s = [step.at_s for step in life.steps if step.verb is Verb.SWITCH]
     for claim in (*(poll.claim for poll in day.polls if poll.claim), *day.resolutions):
         if from_s <= claim.at_s < until_s and not any(0.0 <= claim.at_s - at_s < SWITCH_S for at_s in switches_s):
             record.claims.append(claim)
+    record.slow_on_purpose_s = {
+        claim.at_s for claim in record.claims if is_slow_on_purpose(life, claim.at_s, accepted_s)
+    }
     record.resolved_s = [claim.at_s for claim in day.resolutions]
     for entry in day.entries:
         is_earlier_verdict = entry.kind == EventKind.ISOLATION_JUDGED and entry.at_s < from_s

@@ -14,7 +14,7 @@ from metrics.observation import Floats
 from testbed.audit.checks import HEALTHY_MAX, exceeds
 from testbed.audit.record import Results
 from testbed.audit.slowness import SLOW_MAX, Usual
-from testbed.scoreboard.days.lives import Life
+from testbed.scoreboard.days.lives import Kind, Life
 from testbed.scoreboard.days.record import POLL_S, Poll, Sent
 
 STRANDED_S = 900.0
@@ -82,12 +82,20 @@ def stranded(polls: Sequence[Poll]) -> Iterator[Finding]:
                 yield Finding(at_s, "stranded", f"{name} has {truth.share:.0%} of its weight, although it is healthy")
 
 
-def missed(life: Life, polls: Sequence[Poll], users: Users) -> Iterator[Finding]:
+def is_slow_on_purpose(life: Life, at_s: float, accepted_s: Sequence[float]) -> bool:
+    """Whether the slow requests of the last minute were a crawler's, or had been accepted at one of these times."""
+    episode = life.episode_at(at_s)
+    if episode is None or at_s > episode.until_s + HARM_WINDOW_S:
+        return False
+    return episode.kind is Kind.CRAWLER or any(episode.from_s <= time_s <= at_s for time_s in accepted_s)
+
+
+def missed(life: Life, polls: Sequence[Poll], users: Users, accepted_s: Sequence[float] = ()) -> Iterator[Finding]:
     """Five minutes of clear harm in a row, in which the status has no problem; an episode counts once."""
 
     def is_unnoticed(poll: Poll) -> bool:
         has_problem = poll.claim is not None and poll.claim.problem
-        return not has_problem and users.are_harmed(poll.at_s)
+        return not has_problem and users.are_harmed(poll.at_s) and not is_slow_on_purpose(life, poll.at_s, accepted_s)
 
     counted_episodes = set()
     for is_missed, stretch in groupby(polls, is_unnoticed):
@@ -111,6 +119,9 @@ def without_advice(message: Sent) -> Sent:
 def justifies_page(life: Life, users: Users, at_s: float) -> bool:
     """Whether a service has just had trouble, which may need a person, or its users were not fine."""
     has_trouble = any(trouble.from_s <= at_s <= trouble.until_s + PAGE_LAG_S for trouble in life.troubles)
+    episode = life.episode_at(at_s)
+    if episode is not None and episode.kind is Kind.CRAWLER:  # its own requests are the only slow ones
+        return bool(users.shares(at_s)[0] > HEALTHY_MAX)
     return has_trouble or not users.are_fine(at_s - PAGE_LAG_S + HARM_WINDOW_S, at_s)
 
 

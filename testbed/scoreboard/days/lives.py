@@ -15,7 +15,7 @@ import numpy as np
 from metrics.observation import Floats
 from testbed.audit.situations import SERVER_FAULTS
 from testbed.audit.world import CHECK_S
-from testbed.simulated.queueing_servers import HEALTHY, Fault, Service
+from testbed.simulated.queueing_servers import HEALTHY, Client, Fault, Service
 from testbed.simulated.random_fleets import with_random_users
 
 HOUR_S = 3600.0
@@ -31,6 +31,8 @@ LENGTHS_S = {(TROUBLE_MIN_S, 420.0): 7, (420.0, 1800.0): 7, (1800.0, 1.5 * HOUR_
 ROLLOUTS_MAX_S = 720.0  # which a release and its rollback take together
 SLOW_TIMES = 10.0  # the response time after a slow release or a leak, relative to the usual one
 LEAK_STEPS = 60
+CRAWL_STEP_S = 60.0
+ACCEPTED_AFTER_S = 300.0  # a slow release, when an operator says that it is meant to be slower
 BLUE = ""  # a colour ends the name of a backend
 GREEN = "-green"
 STOPPED = Fault(refuses=True, is_down=True)
@@ -42,28 +44,32 @@ class Kind(StrEnum):
     RELEASE = "a release"
     AUTOSCALING = "autoscaling"
     DOWN = "a health check takes a server down"
+    CRAWLER = "a crawler fetches expensive pages"
     FAULT = "a fault of one server"
     NIGHTLY_JOB = "a nightly job at one server"
     LEAK = "a leak at one server"
     NOW_AND_THEN = "a server fails now and then"
     BAD_RELEASE = "a release that is slow or fails"
+    ROLLBACK = "a slow release is accepted, and rolled back"
     SHARED_LEAK = "a leak at all servers"
     DATABASE = "a slow shared database"
 
     @property
     def is_trouble(self) -> bool:
         """Whether something is wrong; routine should cause nothing."""
-        return self not in (Kind.RELEASE, Kind.AUTOSCALING, Kind.DOWN)
+        return self not in (Kind.RELEASE, Kind.AUTOSCALING, Kind.DOWN, Kind.CRAWLER)
 
 
 FREQUENCIES = {
     Kind.RELEASE: 5,
     Kind.AUTOSCALING: 2,
     Kind.DOWN: 2,
+    Kind.CRAWLER: 1,
     Kind.FAULT: 5,
     Kind.LEAK: 1,
     Kind.NOW_AND_THEN: 1,
     Kind.BAD_RELEASE: 1,
+    Kind.ROLLBACK: 1,
     Kind.SHARED_LEAK: 1,
     Kind.DATABASE: 1,
 }
@@ -85,6 +91,7 @@ class Verb(Enum):
     HOLD = auto()  # a script puts a server into maintenance
     REMOVE = auto()
     SWITCH = auto()  # all new requests go to a colour
+    CRAWL = auto()  # a client sends its requests for `CRAWL_STEP_S`
 
 
 class Step(NamedTuple):
@@ -95,6 +102,7 @@ class Step(NamedTuple):
     server: str = ""
     fault: Fault = HEALTHY
     colour: str = BLUE
+    client: Client | None = None
 
 
 class Episode(NamedTuple):
@@ -116,6 +124,7 @@ class Life:
         peak_s: the time of day of that peak; services have their users in any time zone.
         announcements: the beginning and the end of each release that is announced to IACE.
         from_s: when its users begin to arrive.
+        acceptances_s: the times at which an operator accepts its slowness.
     """
 
     service: Service
@@ -124,6 +133,7 @@ class Life:
     steps: tuple[Step, ...] = ()
     announcements: tuple[tuple[float, float], ...] = ()
     from_s: float = 0.0
+    acceptances_s: tuple[float, ...] = ()
 
     @property
     def name(self) -> str:
@@ -198,6 +208,7 @@ class _Planner:
         self._episodes: list[Episode] = []
         self._steps: list[Step] = []
         self._announcements: list[tuple[float, float]] = []
+        self._acceptances_s: list[float] = []
 
     def life(self) -> Life:
         chance = self._chance
@@ -215,7 +226,14 @@ class _Planner:
             free_s = night_s + job_s + AFTERMATH_S
             night_s += DAY_S
         self._fill(free_s, length_s)
-        return Life(self._service, peak_s, tuple(self._episodes), tuple(self._steps), tuple(self._announcements))
+        return Life(
+            self._service,
+            peak_s,
+            tuple(self._episodes),
+            tuple(self._steps),
+            tuple(self._announcements),
+            acceptances_s=tuple(self._acceptances_s),
+        )
 
     def _fill(self, from_s: float, until_s: float) -> None:
         """Plan episodes that end in this time, with their aftermath."""
@@ -223,10 +241,13 @@ class _Planner:
             Kind.RELEASE: self._release,
             Kind.AUTOSCALING: self._autoscaling,
             Kind.DOWN: self._down,
+            # With `maxconn`, a crawler's requests take the places of the visitors', so it would be no routine.
+            Kind.CRAWLER: self._release if self._service.balance == "tuned" else self._crawler,
             Kind.FAULT: self._fault,
             Kind.LEAK: self._leak,
             Kind.NOW_AND_THEN: self._now_and_then,
             Kind.BAD_RELEASE: self._bad_release,
+            Kind.ROLLBACK: self._rollback,
             Kind.SHARED_LEAK: self._shared_leak,
             Kind.DATABASE: self._database,
         }
@@ -238,6 +259,8 @@ class _Planner:
                 return
             (kind,) = self._chance.choices(list(FREQUENCIES), list(FREQUENCIES.values()))
             lasts_s = self._chance.uniform(*self._chance.choices(list(LENGTHS_S), list(LENGTHS_S.values()))[0])
+            if kind is Kind.ROLLBACK and longest_s < ACCEPTED_AFTER_S + TROUBLE_MIN_S:
+                kind = Kind.BAD_RELEASE
             episode = plans[kind](from_s, from_s + round(min(lasts_s, longest_s)))
             self._episodes.append(episode)
             from_s = episode.until_s + AFTERMATH_S
@@ -263,6 +286,14 @@ class _Planner:
         until_s = min(until_s, from_s + self._chance.randint(20, 600))
         self._suffer(from_s, until_s, Fault(is_down=True), server)
         return Episode(Kind.DOWN, from_s, until_s, server)
+
+    def _crawler(self, from_s: float, until_s: float) -> Episode:
+        """Its pages wait for something that the visitors' pages do not need, and keep no worker busy."""
+        client = Client(rate=self._chance.randint(3, 10), late_s=self._chance.choice((0.5, 1.0, 1.5)))
+        starts_s = np.arange(from_s, until_s - CRAWL_STEP_S + 1.0, CRAWL_STEP_S).tolist()
+        self._steps += [Step(at_s, Verb.CRAWL, client=client) for at_s in starts_s]
+        detail = f"{client.rate} a second, which take {client.late_s:g} s"
+        return Episode(Kind.CRAWLER, from_s, starts_s[-1] + CRAWL_STEP_S, detail)
 
     # Trouble
 
@@ -307,6 +338,13 @@ class _Planner:
         released_s = self._roll_out(from_s, faults[name])
         detail = f"{name}, {self._maybe_announce(from_s, released_s)}"
         return Episode(Kind.BAD_RELEASE, from_s, self._roll_out(max(until_s, released_s + 1.0), HEALTHY), detail)
+
+    def _rollback(self, from_s: float, until_s: float) -> Episode:
+        released_s = self._roll_out(from_s, self._slower(SLOW_TIMES))
+        detail = self._maybe_announce(from_s, released_s)
+        accepted_s = round(released_s + ACCEPTED_AFTER_S)
+        self._acceptances_s.append(accepted_s)
+        return Episode(Kind.ROLLBACK, from_s, self._roll_out(max(until_s, accepted_s + TROUBLE_MIN_S), HEALTHY), detail)
 
     def _database(self, from_s: float, until_s: float) -> Episode:
         times = self._chance.choice((5.0, SLOW_TIMES))

@@ -7,7 +7,7 @@ from dataclasses import replace
 import numpy as np
 
 from metrics.observation import Floats
-from testbed.scoreboard.days.lives import Life, Step, Verb
+from testbed.scoreboard.days.lives import CRAWL_STEP_S, Life, Step, Verb
 from testbed.scoreboard.days.record import PackedResults
 from testbed.simulated.haproxy_backends import Backends
 from testbed.simulated.queueing_servers import _Request
@@ -73,6 +73,8 @@ class LivingServers(Backends):
                 self.remove_server(step.server)
             case Verb.SWITCH:
                 self.live_backend = self.life.name + step.colour
+            case Verb.CRAWL if self.life.from_s <= step.at_s < self.service.length_s:
+                self.add_client(step.client, step.at_s, min(step.at_s + CRAWL_STEP_S, self.service.length_s))
         self._follow_weights()
 
     def _end(self, request: _Request, *, is_good: bool) -> None:

@@ -116,6 +116,11 @@ class DayRecord:
     results: PackedResults = field(init=False)
     costs_s: Floats = field(init=False)
 
+    @property
+    def accepted_s(self) -> list[float]:
+        """The times at which its slowness was accepted as the new normal."""
+        return [entry.at_s for entry in self.entries if entry.kind == "SLOWNESS_ACCEPTED"]
+
 
 class SiteRecord(NamedTuple):
     """A site with IACE: its services, all messages, IACE's starts and crashes, and the processor time."""

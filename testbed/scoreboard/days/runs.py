@@ -1,6 +1,6 @@
 """Governs a site with the real daemon, and notes the truth beside what its API and its messages say.
 
-Nobody helps IACE: a server that waits for a person stays out.
+An operator accepts some slow releases. Nobody else helps IACE: a server that waits for a person stays out.
 """
 
 import json
@@ -19,7 +19,7 @@ from unittest import mock
 from controller.incidents.recorder import IncidentRecorder
 from controller.views.alerting.messages import Message
 from controller.views.api.port import Port
-from state.action import StartDeployment
+from state.action import Approve, StartDeployment
 from testbed.audit.record import Claim, claim_of
 from testbed.scoreboard.days.lives import AFTERMATH_S, GREEN, HOUR_S, clock
 from testbed.scoreboard.days.living_servers import LivingServers
@@ -104,6 +104,7 @@ class SiteRun:
                 self._simulate_second()
                 daemon.run_jobs(self._second)
                 self._announce_releases(port)
+                self._accept_slowness(port)
                 self._read_journal(port)
                 self._note_resolutions(port)
                 if self._second % POLL_S == 0:
@@ -129,6 +130,11 @@ class SiteRun:
                 for backend in service.backends:
                     command = StartDeployment(backend, until_s - from_s + ANNOUNCED_EXTRA_S)
                     port.command(command, by="pipeline", reason="a release", key=None)
+
+    def _accept_slowness(self, port: Port) -> None:
+        for service in self._services.values():
+            if self._second in service.life.acceptances_s:
+                port.command(Approve(service.live_backend), by="operator", reason="a new feature", key=None)
 
     def _receive(self, message: Message) -> None:
         tokens = re.findall(r"\w+", f"{message.fields} {message.text}")

@@ -60,7 +60,7 @@ class DayScore:
         users = counts.Users(day.results.unpacked(), reference.usual)
         unaided = reference.unaided_results.unpacked()
         self.stranded = list(counts.stranded(day.polls))
-        self.missed = list(counts.missed(day.life, day.polls, users))
+        self.missed = list(counts.missed(day.life, day.polls, users, day.accepted_s))
         pages_s = [message.at_s for message in day.messages if message.is_page]
         self.justified_s = [at_s for at_s in pages_s if counts.justifies_page(day.life, users, at_s)]
         self.watched: Counter[float] = Counter()
