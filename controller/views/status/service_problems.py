@@ -20,7 +20,7 @@ from controller.views.status.change_texts import (
 )
 from controller.views.status.daemon_status import SEPARATOR, DaemonStatus
 from controller.views.status.slowdowns import acceptance_text, more_requests_text, slowdown_text
-from metrics.figures import Slowdown
+from metrics.figures import MoreRequests, Slowdown
 from metrics.fleet.service_limits import OverLimit
 from metrics.kpi import ERROR_RATIO
 from metrics.number_text import counted, percent, time_beside_usual
@@ -71,16 +71,18 @@ def service_problem(status: DaemonStatus, condition: Condition, failing: tuple[S
     figures = {**status.terms.words, **condition.figures, "service": name, "services": failing}
     row = _row(condition)
     slowdown: Slowdown | None = condition.figures.get("slowdown")
-    more_requests = None if slowdown is None else slowdown.more_requests
+    more_requests: MoreRequests | None = condition.figures.get("more_requests")
     changes = before_condition(status, condition) if row.get("names_changes", True) else []
     change = None if more_requests else likeliest(changes)
     began_s = onset_s(status, condition)
     cause = "" if change is None else cause_text(status, change, began_s)
+    if more_requests is not None:
+        cause = more_requests_text(more_requests)
     if slowdown is None:
         harm = ", ".join(filter(None, (_fill(row["text"], figures), cause)))
         headline = f"{name}: {harm}" if name else harm
     else:
-        cause = more_requests_text(more_requests) if more_requests else cause or f"since {time_text(status, began_s)}"
+        cause = cause or f"since {time_text(status, began_s)}"
         # The response times replace the text of its case, which has other figures of the same slowness.
         slower = slowdown_text(slowdown, condition.figures["usual_ms"], cause)
         slower += _besides(condition.figures.get("besides", ()))
