@@ -198,7 +198,6 @@ class Slowdown:
         at_s, time_ms: the latest measurement, and the response time of its typical server then.
         since_s: since when it is known to be slow.
         before_ms, calm_until_s: the response time in its last calm minutes, and their end.
-        more_requests: None unless its requests rose at the same time.
     """
 
     at_s: float
@@ -206,7 +205,6 @@ class Slowdown:
     since_s: float
     before_ms: float
     calm_until_s: float
-    more_requests: MoreRequests | None = None
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

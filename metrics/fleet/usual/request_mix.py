@@ -13,7 +13,16 @@ from typing import NamedTuple
 
 import numpy as np
 
-from metrics.fleet.requests.table import NO_ROUTE, UNKNOWN_CLIENT, Answer, Bools, Integers, Requests, answers_of
+from metrics.fleet.requests.table import (
+    NO_ROUTE,
+    UNKNOWN_CLIENT,
+    UPGRADED,
+    Answer,
+    Bools,
+    Integers,
+    Requests,
+    answers_of,
+)
 from metrics.fleet.statistics import TINY
 from metrics.fleet.usual.service import ALIKE_TIMES, LATELY_S, SLOWER_TIMES, HeavierMix
 from metrics.observation import Floats, ServiceId
@@ -29,6 +38,8 @@ RECENT_MIN = 0.01  # a single request has faded to this after 45 s
 RECENT_SHARE_MIN = 0.5  # of the usual mix, which must still be requested
 FADED = 0.005  # a kind with fewer latest and calm requests is forgotten
 _KINDS_A_SERVICE = 1 << 32
+_OF_USERS, _OF_HEAVY_CLIENT, _LONG_LIVED = range(3)
+_SORTS = 4
 _COUNT = 0
 _LOG_MS = 1
 
@@ -45,7 +56,7 @@ class RequestMixes:
 
     def __init__(self) -> None:
         self._services: Sequence[ServiceId] = ()  # of the latest reading
-        self._keys = np.zeros(0, np.int64)  # of each kind, ascending: service, route, and 1 for a heavy client
+        self._keys = np.zeros(0, np.int64)  # of each kind, ascending: by service, route and sort
         # Each of these has the requests of each kind, and the sum of the logarithms of their durations.
         self._new = np.zeros((2, 0))
         self._latest = np.zeros((2, 0))
@@ -65,9 +76,12 @@ class RequestMixes:
             return np.asarray(np.bincount(service, values, len(services)), np.float64)
 
         latest_ms = _typical_ms(self._latest)
-        usual = self._calm[_COUNT] * (self._latest[_COUNT] >= RECENT_MIN)
+        sort = self._keys % _SORTS
+        # A long poll lasts for as long as its client likes, so it is no measure. Counters include it all the same.
+        calm = self._calm[_COUNT] * (sort != _LONG_LIVED)
+        usual = calm * (self._latest[_COUNT] >= RECENT_MIN)
         # A release can rename all routes, and then says nothing about how quick the former ones are.
-        is_known = total(usual) >= np.maximum(CALM_MIN, RECENT_SHARE_MIN * total(self._calm[_COUNT]))
+        is_known = total(usual) >= np.maximum(CALM_MIN, RECENT_SHARE_MIN * total(calm))
         usual_share = usual / (total(usual)[service] + TINY)
         latest_share = self._latest[_COUNT] / (total(self._latest[_COUNT])[service] + TINY)
         usual_mix_ms = total(usual_share * latest_ms)
@@ -75,7 +89,7 @@ class RequestMixes:
         slower_times = usual_mix_ms / (total(usual_share * _typical_ms(self._calm)) + TINY)
         additional_ms = np.maximum(latest_share - usual_share, 0.0) * latest_ms
         # A single client may ask for ever larger pages, and that harms no other.
-        of_users_ms = additional_ms * (self._keys % 2 == 0) * (self._last_hour[_COUNT] > 0.0)
+        of_users_ms = additional_ms * (sort == _OF_USERS) * (self._last_hour[_COUNT] > 0.0)
         earlier_ms = of_users_ms * _typical_ms(self._last_hour) / latest_ms
         are_additional_slower = total(of_users_ms - earlier_ms) > (1.0 - 1.0 / SLOWER_TIMES) * total(additional_ms)
 
@@ -118,10 +132,12 @@ class RequestMixes:
         stride = 1 + len(requests) // REQUESTS_MAX
         requests = requests[::stride]
         is_timed = (requests.took_ms >= 0.0) & (requests.took_ms < np.inf)
-        requests = requests[is_timed & (answers_of(requests.status) <= Answer.NOT_MODIFIED)]
+        answers = answers_of(requests.status)
+        requests = requests[is_timed & ((answers <= Answer.NOT_MODIFIED) | (answers == Answer.UPGRADED))]
         service = service_of[requests.server].astype(np.int64)
-        is_heavy = _are_of_heavy_clients(service, requests.client)
-        keys = service * _KINDS_A_SERVICE + 2 * (requests.route - NO_ROUTE) + is_heavy
+        sort = np.where(_are_of_heavy_clients(service, requests.client), _OF_HEAVY_CLIENT, _OF_USERS)
+        sort[requests.status == UPGRADED] = _LONG_LIVED
+        keys = service * _KINDS_A_SERVICE + _SORTS * (requests.route - NO_ROUTE) + sort
         all_keys = np.union1d(self._keys, keys)
         memories = np.zeros((3, 2, len(all_keys)))
         memories[..., all_keys.searchsorted(self._keys)] = self._latest, self._calm, self._last_hour
@@ -140,7 +156,7 @@ class RequestMixes:
 
     def _route_of(self, kind: int, additional_ms: Floats) -> int:
         """Return the route of a kind if it has most of the additional work, and otherwise `NO_ROUTE`."""
-        routes = self._keys % _KINDS_A_SERVICE // 2
+        routes = self._keys % _KINDS_A_SERVICE // _SORTS
         has_most = 2.0 * additional_ms[routes == routes[kind]].sum() > additional_ms.sum()
         return int(routes[kind]) + NO_ROUTE if has_most else NO_ROUTE
 

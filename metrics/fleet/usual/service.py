@@ -115,6 +115,7 @@ class ServiceMemory:
         self.rise = rise or RequestRise()
         self.is_calm = False
         self.is_ordinary = False
+        self._harmless_s = 0.0  # for how long a heavier mix has not raised the response time
         self._quick_s = 0.0  # for how much longer it has lately been far quicker than usual than not
         self._latest = Sample(at_s=0.0, length_s=0.0, evidence_s=0.0, time_ms=0.0, rate=1.0)
         self._return_evidence = 0.0  # that the speed before an acceptance is back
@@ -144,7 +145,10 @@ class ServiceMemory:
         elif sample.time_ms <= limit_ms and not sample.is_failing:
             self._learn(sample, usual_ms)
         self.is_calm = present.calm_at == sample.at_s
-        self.is_ordinary = self.is_calm and sample.heavier_mix is None
+        # A few very long requests take a while to show in the response time, and must not become usual meanwhile.
+        is_harmless = self._latest.heavier_mix is not None and sample.heavier_mix is None
+        self._harmless_s = self._harmless_s + sample.length_s if is_harmless else 0.0
+        self.is_ordinary = self.is_calm and (self._latest.heavier_mix is None or self._harmless_s > LATELY_S)
         self.rise.add(sample.length_s, sample.service_rate, self._latest.time_ms, is_calm=self.is_ordinary)
         return self._figures(sample, usual_ms, measured_ms)
 
@@ -178,14 +182,12 @@ class ServiceMemory:
         """Return the sample with the time that the usual requests take, if heavier ones have raised its mean."""
         mix = sample.heavier_mix
         calm_ms = self.present.calm_ms
-        # A heavier mix that is still quick is ordinary traffic. In the balancer's queue, all kinds of requests wait.
-        if mix is None or not calm_ms or sample.is_failing or not sample.time_ms > ALIKE_TIMES * usual_ms:
+        if mix is None or not calm_ms or sample.is_failing:  # in the balancer's queue, all kinds of requests wait
             return sample._replace(heavier_mix=None)
-        if mix.is_slower:
-            return sample
-        if mix.slower_times <= ALIKE_TIMES:
-            return sample._replace(time_ms=usual_ms)
-        return sample._replace(time_ms=min(sample.time_ms, calm_ms * mix.slower_times))
+        usual_mix_ms = usual_ms if mix.slower_times <= ALIKE_TIMES else calm_ms * mix.slower_times
+        if not sample.time_ms > ALIKE_TIMES * usual_mix_ms:  # the heavier requests have hardly changed the mean
+            return sample._replace(heavier_mix=None)
+        return sample if mix.is_slower else sample._replace(time_ms=usual_mix_ms)
 
     def _weigh_return(self, sample: Sample) -> None:
         """End an acceptance once the response time has long enough been nearer to the former one than to that."""
@@ -255,13 +257,13 @@ class ServiceMemory:
             allowed_ms = max(allowed_ms, present.accepted_ms)
         is_allowed = allowed_ms > 0.0 and sample.time_ms <= _limit_ms(allowed_ms, sample)
         # A log shows itself which requests are slow. Failures and a queue at the balancer show an overload.
-        route = "" if sample.heavier_mix is None else sample.heavier_mix.route
+        route = "" if self._latest.heavier_mix is None else self._latest.heavier_mix.route
         rise = self.rise.more_requests(route, are_all_slow=sample.knows_mix or sample.is_failing)
         slowdown = None
         # The evidence takes a while to fade, and a service that has recovered is not called slow meanwhile.
         if present.slow_at and not is_allowed and sample.time_ms > ALIKE_TIMES * usual_ms:
             before_ms = present.calm_ms or usual_ms
-            slowdown = Slowdown(sample.at_s, sample.time_ms, present.slow_at, before_ms, present.calm_at, rise)
+            slowdown = Slowdown(sample.at_s, sample.time_ms, present.slow_at, before_ms, present.calm_at)
         elif sample.heavier_mix is not None:
             # A server's mean in a single second can be that of the heavy requests alone.
             allowed_ms = max(allowed_ms, sample.heavier_mix.time_ms)

@@ -22,7 +22,7 @@ from testbed.simulated.virtual_daemon import MIDNIGHT_S, VirtualDaemon, virtual_
 CALM_S = MIDNIGHT_S + 12 * 3600.0 + 44 * 60.0
 SERVERS = ("shop/web1", "shop/web2", "shop/web3", "shop/web4")
 SLOWDOWN = Slowdown(CALM_S + 300.0, 289.0, CALM_S + 20.0, 48.0, CALM_S)
-CRAWLED = replace(SLOWDOWN, more_requests=MoreRequests(5.1, 8.2, "GET /export/*"))
+CRAWL = MoreRequests(5.1, 8.2, "GET /export/*")
 ROLLING = Change(ChangeKind.RESTARTED, CALM_S, CALM_S + 40.0, SERVERS, 4, is_rolling=True)
 SLOW = "shop takes 289 ms, usually 48 ms, "
 
@@ -84,7 +84,7 @@ def test_only_a_related_change_from_just_before_is_the_cause(healthy_status, cha
 )
 def test_more_requests_are_no_reason_for_a_rollback(healthy_status, case):
     """A release at the same time is still named."""
-    condition = slow(slowdown=CRAWLED, case=case, group="", has_drained=False)
+    condition = slow(more_requests=CRAWL, case=case, group="", has_drained=False)
     problem = service_problem(with_changes(healthy_status, ROLLING), condition, ("api", "shop"))
     assert problem.headline == SLOW + "since its requests rose from 5 to 8 a second, for GET /export/*"
     assert problem.to_do == texts()["problems"]["more_requests"]["to_do"]
@@ -94,7 +94,7 @@ def test_more_requests_are_no_reason_for_a_rollback(healthy_status, case):
 def test_a_route_stays_text(healthy_status):
     """Clients choose it, so it is neither a format nor a control sequence, and it is cut."""
     more = MoreRequests(0.2, 0.4, "GET /{service}\x1b[2J\n" + "x" * 500)
-    headline = service_problem(healthy_status, slow(slowdown=replace(SLOWDOWN, more_requests=more))).headline
+    headline = service_problem(healthy_status, slow(more_requests=more)).headline
     assert "from 0.2 to 0.4 a second, for GET /{service} [2J x" in headline
     assert len(headline) < 200
 

@@ -5,7 +5,7 @@ from typing import NamedTuple
 import numpy as np
 import pytest
 
-from metrics.fleet.requests.table import Requests
+from metrics.fleet.requests.table import UPGRADED, Requests
 from metrics.fleet.usual.memory import Reading, ServerTimes, UsualMemory
 from metrics.fleet.usual.request_mix import LoggedRequests
 
@@ -19,6 +19,7 @@ class Kind(NamedTuple):
     took_ms: float
     route: int = 0
     client: int = MANY
+    status: int = 200
 
 
 VISITORS = Kind(10.0, 30.0)
@@ -39,11 +40,12 @@ class LoggedShop:
         """Return what is usual at the end."""
         for _ in range(round(length_s / STEP_S)):
             self.now_s += STEP_S
-            _, took_ms, route, client = np.repeat(kinds, [round(kind.rate * STEP_S) for kind in kinds], axis=0).T
+            counts = [round(kind.rate * STEP_S) for kind in kinds]
+            _, took_ms, route, client, status = np.repeat(kinds, counts, axis=0).T
             count = len(route)
             took_ms *= self._draw.lognormal(0.0, 0.4, count)
             client = np.where(client == MANY, self._draw.integers(100, 10_000, count), client).astype(int)
-            server, status = np.zeros(count, int), np.full(count, 200)
+            server, status = np.zeros(count, int), status.astype(int)
             requests = Requests(np.full(count, self.now_s), server, route.astype(int), status, took_ms, client)
             servers = ServerTimes(np.array([took_ms.mean()]), np.array([count / STEP_S]), np.zeros(1))
             service_of = np.array([self.services.index("shop")])
@@ -60,6 +62,7 @@ class LoggedShop:
         pytest.param(VISITORS, CRAWLER._replace(route=0), id="the visitors' route"),
         pytest.param(VISITORS, CRAWLER._replace(client=MANY), id="many addresses"),
         pytest.param(VISITORS, CRAWLER._replace(rate=0.4, took_ms=3000.0), id="few requests"),
+        pytest.param(VISITORS, CRAWLER._replace(took_ms=5000.0, status=UPGRADED), id="as long as a long poll"),
         pytest.param(VISITORS._replace(client=7), CRAWLER, id="behind a proxy"),
     ],
 )
@@ -76,9 +79,9 @@ def test_visitors_who_wait_for_a_crawler_are_a_slowdown():
     """It has their response time, and names the crawler's route."""
     shop = LoggedShop()
     shop.run(300, VISITORS)
-    slowdown = shop.run(60, VISITORS._replace(took_ms=300.0), CRAWLER).slowdown
-    assert slowdown.time_ms == pytest.approx(10 * slowdown.before_ms, rel=0.25)
-    assert (slowdown.more_requests.route, slowdown.more_requests.may_be_only_slow_ones) == ("GET /export/*", False)
+    usual = shop.run(60, VISITORS._replace(took_ms=300.0), CRAWLER)
+    assert usual.slowdown.time_ms == pytest.approx(10 * usual.slowdown.before_ms, rel=0.25)
+    assert (usual.more_requests.route, usual.more_requests.may_be_only_slow_ones) == ("GET /export/*", False)
 
 
 def test_a_slow_release_during_a_crawl_is_found():

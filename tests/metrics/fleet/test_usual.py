@@ -290,7 +290,7 @@ def test_a_rise_in_requests_with_the_slowness_is_noticed(time_ms, rate, bad_rate
     """Only the additional requests may be slow, unless something shows an overload."""
     shop = Shop()
     shop.run(300, 40.0)
-    rise = shop.run(60, time_ms, rate, bad_rate=bad_rate).slowdown.more_requests
+    rise = shop.run(60, time_ms, rate, bad_rate=bad_rate).more_requests
     assert (rise.before_rate, rise.rate) == pytest.approx((20.0, 32.0))
     assert rise.may_be_only_slow_ones == may_be_crawler
 
@@ -311,7 +311,7 @@ def test_other_rises_do_not_explain_slowness(stretches):
     shop.run(300, 40.0)
     for stretch in stretches:
         usual = shop.run(*stretch)
-    assert usual.slowdown.more_requests is None
+    assert (usual.slowdown is not None, usual.more_requests) == (True, None)
 
 
 def test_a_crawler_is_followed_into_the_night():
