@@ -188,10 +188,16 @@ class ActivityEvidence:
         totals = self._counts.totals(WINDOWS_S)
         ended, errors, given_up = totals[1].take([Count.ENDED, Count.ERRORS, Count.GIVEN_UP], axis=0)
         has_answers = serving & (totals[-1, Count.ANSWERED] > 0.0)
-        bad = errors + given_up + self._slow.totals(WINDOWS_S)[1, _DELAYED]
+        delayed, unseen = self._slow.totals(WINDOWS_S)[1].take([_DELAYED, _UNSEEN], axis=0)
         counted_s = clipped(self.evidence_s, 1.0, WINDOWS_S[1])
         time_ms = np.where(has_answers, self._durations.latest_ms, np.nan)
-        return ServerTimes(time_ms, (ended + given_up) / counted_s, bad / counted_s)
+        return ServerTimes(
+            time_ms,
+            rate=(ended + given_up) / counted_s,
+            bad_rate=(errors + given_up + delayed) / counted_s,
+            queued_rate=delayed / counted_s,
+            unseen_rate=unseen / counted_s,
+        )
 
     def slow_by_usual(self) -> RequestCounts | None:
         """Return the seconds that are slow by what is usual, in the services with a slowdown; None without any."""

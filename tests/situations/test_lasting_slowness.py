@@ -9,12 +9,13 @@ import pytest
 from controller.fleet.detection.by_metrics import PrometheusEvidence
 from controller.systems.fleet.plant import FleetPlant
 from state.action import Approve
+from state.machine.event import EventKind
 from state.nodes import slowness
 from testbed.real.writable_prometheus import WritablePrometheus
 from testbed.simulated.governed_queues import GovernedQueues
 from testbed.simulated.haproxy_backends import Backends
 from testbed.simulated.logging_servers import governed_by_log
-from testbed.simulated.queueing_servers import FAULTS, HEALTHY, Fault, Service
+from testbed.simulated.queueing_servers import FAULTS, HEALTHY, Client, Fault, Service
 from testbed.simulated.runtime_api import RuntimeApi
 from testbed.simulated.scraped_service import FROM_S, ScrapingPrometheus, by_prometheus
 from testbed.simulated.virtual_daemon import VirtualDaemon, virtual_machine
@@ -170,3 +171,43 @@ def test_prometheus_shows_lasting_slowness(tmp_path):
             (usual,) = plant.observe(60.0)[-1].fleet.counts.usual.values()
         governed.close()
     assert usual.slowdown.before_ms == pytest.approx(40, rel=0.25)
+
+
+@pytest.mark.parametrize("with_counters", [False, True], ids=["log", "log and counters"])
+@pytest.mark.parametrize(
+    "crawler",
+    [Client(12.0, late_s=1.0, path="/export/1"), Client(12.0, late_s=1.0), Client(2.0, late_s=5.0, path="/export/1")],
+    ids=["a route of its own", "the visitors' route", "as long as a long poll"],
+)
+def test_a_log_shows_that_a_crawler_slows_no_visitor(crawler, with_counters):
+    """The service is not slow, and no server is bad, until the visitors' requests take longer too."""
+    governed = governed_by_log(SERVICE, with_counters=with_counters)
+    governed.servers.add_client(crawler, 100.0, 300.0)
+    findings = governed.run(230.0).latest.findings
+    (usual,) = findings.counts.usual.values()
+    assert (usual.slowdown, governed.of(EventKind.GRAVITY_WELL_CONFIRMED)) == (None, [])
+    if crawler.path == "/":  # its requests are slow for that route, which is worth a warning
+        assert (usual.more_requests.route, usual.more_requests.may_be_only_slow_ones) == ("GET /", True)
+    else:
+        assert findings.account(0).slow_share < 0.1
+    governed.servers.suffer(SLOW, *OLD)
+    (usual,) = governed.run(290.0).latest.findings.counts.usual.values()
+    assert usual.slowdown.time_ms == pytest.approx(400, rel=0.3)
+
+
+@pytest.mark.parametrize(
+    ("visitors_fault", "severity"), [(HEALTHY, "warning"), (Fault(late_s=1.5), "critical")], ids=["crawler", "overload"]
+)
+def test_counters_name_a_rise_in_requests(site, tmp_path, visitors_fault, severity):
+    """No rollback is advised. It only pages if the additional requests cannot be the only slow ones."""
+    with VirtualDaemon(tmp_path, {}) as daemon:
+        site.govern(daemon, 90)
+        site.servers.add_client(Client(12.0, late_s=1.0), 90.0, 300.0)
+        site.servers.suffer(visitors_fault, *OLD)
+        site.govern(daemon, 100)
+    with VirtualDaemon(tmp_path, {}) as daemon:
+        site.govern(daemon, 100)
+    assert {message.fields["severity"] for message in site.messages} == {severity}
+    rates = re.search(r"since its requests rose from (\d+) to (\d+) a second", site.messages[0].text).groups()
+    assert list(map(int, rates)) == pytest.approx([20, 32], rel=0.15)
+    assert "roll" not in site.messages[0].text

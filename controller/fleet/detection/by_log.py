@@ -308,7 +308,7 @@ class LogEvidence(EvidenceSource):
         is_whole = self._coverage.is_whole and self._own is not None  # counters see a hang themselves
         self._judge_tries(now_s, members, tries, is_whole=is_whole)
         self._errors.add(members, tries.requests)
-        self._counted.note_requests(members, LoggedRequests(tries.requests, self._finder.route_name))
+        self._counted.note_requests(members, LoggedRequests(tries.with_all_durations(), self._finder.route_name))
         return reading, tries
 
     def _judge_tries(self, at_s: float, members: Sequence[Member], tries: Tries, *, is_whole: bool) -> None:

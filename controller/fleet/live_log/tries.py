@@ -16,6 +16,7 @@ from metrics.fleet.requests.model import REFUSED_MS
 from metrics.fleet.requests.table import (
     NO_ANSWER,
     NO_ROUTE,
+    UPGRADED,
     Answer,
     Bools,
     Integers,
@@ -71,6 +72,15 @@ class Tries:
         is_earlier = ~is_new & self.is_last
         earlier = _results(self.requests.server[is_earlier], self.requests.status[is_earlier], len(self.refused))
         return replace(self.take(is_new), earlier=earlier, earlier_requests=self.requests[is_earlier])
+
+    def with_all_durations(self) -> Requests:
+        """The requests, of which the long-lived ones have their durations too."""
+        requests = self.requests
+        is_long_lived = requests.status == UPGRADED
+        if not has_any(is_long_lived):
+            return requests
+        lasted_ms = 1000.0 * (requests.at_s - self.began_s)
+        return replace(requests, took_ms=np.where(is_long_lived, lasted_ms, requests.took_ms))
 
     def counts(self) -> Floats:
         """float64[len(Count), N], without the rows of open requests, which a log does not show."""

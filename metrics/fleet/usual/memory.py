@@ -1,7 +1,7 @@
 """Keeps the memories of all services, and gives each the sample of its typical server."""
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import NamedTuple
 
@@ -14,9 +14,10 @@ from metrics.fleet.statistics import group_quantile
 from metrics.fleet.usual.periods import KEPT_DAYS
 from metrics.fleet.usual.request_mix import LoggedRequests, RequestMixes
 from metrics.fleet.usual.request_rise import RequestRise
-from metrics.fleet.usual.service import Sample, ServiceMemory
+from metrics.fleet.usual.service import HeavierMix, Sample, ServiceMemory
 from metrics.fleet.windows import USUAL_WINDOWS_S
 from metrics.observation import Floats, PerNode, ServiceId
+from metrics.small_arrays import has_any
 from metrics.time_text import DAY_S
 
 FAILING_SHARE = 0.1  # of a service's requests; while more fail, its response time does not show what is usual
@@ -31,11 +32,15 @@ class ServerTimes(NamedTuple):
     Attributes:
         time_ms: the response time; NaN for a server that is not in service, or has had no requests.
         rate, bad_rate: the requests a second that have ended, and those that have failed or waited at the balancer.
+        queued_rate: those of the bad ones that have only waited.
+        unseen_rate: further ones, whose results a reload of the balancer has hidden.
     """
 
     time_ms: Floats
     rate: Floats
     bad_rate: Floats
+    queued_rate: PerNode = 0.0
+    unseen_rate: PerNode = 0.0
 
 
 class Reading(NamedTuple):
@@ -72,52 +77,31 @@ class UsualMemory:
 
     def add(self, reading: Reading) -> None:
         """Take in a reading. A service without answers keeps its figures, and is not called slow."""
-        time_ms, rate, bad_rate = reading.servers
         count = len(reading.services)
-        service_of = reading.service_of
-        totals, bad = (np.bincount(service_of, values, count).tolist() for values in (rate, bad_rate))
-        is_failing = np.array(bad) > FAILING_SHARE * np.array(totals)
-        # A server on probation can fail all of its few requests at once, and is the median of a service of two.
-        has_only_quick_errors = (2.0 * bad_rate > rate) & ~is_failing[service_of]
-        time_ms = np.where(has_only_quick_errors, np.nan, time_ms)
-        good_rate = np.where(np.isnan(time_ms), np.nan, rate - bad_rate)
-        typical_ms, typical_rate = (group_quantile(values, service_of, 0.5).tolist() for values in (time_ms, good_rate))
-        tolerated_ms = np.zeros(count)
-        tolerated_ms[service_of] = reading.tolerated_ms
+        totals = np.bincount(reading.service_of, reading.servers.rate, count).tolist()
         self._follow_moves(reading, totals)
         mixes = {}
         if reading.logged is not None:
-            mixes = self._mixes.add(reading.length_s, reading.services, service_of, reading.logged)
+            mixes = self._mixes.add(reading.length_s, reading.services, reading.service_of, reading.logged)
         is_calm = np.zeros(count, np.bool_)
         is_ordinary = np.zeros(count, np.bool_)
         figures = {}
-        for index, name in enumerate(reading.services):
+        for index, (name, sample) in enumerate(zip(reading.services, _samples(reading, mixes), strict=True)):
             if totals[index] == 0.0 and name in self.services:
                 self.services[name].note_idle(reading.at_s)
-            if not totals[index] > 0.0 or math.isnan(typical_ms[index]):
+            if sample is None:
                 if name in self.figures:
-                    figures[name] = replace(self.figures[name], slowdown=None)
+                    figures[name] = replace(self.figures[name], slowdown=None, more_requests=None)
                 continue
-            sample = Sample(
-                at_s=reading.at_s,
-                length_s=reading.length_s,
-                evidence_s=min(reading.evidence_s, totals[index] * reading.length_s),  # one answer is worth a second
-                time_ms=max(typical_ms[index], TIME_MIN_MS),
-                rate=max(typical_rate[index], 1.0 / DAY_S),
-                is_failing=is_failing.item(index),
-                tolerated_ms=tolerated_ms.item(index),
-                service_rate=totals[index],
-                knows_mix=name in mixes,
-                heavier_mix=mixes.get(name),
-            )
             if name not in self.services:
                 self._forget_old(reading.at_s)
                 self.services[name] = ServiceMemory()
-            figures[name] = self.services[name].add(sample)
+            memory = self.services[name]
+            figures[name] = memory.add(sample)
             if figures[name].returned_at == reading.at_s:
                 self.rewritten.add(name)
-            is_calm[index] = self.services[name].is_calm
-            is_ordinary[index] = self.services[name].is_ordinary
+            is_calm[index] = memory.is_calm
+            is_ordinary[index] = memory.is_ordinary
         if reading.logged is not None:
             self._mixes.learn(reading.length_s, is_calm, is_ordinary)
         self.figures = figures
@@ -156,3 +140,47 @@ class UsualMemory:
             if at_s - memory.present.seen_at > KEPT_DAYS * DAY_S:
                 del self.services[name]
                 self.rewritten.add(name)
+
+
+def _samples(reading: Reading, mixes: Mapping[ServiceId, HeavierMix | None]) -> Iterator[Sample | None]:
+    """Yield the sample of each service; None for one without answers."""
+    servers = reading.servers
+    service_of = reading.service_of
+
+    def total(rates: PerNode) -> Floats:
+        return np.asarray(np.bincount(service_of, np.broadcast_to(rates, len(service_of)), len(reading.services)))
+
+    def typical(values: Floats) -> list[float]:
+        medians: list[float] = group_quantile(values, service_of, 0.5).tolist()
+        return medians
+
+    totals = total(servers.rate)
+    is_failing = total(servers.bad_rate) > FAILING_SHARE * totals
+    has_errors = total(servers.bad_rate - servers.queued_rate) > FAILING_SHARE * totals
+    is_incomplete = total(servers.unseen_rate) > 0.0
+    # A server on probation can fail all of its few requests at once, and is the median of a service of two.
+    has_only_quick_errors = (2.0 * servers.bad_rate > servers.rate) & ~is_failing[service_of]
+    time_ms = np.where(has_only_quick_errors, np.nan, servers.time_ms)
+    good_rate = np.where(np.isnan(time_ms), np.nan, servers.rate - servers.bad_rate)
+    typical_ms = typical(time_ms)
+    typical_rate = typical(good_rate)
+    answer_rate = typical(good_rate + servers.queued_rate) if has_any(is_failing) else typical_rate
+    tolerated_ms = np.zeros(len(totals))
+    tolerated_ms[service_of] = reading.tolerated_ms
+    for index, (name, service_rate) in enumerate(zip(reading.services, totals.tolist(), strict=True)):
+        if not service_rate > 0.0 or math.isnan(typical_ms[index]):
+            yield None
+            continue
+        yield Sample(
+            at_s=reading.at_s,
+            length_s=reading.length_s,
+            evidence_s=min(reading.evidence_s, service_rate * reading.length_s),  # one answer is worth a second
+            time_ms=max(typical_ms[index], TIME_MIN_MS),
+            rate=max(typical_rate[index], 1.0 / DAY_S),
+            is_failing=is_failing.item(index),
+            tolerated_ms=tolerated_ms.item(index),
+            answer_rate=0.0 if has_errors[index] else answer_rate[index],
+            service_rate=None if is_incomplete[index] else service_rate,
+            knows_mix=name in mixes,
+            heavier_mix=mixes.get(name),
+        )

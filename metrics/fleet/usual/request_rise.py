@@ -7,8 +7,6 @@ cannot separate the two. They do show that the additional requests came at the s
 import math
 from dataclasses import dataclass
 
-from metrics.figures import MoreRequests
-
 CALM_S = 300.0  # time constant of the figures before a rise
 LATEST_S = 60.0  # time constant of those since
 LONGER_TIMES = 1.3  # the multiple of the earlier response time from which a rise is looked for
@@ -57,12 +55,9 @@ class RequestRise:
         # The rate of a minute varies much by chance, so a third of the rise is enough to continue it.
         return self.extra_rate > 0.0 and self.rate - self.before_rate > self.extra_rate / 3.0
 
-    def more_requests(self, route: str, *, are_all_slow: bool) -> MoreRequests | None:
-        """Return the rise, or None. `route` is the one that a log has found, and other evidence says `are_all_slow`."""
-        if not self.is_raised():
-            return None
-        may_be_only_slow_ones = not are_all_slow and self._additional_ms(self.extra_rate) <= EXPENSIVE_MS
-        return MoreRequests(self.before_rate, self.rate, route, may_be_only_slow_ones)
+    def can_explain(self) -> bool:
+        """Return whether the additional requests of a rise could have raised the response time alone."""
+        return self._additional_ms(self.extra_rate) <= EXPENSIVE_MS
 
     def _add_before(self, length_s: float, rate: float, time_ms: float) -> None:
         self.before_s = min(self.before_s + length_s, max(CALM_S, length_s))

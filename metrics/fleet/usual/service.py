@@ -13,7 +13,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from metrics.figures import Slowdown, Usual
+from metrics.figures import MoreRequests, Slowdown, Usual
 from metrics.fleet.usual.periods import ANSWERS_MIN, CALM_MIN_S, Periods
 from metrics.fleet.usual.request_rise import RequestRise
 from metrics.time_text import DAY_S, HOUR_S
@@ -56,7 +56,8 @@ class Sample(NamedTuple):
         time_ms, rate: the response time, and the good answers a second.
         is_failing: whether many of the service's requests fail, or wait at the balancer.
         tolerated_ms: by how much the user's settings allow it to be slower in any case.
-        service_rate: the requests a second of the whole service, good or not.
+        answer_rate: `rate` with the answers that have waited at the balancer; 0 if many are errors.
+        service_rate: the requests a second of the whole service, good or not; None if some were not counted.
         knows_mix, heavier_mix: whether a log shows its usual mix of requests, and the present one if that is heavier.
     """
 
@@ -67,7 +68,8 @@ class Sample(NamedTuple):
     rate: float
     is_failing: bool = False
     tolerated_ms: float = 0.0
-    service_rate: float = 0.0
+    answer_rate: float = 0.0
+    service_rate: float | None = None
     knows_mix: bool = False
     heavier_mix: HeavierMix | None = None
 
@@ -136,6 +138,9 @@ class ServiceMemory:
         self._latest = sample
         if present.former_ms and not sample.is_failing:  # errors are often quick
             self._weigh_return(sample)
+        elif present.former_ms and sample.answer_rate > 0.0:
+            # The users' retries can keep the balancer's queue full for long after a rollback.
+            self._weigh_return(sample._replace(rate=sample.answer_rate))
         usual_ms, measured_ms = self.periods.usual_times(sample.rate)
         limit_ms = math.inf if math.isnan(usual_ms) else _limit_ms(usual_ms, sample)
         sample = self._with_usual_mix(sample, usual_ms)
@@ -149,7 +154,9 @@ class ServiceMemory:
         is_harmless = self._latest.heavier_mix is not None and sample.heavier_mix is None
         self._harmless_s = self._harmless_s + sample.length_s if is_harmless else 0.0
         self.is_ordinary = self.is_calm and (self._latest.heavier_mix is None or self._harmless_s > LATELY_S)
-        self.rise.add(sample.length_s, sample.service_rate, self._latest.time_ms, is_calm=self.is_ordinary)
+        # Frequent reloads hide the longest requests, which would look like the end of a crawl.
+        if sample.service_rate is not None:
+            self.rise.add(sample.length_s, sample.service_rate, self._latest.time_ms, is_calm=self.is_ordinary)
         return self._figures(sample, usual_ms, measured_ms)
 
     def note_idle(self, at_s: float) -> None:
@@ -256,9 +263,6 @@ class ServiceMemory:
         if sample.at_s - present.accepted_at < SETTLING_S:
             allowed_ms = max(allowed_ms, present.accepted_ms)
         is_allowed = allowed_ms > 0.0 and sample.time_ms <= _limit_ms(allowed_ms, sample)
-        # A log shows itself which requests are slow. Failures and a queue at the balancer show an overload.
-        route = "" if self._latest.heavier_mix is None else self._latest.heavier_mix.route
-        rise = self.rise.more_requests(route, are_all_slow=sample.knows_mix or sample.is_failing)
         slowdown = None
         # The evidence takes a while to fade, and a service that has recovered is not called slow meanwhile.
         if present.slow_at and not is_allowed and sample.time_ms > ALIKE_TIMES * usual_ms:
@@ -277,8 +281,19 @@ class ServiceMemory:
             carried_rate=carried_rate,
             slowdown=slowdown,
             returned_at=present.returned_at,
-            more_requests=rise,
+            more_requests=self._more_requests(sample),
         )
+
+    def _more_requests(self, sample: Sample) -> MoreRequests | None:
+        rise = self.rise
+        if not rise.is_raised():
+            return None
+        if sample.knows_mix:  # a log shows itself which requests are slow
+            may_be_only_slow_ones = sample.heavier_mix is not None and not self.present.slow_at
+        else:  # failures, or a queue at the balancer, show an overload
+            may_be_only_slow_ones = not sample.is_failing and rise.can_explain()
+        mix = self._latest.heavier_mix
+        return MoreRequests(rise.before_rate, rise.rate, "" if mix is None else mix.route, may_be_only_slow_ones)
 
 
 def proves_slowness(times_ms: Iterable[float], usual_ms: float, step_s: float) -> bool:

@@ -143,7 +143,9 @@ def untrue_durations(day: DayRecord, users: Users) -> Iterator[Finding]:
         until_s = simulated_s(message.fields["until"])
         from_s = until_s - END_TOLERANCE_S
         polls = _polls(day, from_s, until_s)
-        has_trouble = any(trouble.from_s <= until_s and trouble.until_s >= from_s for trouble in day.life.troubles)
+        # A crawler is routine, but it raises the response time that the message states.
+        causes = [episode for episode in day.life.episodes if episode.kind.is_trouble or episode.kind is Kind.CRAWLER]
+        has_trouble = any(trouble.from_s <= until_s and trouble.until_s >= from_s for trouble in causes)
         are_all_in = all(truth.is_up and truth.share >= FULL_SHARE for poll in polls for truth in poll.truth.values())
         if since_s < from_s and not has_trouble and are_all_in and users.are_fine(from_s, until_s):
             text = f"all was well from {clock(from_s)}, and IACE said: {message.text.splitlines()[0]}"

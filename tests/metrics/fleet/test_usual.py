@@ -20,12 +20,12 @@ class Shop:
         self.now_s = 0.0
         self.slow_at = []
 
-    def run(self, length_s, time_ms, rate=5.0, *, bad_rate=0.0, step_s=5.0, service="shop"):
+    def run(self, length_s, time_ms, rate=5.0, *, bad_rate=0.0, step_s=5.0, service="shop", **other_rates):
         """Return what is usual at the end."""
         for _ in range(round(length_s / step_s)):
             self.now_s += step_s
             values = (value(self.now_s) if callable(value) else value for value in (time_ms, rate, bad_rate))
-            servers = ServerTimes(*(np.broadcast_to(np.array(value, float), 4) for value in values))
+            servers = ServerTimes(*(np.broadcast_to(np.array(value, float), 4) for value in values), **other_rates)
             self.memory.add(Reading(MIDNIGHT_S + self.now_s, step_s, step_s, [service], np.zeros(4, int), servers))
             usual = self.memory.figures.get(service)
             if usual and usual.slowdown:
@@ -343,3 +343,19 @@ def test_the_stated_usual_time_was_measured():
     usual = shop.run(600, 100.0, 10.0)
     assert usual.slowdown is None
     assert (usual.time_ms, usual.measured_ms) == pytest.approx((80.0, 40.0), rel=0.05)
+
+
+def test_reloads_do_not_end_a_rise():
+    """They hide the results of the crawler's long requests, so that fewer requests seem to end."""
+    shop = Shop()
+    shop.run(300, 40.0)
+    shop.run(300, 400.0, 8.0)
+    assert shop.run(400, 200.0, 5.0, unseen_rate=2.0).more_requests.may_be_only_slow_ones
+
+
+def test_a_queue_at_the_balancer_does_not_prolong_an_acceptance():
+    """The servers are quick again after the rollback, while the users' retries keep that queue full."""
+    shop = accepted(400.0)
+    usual = shop.run(60, 40.0, 9.0, bad_rate=9.0, queued_rate=9.0)
+    assert usual.returned_at > 0.0
+    assert shop.run(5, 40.0).time_ms == pytest.approx(40.0)
