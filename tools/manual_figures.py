@@ -128,17 +128,38 @@ def _total(rows: Iterable[Mapping[str, str]], column: str) -> int:
 
 
 def _days_headline(tables: Tables) -> str:
-    totals = dict(zip(*tables["totals"], strict=True))
-    rows = [
-        [f"in {totals['service-days']} service-days", "result"],
-        ["share of the oracle's gain, at up to 60 % load", f"**{totals['gain']}**"],
-        ["services made worse", totals["services worse off"]],
-        ["healthy servers left out", totals["stranded"]],
-        ["missed problems", totals["missed"]],
-        ["needless pages", totals["needless pages"]],
-        ["untrue claims", totals["untrue"]],
-    ]
+    """Give each sample a column."""
+    header, *totals = tables["totals"]
+    samples = [dict(zip(header, row, strict=True)) for row in totals if row[0] != "all"]
+    titles = {
+        "gain": "share of the oracle's gain, at up to 60 % load",
+        "services worse off": "services made worse",
+        "stranded": "healthy servers left out",
+        "missed": "missed problems",
+        "needless pages": "needless pages",
+        "untrue": "untrue claims",
+    }
+    rows = [[f"in {samples[0]['service-days']} service-days", *(f"sample {n + 1}" for n in range(len(samples)))]]
+    rows += [[title, *(sample[column] for sample in samples)] for column, title in titles.items()]
     return markdown(rows)
+
+
+def _unfamiliar_headline(tables: Tables) -> str:
+    header, *_, last = tables["harm"]
+    totals = dict(zip(header, last, strict=True))
+    return (
+        f"Of {totals['clusters']} unfamiliar clusters, which may respond late or not at all, IACE made "
+        f"{totals['over 15 % worse']} over 15 % worse. The largest harm was {totals['largest harm']}."
+    )
+
+
+def _bound_headline(tables: Tables) -> str:
+    header, *_, last = tables["totals"]
+    totals = dict(zip(header, last, strict=True))
+    return (
+        f"Of {totals['cases']} services with keys, own files or standbys, IACE made {totals['worse off']} worse and "
+        f"{totals['better off']} better. It reported {totals['reported']} of their {totals['bad servers']} bad servers."
+    )
 
 
 def _rivals_pairs(table: Sequence[Sequence[str]], title: str) -> str:
@@ -174,6 +195,7 @@ def _canary_summary(tables: Tables) -> str:
 
 
 _SUMMARIES = {
+    "bound_services.headline": _bound_headline,
     "canary.summary": _canary_summary,
     "cluster.headline": _cluster_headline,
     "cluster.isolated": _cluster_isolated,
@@ -184,4 +206,5 @@ _SUMMARIES = {
     "rivals.headline": _rivals_headline,
     "rivals.ranges": _rivals_ranges,
     "scoreboard.harm": _scoreboard_harm,
+    "unfamiliar.headline": _unfamiliar_headline,
 }

@@ -172,8 +172,21 @@ def _cost(scores: Sequence[SiteScore]) -> Rows:
 
 
 def _totals(scores: Sequence[SiteScore]) -> Rows:
+    """A row for each sample, which is a site with all of its daemons, and one for all if there are several."""
+    by_site = defaultdict(list)
+    for score in scores:
+        by_site[score.site.works].append(score)
+    rows = {f"from {sample[0].site.lives[0].service.seed}": sample for sample in by_site.values()}
+    if len(rows) > 1:
+        rows["all"] = scores
+    yield "seeds", *_total_cells(scores)
+    for name, sample in rows.items():
+        yield name, *_total_cells(sample).values()
+
+
+def _total_cells(scores: Sequence[SiteScore]) -> dict[str, object]:
     totals = totals_of(scores)
-    cells = {
+    return {
         "service-days": f"{round(totals.service_days, 2):g}",
         "gain": percent(totals.gain),
         "services worse off": f"{totals.worse_off} of {totals.services}",
@@ -183,5 +196,3 @@ def _totals(scores: Sequence[SiteScore]) -> Rows:
         "blind": f"{100 * totals.blind:.1f} %",
         "untrue": totals.untrue,
     }
-    yield list(cells)
-    yield list(cells.values())
