@@ -269,3 +269,16 @@ def test_a_restart_of_iace_reads_the_stored_counts_at_most_twice(site, tmp_path)
     with reading as read, VirtualDaemon(tmp_path, {}) as daemon:
         site.govern(daemon, 1)
     assert 1 <= read.call_count <= 2
+
+
+def test_the_errors_between_a_reload_and_the_next_drain_are_counted(site):
+    """A drained server has the same few counts in each process, which must not look like those of a `stats-file`."""
+    counters = HAProxyCounters(["/none"], EVERY_BACKEND)
+    site.servers.suffer(Fault(errors=1.0), "web1")
+    site.servers.set_state("web1", "drain")
+    counters.read(NODES, 0.0, math.inf)
+    errors = 0.0
+    for second in site.seconds(200, reload_every=4):
+        errors += counters.read(NODES, float(second), math.inf).counts[Count.ERRORS, 0]
+        site.servers.set_state("web1", "drain")
+    assert errors == site.servers.named["web1"].errors > 20

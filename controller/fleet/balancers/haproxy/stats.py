@@ -343,7 +343,11 @@ def _starting_reading(first: Reading, last: Reading) -> Reading:
     has_loaded = _total_answers(now) > columns_of(requests_max, first.servers, last.servers)[0]
     # Two young processes without a file have about the same counts, so it may be chance that none has fallen.
     may_continue = has_loaded | (last.uptime_s > first.uptime_s + 1.0)
-    continues = may_continue & (now[rising] >= last.values[rising]).all(axis=0)
+    # The same holds for a drained server, which only gets a few requests after each reload. So its peers decide.
+    has_fallen = (now[rising] < last.values[rising]).any(axis=0)
+    backends = np.array([last.backend_of.get(server, "") for server in last.servers])
+    lacks_file = np.isin(backends, backends[has_fallen]) & ~np.isin(backends, backends[has_loaded])
+    continues = may_continue & ~lacks_file & (now[rising] >= last.values[rising]).all(axis=0)
     # If counters come from a file but are below the last reading, that file is outdated.
     exceeds_process = np.nansum(_total_answers(now)[~continues]) > first.process_requests
     is_unknown = has_loaded | exceeds_process
