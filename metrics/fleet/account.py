@@ -181,7 +181,10 @@ class Accounts:
 
     @cached_property
     def known(self) -> tuple[Floats, Floats]:
-        """float64[S] each: the bad and all requests behind each `Account.share`; 0 where that is unknown."""
+        """float64[S] each: the bad and all requests behind each stated share; 0 where `Account.share` is unknown.
+
+        With a blind spot, the share is a lower bound. So it includes the requests whose results reloads have hidden.
+        """
         bad = self._services.bad[self.middle].copy()
         requests = self._services.good[self.middle] + bad
         spots = self._blind_spots
@@ -191,6 +194,8 @@ class Accounts:
         for service in np.flatnonzero(is_in_doubt | (self._counted_s < self.windows_s[0])).tolist():
             if (account := self.of_service(service)) and np.isnan(account.share):
                 bad[service] = requests[service] = 0.0
+            elif self._users is not None and self._users.unseen is not None:
+                requests[service] += self._users.unseen[self.middle, service]
         return bad, requests
 
     def of_server(self, node: int, window: int | None = None) -> Account | None:
@@ -372,13 +377,17 @@ class Accounts:
     def _is_late(self, users: ServiceRequests, patience_s: float) -> Bools:
         """bool[S], whether many requests are late. Those at a drained server count while users wait for so long."""
         late = self._services.overdue[self.middle]
+        late_min: Floats | float = FAILURES_MIN
         if users.late is not None:  # the balancer does not show when the users of a server that hangs leave
             has_users = self._fleet.counts.evidence_s < patience_s + self.windows_s[self.middle]
             if moved := self._fleet.servers.in_maintenance:  # their last requests came later than their drains
                 has_users |= np.isin(self._topology.nodes, list(moved))
             hanging = self._by_service(self._stuck()[None] * (self._fleet.servers.serving | has_users))[0]
             late = np.maximum(late, hanging) + users.late[self.middle]
-        return np.asarray(late > np.maximum(FAILURES_MIN, LATE_SHARE_MAX * users.requests[self.middle]))
+            # A few late answers are a large share of a small service. They are no chance if they keep coming.
+            has_lasted = users.late[-1] > np.maximum(FAILURES_MIN, LATE_SHARE_MAX * users.requests[-1])
+            late_min = np.where(has_lasted & (users.late[self.middle] > 0.0), 0.0, FAILURES_MIN)
+        return np.asarray(late > np.maximum(late_min, LATE_SHARE_MAX * users.requests[self.middle]))
 
     @cached_property
     def _has_patient_users(self) -> Bools:

@@ -97,6 +97,7 @@ def answers_too_late(findings: Findings, service: int, catalogue: Mapping[str, K
     """Return whether a service's users may be leaving, because many of its answers are late.
 
     An answer that comes later than most users wait is no known failure, but it counts towards the limit for failures.
+    Users may also be less patient, so after many late answers, these must fall below that limit too.
     """
     limit = _limit(catalogue, ERROR_RATIO)
     recent = findings.account(service)
@@ -109,6 +110,8 @@ def answers_too_late(findings: Findings, service: int, catalogue: Mapping[str, K
         return [np.array([account.ongoing + account.too_late]), np.array([account.requests])]
 
     overall = findings.account(service, -1) or recent
+    if overall.has_many_late and recent.late > limit.healthy * recent.requests:
+        return True
     is_above = _shares_above(amounts(recent), amounts(overall), limit, np.zeros(1, np.bool_)).item() > 0.0
     return bool(is_above and overall.too_late > FAILURES_MIN)
 

@@ -2,6 +2,7 @@
 
 import math
 from dataclasses import replace
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -323,3 +324,19 @@ def test_the_first_seconds_give_a_share_only_if_it_is_clear(bad, waiting, is_kno
     """A few failures may be old timeouts, and the users behind a backlog may have left."""
     account = Account(window_s=15.0, good=20.0, bad=bad, waiting=waiting, has_just_begun=True)
     assert np.isfinite(account.share) == is_known
+
+
+def test_the_stated_share_includes_the_requests_that_reloads_hide():
+    """Most of them may have been answered."""
+    users = balancer(40, 20, unseen=160 * LONGER)
+    bad, requests = accounts(errors([5] * 4, [10] * 4), users=users).known
+    assert (bad / requests).item() == pytest.approx(0.1)
+
+
+@pytest.mark.parametrize(("late", "is_in_doubt"), [([1, 4, 30], True), ([1, 4, 4], False), ([0, 0, 30], False)])
+def test_a_few_late_answers_are_a_blind_spot_while_they_keep_coming(late, is_in_doubt):
+    """One slow server of a small service gives no more than these."""
+    users = balancer(20, 0, late=np.array(late, float)[:, None])
+    findings = SimpleNamespace(account=accounts(errors(NONE, [5] * 4), users=users).of_service)
+    assert (findings.account(0).blind_spot is BlindSpot.LATE_ANSWERS) == is_in_doubt
+    assert answers_too_late(findings, 0, FLEET_CATALOGUE) == is_in_doubt
