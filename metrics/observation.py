@@ -391,10 +391,10 @@ class Traffic:
         is_prompt: bool[N], the nodes whose log shows that at most a single client waits; None without a log.
         durations: float64[W, 2, N], the timed requests and their summed durations in ms, in this window and longer
             ones. They decide nothing.
-        queue: float64[W, 2, N], the requests that came to the balancer, and their summed wait in its queue in ms, which
-            `durations` lack; add them up over a service's servers. None without a queue. It decides nothing either.
-        untimed: float64[W, N], the requests whose time is unknown, as a reload has hidden their ends or they were
-            queued before the window; infinite where long polls are left out. None for none.
+        queue: float64[W, 2, N], the least and the most that a request of the node's service may have waited in the
+            balancer's queue on average, in ms, which `durations` lack. None without a queue. It decides nothing either.
+        untimed: float64[W, N], the requests whose time is unknown, as a reload has hidden their ends or their wait in
+            the queue is unknown; infinite where long polls are left out, or the counts of a peer. None for none.
     """
 
     window_s: float

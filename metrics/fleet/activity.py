@@ -24,6 +24,7 @@ from metrics.figures import Usual
 from metrics.fleet.counted.durations import RESOLUTION_MS, Durations, Means, SlowSeconds, alike_up_to_ms
 from metrics.fleet.counted.judge import CounterJudge, Timing
 from metrics.fleet.counted.open_requests import PATIENCE_TIMES, OpenRequests
+from metrics.fleet.counted.queue_waits import QueueWaits, queue_waits
 from metrics.fleet.detector.early_signs import early_signs
 from metrics.fleet.detector.hypotheses import LATE_TIMES
 from metrics.fleet.detector.interval import Symptom
@@ -120,6 +121,7 @@ class ActivityEvidence:
         self._rejected_s = np.zeros(0)  # when it was last proven to reject requests, or was out or on probation for it
         self._is_drained = np.zeros(0, np.bool_)
         self._on_probation = np.zeros(0, np.bool_)
+        self._peer_left_s = np.zeros(0)  # when a peer last left with its recent counts; -inf if none has
         self._coarse_at_s: dict[str, float] = {}  # when each server's durations last lacked long polls
         self._at_s = 0.0
 
@@ -295,7 +297,7 @@ class ActivityEvidence:
         started, ended, errors = rates.take([Count.STARTED, Count.ENDED, Count.ERRORS], axis=0)
         durations = self._counts.totals(WINDOWS_S).take([Count.ANSWERED, Count.TOOK_MS], axis=1)
         open_requests = np.maximum(open_requests, 0.0)
-        untimed = self._untimed()
+        waits = self._queue_waits()
         return Traffic(
             window_s,
             started,
@@ -304,8 +306,8 @@ class ActivityEvidence:
             open_requests,
             backlog,
             durations=durations,
-            queue=self._queue(),
-            untimed=untimed,
+            queue=None if waits is None else np.stack([waits.least_ms, waits.most_ms], axis=1)[..., self._service_of],
+            untimed=self._untimed(waits),
         )
 
     def service_requests(self, services: int, *, sees_clients_leave: bool) -> ServiceRequests:
@@ -382,27 +384,21 @@ class ActivityEvidence:
         is_allowed = self._durations.allowed_ms > 0.0
         return np.asarray(has_just_ended & ~is_allowed & (slow > SLOW_BY_CHANCE * measured))
 
-    def _queue(self) -> Floats | None:
-        """Return `Traffic.queue`."""
-        totals = self._counts.totals(WINDOWS_S)
-        waited_ms = 1000.0 * totals[:, Count.SERVICE_QUEUED]  # by Little's law, with a reading each second
-        if not has_any(waited_ms):
+    def _queue_waits(self) -> QueueWaits | None:
+        """Return the waits in the balancer's queue of each service; None without a queue."""
+        if not has_any(self._counts.totals(WINDOWS_S)[-1, Count.SERVICE_QUEUED]):
             return None
-        # While the queue grows, its wait belongs to more requests than have ended.
-        growth = np.maximum(self._queue_growth(), 0.0)
-        return np.stack([totals[:, Count.SERVICE_REQUESTS] + growth, waited_ms], axis=1)
+        history, ages_s, lengths_s = self._counts.history([Count.SERVICE_QUEUED, Count.WAITING, Count.SERVICE_REQUESTS])
+        return queue_waits(self._by_service(history, int(self._service_of.max()) + 1), ages_s, lengths_s, WINDOWS_S)
 
-    def _queue_growth(self) -> Floats:
-        """Return float64[W, N], by how many requests the balancer's queue has grown in each window."""
-        at_start = np.array([self._counts.totals([1.0], window_s)[0, Count.SERVICE_QUEUED] for window_s in WINDOWS_S])
-        return np.asarray(self._counts.latest[Count.SERVICE_QUEUED] - at_start)
-
-    def _untimed(self) -> Floats:
+    def _untimed(self, waits: QueueWaits | None) -> Floats:
         """Return float64[W, N], as `Traffic.untimed`."""
         hidden = self._slow.totals(WINDOWS_S)[:, _UNSEEN]
-        if has_any(self._counts.totals(WINDOWS_S)[-1, Count.SERVICE_QUEUED]):
-            # While the queue empties, the answers of a window have waited before it began.
-            hidden = hidden + np.maximum(-self._queue_growth(), 0.0)
+        if waits is not None:
+            answered = self._counts.totals(WINDOWS_S)[:, Count.ANSWERED]
+            of_service = np.array([self._service_total(window) for window in answered])
+            hidden = hidden + waits.untimed[:, self._service_of] * answered / np.maximum(of_service, 1.0)
+        hidden = np.where(self._at_s - self._peer_left_s < np.array(WINDOWS_S)[:, None], np.inf, hidden)
         if not self._coarse_at_s:
             return hidden
         ages_s = self._at_s - np.array([self._coarse_at_s.get(server, -math.inf) for server in self.servers])
@@ -489,6 +485,10 @@ class ActivityEvidence:
 
     def _follow_servers(self, activity: Activity, service_of: NDArray[np.int32], group_of: NDArray[np.int32]) -> None:
         """Rearrange all arrays after servers were added, removed, reordered or moved to another group."""
+        if self.servers and activity.servers != self.servers:
+            has_left = ~np.isin(self.servers, activity.servers)
+            lost_answers = self._service_total(self._counts.totals(WINDOWS_S)[-1, Count.ANSWERED] * has_left)
+            self._peer_left_s[lost_answers > 0.0] = self._at_s
         self._service_of = service_of.astype(np.intp)
         if activity.servers == self.servers and np.array_equal(group_of, self._group_of):
             return
@@ -502,8 +502,8 @@ class ActivityEvidence:
         self._slowdown_at_s = rearranged(self._slowdown_at_s, positions, -np.inf)
         self._long_queued = rearranged(self._long_queued, positions, 0.0)
         self._knows_usual = rearranged(self._knows_usual, positions, new=False)
-        times_s = np.array([self._refused_s, self._rejected_s])
-        self._refused_s, self._rejected_s = rearranged(times_s, positions, -np.inf)
+        times_s = np.array([self._refused_s, self._rejected_s, self._peer_left_s])
+        self._refused_s, self._rejected_s, self._peer_left_s = rearranged(times_s, positions, -np.inf)
         self._is_drained, self._on_probation = rearranged(np.array([self._is_drained, self._on_probation]), positions)
         self.servers = activity.servers
 

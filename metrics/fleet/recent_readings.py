@@ -62,6 +62,11 @@ class RecentReadings:
             self._totals[key].setflags(write=False)
         return self._totals[key]
 
+    def history(self, rows: Sequence[int]) -> tuple[Floats, Floats, Floats]:
+        """float64[rows, T, N], these rows of all readings, the oldest first; then the readings' ages and lengths."""
+        readings = self._readings[: len(self._end_times)].take(rows, axis=1).swapaxes(0, 1)
+        return readings.astype(np.float64), self.at_s - np.array(self._end_times), np.array(self._lengths_s)
+
     def between(self, from_s: float, to_s: float, row: int) -> tuple[Floats, float]:
         """float64[N], the sums of a row in the readings that lie between these times; and the time that they cover."""
         total, covered_s = np.zeros(self.latest.shape[1]), 0.0

@@ -28,7 +28,7 @@ class MeanTimes(NamedTuple):
 def mean_times(counts: Counts, group_of: Indices, groups: int) -> MeanTimes:
     """The times of the services or groups to which `group_of` assigns the servers.
 
-    They cover the middle window, or the longest one if the source's rounding or a reload would distort them.
+    They cover the middle window, or the longest one if the source's rounding, a queue or a reload would distort them.
     A balancer's counters give no mean for a service with long polls.
     """
     time_ms = np.full(groups, np.nan)
@@ -46,15 +46,19 @@ def mean_times(counts: Counts, group_of: Indices, groups: int) -> MeanTimes:
         server_answers, server_took_ms = traffic.durations[window]
         answers = total(server_answers * np.isfinite(server_took_ms))
         took_ms = total(server_took_ms)
+        doubt_ms = np.zeros(groups)
         if traffic.queue is not None:
-            # Some requests time out in the queue, so its wait is shared by more than those with an answer.
-            requests, waited_ms = map(total, traffic.queue[window])
-            took_ms += waited_ms * answers / np.maximum(np.maximum(requests, answers), 1.0)
+            least_ms, most_ms = (total(mean_ms * server_answers) for mean_ms in traffic.queue[window])
+            took_ms += (least_ms + most_ms) / 2.0
+            doubt_ms = (most_ms - least_ms) / 2.0
         # Each server's sum is rounded by itself, so their errors partly cancel out.
-        rounding_ms = error_ms * np.sqrt(total(np.sign(server_answers)))
-        is_first = np.isnan(time_ms) & (answers >= 1.0) & (took_ms > ROUNDINGS_MIN * rounding_ms)
+        doubt_ms += error_ms * np.sqrt(total(np.sign(server_answers)))
+        is_first = np.isnan(time_ms) & (answers >= 1.0) & (took_ms > ROUNDINGS_MIN * doubt_ms)
         if traffic.untimed is not None:
-            is_first &= total(traffic.untimed[window]) <= UNTIMED_MAX * answers
+            untimed = traffic.untimed[window]
+            # A server of which reloads hide most requests may be so slow that its few requests rule the mean.
+            is_hidden = np.where(untimed > server_answers, 1.0, 0.0)
+            is_first &= (total(untimed) <= UNTIMED_MAX * answers) & (total(is_hidden) == 0.0)
         time_ms[is_first] = took_ms[is_first] / answers[is_first]
         window_s[is_first] = windows_s[window]
     return MeanTimes(time_ms, window_s)

@@ -76,6 +76,39 @@ def test_the_time_is_unknown_while_a_queue_empties():
     assert math.isnan(mean_times(fleet.counts, SERVICE_OF.astype(np.intp), 1).time_ms.item())
 
 
+def after(readings):
+    """The time and its window after these readings, each with the names of its servers."""
+    evidence = ActivityEvidence(0.0)
+    for second, (servers, counts) in enumerate(readings, 1):
+        evidence.add(Activity(float(second), 1.0, servers, counts), SERVICE_OF[: len(servers)])
+    fleet = seen(errors([0] * 3, [50] * 3)).fleet.with_counts(traffic=evidence.traffic())
+    times = mean_times(fleet.counts, np.zeros(len(evidence.servers), np.intp), 1)
+    return times.time_ms.item(), times.window_s.item()
+
+
+@pytest.mark.parametrize(
+    ("queues", "expected"),
+    [
+        pytest.param([0] * 60 + [900], (40.0, 15.0), id="nobody in a new queue has an answer yet"),
+        pytest.param([0] * 60 + [300, 600, 900], (240.0, 15.0), id="the first ones have waited briefly"),
+        pytest.param([0] * 20 + [30] * 40, (1040.0, 15.0), id="a steady queue"),
+        pytest.param([0] * 40 + [900] * 5 + [0] * 17, (40.0, 15.0), id="it has vanished before the window"),
+        pytest.param([900] * 10, (math.nan, math.nan), id="it is older than the counts"),
+    ],
+)
+def test_only_the_wait_of_ended_requests_counts(queues, expected):
+    """Little's law would also count the requests that still wait."""
+    assert after((SERVERS, reading([40] * 3, queued)) for queued in queues) == pytest.approx(expected, nan_ok=True)
+
+
+@pytest.mark.parametrize(("since_s", "expected"), [(3, math.nan), (16, 40.0)])
+def test_the_time_is_unknown_while_it_lacks_a_removed_server(since_s, expected):
+    """The users of the window have waited for it too."""
+    counts = reading([40, 40, 1000])
+    time_ms, _ = after([(SERVERS, counts)] * 30 + [(SERVERS[:2], counts[:, :2])] * since_s)
+    assert time_ms == pytest.approx(expected, nan_ok=True)
+
+
 def test_servers_stay_slow_by_what_is_usual_during_a_rolling_restart():
     """The slowdown ends when two of three servers are quick again, and the third is restarted half a minute later."""
     evidence = ActivityEvidence(0.0)
