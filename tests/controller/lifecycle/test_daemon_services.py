@@ -476,7 +476,11 @@ def test_the_report_has_avoided_requests_objections_and_limits(governing, monkey
     fleet.daemon.flush()
     report = fleet.daemon.service_report("shop", 3600.0)
     # This fleet gives its peers no further requests, so its part is an eighth of 70 a second.
-    assert report["avoided"][0] == {"node": "shop/web-3", "requests": pytest.approx(0.296 * 70 / 8 * 31, rel=0.1)}
+    spared = 0.296 * 70 / 8 * 31
+    avoided = dict(report["avoided"][0])
+    spared_range = avoided.pop("spared_range")
+    assert avoided == {"node": "shop/web-3", "requests": pytest.approx(spared, rel=0.1)}
+    assert spared_range["least"] <= spared <= spared_range["most"]
     assert report["undone"]["reasons"] == [{"reason": "a load test", "times": 1}]
     assert ("shop/web-4", "quorum") in [(item["node"], item["guard"]) for item in report["kept_in_service"]]
     assert fleet.daemon.service_report("api", 3600.0)["avoided"] == []
