@@ -120,7 +120,7 @@ def isolates(origin):
 def test_a_new_row_applies_to_every_origin(origin, is_exempt, monkeypatch):
     """One more row prevents the isolation, unless it exempts the origin."""
     row = Row("new", lambda candidate: candidate.origin is origin, exempt=(origin,) if is_exempt else ())
-    monkeypatch.setattr(guards, "_TABLE", (*guards._TABLE, (row.name, row)))
+    monkeypatch.setattr(guards, "_ROWS", (*guards._ROWS, (row.name, row)))
     assert isolates(origin) == is_exempt
 
 
@@ -135,7 +135,7 @@ def example_test(monkeypatch):
     }
     exec(check + row + test, names)  # noqa: S102 - the project's own page
     name = names["YOUNG"].name
-    monkeypatch.setattr(guards, "_TABLE", (*guards._TABLE, (name, names["YOUNG"])))
+    monkeypatch.setattr(guards, "_ROWS", (*guards._ROWS, (name, names["YOUNG"])))
     monkeypatch.setitem(texts()["reasons"], name, tomllib.loads(text)[name])
     return names["test_a_young_server_stays"]
 
