@@ -25,6 +25,7 @@ from metrics.fleet.coverage import valid_counts
 from metrics.fleet.departed_requests import Departure, departed_requests
 from metrics.fleet.detector.server_state import sums_by
 from metrics.fleet.first_remaining import FirstRequests, add_reading
+from metrics.fleet.request_moves import waiting_requests
 from metrics.fleet.slow_requests import Slowness, slowness
 from metrics.fleet.windows import USUAL_WINDOWS_S, WINDOW_SCRAPES
 from metrics.kpi import ERROR_RATIO
@@ -354,10 +355,8 @@ class Accounts:
     @cached_property
     def _waiting(self) -> Floats:
         """float64[S], the requests that wait at a server or in the balancer now; NaN if the source cannot see them."""
-        traffic = self._fleet.counts.traffic
-        if self._users is None or traffic is None or traffic.waiting is None:
-            return np.full(len(self._topology.services), np.nan)
-        return np.asarray(self._by_service(np.nan_to_num(traffic.waiting)[None])[0] + self._users.queued)
+        waiting = waiting_requests(self._fleet.counts, self._topology)
+        return np.full(len(self._topology.services), np.nan) if waiting is None else waiting
 
     @cached_property
     def _blind_spots(self) -> NDArray[np.object_]:

@@ -199,6 +199,7 @@ class ActivityEvidence:
             bad_rate=(errors + given_up + delayed) / counted_s,
             queued_rate=delayed / counted_s,
             unseen_rate=unseen / counted_s,
+            waiting=self._open_requests.backlog + self._counts.latest[Count.SERVICE_QUEUED],
         )
 
     def slow_by_usual(self) -> RequestCounts | None:

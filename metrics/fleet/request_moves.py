@@ -1,6 +1,7 @@
 """Notices that the requests of a service move to another one, as in a blue/green switch.
 
 No balancer reports that. But one service loses nearly all of its requests, while another one gains about as many.
+The requests that wait count too, since a slow release may answer only a few of those that it gets.
 """
 
 from collections.abc import Iterator, Sequence
@@ -9,7 +10,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from metrics.observation import Floats, ServiceId, columns_of
+from metrics.observation import Counts, Floats, ServiceId, Topology, columns_of
 from metrics.small_arrays import has_any
 
 USUAL_S = 600.0  # time constant of a service's usual requests
@@ -38,13 +39,25 @@ class RequestMoves:
         self._gone_s: dict[ServiceId, float] = {}  # for how long; their successors need a window to show their requests
 
     def update(
-        self, services: Sequence[ServiceId], windows_s: Sequence[float], requests: Floats, passed_s: float
+        self,
+        services: Sequence[ServiceId],
+        windows_s: Sequence[float],
+        requests: Floats,
+        passed_s: float,
+        waiting: Floats | None = None,
     ) -> list[Move]:
-        """Take in float64[W, S], the requests of each service in windows of ascending lengths, and return the moves."""
-        requests = self._with_gone_services(tuple(services), requests, passed_s, kept_s=2.0 * windows_s[-1])
+        """Take in the requests of each service, and return the moves.
+
+        `requests` is float64[W, S], those that have ended in windows of ascending lengths. `waiting` is float64[S],
+        those without an answer now; None if the source cannot see them.
+        """
+        rows = np.vstack([requests, np.zeros(len(services)) if waiting is None else np.fmax(waiting, 0.0)])
+        rows = self._with_gone_services(tuple(services), rows, passed_s, kept_s=2.0 * windows_s[-1])
+        requests = rows[:-1]
+        arrived = requests + rows[-1]
         moves: list[Move] = []
         for window in range(len(windows_s) // 2, len(windows_s)):
-            moves += self._moves(requests[window] / windows_s[window], windows_s[window])
+            moves += self._moves(arrived[window] / windows_s[window], windows_s[window])
         self._counted_s = min(self._counted_s + passed_s, self._usual_s)
         if passed_s:
             self._usual_rates += min(1.0, passed_s / self._counted_s) * (requests[0] / windows_s[0] - self._usual_rates)
@@ -81,3 +94,13 @@ class RequestMoves:
             target = int(candidates[likeness.index(max(likeness))])
             usual[source], usual[target] = rates[source], rates[target]
             yield Move(names[source], names[target], window_s)
+
+
+def waiting_requests(counts: Counts, topology: Topology) -> Floats | None:
+    """Return float64[S], the requests that wait at a server or in the balancer; None or NaN where that is unknown."""
+    users = counts.service_requests
+    traffic = counts.traffic
+    if users is None or len(users.queued) != len(topology.services) or traffic is None or traffic.waiting is None:
+        return None
+    at_servers = np.bincount(topology.service_of, np.fmax(traffic.waiting, 0.0), len(topology.services))
+    return np.asarray(at_servers + users.queued)

@@ -10,7 +10,7 @@ from dataclasses import dataclass, field, replace
 
 import numpy as np
 
-from metrics.fleet.request_moves import RequestMoves
+from metrics.fleet.request_moves import RequestMoves, waiting_requests
 from metrics.observation import Fleet, MissingData, Observation, ServiceId, Topology, fleet_of
 from metrics.time_text import duration
 
@@ -93,7 +93,9 @@ class VanishedRequests:
         of_servers = np.fmax.reduce([signal.of[signal.middle] / signal.windows_s[signal.middle] for signal in signals])
         rates = np.bincount(topology.service_of, np.fmax(of_servers, 0.0), len(topology.services))
         passed_s = min(abs(at_s - self._looked_at), window_s)
-        moves = self._moves.update(topology.services, [window_s], np.array([window_s * rates], np.float64), passed_s)
+        requests = np.array([window_s * rates], np.float64)
+        waiting = waiting_requests(fleet.counts, topology)
+        moves = self._moves.update(topology.services, [window_s], requests, passed_s, waiting)
         moved = {move.source for move in moves}
         self._follow(dict(zip(topology.services, rates.tolist(), strict=True)), moved, at_s, window_s)
         reports = []

@@ -51,7 +51,9 @@ def usual_fields(status: DaemonStatus, view: NodeView, index: int) -> UsualField
     record = status.durable.services.get(view.topology.short_name(index))
     accepted = None if record is None else record.accepted
     if accepted is not None and status.assessment and status.assessment.plant_time_s - accepted.at_s < DAY_S:
-        if usual is not None and usual.returned_at >= accepted.measured_at_s:
+        has_returned = usual is not None and usual.returned_at >= accepted.measured_at_s
+        # An idle colour does not show whether the release was rolled back.
+        if has_returned or status.decided.services[view.topology.services[index]].is_idle:
             return {**fields, "new_normal": None}
         how = "IACE has accepted that after a day" if accepted.by == EXPIRY else f"{accepted.by} has accepted that"
         fields["new_normal"] = {

@@ -9,7 +9,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.figures import Usual
-from metrics.fleet.request_moves import RequestMoves
+from metrics.fleet.request_moves import Move, RequestMoves
 from metrics.fleet.statistics import group_quantile
 from metrics.fleet.usual.periods import KEPT_DAYS
 from metrics.fleet.usual.request_mix import LoggedRequests, RequestMixes
@@ -34,6 +34,7 @@ class ServerTimes(NamedTuple):
         rate, bad_rate: the requests a second that have ended, and those that have failed or waited at the balancer.
         queued_rate: those of the bad ones that have only waited.
         unseen_rate: further ones, whose results a reload of the balancer has hidden.
+        waiting: the requests without an answer now. Those in the balancer's queue count for any server of the service.
     """
 
     time_ms: Floats
@@ -41,6 +42,7 @@ class ServerTimes(NamedTuple):
     bad_rate: Floats
     queued_rate: PerNode = 0.0
     unseen_rate: PerNode = 0.0
+    waiting: PerNode = 0.0
 
 
 class Reading(NamedTuple):
@@ -116,24 +118,36 @@ class UsualMemory:
     def _follow_moves(self, reading: Reading, totals: Sequence[float]) -> None:
         """Follow the requests that have moved to another service; `totals` are those of each service in a second."""
         window_s = max(RATE_WINDOW_S, reading.length_s)
-        rate = reading.servers.rate
-        for move in self._moves.update(reading.services, [window_s], window_s * np.array([totals]), reading.length_s):
+        at_servers = np.broadcast_to(reading.servers.waiting, len(reading.service_of))
+        waiting = np.asarray(np.bincount(reading.service_of, at_servers, len(totals)), np.float64)
+        ended = window_s * np.array([totals])
+        for move in self._moves.update(reading.services, [window_s], ended, reading.length_s, waiting):
             # Its servers may have requests before they have a response time, or are seen to be in service.
-            rates = rate[(reading.service_of == reading.services.index(move.target)) & (rate > 0.0)]
-            self._inherit(move.source, move.target, float(np.median(rates)))
+            rates = reading.servers.rate + at_servers / window_s
+            is_used = (reading.service_of == reading.services.index(move.target)) & (rates > 0.0)
+            self._inherit(move, float(np.median(rates[is_used])), reading.at_s)
             if move.target in self.services:
                 # A switch of colours is a release, and no rise in requests.
                 self.services[move.target].rise = RequestRise()
 
-    def _inherit(self, source: ServiceId, target: ServiceId, rate: float) -> None:
-        """Give a service without a past that of the one whose requests it has taken over, as another colour does.
+    def _inherit(self, move: Move, rate: float, at_s: float) -> None:
+        """Give a service the past of the one whose requests it has taken over, unless its own still holds.
 
-        `rate` has the requests a second of a typical server of the target.
+        Accepted slowness belongs to a release, and not to the colour that ran it. So it follows the requests, and does
+        not wait in an idle colour for the next slow release. `rate` has the requests a second of a typical server.
         """
-        has_past = target in self.services and self.services[target].periods.calm_answers() > YOUNG_S * rate
-        if source in self.services and not has_past:
-            self.services[target] = self.services[source].copy()
-            self.rewritten.add(target)
+        source = self.services.get(move.source)
+        if source is None:
+            return
+        target = self.services.get(move.target) or ServiceMemory()
+        has_past = target.periods.calm_answers() > YOUNG_S * rate
+        if has_past and not source.has_acceptance and not target.has_acceptance:
+            return
+        heir = source.copy()
+        if target.has_acceptance and not source.has_acceptance:
+            heir.present.returned_at = at_s
+        self.services[move.target] = heir
+        self.rewritten.add(move.target)
 
     def _forget_old(self, at_s: float) -> None:
         for name, memory in list(self.services.items()):

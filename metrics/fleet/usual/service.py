@@ -122,6 +122,11 @@ class ServiceMemory:
         self._latest = Sample(at_s=0.0, length_s=0.0, evidence_s=0.0, time_ms=0.0, rate=1.0)
         self._return_evidence = 0.0  # that the speed before an acceptance is back
 
+    @property
+    def has_acceptance(self) -> bool:
+        """Whether slowness was accepted as the new normal, and the old speed has not returned since."""
+        return self.present.accepted_ms > 0.0
+
     def copy(self) -> "ServiceMemory":
         """Return a copy that changes independently."""
         return ServiceMemory(self.periods.copy(), replace(self.present), replace(self.rise))

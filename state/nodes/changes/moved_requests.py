@@ -5,7 +5,7 @@ from collections.abc import Iterator
 import numpy as np
 
 from metrics.fleet.detector.server_state import sums_by
-from metrics.fleet.request_moves import RequestMoves
+from metrics.fleet.request_moves import RequestMoves, waiting_requests
 from metrics.observation import Floats, ServiceId
 from state.governor_inputs import NodeView
 from state.nodes.changes.change import Change, ChangeKind
@@ -17,7 +17,8 @@ def moved_requests(
     """Give `moves` a tick, and yield two changes for each move, each with its service."""
     if (request_counts := _requests(view)) is None:
         return
-    for move in moves.update(view.topology.services, *request_counts, passed_s):
+    waiting = waiting_requests(view.findings.counts, view.topology)
+    for move in moves.update(view.topology.services, *request_counts, passed_s, waiting):
         at_s = now_s - move.window_s
         yield move.source, Change(ChangeKind.REQUESTS_LEFT, at_s, at_s, other=move.target)
         yield move.target, Change(ChangeKind.REQUESTS_CAME, at_s, at_s, other=move.source)

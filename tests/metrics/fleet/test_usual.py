@@ -233,6 +233,39 @@ def test_a_colour_keeps_its_own_past_before_its_first_response_time():
     assert (usual.slowdown, usual.time_ms) == (None, pytest.approx(400.0))
 
 
+def test_a_colour_inherits_although_most_of_its_requests_wait():
+    """With `maxconn`, a slow release answers a tenth of its requests, and the others pile up."""
+    shop = Shop()
+    shop.run(300, 40.0)
+    since_s = shop.now_s
+    for _ in range(12):
+        usual = shop.run(5, 400.0, 0.5, service="green", waiting=4.5 * (shop.now_s + 5.0 - since_s))
+    assert (usual.slowdown is not None, usual.time_ms) == (True, pytest.approx(40.0))
+
+
+def test_a_rollback_to_the_other_colour_ends_an_acceptance():
+    """The next slow release comes to the colour that ran the accepted one."""
+    shop = Shop()
+    shop.run(600, 40.0, service="green")
+    shop.memory.accept("shop", shop.run(300, 400.0).slowdown.at_s)
+    shop.run(600, 400.0)
+    shop.slow_at.clear()
+    assert (shop.run(600, 40.0, service="green").time_ms, shop.slow_at) == (pytest.approx(40.0), [])
+    usual = shop.run(40, 400.0)
+    assert (usual.slowdown is not None, usual.returned_at > 0.0) == (True, True)
+    assert usual.time_ms == pytest.approx(40.0)
+
+
+def test_an_acceptance_follows_the_next_release_to_the_other_colour():
+    """That colour has only known the old speed."""
+    shop = Shop()
+    shop.run(600, 40.0, service="green")
+    shop.memory.accept("shop", shop.run(300, 400.0).slowdown.at_s)
+    shop.run(600, 400.0)
+    shop.slow_at.clear()
+    assert (shop.run(600, 400.0, service="green").time_ms, shop.slow_at) == (pytest.approx(400.0), [])
+
+
 def test_an_idle_colour_is_not_slow_before_its_requests_return():
     """The problem names what changed at that time, and not at the end of the colour's previous turn."""
     shop = Shop()
