@@ -10,7 +10,7 @@ import numpy as np
 from controller.fleet.admission import Admission, all_admitted
 from controller.fleet.balancers.kind import Member
 from controller.fleet.prometheus.prometheus_client import Span
-from metrics.fleet.usual.request_mix import LoggedRequests
+from metrics.fleet.usual.request_mix import RoutedRequests
 from metrics.observation import Counts, Fleet, Observation, PerNode, Servers, ServiceId, Topology
 from metrics.recent_requests import RecentRequests
 
@@ -104,7 +104,7 @@ class EvidenceSource(Protocol):
         """Drop what has arrived, in a tick without any servers."""
         return
 
-    def note_requests(self, members: Sequence[Member], logged: LoggedRequests) -> None:
+    def note_requests(self, members: Sequence[Member], logged: RoutedRequests) -> None:
         """Take in the requests to these servers that a log has shown since the last call."""
         del members, logged
 

@@ -29,7 +29,7 @@ from metrics.fleet.detector.references import PAST_S
 from metrics.fleet.ejected_servers import EjectedServers
 from metrics.fleet.excused_signals import apply_excuses
 from metrics.fleet.usual.memory import Reading
-from metrics.fleet.usual.request_mix import LoggedRequests
+from metrics.fleet.usual.request_mix import RoutedRequests
 from metrics.fleet.warm_up import STEP_S, learned_warm_up_s
 from metrics.observation import (
     Activity,
@@ -96,7 +96,7 @@ class BalancerEvidence(EvidenceSource):
         self._unsaved: list[Activity] = []
         self._saved_s = 0.0
         self._usual_at = 0.0  # the time of the latest reading for the memory
-        self._logged: list[LoggedRequests] = []  # since then
+        self._logged: list[RoutedRequests] = []  # since then
         self._logged_servers: tuple[str, ...] = ()
 
     @property
@@ -193,7 +193,7 @@ class BalancerEvidence(EvidenceSource):
         self._write_unsaved()
         self._services.usual.save()
 
-    def note_requests(self, members: Sequence[Member], logged: LoggedRequests) -> None:
+    def note_requests(self, members: Sequence[Member], logged: RoutedRequests) -> None:
         """Keep the new requests in a log of these servers for the memory of what is usual."""
         servers = _names(members)
         if servers != self._logged_servers:
@@ -226,7 +226,7 @@ class BalancerEvidence(EvidenceSource):
         usual.add(reading._replace(logged=self._take_logged(activity.servers)))
         self._evidence.note_usual([usual.figures.get(service, _NOTHING_USUAL) for service in topology.services])
 
-    def _take_logged(self, servers: tuple[str, ...]) -> LoggedRequests | None:
+    def _take_logged(self, servers: tuple[str, ...]) -> RoutedRequests | None:
         """Return the logged requests to these servers since the last call; None without a log."""
         parts = self._logged
         self._logged = []

@@ -46,7 +46,7 @@ from metrics.fleet.logged.judge import LogJudge
 from metrics.fleet.logged.recent import Tally, answers_promptly
 from metrics.fleet.logged.servers import LoggedServers
 from metrics.fleet.requests.table import Bools
-from metrics.fleet.usual.request_mix import LoggedRequests
+from metrics.fleet.usual.request_mix import RoutedRequests
 from metrics.observation import (
     Activity,
     Count,
@@ -308,7 +308,7 @@ class LogEvidence(EvidenceSource):
         is_whole = self._coverage.is_whole and self._own is not None  # counters see a hang themselves
         self._judge_tries(now_s, members, tries, is_whole=is_whole)
         self._errors.add(members, tries.requests)
-        self._counted.note_requests(members, LoggedRequests(tries.with_all_durations(), self._finder.route_name))
+        self._counted.note_requests(members, RoutedRequests(tries.with_all_durations(), self._finder.route_name))
         return reading, tries
 
     def _judge_tries(self, at_s: float, members: Sequence[Member], tries: Tries, *, is_whole: bool) -> None:

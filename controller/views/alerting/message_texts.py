@@ -12,7 +12,7 @@ from controller.views.answers.servers import NodeFields
 from controller.views.answers.services import ServiceFields
 from controller.views.report.event_text import Vocabulary, blind_spot, headline, named, refused_action
 from controller.views.report.evidence_text import without_signal
-from metrics.fleet.usual.service import ALIKE_TIMES
+from metrics.fleet.usual.periods import ALIKE_TIMES
 from metrics.shell_text import iace_command
 from metrics.time_text import duration
 from state.journal.records import OUT, POLICY

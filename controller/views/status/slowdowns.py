@@ -6,7 +6,7 @@ from controller.views.answers.usual import UsualFields
 from controller.views.report.event_text import printable
 from controller.views.status.daemon_status import DaemonStatus
 from metrics.figures import MoreRequests, Slowdown
-from metrics.fleet.usual.service import ALIKE_TIMES
+from metrics.fleet.usual.periods import ALIKE_TIMES
 from metrics.shell_text import iace_command
 from metrics.time_text import DAY_S
 from state.governor_inputs import NodeView

@@ -12,7 +12,7 @@ from metrics.figures import Usual
 from metrics.fleet.request_moves import Move, RequestMoves
 from metrics.fleet.statistics import group_quantile
 from metrics.fleet.usual.periods import KEPT_DAYS
-from metrics.fleet.usual.request_mix import LoggedRequests, RequestMixes
+from metrics.fleet.usual.request_mix import RequestMixes, RoutedRequests
 from metrics.fleet.usual.request_rise import RequestRise
 from metrics.fleet.usual.service import HeavierMix, Sample, ServiceMemory
 from metrics.fleet.windows import USUAL_WINDOWS_S
@@ -58,7 +58,7 @@ class Reading(NamedTuple):
     service_of: NDArray[np.integer]
     servers: ServerTimes
     tolerated_ms: PerNode = 0.0
-    logged: LoggedRequests | None = None
+    logged: RoutedRequests | None = None
 
 
 class UsualMemory:

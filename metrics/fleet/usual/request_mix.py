@@ -1,8 +1,9 @@
 """Separates other requests from slower requests, by the routes and the clients in an access log.
 
-A *kind* of request is a route of a service, either for a heavy client or for all others. So a crawler's requests are a
-kind of their own even on the visitors' routes. Each kind is remembered for the latest seconds, and for the last calm
-minutes of its service. The *usual mix* weighs the kinds as they were requested in those minutes.
+A *kind* of request is a route of a service, in one of three sorts: the requests of a heavy client, long-lived ones, and
+all others. So a crawler's requests are a kind of their own even on the visitors' routes. Each kind is remembered for
+the latest seconds, and for the last calm minutes of its service. The *usual mix* weighs the kinds as they were
+requested in those minutes.
 
 A heavier mix can stay, as when users arrive at nine after a night with nothing but monitors. So its additional kinds
 are compared with their own last hour.
@@ -24,7 +25,8 @@ from metrics.fleet.requests.table import (
     answers_of,
 )
 from metrics.fleet.statistics import TINY
-from metrics.fleet.usual.service import ALIKE_TIMES, LATELY_S, SLOWER_TIMES, HeavierMix
+from metrics.fleet.usual.periods import ALIKE_TIMES, LATELY_S
+from metrics.fleet.usual.service import SLOWER_TIMES, HeavierMix
 from metrics.observation import Floats, ServiceId
 from metrics.time_text import HOUR_S
 
@@ -44,8 +46,8 @@ _COUNT = 0
 _LOG_MS = 1
 
 
-class LoggedRequests(NamedTuple):
-    """The requests since the previous reading; their servers have the indices of this one."""
+class RoutedRequests(NamedTuple):
+    """The logged requests since the previous reading, and the names of their routes. Servers have its indices."""
 
     requests: Requests
     route_name: Callable[[int], str]
@@ -64,39 +66,25 @@ class RequestMixes:
         self._last_hour = np.zeros((2, 0))
 
     def add(
-        self, length_s: float, services: Sequence[ServiceId], service_of: Integers, logged: LoggedRequests
+        self, length_s: float, services: Sequence[ServiceId], service_of: Integers, logged: RoutedRequests
     ) -> dict[ServiceId, HeavierMix | None]:
         """Take in a reading, and return the services whose usual mix is known, each with a heavier one if it has it."""
         self._follow(services)
         self._count(logged.requests, service_of)
         self._latest = self._latest * np.exp(-length_s / LATEST_S) + self._new
-        service = self._keys // _KINDS_A_SERVICE
-
-        def total(values: Floats) -> Floats:
-            return np.asarray(np.bincount(service, values, len(services)), np.float64)
-
+        usual_share, is_known = self._usual_mix()
+        latest_share = self._shares(self._latest[_COUNT])
         latest_ms = _typical_ms(self._latest)
-        sort = self._keys % _SORTS
-        # A long poll lasts for as long as its client likes, so it is no measure. Counters include it all the same.
-        calm = self._calm[_COUNT] * (sort != _LONG_LIVED)
-        usual = calm * (self._latest[_COUNT] >= RECENT_MIN)
-        # A release can rename all routes, and then says nothing about how quick the former ones are.
-        is_known = total(usual) >= np.maximum(CALM_MIN, RECENT_SHARE_MIN * total(calm))
-        usual_share = usual / (total(usual)[service] + TINY)
-        latest_share = self._latest[_COUNT] / (total(self._latest[_COUNT])[service] + TINY)
-        usual_mix_ms = total(usual_share * latest_ms)
-        is_heavier = total(latest_share * latest_ms) > ALIKE_TIMES * usual_mix_ms
-        slower_times = usual_mix_ms / (total(usual_share * _typical_ms(self._calm)) + TINY)
+        usual_mix_ms = self._total(usual_share * latest_ms)
+        is_heavier = self._total(latest_share * latest_ms) > ALIKE_TIMES * usual_mix_ms
+        slower_times = usual_mix_ms / (self._total(usual_share * _typical_ms(self._calm)) + TINY)
         additional_ms = np.maximum(latest_share - usual_share, 0.0) * latest_ms
-        # A single client may ask for ever larger pages, and that harms no other.
-        of_users_ms = additional_ms * (sort == _OF_USERS) * (self._last_hour[_COUNT] > 0.0)
-        earlier_ms = of_users_ms * _typical_ms(self._last_hour) / latest_ms
-        are_additional_slower = total(of_users_ms - earlier_ms) > (1.0 - 1.0 / SLOWER_TIMES) * total(additional_ms)
+        are_additional_slower = self._have_become_slower(additional_ms, latest_ms)
 
         mixes: dict[ServiceId, HeavierMix | None] = {}
         for number, name in enumerate(services):
             if is_known[number] and is_heavier[number]:
-                of_service_ms = additional_ms * (service == number)
+                of_service_ms = additional_ms * (self._keys // _KINDS_A_SERVICE == number)
                 main = int(of_service_ms.argmax())
                 route = self._route_of(main, of_service_ms)
                 route_name = "" if route == NO_ROUTE else logged.route_name(route)
@@ -114,6 +102,30 @@ class RequestMixes:
             kinds = learns[service]
             memory[:, kinds] = memory[:, kinds] * np.exp(-length_s / kept_s) + self._new[:, kinds]
         self._keep((self._calm[_COUNT] >= FADED) | (self._latest[_COUNT] >= FADED))
+
+    def _usual_mix(self) -> tuple[Floats, Bools]:
+        """Return each kind's share of the usual mix, and bool[S], whether enough of that mix is still requested."""
+        # A long poll lasts for as long as its client likes, so it is no measure. Counters include it all the same.
+        calm = self._calm[_COUNT] * (self._keys % _SORTS != _LONG_LIVED)
+        usual = calm * (self._latest[_COUNT] >= RECENT_MIN)
+        # A release can rename all routes, and then says nothing about how quick the former ones are.
+        is_known = self._total(usual) >= np.maximum(CALM_MIN, RECENT_SHARE_MIN * self._total(calm))
+        return self._shares(usual), is_known
+
+    def _have_become_slower(self, additional_ms: Floats, latest_ms: Floats) -> Bools:
+        """Return bool[S], whether the kinds with this additional work take far longer than in their last hour."""
+        # A single client may ask for ever larger pages, and that harms no other.
+        of_users_ms = additional_ms * (self._keys % _SORTS == _OF_USERS) * (self._last_hour[_COUNT] > 0.0)
+        earlier_ms = of_users_ms * _typical_ms(self._last_hour) / latest_ms
+        return self._total(of_users_ms - earlier_ms) > (1.0 - 1.0 / SLOWER_TIMES) * self._total(additional_ms)
+
+    def _total(self, values: Floats) -> Floats:
+        """Return float64[S], the sums of a value of each kind."""
+        return np.asarray(np.bincount(self._keys // _KINDS_A_SERVICE, values, len(self._services)), np.float64)
+
+    def _shares(self, requests: Floats) -> Floats:
+        """Return the share that each kind has of its service's requests."""
+        return np.asarray(requests / (self._total(requests)[self._keys // _KINDS_A_SERVICE] + TINY))
 
     def _follow(self, services: Sequence[ServiceId]) -> None:
         """Number the services in this order, and forget all others."""

@@ -7,9 +7,9 @@ cannot separate the two. They do show that the additional requests came at the s
 import math
 from dataclasses import dataclass
 
-CALM_S = 300.0  # time constant of the figures before a rise
-LATEST_S = 60.0  # time constant of those since
-LONGER_TIMES = 1.3  # the multiple of the earlier response time from which a rise is looked for
+from metrics.fleet.usual.periods import ALIKE_TIMES, LATELY_S
+
+LATEST_S = 60.0  # time constant of the figures since a rise
 ONSET_S = 180.0  # within which the requests must have risen as well
 RISE_MIN = 0.15  # of the earlier requests; the time of day adds far less within `ONSET_S`
 DEVIATIONS = 3.5  # of chance, which is high because every sample of the onset is a further test
@@ -44,7 +44,7 @@ class RequestRise:
         if has_settled:
             self.before_s = 0.0
             self.extra_rate = 0.0
-        is_as_before = not self.before_s or time_ms <= LONGER_TIMES * self.before_ms
+        is_as_before = not self.before_s or time_ms <= ALIKE_TIMES * self.before_ms
         if is_as_before and not self.extra_rate:
             self._add_before(length_s, rate, time_ms)
         else:
@@ -60,7 +60,7 @@ class RequestRise:
         return self._additional_ms(self.extra_rate) <= EXPENSIVE_MS
 
     def _add_before(self, length_s: float, rate: float, time_ms: float) -> None:
-        self.before_s = min(self.before_s + length_s, max(CALM_S, length_s))
+        self.before_s = min(self.before_s + length_s, max(LATELY_S, length_s))
         part = length_s / self.before_s
         self.before_rate += part * (rate - self.before_rate)
         self.before_ms += part * (time_ms - self.before_ms)
@@ -89,7 +89,7 @@ class RequestRise:
 
     def _has_ended(self) -> bool:
         """Whether the additional requests have gone, or no longer go together with the response time."""
-        if self.rate <= self.before_rate or self.time_ms <= LONGER_TIMES * self.before_ms:
+        if self.rate <= self.before_rate or self.time_ms <= ALIKE_TIMES * self.before_ms:
             return True
         # A slow release or database can come during a crawl.
         extra_rate = max(self.extra_rate, self.rate - self.before_rate)

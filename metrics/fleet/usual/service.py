@@ -14,7 +14,7 @@ from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 from metrics.figures import MoreRequests, Slowdown, Usual
-from metrics.fleet.usual.periods import ANSWERS_MIN, CALM_MIN_S, Periods
+from metrics.fleet.usual.periods import ALIKE_TIMES, ANSWERS_MIN, CALM_MIN_S, LATELY_S, Periods
 from metrics.fleet.usual.request_rise import RequestRise
 from metrics.time_text import DAY_S, HOUR_S
 
@@ -24,8 +24,6 @@ NOTICEABLE_MS = 20.0  # a service that takes less than this longer is not slow
 # takes ten times as long has enough after 12 s, and one that takes twice as long after 150 s.
 EVIDENCE_REQUIRED = 20.0
 EVIDENCE_A_SECOND_MAX = math.log(10.0 / SLOWER_TIMES)
-ALIKE_TIMES = 1.3  # a response time up to this multiple of the usual one shows no change
-LATELY_S = 300.0  # time constant of the latest calm response time
 SETTLING_S = HOUR_S  # in which the sources' limits for single servers follow an accepted response time
 OUTDATED_S = DAY_S / 2.0  # without requests, after which earlier slowness says nothing about the present
 LASTING_S = 2.0 * HOUR_S  # after which a far quicker time is no odd stretch, however long the past is

@@ -7,7 +7,7 @@ import pytest
 
 from metrics.fleet.requests.table import UPGRADED, Requests
 from metrics.fleet.usual.memory import Reading, ServerTimes, UsualMemory
-from metrics.fleet.usual.request_mix import LoggedRequests
+from metrics.fleet.usual.request_mix import RoutedRequests
 
 ROUTES = ("GET /", "GET /export/*", "GET /health")
 STEP_S = 5.0
@@ -49,7 +49,7 @@ class LoggedShop:
             requests = Requests(np.full(count, self.now_s), server, route.astype(int), status, took_ms, client)
             servers = ServerTimes(np.array([took_ms.mean()]), np.array([count / STEP_S]), np.zeros(1))
             service_of = np.array([self.services.index("shop")])
-            logged = LoggedRequests(requests, ROUTES.__getitem__)
+            logged = RoutedRequests(requests, ROUTES.__getitem__)
             self.memory.add(Reading(self.now_s, STEP_S, STEP_S, self.services, service_of, servers, logged=logged))
             self.was_slow |= self.memory.figures["shop"].slowdown is not None
         return self.memory.figures["shop"]
