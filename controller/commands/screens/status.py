@@ -235,7 +235,8 @@ def _cluster(state: StateFields) -> Iterator[RenderableType]:
         yield line(f"exempt: {exemption.get('node')} ({lasts}) by {exemption.get('owner')}: {exemption.get('reason')}")
     if trial := state.get("trial"):
         tried = changes(trial.get("previous") or {}, trial.get("proposed") or {})
-        yield line(f"trial {trial.get('number')}" + (f": {tried}, since {when(trial, 'started')}" if tried else ""))
+        tried = tried or "under way (now at the earlier values)"
+        yield line(f"trial {trial.get('number')}: {tried}, since {when(trial, 'started')}")
     for waiting in state.get("waiting") or ():
         yield line(f"approved: {waiting.get('proposal')} waits for {waiting.get('waits_for')}")
     yield from (line(refusal(reason, vocabulary())) for reason in state.get("held_back") or ())
@@ -244,6 +245,8 @@ def _cluster(state: StateFields) -> Iterator[RenderableType]:
         is_judged = state.get("tick") is not None and state.get("phase") not in BEFORE_GOVERNING
         if not is_judged or _unseen_count(state) >= max(1, in_service):
             yield line("IACE does not know yet whether anything is wrong", "yellow")
+        elif worst and worst.get("bad"):
+            yield line("not all nodes look healthy: iace nodes", "yellow")
         else:
             unknown = ", ".join(name for name in state.get("unknown") or () if name not in state.get("unpublished", ()))
             text = f"nothing is wrong that IACE can see{f'; not known: {unknown}' if unknown else ''}"

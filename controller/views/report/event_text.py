@@ -148,7 +148,7 @@ def neighbour_note(neighbour: str) -> str:
 
 def refused_action(rule: str, subjects: Sequence[str], terms: Vocabulary | None = None) -> str:
     """The refused action, as the start of a sentence that `because` ends: "node-0007 not readmitted"."""
-    names = ", ".join(", ".join(subject.split(",")) for subject in subjects)
+    names = ", ".join(dict.fromkeys(name for subject in subjects for name in subject.split(",")))
     return str(
         texts()["refused"].get(rule, f"{{}} without {rule}").format(names or "servers", **(terms or vocabulary()).words)
     )

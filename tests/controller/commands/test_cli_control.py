@@ -106,6 +106,27 @@ def test_status_shows_what_is_special(daemon, capsys, fields, expected):
     assert ("nothing is wrong" in text) is not expected.startswith(("IACE does not know", "IACE judges no server"))
 
 
+def test_status_does_not_call_a_cluster_with_a_bad_node_healthy(daemon, capsys):
+    """A node can look bad before any alert fires."""
+    change(daemon, problems=[], worst_cluster={**daemon.clusters()[0], "bad": 1})
+    text = out(capsys, "status")
+    assert "not all nodes look healthy" in text
+    assert "nothing is wrong" not in text
+
+
+def test_status_explains_a_trial_that_is_back_at_the_earlier_values(daemon, capsys):
+    """The search of a late cluster spends most of its time there."""
+    values = {"lambda1": 0.3}
+    change(daemon, trial={"number": 1, "previous": values, "proposed": values, "started_s": 60.0})
+    assert "trial 1: under way (now at the earlier values), since 60 s" in out(capsys, "status")
+
+
+def test_status_names_each_kpi_of_a_refusal_once(daemon, capsys):
+    """Refusals for overlapping sets of KPIs share a line."""
+    change(daemon, held_back=[{"rule": "heal", "subjects": ["gas", "coherence,gas"], "because": "it is too early"}])
+    assert "no parameters changed for gas, coherence: it is too early" in out(capsys, "status")
+
+
 def test_nodes_are_a_table_with_gravity_status_and_why(capsys):
     """The worst first; chosen by status and number; what is not known says so."""
     lines = out(capsys, "nodes").splitlines()
