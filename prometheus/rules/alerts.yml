@@ -823,7 +823,7 @@ groups:
           severity: 'warning'
           scope: 'plant'
         annotations:
-          summary: 'Tuning the parameters does not help.'
+          summary: 'Trials have found no better parameters.'
           description: '{{ $labels.instance }} has rolled back three or more trials of one parameter within 30 minutes and kept none.'
           command: 'iace explain IaceHealingFailed'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceHealingFailed.md'

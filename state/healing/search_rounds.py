@@ -56,7 +56,7 @@ class Rounds:
             if is_at_rest and experience.held_samples < experience.samples_to_wait:
                 return None
             if experience.response is None:
-                return Step(None, "the KPIs have not followed the parameters")
+                return Step(None, "IACE could not tell an effect of the parameters from noise")
             best = self._resting_place(present, steps_left)
             self._visits.extend(self._next_round(present, best, steps_left, may_look=may_look))
             self._stay_samples = 0

@@ -56,7 +56,7 @@ def _further_routes(survey: Survey) -> Iterator[str]:
     missing = [capability for capability in features if capability not in survey.info.capabilities]
     if not missing:
         return
-    yield "Further routes are optional, and docs/qecs/connecting.md shows their answers"
+    yield "Further routes are optional, and docs/qecs/connecting.md describes them"
     for capability in missing:
         reason = "The cluster shows no nodes: " if capability is Capability.NODES else ""
         yield f"{reason}{features[capability].routes} would add {features[capability].name}"

@@ -103,7 +103,7 @@ def _forecasts(status: DaemonStatus) -> Iterator[str]:
 def _environment(status: DaemonStatus) -> Iterator[str]:
     environment = None if status.assessment is None else status.assessment.environment
     if environment is None:
-        yield "the environment is not identified yet: IACE must first measure the nodes' phases for some ticks"
+        yield "the environment is not identified: that needs all node signals, including `phase`, for some ticks"
     else:
         from state.healing.diagnosis import moved  # noqa: PLC0415 - fleets do not load the model
 
