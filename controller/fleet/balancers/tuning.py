@@ -45,6 +45,8 @@ class Tuning:
         spare_posts: how to prevent that.
         unknown: which settings cannot be seen, and why; "" if all can.
         with_retries: what else to change when retries are added; "" if nothing.
+        bound_services: those in which a request needs a certain server; None if that is unknown. Every defence sends
+            requests to a peer, where they would fail, so these services get no advice.
     """
 
     settings: Mapping[Defence, str]
@@ -53,6 +55,7 @@ class Tuning:
     spare_posts: str = ""
     unknown: str = ""
     with_retries: str = ""
+    bound_services: Collection[str] | None = ()
 
     def having(self, defence: Defence) -> list[str]:
         """The services that have a defence."""
@@ -60,7 +63,8 @@ class Tuning:
 
     def lacking(self, defence: Defence) -> list[str]:
         """The services that a defence would help."""
-        return sorted(name for name, defences in self.services.items() if not defences.get(defence, True))
+        lacking = {name for name, defences in self.services.items() if not defences.get(defence, True)}
+        return sorted(lacking.difference(self.bound_services or ()))
 
     def text(self) -> str:
         """The defences in use, with advice in further lines."""
@@ -78,6 +82,8 @@ class Tuning:
                 yield f"For {listed(names)}, {self.settings[defence]} {defence.benefit}. Cost: {defence.cost}"
         if self.with_retries and self.lacking(Defence.RETRIES):
             yield self.with_retries
+        if self.bound_services is None and any(map(self.lacking, Defence)):
+            yield "Skip these settings where a key or a file lives at one server, since its peers cannot answer for it"
         if self.repeating_posts:
             names = sorted(self.repeating_posts)
             yield f"Retries in {listed(names)} also repeat a POST, which may take effect twice: {self.spare_posts}"

@@ -42,6 +42,11 @@ class Allowed(Enum):
     ONLY_ERRORS = "IACE reports a bad server, and drains it only once all of its requests have failed for minutes"
     NEVER = "IACE only reports a bad server"
 
+    @property
+    def protects_keys(self) -> bool:
+        """Whether the server may have work that no peer can do."""
+        return self in (Allowed.ONLY_ERRORS, Allowed.NEVER)
+
 
 class Rule(NamedTuple):
     """What IACE may do where one thing chooses the server.
@@ -81,7 +86,7 @@ class Permission(NamedTuple):
     def text(self) -> str:
         """What IACE has found, what it does, and the setting that changes this."""
         evidence = f" ({self.choice.evidence})" if self.choice.evidence else ""
-        remedy = f". {_MAY_MOVE}" if self.allowed in (Allowed.ONLY_ERRORS, Allowed.NEVER) else ""
+        remedy = f". {_MAY_MOVE}" if self.allowed.protects_keys else ""
         return f"{RULES[self.choice.chooser].finding}{evidence}; {self.allowed.value}{remedy}"
 
 

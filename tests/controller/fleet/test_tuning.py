@@ -148,6 +148,33 @@ def test_advice_changes_no_exit_code(tmp_path, monkeypatch, capsys):
     assert tuning_check(capsys, "--haproxy", balancer.socket)["standing"] == "skipped"
 
 
+@pytest.mark.process
+@pytest.mark.parametrize(("keys_may_move", "services"), [("false", "shop"), ("true", "chat, shop")])
+def test_no_advice_sends_keys_to_a_peer(tmp_path, monkeypatch, capsys, keys_may_move, services):
+    """A retry or a pause would move a key to a server that does not have it, unless any server can answer."""
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "iace.toml").write_text(f"[isolation]\nkeys_may_move = {keys_may_move}\n")
+    servers = {name: f"127.0.0.1:{free_port()}" for name in ("web1", "web2")}
+    hashed = servers | {"web2": f"{servers['web2']}\nbalance uri\nhash-type consistent"}
+    with HAProxyServer(tmp_path / "h", {"shop": servers, "chat": hashed}) as balancer:
+        advice = tuning_check(capsys, "--haproxy", balancer.socket)["mend"]
+    assert f"For {services}, `retry-on" in advice
+    assert ("chat" in advice) == ("chat" in services)
+    assert "Skip these" not in advice
+
+
+@pytest.mark.proof
+def test_advice_warns_of_keys_without_measurements(tmp_path, monkeypatch, capsys):
+    """With nginx's default log, the doctor has no servers whose permissions it could look up."""
+    monkeypatch.chdir(tmp_path)
+    with NginxStage(tmp_path) as stage:
+        stage.nginx.edit("access.log timed", "access.log", stage.nginx.config)
+        stage.reload()
+        advice = tuning_check(capsys, "--nginx", str(stage.nginx.config))["mend"]
+    assert RETRIES.cost in advice
+    assert "Skip these settings where a key" in advice
+
+
 @pytest.mark.proof
 def test_real_nginx(tmp_path):
     """The settings come from the files of the running nginx."""

@@ -41,9 +41,19 @@ def check_counters(doctor: Doctor) -> str:
 def check_tuning(doctor: Doctor) -> str:
     """Say which of the balancer's own settings would help. This is only advice, so it never fails."""
     try:
-        return doctor.balancer.read_tuning(doctor.config.plant.connect_s).text()
+        tuning = doctor.balancer.read_tuning(doctor.config.plant.connect_s)
     except IaceError as error:
         raise NotApplicableError("the balancer's settings cannot be read") from error
+    try:
+        permissions = _permissions(doctor)
+    except IaceError:
+        return replace(tuning, bound_services=None).text()
+    bound_services = {
+        service
+        for service, servers in permissions.items()
+        if any(permission.allowed.protects_keys for permission in servers)
+    }
+    return replace(tuning, bound_services=bound_services).text()
 
 
 def check_prometheus(doctor: Doctor) -> str:
@@ -217,24 +227,32 @@ def check_choice(doctor: Doctor) -> str:
     """Say for each service what chooses the server, and what IACE does about a bad one. This never fails."""
     doctor.balancer  # noqa: B018 - skips the check without one
     try:
-        topology, fleet = doctor.latest
-    except IaceError as error:
-        raise NotApplicableError(f"the servers cannot be measured: {error}") from error
-    settings = governor_settings(doctor.config, dry_run=False, daemon=True, at_balancer=doctor.plant.service_settings)
-    policies = ServicePolicies(settings.isolation, settings.own_isolation)
+        permissions = _permissions(doctor)
+    except IaceError as error:  # the check of the source says why
+        raise NotApplicableError("the servers cannot be measured") from error
     subjects = defaultdict[Permission, list[str]](list)
-    for number, service in enumerate(topology.services):
-        nodes = [topology.nodes[index] for index in np.flatnonzero(topology.service_of == number)]
-        policy = policies.of_size(service, len(nodes))
-        servers = defaultdict[Permission, list[str]](list)
-        for node in nodes:
-            servers[permission_for(node, fleet.servers, policy)].append(node)
+    for service, servers in permissions.items():
         for permission, names in servers.items():
-            subjects[permission] += names if len(servers) > 1 else [topology.naming.full(service) or "all servers"]
+            subjects[permission] += names if len(servers) > 1 else [service or "all servers"]
     texts = {permission: f"{', '.join(names)}: {permission.text}" for permission, names in subjects.items()}
     usual = [text for permission, text in texts.items() if permission.allowed is Allowed.ANY_FAULT]
     advice = [text for permission, text in texts.items() if permission.allowed is not Allowed.ANY_FAULT]
     return "\n".join([". ".join(usual) or "IACE holds back in every service", *advice])
+
+
+def _permissions(doctor: Doctor) -> dict[str, dict[Permission, list[str]]]:
+    """The servers of each service, by what IACE may do to them; `IaceError` if they cannot be measured."""
+    topology, fleet = doctor.latest
+    settings = governor_settings(doctor.config, dry_run=False, daemon=True, at_balancer=doctor.plant.service_settings)
+    policies = ServicePolicies(settings.isolation, settings.own_isolation)
+    permissions = dict[str, dict[Permission, list[str]]]()
+    for number, service in enumerate(topology.services):
+        nodes = [topology.nodes[index] for index in np.flatnonzero(topology.service_of == number)]
+        policy = policies.of_size(service, len(nodes))
+        servers = permissions[topology.naming.full(service)] = defaultdict(list)
+        for node in nodes:
+            servers[permission_for(node, fleet.servers, policy)].append(node)
+    return permissions
 
 
 def check_traffic(doctor: Doctor) -> str:
