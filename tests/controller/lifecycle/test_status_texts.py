@@ -41,6 +41,8 @@ def test_every_guard_has_its_texts(tmp_path, monkeypatch):
         assert node["outlook"].startswith("IACE leaves it in service: ")
         assert "forbids it" not in why_refused(refusal) + node["why"]
         assert node["does"] != "drains it if it stays bad"
+        if guard in (Guard.NO_HELP, Guard.NEEDED_NODE, Guard.BOUND_REQUESTS):  # waiting does not lift these
+            assert node["does"].startswith("leaves it in service")
 
 
 def test_a_repeated_command_has_the_same_refusal(tmp_path, monkeypatch):
