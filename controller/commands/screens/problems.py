@@ -11,12 +11,13 @@ from rich.padding import Padding
 from controller.commands import tables
 from controller.commands.screens.servers import out_lines
 from controller.commands.tables import line, styled, when
-from controller.views.alerting.alerts import advice, advised, by_name, lines
+from controller.views.alerting.alerts import Severity, advice, advised, by_name, lines
 from controller.views.report.event_text import Vocabulary, vocabulary
 from controller.views.report.fitted_text import text_grid
 from controller.views.report.terms import find as find_term
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.number_text import percent, quantity
+from state.problems.problem import SubjectKind
 
 if TYPE_CHECKING:
     from controller.views.alerting.alerts import Advised
@@ -54,6 +55,17 @@ def distinct_problems(problems: Sequence[ProblemFields]) -> list[ProblemFields]:
     subjects = {problem.get("subject") for problem in problems if problem not in anomalies}
     repeated = [problem for problem in anomalies if problem.get("subject") in subjects]
     return [problem for problem in problems if problem.get("severity") != "info" and problem not in repeated]
+
+
+def is_critical_kpi(problem: ProblemFields) -> bool:
+    """Whether it is about the critical limit of a KPI. Such a problem has begun when the healthy limit broke."""
+    alert = by_name().get(str(problem.get("alert")))
+    return (
+        alert is not None
+        and alert.subject is SubjectKind.KPI
+        and bool(alert.kpi)
+        and alert.severity is Severity.CRITICAL
+    )
 
 
 def advice_table(problem: Advised, terms: Vocabulary) -> RenderableType:
@@ -106,5 +118,6 @@ def _headline(problem: ProblemFields) -> RenderableType:
     severity = str(problem.get("severity"))
     until = f" until {when(problem, 'until')}" if problem.get("until") else ""
     since = f"{'at least ' if problem.get('at_least') else ''}since {when(problem, 'since')}{until}"
+    title = f"{severity}, unhealthy" if is_critical_kpi(problem) else severity
     style = "dim" if until else tables.SEVERITY_STYLES.get(severity, "")
-    return styled(f"{severity} {since}: {problem.get('what')}", style)
+    return styled(f"{title} {since}: {problem.get('what')}", style)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from rich.console import Console, ConsoleOptions, Group, RenderableType, RenderResult
 
 from controller.commands import tables
-from controller.commands.screens.problems import distinct_problems
+from controller.commands.screens.problems import distinct_problems, is_critical_kpi
 from controller.commands.screens.servers import LISTED_MAX, bad_lines, obstacle_lines, out_lines
 from controller.commands.screens.services import cluster_text, notes, overview
 from controller.commands.tables import line, section, styled, when
@@ -111,7 +111,8 @@ def _problem_lines(problems: Sequence[ProblemFields]) -> Iterator[RenderableType
         text = problem.get("headline") or problem.get("what")  # an older daemon has only the latter
         causes += filter(None, (problem.get("likely_cause") or "").split("; "))
         style = tables.SEVERITY_STYLES.get(str(problem.get("severity")), "")
-        yield line(f"{text} (since {when(problem, 'since')})", style)
+        since = "unhealthy since" if is_critical_kpi(problem) else "since"
+        yield line(f"{text} ({since} {when(problem, 'since')})", style)
     yield from (line(f"likely cause: {cause}") for cause in dict.fromkeys(causes))
 
 
@@ -224,7 +225,8 @@ def _cluster(state: StateFields) -> Iterator[RenderableType]:
     yield from out_lines(state.get("out_nodes") or (), int(state.get("out") or 0), vocabulary())
     missing = state.get("unseen")
     if worst := state.get("worst_cluster"):
-        yield line(f"worst cluster {cluster_text(worst, '|g|')}")
+        label = "" if worst.get("cluster") == "cluster" else "worst cluster "  # the name if a plant gives none
+        yield line(f"{label}{cluster_text(worst, '|g|')}")
     if state.get("wells"):
         yield line(f"gravity wells: {named(list(map(str, state['wells'])))}")
     if missing and missing.get("count"):

@@ -12,6 +12,7 @@ from controller.views.answers.servers import NodeFields
 from controller.views.answers.services import ServiceFields
 from controller.views.report.event_text import Vocabulary, blind_spot, headline, named, refused_action
 from controller.views.report.evidence_text import without_signal
+from controller.views.telemetry.server_states import OUT_ELSEWHERE
 from metrics.fleet.usual.periods import ALIKE_TIMES
 from metrics.shell_text import iace_command
 from metrics.time_text import duration
@@ -98,6 +99,7 @@ def end_lines(facts: Facts, notices: Sequence[Notice], slow_times: SlowTimes | N
     for notice in of_servers[:DESCRIBED_MAX]:
         # Without a message about the beginning, the reason is needed as well.
         lines += facts.latest_sentences(notice.condition.subject)[-1 if notice.sent_alerts else -EVENTS_MAX :]
+        lines += _still_out(facts, notice.condition.subject)
     if accepted:
         texts = _listed(list(new_normals.values())[:DESCRIBED_MAX], len(accepted))
         lines.append(f"No longer reported after {_lasted(accepted)}: {texts}")
@@ -237,6 +239,14 @@ def _reason(answer: ExplanationFields) -> str:
         return without_signal(node.get("reason") or "") if _is_found_bad(node) else node["why"]
     cluster = answer.get("cluster")
     return (cluster and cluster["reason"]) or _NO_DATA
+
+
+def _still_out(facts: Facts, server: str) -> list[str]:
+    """Say so if a server is out of service at the end of its problem, since no event records a drain by others."""
+    node = (facts.explain(server) or {}).get("node")
+    if node is None or node["status"] != OUT_ELSEWHERE:
+        return []
+    return [f"{server} is out of service: {node['why']}"]
 
 
 def _new_normal(facts: Facts, notice: Notice) -> str:

@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import TYPE_CHECKING
 
 from metrics.number_text import counted
@@ -25,6 +26,7 @@ class ReportedProblem:
         since_s, until_s: when it began, and when it had gone; None if it has not ended.
         alerts: all that it has had, oldest first.
         severity, text: those of its first critical alert, or else of its first one. Without any text, its subject.
+        is_text_old: whether that text was recorded at the time, so that it may no longer be true.
     """
 
     about: str
@@ -35,6 +37,7 @@ class ReportedProblem:
     text: str
     until_s: float | None = None
     alerts: list[str] = field(default_factory=list)
+    is_text_old: bool = False
 
     def concerns(self, service: str) -> bool:
         """Return whether it is about this service or its servers, or about all services."""
@@ -42,22 +45,27 @@ class ReportedProblem:
 
     def to_json(self) -> "ReportedProblemFields":
         """Return it as in `/api/report`."""
+        seems_current = self.is_text_old and self.until_s is None
         return {
             "alert": self.alerts[0],
             "alerts": self.alerts,
             "severity": self.severity,
             "about": self.about,
             "about_kind": self.about_kind,
-            "text": self.text,
+            "text": f"{self.text} (when it was reported)" if seems_current else self.text,
             "at": iso_time(self.since_s),
             "until": None if self.until_s is None else iso_time(self.until_s),
         }
 
 
-def problems_in(events: Iterable[Event]) -> list[ReportedProblem]:
-    """Return the problems of these events, oldest first. A change that a crash has repeated counts once."""
+def problems_in(events: Iterable[Event], present: Iterable[Event] = ()) -> list[ReportedProblem]:
+    """Return the problems of these events, oldest first. A change that a crash has repeated counts once.
+
+    `present` has an event for each open problem as it is now, since its beginning may be older than `events`.
+    """
     problems: dict[tuple[str, float], ReportedProblem] = {}
-    for event in events:
+    marked = chain(((event, True) for event in events), ((event, False) for event in present))
+    for event, is_recorded in marked:
         if event.kind not in PROBLEM_KINDS:
             continue
         data = event.data
@@ -66,10 +74,12 @@ def problems_in(events: Iterable[Event]) -> list[ReportedProblem]:
         first = ReportedProblem(
             data["about"], data["about_kind"], data.get("services", ()), since_s, data["severity"], text
         )
+        first.is_text_old = is_recorded and bool(data.get("text"))
         problem = problems.setdefault((data["problem"], since_s), first)
         if data["severity"] == CRITICAL and problem.severity != CRITICAL:
             problem.severity = CRITICAL
             problem.text = text
+            problem.is_text_old = first.is_text_old
         if data["alert"] not in problem.alerts:
             problem.alerts.append(data["alert"])
         problem.until_s = data.get("until_clock_s", problem.until_s)

@@ -139,6 +139,12 @@ def cause_in_cluster(status: DaemonStatus) -> str:
     return likely_cause(status.assessment, status.parameters, status.policies.common.gravity_critical)
 
 
+def _remedy_in_cluster(status: DaemonStatus) -> str:
+    """What to do about `cause_in_cluster`, as a sentence."""
+    to_do = remedy(status.assessment, status.parameters, status.policies.common.gravity_critical)
+    return to_do[:1].upper() + to_do[1:]
+
+
 def _broken_limits(status: DaemonStatus) -> Iterator[Condition]:
     """The condition of each KPI that was outside a limit for more than half of its window.
 
@@ -167,6 +173,8 @@ def _broken_limits(status: DaemonStatus) -> Iterator[Condition]:
             "now": quantity(verdict.value),
             "cause": cause_in_cluster(status),
         }
+        if name == "action_cost" and figures["cause"]:  # the alert's own advice only guesses the cause
+            figures["to_do"] = _remedy_in_cluster(status)
         if name in CATALOGUE and (topology is None or not topology.clusters):  # the alert's own advice is about nodes
             figures["to_do"] = _WITHOUT_NODES.format(history=iace_command("history", name))
         # A fleet's KPIs are reported with its services, and phase III makes a node fail on purpose.
@@ -265,9 +273,7 @@ def _healing_failed(now: LiveStatus) -> Matches:
 
 def _healing_exhausted(now: LiveStatus) -> Matches:
     if now.metrics.healing_exhausted:
-        status = now.status
-        to_do = remedy(status.assessment, status.parameters, status.policies.common.gravity_critical)
-        yield {"cause": cause_in_cluster(status), "to_do": to_do[:1].upper() + to_do[1:]}
+        yield {"cause": cause_in_cluster(now.status), "to_do": _remedy_in_cluster(now.status)}
 
 
 def _rollback_failed(now: LiveStatus) -> Matches:

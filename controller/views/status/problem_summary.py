@@ -31,7 +31,7 @@ from state.journal.records import OUT
 from state.machine.event import EventKind
 from state.nodes.changes.change import Change
 from state.nodes.guards.guards import SAFETY_GUARDS
-from state.problems.server_conditions import ISOLATED, OUT_LONG
+from state.problems.server_conditions import BLOCKED, ISOLATED, OUT_LONG
 
 EVENTS_MAX = 5  # of each kind beside a problem
 CHANGES_MAX = 10
@@ -184,6 +184,9 @@ def _problem(
             to_do = with_name(to_do, node["node"])
     elif problem.alert == "IaceGravityWell" and problem.wording.server and (bad := bad_nodes(status)):
         to_do = with_name(to_do, bad[0])
+    elif problem.alert == BLOCKED and problem.wording.does and not idleness:
+        fields["does"] = problem.wording.does
+        fields["does_not"] = ""  # it is about the limits
     elif problem.wording.server:
         to_do = with_name(to_do, problem.wording.server)
     return {
@@ -196,7 +199,7 @@ def _problem(
         "since": iso_time(since_s),
         "at_least": problem.at_least,
         "until": None if problem.until_s is None else iso_time(problem.until_s),
-        "did": _between(status, since_s - TICK_S, until_s, kinds),
+        "did": _between(status, since_s - TICK_S, until_s, kinds, _services(problem, status)),
         "held_back": [] if problem.until_s else held_back,
         "before": _between(status, since_s - BEFORE_S, since_s),
         "service_changes": change_fields(status, _service_changes(problem, status)),
@@ -219,13 +222,35 @@ def _service_changes(problem: ShownProblem, status: DaemonStatus) -> Sequence[Ch
     return before_problem(status, service, status.onsets_s.get(service) or status.calendar.plant_s(problem.since_s))
 
 
+def _services(problem: ShownProblem, status: DaemonStatus) -> set[str]:
+    """The services that a problem is confined to; empty if it may concern any."""
+    known = status.decided.services
+    if problem.subject in known:
+        return {problem.subject}
+    services = set(map(status.service_of, problem.servers or filter(None, [problem.wording.server])))
+    return services if services <= known.keys() else set()
+
+
 def _between(
-    status: DaemonStatus, from_s: float, to_s: float, kinds: Collection[EventKind] = CHANGES
+    status: DaemonStatus,
+    from_s: float,
+    to_s: float,
+    kinds: Collection[EventKind] = CHANGES,
+    services: Collection[str] = (),
 ) -> list[ChangeFields]:
-    """The latest changes of some kinds between two Unix times, as JSON values, oldest first."""
+    """The latest changes of some kinds between two Unix times, as JSON values, oldest first.
+
+    With `services`, the changes to the servers of other services are left out.
+    """
     in_time = (change for at_s, change in reversed(status.changes) if from_s <= at_s < to_s)
-    latest = islice((change for change in in_time if shown_kind(change.event) in kinds), EVENTS_MAX)
-    return dated_events([*latest][::-1], status.calendar)
+    changes = (change for change in in_time if shown_kind(change.event) in kinds)
+    if services:
+        changes = (
+            change
+            for change in changes
+            if not (node := change.event.data.get("node")) or status.service_of(node) in services
+        )
+    return dated_events([*islice(changes, EVENTS_MAX)][::-1], status.calendar)
 
 
 def _held_back(status: DaemonStatus, refused: Iterable[Refused]) -> list[HeldBackFields]:

@@ -9,10 +9,14 @@ from controller.views.report.event_text import named
 from controller.views.status.change_texts import fault_cause
 from controller.views.status.controller_conditions import cause_in_cluster
 from controller.views.status.daemon_status import DaemonStatus
+from controller.views.status.server_texts import ServerTexts
 from controller.views.status.service_problems import service_problem
 from state.machine.event import Event, EventKind
+from state.nodes.guards.guards import Guard
 from state.problems.problem import Condition, Problem, ProblemStage, SubjectKind, Wait
 from state.problems.server_conditions import BLOCKED, REPAIR_FAILED, SESSIONS_STUCK
+
+_LASTING_GUARDS = frozenset({Guard.BOUND_REQUESTS, Guard.NEEDED_NODE, Guard.NO_HELP})
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,8 +75,10 @@ def wording(status: DaemonStatus, conditions: Sequence[Condition]) -> Wording:
     text = servers_text(first.alert, conditions, status.terms)
     server_wording = Wording(text, to_do, server=first.subject, since=fault_cause(status, first.subject))
     groups = [condition.subject for condition in conditions if condition.figures.get("is_group")]
-    if first.alert != BLOCKED or not groups:
+    if first.alert != BLOCKED:
         return server_wording
+    if not groups:
+        return _with_lasting_guards(server_wording, status, [condition.subject for condition in conditions])
     cause = cause_in_cluster(status)
     return replace(server_wording, to_do=shared_cause(groups), likely_cause=cause, server="")
 
@@ -108,6 +114,25 @@ def opening_events(status: DaemonStatus, problems: Iterable[Problem]) -> Iterato
             is_same = problem.is_present and problem.condition.alert == problem.opened_as
             first = replace(problem, condition=replace(problem.condition, alert=problem.opened_as), is_present=is_same)
             yield Event(EventKind.PROBLEM_OPENED, status.now_s, event_data(status, first))
+
+
+def _with_lasting_guards(general: Wording, status: DaemonStatus, servers: Sequence[str]) -> Wording:
+    """The words for blocked servers, with their own advice if a guard applies that waiting does not lift."""
+    view = status.view
+    blocked = status.decided.blocked
+    if view is None or _LASTING_GUARDS.isdisjoint(map(blocked.get, servers)):
+        return general
+    by_guard = defaultdict[str | None, list[str]](list)
+    for server in servers:
+        if server in view.topology.index:
+            by_guard[blocked.get(server)].append(server)
+    actions = []
+    steps = []
+    for names in by_guard.values():
+        advice = ServerTexts(status, view, view.topology.index[names[0]]).advice()
+        actions.append(advice.does if len(servers) == 1 else f"{advice.does} ({named(names)})")
+        steps.append(advice.to_do)
+    return replace(general, does="; ".join(actions), to_do=". Also: ".join(dict.fromkeys(steps)) or general.to_do)
 
 
 def _shares_entry(condition: Condition) -> bool:

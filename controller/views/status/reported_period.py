@@ -3,7 +3,6 @@
 from collections import defaultdict
 from collections.abc import Callable, Iterable
 from functools import cache
-from itertools import chain
 
 from controller.views.report.problem_history import problems_in
 from controller.views.report.request_totals import ENDS, PREFIX
@@ -48,7 +47,7 @@ class ReportedPeriod:
         service_of = _services_of_servers(status, events)
         self.events = _by_service(status, events, service_of)
         self.zone_shifts = [event for event in events if event.kind is EventKind.ZONE_SHIFT_STARTED]
-        self.problems = problems_in(chain(events, opening_events(status, problems)))
+        self.problems = problems_in(events, opening_events(status, problems))
         self.series = defaultdict[str, list[str]](list)
         for name in store.series(PREFIX, endings=(*ENDS, SERIES_END), from_ns=round(self.from_s * NS_PER_S)):
             self.series[service_of(name.removeprefix(PREFIX).rpartition(".")[0])].append(name)

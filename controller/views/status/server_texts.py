@@ -143,8 +143,8 @@ class ServerTexts:
     def why(self) -> str:
         """Why it has its state."""
         if self.outlook is not None:
-            in_qecs = "qecs_evidence" if self.server.looks_bad else "qecs_recovering"
-            return self.clause(in_qecs if self.evidence is None else "evidence") + self.outlook
+            clause = "evidence" if self.server.looks_bad else "recovering"
+            return self.clause(f"qecs_{clause}" if self.evidence is None else clause) + self.outlook
         state = ServerState.HEALTHY if self._is_untrusted else self.state
         row = _first([*self._cases(state), _row(state)], "why", "qecs_why")
         template = row["qecs_why"] if self.evidence is None and "qecs_why" in row else row["why"]

@@ -242,7 +242,8 @@ def _bad_node(node: NodeFields) -> BadNodeFields:
         "node": node["node"],
         "reason": node["reason"],
         "why": node["why"],
-        "outlook": node["outlook"],
+        # A guard still names a server that has begun to recover, and screens call one with an outlook bad.
+        "outlook": None if node["status"] == NodeStatus.HEALTHY else node["outlook"],
         "weight_share": node["weight_share"],
         "limited_by": node["limited_by"],
         "balancer_note": node["balancer_note"],
