@@ -16,6 +16,7 @@ from controller.cli import main
 from controller.leadership import plant_lease
 from controller.loop import claim
 from controller.system.http_client import Transport
+from controller.systems.cluster.phases import monitoring
 from controller.systems.cluster.plants import parameter_reader
 from controller.systems.cluster.plants.http import HttpLeaseKeeper, HttpPlant
 from metrics.errors import PlantUnavailableError
@@ -64,6 +65,7 @@ class Site:
 def site(caplog, monkeypatch):
     caplog.set_level("ERROR", "werkzeug")
     monkeypatch.setattr(plant_lease, "LEASE_S", 3600.0)
+    monkeypatch.setattr(monitoring, "TURN_S", 3600.0)  # on a slow machine, the audit would stay behind the tip
     monkeypatch.setenv("IACE_PLANT__CONNECT_S", "60")
     site = Site()
     thread = threading.Thread(target=site.server.serve_forever)
