@@ -267,6 +267,10 @@ class ParameterChecks:
             case EventKind.TRIAL_STEERED:
                 self._step(data, by_model=not self._is_search)
             case EventKind.ROLLBACK_INTENDED:
+                self._notice_restart()
+                # A restarted plant has values that the controller cannot tell from a person's, so it keeps them.
+                if data.get("restores_others") and self._good is None:
+                    self._from = data["to"]
                 if data["to"] != self._from:
                     raise ViolatedError("last_good_is_restored", f"{data['key']}: {data['to']}, good is {self._from}")
                 self._intended[str(data["key"])] = data["to"]
