@@ -229,7 +229,9 @@ def _is_sure_gain(baseline: Baseline, before: Symptom, now: Measured) -> bool:
     avoids_many = moved * before.bad_rate * account.window_s >= AVOIDED_REQUESTS_MIN
     if before.is_slowness:
         by_chance_s = GAIN_DEVIATIONS * (users.wait_s or 0.0) / math.sqrt(max(users.unserved.requests, 1.0))
-        is_quicker = moved * _saved_wait_s(baseline, users) > cost_s + by_chance_s
+        # The longer wait at nearly idle peers may be chance, but then the gain is no more certain than that.
+        longer_s = 0.0 if now.wait_s is None or users.wait_s is None else now.wait_s - users.wait_s
+        is_quicker = moved * _saved_wait_s(baseline, users) > max(cost_s, longer_s) + by_chance_s
         is_counted_gain = now.counts_requests and avoids_many and not cost_s  # a mean hides a slow route or tail
         return (is_quicker or is_counted_gain) and _do_users_gain(before, now, cost_s)
     have_met_failures = round(users.unserved.share * users.unserved.requests) >= FAILURES_MIN

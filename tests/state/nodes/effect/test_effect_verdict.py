@@ -115,6 +115,16 @@ def test_a_gain_that_is_not_sure_is_no_help(before, changes):
     assert effect(before, **changes) is UNKNOWN
 
 
+@pytest.mark.parametrize(("wait_s", "expected"), [(0.01, HELPED), (0.04, UNKNOWN)])
+def test_longer_waits_at_idle_peers_leave_a_small_gain_in_doubt(wait_s, expected):
+    """The peers took 10 ms, and the slow server has added 25 ms to the mean request."""
+    before = replace(SLOW, users=replace(SLOW.users, wait_s=0.01))
+    baseline = Baseline(0.0, Load(10.0, 0.0, 1.6), 10.0, Load(10.0, 0.0, 0.1), 5, before)
+    ended = {"total": NONE_BAD, "at_healthy": NONE_BAD, "account": account(900), "at_server": account(0)}
+    now = Measured(windows=1.0, is_settled=True, together=[before], wait_s=wait_s, **ended)
+    assert judge(baseline, now).effect is expected
+
+
 @pytest.mark.parametrize(("recovered_rate", "expected"), [(3.0, UNKNOWN), (0.3, HELPED)])
 def test_failures_that_also_end_elsewhere_prove_no_help(recovered_rate, expected):
     """A shared cause may have gone."""
