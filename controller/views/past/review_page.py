@@ -76,7 +76,7 @@ def period_totals(review: Review, counts: StoredCounts) -> TotalsFields:
 def _may_have_helped(review: Review, incidents: Iterable[Incident]) -> Iterator[str]:
     """The servers with an isolation that is not known to have failed. A QECS cluster has no requests to spare."""
     for incident in incidents if review.system == "fleet" else ():
-        yield from (isolation.node for isolation in incident.isolations if isolation.helped is not False)
+        yield from (isolation.node for isolation in incident.isolations if isolation.may_have_spared)
 
 
 def _totals_html(totals: TotalsFields) -> str:

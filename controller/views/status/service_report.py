@@ -53,7 +53,7 @@ def service_report(status: DaemonStatus, service: str, store: Reader, period: Re
     known_bad = status.decided.confirmed.union(isolation.node for isolation in history.isolations)
     report: ServiceActions = {
         "totals": totals_fields(
-            len(incidents), totals, (isolation.node for isolation in isolations if isolation.helped is not False)
+            len(incidents), totals, (isolation.node for isolation in isolations if isolation.may_have_spared)
         ),
         "only_observes": status.decided.services[service].mode is not Mode.ACT or status.idleness in _NOT_ALLOWED,
         "avoided_requests": round(sum(avoided.values()), 1),

@@ -27,10 +27,13 @@ TIMED_FOR_S = 60.0  # after which these have faded, since a fault may grow durin
 LOAD_TIMES = 2.0  # the most by which further load explains longer response times of the peers, in relative terms
 PEERS_CHANCE = 0.1  # by which these vary anyway
 SLOW_TIMES = 2.0  # the response time of a failing server, relative to its peers', from which its errors are slow
+UNTIMED_SHARE_MIN = 0.9  # of failures, from which a server without a response time fails at once
 RECOUNTED_PART = 0.75  # of the bad requests in the window of a new fault, which the next windows show again
 SHARE_DEVIATIONS = 2.0  # by which a server's true share of failures may differ from that of its latest requests
 RETRIED_MAX = 0.5  # of the users who try again and fail again, since they give up at some point
 TIMEOUT_MS = 30_000.0  # for which a request is taken to wait at a server that gives no answers
+TIMEOUT_MIN_MS = 10_000.0  # the same for the upper end of a range
+TIMEOUT_MAX_MS = 300_000.0  # the same for its lower end
 
 
 @dataclass(slots=True)
@@ -194,10 +197,10 @@ class Fault:
 
     def _count_least(self, reading: Reading, lacking: float, *, looks_bad: bool) -> None:
         """Count the requests that it has lacked between two times at which it showed its fault."""
-        self._unconfirmed += lacking
+        self._unconfirmed += self._with_timeout(reading, lacking, TIMEOUT_MAX_MS)
         if not looks_bad:
             return
-        self._unproven_least_failed += self._unconfirmed * self._failed.lowest * self._visible()
+        self._unproven_least_failed += self._unconfirmed * self._failed.lowest * self._least_visible()
         # Mean durations do not show how many requests were slow: a few that pile up raise them as much as many do.
         if _counts_slow_requests(reading):
             slow_share = max(self._slow_share(reading) - self._slowed_at_peers(reading), 0.0)
@@ -209,6 +212,7 @@ class Fault:
         if not lacking:
             return
         tick = reading.tick
+        lacking = self._with_timeout(reading, lacking, TIMEOUT_MIN_MS)
         if self._slow_share(reading):
             # With its full weight, a queue might have made all of its requests slow, also those that it still gets.
             bad = lacking + reading.requests * tick.passed_s
@@ -218,6 +222,10 @@ class Fault:
         requests = tick.failures.total[reading.members].sum().item() * tick.passed_s
         again = min(bad / requests, RETRIED_MAX) if requests else 0.0
         self._unproven_most += bad / (1.0 - again)
+
+    def _with_timeout(self, reading: Reading, lacking: float, timeout_ms: float) -> float:
+        """The lacking requests at another timeout. By load, a server that hangs gets a new request for each timeout."""
+        return lacking * TIMEOUT_MS / timeout_ms if self._hangs and reading.is_chosen_by_load else lacking
 
     def _count(self, reading: Reading) -> None:
         """Count the requests of this tick towards its shares."""
@@ -275,6 +283,10 @@ class Fault:
         elif not math.isnan(own_ms):
             self._own_ms = own_ms
             self._hangs = False
+        elif self._failed.value > UNTIMED_SHARE_MIN:  # it resets connections, whatever its last answers have taken
+            self._own_ms = math.nan
+            self._hangs = False
+            self._worst_times = 1.0
         slow = [signal for signal in reading.counts.requests if signal.kpi == SLOW_RATIO]
         is_slow = any(signal in proven for signal in slow)
         # A probation fails without a proof. But a few slow seconds of a server that only has errors are chance.
@@ -313,6 +325,12 @@ class Fault:
             return 0.0
         return self._users_failed / self._tries_failed if self._tries_failed else 1.0
 
+    def _least_visible(self) -> float:
+        """The lowest such part that the failures suggest."""
+        visible = self._visible()
+        margin = SHARE_DEVIATIONS * math.sqrt(visible * (1.0 - visible) / max(self._tries_failed, 1.0))
+        return max(visible - margin, 0.0)
+
     def _is_down(self, reading: Reading) -> bool:
         tick = reading.tick
         if reading.name in tick.servers.hanging_check:
@@ -337,7 +355,7 @@ class Fault:
         if not reading.peers.size:
             return 0.0
         pull = self._usual_pull
-        if reading.name in tick.servers.chosen_by_load or reading.name in tick.servers.chosen_by_times:
+        if reading.is_chosen_by_load:
             # Its mean may still include answers from before its fault, so errors that are not slow count as instant.
             own_ms = max(self._own_ms, self._failed.value * TIMEOUT_MS) if self._hangs else self._own_ms
             is_slow = own_ms > SLOW_TIMES * reading.peers_ms or self._worst_times > 1.0

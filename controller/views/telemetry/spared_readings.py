@@ -84,6 +84,11 @@ class Reading:
         self.peers = peers[peers != index]
         self.requests = tick.failures.total[index].item()
 
+    @property
+    def is_chosen_by_load(self) -> bool:
+        """Whether its balancer prefers idle or quick servers."""
+        return self.name in self.tick.servers.chosen_by_load or self.name in self.tick.servers.chosen_by_times
+
     def excess(self, rates: Rates) -> float:
         """The bad requests a second of the server beyond its peers' share."""
         if not rates.bad[self.index]:

@@ -222,6 +222,27 @@ def test_the_lower_end_has_only_the_time_between_two_findings():
     assert 2000 <= service.sums["most_avoided"] < 3000
 
 
+def test_the_range_of_a_hang_allows_for_any_timeout():
+    """With `leastconn`, the server would have got a request whenever one had timed out."""
+    service = Scripted(by_load=True)
+    for _ in range(2):
+        service.run(3, rate=0.01, failing=1.0, took_ms=math.nan, open_requests=5.0, looks_bad=True)
+        service.run(600)
+    lacking = service.sums["avoided_failed"] / 0.75  # half of the second drain counts
+    assert service.sums["least_failed"] == pytest.approx(lacking / 2 / 10, rel=0.1)
+    assert service.sums["most_avoided"] == pytest.approx(3 * lacking, rel=0.1)
+
+
+def test_a_server_that_resets_connections_is_not_slow():
+    """Its last answers happened to be slow, but `leastconn` would send it most requests now."""
+    service = Scripted(by_load=True)
+    service.run(1, rate=10.0, took_ms=400.0, looks_bad=True)
+    service.run(30, rate=30.0, failing=1.0, took_ms=math.nan, looks_bad=True)
+    earlier = service.spared
+    service.run(100)
+    assert service.spared - earlier > 0.5 * 100 * 40 / 3
+
+
 def test_a_fault_that_has_paused_does_not_raise_the_lower_end():
     """The server answers well after its drain, and fails again later."""
     service = Scripted()
