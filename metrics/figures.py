@@ -36,7 +36,10 @@ class Account:
         slow_share: the share of requests that were slow; NaN if no signal shows that.
         slow_samples: the requests or seconds that this share rests on.
         has_just_begun: whether IACE has counted for less than the shortest window.
-        has_patient_users: whether users may still wait at a drained server. Screens say so, but no verdict waits.
+        may_have_lost_users: whether enough requests are late to change the share, although they make no blind spot:
+            a few in a small service, or those at a drained server. Screens say so, but no verdict waits.
+        least_share: the lowest possible share of failures, if frequent reloads may have inflated `share`; else NaN.
+            Screens state it instead.
     """
 
     window_s: float
@@ -54,7 +57,8 @@ class Account:
     slow_samples: float = 0.0
     has_just_begun: bool = False
     has_unseen: bool = False
-    has_patient_users: bool = False
+    may_have_lost_users: bool = False
+    least_share: float = math.nan
 
     @property
     def requests(self) -> float:
@@ -219,6 +223,7 @@ class Usual:
         slowdown: None unless the service is slower than all of that.
         returned_at: the Unix time at which its old speed ended the latest acceptance of slowness; else 0.
         more_requests: None unless its requests and its response time have risen together, even without a slowdown.
+        former_ms: the response time before slowness that was accepted within the last day; else NaN.
     """
 
     time_ms: float = math.nan
@@ -228,3 +233,4 @@ class Usual:
     slowdown: Slowdown | None = None
     returned_at: float = 0.0
     more_requests: MoreRequests | None = None
+    former_ms: float = math.nan

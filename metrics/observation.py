@@ -350,6 +350,10 @@ class ServiceRequests:
             None for none.
         declined: float64[W, N], the answers with a 4xx after which the balancer asked another server, so that no user
             got them; None unless a log shows some.
+        uncertain: float64[S], the most requests of the middle window that may have lost their users unnoticed, by
+            weaker signs than `late`. They decide nothing. None if the source sees users leave.
+        hidden: float64[S], the most requests that reloads may have taken out of the middle window, at any server. They
+            decide nothing either. None for none.
     """
 
     windows_s: tuple[float, ...]
@@ -370,6 +374,8 @@ class ServiceRequests:
     cached: Floats | None = None
     unseen: Floats | None = None
     declined: Floats | None = None
+    uncertain: Floats | None = None
+    hidden: Floats | None = None
 
     @property
     def middle(self) -> int:

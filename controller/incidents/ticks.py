@@ -119,11 +119,11 @@ def _without_other_services(counts: RequestCounts, service: ServiceId) -> Reques
 def _of_service(requests: ServiceRequests | None, topology: Topology, service: ServiceId) -> ServiceRequests | None:
     if requests is None:
         return None
-    column = [topology.services.index(service)]
-    by_service: dict[str, Any] = {
-        field.name: values[..., column]
+    index = topology.services.index(service)
+    requests = replace(requests, uncertain=None, hidden=None)  # these decide nothing
+    parts: dict[str, Any] = {
+        field.name: values[..., topology.service_of == index if field.name in ("of_nodes", "declined") else [index]]
         for field in fields(requests)
-        if field.name != "of_nodes" and isinstance(values := getattr(requests, field.name), np.ndarray)
+        if isinstance(values := getattr(requests, field.name), np.ndarray)
     }
-    of_nodes = None if requests.of_nodes is None else requests.of_nodes[:, topology.service_of == column[0]]
-    return replace(requests, **by_service, of_nodes=of_nodes)
+    return replace(requests, **parts)

@@ -34,6 +34,7 @@ from metrics.small_arrays import clipped, has_all, has_any
 
 HANGING_SHARE = 0.5  # of a server's requests; if more are overdue, they count as failed before they time out
 LATE_SHARE_MAX = 0.02  # of a service's requests; if more are late, it is unknown how many users have left
+HIDDEN_SHARE_MAX = 0.25  # of the counted requests; a single reload hides fewer, and hardly changes a share
 SEEN_MIN = 0.25  # part of the reported errors that a balancer counts if it can see them, although the windows differ
 SILENT_SHARE = 0.2  # of its peers' requests; a server that reports fewer may only answer its health checks
 BUSY_MIN = 20.0  # requests of a server in a window, so that a peer does not lack most of them by chance
@@ -159,7 +160,8 @@ class Accounts:
             "slow_share": slow.share,
             "slow_samples": slow.samples,
             "has_unseen": self._has_unseen,
-            "has_patient_users": self._has_patient_users,
+            "may_have_lost_users": self._may_have_lost_users,
+            "least_share": self._least_share,
         }
         if users is not None and users.late is not None:
             columns["late"] = users.late[window]
@@ -368,32 +370,57 @@ class Accounts:
             spots[self._has_silent()] = [BlindSpot.SILENT_SERVER]
             return spots
         spots[self._has_unseen] = [BlindSpot.RELOADS]
-        spots[self._is_late(users, PATIENCE_S)] = [BlindSpot.LATE_ANSWERS]
+        spots[self._is_late(users)] = [BlindSpot.LATE_ANSWERS]
         if users.by_servers is not None:
             spots[users.by_servers] = [BlindSpot.SERVERS_ONLY]
         return spots
 
-    def _is_late(self, users: ServiceRequests, patience_s: float) -> Bools:
-        """bool[S], whether many requests are late. Those at a drained server count while users wait for so long."""
-        late = self._services.overdue[self.middle]
+    def _is_late(self, users: ServiceRequests) -> Bools:
+        """bool[S], whether more requests are late than chance explains."""
         late_min: Floats | float = FAILURES_MIN
-        if users.late is not None:  # the balancer does not show when the users of a server that hangs leave
-            has_users = self._fleet.counts.evidence_s < patience_s + self.windows_s[self.middle]
-            if moved := self._fleet.servers.in_maintenance:  # their last requests came later than their drains
-                has_users |= np.isin(self._topology.nodes, list(moved))
-            hanging = self._by_service(self._stuck()[None] * (self._fleet.servers.serving | has_users))[0]
-            late = np.maximum(late, hanging) + users.late[self.middle]
+        if users.late is not None:
             # A few late answers are a large share of a small service. They are no chance if they keep coming.
             has_lasted = users.late[-1] > np.maximum(FAILURES_MIN, LATE_SHARE_MAX * users.requests[-1])
             late_min = np.where(has_lasted & (users.late[self.middle] > 0.0), 0.0, FAILURES_MIN)
+        late = self._late_requests(users, PATIENCE_S)
         return np.asarray(late > np.maximum(late_min, LATE_SHARE_MAX * users.requests[self.middle]))
 
     @cached_property
-    def _has_patient_users(self) -> Bools:
-        """bool[S], whether many requests are late if users wait until a timeout."""
-        if self._users is None or has_all(self._fleet.servers.serving):
+    def _may_have_lost_users(self) -> Bools:
+        """bool[S], whether the late requests could change the share of failures, if users wait until a timeout."""
+        users = self._users
+        if users is None or users.late is None:
             return np.zeros(len(self._topology.services), np.bool_)
-        return self._is_late(self._users, TIMEOUT_S)
+        late = np.maximum(self._late_requests(users, TIMEOUT_S), 0.0 if users.uncertain is None else users.uncertain)
+        return np.asarray(late.round() > LATE_SHARE_MAX * users.requests[self.middle])
+
+    @cached_property
+    def _least_share(self) -> Floats:
+        """float64[S], as `Account.least_share`.
+
+        Reloads hide long requests above all, so quick errors are overrepresented. And a request that has ended unseen
+        looks like one that hangs, so only those count that the balancer has seen to end.
+        """
+        users = self._users
+        if users is None or users.hidden is None:
+            return np.full(len(self._topology.services), np.nan)
+        requests = users.requests[self.middle]
+        has_failures = self._services.bad[self.middle] > LATE_SHARE_MAX * requests
+        ended_badly = requests - self._services.good[self.middle]
+        share = ended_badly / np.maximum(requests + users.hidden, 1.0)
+        return np.where(has_failures & (users.hidden > HIDDEN_SHARE_MAX * requests), share, np.nan)
+
+    def _late_requests(self, users: ServiceRequests, patience_s: float) -> Floats:
+        """float64[S], the overdue requests and late answers. Those at a drained server count while users wait."""
+        overdue: Floats = self._services.overdue[self.middle]
+        if users.late is None:
+            return overdue
+        # The balancer does not show when the users of a server that hangs leave.
+        has_users = self._fleet.counts.evidence_s < patience_s + self.windows_s[self.middle]
+        if moved := self._fleet.servers.in_maintenance:  # their last requests came later than their drains
+            has_users |= np.isin(self._topology.nodes, list(moved))
+        hanging = self._by_service(self._stuck()[None] * (self._fleet.servers.serving | has_users))[0]
+        return np.asarray(np.maximum(overdue, hanging) + users.late[self.middle])
 
     @cached_property
     def _has_unseen(self) -> Bools:

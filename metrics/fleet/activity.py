@@ -77,7 +77,7 @@ PATIENCE_MS = 10_000.0  # if the balancer cannot see clients leave, they are ass
 DOUBT_MS = 1000.0 * ANSWER_S
 DOUBT_TIMES = 2.0
 # The last rows of `_slow`.
-_SLOW_BY_USUAL, _MEASURED_BY_USUAL, _DELAYED, _LONG_QUEUED, _TOO_LATE, _UNSEEN = range(-6, 0)
+_SLOW_BY_USUAL, _MEASURED_BY_USUAL, _DELAYED, _LONG_QUEUED, _TOO_LATE, _UNCERTAIN, _UNSEEN, _HIDDEN = range(-8, 0)
 
 
 class ActivityEvidence:
@@ -103,8 +103,8 @@ class ActivityEvidence:
         self._durations = Durations(took_error_ms)
         self._counts = RecentReadings(WINDOWS_S[-1] + ANSWER_S, divides=not judges)
         # Its rows are the slow seconds and all seconds with answers, by the peers and by what is usual. Then come the
-        # delayed answers, the requests with a long wait in the balancer's queue, the answers that came too late, and
-        # the requests whose results a reload has hidden.
+        # delayed answers, the requests with a long wait in the balancer's queue, the answers that came too late,
+        # those that may have, and the requests whose results a reload has hidden: the known ones, and at most.
         self._slow = RecentReadings(WINDOWS_S[-1], divides=not judges)
         self._service_of = np.zeros(0, np.intp)
         self._group_of = np.zeros(0, np.intp)
@@ -112,6 +112,7 @@ class ActivityEvidence:
         self._slow_by_usual = SlowSeconds(took_error_ms)
         # The usual duration of each server's service if that has a slowdown; else NaN.
         self._before_slowdown_ms = np.zeros(0)
+        self._before_acceptance_ms = np.zeros(0)  # the same if its slowness has lately been accepted
         self._has_slowdown = False
         self._slowdown_at_s = np.zeros(0)  # when its service last had a slowdown; -inf if it never has
         self._long_queued = np.zeros(0)  # the requests in the balancer's queue that are known to have waited for long
@@ -170,7 +171,8 @@ class ActivityEvidence:
         late = self._late_answers(counts)
         long_queued = self._count_long_queued(counts)
         unseen = np.zeros(len(self.servers)) if activity.unseen is None else activity.unseen
-        rows = [*durations.seconds, *self._seconds_by_usual(), self._delayed_answers(), long_queued, late, unseen]
+        rows = [*durations.seconds, *self._seconds_by_usual(), self._delayed_answers(), long_queued, late]
+        rows += [self._uncertain_answers(), unseen, self._hidden_at_most(activity)]
         self._slow.add(activity.at_s, length_s, np.array(rows, np.float32))
 
     def note_usual(self, usual: Sequence[Usual]) -> None:
@@ -182,6 +184,7 @@ class ActivityEvidence:
             is_slow |= self._is_still_partly_slow()
         usual_ms = np.array([baseline.time_ms for baseline in usual])[self._service_of]
         self._before_slowdown_ms = np.where(is_slow, usual_ms, np.nan)
+        self._before_acceptance_ms = np.array([baseline.former_ms for baseline in usual])[self._service_of]
         self._has_slowdown = has_any(is_slow)
         self._knows_usual = np.isfinite([baseline.time_ms for baseline in usual])[self._service_of]
 
@@ -331,15 +334,15 @@ class ActivityEvidence:
         answered = windows[:, Count.ANSWERED]
         # An overload may be all that IACE has seen. So while many requests fail, every long wait is doubtful.
         is_troubled = (failed > FAILING_SHARE * requests)[:, self._service_of]
-        doubt_ms = np.fmax(DOUBT_MS, DOUBT_TIMES * self._calm_ms)
-        doubt_ms = np.where(is_troubled, np.minimum(doubt_ms, PATIENCE_MS), doubt_ms)
+        doubt_ms = np.where(is_troubled, np.minimum(self._doubt_ms, PATIENCE_MS), self._doubt_ms)
         may_be_late = windows[:, Count.TOOK_MS] > answered * doubt_ms
         doubtful_at_servers = answered * may_be_late + windows[:, _LONG_QUEUED]
         rejections = windows[:, Count.REJECTED] + windows[:, Count.SERVICE_REJECTED]
         # Some requests are open at every reload. They matter only if fewer of a server's requests are seen to end.
         unseen = windows[:, _UNSEEN] * (windows[:, _UNSEEN] > windows[:, Count.ENDED])
-        answers = np.array([rejections, doubtful_at_servers, windows[:, _DELAYED], unseen])
-        rejected, doubtful, delayed, unseen = self._by_service(answers, services)
+        uncertain = windows[:, _UNCERTAIN] + self._open_requests.unexplained(doubt_ms[1] / 1000.0)
+        answers = [rejections, doubtful_at_servers, windows[:, _DELAYED], unseen, uncertain, windows[:, _HIDDEN]]
+        rejected, doubtful, delayed, unseen, uncertain, hidden = self._by_service(np.array(answers), services)
         return ServiceRequests(
             WINDOWS_S,
             requests,
@@ -353,6 +356,8 @@ class ActivityEvidence:
             too_late=too_late,
             delayed=delayed,
             unseen=unseen if has_any(unseen) else None,
+            uncertain=None if sees_clients_leave else uncertain[1],
+            hidden=hidden[1] if has_any(hidden[1]) else None,
         )
 
     def _service_total(self, values: Floats) -> Floats:
@@ -421,6 +426,11 @@ class ActivityEvidence:
         """float64[N], the duration in each server's service while nothing is wrong; NaN if that is unknown."""
         return np.fmin(self._durations.peers_ms, self._before_slowdown_ms)
 
+    @property
+    def _doubt_ms(self) -> Floats:
+        """float64[N], the duration from which clients may have left. Accepting slowness makes none more patient."""
+        return np.fmax(DOUBT_MS, DOUBT_TIMES * np.fmin(self._calm_ms, self._before_acceptance_ms))
+
     def _late_answers(self, counts: Floats) -> Floats:
         """Return the good answers in the latest `counts` that came so late that their clients have probably left."""
         answered, took_ms = self._counts.totals(WINDOWS_S)[0].take([Count.ANSWERED, Count.TOOK_MS], axis=0)
@@ -428,6 +438,18 @@ class ActivityEvidence:
         patience_ms = np.maximum(PATIENCE_MS, PATIENCE_TIMES * self._calm_ms)
         is_late = (answered >= REQUESTS_MIN) & (took_ms > answered * patience_ms)
         return np.asarray(np.maximum(counts[Count.ENDED] - counts[Count.ERRORS], 0.0) * is_late)
+
+    def _uncertain_answers(self) -> Floats:
+        """Return how many answers of the latest reading may have come too late; the mean of a window hides a few."""
+        answered, took_ms = self._counts.latest.take([Count.ANSWERED, Count.TOOK_MS], axis=0)
+        return np.asarray(np.minimum(took_ms // PATIENCE_MS, answered) * (took_ms > self._doubt_ms * answered))
+
+    def _hidden_at_most(self, activity: Activity) -> Floats:
+        """Return the requests that were open at a reload, and those that may have come since the reading before it."""
+        if activity.unseen is None:
+            return np.zeros(len(self.servers))
+        rate = self._counts.totals(WINDOWS_S)[0, Count.STARTED] / WINDOWS_S[0]
+        return np.asarray(activity.unseen + rate * activity.length_s)
 
     def _seconds_by_usual(self) -> Floats:
         """Return float64[2, N], whether the latest reading was slow and measured by what is usual in a slowdown."""
@@ -500,6 +522,7 @@ class ActivityEvidence:
             part.rearrange(positions)
         self._counted_since_s = rearranged(self._counted_since_s, positions, activity.at_s)
         self._before_slowdown_ms = rearranged(self._before_slowdown_ms, positions, np.nan)
+        self._before_acceptance_ms = rearranged(self._before_acceptance_ms, positions, np.nan)
         self._slowdown_at_s = rearranged(self._slowdown_at_s, positions, -np.inf)
         self._long_queued = rearranged(self._long_queued, positions, 0.0)
         self._knows_usual = rearranged(self._knows_usual, positions, new=False)

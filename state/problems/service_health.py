@@ -54,7 +54,7 @@ class ServiceHealth:
         kpi = self._catalogue.get(ERROR_RATIO)
         if account is None or kpi is None or kpi.alert_limit is None:
             return False
-        return account.sees_users and account.share <= kpi.alert_limit.healthy
+        return account.sees_users and not account.may_have_lost_users and account.share <= kpi.alert_limit.healthy
 
     def _doubt(self, name: ServiceId, index: int) -> Condition | None:
         figures: dict[str, object]

@@ -203,8 +203,15 @@ def account_fields(account: Account) -> AccountFields:
         "bad": round(account.bad * account.measured_share),
         "slow": round(slow * account.measured_share) if math.isfinite(slow) else None,
         "waiting": round(account.waiting) if math.isfinite(account.waiting) else None,
-        "blind_spot": account.blind_spot or (BlindSpot.LATE_ANSWERS if account.has_patient_users else None),
+        "blind_spot": account.blind_spot or _minor_blind_spot(account),
     }
+
+
+def _minor_blind_spot(account: Account) -> BlindSpot | None:
+    """Why the share of failures is only a lower bound, although IACE's decisions need not wait."""
+    if not math.isnan(account.least_share):
+        return BlindSpot.RELOADS
+    return BlindSpot.LATE_ANSWERS if account.may_have_lost_users else None
 
 
 def _is_only_forked(texts: ServerTexts) -> bool:

@@ -20,6 +20,7 @@ from controller.views.status.service_speed import speed_fields
 from controller.views.status.slowdowns import usual_fields
 from controller.views.telemetry.server_states import service_samples
 from metrics.export.snapshot import ServiceSample
+from metrics.figures import Account
 from metrics.findings import Verdict
 from metrics.kpi import ERROR_RATIO, SLOW_RATIO
 from metrics.observation import BalancerNote
@@ -64,7 +65,7 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
         fields["on_probation_total"] = len(on_probation[name])
         fields["is_healthy"] = health.is_healthy(index)
         if account := view.findings.account(index):
-            fields["account"] = account_fields(account)
+            fields = _with_account(fields, account)
         if index in notes:
             fields["not_judged"] = note_fields(notes[index])
         notable = health.notable_servers.get(name, ())
@@ -164,6 +165,13 @@ def _fields(status: DaemonStatus, service: ServiceStatus, sample: ServiceSample)
         "steps": [],
         "shared_with": [],
     }
+
+
+def _with_account(fields: ServiceFields, account: Account) -> ServiceFields:
+    """A service with its account, and with the lower bound of its share of failures where only that is known."""
+    is_blurred = fields["error_ratio"] is not None and not math.isnan(account.least_share)
+    error_ratio = account.least_share if is_blurred else fields["error_ratio"]
+    return {**fields, "account": account_fields(account), "error_ratio": error_ratio}
 
 
 def _share(sample: ServiceSample, kpi: str) -> float | None:

@@ -19,6 +19,7 @@ RISE_S, FALL_S = 5.0, 120.0  # time constants with which a backlog follows the d
 STALL_MIN = 2.0  # late requests, with more of which a silent server stalls
 IDLE_TIMES = 3.0  # the open requests that the durations of the answers explain, from which the others are no queue
 ANSWERED_SHARE_MIN = 0.7  # of its new requests, or a server's backlog is one that it cannot work off
+STANDING_LAG = 0.3  # of a request, which the standing backlog still lacks some six seconds after it has come
 STALLS_UNSEEN = 0.25  # that the peers are taken to have had in any case
 
 
@@ -88,6 +89,14 @@ class OpenRequests(PerServerArrays):
         started, answered, busy = self._flow
         is_answering = ~self.is_silent & (answered > ANSWERED_SHARE_MIN * started)
         self.idle = self._standing * (is_answering & (self._standing > IDLE_TIMES * (busy + 1.0)))
+
+    def unexplained(self, usual_s: Floats) -> Floats:
+        """Return the requests that have stayed open for seconds, if the new ones of `usual_s` cannot account for them.
+
+        Unlike `overdue`, this finds a few old requests that later ones overtake. Idle streams do not count.
+        """
+        standing = np.floor(self._standing - self.idle + STANDING_LAG)
+        return np.asarray(standing * (standing > self._flow[0] * usual_s))
 
     def surprise(self, group: Indices, is_peer: Bools) -> Floats:
         """How rare a stall is among each server's peers, in nats. With one worker, any long request causes one."""

@@ -277,6 +277,7 @@ class ServiceMemory:
         # Servers that take longer at the same load are smaller, or do heavier work.
         are_alike = not present.slow_at and 0.0 < present.calm_ms <= ALIKE_TIMES * usual_ms
         carried_rate = self.periods.carried_rate(sample.at_s, present.calm_ms / ALIKE_TIMES) if are_alike else 0.0
+        is_newly_accepted = present.former_ms > 0.0 and sample.at_s - present.accepted_at < DAY_S
         return Usual(
             time_ms=usual_ms,
             measured_ms=measured_ms,
@@ -285,6 +286,7 @@ class ServiceMemory:
             slowdown=slowdown,
             returned_at=present.returned_at,
             more_requests=self._more_requests(sample),
+            former_ms=present.former_ms if is_newly_accepted else math.nan,
         )
 
     def _more_requests(self, sample: Sample) -> MoreRequests | None:

@@ -165,10 +165,10 @@ def test_failures_that_continue_after_a_drain_have_lasted(at_peer, expected):
 
 
 @pytest.mark.parametrize(
-    ("good_rate", "out_for_s", "blind_spot", "has_patient_users"),
+    ("good_rate", "out_for_s", "blind_spot", "may_have_lost_users"),
     [(0, 20, BlindSpot.LATE_ANSWERS, True), (5, 20, None, False), (0, 40, None, True), (0, 50, None, False)],
 )
-def test_users_may_still_wait_at_a_drained_server(good_rate, out_for_s, blind_spot, has_patient_users):
+def test_users_may_still_wait_at_a_drained_server(good_rate, out_for_s, blind_spot, may_have_lost_users):
     """No window shows its 30 open requests as overdue. They count until it answers, or their users have long left."""
     rates = np.array([good_rate, 10.0, 10.0, 10.0])
     waiting = np.array([30.0, 1.0, 1.0, 1.0])
@@ -178,7 +178,7 @@ def test_users_may_still_wait_at_a_drained_server(good_rate, out_for_s, blind_sp
         traffic=Traffic(5.0, rates, rates, np.zeros(4), waiting, waiting),
     )
     account = Accounts(fleet, observation.topology).of_service(0)
-    assert (account.blind_spot, account.has_patient_users) == (blind_spot, has_patient_users)
+    assert (account.blind_spot, account.may_have_lost_users) == (blind_spot, may_have_lost_users)
 
 
 @pytest.mark.parametrize(
@@ -340,3 +340,19 @@ def test_a_few_late_answers_are_a_blind_spot_while_they_keep_coming(late, is_in_
     findings = SimpleNamespace(account=accounts(errors(NONE, [5] * 4), users=users).of_service)
     assert (findings.account(0).blind_spot is BlindSpot.LATE_ANSWERS) == is_in_doubt
     assert answers_too_late(findings, 0, FLEET_CATALOGUE) == is_in_doubt
+
+
+@pytest.mark.parametrize(("requests", "uncertain", "expected"), [(15, 2, True), (15, 0, False), (200, 2, False)])
+def test_a_few_late_requests_leave_a_small_service_in_doubt(requests, uncertain, expected):
+    """They are no blind spot, so no verdict waits for them."""
+    users = balancer(requests, 0, late=0 * LONGER, uncertain=np.array([uncertain], float))
+    account = accounts(errors(NONE, EVEN), users=users).of_service(0)
+    assert (account.may_have_lost_users, account.blind_spot, account.share) == (expected, None, 0.0)
+
+
+@pytest.mark.parametrize(("failed", "hidden", "least_share"), [(10, 150, 0.1), (10, 15, math.nan), (0, 150, math.nan)])
+def test_frequent_reloads_leave_a_lower_bound(failed, hidden, least_share):
+    """The balancer has counted 150 requests of the window, and the hidden ones may all have been good."""
+    users = balancer(50, failed, hidden=np.array([hidden], float))
+    account = accounts(errors([failed, 0, 0, 0], EVEN), users=users).of_service(0)
+    assert account.least_share == pytest.approx(least_share, nan_ok=True)

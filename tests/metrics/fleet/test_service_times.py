@@ -66,6 +66,36 @@ def test_answers_are_late_until_a_long_queue_is_empty():
     assert late[-1] == 0.0
 
 
+def requests_after(readings, usual=None, calm_ms=200):
+    """What the clients have got after a calm minute and these readings."""
+    evidence = ActivityEvidence(0.0)
+    for second, counts in enumerate([reading([calm_ms] * 3)] * 60 + readings, 1):
+        evidence.add(Activity(float(second), 1.0, SERVERS, counts), SERVICE_OF)
+        evidence.note_usual([usual or Usual()])
+    return evidence.service_requests(1, sees_clients_leave=False)
+
+
+def test_two_very_late_answers_are_uncertain():
+    """The mean of the window does not show them."""
+    assert requests_after([reading([2500, 200, 200]), *[reading([200] * 3)] * 10]).uncertain == 2.0
+    assert requests_after([reading([900, 200, 200])] * 10).uncertain == 0.0
+
+
+def test_requests_that_stay_at_a_silent_server_are_uncertain():
+    """With `maxconn 2`, a server that hangs gets only these two, and they are soon older than any window."""
+    silent = reading([0, 200, 200])
+    silent[[Count.STARTED, Count.ENDED, Count.ANSWERED, Count.WAITING], 0] = 0.0, 0.0, 0.0, 2.0
+    first = silent.copy()
+    first[Count.STARTED, 0] = 2.0
+    assert requests_after([first, *[silent] * 25]).uncertain == 2.0
+
+
+@pytest.mark.parametrize(("former_ms", "late"), [(math.nan, 0.0), (200.0, 450.0)])
+def test_accepted_slowness_makes_no_user_more_patient(former_ms, late):
+    """The users of a service that has always taken seconds are taken to wait."""
+    assert requests_after([], Usual(former_ms=former_ms), calm_ms=6000).late[1, 0] == late
+
+
 def test_the_time_is_unknown_while_a_queue_empties():
     """Its requests have waited before the window began."""
     evidence = ActivityEvidence(0.0)
