@@ -70,6 +70,8 @@ class OpenRequests(PerServerArrays):
         old = np.zeros(before.shape)
         if busy.size:
             old[:, busy] = np.maximum(self.backlog[busy] - recent.within(ages_s[:, busy], Count.STARTED, busy), 0.0)
+        # A single open request may be the newest one at every reading, if a load generator sends in step with them.
+        old[(ages_s < length_s) & (self.backlog <= np.minimum(started, 1.0))] = 0.0
         self.late, self.overdue = old
         self.became_late, self.became_overdue = np.maximum(old - np.maximum(before - errors - self.given_up, 0.0), 0.0)
         has_answered = (ended > errors) | (counts[Count.ANSWERED] > 0.0)

@@ -381,3 +381,23 @@ def test_requests_can_be_slow_although_their_durations_are_usual(took_ms, errors
         evidence.add(Activity(float(second), 1.0, ("web1", "web2"), counts), np.zeros(2, np.int32))
     users = evidence.service_requests(1, sees_clients_leave=True)
     assert users.delayed[0] / users.requests[0] == pytest.approx(share)
+
+
+@pytest.mark.parametrize("rate", [2, 5])
+def test_evenly_paced_requests_do_not_pile_up(rate):
+    """A load generator sends in step with the readings, so each one finds a new request at the same server.
+
+    All servers have errors, each of which might have ended a late request.
+    """
+    servers = CountedServers(seed=1)
+    counts = np.zeros((len(Count), len(servers.names)), np.float32)
+    counts[[Count.STARTED, Count.ENDED, Count.ANSWERED]] = rate
+    counts[Count.ERRORS] = 1.0
+    counts[Count.TOOK_MS] = 22.0 * rate
+    in_step = counts.copy()
+    in_step[Count.WAITING, 3] = 1.0
+    first = in_step.copy()
+    first[Count.STARTED, 3] += 1.0
+    readings = [counts] * 120 + [first] + [in_step] * 120
+    activities = (Activity(float(second), 1.0, servers.names, counts) for second, counts in enumerate(readings, 1))
+    assert Watch(servers).take(activities).found == {}
