@@ -275,15 +275,15 @@ class Fault:
         own_ms = response_ms(reading.counts, reading.index)
         proven = [signal for signal in reading.counts.requests if _is_proven(signal, reading.index)]
         # A server that keeps its requests open and answers none hangs, whichever signal has found that.
-        traffic = reading.counts.traffic
-        keeps_requests = math.isnan(own_ms) and traffic is not None and traffic.open[reading.index] >= 1.0
+        keeps_requests = math.isnan(own_ms) and reading.has_open_requests
         if keeps_requests or any(signal.is_waiting for signal in proven):
             self._own_ms = TIMEOUT_MS if math.isnan(own_ms) else own_ms
             self._hangs = True
         elif not math.isnan(own_ms):
             self._own_ms = own_ms
             self._hangs = False
-        elif self._failed.value > UNTIMED_SHARE_MIN:  # it resets connections, whatever its last answers have taken
+        elif self._failed.value > UNTIMED_SHARE_MIN and reading.ends_as_many_as_peers:
+            # It resets connections, whatever its last answers have taken.
             self._own_ms = math.nan
             self._hangs = False
             self._worst_times = 1.0

@@ -89,6 +89,20 @@ class Reading:
         """Whether its balancer prefers idle or quick servers."""
         return self.name in self.tick.servers.chosen_by_load or self.name in self.tick.servers.chosen_by_times
 
+    @property
+    def has_open_requests(self) -> bool:
+        """Whether a request waits for its answer. With `leastconn`, a server that hangs may have only one."""
+        traffic = self.counts.traffic
+        if traffic is None:
+            return False
+        waiting = 0.0 if traffic.waiting is None else traffic.waiting[self.index].round()
+        return bool(traffic.open[self.index] >= 1.0 or waiting >= 1.0)
+
+    @property
+    def ends_as_many_as_peers(self) -> bool:
+        """Whether it ends at least as many requests as its peers do on average."""
+        return bool(self.requests * self.peers.size >= self.tick.failures.total[self.peers].sum())
+
     def excess(self, rates: Rates) -> float:
         """The bad requests a second of the server beyond its peers' share."""
         if not rates.bad[self.index]:

@@ -243,6 +243,15 @@ def test_a_server_that_resets_connections_is_not_slow():
     assert service.spared - earlier > 0.5 * 100 * 40 / 3
 
 
+def test_a_server_still_hangs_when_its_requests_have_just_timed_out():
+    """None is open then, but it has ended far fewer than a server that resets connections would have."""
+    service = Scripted(by_load=True)
+    service.run(3, rate=0.4, failing=1.0, took_ms=math.nan, open_requests=2.0, looks_bad=True)
+    service.run(1, rate=0.4, failing=1.0, took_ms=math.nan, looks_bad=True)
+    service.run(100)
+    assert service.spared < 10.0
+
+
 def test_a_fault_that_has_paused_does_not_raise_the_lower_end():
     """The server answers well after its drain, and fails again later."""
     service = Scripted()
