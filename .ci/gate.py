@@ -133,5 +133,7 @@ def _git(*arguments: str) -> str:
 if __name__ == "__main__":
     for number in (signal.SIGINT, signal.SIGTERM):  # the jobs have their own process groups
         signal.signal(number, signal.default_int_handler)
+    if signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:  # under nohup; the jobs must not inherit that
+        signal.signal(signal.SIGHUP, lambda *_: None)
     use_memory()
     sys.exit(main())
