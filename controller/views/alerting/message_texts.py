@@ -8,11 +8,10 @@ from controller.views.alerting.alerts import Wording, by_name, servers_text
 from controller.views.alerting.notices import DESCRIBED_MAX, Notice
 from controller.views.alerting.slow_times import SlowTimes
 from controller.views.answers.explanation import ExplanationFields
-from controller.views.answers.servers import NodeFields
+from controller.views.answers.servers import OUT_ELSEWHERE, NodeFields
 from controller.views.answers.services import ServiceFields
 from controller.views.report.event_text import Vocabulary, blind_spot, headline, named, refused_action
 from controller.views.report.evidence_text import without_signal
-from controller.views.telemetry.server_states import OUT_ELSEWHERE
 from metrics.fleet.usual.periods import ALIKE_TIMES
 from metrics.shell_text import iace_command
 from metrics.time_text import duration

@@ -20,6 +20,7 @@ from controller.views.answers.records import ExemptionFields
 NO_EVIDENCE = "out, leaving, starting, no_requests, no_answers, only_server, few_requests, no_data"
 _STAGES = "requested, draining, saving_evidence, ready, running, starting, on_trial, not_helped or abandoned"
 _STATUSES = 'healthy, suspect, isolating, isolated, reduced, probation, unseen, "out, not by us" or "not in use"'
+OUT_ELSEWHERE = "out, not by us"  # in the API; metrics and stores count such a server as isolated
 
 
 class SignalFields(TypedDict):

@@ -10,7 +10,7 @@ from controller.views.answers.common import AccountFields, NoteFields
 from controller.views.answers.events import ChangeFields
 from controller.views.answers.explanation import ExplanationFields
 from controller.views.answers.problems import NotDoneFields
-from controller.views.answers.servers import NodeFields, SignalFields
+from controller.views.answers.servers import OUT_ELSEWHERE, NodeFields, SignalFields
 from controller.views.report.event_text import compared, why_not_reduced, why_refused
 from controller.views.report.run_record import Recorded, Refused
 from controller.views.status.daemon_status import EVENTS_LISTED, DaemonStatus, dated_events, lasts, subjects
@@ -19,7 +19,7 @@ from controller.views.status.records import exemption_fields, time_of_day
 from controller.views.status.repairs import repair_fields
 from controller.views.status.server_texts import ServerTexts
 from controller.views.telemetry.counters import REASONS, fault_label
-from controller.views.telemetry.server_states import OUT_ELSEWHERE, shown_status
+from controller.views.telemetry.server_states import shown_status
 from metrics.figures import Account, BlindSpot, NodeFigure
 from metrics.fleet.server_load import ROUNDING_MAX_MS, request_rate, response_ms
 from metrics.kpi import ERROR_RATIO

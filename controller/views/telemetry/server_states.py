@@ -16,7 +16,6 @@ from state.journal.records import NodeStatus
 from state.status import ServerState, ServerStatus, Status
 
 REDUCED = "reduced"  # the status of a server with a lower weight
-OUT_ELSEWHERE = "out, not by us"  # in the API; metrics and stores count such a server as isolated
 STATUSES = (*(status.value for status in NodeStatus), REDUCED)
 _CODE = {status: code for code, status in enumerate(STATUSES)}
 _NAMES: Mapping[ServerState, str] = {

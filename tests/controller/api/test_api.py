@@ -19,6 +19,7 @@ import jsonschema_rs
 import pytest
 
 from controller.config.settings import ApiSettings
+from controller.views.answers.servers import OUT_ELSEWHERE
 from controller.views.api.auth import PROXY_HEADERS
 from controller.views.api.client import ApiClient, ApiRefusedError
 from controller.views.api.models import OUT, NodeStanding, ProposalStanding
@@ -26,7 +27,7 @@ from controller.views.api.port import FailedError
 from controller.views.api.routing import PATH_EXAMPLES, answer_example, body_example, curl
 from controller.views.api.server import COST_S, ApiServer, create_app
 from controller.views.api.tokens import FILE, OWNER_FILE, Role, TokenFile
-from controller.views.telemetry.server_states import OUT_ELSEWHERE, REDUCED
+from controller.views.telemetry.server_states import REDUCED
 from metrics.errors import NotPermittedError, StoreFailedError
 from metrics.store.rollups import Point, Retention
 from metrics.store.sqlite import SqliteStore

@@ -13,9 +13,9 @@ from virtual_fleet import ServerFault
 from controller.commands.screens.explanation import explanation
 from controller.commands.screens.status import status
 from controller.views.alerting.message_texts import end_lines
+from controller.views.answers.servers import OUT_ELSEWHERE
 from controller.views.report.event_text import sentence
 from controller.views.report.problem_history import problems_in
-from controller.views.telemetry.server_states import OUT_ELSEWHERE
 from state.machine.event import Event, EventKind
 from state.problems.problem import Condition, SubjectKind
 from state.problems.server_conditions import BLOCKED
