@@ -23,6 +23,7 @@ WORKERS = 3  # for two cores, since many tests wait for servers; one more runs t
 SILENT_MAX_S = 3600.0  # a job hangs if it prints nothing for so long; pytest ends a single test much sooner
 CLEAN_UP_S = 30.0  # in which an interrupted job must stop its servers
 POLL_S = 0.1
+KEPT_FILE_MAX = 100 * 2**20  # bytes; tests have sparse files of gigabytes, whose copies would fill the disk
 
 
 class Outcome(StrEnum):
@@ -86,7 +87,7 @@ class Runner:
             evidence.mkdir(parents=True)
             (evidence / "output.txt").write_text(result.output, encoding="utf-8")
             try:
-                shutil.copytree(temporary, evidence / "tmp", symlinks=True)
+                shutil.copytree(temporary, evidence / "tmp", symlinks=True, ignore=_large_files)
             except OSError as error:  # it has copied all but sockets, pipes and unreadable files
                 (evidence / "not-copied.txt").write_text(str(error), encoding="utf-8")
             return result._replace(evidence=evidence)
@@ -125,6 +126,10 @@ class Runner:
                 return Outcome.INTERRUPTED
             time.sleep(POLL_S)
         return None
+
+
+def _large_files(folder: str, names: Sequence[str]) -> list[str]:
+    return [name for name in names if Path(folder, name).lstat().st_size > KEPT_FILE_MAX]
 
 
 def _command(job: Job, temporary: str) -> list[str]:

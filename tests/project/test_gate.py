@@ -193,6 +193,15 @@ def test_the_first_failure_keeps_its_message_and_files(monkeypatch, tmp_path, st
     assert (result.evidence / "tmp/test_it0/daemon.log").read_text() == "run 1"
 
 
+def test_a_failure_keeps_no_huge_file(monkeypatch, tmp_path):
+    """The copy of a sparse file would take its whole length on the disk."""
+    write = "open(f'{sys.argv[1]}/zeros', 'w').truncate(2**28); open(f'{sys.argv[1]}/log', 'w').write('x')"
+    code = f"import sys; {write}; raise SystemExit(1)"
+    monkeypatch.setattr(gate_runner, "_command", lambda _, temporary: [sys.executable, "-S", "-c", code, temporary])
+    evidence = Runner(tmp_path).run(Job("tests/a.py")).evidence
+    assert [file.name for file in (evidence / "tmp").iterdir()] == ["log"]
+
+
 def test_a_job_that_hangs_fails(monkeypatch, tmp_path):
     """It is stopped although it ignores SIGINT. The clock runs quickly once the job has printed its output."""
     printed = tmp_path / "printed"
