@@ -169,8 +169,9 @@ def _fields(status: DaemonStatus, service: ServiceStatus, sample: ServiceSample)
 
 def _with_account(fields: ServiceFields, account: Account) -> ServiceFields:
     """A service with its account, and with the lower bound of its share of failures where only that is known."""
-    is_blurred = fields["error_ratio"] is not None and not math.isnan(account.least_share)
-    error_ratio = account.least_share if is_blurred else fields["error_ratio"]
+    error_ratio = fields["error_ratio"]
+    if error_ratio is not None and not math.isnan(account.least_share):
+        error_ratio = account.least_share or None  # a lower bound of 0 would look like health
     return {**fields, "account": account_fields(account), "error_ratio": error_ratio}
 
 
