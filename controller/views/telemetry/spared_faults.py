@@ -153,6 +153,10 @@ class Fault:
         self._count(reading)
         if self._failed.has_paused() or self._slow.has_paused():
             self._unconfirmed = 0.0
+            if not looks_bad and not is_limited:
+                # The fault has ended. A relapse is measured anew, or the good requests until then would dilute it.
+                self._is_measured = False
+                self._owed = 0.0
         self._time_peers(reading)
         failed, slow = self._measure(reading, looks_bad=looks_bad) if looks_bad or is_limited else (0.0, 0.0)
         is_down = self._is_down(reading)

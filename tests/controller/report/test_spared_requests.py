@@ -262,6 +262,19 @@ def test_a_fault_that_has_paused_does_not_raise_the_lower_end():
     assert service.sums["least_failed"] == 0.0
 
 
+def test_a_relapse_is_not_diluted_by_the_good_requests_before_it():
+    """The server fails all requests, is healthy for five minutes, and fails all requests again."""
+    service = Scripted()
+    service.run(3, rate=10.0, failing=1.0, looks_bad=True)
+    service.run(100)
+    first = service.sums.copy()
+    service.run(300, rate=10.0)
+    service.run(3, rate=10.0, failing=1.0, looks_bad=True)
+    service.run(100)
+    for series in ("avoided_failed", "most_avoided"):
+        assert service.sums[series] == pytest.approx(2 * first[series], rel=0.1)
+
+
 def test_mean_durations_give_no_lower_end_for_slow_requests():
     """A few requests that pile up raise a mean as much as many slow ones do."""
     service = Scripted()
