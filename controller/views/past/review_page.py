@@ -70,13 +70,13 @@ def period_totals(review: Review, counts: StoredCounts) -> TotalsFields:
     """The incidents of the period, and the bad requests that they have caused with and without IACE."""
     servers = {incident.server for incident in review.incidents}
     by_server = {server: counts.totals(server, review.start, review.end) for server in servers}
-    return totals_fields(len(review.incidents), by_server, _may_have_helped(review, review.incidents))
+    return totals_fields(len(review.incidents), by_server, _isolated_servers(review, review.incidents))
 
 
-def _may_have_helped(review: Review, incidents: Iterable[Incident]) -> Iterator[str]:
-    """The servers with an isolation that is not known to have failed. A QECS cluster has no requests to spare."""
+def _isolated_servers(review: Review, incidents: Iterable[Incident]) -> Iterator[str]:
+    """The servers from which IACE has taken requests. A QECS cluster has no requests to spare."""
     for incident in incidents if review.system == "fleet" else ():
-        yield from (isolation.node for isolation in incident.isolations if isolation.may_have_spared)
+        yield from (isolation.node for isolation in incident.isolations)
 
 
 def _totals_html(totals: TotalsFields) -> str:

@@ -194,11 +194,6 @@ class Isolation:
         return next((step for step in reversed(self.steps) if step.had_effect), self.steps[0]).weight_share
 
     @property
-    def may_have_spared(self) -> bool:
-        """Whether it may have spared users bad requests. An overload undoes it so soon that this is not ruled out."""
-        return self.helped is not False or self.harm is not None
-
-    @property
     def helped(self) -> bool | None:
         """The latest verdict on whether the service had fewer bad requests afterwards; None without one."""
         return next((step.helped for step in reversed(self.steps) if step.helped is not None), None)

@@ -63,7 +63,11 @@ class RequestTotals(NamedTuple):
 
 
 def totals_fields(incidents: int, by_server: Mapping[str, RequestTotals], isolated: Iterable[str]) -> TotalsFields:
-    """The totals of a period. `isolated` names the servers whose isolations may have helped."""
+    """The totals of a period. `isolated` names the servers from which IACE has taken requests.
+
+    An isolation that did not help has no estimate either: its verdict covers seconds, and a busy service's queue can
+    differ for minutes afterwards.
+    """
     total = RequestTotals.summed(by_server.values())
     estimates = {server: totals.spared for server, totals in by_server.items()}
     return {

@@ -52,9 +52,7 @@ def service_report(status: DaemonStatus, service: str, store: Reader, period: Re
     would_isolate = _would_isolate(status, samples, server_events)
     known_bad = status.decided.confirmed.union(isolation.node for isolation in history.isolations)
     report: ServiceActions = {
-        "totals": totals_fields(
-            len(incidents), totals, (isolation.node for isolation in isolations if isolation.may_have_spared)
-        ),
+        "totals": totals_fields(len(incidents), totals, (isolation.node for isolation in isolations)),
         "only_observes": status.decided.services[service].mode is not Mode.ACT or status.idleness in _NOT_ALLOWED,
         "avoided_requests": round(sum(avoided.values()), 1),
         "avoided": [

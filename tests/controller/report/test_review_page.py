@@ -216,3 +216,12 @@ def test_the_page_begins_with_totals_and_states_a_repetition_once(tmp_path, monk
     (repetition,) = review.repetitions
     assert page.index("balancer alone") < page.index(f"<details><summary>{repetition.text}")
     assert page.count('href="#incident-') == len(review.incidents)
+
+
+def test_an_isolation_that_did_not_help_has_no_estimate(tmp_path):
+    """Its verdict covers seconds, so the page does not claim that it has spared users nothing."""
+    verdict = {"node": "web-2", "signal": "errors", "helped": False, "before": 0.125, "after": 0.125}
+    events = sorted([*drain(80, 200), (100, EventKind.ISOLATION_JUDGED, verdict)], key=lambda event: event[0])
+    review, page = reviewed(journal(*events), outage(tmp_path, 70, 200))
+    assert [isolation.helped for isolation in review.incidents[0].isolations] == [False]
+    assert "IACE cannot tell what taking requests from web-2 has spared" in page
