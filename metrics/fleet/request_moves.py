@@ -4,6 +4,7 @@ No balancer reports that. But one service loses nearly all of its requests, whil
 The requests that wait count too, since a slow release may answer only a few of those that it gets.
 """
 
+import re
 from collections.abc import Iterator, Sequence
 from difflib import SequenceMatcher
 from typing import NamedTuple
@@ -18,6 +19,7 @@ EXPECTED_MIN = 20.0  # requests that must be missing in a window
 REMAINING_SHARE = 0.05  # of its usual requests, which a service may keep, such as those of monitors
 SIMILAR_TIMES = 2.0  # by which the gain of the other service may differ from the loss
 GAIN_SHARE_MIN = 0.4  # of its requests, so that chance at a busy service is no gain
+COLOURS = re.compile("blue|green", re.IGNORECASE)
 
 
 class Move(NamedTuple):
@@ -88,12 +90,17 @@ class RequestMoves:
                 continue
             # If several services switch at the same time, the colours of each have similar names.
             likeness = [
-                (SequenceMatcher(a=names[source], b=names[candidate]).ratio(), -abs(times[candidate] - 1.0))
+                (_name_likeness(names[source], names[candidate]), -abs(times[candidate] - 1.0))
                 for candidate in candidates
             ]
             target = int(candidates[likeness.index(max(likeness))])
             usual[source], usual[target] = rates[source], rates[target]
             yield Move(names[source], names[target], window_s)
+
+
+def _name_likeness(first: ServiceId, second: ServiceId) -> float:
+    """Return how alike two names are, from 0 to 1. With their colours, api-blue would be most like app-blue."""
+    return SequenceMatcher(a=COLOURS.sub("", first), b=COLOURS.sub("", second)).ratio()
 
 
 def waiting_requests(counts: Counts, topology: Topology) -> Floats | None:

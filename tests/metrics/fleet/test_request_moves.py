@@ -25,3 +25,22 @@ def test_waiting_requests_count(before, ended, waiting, has_moved):
         moves.update(["blue", "green"], [WINDOW_S], np.array([before], float), WINDOW_S)
     found = moves.update(["blue", "green"], [WINDOW_S], np.array([ended], float), WINDOW_S, np.array(waiting, float))
     assert found == ([Move("blue", "green", WINDOW_S)] if has_moved else [])
+
+
+@pytest.mark.parametrize(
+    ("source", "target", "other"),
+    [
+        ("shop1", "shop1-green", "shop2"),
+        ("api-blue", "api-green", "app-blue"),
+        ("Blue_shop", "Green_shop", "Blue_shoe"),
+        ("api-v1", "api-v2", "web-v1"),
+    ],
+)
+def test_requests_move_to_the_other_colour_of_the_same_service(source, target, other):
+    """Another service with a similar name gains as many requests at the same time."""
+    services = [source, other, target]
+    moves = RequestMoves()
+    for _ in range(10):
+        moves.update(services, [WINDOW_S], np.array([[150.0, 0.0, 0.0]]), WINDOW_S)
+    found = moves.update(services, [WINDOW_S], np.array([[0.0, 150.0, 150.0]]), WINDOW_S)
+    assert found == [Move(source, target, WINDOW_S)]
