@@ -112,15 +112,26 @@ def cluster_text(cluster: ClusterFields, gravity: str) -> str:
     }
     parts = [f"{count} {text}" for text, count in counts.items() if count]
     parts = parts or ["all alike" if cluster.get("at_fault") else "none is bad"]
-    if gravity and cluster.get("gravity") is not None:
-        parts.append(f"{gravity} {number(cluster['gravity'])}, limit {number(cluster.get('limit'))}")
     if cluster.get("reason") and cluster.get("at_fault"):
         parts.append(str(cluster["reason"]))
     worst = ", ".join(map(str, cluster.get("worst_nodes") or ()))
     prefix = "bad as a whole; " if cluster.get("at_fault") else ""
     size = counted(int(cluster.get("nodes") or 0), "node" if gravity else "server")
     text = f"{cluster.get('cluster')}: {prefix}{size}, {', '.join(parts)}"
-    return f"{text}: {worst}" if worst else text
+    if worst:
+        text += f": {worst}"
+    figure = _gravity_text(cluster, gravity) if gravity else ""
+    return f"{text}; {figure}" if figure else text
+
+
+def _gravity_text(cluster: ClusterFields, gravity: str) -> str:
+    """The gravity of what is bad, the whole cluster or its worst node, with the limit; "" if neither is."""
+    limit = f"limit {number(cluster.get('limit'))}"
+    if cluster.get("at_fault") and cluster.get("gravity") is not None:
+        return f"{gravity} of the cluster {number(cluster['gravity'])}, {limit}"
+    if cluster.get("bad") and cluster.get("worst_gravity") is not None:
+        return f"highest {gravity} of a node {number(cluster['worst_gravity'])}, {limit}"
+    return ""
 
 
 def _condition(service: ServiceFields) -> str:

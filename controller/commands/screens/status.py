@@ -154,26 +154,27 @@ def _problems(state: StateFields) -> list[ProblemFields]:
 def _inactive(state: StateFields) -> Iterator[str]:
     """Why IACE isolates no server at present, and which settings have no effect."""
     phase = str(state.get("phase"))
-    phrases = vocabulary(state.get("system", "")).words
-    isolated = phrases["isolated"]
-    isolates = phrases["isolates"]
+    terms = vocabulary(state.get("system", ""))
+    isolated = terms.words["isolated"]
+    isolates = terms.words["isolates"]
+    noun = "server" if terms.is_fleet else "node"
     if held_by := state.get("held_by"):
-        yield f"This IACE only observes, because another one governs these servers ({held_by})"
+        yield f"This IACE only observes, because another one governs these {noun}s ({held_by})"
     elif is_outdated(state):
         yield outdated(state)
     if safe_mode := state.get("safe_mode"):
         reason = safe_mode.get("text") or safe_mode.get("reason")
-        yield f"IACE has {isolated} no server since {when(safe_mode, 'since')} (SAFE_MODE): {reason}"
+        yield f"IACE has {isolated} no {noun} since {when(safe_mode, 'since')} (SAFE_MODE): {reason}"
         yield f"  {safe_mode.get('way_out')}"
     if pause := state.get("pause"):
         yield f"{pause.get('by')} has paused IACE until {when(pause, 'until')}: {pause.get('reason')}"
     if state.get("dry_run"):
-        yield f"This is a dry run: IACE judges the servers, but {isolates} none"
+        yield f"This is a dry run: IACE judges the {noun}s, but {isolates} none"
     if obstacle := state.get("not_healed"):
         yield f"IACE does not heal this cluster, because {obstacle}. Mend that route, or set healing.enabled = false"
     yield from state.get("settings_problems") or ()
     if phase in BEFORE_GOVERNING and not is_outdated(state):
-        yield f"IACE has just started and checks its measurements first: it {isolates} no server yet"
+        yield f"IACE has just started and checks its measurements first: it {isolates} no {noun} yet"
 
 
 def is_outdated(state: StateFields) -> bool:

@@ -89,8 +89,8 @@ EXEMPTION = {"node": "n1", "kind": "veto", "owner": "ada", "reason": "mine", "fr
         ({"waiting": [{"proposal": "p-1", "waits_for": "the trials before it"}]}, "p-1 waits for the trials before it"),
         ({"exemptions": [EXEMPTION]}, "n1 (veto, 60 s to 90 s) by ada: mine"),
         ({"connected": False}, "IACE judges no server and changes nothing"),
-        ({"dry_run": True}, "dry run"),
-        ({"held_by": "iace on host2"}, "another one governs these servers (iace on host2)"),
+        ({"dry_run": True}, "dry run: IACE judges the nodes, but isolates none"),
+        ({"held_by": "iace on host2"}, "another one governs these nodes (iace on host2)"),
         ({}, "nothing is wrong that IACE can see"),
         ({"unknown": ["rsi"]}, "nothing is wrong that IACE can see; not known: rsi"),
         ({"phase": "PHASE_II"}, "IACE does not know yet"),
@@ -112,6 +112,29 @@ def test_status_does_not_call_a_cluster_with_a_bad_node_healthy(daemon, capsys):
     text = out(capsys, "status")
     assert "not all nodes look healthy" in text
     assert "nothing is wrong" not in text
+
+
+@pytest.mark.parametrize(
+    ("fields", "expected"),
+    [
+        ({"bad": 1}, "1 worse than their peers: n3; highest |g| of a node 2.5, limit 1.5"),
+        ({"unseen": 1}, "1 without measurements: n3"),
+        ({"out": 1}, "1 out of service: n3"),
+        ({"out": 1, "at_fault": True}, "1 out of service: n3; |g| of the cluster 0.25, limit 1.5"),
+    ],
+)
+def test_status_states_the_gravity_of_what_is_bad(daemon, capsys, fields, expected):
+    """The gravity of the whole cluster says nothing about the nodes that are named."""
+    cluster = {"cluster": "c0", "nodes": 8, "gravity": 0.25, "worst_gravity": 2.5, "limit": 1.5, "worst_nodes": ["n3"]}
+    change(daemon, worst_cluster=cluster | fields)
+    (line,) = (line for line in out(capsys, "status").splitlines() if "worst cluster" in line)
+    assert line.rstrip().endswith(expected)
+
+
+def test_status_calls_the_nodes_of_a_starting_cluster_nodes(daemon, capsys):
+    """Only a fleet has servers."""
+    change(daemon, phase="PHASE_I")
+    assert "it isolates no node yet" in out(capsys, "status")
 
 
 def test_status_explains_a_trial_that_is_back_at_the_earlier_values(daemon, capsys):
