@@ -33,6 +33,7 @@ from state.machine.event import BEFORE_GOVERNING
 if TYPE_CHECKING:
     from controller.views.answers.events import ChangeFields
     from controller.views.answers.problems import ProblemFields
+    from controller.views.answers.records import TrialFields
     from controller.views.answers.services import CauseFields, ServiceCountsFields, ServiceFields
     from controller.views.answers.status import StateFields
 
@@ -237,9 +238,7 @@ def _cluster(state: StateFields) -> Iterator[RenderableType]:
         lasts = f"{exemption.get('kind')}, {when(exemption, 'from')} to {when(exemption, 'until')}"
         yield line(f"exempt: {exemption.get('node')} ({lasts}) by {exemption.get('owner')}: {exemption.get('reason')}")
     if trial := state.get("trial"):
-        tried = changes(trial.get("previous") or {}, trial.get("proposed") or {})
-        tried = tried or "under way (now at the earlier values)"
-        yield line(f"trial {trial.get('number')}: {tried}, since {when(trial, 'started')}")
+        yield line(f"trial {trial.get('number')} since {when(trial, 'started')}: {_latest_write(trial)}")
     for waiting in state.get("waiting") or ():
         yield line(f"approved: {waiting.get('proposal')} waits for {waiting.get('waits_for')}")
     yield from (line(refusal(reason, vocabulary())) for reason in state.get("held_back") or ())
@@ -254,6 +253,14 @@ def _cluster(state: StateFields) -> Iterator[RenderableType]:
             unknown = ", ".join(name for name in state.get("unknown") or () if name not in state.get("unpublished", ()))
             text = f"nothing is wrong that IACE can see{f'; not known: {unknown}' if unknown else ''}"
             yield line(text, "yellow" if unknown else "green")
+
+
+def _latest_write(trial: TrialFields) -> str:
+    """What IACE has last requested in a trial. Even values that a cluster has confirmed may not act yet."""
+    if trial.get("rollback_key"):
+        return "IACE has requested its rollback, not confirmed yet"
+    values = changes(trial.get("previous") or {}, trial.get("proposed") or {}) or "the earlier values for now"
+    return f"IACE has requested {values}" + ("" if trial.get("applied") else ", not confirmed yet")
 
 
 def _unseen_count(state: StateFields) -> int:
