@@ -530,8 +530,15 @@ def expected(estimate: Json) -> str:
     effects = estimate.get("effects") or {}
     changes = ", ".join(f"{name} {_effect(effect)}" for name, effect in effects.items() if effect is not None)
     method = str(estimate.get("method", "")).replace("_", " ")
-    confidence = (estimate.get("confidence") or {}).get("level", "unknown")
-    return f"{changes}; by {method}, confidence {confidence}"
+    confidence = estimate.get("confidence") or {}
+    text = f"{changes}; by {method}, confidence {confidence.get('level', 'unknown')}"
+    if method != "trials":
+        return text
+    # A trial has no control group, and its confidence is only about the direction of the violation.
+    return (
+        f"{text} because {confidence.get('because')}; {estimate.get('basis')}. "
+        "The true effect can lie outside these ranges, especially if anything else changed in the cluster"
+    )
 
 
 def lines(proposal: Json) -> Iterator[str]:

@@ -7,6 +7,7 @@ from run_proposals import add, of_kind, proposals
 from steered_stage import drift
 
 from controller.proposals.predicted_effects import predicted
+from controller.views.report.event_text import expected
 from controller.views.report.healed_kpis import healing_result
 from controller.views.report.run_summary import advice
 from metrics.observation import Parameters
@@ -38,6 +39,18 @@ def test_a_range_includes_the_error_of_the_model(healthy_run, cost, truth, level
     effect = proposal["expectation"]["effects"]["action_cost"]
     assert effect["low"] < truth < effect["high"]
     assert proposal["expectation"]["confidence"]["level"] == level
+
+
+@pytest.mark.parametrize(
+    ("without", "basis"),
+    [(None, "including all other changes in that time"), (window(0.9, 0.15), "IACE's estimate for the earlier values")],
+)
+def test_an_effect_by_trials_says_what_was_compared(healthy_run, without, basis):
+    """Its ranges can miss the true effect, and its confidence is only about the violation."""
+    (proposal,) = of_kind(proposals(after_trial(healthy_run, without, healed=True), parameters=HEALED), "parameters")
+    text = expected(proposal["expectation"])
+    assert f"because {proposal['expectation']['confidence']['because']}; " in text
+    assert f"{basis}. The true effect can lie outside these ranges" in text
 
 
 def test_a_prediction_for_an_unhealthy_setting_has_a_wide_range(healthy_run):
