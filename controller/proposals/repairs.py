@@ -250,13 +250,13 @@ def _still_out(cause: str, isolations: Sequence[Step], calendar: PlantCalendar) 
     end = f"{span(ends_s)} s" if calendar.unix_s(max(ends_s)) is None else calendar.text_to_hash(max(ends_s))
     if len(isolations) == 1:
         description = f"{nodes[0]} of {isolations[0].cluster} was isolated ({isolations[0].reason}) and was"
-        outlook = "It is restored automatically once it has recovered."
+        outlook = "It returns on probation, unless a fault is still visible."
     else:
         gravities = span([isolation.gravity for isolation in isolations])
         description = (
             f"{len(nodes)} nodes were isolated, mainly for their {cause} (|g| {gravities}: {listed(nodes)}), and were"
         )
-        outlook = "Each is restored automatically once it has recovered."
+        outlook = "Each returns on probation, unless a fault is still visible."
     return Finding(
         kind="node",
         title=f"Repair {listed(nodes)}",

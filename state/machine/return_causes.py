@@ -116,7 +116,9 @@ class ReturnCause(StrEnum):
     # It has shown its health, or gets a probation to show it.
     RECOVERED = _waiting("recovered", "it has recovered", "the requests of a reduced server are good again")
     CLEAN = _waiting(
-        "clean", "clean for {clean_s:g} s, was out for {isolated_s:g} s", "an isolated QECS node is healthy again"
+        "clean",
+        "no visible fault for {clean_s:g} s, but its work is untested; was out for {isolated_s:g} s",
+        "an isolated QECS node shows no fault while it has no work",
     )
     RESTARTED = _waiting(
         "restarted",

@@ -152,7 +152,7 @@ def _out(node: OutFields, terms: Vocabulary) -> Iterator[RenderableType]:
             "IACE tries it again with real requests after a waiting time, and drains it again if they fail", indent=4
         )
     else:
-        yield line("returns automatically once it is healthy", indent=4)
+        yield line("returns on probation after a waiting time, unless a fault is still visible", indent=4)
     if note:
         yield line(f"{note['text']}. {note['to_do']}", indent=4)
 

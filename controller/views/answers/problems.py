@@ -10,7 +10,7 @@ from controller.views.answers.events import ChangeFields
 class _Refusal(TypedDict):
     rule: Annotated[str, "The action, such as isolate, reduce, renew, restore or heal.", "restore"]
     guard: Annotated[str, "The guard that refused it.", "not_clean"]
-    because: Annotated[str, "The reason in words.", "no sign of a fault for 12 s of 1 min"]
+    because: Annotated[str, "The reason in words.", "it has not waited long enough without a visible fault"]
     count: Annotated[int, "How often it was refused.", 12]
     last_s: Annotated[float, "`last` in plant time."]
     last: Annotated[str | None, "When it was last refused.", AT]

@@ -406,7 +406,7 @@ def _awaits_probe(candidate: ReturnCandidate) -> Objection:
 
 
 def _is_not_clean(candidate: ReturnCandidate) -> Objection:
-    """An isolated QECS node has not been healthy for long enough."""
+    """An isolated QECS node has not waited long enough without a visible fault."""
     return not candidate.is_clean
 
 

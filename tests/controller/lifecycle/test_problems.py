@@ -373,6 +373,7 @@ def test_status_and_explain_answer_for_a_bad_node(governed):
     answer = governed.daemon.explain("node-0003")
     assert "iace restore node-0003" in answer["node"]["to_do"]
     assert answer["not_done"][0]["guard"] == Guard.NOT_CLEAN
+    assert answer["not_done"][0]["because"].endswith("only a probation can test its work")
 
 
 def test_kpis_and_alerts_are_explained(governed):

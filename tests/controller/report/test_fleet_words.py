@@ -394,7 +394,7 @@ def test_a_weight_that_returned_without_a_recovery_is_explained():
     assert describe_returns({"s3": 0.0}, "iace release", ["s3"])[0].startswith("s3 still has a lower weight")
 
 
-@pytest.mark.parametrize(("system", "outlook"), [("fleet", "with real requests"), ("qecs", "once it is healthy")])
+@pytest.mark.parametrize(("system", "outlook"), [("fleet", "with real requests"), ("qecs", "fault is still visible")])
 def test_an_isolated_server_of_a_fleet_is_tried_again(system, outlook):
     """It gets no requests that could show its health, so its figures are old."""
     state = {"system": system, "alert": {}, "out_nodes": [{**ISOLATED, "node": "s3", "reason": "errors: 53 %"}]}
