@@ -186,7 +186,7 @@ def _problems(review: Review) -> str:
     rows = [f"<tr>{elements('th', ['alerts', 'began', 'lasted', 'what IACE reported'])}</tr>"]
     for problem in review.problems:
         lasted = "has not ended" if problem.until_s is None else duration(round(problem.until_s - problem.since_s))
-        cells = [", ".join(problem.alerts), date_time(problem.since_s), lasted, problem.text]
+        cells = [", ".join(problem.alerts), date_time(problem.since_s), lasted, problem.dated_text()]
         rows.append(f"<tr>{elements('td', cells)}</tr>")
     return f'<h2>Reported problems</h2><div class="wide summary"><table>{"".join(rows)}</table></div>'
 

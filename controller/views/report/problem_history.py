@@ -27,6 +27,7 @@ class ReportedProblem:
         alerts: all that it has had, oldest first.
         severity, text: those of its first critical alert, or else of its first one. Without any text, its subject.
         is_text_old: whether that text was recorded at the time, so that it may no longer be true.
+        latest_text: the text of its latest change; empty without one.
     """
 
     about: str
@@ -38,21 +39,28 @@ class ReportedProblem:
     until_s: float | None = None
     alerts: list[str] = field(default_factory=list)
     is_text_old: bool = False
+    latest_text: str = ""
 
     def concerns(self, service: str) -> bool:
         """Return whether it is about this service or its servers, or about all services."""
         return not self.services or service in self.services
 
+    def dated_text(self) -> str:
+        """Return its text. An old one of an open problem is marked as such, and followed by the latest change."""
+        if not self.is_text_old or self.until_s is not None:
+            return self.text
+        latest = "" if self.latest_text in ("", self.text) else f"; last reported: {self.latest_text}"
+        return f"{self.text} (when it was reported){latest}"
+
     def to_json(self) -> "ReportedProblemFields":
         """Return it as in `/api/report`."""
-        seems_current = self.is_text_old and self.until_s is None
         return {
             "alert": self.alerts[0],
             "alerts": self.alerts,
             "severity": self.severity,
             "about": self.about,
             "about_kind": self.about_kind,
-            "text": f"{self.text} (when it was reported)" if seems_current else self.text,
+            "text": self.dated_text(),
             "at": iso_time(self.since_s),
             "until": None if self.until_s is None else iso_time(self.until_s),
         }
@@ -80,6 +88,8 @@ def problems_in(events: Iterable[Event], present: Iterable[Event] = ()) -> list[
             problem.severity = CRITICAL
             problem.text = text
             problem.is_text_old = first.is_text_old
+        if event.kind is EventKind.PROBLEM_CHANGED:
+            problem.latest_text = data.get("text", "")
         if data["alert"] not in problem.alerts:
             problem.alerts.append(data["alert"])
         problem.until_s = data.get("until_clock_s", problem.until_s)

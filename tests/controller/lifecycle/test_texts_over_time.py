@@ -93,6 +93,16 @@ def test_a_report_dates_the_text_of_an_open_problem():
     ]
 
 
+def test_a_report_adds_the_latest_change_of_an_open_problem():
+    """A node that was in service when its problem began may have been isolated long ago."""
+    data = {"problem": "server n3", "about": "n3", "about_kind": "server", "severity": "warning", "since_clock_s": 10.0}
+    first = data | {"alert": "IaceGravityWell"}
+    opened = Event(EventKind.PROBLEM_OPENED, 0.0, first | {"text": "n3 is in service"})
+    changed = Event(EventKind.PROBLEM_CHANGED, 0.0, data | {"alert": "IaceNodeIsolated", "text": "n3 is out"})
+    (problem,) = problems_in([opened, changed], [Event(EventKind.PROBLEM_OPENED, 0.0, first)])
+    assert problem.to_json()["text"] == "n3 is in service (when it was reported); last reported: n3 is out"
+
+
 def test_the_screens_of_a_cluster_with_a_bad_node(tmp_path, monkeypatch):
     """A critical KPI dates from its healthy limit, the advice follows the cause, and no word is doubled."""
     with closing(ScenarioRun(SCENARIOS["qecs-budget"], tmp_path, monkeypatch)) as run:
