@@ -27,6 +27,7 @@ _CAUSES_BY_REASON: Mapping[str, str] = {
     "requests return to ": ReturnCause.ZONE_RETURNS,
     "it has recovered": ReturnCause.RECOVERED,
     "clean for ": ReturnCause.CLEAN,
+    "no visible fault for ": ReturnCause.CLEAN,  # the present wording of the same cause
     "its health check failed and passes again": ReturnCause.RESTARTED,
     "out for ": ReturnCause.BACKOFF_OVER,
     " is over": ReturnCause.PROBE_OVER,
