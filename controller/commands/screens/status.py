@@ -33,6 +33,7 @@ from state.machine.event import BEFORE_GOVERNING
 if TYPE_CHECKING:
     from controller.views.answers.events import ChangeFields
     from controller.views.answers.problems import ProblemFields
+    from controller.views.answers.records import TrialFields
     from controller.views.answers.services import CauseFields, ServiceCountsFields, ServiceFields
     from controller.views.answers.status import StateFields
 
@@ -154,26 +155,27 @@ def _problems(state: StateFields) -> list[ProblemFields]:
 def _inactive(state: StateFields) -> Iterator[str]:
     """Why IACE isolates no server at present, and which settings have no effect."""
     phase = str(state.get("phase"))
-    phrases = vocabulary(state.get("system", "")).words
-    isolated = phrases["isolated"]
-    isolates = phrases["isolates"]
+    terms = vocabulary(state.get("system", ""))
+    isolated = terms.words["isolated"]
+    isolates = terms.words["isolates"]
+    noun = "server" if terms.is_fleet else "node"
     if held_by := state.get("held_by"):
-        yield f"This IACE only observes, because another one governs these servers ({held_by})"
+        yield f"This IACE only observes, because another one governs these {noun}s ({held_by})"
     elif is_outdated(state):
         yield outdated(state)
     if safe_mode := state.get("safe_mode"):
         reason = safe_mode.get("text") or safe_mode.get("reason")
-        yield f"IACE has {isolated} no server since {when(safe_mode, 'since')} (SAFE_MODE): {reason}"
+        yield f"IACE has {isolated} no {noun} since {when(safe_mode, 'since')} (SAFE_MODE): {reason}"
         yield f"  {safe_mode.get('way_out')}"
     if pause := state.get("pause"):
         yield f"{pause.get('by')} has paused IACE until {when(pause, 'until')}: {pause.get('reason')}"
     if state.get("dry_run"):
-        yield f"This is a dry run: IACE judges the servers, but {isolates} none"
+        yield f"This is a dry run: IACE judges the {noun}s, but {isolates} none"
     if obstacle := state.get("not_healed"):
         yield f"IACE does not heal this cluster, because {obstacle}. Mend that route, or set healing.enabled = false"
     yield from state.get("settings_problems") or ()
     if phase in BEFORE_GOVERNING and not is_outdated(state):
-        yield f"IACE has just started and checks its measurements first: it {isolates} no server yet"
+        yield f"IACE has just started and checks its measurements first: it {isolates} no {noun} yet"
 
 
 def is_outdated(state: StateFields) -> bool:
@@ -236,9 +238,7 @@ def _cluster(state: StateFields) -> Iterator[RenderableType]:
         lasts = f"{exemption.get('kind')}, {when(exemption, 'from')} to {when(exemption, 'until')}"
         yield line(f"exempt: {exemption.get('node')} ({lasts}) by {exemption.get('owner')}: {exemption.get('reason')}")
     if trial := state.get("trial"):
-        tried = changes(trial.get("previous") or {}, trial.get("proposed") or {})
-        tried = tried or "under way (now at the earlier values)"
-        yield line(f"trial {trial.get('number')}: {tried}, since {when(trial, 'started')}")
+        yield line(f"trial {trial.get('number')} since {when(trial, 'started')}: {_latest_write(trial)}")
     for waiting in state.get("waiting") or ():
         yield line(f"approved: {waiting.get('proposal')} waits for {waiting.get('waits_for')}")
     yield from (line(refusal(reason, vocabulary())) for reason in state.get("held_back") or ())
@@ -253,6 +253,14 @@ def _cluster(state: StateFields) -> Iterator[RenderableType]:
             unknown = ", ".join(name for name in state.get("unknown") or () if name not in state.get("unpublished", ()))
             text = f"nothing is wrong that IACE can see{f'; not known: {unknown}' if unknown else ''}"
             yield line(text, "yellow" if unknown else "green")
+
+
+def _latest_write(trial: TrialFields) -> str:
+    """What IACE has last requested in a trial. Even values that a cluster has confirmed may not act yet."""
+    if trial.get("rollback_key"):
+        return "IACE has requested its rollback, not confirmed yet"
+    values = changes(trial.get("previous") or {}, trial.get("proposed") or {}) or "the earlier values for now"
+    return f"IACE has requested {values}" + ("" if trial.get("applied") else ", not confirmed yet")
 
 
 def _unseen_count(state: StateFields) -> int:
