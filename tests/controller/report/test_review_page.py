@@ -221,6 +221,7 @@ def test_the_page_begins_with_totals_and_states_a_repetition_once(tmp_path, monk
 def test_an_isolation_that_did_not_help_has_no_estimate(tmp_path):
     """Its verdict covers seconds, so the page does not claim that it has spared users nothing."""
     verdict = {"node": "web-2", "signal": "errors", "helped": False, "before": 0.125, "after": 0.125}
+    verdict |= {"cluster": "all", "until_s": 9e3, "well_below": 0.01}
     events = sorted([*drain(80, 200), (100, EventKind.ISOLATION_JUDGED, verdict)], key=lambda event: event[0])
     review, page = reviewed(journal(*events), outage(tmp_path, 70, 200))
     assert [isolation.helped for isolation in review.incidents[0].isolations] == [False]
