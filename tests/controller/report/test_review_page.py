@@ -2,6 +2,7 @@
 
 import json
 import re
+from dataclasses import replace
 from html import unescape
 from types import SimpleNamespace
 
@@ -223,6 +224,8 @@ def test_an_isolation_that_did_not_help_has_no_estimate(tmp_path):
     verdict = {"node": "web-2", "signal": "errors", "helped": False, "before": 0.125, "after": 0.125}
     verdict |= {"cluster": "all", "until_s": 9e3, "well_below": 0.01}
     events = sorted([*drain(80, 200), (100, EventKind.ISOLATION_JUDGED, verdict)], key=lambda event: event[0])
-    review, page = reviewed(journal(*events), outage(tmp_path, 70, 200))
+    store = outage(tmp_path, 70, 200)
+    review, _ = reviewed(journal(*events), store)
     assert [isolation.helped for isolation in review.incidents[0].isolations] == [False]
+    page = review_html(replace(review, system="fleet"), StoredCounts(store, None, PlantCalendar()), "test")
     assert "IACE cannot tell what taking requests from web-2 has spared" in page
