@@ -107,7 +107,7 @@ def in_general(alert: str) -> list[str]:
 def _without_problem(kpi: KpiFields) -> str:
     is_outside = kpi.get("status") in ("warning", "critical")
     if kpi.get("lasting") == "healthy" and not is_outside:
-        return "nothing to do: it has been within its limits"
+        return "nothing to do: it is within its limits at present"
     if kpi.get("value") is None:
         return "there are too few values to judge it yet"
     return f"it is {'outside' if is_outside else 'within'} its limits now; IACE does not know yet whether that lasts"
