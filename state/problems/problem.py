@@ -99,6 +99,7 @@ class Condition:
         is_only_slow: whether a passing queue would look the same.
         harms_users: False if a guard keeps its server in service, and users are fine.
         relapses: how often its server has lately failed again after a passed probation.
+        comes_and_goes: whether a condition of the controller follows the servers' state, without a person's help.
     """
 
     kind: SubjectKind
@@ -113,6 +114,7 @@ class Condition:
     is_only_slow: bool = False
     harms_users: bool = True
     relapses: int = 0
+    comes_and_goes: bool = False
 
     @property
     def key(self) -> str:

@@ -133,6 +133,8 @@ class Problems:
     def _wholes(self, reportable: Mapping[str, Condition]) -> dict[str, str]:
         """The key of the problem that explains a server's condition, by the key of that server."""
         opened = [problem.condition for problem in self.by_key.values() if problem.opened_as]
+        # Between two storms IACE drains servers again, and that is news.
+        opened = [condition for condition in opened if not condition.comes_and_goes]
         covering: dict[str, str] = {}
         for cause in (*opened, *reportable.values()):
             covering |= dict.fromkeys(cause.servers, cause.key)
@@ -273,5 +275,7 @@ def _sign(problem: Problem, now_s: float) -> _Sign:
 
 def _may_return(problem: Problem) -> bool:
     """Whether a return would need messages again. Routine drains that repeat are joined by their pattern instead."""
-    kind = problem.condition.kind
-    return kind is SubjectKind.SERVICE or (kind.is_measured and problem.needed_operator)
+    condition = problem.condition
+    if condition.kind is SubjectKind.SERVICE or condition.comes_and_goes:
+        return True
+    return condition.kind.is_measured and problem.needed_operator

@@ -2,7 +2,7 @@
 
 A check returns the values of its alert's `sentence` for each match. These values also replace fields of the problem:
 `subject`, the KPI or store; `since_s`, a Unix time; `to_do`; `cause`, the likely one; `covers`, the servers that it
-explains.
+explains; `comes_and_goes`.
 """
 
 import math
@@ -13,7 +13,7 @@ from typing import Any, NamedTuple
 from controller.views.alerting.alerts import by_name, kpi_title, safe_mode_exit, wrong_side
 from controller.views.report.event_text import failed_program_text, named, times
 from controller.views.report.likely_cause import likely_cause, remedy
-from controller.views.status.daemon_status import DaemonStatus
+from controller.views.status.daemon_status import DaemonStatus, safe_mode_text
 from metrics.export.snapshot import ExportSnapshot
 from metrics.kpi import CATALOGUE, KpiStatus, kpi_alert
 from metrics.number_text import counted, percent, quantity
@@ -83,6 +83,7 @@ class ControllerConditions:
                     figures=match,
                     servers=match.get("covers", ()),
                     since_s=match.get("since_s"),
+                    comes_and_goes=match.get("comes_and_goes", False),
                 )
         yield from _broken_limits(status)
 
@@ -320,9 +321,14 @@ def _failed_programs(now: LiveStatus) -> Matches:
 def _storm(now: LiveStatus) -> Matches:
     status = now.status
     if status.safe_mode is not None and now.metrics.storm:
-        reason, _, since_s = status.safe_mode
-        bad = tuple(name for name, server in status.decided.servers.items() if server.looks_bad)
-        yield {"why": reason, "since_s": status.calendar.unix_s(since_s), "covers": bad}
+        yield {
+            "why": safe_mode_text(status, status.safe_mode),
+            "since_s": status.calendar.unix_s(status.safe_mode.since_s),
+            "covers": tuple(name for name, server in status.decided.servers.items() if server.looks_bad),
+            # During one outage of a small service, storms begin and end every few minutes. If a person must end each
+            # one, each needs its page.
+            "comes_and_goes": status.policies.common.safe_mode_auto_clear,
+        }
 
 
 def _plant_down(now: LiveStatus) -> Matches:

@@ -393,18 +393,22 @@ def state(status: DaemonStatus) -> ControllerFields:
     }
 
 
-def _safe_mode(status: DaemonStatus, safe_mode: SafeMode) -> SafeModeFields:
-    """SAFE_MODE as JSON values; `text` is its reason in the terms of the governed system."""
-    text = safe_mode.reason
+def safe_mode_text(status: DaemonStatus, safe_mode: SafeMode) -> str:
+    """Return the reason for SAFE_MODE in the terms of the governed system."""
     if status.terms.is_fleet and safe_mode.cause == E.STORM_DETECTED:  # in Kubernetes, a node is a machine
         storms = (change.event.data for _, change in reversed(status.changes) if change.event.kind is E.STORM_DETECTED)
         if storm := next(storms, None):
-            text = f"{storm['bad']:.0f} of {storm['assessed']:.0f} servers look bad at once"
+            return f"{storm['bad']:.0f} of {storm['assessed']:.0f} servers look bad at once"
+    return safe_mode.reason
+
+
+def _safe_mode(status: DaemonStatus, safe_mode: SafeMode) -> SafeModeFields:
+    """SAFE_MODE as JSON values."""
     return {
         "reason": safe_mode.reason,
         "cause": safe_mode.cause,
         "since_s": safe_mode.since_s,
-        "text": text,
+        "text": safe_mode_text(status, safe_mode),
         "way_out": safe_mode_exit(safe_mode.cause),
         "since": time_of_day(status.calendar, safe_mode.since_s),
     }

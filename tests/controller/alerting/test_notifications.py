@@ -23,6 +23,7 @@ from controller.views.api.tokens import FILE, TokenFile
 from metrics.shell_text import iace_command
 from state.action import Isolate, Restore, StartDeployment
 from state.journal.repetitions import Occurrence, Symptom, find_repetitions
+from state.problems.problem import Condition, SubjectKind
 from state.problems.tracker import Waits
 from testbed.real.served import ServedHttp
 
@@ -353,6 +354,19 @@ def test_a_problem_that_comes_and_goes_is_reported_twice(webhook, restart_at):
         webhook, lambda second: "failing" * (second < 3600 and second % 600 < 200), 5000, restart_at
     )
     assert sent == [(30, "problem"), (260, "resolved"), (630, "problem"), (4000, "resolved")]
+
+
+def test_a_drain_between_two_storms_has_its_message(webhook):
+    """A storm that is kept open for its return no longer stands for the servers that it had."""
+    storm = Condition(SubjectKind.CONTROLLER, "", "IaceStorm", servers=("shop/web1",), comes_and_goes=True)
+    daemon = Scripted(webhook.settings)
+    for second in range(600):
+        is_storm = second < 100 or 400 <= second < 500
+        daemon.conditions = [storm] * is_storm + [of_server("shop/web1")] * (second >= 510)
+        daemon.update(1000.0 + second)
+    sent = [(body["alert"], body["status"]) for body in webhook.messages]
+    storms = [("IaceStorm", "problem"), ("IaceStorm", "resolved"), ("IaceStorm", "problem")]
+    assert sent == [*storms, ("IaceNodeIsolated", "problem")]
 
 
 def test_a_problem_that_is_back_after_half_an_hour_is_a_new_one(webhook):

@@ -25,7 +25,7 @@ from state import action as cmd
 from state.action import ExemptionKind
 from state.exit_codes import ExitCode
 from state.journal.repair_records import FailedProgram
-from state.machine.event import Event, Phase
+from state.machine.event import Event, EventKind, Phase
 from state.nodes.guards.guards import Guard
 from state.nodes.isolation import IsolationPolicy, ServicePolicies
 from testbed.real.child_process import Governing
@@ -161,6 +161,20 @@ def test_a_problem_is_reported_while_it_exists(alert):
     assert detector.over[0].alert == alert
     assert detector.over[0].since_s == condition.since_s
     assert detector.over[0].until_s > condition.since_s
+
+
+@pytest.mark.parametrize(("ends_by_itself", "pages"), [(True, 2), (False, 12)])
+def test_storms_that_follow_each_other_are_one_problem(ends_by_itself, pages):
+    """After its first return, a storm stays open between its waves, unless a person must end each of them."""
+    detector = Detector()
+    for second in range(0, 5400, 5):
+        status = status_after(second)
+        status.policies = ServicePolicies(IsolationPolicy(safe_mode_auto_clear=ends_by_itself))
+        status.calendar = SimpleNamespace(unix_s=lambda _: None)
+        is_storm = second < 3600 and second % 300 < 120
+        detector.detect(status, replace(WELL, safe_mode=is_storm, storm=is_storm), NOON + second)
+    kinds = [change.kind for change in detector.unjournaled]
+    assert kinds == [EventKind.PROBLEM_OPENED, EventKind.PROBLEM_ENDED] * pages
 
 
 @pytest.mark.parametrize(
