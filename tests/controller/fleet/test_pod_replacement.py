@@ -469,6 +469,29 @@ def test_stateful_set_accounts_only_for_the_pods_that_its_update_has_reached(sho
     assert bool(shop.node["spec"]["unschedulable"]) is is_drain
 
 
+@pytest.mark.parametrize(
+    "late_status",
+    [{"observedGeneration": 1, "updateRevision": "old", "updatedReplicas": 3}, {"updatedReplicas": 0}],
+    ids=["lacks the rollout", "lacks a new pod"],
+)
+def test_late_status_of_a_stateful_set_is_no_sign_of_a_drain(shop, late_status):
+    """IACE decides once the status accounts for the pod that the rollout has deleted."""
+    owners = [{**REPLICA_SET, "kind": "StatefulSet", "name": "db"}]
+    shop.bad.update(name="db-1", ownerReferences=owners, labels={"controller-revision-hash": "old"})
+    shop.tick(CORDON)
+    shop.start("db-2")
+    shop.pods["db-2"]["metadata"].update(ownerReferences=owners, labels={"controller-revision-hash": "new"})
+    status = {"observedGeneration": 2, "updateRevision": "new", "updatedReplicas": 1, "readyReplicas": 2}
+    stateful_set = {"metadata": {"generation": 2}, "spec": {"replicas": 3}, "status": status | late_status}
+    shop.server.stateful_sets["db"] = stateful_set
+    del shop.pods["bad"]
+    shop.tick(CORDON)
+    assert shop.node["spec"]["unschedulable"]
+    stateful_set["status"] = status
+    shop.tick(CORDON)
+    assert not shop.node["spec"]["unschedulable"]
+
+
 # What the API requires, or the server always sets. IACE's own annotations are no fields.
 REQUIRED = {"metadata", "name", "resourceVersion", "type", "containerPort"}
 

@@ -82,12 +82,14 @@ class _OwnerState(NamedTuple):
     first_ordinal: int = 0  # this and the rest concern StatefulSets
     new_revision: str = ""
     kept: int = 0  # the number of pods, from the first one on, that its rolling update has not reached
+    updated: int = 0  # the number of pods with the new revision, according to its status
+    is_status_late: bool = False  # whether its status is about an earlier spec
 
 
 def check_witnesses(api: KubernetesApi, host: str, previous: Witnesses, ends_s: float) -> tuple[Finding, Witnesses]:
     """What has happened since the latest check, and the witnesses to store. Without any, new ones are chosen.
 
-    Raises `PlantError`, or `ConflictError` if the pods have changed during the check.
+    Raises `PlantError`, or `ConflictError` if the pods or their owners are changing during the check.
     """
     on_host = f"spec.nodeName={host}"
     residents, now_s = api.list("pods", read_residents, ends_s, fieldSelector=on_host)
@@ -140,13 +142,23 @@ class _Owners:
             ordinal = witness.name.rpartition("-")[2]
             position = int(ordinal) - state.first_ordinal if ordinal.isdecimal() else -1
             is_outdated = state.new_revision not in ("", witness.revision.partition("=")[2])
-            return position >= (state.kept if is_outdated else state.wanted)
+            if position >= (state.kept if is_outdated else state.wanted):
+                return True
+            # Its controller deletes a pod first, and writes the status that accounts for that afterwards.
+            if state.is_status_late or (is_outdated and self._count_updated(owner, state) > state.updated):
+                raise ConflictError
+            return False
         if witness.owner_size - state.wanted < sum(other.owner == owner for other in gone):
             return False
         # A ReplicaSet makes up for an evicted pod, but not for one that it has removed itself.
-        api = self._api.within(owner.namespace)
-        siblings, _ = api.list("pods", read_residents, self._ends_s, labelSelector=witness.revision)
-        return not any(pod.witness.owner == owner and pod.created_at > checked_at for pod in siblings)
+        return not any(pod.created_at > checked_at for pod in self._pods(owner, witness.revision))
+
+    def _count_updated(self, owner: Owner, state: _OwnerState) -> int:
+        return sum(not pod.is_terminating for pod in self._pods(owner, f"{_REVISION_HASH}={state.new_revision}"))
+
+    def _pods(self, owner: Owner, revision: str) -> list[Resident]:
+        pods, _ = self._api.within(owner.namespace).list("pods", read_residents, self._ends_s, labelSelector=revision)
+        return [pod for pod in pods if pod.witness.owner == owner]
 
     def _state(self, owner: Owner) -> _OwnerState | None:
         """None if IACE may not read it."""
@@ -212,4 +224,6 @@ def _read_owners(items: Sequence[Document]) -> Iterator[_OwnerState]:
             first_ordinal=(spec.get("ordinals") or {}).get("start") or 0,
             new_revision=status.get("updateRevision") or "",
             kept=desired_replicas if strategy.get("type") == "OnDelete" else min(desired_replicas, not_reached),
+            updated=status.get("updatedReplicas") or 0,
+            is_status_late=(status.get("observedGeneration") or 0) < (manifest["metadata"].get("generation") or 0),
         )
