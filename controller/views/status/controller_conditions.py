@@ -2,7 +2,7 @@
 
 A check returns the values of its alert's `sentence` for each match. These values also replace fields of the problem:
 `subject`, the KPI or store; `since_s`, a Unix time; `to_do`; `cause`, the likely one; `covers`, the servers that it
-explains; `comes_and_goes`.
+explains; `comes_and_goes`, whether it may end and return without a person's help.
 """
 
 import math
