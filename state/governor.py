@@ -290,7 +290,7 @@ class Governor:
         if draft.events:  # they have changed the state
             guards = self._forbidding_guards(assessment)
         self._nodes.govern(draft, assessment, self._allowed_under(guards, assessment))
-        # No node returns while a trial is open, so the trial gives way if the cluster does worse without a node.
+        # A trial gives way if the cluster does worse without a node.
         if self.state.phase is Phase.HEALING and Guard.STALE not in guards and self._nodes.needs_isolated_node:
             self._trials.interrupt(draft, "the cluster needs an isolated node")
         self._trials.note_refusals(draft.refusals)
@@ -386,6 +386,8 @@ class Governor:
         is_static = self.state.phase in STATIC_PHASES and not self.state.is_repairing
         machine = self.state.machine
         main_phase = machine.came_from if machine.phase in EXCURSIONS else machine.phase
+        # The proof of a search needs no baseline, so a node that returns does not spoil it.
+        is_searching = machine.daemon and self.state.trial is not None and self.state.trial.is_search
         return AllowedActions(
             armed=is_static or self._isolates_in(self.state.phase),
             forbidden_by=next(iter(guards), None),
@@ -393,6 +395,7 @@ class Governor:
             suspected_by=self._suspected_by(assessment),
             renewals_forbidden_by=next((guard for guard in guards if guard in RENEWAL_GUARDS), None),
             may_repair=main_phase not in BEFORE_GOVERNING,
+            allows_returns=is_searching and guards == (Guard.TRIAL_OPEN,),
         )
 
     def _allowed_to_operators(self, assessment: Assessment) -> AllowedActions:

@@ -449,9 +449,9 @@ class OperatorCommands:
             why = f" ({exempt.reason})" if exempt and exempt.owner == records.POLICY else ""
             raise _RefusedError(f"{node} is not isolated by IACE now{why}: see {iace_command('explain', node)}")
         self._check_node(node)
-        guard = allowed.forbidden_by
+        guard = allowed.for_returns.forbidden_by
         _check(guard is not Guard.TRIAL_OPEN, "a trial is under way: pause, or wait for its end", guard)
-        _check_allowed(draft, "restore", node, allowed)
+        _check_allowed(draft, "restore", node, allowed.for_returns)
         overruled = self._overruled(allowed, node)
         restore(draft, node, commanded.reason, commanded.actor, cause=ReturnCause.OPERATOR)
         exemption = self._exempt_restored(draft, node, commanded)

@@ -29,8 +29,7 @@ from metrics.limit_forecast import LimitForecast
 from metrics.number_text import counted, quantity
 from metrics.observation import Floats, Parameters
 from metrics.shell_text import iace_command
-from state.healing import SEARCH
-from state.journal.records import FORECAST
+from state.journal.records import FORECAST, SEARCH
 from state.journal.repair_records import RepairRecord
 from state.journal.replay import DOUBTS
 from state.machine.event import Phase

@@ -13,10 +13,10 @@ from controller.views.report.run_record import RunRecord
 from controller.views.report.timeline import TrialSummary
 from metrics.haru.plant_model import Environment
 from metrics.observation import Parameters
-from state.healing import SEARCH, Change
+from state.healing import Change
 from state.healing.expectations import Expectations
 from state.healing.small_steps import first_guess, step_towards
-from state.journal.records import FORECAST, GRAY_BOX
+from state.journal.records import FORECAST, GRAY_BOX, SEARCH
 
 _SMALL_FACTOR = 1.42  # a change by at most this factor has a low risk
 _DRIFTING = ("frequency_spread", "typical_spread", "cluster_spread", "drift", "sensing_noise", "load", "price")

@@ -20,9 +20,9 @@ from metrics.haru.plant_model import Bias, Environment, predict
 from metrics.observation import PARAMETER_BOUNDS, Observation, Parameters
 from metrics.sensor_limits import DISAGREEMENT_MAX
 from state.governor import Governor
-from state.healing import SEARCH, HealingPolicy, Limits
+from state.healing import HealingPolicy, Limits
 from state.journal.journal import restored
-from state.journal.records import MODELLED, POLICY, RETURN, UNDO, DurableState
+from state.journal.records import MODELLED, POLICY, RETURN, SEARCH, UNDO, DurableState
 from state.journal.replay import apply
 from state.machine.event import Event, EventKind, Phase
 from state.machine.state_machine import PhaseMachine

@@ -29,7 +29,6 @@ TUNABLE_KPIS: Mapping[str, tuple[str, ...]] = {
 SUPPLY_KPI = "delta_entropy"  # it includes the change of the supply, which α alone controls
 DELTA_ENTROPY_MAX = 0.002
 ALPHA_MIN = 0.1  # IACE sets no lower α by itself, so the emission never stops
-SEARCH = "search"  # the direction of a trial that finds its values by the KPIs alone
 
 
 class Limits(NamedTuple):

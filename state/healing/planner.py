@@ -13,7 +13,7 @@ from metrics.cluster_diagnosis import are_phases_unreliable
 from metrics.observation import Parameters
 from state.action import Refusal
 from state.governor_inputs import Assessed
-from state.healing import SEARCH, SUPPLY_KPI, TUNABLE_KPIS, Change, HealingPolicy
+from state.healing import SUPPLY_KPI, TUNABLE_KPIS, Change, HealingPolicy
 from state.healing.before_healing import BeforeHealing, Tuning
 from state.healing.expectations import Expectations
 from state.healing.gate import Need, TrialGate, contradicted
@@ -22,7 +22,7 @@ from state.healing.search_course import Allowance
 from state.healing.steering import labels, steer
 from state.healing.supply import SupplyBalance
 from state.healing.usual_values import ReturnWatch, usual_values
-from state.journal.records import ALPHA, GRAY_BOX, IMPROVEMENT, UNDO, DurableState
+from state.journal.records import ALPHA, GRAY_BOX, IMPROVEMENT, SEARCH, UNDO, DurableState
 from state.machine.event import Phase
 
 IMPROVEMENT_CHECK_TICKS = 10  # between two searches for a better setting while all limits hold

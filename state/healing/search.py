@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
 from metrics.observation import Parameters
-from state.healing import SEARCH, SUPPLY_KPI, TUNABLE_KPIS, Change, HealingPolicy
+from state.healing import SUPPLY_KPI, TUNABLE_KPIS, Change, HealingPolicy
 from state.healing.experience import PROMPT_SAMPLES, STAY_SAMPLES, Experience
 from state.healing.response_delay import DELAY_MAX
 from state.healing.search_course import CLEAR_CHANCE, PAYBACK, Course, Reach, Step
@@ -22,6 +22,7 @@ from state.healing.search_rounds import LOOK_SAMPLES, Rounds
 from state.healing.search_walk import COLLAPSE_VIOLATION, PROOF_SAMPLES, STAY_SAMPLES_MAX, Walk
 from state.healing.small_steps import GUESS_DISTANCE_MIN, Lever, distances, first_guess, nearby
 from state.healing.steering import labels
+from state.journal.records import SEARCH
 
 STEPS_MAX = 16  # of one trial, with its checks
 LOOKING_STEPS = 10  # after which a trial tries no new settings

@@ -17,7 +17,7 @@ from metrics.cluster_diagnosis import DISAGREEMENT_NAMED, are_phases_unreliable,
 from metrics.observation import Parameters
 from state.action import RELOAD, RESTART, ApplyParameters, Refusal, Reply
 from state.governor_inputs import EVIDENCE_MAX_S, Assessed, Draft, known
-from state.healing import SEARCH, Change, HealingPolicy, Trials
+from state.healing import Change, HealingPolicy, Trials
 from state.healing.diagnosis import diagnose
 from state.healing.gate import DISTURBING_SHARE, Need
 from state.healing.pending_writes import PendingWrites
@@ -26,7 +26,17 @@ from state.healing.service_record import ServiceRecord
 from state.healing.steering import labels
 from state.healing.verdict import Verdict, judge, judge_search, without_chance_claim
 from state.healing.window import BLIND_FACTOR, JUDGED_KPIS, Comparison, Effect, Window, complete, figures
-from state.journal.records import ALPHA, GRAY_BOX, IMPROVEMENT, OPTIONAL_TRIALS, RETURN, UNDO, RollbackFault, Trial
+from state.journal.records import (
+    ALPHA,
+    GRAY_BOX,
+    IMPROVEMENT,
+    OPTIONAL_TRIALS,
+    RETURN,
+    SEARCH,
+    UNDO,
+    RollbackFault,
+    Trial,
+)
 from state.machine.event import EventKind
 from state.nodes.actions.verification import REPLY_EVENTS, Replies
 from state.nodes.guards.guards import Guard
@@ -152,7 +162,7 @@ class TrialGovernance(Trials):
     def advance(self, draft: Draft, tick: Assessed) -> None:
         """Advance the open trial by one tick."""
         trial = self._open_trial(draft)
-        self._is_searching = trial is not None and _is_search(trial)
+        self._is_searching = trial is not None and trial.is_search
         self._compare_with_before(draft, tick.parameters)
         if trial is None or self._observation_count == 1:
             # The first observation may be older than the controller's requests: a stalled plant has nothing newer.
@@ -376,7 +386,7 @@ class TrialGovernance(Trials):
 
     def _search_findings(self, trial: Trial) -> dict[str, object]:
         """The fields of the healing record that a search has found out so far."""
-        if not _is_search(trial) or self._progress.last_shown is None:
+        if not trial.is_search or self._progress.last_shown is None:
             return {}
         return {"delay_ticks": self._search.delay_ticks, "debt": self._before_healing.search_debt}
 
@@ -574,7 +584,7 @@ class TrialGovernance(Trials):
         settle_ticks = policy.settle_ticks + delay_ticks
         if progress.ticks <= settle_ticks:
             self._settled_window.clear()  # the transient belongs neither to the old parameters nor to the new ones
-        if _is_search(trial):
+        if trial.is_search:
             self._continue_search(draft, trial, tick)
             return
         is_blind_return = trial.direction == RETURN and self._expectations.environment is None
@@ -651,7 +661,7 @@ class TrialGovernance(Trials):
         without = self._figures_without_trial(trial) or trial.baseline
         is_better = self._is_rollback_worse(trial)
         verdict: Verdict | None
-        if _is_search(trial):
+        if trial.is_search:
             is_proven = is_better and not self._before_healing.is_worse(draft.state)
             verdict = judge_search(self._policy, without, measured, is_proven=is_proven)
         else:
@@ -669,7 +679,7 @@ class TrialGovernance(Trials):
     def _figures_without_trial(self, trial: Trial) -> dict[str, float] | None:
         """The figures that the cluster would have now without the trial; None if they cannot be estimated."""
         measured = self._settled_figures()
-        if measured is not None and _is_search(trial):
+        if measured is not None and trial.is_search:
             estimate = self._search.evidence.figures_with(Parameters.parse(trial.previous))
             return measured | estimate if estimate else None
         if measured is None or trial.direction != GRAY_BOX or self._expectations.environment is None:
@@ -690,7 +700,7 @@ class TrialGovernance(Trials):
             return trial.applied
         if self._works_despite_doubt or trial.direction == UNDO:
             return True
-        if _is_search(trial):
+        if trial.is_search:
             return self._search.evidence.is_proven(Parameters.parse(trial.previous), Parameters.parse(trial.proposed))
         if trial.direction != GRAY_BOX or self._expectations.environment is None:
             return False
@@ -711,9 +721,9 @@ class TrialGovernance(Trials):
         measured = self._settled_figures()
         effect = None if comparison is None else comparison.effect
         healing = self._search_findings(trial)
-        if _is_search(trial) and replaced:
+        if trial.is_search and replaced:
             healing |= self._before_healing.after_replacement(draft.state)
-        elif _is_search(trial) and measured is not None and comparison is not None:
+        elif trial.is_search and measured is not None and comparison is not None:
             healing |= self._before_healing.after_gain(draft.state, measured["violation"])
         draft.record(
             EventKind.TRIAL_KEPT,
@@ -785,14 +795,9 @@ class TrialGovernance(Trials):
 
 def _takes_steps(trial: Trial) -> bool:
     """Whether the trial may take further steps after its first."""
-    return _is_steered(trial) or _is_search(trial)
+    return _is_steered(trial) or trial.is_search
 
 
 def _is_steered(trial: Trial) -> bool:
     """Whether the model chooses the trial's further steps; an approval covers only the values of its proposal."""
     return trial.direction == GRAY_BOX and trial.proposal is None
-
-
-def _is_search(trial: Trial) -> bool:
-    """Whether the search chooses the trial's further steps, and judges it."""
-    return trial.direction == SEARCH and trial.proposal is None

@@ -33,7 +33,8 @@ def operator(name: str) -> Actor:
     return Actor(f"operator {name}" if name in (POLICY, EXPIRY, TRIAL, OTHERS) else name)
 
 
-# Directions of a trial, besides `state.healing.SEARCH`.
+# Directions of a trial.
+SEARCH = "search"  # it finds its values by the KPIs alone
 GRAY_BOX = "gray_box"
 FORECAST = "forecast"  # couplings for the time when a drift would have broken a limit
 ALPHA = "alpha"
@@ -466,6 +467,11 @@ class Trial:
     proposal: str | None = None
     superseded: Mapping[str, float] | None = None
     former_targets: tuple[Mapping[str, float], ...] = ()
+
+    @property
+    def is_search(self) -> bool:
+        """Whether the search chooses its further steps, and judges it."""
+        return self.direction == SEARCH and self.proposal is None
 
     def own_settings(self) -> tuple[Mapping[str, float], ...]:
         """The settings that the plant may have because of this trial."""

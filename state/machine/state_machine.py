@@ -79,6 +79,8 @@ TABLE: tuple[Row, ...] = (
     Row(P.GOVERNING, E.REPAIRS_BEGAN, Guard.ALWAYS, P.HEALING),
     Row(P.HEALING, E.REPAIRS_ENDED, Guard.REPAIRING, P.GOVERNING),
     *(Row(P.HEALING, event, Guard.REPAIRING, P.ISOLATING) for event in _ON_NODES),
+    # A search can take twenty minutes, so nodes return meanwhile.
+    Row(P.HEALING, E.RESTORATION_INTENDED, Guard.AS_DAEMON, P.HEALING),
     Row(P.GOVERNING, E.TRIAL_STARTED, Guard.ALWAYS, P.HEALING),
     Row(P.PHASE_IV, E.TRIAL_STARTED, Guard.ALWAYS, P.HEALING),
     *(Row(P.HEALING, end, Guard.CAME_FROM, phase) for end in _TRIAL_ENDS for phase in (P.GOVERNING, P.PHASE_IV)),
@@ -97,7 +99,7 @@ TABLE: tuple[Row, ...] = (
     *_safe_mode_rows(P.SAFE_MODE, E.PHASE_PASSED),
     # What was in flight when SAFE_MODE began is still read back there.
     *_safe_mode_rows(P.SAFE_MODE, E.ISOLATION_FAILED, E.TRIAL_ROLLED_BACK, E.ROLLBACK_FAILED, E.INVARIANT_BREACHED),
-    # In these phases the policy isolates and restores no node, and renews the time limits of isolated ones.
+    # In these phases the policy isolates no node, and renews the time limits of isolated ones.
     *(Row(phase, E.RENEWAL_INTENDED, Guard.ALWAYS, phase) for phase in (P.SAFE_MODE, P.HEALING, P.PHASE_IV)),
     # Doubtful evidence holds the policy, but not operators: the hold continues while their action is executed.
     Row(P.SAFE_MODE, E.ISOLATION_INTENDED, Guard.OVERRULED, P.SAFE_MODE),

@@ -516,7 +516,7 @@ def _is_stale(conditions: Conditions) -> bool:
 
 
 def _has_open_trial(conditions: Conditions) -> bool:
-    """A parameter trial is open."""
+    """A parameter trial is open. Nodes still return during a daemon's search."""
     return conditions.state.phase is Phase.HEALING and not conditions.is_governing and not conditions.is_dry_run
 
 
@@ -865,6 +865,7 @@ class AllowedActions:
         renewals_forbidden_by: the guard that forbids every action, even renewals, or None.
         overruled: guards that forbid the action to the policy, but not to the operator who requests it.
         may_repair: False before governing begins, when only a test isolates nodes.
+        allows_returns: whether nodes may return in spite of `forbidden_by`.
     """
 
     armed: bool
@@ -874,3 +875,9 @@ class AllowedActions:
     renewals_forbidden_by: Guard | None = None
     overruled: tuple[Guard, ...] = ()
     may_repair: bool = True
+    allows_returns: bool = False
+
+    @property
+    def for_returns(self) -> Self:
+        """What applies to the return of a node."""
+        return replace(self, forbidden_by=None, static=False) if self.allows_returns else self

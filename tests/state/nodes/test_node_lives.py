@@ -38,6 +38,15 @@ def test_a_node_that_catches_up_after_its_return_stays(ticks, cold_share):
     assert (isolations(stage), stage.state.out_of_service()) == (["n0"], set())
 
 
+def test_a_sound_node_returns_while_a_search_goes_on():
+    """In a late cluster the search takes a quarter of an hour."""
+    life = Life(Habit.CATCH_UP, FIRST_TICK, stall_ticks=150)
+    design = Design(trouble_tick=FIRST_TICK, delay=170, capacities=(LARGE_CAPACITY,) * 8, life=life)
+    stage = GovernedCluster(design)
+    stage.until(EventKind.RESTORATION_VERIFIED)
+    assert (stage.state.trial.number, stage.state.trial.is_search) == (1, True)
+
+
 def test_a_node_that_is_still_bad_after_its_warm_up_is_isolated_again():
     """The warm-up only delays that."""
     stage = governed()
