@@ -2,8 +2,8 @@
 
     python benchmarks/bench_proposals.py --first-seed 1000
 
-A proposal to keep healed parameters is compared with the same cluster without IACE. An approved proposal is compared
-with what the cluster publishes before its trial and in it. Half of the clusters are up to 40 % off the model.
+An approved proposal is compared with what the cluster publishes before its trial and in it.
+Half of the clusters are up to 40 % off the model.
 """
 
 import argparse
@@ -16,8 +16,7 @@ from testbed.cluster.faults import Case
 from testbed.cluster.kpi_series import CHANNELS
 from testbed.cluster.oracle import oracle_cases
 from testbed.cluster.physics import Physics
-from testbed.cluster.promises import approved_proposal, ranges_that_hold
-from testbed.cluster.runs import run_case
+from testbed.cluster.promises import approved_proposal
 from testbed.cluster.verdicts import TUNED
 
 DRIFT_TICKS = 600
@@ -32,7 +31,6 @@ def main() -> None:
     figures.add_save_option(parser)
     options = parser.parse_args()
     kinds = {
-        "keep the parameters that healed a strong fault": _kept,
         "try parameters after a strong fault": _after_fault,
         "try parameters during a drift": _during_drift,
     }
@@ -45,10 +43,6 @@ def main() -> None:
             print(f"{title}, seed {case.seed}: {sum(results)} of {len(results)}", file=sys.stderr)
         rows.append((title, len(results), sum(results)))
     figures.publish("proposals", {"ranges": rows}, options.save)
-
-
-def _kept(case: Case) -> Iterable[bool]:
-    return ranges_that_hold(case, run_case(case))
 
 
 def _after_fault(case: Case) -> Iterable[bool]:

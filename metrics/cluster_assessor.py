@@ -147,6 +147,8 @@ class _ClusterState:
     def assess_rest(self, observation: Observation, nodes: Assessment) -> Assessment:
         """The KPIs, anomalies and forecasts."""
         gap_ticks = 1 if self.last is None else observation.tick - self.last.tick
+        fits_model = observation.parameters is None or observation.parameters.fit_model
+        for_model = observation if fits_model else replace(observation, parameters=None)
         values = self._kpi_values(observation, cast("FieldReading | None", nodes.findings), gap_ticks)
         field_kpis = () if nodes.findings is None else _FIELD_KPIS
         self._unpublished = self._unpublished.difference(observation.kpis, field_kpis)
@@ -156,8 +158,8 @@ class _ClusterState:
             name: self._persistence[name].update(value, is_settling=name in settling) for name, value in values.items()
         }
         scores = self._detector.update(observation.plant_time_s, np.array(list(values.values())))
-        self._identifier.update(observation, self._bad_sensors.is_bad)
-        anomalies = list(self._anomalies(observation, nodes, verdicts, scores, gap_ticks))
+        self._identifier.update(for_model, self._bad_sensors.is_bad)
+        anomalies = list(self._anomalies(for_model, nodes, verdicts, scores, gap_ticks))
         if nodes.findings is not None:
             # A well is isolated, and a cluster that is unhealthy is healed first.
             is_unhealthy = any(verdicts[name].status in _OUTSIDE for name in SERVICE_KPIS if name in verdicts)
@@ -166,7 +168,7 @@ class _ClusterState:
             if weak_anomaly is not None:
                 anomalies.append(weak_anomaly)
         # Without these KPIs no measurement could refute the model, so healing searches instead of steering.
-        can_check_model = self._unpublished.isdisjoint(SERVICE_KPIS)
+        can_check_model = fits_model and self._unpublished.isdisjoint(SERVICE_KPIS)
         self.last = replace(
             nodes,
             kpis=MappingProxyType(verdicts),
@@ -178,7 +180,7 @@ class _ClusterState:
             scores=MappingProxyType(dict(zip(values, scores.score.tolist(), strict=True))),
             environment=self._identifier.environment() if can_check_model else None,
             costs=self._identifier.costs(),
-            forecasts=self._kpi_forecaster.update(observation),
+            forecasts=self._kpi_forecaster.update(for_model),
             limit_forecasts=self._limit_forecaster.update(observation, verdicts),
             unpublished=self._unpublished,
         )

@@ -16,7 +16,7 @@ import numpy as np
 from metrics.assessment import Assessment
 from metrics.haru import tuning
 from metrics.haru.plant_model import Bias, Environment
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 
 DISAGREEMENT_NAMED = 0.015  # between sensors and service; healthy clusters stay below 0.01
 COMMON_ERROR_NAMED = 0.05  # of the attempts; a bias of 0.3 rad gives that
@@ -93,7 +93,7 @@ def _causes_by_good_sensors(
     if assessment.shedding and assessment.costs is not None and assessment.costs.shed >= GAIN_MIN:
         sentence = f"{assessment.shedding} rejects more work than all other nodes together"
         causes.append(_Cause(sentence, f"check {assessment.shedding}"))
-    if parameters is not None:
+    if parameters is not None and parameters.fit_model:
         causes += () if assessment.environment is None else _by_model(assessment.environment, parameters)
         causes += [_Cause(text, "review CAF α") for text in _supply(assessment, parameters)]
     return causes
@@ -147,7 +147,7 @@ def _parts(environment: Environment, parameters: Parameters) -> Iterator[_Part]:
         return _Part(_Cause(sentence, REMEDIES[fields[0]]), without, parameters)
 
     def of_parameters(sentence: str, *fields: str) -> _Part:
-        without = replace(parameters, **{name: getattr(defaults, name) for name in fields})
+        without = parameters | defaults.only(fields)
         return _Part(_Cause(sentence, REMEDIES[fields[0]]), environment, without)
 
     for members, field in (("nodes", "frequency_spread"), ("clusters", "cluster_spread")):

@@ -75,6 +75,7 @@ class Kpi:
         aliases: names under which existing QECS clients know it, at the border only.
         meaning: a few words for operators, where the name does not explain itself.
         warning_limit: a limit for alerts alone, instead of `limit`: the result of a run does not depend on it.
+        is_own: whether the owner has declared it.
     """
 
     name: str
@@ -85,6 +86,11 @@ class Kpi:
     aliases: tuple[str, ...] = ()
     meaning: str = ""
     warning_limit: Limit | None = None
+    is_own: bool = False
+
+    def alert(self, ending: str) -> str:
+        """The name of the alert for its limit; an owner's KPIs share theirs. `ending` is Unhealthy or Critical."""
+        return kpi_alert(OWN_KPI.name if self.is_own else self.name, ending)
 
     @property
     def alert_limit(self) -> Limit | None:
@@ -187,14 +193,29 @@ REPORTED_ERRORS = replace(
 EVERY_KPI: Mapping[str, Kpi] = {**FLEET_CATALOGUE, **CATALOGUE}  # for tools that monitor all kinds of plants
 
 
+OWN_KPI = Kpi("kpi", "1", "A KPI that the configuration declares.", limit=_at_most(0.0, 0.0), is_own=True)  # for alerts
+
+
+def declared(name: str, limit: Limit, unit: str | None) -> Kpi:
+    """A KPI of the owner's. It may be one of a QECS cluster that has no limit otherwise."""
+    kpi = CATALOGUE.get(name) or replace(OWN_KPI, name=name)
+    return replace(kpi, unit=unit or kpi.unit, limit=limit, is_own=True)
+
+
 def kpi_alert(kpi: str, ending: str) -> str:
     """The name of the alert for a KPI's limit; `ending` is Unhealthy or Critical."""
     return f"Iace{kpi.title().replace('_', '')}{ending}"
 
 
-def shown(preferred: Sequence[str], catalogue: Mapping[str, Kpi]) -> tuple[str, ...]:
-    """Names of the KPIs to plot: `preferred` if the catalogue has them all, else the whole catalogue."""
-    return tuple(preferred) if catalogue.keys() >= set(preferred) else tuple(catalogue)
+def shown(preferred: Sequence[str], catalogue: Mapping[str, Kpi], values: Mapping[str, Sequence[float]]) -> list[str]:
+    """Names of the KPIs to plot: `preferred` if the catalogue has them all, else the whole catalogue.
+
+    The owner's KPIs come first. Beside them, only those are shown that have had `values`.
+    """
+    names = list(preferred if catalogue.keys() >= set(preferred) else catalogue)
+    own = [name for name, kpi in catalogue.items() if kpi.is_own]
+    known = (name for name in names if any(map(math.isfinite, values.get(name, ()))))
+    return list(dict.fromkeys([*own, *known])) if own else names
 
 
 def with_limits(

@@ -6,7 +6,6 @@ and a plant without nodes has no signals at all. `assessment.py` judges it.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from enum import IntEnum, StrEnum
@@ -20,6 +19,7 @@ from metrics.errors import BadDataError
 from metrics.excuses import Excused
 from metrics.figures import Usual
 from metrics.kpi import OwnChange
+from metrics.parameters import Parameters
 from metrics.server_choice import Choice
 
 Floats = NDArray[np.float64]
@@ -45,53 +45,6 @@ class Capability(StrEnum):
     LEDGER = "ledger"
     COMMIT = "commit"
     FAULTS = "faults"
-
-
-@dataclass(frozen=True, slots=True)
-class Parameters:
-    """The tunable parameters of QECS and their bounds (docs/qecs/model.md section 1).
-
-    Attributes:
-        lambda1: coupling within clusters, 0.01 to 1.
-        lambda2: coupling of the whole system, 0.01 to 1.
-        alpha: gain of the CAF emission law, 0 to 2.
-        action_cost_limit: I_lim, the budget of I_eff that the plant itself enforces, above 0 to 1.
-    """
-
-    lambda1: float = 0.30
-    lambda2: float = 0.35
-    alpha: float = 1.0
-    action_cost_limit: float = 0.05
-
-    def as_dict(self) -> dict[str, float]:
-        """The parameters by name."""
-        return {name: float(getattr(self, name)) for name in PARAMETER_BOUNDS}
-
-    @classmethod
-    def parse(cls, raw: Mapping[str, Any]) -> Parameters:
-        """Parameters from a mapping of exactly their names.
-
-        Raises:
-            BadDataError: a name is unknown or missing, or a value is not a finite number within its bounds.
-        """
-        problems = [f"{name} is not a parameter" for name in raw if name not in PARAMETER_BOUNDS]
-        for name, (low, high) in PARAMETER_BOUNDS.items():
-            value = raw.get(name)
-            if isinstance(value, bool) or not isinstance(value, int | float) or not math.isfinite(value):
-                problems.append(f"{name} must be a finite number, not {value!r}")
-            elif not low <= value <= high:
-                problems.append(f"{name} = {value} is outside {low} to {high}")
-        if problems:
-            raise BadDataError("parameters: " + "; ".join(problems))
-        return cls(**{name: float(raw[name]) for name in PARAMETER_BOUNDS})
-
-
-PARAMETER_BOUNDS: Mapping[str, tuple[float, float]] = {
-    "lambda1": (0.01, 1.0),
-    "lambda2": (0.01, 1.0),
-    "alpha": (0.0, 2.0),
-    "action_cost_limit": (0.001, 1.0),
-}
 
 
 @dataclass(frozen=True, slots=True)

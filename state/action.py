@@ -7,14 +7,15 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 from typing import TYPE_CHECKING
 
 from metrics.probe_hint import NO_HINT, ProbeHint, ProbeProtocol
 
 if TYPE_CHECKING:  # it imports numpy, which commands that only ask a daemon do without
-    from metrics.observation import NodeId, Parameters, ServiceId
+    from metrics.observation import NodeId, ServiceId
+    from metrics.parameters import Parameters
 
 
 class ExemptionKind(StrEnum):
@@ -121,6 +122,13 @@ class Propose(Command):
 
 
 @dataclass(frozen=True, slots=True)
+class TryParameters(Command):
+    """Try these values of parameters, and keep them or roll them back like any other trial."""
+
+    parameters: Mapping[str, float]
+
+
+@dataclass(frozen=True, slots=True)
 class DecideProposal(Command):
     """Approve or reject the improvement proposal `proposal`."""
 
@@ -141,6 +149,7 @@ NAMES: Mapping[type, str] = {
     Exempt: "exempt",
     EndExemption: "exempt end",
     Propose: "propose",
+    TryParameters: "proposal try",
     DecideProposal: "proposal decide",
 }
 
@@ -264,12 +273,12 @@ class ApplyParameters:
 
     def applied_to(self, present: Parameters) -> Parameters:
         """The parameters to write to a plant that has the `present` ones."""
-        set_by_others = {
-            name: value
-            for name, value in present.as_dict().items()
-            if self.replaces and all(value != setting[name] for setting in self.replaces)
+        replaceable = {
+            name
+            for name, value in present.items()
+            if not self.replaces or any(value == setting.get(name) for setting in self.replaces)
         }
-        return replace(self.parameters, **set_by_others)
+        return present | self.parameters.only(replaceable)
 
 
 Action = IsolateNode | RestoreNode | ApplyParameters

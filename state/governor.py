@@ -117,7 +117,7 @@ class Governor:
         watch = self.watch if settings.follows_changes else None
         self._nodes = NodeGovernance(self.policies, self._starts, self._workload, watch)
         self._trials = _make_trials(settings)
-        self._proposals = ProposalGovernance(self._trials)
+        self._proposals = ProposalGovernance(self._trials, settings.healing)
         self._operators = OperatorCommands(self._nodes, self._trials, self._proposals)
         self._last_good_parameters: Mapping[str, float] | None = None  # the parameters before the latest trial
 
@@ -125,6 +125,11 @@ class Governor:
     def policy(self) -> IsolationPolicy:
         """The common isolation policy."""
         return self._settings.isolation
+
+    @property
+    def healing(self) -> HealingPolicy:
+        """The policy of healing, with its declarations."""
+        return self._settings.healing
 
     @property
     def can_isolate(self) -> bool:
@@ -313,9 +318,8 @@ class Governor:
         is_correcting = self.state.phase is Phase.PHASE_IV and self._may_correct
         if is_governing or is_correcting:
             forbidden_by = self._guard_for_trials(assessment)
-            if is_governing:
-                self._proposals.start(draft, assessed, forbidden_by)
-            self._trials.start(draft, assessed, forbidden_by)  # unless a proposal's trial has begun
+            if not (is_governing and self._proposals.start(draft, assessed, forbidden_by)):
+                self._trials.start(draft, assessed, forbidden_by)  # unless a proposal's trial has begun
 
     def _enter_safe_mode_if_suspect(self, draft: Draft, assessment: Assessment) -> None:
         """Enter SAFE_MODE when the evidence as a whole is suspect; an open trial ends first."""
@@ -395,6 +399,7 @@ class Governor:
             suspected_by=self._suspected_by(assessment),
             renewals_forbidden_by=next((guard for guard in guards if guard in RENEWAL_GUARDS), None),
             may_repair=main_phase not in BEFORE_GOVERNING,
+            is_dry_run=Guard.DRY_RUN in guards,
             allows_returns=is_searching and guards == (Guard.TRIAL_OPEN,),
         )
 

@@ -15,7 +15,8 @@ from metrics.assessment import Assessment
 from metrics.cluster_work import ClusterWork
 from metrics.errors import BadDataError, InvariantBreachError
 from metrics.findings import Findings
-from metrics.observation import NO_SERVERS, BalancerNote, Capability, NodeId, Parameters, Servers, ServiceId, Topology
+from metrics.observation import NO_SERVERS, BalancerNote, Capability, NodeId, Servers, ServiceId, Topology
+from metrics.parameters import Parameters
 from state.action import RESTART, Action, Command, Readiness, Refusal, Reply, RunProgram
 from state.exit_codes import Outcome, PhaseResult
 from state.journal.records import (
@@ -547,6 +548,7 @@ class Answer:
         overruled: the guards that would have forbidden it to the policy.
         refusal: that of the guard, with its figures, if it forbade the command's action; else None.
         advice: what that refusal means for the operator; "" if the guard's own text says enough.
+        proposal: the id of the proposal that the command has made; None if it has made none.
     """
 
     accepted: bool
@@ -556,6 +558,7 @@ class Answer:
     overruled: tuple[str, ...] = ()
     refusal: Refusal | None = field(default=None, compare=False)
     advice: str = field(default="", compare=False)
+    proposal: str | None = None
 
     def refusal_fields(self) -> dict[str, Any] | None:
         """The refusal and its advice as the journal stores them, with finite numbers only; None without a refusal."""
@@ -571,6 +574,7 @@ class Answer:
     def repeat(cls, stored: Mapping[str, Any]) -> "Answer":
         """The answer that the journal has stored for an idempotency key."""
         answer = cls(bool(stored["accepted"]), str(stored["answer"]), guard=stored.get("guard"), repeated=True)
+        answer = replace(answer, proposal=stored.get("proposal"))
         if "refusal" not in stored:
             return answer
         fields: dict[str, Any] = {"observed": math.nan, "limit": math.nan, **stored["refusal"]}

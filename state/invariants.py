@@ -89,8 +89,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from metrics.errors import InvariantBreachError
-from metrics.observation import PARAMETER_BOUNDS, Topology
-from state.journal.records import POLICY, DurableState
+from metrics.observation import Topology
+from metrics.parameters import Parameters
+from state.healing import HealingPolicy
+from state.journal.records import POLICY, RETURN, UNDO, DurableState
 from state.machine.event import Phase
 from state.nodes.isolation import ROUNDING, IsolationPolicy, ServicePolicies
 
@@ -137,15 +139,16 @@ def intents_match_nodes(state: DurableState) -> str | None:
     return f"no record of {missing}" if missing else None
 
 
-def parameters_within_bounds(state: DurableState) -> str | None:
-    """12: the parameters of a trial, and those of its rollback, are within their bounds."""
-    if state.trial is None:
+def parameters_within_bounds(state: DurableState, policy: HealingPolicy) -> str | None:
+    """12: a step changes only declared parameters, within their ranges or back to the owner's values."""
+    trial = state.trial
+    if trial is None or trial.direction in (RETURN, UNDO):
         return None
-    for values in (state.trial.previous, state.trial.proposed):
-        for name, (low, high) in PARAMETER_BOUNDS.items():
-            if not low <= values[name] <= high:
-                return f"{name} = {values[name]} outside {low} to {high}"
-    return None
+    usual = {name: tuned.usual for name, tuned in state.tuned.items()}
+    changed = {
+        name: value for name, value in trial.proposed.items() if value not in (trial.previous[name], usual.get(name))
+    }
+    return policy.objection(Parameters.of(trial.previous), changed) or None
 
 
 def trial_has_its_phase(state: DurableState) -> str | None:
@@ -185,7 +188,6 @@ def ineffective_isolations_end(state: DurableState) -> str | None:
 BUDGETS = (budgets_hold, quorum_holds)
 ALWAYS = (
     intents_match_nodes,
-    parameters_within_bounds,
     trial_has_its_phase,
     safe_mode_has_a_reason,
     pause_is_kept,
@@ -199,6 +201,7 @@ def check(
     topology: Topology | None,
     *,
     isolated: Collection[str] | None = None,
+    healing: HealingPolicy | None = None,
 ) -> None:
     """Check every invariant; the budgets only if nodes are being isolated, since they limit actions.
 
@@ -210,6 +213,7 @@ def check(
         policies: have the budgets.
         topology: the plant's nodes and clusters; None until the plant is observed, when no node may be isolated.
         isolated: the nodes that the decision isolates; None if any node may have been isolated.
+        healing: has the declarations, if the decision takes a step of a trial; a reload may have changed them since.
 
     Raises:
         InvariantBreachError: an invariant does not hold.
@@ -219,6 +223,8 @@ def check(
     elif isolated is None or isolated:
         for budget in BUDGETS:
             _require(budget.__name__, budget(state, policies, topology, isolated))
+    if healing is not None:
+        _require(parameters_within_bounds.__name__, parameters_within_bounds(state, healing))
     for invariant in ALWAYS:
         _require(invariant.__name__, invariant(state))
 

@@ -11,17 +11,19 @@ A pause begins once every action has a reply or is marked unknown, an open trial
 probe are undone. From then on only time limits are renewed, until an operator resumes or the pause expires.
 """
 
-from collections.abc import Callable
+import hashlib
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Any
 
-from metrics.observation import Parameters, ServiceId
+from metrics.observation import ServiceId
+from metrics.parameters import Parameters
 from metrics.shell_text import iace_command
 from metrics.time_text import duration
 from state import action as cmd
 from state.action import Refusal
 from state.governor_inputs import Answer, Assessed, Commanded, Draft, SettingsBrought, known
-from state.healing import Change, Trials
+from state.healing import Change, HealingPolicy, Trials
 from state.journal import records
 from state.journal.records import POLICY, DurableState, ProposalRecord, ProposalStatus
 from state.journal.repair_records import UNDER_WAY, RepairStage
@@ -37,6 +39,7 @@ from state.nodes.guards.guards import SAFETY_GUARDS, AllowedActions, Guard
 from state.nodes.node_governance import NodeGovernance
 
 VERIFIED_AFTER_S = 600.0  # without SAFE_MODE or a pause, after which changed settings count as verified
+SUBMISSION_LIFETIME_S = 3600.0  # submitted values that guards have held back for so long are outdated
 WATCHING = frozenset({Phase.GOVERNING, Phase.ISOLATING, Phase.HEALING})
 
 
@@ -53,13 +56,52 @@ class ProposalGovernance:
     Volatile: the latest observation.
     """
 
-    def __init__(self, trials: Trials) -> None:
+    def __init__(self, trials: Trials, policy: HealingPolicy) -> None:
         self._trials = trials
+        self._policy = policy
         self._latest: Assessed | None = None
 
     def objection(self, record: ProposalRecord) -> str | None:
         """Why a proposal cannot be approved now, or None."""
-        return None if self._latest is None else _outdated(record, self._latest) or _useless(record, self._latest)
+        return None if self._latest is None else self._outdated(record, self._latest) or _useless(record, self._latest)
+
+    def submit(self, draft: Draft, values: Mapping[str, float], commanded: Commanded) -> str:
+        """Record a person's values as an approved proposal, and return its id."""
+        present = None if self._latest is None else self._latest.parameters
+        if present is None:
+            raise _RefusedError("the governed system shows no parameters at present", Guard.CAPABILITY)
+        objection = self._policy.objection(present, values)
+        _check(not objection, objection)
+        _check(present | values != present, "these values apply already")
+        origin = repr((sorted(values.items()), commanded.by, draft.now_s, list(draft.state.proposals)))
+        name = f"p-{hashlib.sha256(origin.encode()).hexdigest()[:12]}"
+        draft.record(
+            EventKind.PROPOSAL_WRITTEN,
+            id=name,
+            sha256="",
+            expires_s=draft.now_s + SUBMISSION_LIFETIME_S,
+            parameters=dict(values),
+            settings=None,
+            direction=records.SUBMITTED,
+            **{"from": present.as_dict()},
+        )
+        _decide(draft, draft.state.proposals[name], ProposalStatus.APPROVED, commanded.actor, commanded.reason)
+        if draft.state.trial is not None and draft.state.trial.proposal is None:
+            self._trials.interrupt(draft, f"the values of {commanded.by} come first")
+        return name
+
+    def _outdated(self, record: ProposalRecord, tick: Assessed) -> str | None:
+        """Why the parameters of a proposal can no longer be tried; None if they can."""
+        if record.parameters is None or tick.parameters is None:
+            return _changed_since(record, tick)
+        if objection := self._policy.objection(tick.parameters, record.parameters):
+            return objection
+        if record.direction == records.SUBMITTED:  # a person has chosen them, whatever applies until then
+            return None
+        is_broken = self._policy.limits.targets.keys() & set(tick.assessment.unhealthy(trusted=True))
+        if record.direction == records.APPROVED_SEARCH and not is_broken:
+            return "no limit is broken any more"
+        return _changed_since(record, tick)
 
     def advance(self, draft: Draft, tick: Assessed) -> None:
         """End proposals that are overdue or based on outdated parameters; verify settings after some time."""
@@ -72,7 +114,7 @@ class ProposalGovernance:
                 # A snapshot of an earlier release has no final status for a trial that proved nothing.
                 _decide(draft, record, ProposalStatus.KEPT, records.TRIAL, record.reason)
             elif record.open and state.phase is Phase.GOVERNING and state.trial is None:
-                reason = _outdated(record, tick)
+                reason = self._outdated(record, tick)
                 if reason is not None:
                     _decide(draft, record, ProposalStatus.EXPIRED, POLICY, reason)
             elif _in_force(record) and state.phase in WATCHING:
@@ -89,19 +131,24 @@ class ProposalGovernance:
         elif _in_force(record) and loaded.lacking:
             _decide(draft, record, ProposalStatus.ROLLED_BACK, loaded.by, loaded.lacking)
 
-    def start(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> None:
-        """Begin the trial of the oldest approved change of parameters, if no guard forbids it."""
+    def start(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> bool:
+        """Begin the trial of the oldest approved change of parameters, if no guard forbids it.
+
+        Returns:
+            whether a person's own values are waiting, so that IACE must begin no other trial.
+        """
         proposals = draft.state.proposals.values()
         approved = (r for r in proposals if r.status is ProposalStatus.APPROVED and r.parameters is not None)
         record = next(approved, None)
         if record is None or tick.parameters is None or draft.state.trial is not None:
-            return
+            return False
         if _useless(record, tick) is not None:
             draft.refuse(Refusal("heal", "environment_moved", record.id, 1.0, 0.0, draft.now_s))
-            return
+            return False
         reason = f"proposal {record.id}, approved by {record.by}"
         change = Change(record.direction, _target(record, tick.parameters), reason)
         self._trials.carry_out(draft, tick, forbidden_by, change, record.id)
+        return record.direction == records.SUBMITTED
 
 
 def _why_overdue(record: ProposalRecord) -> str:
@@ -114,7 +161,7 @@ def _why_overdue(record: ProposalRecord) -> str:
 
 
 def _target(record: ProposalRecord, parameters: Parameters) -> Parameters:
-    return Parameters.parse({**parameters.as_dict(), **(record.parameters or {})})
+    return parameters | (record.parameters or {})
 
 
 def _in_force(record: ProposalRecord) -> bool:
@@ -126,7 +173,7 @@ def _decide(draft: Draft, record: ProposalRecord, status: ProposalStatus, actor:
     draft.record(EventKind.PROPOSAL_DECIDED, id=record.id, status=status.value, by=actor, reason=reason)
 
 
-def _outdated(record: ProposalRecord, tick: Assessed) -> str | None:
+def _changed_since(record: ProposalRecord, tick: Assessed) -> str | None:
     """Name the parameters that have changed since the proposal was made; None if none has.
 
     α follows the supply automatically and does not affect the couplings, so it counts only if the proposal changes it.
@@ -205,6 +252,7 @@ class OperatorCommands:
             cmd.Exempt: self._exempt,
             cmd.EndExemption: self._end_exemption,
             cmd.Propose: lambda *_: _accepted("a report is being written; new proposals will be listed in a moment"),
+            cmd.TryParameters: self._try_parameters,
             cmd.DecideProposal: self._decide_proposal,
         }
 
@@ -234,7 +282,7 @@ class OperatorCommands:
             accepted=answer.accepted,
             answer=answer.text,
             guard=answer.guard,
-            **known(refusal=answer.refusal_fields()),
+            **known(refusal=answer.refusal_fields(), proposal=answer.proposal),
             **({"overruled": list(answer.overruled)} if answer.overruled else {}),
         )
         draft.answer = answer
@@ -514,6 +562,15 @@ class OperatorCommands:
         _check(command.node in draft.state.exemptions, f"{command.node} is not exempted")
         draft.record(EventKind.EXEMPTION_ENDED, node=command.node, by=commanded.actor)
         return _accepted(f"{command.node} may be isolated again")
+
+    def _try_parameters(
+        self, draft: Draft, command: cmd.TryParameters, commanded: Commanded, allowed: AllowedActions
+    ) -> Answer:
+        _check(not allowed.is_dry_run, "this is a dry run, which changes nothing", Guard.DRY_RUN)
+        name = self._proposals.submit(draft, command.parameters, commanded)
+        show = iace_command("proposals show", name)
+        text = f"proposal {name}: its trial begins as soon as the guards allow it; for its result: {show}"
+        return Answer(accepted=True, text=text, proposal=name)
 
     def _decide_proposal(
         self, draft: Draft, command: cmd.DecideProposal, commanded: Commanded, _allowed: AllowedActions

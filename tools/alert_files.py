@@ -23,6 +23,7 @@ _LABELS = re.compile(r"(- alert: (\w+)\n.*?severity: )[^\n]*(.*?summary: )[^\n]*
 _SELECTED_ALERTS = re.compile(r'alertname=~"([^"]+)"')
 _KPI_TABLE = "KPIs and their limits"
 _CHOSEN = 'job=~"$job",instance=~"$instance",plant=~"$plant"'
+_OWN = f'kpi!~"{"|".join(name for name, kpi in EVERY_KPI.items() if kpi.alert_limit)}"'  # selects an owner's KPIs
 _RUNBOOK = "http://{{{{ $labels.instance }}}}/runbooks/{}.md"
 
 
@@ -99,23 +100,29 @@ def _problem_rules() -> Iterator[str]:
 def _kpi_rules() -> Iterator[str]:
     """The alerts on the limits of a cluster's KPIs."""
     for alert in by_name().values():
-        kpi = EVERY_KPI[alert.kpi] if alert.subject is SubjectKind.KPI else None
-        if kpi is None or kpi.limit is None:
+        if alert.subject is not SubjectKind.KPI or not alert.kpi:
             continue
         is_critical = alert.severity is Severity.CRITICAL
         level = "critical" if is_critical else "healthy"
-        default = kpi.limit.critical if is_critical else kpi.limit.healthy
-        unit = "" if kpi.unit == "1" else f" {kpi.unit}"
-        labels = f'kpi="{kpi.name}",level="{level}"'
-        expression = (
-            f'{KPI_METRICS[kpi.name]}{{job="iace"}}\n'
-            f'and ignoring (kpi, level) kpi_level:iace_kpi_breach:avg1m{{job="iace",{labels}}} > 0.5'
-        )
-        description = (
-            f'{kpi.name} is {{{{ $value | printf "%.3g" }}}}{unit} at {{{{ $labels.instance }}}} and was '
-            f"{wrong_side(kpi.limit)} its {level} limit for most of the last minute. The limit is the current one "
-            f"there, iace_kpi_limit{{{labels}}}: {default:g}{unit} unless configured otherwise."
-        )
+        kpi = EVERY_KPI.get(alert.kpi)
+        breach = 'kpi_level:iace_kpi_breach:avg1m{{job="iace",{}}} > 0.5'
+        if kpi is None or kpi.limit is None:
+            labels = f'{_OWN},level="{level}"'
+            expression = f'iace_kpi_value{{job="iace"}}\nand ignoring (level) {breach.format(labels)}'
+            description = (
+                '{{ $labels.kpi }} is {{ $value | printf "%.3g" }} at {{ $labels.instance }} and was outside its '
+                f"{level} limit for most of the last minute."
+            )
+        else:
+            default = kpi.limit.critical if is_critical else kpi.limit.healthy
+            unit = "" if kpi.unit == "1" else f" {kpi.unit}"
+            labels = f'kpi="{kpi.name}",level="{level}"'
+            expression = f'{KPI_METRICS[kpi.name]}{{job="iace"}}\nand ignoring (kpi, level) {breach.format(labels)}'
+            description = (
+                f'{kpi.name} is {{{{ $value | printf "%.3g" }}}}{unit} at {{{{ $labels.instance }}}} and was '
+                f"{wrong_side(kpi.limit)} its {level} limit for most of the last minute. The limit is the current one "
+                f"there, iace_kpi_limit{{{labels}}}: {default:g}{unit} unless configured otherwise."
+            )
         annotations = {"description": description, "command": f"iace explain {alert.name}"}
         yield _rule(alert, expression, ("30s", "3m" if is_critical else "2m"), {"incident": "cluster"}, annotations)
 
@@ -132,13 +139,15 @@ def _breach_rules() -> Iterator[str]:
         expression = f'{limit}\n{sign} bool ignoring (kpi, level) group_left ()\n{KPI_METRICS[name]}{{job="iace"}}'
         lines = ["- record: kpi_level:iace_kpi_breach:bool", _expression(expression), *_table("labels", {"kpi": name})]
         yield "\n".join(lines)
+    own = _expression(f'iace_kpi_margin{{job="iace",{_OWN}}} < bool 0')
+    yield f"- record: kpi_level:iace_kpi_breach:bool\n{own}"
 
 
 def _rule(
     alert: Alert, expression: str, waits: tuple[str, str], labels: Mapping[str, str], annotations: Mapping[str, str]
 ) -> str:
     """An alerting rule; `waits` are those for its beginning and for its end."""
-    kpi = {"kpi": alert.kpi} if alert.kpi else {}
+    kpi = {"kpi": alert.kpi} if alert.kpi in EVERY_KPI else {}
     lines = [
         f"- alert: {alert.name}",
         _expression(expression),

@@ -52,7 +52,9 @@ def survey_cluster(config: Config) -> Survey:
     url = config.plant.url or ""
     timeout_s = config.plant.connect_s
     headers = plant_headers(config.plant)
-    with closing(HttpPlant(url, deadline_s=timeout_s, headers=headers, is_thorough=True)) as plant:
+    with closing(
+        HttpPlant(url, deadline_s=timeout_s, headers=headers, is_thorough=True, own_kpis=config.own_kpis)
+    ) as plant:
         survey = Survey(plant.connect(timeout_s))
         reads: list[tuple[Capability | None, Callable[[], object]]] = [
             (None, partial(_check_ticks, plant, survey, config)),

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 from controller.cluster.answer_checks import Survey, survey_cluster
 from controller.cluster.plants.wire import InvalidAnswerError
 from controller.cluster.support import BASIC_FEATURES, SIGNAL_FEATURES, features_within_reach
+from controller.config.policies import healing_policy
 from controller.config.settings import Config
 from controller.runtime.doctor_findings import remedy, require
 from metrics.errors import IaceError, UnsupportedError
@@ -20,7 +21,13 @@ def check_plant(config: Config) -> str:
     """Check each answer of the governed cluster; further lines say which route would add what."""
     with remedy(_START, IaceError), remedy(_CORRECT, InvalidAnswerError, UnsupportedError):
         survey = survey_cluster(config)
+    published = {} if survey.latest is None else survey.latest.kpis
+    missing = [name for name in config.own_kpis if name not in published]
+    require(not missing, f"the cluster does not publish {', '.join(missing)}", "publish it, or correct [kpi.NAME]")
     require(not survey.problems, ". ".join(survey.problems), _CORRECT)
+    present = None if survey.latest is None else survey.latest.parameters
+    unusable = "; ".join(() if present is None else healing_policy(config).problems(present).values())
+    require(not unusable, f"GET /parameters: {unusable}", "correct it, or [parameters.NAME]; IACE heals by the others")
     info = survey.info
     features = features_within_reach(info.capabilities)
     working = [feature.name for capability, feature in features.items() if capability in info.capabilities]
@@ -35,7 +42,7 @@ def _unfitting_limits(survey: Survey, config: Config) -> Iterator[str]:
     published = {} if survey.latest is None else survey.latest.kpis
     for name, kpi in config.catalogue().items():
         limit = kpi.limit
-        if limit is None or limit != CATALOGUE[name].limit or name not in published:
+        if limit is None or kpi.is_own or limit != CATALOGUE[name].limit or name not in published:
             continue
         value = published[name]
         status = limit.status(value)
@@ -71,7 +78,7 @@ def _further_fields(survey: Survey, config: Config) -> Iterator[str]:
     """What further KPIs and signals would add."""
     published = {} if survey.latest is None else survey.latest.kpis
     unpublished = [name for name, kpi in config.catalogue().items() if kpi.limit is not None and name not in published]
-    if unpublished:
+    if unpublished and ("coherence" in published or not config.own_kpis):
         route = "/observations" if Capability.NODES in survey.info.capabilities else "/system/status"
         yield f"IACE would also judge {' and '.join(unpublished)} if GET {route} had these KPIs"
     for feature, signals in SIGNAL_FEATURES.items():

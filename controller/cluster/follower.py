@@ -4,7 +4,7 @@ from typing import Any
 
 from controller.cluster.left_trial import FILE, TrialProcess
 from controller.cluster.phases.monitoring import ClusterMonitor
-from controller.config.settings import PlantSettings
+from controller.config.settings import Config
 from controller.loop.phases.follower import Surroundings
 from controller.runtime.operating_system import IS_POSIX
 from state.journal.records import DurableState
@@ -13,9 +13,9 @@ from state.journal.records import DurableState
 class HttpClusterFollower(ClusterMonitor):
     """Repeats the checks, and keeps a process ready that rolls an open trial back after a crash."""
 
-    def __init__(self, settings: PlantSettings, surroundings: Surroundings, *arguments: Any, **options: Any) -> None:  # noqa: ANN401 - those of the monitor
+    def __init__(self, config: Config, surroundings: Surroundings, *arguments: Any, **options: Any) -> None:  # noqa: ANN401 - those of the monitor
         super().__init__(*arguments, **options)
-        self._plant_settings = settings
+        self._config = config
         self._surroundings = surroundings
         self._trial_process: TrialProcess | None = None
 
@@ -24,7 +24,7 @@ class HttpClusterFollower(ClusterMonitor):
         if self._trial_process is None and not dry_run and IS_POSIX:
             surroundings = self._surroundings
             self._trial_process = TrialProcess(
-                self._plant_settings,
+                self._config,
                 surroundings.directory / FILE,
                 name=surroundings.record.run_id,
                 command=surroundings.release_command,

@@ -12,7 +12,7 @@ from typing import Any, NamedTuple
 
 from controller.cluster.plants.http import HttpPlant
 from controller.config.secrets import plant_headers
-from controller.config.settings import PlantSettings
+from controller.config.settings import Config, PlantSettings
 from controller.runtime.background_process import BackgroundProcess
 from controller.runtime.data_dir import DAEMON, OPEN, run_directory, run_numbers
 from controller.runtime.format_version import VERSION_KEY, read_document
@@ -20,7 +20,7 @@ from controller.runtime.leadership.plant_lease import LEASE_S
 from controller.runtime.readmission_process import RELEASED, is_governed, overwrite
 from controller.views.report.event_text import changes
 from metrics.errors import IaceError
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state.action import ApplyParameters
 from state.journal.records import UNDO, DurableState
 
@@ -33,7 +33,7 @@ class TrialProcess(BackgroundProcess):
     """The background process of a cluster's controller.
 
     Args:
-        plant: how the cluster is reached.
+        config: says how the cluster is reached.
         file: the `FILE` of this controller.
         name: of the run or daemon, for idempotency keys.
         command: the command that rolls a trial back immediately.
@@ -42,12 +42,12 @@ class TrialProcess(BackgroundProcess):
         NewerFormatError: a newer release has written `file`.
     """
 
-    def __init__(self, plant: PlantSettings, file: Path, *, name: str, command: str) -> None:
+    def __init__(self, config: Config, file: Path, *, name: str, command: str) -> None:
         read_document(file, FILE_VERSION)  # that of a newer release is not overwritten
         super().__init__(file)
-        access = plant.model_dump(include=_ACCESS, exclude_none=True)
+        access = config.plant.model_dump(include=_ACCESS, exclude_none=True)
         access |= {setting: str(value.absolute()) for setting, value in access.items() if isinstance(value, Path)}
-        self._head = {VERSION_KEY: FILE_VERSION, "plant": access, "command": command}
+        self._head = {VERSION_KEY: FILE_VERSION, "plant": access, "kpis": config.own_kpis, "command": command}
         self._name = name
         self._trial: dict[str, Any] | None = None
         self._is_written = False
@@ -108,7 +108,7 @@ class LeftTrial(NamedTuple):
         trial = self.left["trial"]
         with self._connected() as (plant, deadline_s):
             present = plant.parameters()
-            rollback = ApplyParameters(trial["key"], Parameters.parse(trial["previous"]), tuple(trial["own"]))
+            rollback = ApplyParameters(trial["key"], Parameters.of(trial["previous"]), tuple(trial["own"]))
             # After another controller has acted there, the values are its own.
             is_ours = plant.epoch_seen(deadline_s) <= trial["epoch"]
             restored = rollback.applied_to(present) if is_ours else present
@@ -139,7 +139,10 @@ class LeftTrial(NamedTuple):
     @contextmanager
     def _connected(self) -> Iterator[tuple[HttpPlant, float]]:
         settings = PlantSettings.model_validate(self.left["plant"])
-        plant = HttpPlant(settings.url or "", deadline_s=settings.deadline_s, headers=plant_headers(settings))
+        headers = plant_headers(settings)
+        plant = HttpPlant(
+            settings.url or "", deadline_s=settings.deadline_s, headers=headers, own_kpis=self.left["kpis"]
+        )
         with closing(plant):
             plant.connect(settings.connect_s)
             yield plant, settings.deadline_s

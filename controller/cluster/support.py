@@ -4,7 +4,7 @@ from collections.abc import Collection, Mapping
 from typing import NamedTuple
 
 from controller.cluster.ledger.check_results import LEDGER_CHECKS
-from controller.config.settings import PlantSettings
+from controller.config.settings import Config
 from metrics.gravity.reported_signals import PHASE_SIGNALS
 from metrics.observation import Capability
 from state.exit_codes import CheckResult, CheckStatus
@@ -59,10 +59,9 @@ def features_within_reach(capabilities: Collection[Capability]) -> dict[Capabili
     return {capability: feature for capability, feature in FEATURES.items() if feature.builds_on.issubset(capabilities)}
 
 
-def unavailable_checks(
-    capabilities: Collection[Capability], settings: PlantSettings, *, dry_run: bool
-) -> dict[str, str]:
+def unavailable_checks(capabilities: Collection[Capability], config: Config, *, dry_run: bool) -> dict[str, str]:
     """The reason why a check is unsupported or not permitted, by the name of the check."""
+    settings = config.plant
     reasons: dict[str, str] = {}
     if Capability.COMMIT not in capabilities:
         reasons |= dict.fromkeys(PROBE_CHECKS, "the plant accepts no transactions")
@@ -78,4 +77,6 @@ def unavailable_checks(
     elif dry_run or not settings.allow_fault_injection:
         remedy = "a dry run does not" if dry_run else "allow it with --allow-fault-injection"
         reasons[GATING] = f"injecting a dissonance disturbs the cluster: {remedy}"
+    elif config.mode_of("") != "act":
+        reasons[GATING] = "in this mode, IACE would not isolate the node with the injected dissonance"
     return reasons

@@ -137,7 +137,11 @@ class HttpCluster(ClusterSystem):
         plant = self.config.plant
         headers = plant_headers(plant)
         return HttpPlant(
-            plant.url or "", deadline_s=plant.deadline_s, headers=headers, monotonic_s=SystemClock().monotonic_s
+            plant.url or "",
+            deadline_s=plant.deadline_s,
+            headers=headers,
+            monotonic_s=SystemClock().monotonic_s,
+            own_kpis=self.config.own_kpis,
         )
 
     def make_lease_keeper(self, host: object | None) -> LeaseKeeper:
@@ -156,7 +160,7 @@ class HttpCluster(ClusterSystem):
     def _monitor_maker(self, surroundings: Surroundings) -> Callable[..., Follower]:
         from controller.cluster.follower import HttpClusterFollower
 
-        return partial(HttpClusterFollower, self.config.plant, surroundings)
+        return partial(HttpClusterFollower, self.config, surroundings)
 
 
 class RecordedCluster(ClusterSystem):

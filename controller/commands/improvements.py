@@ -1,10 +1,13 @@
-"""`iace proposals` lists, shows, verifies, approves and rejects improvement proposals."""
+"""`iace proposals` lists, shows, verifies, approves and rejects improvement proposals, and submits values."""
 
 from __future__ import annotations
 
 import argparse
+import math
+import re
 import sys
-from contextlib import closing
+import time
+from contextlib import closing, suppress
 
 from controller.commands import parser as cli
 from controller.commands.client import client_of, show
@@ -22,16 +25,21 @@ PROPOSAL_STATUSES = (
     "kept",
     "rollback_failed",
 )
+POLL_S = 1.0
+_TRY = "try your values of parameters, and wait for the verdict; exit code 1 unless they are kept"
 
 
 def add_commands(commands: cli.Commands) -> None:
     """Add the commands of this module."""
-    actions = cli.add_group(commands, "proposals", "list, show, approve or reject improvement proposals")
+    actions = cli.add_group(commands, "proposals", "list, show, approve or reject improvement proposals, or try values")
     listed = cli.add_command(actions, "list", _proposals)
     status = f"only proposals with this status: {'; '.join(PROPOSAL_STATUSES)}"
     cli.add_argument(listed, "--status STATUS", status, choices=("", *PROPOSAL_STATUSES))
     cli.add_options(listed, *cli.API_OPTIONS)
     add_control(actions, "new", "write a report and new proposals now, ahead of schedule", send("proposals"))
+    trial = add_control(actions, "try", _TRY, _try)
+    cli.add_argument(trial, "values NAME=VALUE", "a parameter and its new value", nargs="+", type=_assignment)
+    cli.add_argument(trial, "--no-wait", "end once the values are submitted", action="store_true")
     cli.add_command(actions, "show", _proposal, "proposal", *cli.API_OPTIONS)
     proof = cli.add_command(actions, "verify", _verify)
     cli.add_argument(proof, "files FILE", "the proposal as JSON, from the report or from the API", nargs="+")
@@ -50,6 +58,35 @@ def _proposal(options: argparse.Namespace) -> int:
     """Show one proposal in full."""
     answer = client_of(options).get("api", "proposals", options.proposal)["proposal"]
     return show(options, answer, "tables.proposal")
+
+
+def _assignment(text: str) -> tuple[str, float]:
+    name, _, value = text.partition("=")
+    with suppress(ValueError):
+        if name.strip() and math.isfinite(float(value)):
+            return name.strip(), float(value)
+    raise argparse.ArgumentTypeError(f"expected a name and a number, such as lambda2=0.5, got {text!r}")
+
+
+def _try(options: argparse.Namespace) -> int:
+    import uuid
+
+    client = client_of(options)
+    body = {"parameters": dict(options.values), "reason": options.reason}
+    answer = client.post("api", "proposals", "try", body=body, key=str(uuid.uuid4()))
+    if options.no_wait:
+        return show(options, answer, "tables.printable", answer["text"])
+    name = answer["proposal"]
+    last_progress = ""
+    while "outcome" not in (proposal := client.get("api", "proposals", name)["proposal"]):
+        state = client.get("api", "control", "state")["data"]
+        waits = {waiting["proposal"]: waiting["waits_for"] for waiting in state["waiting"] if waiting["guard"]}
+        progress = f"{name} waits for {waits.get(name, 'its verdict')}"
+        if re.sub(r"\d", "", progress) != re.sub(r"\d", "", last_progress):  # a count that goes on is no news
+            sys.stderr.write(f"iace: {progress}\n")
+        last_progress = progress
+        time.sleep(POLL_S)
+    return show(options, proposal, "tables.proposal") or int(proposal["status"] not in ("verified", "kept"))
 
 
 def _decide(options: argparse.Namespace) -> int:

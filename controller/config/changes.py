@@ -7,7 +7,9 @@ refused rather than silently ignored.
 from controller.config.settings import Config
 from controller.config.tables import settings_by_path
 
-CHANGEABLE = frozenset({"isolation", "repair", "services", "healing", "gravity", "kpi", "problems", "notify", "log"})
+CHANGEABLE = frozenset(
+    {"isolation", "repair", "services", "healing", "parameters", "gravity", "kpi", "problems", "notify", "log"}
+)
 
 
 def changed(old: Config, new: Config) -> tuple[str, ...]:
@@ -21,7 +23,9 @@ def changed(old: Config, new: Config) -> tuple[str, ...]:
 def fixed(path: str) -> bool:
     """Whether a change of the setting needs a restart of the daemon."""
     section, _, rest = path.partition(".")
-    return section not in CHANGEABLE or (section == "services" and ".fleet." in rest)
+    is_changeable = section in CHANGEABLE or path == "plant.mode"
+    is_changeable &= not (section == "kpi" and rest.endswith(".side"))  # a new KPI needs new series in the stores
+    return not is_changeable or (section == "services" and ".fleet." in rest)
 
 
 def _flap_limits(config: Config) -> set[str]:

@@ -15,8 +15,9 @@ import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import chain, islice
 from pathlib import Path
-from typing import Any, get_origin
+from typing import Any, NamedTuple, get_origin
 
 from pydantic import BaseModel, TypeAdapter, ValidationError
 
@@ -52,15 +53,21 @@ _WITHOUT_INFLUENCE = frozenset(
     | {"plant.url", "plant.recording", "plant.recording_as", "plant.token_file"}
     | {"plant.user", "plant.password_file", "plant.headers", "plant.probe_fields", "fleet.log"}
 )
-_UNSET_BEFORE = frozenset({"services", "fleet.service"})  # if unset, they do not change the fingerprint
+_UNSET_BEFORE = frozenset({"services", "parameters", "fleet.service"})  # if unset, they do not change the fingerprint
 
 
 # Unless they are set, these follow the size of a service, or the pace of the plant.
 _FITTED = {"isolation": {*for_size(PAIR), *for_size(PAIR, quorum=1)}, "schedule": {"deadline_s"}}
+_LINES_TRIED = 50  # each needs the file to be parsed again
 _HIDDEN = "**********"  # what pydantic shows of a secret
 
 
-_Layer = tuple[Nested, str]  # the values from one source, and its name, which is formatted with the variable
+class _Layer(NamedTuple):
+    """The values from one source."""
+
+    values: Nested
+    origin: str  # it is formatted with the variable
+    text: str = ""  # of a file
 
 
 def load(
@@ -116,7 +123,7 @@ class Source:
         Raises:
             ConfigInvalidError: as for `load`; or the file was deleted.
         """
-        values = _read(self.file)
+        values, text = _read(self.file)
         if values is None and (self._is_found or chosen(self.path, self.environ) is not None):
             problem = "the file does not exist; to use the defaults, create an empty one"
             raise ConfigInvalidError(str(self.file), [problem])
@@ -128,7 +135,11 @@ class Source:
         for section, settings in self.overrides.items():
             values_by_key = {key: value(lower) if callable(value) else value for key, value in settings.items()}
             flags[section] = {key: value for key, value in values_by_key.items() if value is not None}
-        layers = (values or {}, f"in {source}"), (variables, "from {variable}"), (flags, self.overridden)
+        layers = (
+            _Layer(values or {}, f"in {source}", text),
+            _Layer(variables, "from {variable}"),
+            _Layer(flags, self.overridden),
+        )
         config = _validated(layers, source, unknown)
         if self.governs:
             check_plant_kind(config, source)
@@ -217,15 +228,16 @@ def _has_influence(path: str, value: object) -> bool:
     return path not in _WITHOUT_INFLUENCE and not is_unset
 
 
-def _read(path: Path) -> Nested | None:
-    """Parse the file; None if it does not exist. An unreadable one is an error, as it may exist."""
+def _read(path: Path) -> tuple[Nested | None, str]:
+    """The file's values, or None without a file, and its text. An unreadable one is an error, as it may exist."""
     try:
         raw = read_start(path)
         if len(raw) <= FILE_BYTES_MAX:
-            return load_toml(toml_text(raw))
+            text = toml_text(raw)
+            return load_toml(text), text
         problem = f"expected at most {FILE_BYTES_MAX} bytes of TOML, got a larger file"
     except FileNotFoundError:
-        return None
+        return None, ""
     except (OSError, NotTextError) as error:
         problem = f"cannot be read: {read_failure(error)}"
     except DocumentError as error:
@@ -276,8 +288,8 @@ def _validated(layers: Sequence[_Layer], source: str, unknown: Sequence[str]) ->
     Rules over several settings are only checked if each setting is valid.
     """
     document: Nested = {}
-    for values, _ in layers:
-        document = _laid_over(document, values)
+    for layer in layers:
+        document = _laid_over(document, layer.values)
     try:
         config = Config.model_validate(document)
         problems = list(rule_problems(config))
@@ -304,10 +316,32 @@ def _laid_over(base: Mapping[str, Any], override: Mapping[str, Any]) -> Nested:
 
 def _where(path: str, layers: Sequence[_Layer]) -> str:
     """Name the source of the value at `path`, or of the table there."""
-    settings = [(setting, origin) for values, origin in reversed(layers) for setting, _ in settings_by_path(values)]
-    origins = [origin for setting, origin in settings if setting == path]
-    origins += [origin for setting, origin in settings if setting.startswith(f"{path}.")]
-    return f" ({origins[0].format(variable=_variable(path))})" if origins else ""
+    exact = (layer for layer in reversed(layers) if path in dict(settings_by_path(layer.values)))
+    layer = next(chain(exact, (layer for layer in reversed(layers) if _has(layer.values, path))), None)
+    if layer is None:
+        return ""
+    return f" ({layer.origin.format(variable=_variable(path))}{_line_of(path, layer.text)})"
+
+
+def _has(values: Mapping[str, Any], path: str) -> bool:
+    """Whether there is a setting or a table at this path; a name may have dots."""
+    tables = (
+        (key, value) for key, value in values.items() if isinstance(value, Mapping) and path.startswith(f"{key}.")
+    )
+    return path in values or any(_has(table, path.removeprefix(f"{key}.")) for key, table in tables)
+
+
+def _line_of(path: str, text: str) -> str:
+    """Name the line of a file that declares a KPI or a parameter, or sets a key of it; "" for any other setting."""
+    if not path.startswith(("kpi.", "parameters.")):
+        return ""
+    lines = text.splitlines()
+    numbers = (number for number, line in enumerate(lines, 1) if path.rpartition(".")[2] in line)
+    for number in islice(numbers, _LINES_TRIED):
+        with suppress(DocumentError):
+            if _has(load_toml("\n".join(lines[:number])), path):
+                return f", line {number}"
+    return ""
 
 
 def _variable(path: str) -> str:

@@ -18,6 +18,7 @@ class System(StrEnum):
 COMMON = (
     "plant.kind",
     "plant.url",
+    "plant.mode",
     "isolation.fraction_max",
     "repair.command",
     "notify.url",
@@ -48,6 +49,7 @@ ONLY_FOR = {
         "gravity.warm_up_s",
         "isolation.doubt_ticks",
         "healing",
+        "parameters",
         "ledger",
     ),
     System.SERVERS: (

@@ -6,7 +6,7 @@ from functools import cache
 
 from controller.config.secret_variables import passed_variables
 from controller.config.service_texts import annotated
-from controller.config.settings import Config
+from controller.config.settings import Config, ParameterSettings
 from controller.config.sizes import may_leave_one
 from controller.config.system_kinds import declared_system
 from metrics.assessment import PlantAssessor
@@ -14,7 +14,8 @@ from metrics.kpi import critical_errors
 from metrics.observation import ServiceId
 from metrics.store.rollups import Retention
 from state.governor import GovernorSettings
-from state.healing import SUPPLY_KPI, HealingPolicy, Limits
+from state.healing import HealingPolicy
+from state.healing.declarations import QECS_PARAMETERS, Limits, Target, Tunable
 from state.nodes.changes.watch import HealthyShares
 from state.nodes.isolation import IsolationPolicy, Mode
 from state.nodes.repair_policy.policy import ProbePolicy, RepairPolicy
@@ -43,6 +44,8 @@ def governor_settings(
 
     if system.has_services:
         common = _for_servers(common, config.isolation.model_fields_set)
+    else:
+        common = replace(common, mode=Mode(config.mode_of("")))
 
     @cache
     def policy(service: ServiceId, nodes: int, texts: tuple[tuple[str, str], ...]) -> IsolationPolicy:
@@ -111,13 +114,25 @@ def retention(config: Config) -> Retention:
 
 
 def healing_policy(config: Config) -> HealingPolicy:
-    """The settings of healing, with the configured limits of the KPIs that it can affect."""
-    kpis = config.catalogue().values()
-    limits = Limits(**{kpi.name: kpi.limit.healthy for kpi in kpis if kpi.name in Limits._fields and kpi.limit})
+    """The settings of healing, with the declared KPIs and parameters."""
+    limited = {name: (kpi, kpi.limit) for name, kpi in config.catalogue().items() if kpi.limit is not None}
+    own = tuple(Target.declared(name, limit) for name, (kpi, limit) in limited.items() if kpi.is_own)
+    bounds = {name: limit.healthy for name, (_, limit) in limited.items() if name in Limits().judged}
     settings = config.healing.model_dump(exclude={"auto_apply", "preventive"})
     if "alpha_every_s" in config.healing.model_fields_set:
         settings["urgent_alpha_every_s"] = config.healing.alpha_every_s
-    for kpi in kpis:
-        if kpi.name == SUPPLY_KPI and kpi.limit:
-            settings["delta_entropy_max"] = kpi.limit.healthy
-    return HealingPolicy(**settings, preventive=config.preventive, limits=limits)
+    limits = Limits(**bounds, own=own)  # type: ignore[arg-type]  # these names are its numbers
+    return HealingPolicy(**settings, preventive=config.preventive, limits=limits, parameters=_parameters(config))
+
+
+def _parameters(config: Config) -> tuple[Tunable, ...]:
+    """The declared parameters, or those of a QECS cluster if the owner has declared no other."""
+    defaults = {parameter.name: parameter for parameter in QECS_PARAMETERS}
+    has_own = not defaults.keys() >= config.parameters.keys()
+    parameters = []
+    for name in config.parameters if has_own else defaults:
+        table = config.parameters.get(name, ParameterSettings())
+        low, high = table.range_of(name)
+        parameter = defaults.get(name) or Tunable.declared(name, low, high, is_whole=table.whole)
+        parameters.append(replace(parameter, low=low, high=high, mode=Mode(table.mode or config.mode_of(""))))
+    return tuple(parameters)

@@ -75,7 +75,7 @@ _HEADINGS = {
     System.QECS: {
         "Simulation, recordings and probes": ("plant",),
         "Gravity and sensors": ("gravity", "isolation"),
-        "Healing": ("healing",),
+        "Healing": ("healing", "parameters"),
         "Ledger": ("ledger",),
     },
     System.SERVERS: {
@@ -110,7 +110,7 @@ _KPI_HEAD = """
 ### Limits of the KPIs of {}: [kpi.NAME]
 
 The limits of a KPI: outside `healthy` it is unhealthy, outside `critical` it is critical. A limit that is not set keeps
-its default. Only these KPIs have limits:
+its default. A cluster may also have [KPIs of your own](qecs/own-system.md). These KPIs have limits:
 
 | KPI | unit | good side | `healthy` | `critical` | meaning |
 |---|---|---|---|---|---|"""

@@ -1,16 +1,21 @@
 """Checks the rules that involve several settings, or need more than a limit."""
 
+import math
 import operator
 import re
 from collections.abc import Iterator, Sequence
 
 from controller.config.check_names import ACCEPTABLE_CHECKS, checks_named_by
-from controller.config.settings import Config, IsolationSettings, merged
+from controller.config.marks import System, system_of
+from controller.config.settings import Config, IsolationSettings, ParameterSettings, merged
+from controller.config.tables import settings_by_path
 from controller.runtime.clock import utc_ns
 from controller.runtime.endpoint import is_service_url, parse_endpoint, parse_webhook
+from controller.runtime.suggestions import suggestion
 from controller.sources.settings import fleet_problems
 from metrics.errors import ConfigInvalidError
-from metrics.kpi import Side
+from metrics.kpi import Limit, Side
+from metrics.parameters import PARAMETER_BOUNDS
 from state.nodes.repair_policy.policy import PLACEHOLDERS
 
 _HEADER = re.compile(r"[A-Za-z0-9-]+")
@@ -20,6 +25,17 @@ _SECRET_HEADERS = frozenset({"authorization", "proxy-authorization", "cookie"})
 _PASSWORD = re.compile(r"\bpassword\s*=|^\w+://[^/@]*:[^/@]*@")
 
 _PLACEHOLDER = re.compile(r"\{\{(\w+)\}\}")
+
+_DECLARED_NAME = re.compile(r"[A-Za-z][A-Za-z0-9_-]{0,63}")
+_NAME_RULE = "expected a name of up to 64 letters, digits, _ and -, that begins with a letter"
+# Fields of a cluster's answers and of IACE's, and figures of a trial, that stand beside the KPIs.
+_RESERVED_KPI = re.compile(
+    r"cs|timestamp|safe_mode|status|system_metrics|ticks?|violation|objective|.*_se"
+    r"|phase|system_health|outdated|blind_spot|slow_share_of|forecasts|plant_time_s|parameters|gravity_well_count|kpi"
+)
+OWN_PARAMETERS_MAX = 12
+OWN_KPIS_MAX = 20
+VALUE_MAX = 1e15  # whole numbers up to here are exact as floats
 
 _ORIGIN = re.compile(r"https?://[^\s/?#@]+")
 
@@ -38,7 +54,19 @@ Problems = Iterator[tuple[str, str]]  # the path of a setting, and what is wrong
 
 def rule_problems(config: Config) -> Problems:
     """All violated rules of a configuration whose individual fields are valid."""
-    for rule in (_plant, _journal, _order, _addresses, _notify, _repairs, _kpis, _fleet, _services):
+    for rule in (
+        _plant,
+        _journal,
+        _order,
+        _addresses,
+        _notify,
+        _repairs,
+        _kpis,
+        _parameters,
+        _fleet,
+        _services,
+        _for_servers,
+    ):
         yield from rule(config)
 
 
@@ -189,15 +217,67 @@ def _repairs(config: Config) -> Problems:
 
 def _kpis(config: Config) -> Problems:
     catalogue = config.known_kpis()
-    limited = ", ".join(kpi.name for kpi in catalogue.values() if kpi.alert_limit is not None)
-    for name, limits in config.kpi.items():
-        path, default = f"kpi.{name}", catalogue[name].alert_limit if name in catalogue else None
-        if default is None:
-            yield path, f"{'this KPI has no limits' if name in catalogue else 'unknown KPI'}; expected one of {limited}"
-            continue
-        limit, is_minimum = default.moved(limits.healthy, limits.critical), default.side is Side.AT_LEAST
-        if limit.critical is None or limit.critical == limit.healthy:
-            continue
-        if (limit.critical > limit.healthy) is is_minimum:
-            relation = "above" if is_minimum else "below"
-            yield path, f"critical ({limit.critical}) must not be {relation} healthy ({limit.healthy})"
+    if sum(table.side is not None for table in config.kpi.values()) > OWN_KPIS_MAX:
+        yield "kpi", f"expected at most {OWN_KPIS_MAX} KPIs of your own"
+    for name, table in config.kpi.items():
+        path = f"kpi.{name}"
+        default = catalogue[name].alert_limit if name in catalogue else None
+        if default is not None and (table.side or table.unit):
+            yield path, "IACE knows the side and the unit of this KPI: set only healthy and critical"
+        elif default is not None:
+            yield from _order_of_limits(path, default.moved(table.healthy, table.critical))
+        elif config.plant.kind == "fleet" or table.side is None:
+            limited = ", ".join(kpi.name for kpi in catalogue.values() if kpi.alert_limit is not None)
+            own = "" if config.plant.kind == "fleet" else '. For a KPI of your own, set side = "at_least" or "at_most"'
+            yield (
+                path,
+                f"{'this KPI has no limits' if name in catalogue else 'unknown KPI'}; expected one of {limited}{own}",
+            )
+        elif not _DECLARED_NAME.fullmatch(name):
+            yield path, _NAME_RULE
+        elif _RESERVED_KPI.fullmatch(name):
+            yield path, "IACE uses this name itself: publish the KPI under another one"
+        elif table.healthy is None:
+            yield path, "a KPI of your own needs its limit: set healthy"
+        else:
+            yield from _order_of_limits(path, Limit(Side(table.side), table.healthy, table.critical))
+
+
+def _order_of_limits(path: str, limit: Limit) -> Problems:
+    is_minimum = limit.side is Side.AT_LEAST
+    if limit.critical not in (None, limit.healthy) and ((limit.critical or 0.0) > limit.healthy) is is_minimum:
+        relation = "above" if is_minimum else "below"
+        yield path, f"critical ({limit.critical}) must not be {relation} healthy ({limit.healthy})"
+
+
+def _parameters(config: Config) -> Problems:
+    if len(config.parameters) > OWN_PARAMETERS_MAX:
+        yield "parameters", f"expected at most {OWN_PARAMETERS_MAX}, got {len(config.parameters)}"
+    for name, table in config.parameters.items():
+        if config.plant.kind == "fleet":
+            yield f"parameters.{name}", 'servers behind a load balancer have no parameters; they need kind = "http"'
+        elif problem := _parameter_problem(name, table):
+            yield f"parameters.{name}", problem
+
+
+def _parameter_problem(name: str, table: ParameterSettings) -> str:
+    low, high = table.range_of(name)
+    lowest, highest = PARAMETER_BOUNDS.get(name, (-VALUE_MAX, VALUE_MAX))
+    rules = (
+        (not _DECLARED_NAME.fullmatch(name), _NAME_RULE),
+        (math.isnan(low + high), f"a parameter of your own needs min and max{suggestion(name, PARAMETER_BOUNDS)}"),
+        (low >= high, f'min ({low:g}) must be below max ({high:g}); to keep a value, set mode = "observe"'),
+        (low < lowest or high > highest, f"expected a range within {lowest:g} to {highest:g}"),
+        (table.whole and name in PARAMETER_BOUNDS, "this parameter of a QECS cluster is no whole number"),
+        (table.whole and bool(low % 1 or high % 1), "min and max of a whole number must be whole too"),
+    )
+    return next((problem for is_broken, problem in rules if is_broken), "")
+
+
+def _for_servers(config: Config) -> Problems:
+    """The settings that a cluster would ignore. Backtests of servers use the default kind, so that may have them."""
+    if config.plant.kind != "http":
+        return
+    for path, _ in settings_by_path(config.model_dump(exclude_defaults=True)):
+        if system_of(path) is System.SERVERS and path != "services.*.mode":
+            yield path, "applies only to servers behind a load balancer, and not to a cluster: remove it"

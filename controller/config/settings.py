@@ -5,6 +5,7 @@ generated from here. A model validates its own fields. Rules over several settin
 reads the values. `marks.py` says which settings are common, and which apply to only one kind of system.
 """
 
+import math
 from collections.abc import Collection, Iterable, Mapping
 from fnmatch import fnmatchcase
 from pathlib import Path
@@ -28,8 +29,12 @@ from metrics.kpi import (
     SLOW_RATIO,
     SLOW_TIME,
     Kpi,
+    Limit,
+    Side,
+    declared,
     with_limits,
 )
+from metrics.parameters import PARAMETER_BOUNDS
 
 
 class IsolationSettings(Section):
@@ -200,7 +205,7 @@ class ServiceSettings(Section):
 
     mode: Literal["observe", "approve", "act"] | None = None
     """What IACE does about a bad server: `observe` reports it, `approve` waits for `iace approve`, `act` isolates it.
-    Not set: `act`. `[services."*"]` sets it for every service, new ones included."""
+    Not set: `plant.mode`. `[services."*"]` sets it for every service, new ones included."""
     isolation: ServiceIsolation = ServiceIsolation()
     """A separate table."""
     repair: ServiceRepair = ServiceRepair()
@@ -249,6 +254,9 @@ class PlantSettings(Section):
     kind: Literal["embedded", "http", "replay", "fleet"] = "embedded"
     """Kind of plant: `embedded` runs in this process and in virtual time, `http` is a QECS server, `replay` observes a
     recording, `fleet` is any servers behind a load balancer."""
+    mode: Literal["observe", "approve", "act"] = "act"
+    """What IACE does about a bad node or a broken limit: `observe` reports it, `approve` waits for your approval, and
+    `act` isolates and heals. A service or a parameter may have its own mode."""
     url: str | None = None
     """Base address of the `http` server, or of the `fleet`'s Prometheus, which HAProxy does without."""
     recording: str | None = Field(default=None, min_length=1)
@@ -330,12 +338,37 @@ class ScheduleSettings(Section):
 
 
 class KpiSettings(Section):
-    """The limits of one KPI."""
+    """The limits of one KPI. With a `side`, it declares any number that a cluster publishes under this name."""
 
+    side: Literal["at_least", "at_most"] | None = None
+    """Whether the healthy values are at least or at most `healthy`. Only for a KPI of your own."""
+    unit: str | None = Field(default=None, min_length=1, max_length=20)
+    """The unit of a KPI of your own, for screens."""
     healthy: float | None = None
     """The KPI is unhealthy outside this limit."""
     critical: float | None = None
     """The KPI is critical outside this limit."""
+
+
+class ParameterSettings(Section):
+    """A parameter that [healing](qecs/own-system.md) may change.
+
+    One of your own replaces the four of a QECS cluster. Give these a table too, if IACE should still change them.
+    """
+
+    min: float | None = None
+    """The lowest value that IACE sets; needed for a parameter of your own."""
+    max: float | None = None
+    """The highest value that IACE sets; needed for a parameter of your own."""
+    whole: bool = False
+    """Whether its values are whole numbers."""
+    mode: Literal["observe", "approve", "act"] | None = None
+    """Whether IACE never changes it, only after an approval, or by itself. Not set: `plant.mode`."""
+
+    def range_of(self, name: str) -> tuple[float, float]:
+        """The range of the parameter with this name; an end that is not known is NaN."""
+        low, high = PARAMETER_BOUNDS.get(name, (math.nan, math.nan))
+        return low if self.min is None else self.min, high if self.max is None else self.max
 
 
 class GravitySettings(Section):
@@ -365,7 +398,8 @@ class HealingSettings(Section):
     the supply back to its start. A supply that runs away is corrected in any case. Not set: yes on `embedded`,
     no elsewhere."""
     step: float = _number(1.5, "1", gt=1, le=4)
-    """Largest factor by which a coupling changes at a time, in a cluster that IACE has no model of."""
+    """Largest factor by which a coupling changes at a time, in a cluster that IACE has no model of. The steps of your
+    own parameters grow with it."""
     trigger_ticks: int = _number(10, "ticks", ge=1)
     """A trial starts if a KPI is outside its limit in more than half of these ticks and the environment explains it.
     If the cluster is about to collapse, one tick is enough."""
@@ -595,6 +629,7 @@ class Config(Section):
     fleet: FleetSettings = FleetSettings()
     schedule: ScheduleSettings = ScheduleSettings()
     kpi: dict[str, KpiSettings] = Field(default_factory=dict)
+    parameters: dict[str, ParameterSettings] = Field(default_factory=dict)
     gravity: GravitySettings = GravitySettings()
     isolation: IsolationSettings = IsolationSettings()
     repair: RepairSettings = RepairSettings()
@@ -661,7 +696,7 @@ class Config(Section):
 
     def mode_of(self, service: str) -> str:
         """What IACE does about a bad server of a service: "observe", "approve" or "act"."""
-        return next((table.mode for table in reversed(self.tables_of(service)) if table.mode), "act")
+        return next((table.mode for table in reversed(self.tables_of(service)) if table.mode), self.plant.mode)
 
     def tables_of(self, service: str) -> list[ServiceSettings]:
         """The tables that apply to a service, the strongest last; recordings and logs may have only its short name."""
@@ -689,6 +724,11 @@ class Config(Section):
         """The plant's name in a shared journal."""
         return self.journal.name or self.plant.url or self.plant.kind
 
+    @property
+    def own_kpis(self) -> tuple[str, ...]:
+        """The names of the KPIs that the owner has declared."""
+        return tuple(name for name, table in self.kpi.items() if table.side is not None)
+
     def known_kpis(self) -> Mapping[str, Kpi]:
         """The KPIs of the plant, with their default limits: a fleet has those with a signal."""
         if self.plant.kind != "fleet":
@@ -701,5 +741,11 @@ class Config(Section):
 
     def catalogue(self) -> Mapping[str, Kpi]:
         """The KPIs of the plant, with the configured limits."""
-        limits = {name: limits.model_dump(exclude_none=True) for name, limits in self.kpi.items()}
-        return with_limits(limits, self.known_kpis())
+        known = dict(self.known_kpis())
+        for name, table in self.kpi.items():
+            if table.side is not None and table.healthy is not None:
+                known[name] = declared(name, Limit(Side(table.side), table.healthy), table.unit)
+        bounds = {"healthy", "critical"}
+        return with_limits(
+            {name: table.model_dump(include=bounds, exclude_none=True) for name, table in self.kpi.items()}, known
+        )

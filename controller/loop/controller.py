@@ -31,6 +31,7 @@ from state.governor_inputs import ConfigReloaded, Decision, PhaseEnded, PlantLos
 from state.journal.records import DurableState
 from state.machine.event import BEFORE_GOVERNING, Phase
 from state.nodes.evidence.workload import HISTORY_TICKS
+from state.nodes.isolation import Mode
 
 HISTORY_VALUES_MAX = 50_000  # nodes times ticks, which a daemon reads before it begins to observe
 LOST = "the plant was lost"
@@ -287,6 +288,7 @@ class Controller:
         """
         info = connection.info
         is_wanted = self._settings.healing.enabled or Capability.PARAMETERS not in info.unannounced
+        is_wanted &= any(parameter.mode is not Mode.OBSERVE for parameter in self._settings.healing.parameters)
         may_set_parameters = Capability.PARAMETERS in info.capabilities and is_wanted and not self._settings.dry_run
         if connection.claims and may_set_parameters and self.governor.state.trial is None:
             self._epoch_claim.send(connection.plant, f"{connection.name}/{connection.epoch}/claim", connection.epoch)

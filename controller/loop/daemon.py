@@ -171,7 +171,7 @@ class Daemon(DaemonQueries):
             if leadership.lease.succeeds:
                 self.connection.take_over = True
                 self._controller.interrupted = "another controller led before"
-        self.connection.publisher.on_forecast = self.report_asked.set  # its proposal must not wait for minutes
+        self.connection.publisher.ask_for_proposals = self.report_asked.set  # they must not wait for minutes
         self._governor = self.connection.governor
         self._stored_changes = journal.noted(CHANGES_NOTE) or self._governor.watch.stored()
         self._governor.watch.resume(self._stored_changes)
@@ -724,6 +724,7 @@ class Daemon(DaemonQueries):
             held_by=self.connection.lease.refused_by,
             undecided=self._undecided,
             no_healing=self._controller.no_healing,
+            healing=self._governor.healing,
             policies=self._governor.policies,
             only_service=self._config.only_service,
             annotations=self.connection.plant.service_settings(),

@@ -17,7 +17,8 @@ from controller.runtime.plant import Plant
 from controller.views.report.run_record import Recorded
 from metrics.assessment import Assessment, PlantAssessor
 from metrics.kpi import SETTLING_TICKS, OwnChange
-from metrics.observation import NodeId, Observation, Parameters, Topology
+from metrics.observation import NodeId, Observation, Topology
+from metrics.parameters import PARAMETER_BOUNDS, Parameters
 from state import invariants
 from state.action import Action, ApplyParameters, Refusal, Reply, RunProgram
 from state.governor import EVIDENCE_MAX_S, Governor, GovernorSettings
@@ -166,7 +167,15 @@ class Loop:
             if self._last_tick < 0:  # after a start, actions precede the first tick
                 self._settled_at = {change: observation.tick + SETTLING_TICKS[change] for change in self._settled_at}
             self._last_tick = observation.tick
-            yield observation, lag_s
+            yield self._with_declared_parameters(observation), lag_s
+
+    def _with_declared_parameters(self, observation: Observation) -> Observation:
+        """The observation without parameters that neither healing nor the model of a QECS cluster knows."""
+        shown = observation.parameters
+        if shown is None:
+            return observation
+        declared = shown.only({*PARAMETER_BOUNDS, *(parameter.name for parameter in self.governor.healing.parameters)})
+        return observation if declared is shown else replace(observation, parameters=declared)
 
     def _update_plant(self) -> None:
         """Pass on what the plant must know of the governor's state, and set the shares of nodes on probation."""
@@ -372,5 +381,7 @@ def write_events(
     isolated = [str(event.data["node"]) for event in isolations]
     reports_breach = any(event.kind is EventKind.INVARIANT_BREACHED for event in events)
     if not reports_breach:
-        invariants.check(governor.state, governor.policies, topology, isolated=isolated)
+        has_step = any(event.kind in (EventKind.TRIAL_STARTED, EventKind.TRIAL_STEERED) for event in events)
+        healing = governor.healing if has_step else None
+        invariants.check(governor.state, governor.policies, topology, isolated=isolated, healing=healing)
     return tuple(journal.append(events, epoch=governor.state.epoch, wall_time=wall_time))

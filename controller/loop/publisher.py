@@ -14,6 +14,7 @@ from controller.views.telemetry.sinks import Sinks
 from metrics.assessment import Assessment
 from metrics.observation import NodeId, Observation
 from state.action import Refusal
+from state.healing import TRIAL_APPROVAL
 from state.machine.event import EventKind, Phase
 
 DISSONANCE = "dissonance"  # the probe of Phase III
@@ -28,8 +29,10 @@ class Publisher:
     record: RunRecord
     meter: Meter
     _is_probing: bool = False
-    on_forecast: Callable[[], None] | None = None  # is called when a forecast begins
+    ask_for_proposals: Callable[[], None] = lambda: None  # when a forecast begins, or a trial needs an approval
     _forecast_kpis: frozenset[str] = frozenset()
+    _latest: Assessment | None = None
+    _awaits_approval: bool = False
 
     def tick(self, observation: Observation, assessment: Assessment, phase: Phase) -> None:
         """Publish one tick."""
@@ -43,6 +46,7 @@ class Publisher:
         self.record.anomalies.extend(assessment.anomalies)
         self.console.tick(self.record.history, _isolated_nodes(assessment))
         self._announce_forecasts(assessment)
+        self._latest = assessment
 
     def _announce_forecasts(self, assessment: Assessment) -> None:
         """Report each forecast once, when it begins."""
@@ -50,8 +54,7 @@ class Publisher:
             if forecast.kpi not in self._forecast_kpis:
                 self.record.forecasts[forecast.kpi] = (assessment.plant_time_s, forecast)
                 self.console.say(f"forecast: {forecast}")
-                if self.on_forecast is not None:
-                    self.on_forecast()
+                self.ask_for_proposals()
         self._forecast_kpis = frozenset(forecast.kpi for forecast in assessment.limit_forecasts)
 
     def event(self, recorded: Recorded) -> None:
@@ -77,6 +80,11 @@ class Publisher:
         """Count the refusals of a decision."""
         self.record.refuse(refusals)
         self.meter.avoidable.refuse(refusals)
+        is_refused = any(refusal.guard == TRIAL_APPROVAL for refusal in refusals)
+        awaits_approval = is_refused and self._latest is not None and bool(self._latest.unhealthy())
+        if awaits_approval and not self._awaits_approval:
+            self.ask_for_proposals()
+        self._awaits_approval = awaits_approval
 
 
 def _isolated_nodes(assessment: Assessment) -> list[NodeId]:

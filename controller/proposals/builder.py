@@ -1,7 +1,7 @@
 """Builds the improvement proposals of Phase IV and of the daemon from what the run observed.
 
 Each proposal is based on evidence of the same run: KPI values and their limits, which nodes were isolated, blocked or
-refused and why, and the results of trials. The effect of a change is estimated by the gray box, by trials of this run,
+refused and why, and the results of trials. The effect of a change is estimated by the gray box
 or by a backtest of its telemetry, and the proposal names the method, or states that there is no estimate. A run without
 findings gives one proposal, which says so and shows the margins.
 
@@ -46,7 +46,8 @@ from state.journal.journal import Journal
 from state.machine.event import EventKind
 
 SCHEMA_VERSION = 2
-LISTED_MAX = 20  # maximum number of anomalies, isolations, refusals and trials listed in a proposal
+LISTED_MAX = 20  # of the nodes that a summary names
+SEEN_MAX = 3  # of the anomalies, isolations, refusals and trials in a proposal; the report has all
 TRIAL_LIFETIME_S = 24 * 3600.0  # an environment that was identified a day ago is outdated
 LIFETIME_S = 7 * 24 * 3600.0
 _ID_CHARACTERS = 12
@@ -69,15 +70,15 @@ def propose(
         _nothing_to_change(record, findings.margins(kpi_trends))
     ]
     observations: ObservedFields = {
-        "kpis": kpi_trends,
-        "anomalies": grouped(record.anomalies)[:LISTED_MAX],
-        "isolations": [event.as_dict() for event in events.isolations[-LISTED_MAX:]],
-        "blocked": [isolation.as_dict() for isolation in events.blocked[-LISTED_MAX:]],
+        "kpis": {name: trend for name, trend in kpi_trends.items() if trend["healthy"] is not None},
+        "anomalies": grouped(record.anomalies)[:SEEN_MAX],
+        "isolations": [event.as_dict() for event in events.isolations[-SEEN_MAX:]],
+        "blocked": [isolation.as_dict() for isolation in events.blocked[-SEEN_MAX:]],
         "refusals": [
             refusal.as_dict()
-            for refusal in sorted(record.refusals.values(), key=lambda refusal: -refusal.count)[:LISTED_MAX]
+            for refusal in sorted(record.refusals.values(), key=lambda refusal: -refusal.count)[:SEEN_MAX]
         ],
-        "trials": [asdict(event) for event in events.trials[-LISTED_MAX:]],
+        "trials": [asdict(event) for event in events.trials[-SEEN_MAX:]],
     }
     new_findings = (
         finding
@@ -163,7 +164,6 @@ def _findings(record: RunRecord, events: Timeline, situation: Situation) -> Iter
     yield from budgets
     yield from repairs.step_finding(record, events.trials, situation)
     yield from forecast_findings(record, events.trials, situation)
-    yield from repairs.kept_finding(record, events.trials, situation)
     # Bad sensors, and wells that a guard keeps in service, break every limit, which is no evidence about the limits.
     if not (budgets or situation.bad_sensors):
         yield from findings.threshold_findings(record, situation)

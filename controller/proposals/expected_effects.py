@@ -1,8 +1,8 @@
 """Estimates the effect of a change on each KPI, with its interval, confidence and method.
 
-There are three methods, never mixed: the gray box, which predicts the KPIs under other couplings (docs/qecs/model.md
-section 6); trials of this run in the same direction; and backtests of this run's own telemetry, for settings
-(docs/logs.md). A KPI that the method does not cover is marked as not estimated.
+There are two methods, never mixed: the gray box, which predicts the KPIs under other couplings (docs/qecs/model.md
+section 6), and backtests of this run's own telemetry, for settings (docs/logs.md).
+A KPI that the method does not cover is marked as not estimated.
 
 The intervals assume that errors are normal, and that KPIs, which are smoothed over 15 ticks, count as one sample in
 that time. The model's recent error may vanish with the change, persist, or anything between: for a plant out of lock
@@ -11,9 +11,8 @@ the model's error is large, for the same plant back in lock it is small.
 
 from __future__ import annotations
 
-import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, dataclass, field
 from typing import TYPE_CHECKING, Any, cast
 
 import numpy as np
@@ -22,14 +21,11 @@ from controller.config.settings import Config
 from controller.proposals.documents import EstimateFields
 from metrics.averages import median
 from metrics.errors import IaceError
-from metrics.number_text import counted
 
 if TYPE_CHECKING:
-    from controller.proposals.model_error import Deviation
     from controller.recordings.recording import Recording
 
 Z_90 = 1.645  # quantile of a normal distribution, for an interval that contains 90 %
-MEASURED = ("objective", "violation", "coherence", "gas", "action_cost")
 REPLAYED = ("isolations", "blocked", "storms", "exposure_node_s", "collateral_node_s")
 LEVELS = ("low", "medium", "high")
 
@@ -55,18 +51,12 @@ class Confidence:
 class Estimate:
     """The expected effect of a change."""
 
-    method: str  # "gray_box", "trials", "backtest" or "none"
+    method: str  # "gray_box", "backtest" or "none"
     basis: str  # data and assumptions, for the reader; for "none" the reason why there is no estimate
     effects: Mapping[str, Effect] = field(default_factory=dict)  # by KPI, or figure of a backtest
     confidence: Confidence = Confidence("low", "no estimate")  # confidence in the estimate
     # the model's recent error by KPI; empty for other methods
     bias: Mapping[str, float] = field(default_factory=dict)
-
-    @property
-    def worse(self) -> bool:
-        """Whether the violation is expected to rise, by more than the noise if that is known."""
-        violation = self.effects.get("violation")
-        return violation is not None and (violation.change if violation.low is None else violation.low) > 0.0
 
     def document(self, kpis: Iterable[str]) -> EstimateFields:
         """As JSON values; each of `kpis` without an estimate is null."""
@@ -84,39 +74,6 @@ class Estimate:
 def not_estimated(because: str = "this run has no data on its effect") -> Estimate:
     """An estimate without effects, with the reason."""
     return Estimate("none", f"not estimated: {because}")
-
-
-def measured(
-    pairs: Sequence[tuple[Mapping[str, float], Mapping[str, float]]],
-    basis: str,
-    model_errors: Sequence[Mapping[str, Deviation]] = (),
-) -> Estimate:
-    """Mean change between pairs of windows, before and after a trial; at least one pair.
-
-    `model_errors` has an entry for each first window that the model has estimated. Unlike noise, they do not cancel.
-    """
-    count = len(pairs)
-    effects = {}
-    for name in MEASURED:
-        if any(name not in window for pair in pairs for window in pair):
-            continue  # a window recorded by an earlier version
-        change = sum(after[name] - before[name] for before, after in pairs) / count
-        errors = [window.get(f"{name}_se", math.nan) for pair in pairs for window in pair]
-        spread = Z_90 * math.sqrt(sum(error**2 for error in errors)) / count
-        low = change - spread - sum(error[name].above for error in model_errors) / count
-        high = change + spread + sum(error[name].below for error in model_errors) / count
-        effects[name] = Effect(change, low, high) if math.isfinite(spread) else Effect(change)
-    estimate = Estimate("trials", basis, effects)
-    highest = effects["violation"].high
-    if estimate.worse:
-        level, change_text = "low", "rose by more than"
-    elif highest is not None and highest < 0.0:
-        level, change_text = "high", "fell by more than"
-    else:
-        level, change_text = "medium", "changed by no more than"
-    because = f"the violation {change_text} the noise of {counted(count, 'trial')}"
-    because += " and the model's error" if model_errors else ""
-    return replace(estimate, confidence=Confidence(level, because))
 
 
 def replayed(current: Mapping[str, Any], changed: Mapping[str, Any], basis: str) -> Estimate:

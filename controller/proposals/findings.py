@@ -15,21 +15,19 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 
 from controller.config.files import DEFAULT_FILE
-from controller.config.policies import healing_policy
 from controller.config.settings import Config
 from controller.loop.proposal_terms import MANUAL, RELOAD, TRIAL
 from controller.proposals.documents import EvidenceFields, TrendFields
 from controller.proposals.expected_effects import Confidence, Estimate, SettingsReplay, not_estimated
-from controller.proposals.model_error import Deviation, deviations
 from controller.views.report.event_text import named, sentence, times
 from controller.views.report.run_record import RunRecord
-from controller.views.report.timeline import TrialSummary
 from metrics.kpi import Kpi, KpiStatus, Limit, Side
 from metrics.limit_forecast import LimitForecast
 from metrics.number_text import counted, quantity
-from metrics.observation import Floats, Parameters
+from metrics.observation import Floats
+from metrics.parameters import Parameters
 from metrics.shell_text import iace_command
-from state.journal.records import FORECAST, SEARCH
+from state.journal.records import FORECAST
 from state.journal.repair_records import RepairRecord
 from state.journal.replay import DOUBTS
 from state.machine.event import Phase
@@ -62,7 +60,6 @@ class Finding:
     # the parameters at the time of the finding; None if they do not matter
     conditions: Parameters | None = None
     direction: str = ""  # the rule that found the parameters, see `state.journal.records.Trial`
-    in_force: bool = False  # the parameters apply already, so no trial is needed
     # other settings, whose effect is replayed for comparison
     what_if: Mapping[str, object] = field(default_factory=dict)
     nodes: tuple[str, ...] = ()  # the nodes or clusters to repair
@@ -71,11 +68,6 @@ class Finding:
     passing: bool = False  # only reports something in progress, and can be omitted while the run continues
     # replaces the finding if a replay shows that its settings make no difference
     instead: Finding | None = None
-
-    @property
-    def tried(self) -> bool:
-        """Whether the change is made by a trial."""
-        return bool(self.parameters) and not self.in_force
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,18 +105,13 @@ class Situation:
         """The plant time from which observations are evidence about the setting that was proposed for this subject."""
         return self.since_s.get((kind, subject), -math.inf)
 
-    def model_errors(self, trials: Sequence[TrialSummary]) -> list[dict[str, Deviation]]:
-        """The possible errors of the model's estimates for the cluster without these trials; a search uses none."""
-        limits = healing_policy(self.config).limits
-        return [deviations(trial.without, limits) for trial in trials if trial.without and trial.direction != SEARCH]
-
-    def predicted(self, record: RunRecord, old: Parameters, new: Parameters, *, in_force: bool = False) -> Estimate:
-        """The gray box's prediction of a change; `in_force` says that `new` applies already."""
+    def predicted(self, record: RunRecord, old: Parameters, new: Parameters) -> Estimate:
+        """The gray box's prediction of a change."""
         if self.environment is None:
             return not_estimated()
         from controller.proposals.predicted_effects import predicted  # noqa: PLC0415 - fleets have no model
 
-        return predicted(self.environment, old, new, record, self.trust, in_force=in_force)
+        return predicted(self.environment, old, new, record, self.trust)
 
 
 def changed_values(old: Mapping[str, float], new: Mapping[str, float]) -> dict[str, tuple[float, float]]:
@@ -194,7 +181,7 @@ class Instructions:
 
 def instructions_for(finding: Finding, config: Config, command: str, config_file: str) -> Instructions:
     """How to apply `finding` if `command` started the controller, and `config_file` holds the settings."""
-    if finding.tried:
+    if finding.parameters:
         return _trial(finding, config, command)
     if finding.settings:
         return _reload(finding, command, config_file)
@@ -213,10 +200,8 @@ def _trial(finding: Finding, config: Config, command: str) -> Instructions:
     healing = config.healing
     old = ", ".join(f"{name} {quantity(value)}" for name, (value, _) in finding.parameters.items())
     verification = (
-        f"a trial: read back, {healing.settle_ticks} ticks to settle, then {healing.measure_ticks} ticks against the "
-        "cluster without it; kept where the limits hold at no greater objective, or the violation has "
-        f"fallen beyond the noise (one-sided t-test at {quantity(healing.level)}, at least "
-        f"{quantity(healing.min_effect)}); measured once more where that is open"
+        f"a trial, measured for {healing.measure_ticks} ticks once it acts. It is kept if the limits hold, or if the "
+        "KPIs are better beyond their noise"
     )
     if finding.direction == FORECAST:
         verification += ". Ahead of a forecast, it is enough that the limits hold"

@@ -28,7 +28,8 @@ from controller.views.telemetry.server_states import unseen_nodes
 from metrics.assessment import Assessment
 from metrics.kpi import KpiStatus
 from metrics.number_text import counted
-from metrics.observation import Capability, Parameters
+from metrics.observation import Capability
+from metrics.parameters import Parameters
 from state.exit_codes import CheckResult, CheckStatus, Facts, PhaseResult, decide
 from state.governor import Governor
 from state.governor_inputs import CorrectionsClosed, CorrectionsOpened, SettingsBrought, view_nodes
@@ -352,6 +353,6 @@ def new_proposals(
             trial_open = trial_open or (proposal.get("carried_out_by") == TRIAL and proposal["status"] in OPEN)
 
     def wanted(finding: Finding) -> bool:
-        return finding.kind != "none" and not finding.passing and not (finding.tried and trial_open)
+        return finding.kind != "none" and not finding.passing and not (finding.parameters and trial_open)
 
     return propose(record, replace(situation, already_proposed=frozenset(already_proposed), since_s=since_s), wanted)

@@ -7,7 +7,7 @@ because the model leaves out slipping phases and backlogs. `bench_proposals.py` 
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from state.healing import Limits
+from state.healing.declarations import Limits
 
 FACTOR_MIN = 1.4
 FACTOR_MAX = 3.5

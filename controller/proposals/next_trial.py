@@ -12,11 +12,12 @@ from controller.views.report.event_text import changes
 from controller.views.report.run_record import RunRecord
 from controller.views.report.timeline import TrialSummary
 from metrics.haru.plant_model import Environment
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state.healing import Change
+from state.healing.declarations import TUNABLE_KPIS
 from state.healing.expectations import Expectations
-from state.healing.small_steps import first_guess, step_towards
-from state.journal.records import FORECAST, GRAY_BOX, SEARCH
+from state.healing.small_steps import Lever, first_guess, step_towards
+from state.journal.records import APPROVED_SEARCH, FORECAST, GRAY_BOX, SEARCH
 
 _SMALL_FACTOR = 1.42  # a change by at most this factor has a low risk
 _DRIFTING = ("frequency_spread", "typical_spread", "cluster_spread", "drift", "sensing_noise", "load", "price")
@@ -35,7 +36,7 @@ def preventive_trial(
     record: RunRecord, trials: Sequence[TrialSummary], situation: Situation, parameters: Parameters
 ) -> Finding | None:
     """The parameters that would be best once the drift has broken a limit; None if none would help then."""
-    policy = healing_policy(situation.config)
+    policy = healing_policy(situation.config).with_approval()
     if situation.environment is None:
         return None
     for factor in _DRIFT_FACTORS:
@@ -72,48 +73,58 @@ def _try(
     changed = changed_values(old_values, new_values)
     alike = [trial for trial in trials if trial.direction == change.direction]
     parameter_estimates: dict[str, Estimate] = {}
-    if situation.environment is not None:
+    unhealthy = f"{', '.join(situation.unhealthy)} ended outside limits."
+    if change.direction == APPROVED_SEARCH:
+        estimate = not_estimated("IACE has no model of this, and has not measured these values")
+        title = f"Search for better values, from {changes(old_values, new_values)} on"
+        summary = (
+            f"{unhealthy} IACE would move the parameters in small steps within their ranges, and follow the KPIs. "
+            "It keeps only values that it proves better, and otherwise restores the present ones."
+        )
+    else:
         estimate = situation.predicted(record, parameters, change.parameters)
         parameter_estimates = {
-            name: situation.predicted(record, parameters, replace(parameters, **{name: new}))
+            name: situation.predicted(record, parameters, parameters | {name: new})
             for name, (_, new) in changed.items()
         }
-        rule = "the gray box's best prediction"
-    else:
-        estimate = not_estimated("IACE has no model of this cluster, and has not measured these values")
-        rule = "the first step of a search by the KPIs alone"
-    factor = max(math.exp(abs(math.log(new / old))) if old > 0 < new else math.inf for old, new in changed.values())
+        title = f"Try {changes(old_values, new_values)}"
+        summary = (
+            f"{unhealthy} IACE's model expects the best KPIs with {changes(old_values, new_values)}. IACE tries "
+            "these values, measures the KPIs, and rolls them back unless they help."
+        )
+    is_small = all(abs(new - old) <= (_SMALL_FACTOR - 1.0) * min(abs(old), abs(new)) for old, new in changed.values())
     return Finding(
         kind="parameters",
-        title=f"Try {changes(old_values, new_values)}",
-        summary=f"{', '.join(situation.unhealthy)} ended outside limits. Proposed is {rule}: "
-        f"{changes(old_values, new_values)}. IACE tries it, measures the KPIs, and rolls it back unless it helps.",
+        title=title,
+        summary=summary,
         parameters=changed,
         subjects=tuple(f"{name} {'up' if new > old else 'down'}" for name, (old, new) in changed.items()),
         estimate=estimate,
         each=parameter_estimates,
         risk=Confidence(
-            "low" if factor <= _SMALL_FACTOR else "medium",
-            f"the largest change is by a factor of {factor:.3g}; a trial is aborted outside the hard limits and rolled "
-            "back unless it helps, and one trial is open at a time",
+            "low" if is_small and change.direction != APPROVED_SEARCH else "medium",
+            "the KPIs may be worse during the trial; it ends early if they are clearly worse",
         ),
-        evidence={"unhealthy": list(situation.unhealthy), "trials": list(map(asdict, alike))},
+        evidence={"unhealthy": list(situation.unhealthy), "trials": list(map(asdict, alike[-1:]))},
         conditions=parameters,
         direction=change.direction,
     )
 
 
 def _next_step(trials: Sequence[TrialSummary], situation: Situation, parameters: Parameters) -> Change | None:
-    """The parameters that the gray box or, without an environment, a new search would try next."""
-    policy = healing_policy(situation.config)
-    if situation.environment is None:
-        step = step_towards(policy, parameters, first_guess(parameters))
-        was_tried = any(
-            trial.direction == SEARCH and parameters.as_dict() in (trial.before, trial.after) for trial in trials
-        )
-        return None if was_tried or step == parameters else Change(SEARCH, step, "the first step of a search")
-    expectations = Expectations(policy)
-    expectations.count(situation.environment, parameters, {})
-    best = expectations.best()
-    gain = expectations.penalty(parameters) - expectations.penalty(best)
-    return Change(GRAY_BOX, best, "the best setting of the model") if gain > policy.min_effect else None
+    """The parameters that the gray box or, where that knows nothing, a new search would try next."""
+    unasked = healing_policy(situation.config)
+    policy = unasked.with_approval()
+    if situation.environment is not None and not TUNABLE_KPIS.keys().isdisjoint(situation.unhealthy):
+        expectations = Expectations(policy)
+        expectations.count(situation.environment, parameters, {})
+        best = expectations.best()
+        gain = expectations.penalty(parameters) - expectations.penalty(best)
+        return Change(GRAY_BOX, best, "the best setting of the model") if gain > policy.min_effect else None
+    lever = Lever.of(policy, parameters)
+    searches = [trial for trial in trials if trial.direction in (SEARCH, APPROVED_SEARCH)]
+    attempts = sum(parameters.as_dict() in (trial.before, trial.after) for trial in searches)
+    step = step_towards(policy, parameters, first_guess(policy, parameters, lever, attempts))
+    # Healing repeats its own searches, so only parameters that need an approval are worth a further proposal.
+    is_repeated = attempts > 0 and len(lever) == len(Lever.of(unasked, parameters))
+    return None if is_repeated or step == parameters else Change(APPROVED_SEARCH, step, "a search")

@@ -11,8 +11,8 @@ from controller.views.report.run_record import RunRecord
 from metrics.haru.environment import BIAS_LIMIT
 from metrics.haru.plant_model import Environment
 from metrics.haru.tuning import outlook
-from metrics.observation import Parameters
-from state.healing import SMOOTHING_TICKS, Limits
+from metrics.parameters import Parameters
+from state.healing.declarations import SMOOTHING_TICKS, Limits
 
 LATE_TICKS = 30  # a KPI outside its limits for as long is considered persistently outside
 MODEL_ERROR = 0.003  # error of a prediction in lock: docs/qecs/model.md section 6
@@ -21,22 +21,10 @@ GAIN_MIN = 0.0007  # of the objective, beyond the model's errors
 PREDICTED = ("coherence", "gas", "action_cost")
 
 
-def predicted(
-    environment: Environment,
-    old: Parameters,
-    new: Parameters,
-    record: RunRecord,
-    trust: float,
-    *,
-    in_force: bool = False,
-) -> Estimate:
-    """The gray box's prediction of the change from `old` to `new` in an environment.
-
-    `in_force` says that `new` applies already, so that its effect is measured and that of `old` is predicted.
-    """
+def predicted(environment: Environment, old: Parameters, new: Parameters, record: RunRecord, trust: float) -> Estimate:
+    """The gray box's prediction of the change from `old` to `new` in an environment."""
     present, expected = outlook(environment, old), outlook(environment, new)
-    current, alternative, sign = (expected, present, -1.0) if in_force else (present, expected, 1.0)
-    current_kpis, alternative_kpis, bias = asdict(current), asdict(alternative), asdict(environment.bias)
+    current_kpis, alternative_kpis, bias = asdict(present), asdict(expected), asdict(environment.bias)
     effects = {}
     for name in PREDICTED:
         recent, error = _of_late(record, name) or (current_kpis[name], 0.0)
@@ -46,7 +34,7 @@ def predicted(
             bias[name] = model_error
         half = abs(bias[name]) / 2.0 + MODEL_ERROR + Z_90 * math.sqrt(2.0) * error
         half += MOVEMENT_SHARE * abs(recent if name == "action_cost" else 1.0 - recent)
-        effects[name] = within(sign * (unbiased + bias[name] / 2.0 - recent), half)
+        effects[name] = within(unbiased + bias[name] / 2.0 - recent, half)
     gain, errors = present.objective - expected.objective, sum(map(abs, bias.values()))
     effects["objective"] = within(-gain, errors)
     # The recent error says little about a setting under which the cluster would be unhealthy.
@@ -54,8 +42,8 @@ def predicted(
     if is_unhealthy:
         further = deviations(alternative_kpis, Limits())
         outside = [name for name in PREDICTED if Limits().excess(name, alternative_kpis[name])]
-        effects |= {name: _widened(effects[name], further[name], in_force=in_force) for name in (*outside, "objective")}
-        errors += further["objective"].below if in_force else further["objective"].above
+        effects |= {name: _widened(effects[name], further[name]) for name in (*outside, "objective")}
+        errors += further["objective"].above
     significant = gain > errors + GAIN_MIN
     comparison = (
         f"the gain of {gain:.4f} in the objective is {'larger' if significant else 'no larger'} than the "
@@ -65,9 +53,8 @@ def predicted(
     return Estimate(
         "gray_box",
         f"the model's prediction for the identified environment, minus the mean of the last {LATE_TICKS} ticks"
-        f"{', with reversed sign as the change already applies' if in_force else ''}; the "
-        f"interval covers the prediction with and without the model's recent error, plus {MODEL_ERROR:g} and {Z_90} "
-        "standard errors of a difference on each side, the KPIs' own movement"
+        f"; the interval covers the prediction with and without the model's recent error, plus {MODEL_ERROR:g} and "
+        f"{Z_90} standard errors of a difference on each side, the KPIs' own movement"
         f"{', and the larger error of the model outside the healthy limits' if is_unhealthy else ''}",
         # If the model expects no commits at all, I_eff is infinite, and a change from it is not a number.
         {name: effect for name, effect in effects.items() if math.isfinite(effect.change)},
@@ -78,12 +65,11 @@ def predicted(
     )
 
 
-def _widened(effect: Effect, error: Deviation, *, in_force: bool) -> Effect:
-    """The effect with the error of the predicted side, which is subtracted if the change is `in_force`."""
+def _widened(effect: Effect, error: Deviation) -> Effect:
+    """The effect with the error of the predicted side."""
     if effect.low is None or effect.high is None:
         return effect
-    down, up = (error.above, error.below) if in_force else (error.below, error.above)
-    return Effect(effect.change, effect.low - down, effect.high + up)
+    return Effect(effect.change, effect.low - error.below, effect.high + error.above)
 
 
 def _of_late(record: RunRecord, name: str) -> tuple[float, float] | None:

@@ -6,22 +6,22 @@ share a finding: thirty nodes of a failed rack are one repair.
 
 import math
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import asdict, replace
+from dataclasses import replace
 from typing import Any
 
+from controller.config.policies import healing_policy
 from controller.config.settings import Config
-from controller.proposals.expected_effects import Confidence, measured
-from controller.proposals.findings import Finding, Situation, changed_values, span
+from controller.proposals.expected_effects import Confidence
+from controller.proposals.findings import Finding, Situation, span
 from controller.runtime.doctor_findings import listed
 from controller.views.report.blocked import Blocked
-from controller.views.report.event_text import Vocabulary, changes, vocabulary
+from controller.views.report.event_text import Vocabulary, vocabulary
 from controller.views.report.isolation_history import Step
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.run_record import Refused, RunRecord
 from controller.views.report.timeline import TrialSummary
 from controller.views.telemetry.counters import heaviest
 from metrics.number_text import quantity
-from state.healing import TUNABLE_KPIS
 from state.journal.records import POLICY
 from state.machine.event import EventKind
 from state.nodes.guards.guards import Guard
@@ -267,58 +267,6 @@ def _still_out(cause: str, isolations: Sequence[Step], calendar: PlantCalendar) 
     )
 
 
-def kept_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: Situation) -> Iterator[Finding]:
-    """The parameters that trials have improved, from the first to the current value, unless they were changed back."""
-    parameters = situation.parameters
-    if parameters is None:
-        return
-    helped = {
-        recorded.event.data["trial"]
-        for recorded in record.events
-        if recorded.event.kind is EventKind.TRIAL_KEPT
-        and (recorded.event.data.get("healed") or recorded.event.data.get("improved"))
-    }
-    kept_trials: list[TrialSummary] = []
-    values: Mapping[str, float] = parameters.as_dict()
-    for trial in reversed(trials):
-        if trial.outcome == "kept" and trial.trial in helped and trial.after == values:
-            kept_trials.insert(0, trial)
-            values = trial.before
-    if not kept_trials:
-        return
-    old, new = kept_trials[0].before, kept_trials[-1].after
-    numbers = ", ".join(str(trial.trial) for trial in kept_trials)
-    trials_kept = f"trial{'' if len(kept_trials) == 1 else 's'} {numbers}"
-    estimate = measured(
-        [(kept_trials[0].without or kept_trials[0].baseline, kept_trials[-1].measured or {})],
-        f"measured after {trials_kept} of this run, against IACE's estimate for the earlier values"
-        if kept_trials[0].without
-        else f"measured before and after {trials_kept} of this run, including all other changes in that time",
-        situation.model_errors(kept_trials[:1]),
-    )
-    if estimate.worse:
-        return
-    changed, change_text = changed_values(old, new), changes(old, new)
-    effects = {
-        name: situation.predicted(record, replace(parameters, **{name: before}), parameters, in_force=True)
-        for name, (before, _) in changed.items()
-        if situation.environment is not None
-    }
-    yield Finding(
-        kind="parameters",
-        title=f"Keep {change_text}",
-        summary=f"{trials_kept.capitalize()} improved the KPIs with {change_text}. "
-        "Make this the plant's default, or a restart of the plant undoes it.",
-        subjects=tuple(f"{name} {value!r} kept" for name, (_, value) in changed.items()),
-        parameters=changed,
-        estimate=estimate,
-        each=effects,
-        evidence={"trials": [asdict(trial) for trial in kept_trials]},
-        conditions=parameters,
-        in_force=True,
-    )
-
-
 def step_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: Situation) -> Iterator[Finding]:
     """The parameters worth a trial for KPIs that ended outside their limits, or the reason why there are none.
 
@@ -335,7 +283,7 @@ def step_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: S
     terms = vocabulary(record.system)
     obstacle = _obstacle(situation, terms) or (_untunable(situation) if terms.tunable else None)
     trial = None
-    is_best = bool(given_up) and situation.environment is not None and given_up[0].in_force
+    is_best = situation.environment is not None and any(not moment["failed"] for moment in _moments(given_up))
     if obstacle is None and situation.parameters is not None and not is_best:
         from controller.proposals.next_trial import next_trial  # noqa: PLC0415 - fleets have no parameters
 
@@ -358,14 +306,21 @@ def step_finding(record: RunRecord, trials: Sequence[TrialSummary], situation: S
         )
 
 
+def _moments(findings: Sequence[Finding]) -> Iterator[Mapping[str, object]]:
+    return (moment for finding in findings for moment in finding.evidence["moments"])
+
+
 def _untunable(situation: Situation) -> str | None:
     """Why no parameter can be changed for these KPIs, None if one can."""
     if situation.parameters is None:
         return "the plant does not show its parameters"
     if not situation.settable:
         return "the plant's parameters cannot be changed"
-    if not TUNABLE_KPIS.keys() & set(situation.unhealthy):
-        return "no coupling affects these KPIs"
+    policy = healing_policy(situation.config)
+    if not policy.with_approval().movable(situation.parameters):
+        return "it may change no parameter"
+    if policy.limits.targets.keys().isdisjoint(situation.unhealthy):
+        return "no parameter affects these KPIs"
     return None if situation.contradiction is None else str(situation.contradiction)
 
 
@@ -374,7 +329,7 @@ def _untreatable_kpis(names: str, obstacle: str | None, terms: Vocabulary) -> st
     if terms.tunable:
         reason = obstacle or "no setting in their whole range is expected to do clearly better"
         return (
-            f"{names} ended outside limits, but IACE proposes no change of the couplings, because {reason}. Solve "
+            f"{names} ended outside limits, but IACE proposes no change of the parameters, because {reason}. Solve "
             "that, or find what changed in the cluster's environment."
         )
     shared = "look at what all nodes share: a database, a release, the network, the load."
@@ -408,7 +363,6 @@ def _exhausted(record: RunRecord, situation: Situation) -> Iterator[Finding]:
         f"{cause} What a person could do: {remedy}.",
         subjects=("healing",),
         conditions=situation.parameters,
-        in_force=not data["failed"],
         nodes=tuple(situation.wells),
         in_service=True,
         evidence={"unhealthy": list(situation.unhealthy), "moments": moments},
@@ -416,7 +370,7 @@ def _exhausted(record: RunRecord, situation: Situation) -> Iterator[Finding]:
 
 
 def _obstacle(situation: Situation, terms: Vocabulary) -> str | None:
-    """Why the KPIs are no evidence about the couplings now, None if they are."""
+    """Why the KPIs are no evidence about the parameters now, None if they are."""
     if situation.under_way:
         return f"{situation.under_way} is under way"
     if situation.doubted:

@@ -4,11 +4,9 @@ A recording holds node metrics, plant-wide KPIs and parameters, each as an array
 cell that was not recorded is NaN. A recording made by IACE has the metric `gravity`, the |g| that it had computed.
 """
 
-import math
 import re
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import reduce
 
@@ -32,7 +30,8 @@ from controller.recordings.series_names import (
 from metrics.errors import BadDataError
 from metrics.kpi import CATALOGUE
 from metrics.number_text import moment
-from metrics.observation import PARAMETER_BOUNDS, SIGNAL_NAMES, Parameters, Topology
+from metrics.observation import SIGNAL_NAMES, Topology
+from metrics.parameters import PARAMETER_BOUNDS, Parameters
 
 CLUSTER = "recorded"  # all nodes are in one, as recordings name none
 CELLS_MAX = 200_000_000  # 1.6 GB
@@ -96,11 +95,8 @@ class Recording:
 
     def parameters_at(self, row: int) -> Parameters | None:
         """The parameters of a row, if all were recorded; what exceeds its bounds was never applied."""
-        parameters = {name: float(series[row]) for name, series in self.parameters.items()}
-        if parameters.keys() == PARAMETER_BOUNDS.keys() and all(map(math.isfinite, parameters.values())):
-            with suppress(BadDataError):
-                return Parameters.parse(parameters)
-        return None
+        parameters = Parameters.of({name: series[row] for name, series in self.parameters.items()})
+        return parameters if parameters.fit_model else None
 
     @property
     def is_of_qecs(self) -> bool:

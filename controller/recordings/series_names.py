@@ -21,7 +21,8 @@ from controller.recordings.notation import WORDS, Hints, plain_name
 from controller.recordings.samples import GRAVITY, Intake, Samples, Series
 from metrics.errors import BadDataError
 from metrics.kpi import CATALOGUE
-from metrics.observation import PARAMETER_BOUNDS, SIGNAL_NAMES
+from metrics.observation import SIGNAL_NAMES
+from metrics.parameters import PARAMETER_BOUNDS
 
 NODE_LABELS = (
     *(word + end for end in WORDS["labels"]["node_endings"] for word in WORDS["labels"]["node_words"]),

@@ -23,7 +23,8 @@ from controller.replay.shadow_governor import (
     recorded_unix_time_s,
 )
 from metrics.number_text import moment as as_text
-from metrics.observation import PARAMETER_BOUNDS, Capability, Observation
+from metrics.observation import Capability, Observation
+from metrics.parameters import PARAMETER_BOUNDS
 from state.machine.event import EventKind
 
 if TYPE_CHECKING:

@@ -6,7 +6,8 @@ Every action succeeds at once, and the past does not react: a replay shows what 
 from dataclasses import dataclass
 
 from controller.runtime.plant import Plant, PlantInfo
-from metrics.observation import Capability, NodeId, Parameters
+from metrics.observation import Capability, NodeId
+from metrics.parameters import Parameters
 
 OF_NODES = frozenset({Capability.NODES, Capability.ISOLATE})
 

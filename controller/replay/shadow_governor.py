@@ -35,7 +35,8 @@ from metrics.excuses import EXCUSED, Excuse
 from metrics.findings import SHOWN_CRITICAL, Findings
 from metrics.kpi import ERROR_RATIO
 from metrics.number_text import UNIX_FROM_S
-from metrics.observation import NO_SERVERS, Capability, NodeId, Parameters
+from metrics.observation import NO_SERVERS, Capability, NodeId
+from metrics.parameters import Parameters
 from state.action import Refusal
 from state.journal.incidents import IncidentHistory, ServerFault
 from state.machine.event import Event, EventKind

@@ -16,7 +16,8 @@ from fractions import Fraction
 from typing import NamedTuple, Protocol
 
 from metrics.errors import PlantError, UnsupportedError
-from metrics.observation import Capability, NodeId, Observation, Parameters, Placement, ServiceId
+from metrics.observation import Capability, NodeId, Observation, Placement, ServiceId
+from metrics.parameters import Parameters
 from metrics.probe_hint import ProbeHint
 from metrics.recent_requests import RecentRequests
 

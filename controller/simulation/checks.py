@@ -17,10 +17,13 @@ from controller.simulation.evidence import EvidenceRecord, Intended, ObservedFac
 from controller.simulation.faults import SimClock
 from controller.simulation.messages import Effect, Message
 from metrics.haru.plant_model import Bias, Environment, predict
-from metrics.observation import PARAMETER_BOUNDS, Observation, Parameters
+from metrics.observation import Observation
+from metrics.parameters import PARAMETER_BOUNDS, Parameters
 from metrics.sensor_limits import DISAGREEMENT_MAX
 from state.governor import Governor
-from state.healing import HealingPolicy, Limits
+from state.healing import HealingPolicy
+from state.healing.declarations import Limits
+from state.healing.search_trim import REASONS as TRIM_REASONS
 from state.journal.journal import restored
 from state.journal.records import MODELLED, POLICY, RETURN, SEARCH, UNDO, DurableState
 from state.journal.replay import apply
@@ -321,10 +324,11 @@ class ParameterChecks:
         """Only a model may move a coupling by more than a small step, and α never moves by more than its own."""
         earlier = self._to
         self._to = self._intended[str(data["key"])] = data["to"]
-        self._steps += 1
+        is_trim = data.get("reason") in TRIM_REASONS  # it moves between values that the trial has had
+        self._steps += not is_trim
         if self._steps > (SEARCH_STEPS_MAX if self._is_search else STEPS_MAX):
             raise ViolatedError("rate_is_kept", f"{data['key']}: step {self._steps} of one trial")
-        for name in () if by_model else COUPLINGS:
+        for name in () if by_model or is_trim else COUPLINGS:
             factor = self._to[name] / earlier[name]
             if max(factor, 1.0 / factor) > self._policy.step * (1.0 + STEP_ROUNDING):
                 raise ViolatedError("steps_are_small", f"{data['key']}: {name} times {factor:g}")
@@ -481,7 +485,7 @@ class ModelChecks:
             self._recent.clear()
         if event.kind is not EventKind.TRIAL_STARTED or data["direction"] not in MODELLED:
             return
-        parameters = Parameters.parse(data["from"])
+        parameters = Parameters.of(data["from"])
         errors = [
             coherence - float(predict(replace(environment, bias=Bias()), parameters).coherence)
             for coherence, environment in self._recent

@@ -14,7 +14,8 @@ from controller.cluster.plants.embedded import EmbeddedPlant
 from controller.runtime.clock import VirtualClock
 from controller.simulation.faults import TICK_S, ActiveFaults, Fault, FaultKind, Schedule, share
 from controller.simulation.messages import Effect, Message
-from metrics.observation import NodeId, NodeSignals, Observation, Parameters
+from metrics.observation import NodeId, NodeSignals, Observation
+from metrics.parameters import Parameters
 
 KEPT_TICKS = 64
 DRIFT = 0.06  # rad/s by which a stress of 1 spreads the natural frequencies

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from metrics.observation import NodeId, Parameters
+from metrics.observation import NodeId
+from metrics.parameters import Parameters
 
 
 @dataclass(frozen=True, slots=True)

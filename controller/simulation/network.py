@@ -16,7 +16,8 @@ from controller.runtime.plant import Plant, PlantInfo
 from controller.simulation.faults import ActiveFaults, CrashedError, FaultKind, SimClock
 from controller.simulation.messages import Message
 from metrics.errors import PlantError, PlantRefusedError, PlantUnavailableError
-from metrics.observation import NodeId, Observation, Parameters
+from metrics.observation import NodeId, Observation
+from metrics.parameters import Parameters
 
 if TYPE_CHECKING:
     from controller.simulation.checks import Core, Oracle

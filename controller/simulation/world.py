@@ -23,7 +23,8 @@ from metrics.assessment import Assessment
 from metrics.errors import PlantRefusedError
 from metrics.gravity.node_comparison import FieldReading
 from metrics.kpi import KpiStatus, KpiVerdict
-from metrics.observation import Capability, Floats, NodeId, Observation, Parameters, Topology
+from metrics.observation import Capability, Floats, NodeId, Observation, Topology
+from metrics.parameters import Parameters
 from state import action as cmd
 from state.action import ExemptionKind
 from state.journal.records import DurableState

@@ -4,6 +4,7 @@ Config:
   "fleet": {"type": "object", "table": "FleetSettings"}
   "schedule": {"type": "object", "table": "ScheduleSettings"}
   "kpi": {"type": "object", "items": {"type": "object", "table": "KpiSettings"}}
+  "parameters": {"type": "object", "items": {"type": "object", "table": "ParameterSettings"}}
   "gravity": {"type": "object", "table": "GravitySettings"}
   "isolation": {"type": "object", "table": "IsolationSettings"}
   "repair": {"type": "object", "table": "RepairSettings"}
@@ -161,6 +162,8 @@ JournalSettings:
   "deadline_s": {"type": "number", "maximum": 60, "exclusiveMinimum": 0}
   "snapshots_kept": {"type": "integer", "minimum": 1}
 KpiSettings:
+  "side": {"type": "string", "enum": ["at_least", "at_most"]}
+  "unit": {"type": "string", "minLength": 1}
   "healthy": {"type": "number"}
   "critical": {"type": "number"}
 LedgerSettings:
@@ -188,8 +191,14 @@ NotifySettings:
   "resolved": {"type": "string", "enum": ["all", "needed"]}
   "repeats": {"type": "string", "enum": ["once", "all"]}
   "timeout_s": {"type": "number", "maximum": 60, "exclusiveMinimum": 0}
+ParameterSettings:
+  "min": {"type": "number"}
+  "max": {"type": "number"}
+  "whole": {"type": "boolean"}
+  "mode": {"type": "string", "enum": ["observe", "approve", "act"]}
 PlantSettings:
   "kind": {"type": "string", "enum": ["embedded", "http", "replay", "fleet"]}
+  "mode": {"type": "string", "enum": ["observe", "approve", "act"]}
   "url": {"type": "string"}
   "recording": {"type": "string", "minLength": 1}
   "recording_as": {"type": "array", "items": {"type": "string"}}

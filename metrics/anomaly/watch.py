@@ -26,7 +26,8 @@ from metrics.averages import Ewma
 from metrics.findings import Findings
 from metrics.kpi import DEMAND_KPIS, Kpi, KpiStatus, KpiVerdict, Limit
 from metrics.number_text import moment
-from metrics.observation import Floats, NodeId, NodeSignals, Observation, Parameters, Topology
+from metrics.observation import Floats, NodeId, NodeSignals, Observation, Topology
+from metrics.parameters import Parameters
 from metrics.sensor_limits import COUNT_MAX, DISAGREEMENT_MAX, SENSOR_TAU_TICKS
 
 if TYPE_CHECKING:

@@ -191,6 +191,7 @@ class ExportSnapshot:
         phase_durations_s: phase to plant time, s.
         kpis: KPI to value, by catalogue name.
         kpi_limits: KPI and level ("healthy", "critical") to bound.
+        kpi_signs: KPI with a limit to 1 if higher values are better, and otherwise -1.
         kpi_settling: KPI that measures change to whether it shows a change by the controller itself.
         forecasts: the KPIs that drift towards their limits; None for a fleet, and without current measurements.
         scores: KPI to the detector's score.
@@ -305,6 +306,7 @@ class ExportSnapshot:
     exit_code: int | None = None
     build: Mapping[str, str] = field(default_factory=dict)
     checks: RepeatedChecks = field(default_factory=RepeatedChecks)
+    kpi_signs: Mapping[str, float] = field(default_factory=dict)
     kpi_settling: Mapping[str, bool] = field(default_factory=dict)
     plant: str = ""  # its name in the stores; its kind before the first connection
     forecasts: tuple[LimitForecast, ...] | None = None
@@ -321,6 +323,18 @@ class ExportSnapshot:
     def state_flags(self) -> Mapping[str, float]:
         """1 for the present state."""
         return {state: float(state == self.state) for state in self.states}
+
+    @property
+    def kpi_value(self) -> Mapping[str, float]:
+        """The values of the KPIs that have a limit."""
+        return {name: value for name, value in self.kpis.items() if name in self.kpi_signs}
+
+    @property
+    def kpi_margin(self) -> Mapping[tuple[str, str], float]:
+        """How far each KPI is within each of its limits."""
+        values = self.kpi_value
+        limits = ((name, level, limit) for (name, level), limit in self.kpi_limits.items() if name in values)
+        return {(name, level): self.kpi_signs[name] * (values[name] - limit) for name, level, limit in limits}
 
     @property
     def kpi_breach_forecast_seconds(self) -> Mapping[str, float]:

@@ -28,7 +28,8 @@ from metrics.anomaly.detector import Persistent, StateMismatchError, state_versi
 from metrics.averages import clipped
 from metrics.haru.environment import BACK_TICKS, SETTLED_TICKS
 from metrics.kpi import Kpi, KpiStatus, Limit
-from metrics.observation import PARAMETER_BOUNDS, Floats, Observation
+from metrics.observation import Floats, Observation
+from metrics.parameters import PARAMETER_BOUNDS
 from metrics.spectrum import strongest_periods
 
 WINDOW_TICKS = 600
@@ -421,7 +422,7 @@ class KpiAhead:
             self._settling_ticks -= 1
         else:
             parameters = observation.parameters
-            inputs = [0.0] * len(PARAMETER_BOUNDS) if parameters is None else list(parameters.as_dict().values())
+            inputs = [0.0 if parameters is None else parameters[name] for name in PARAMETER_BOUNDS]
             values = [float(observation.kpis.get(kpi.name, math.nan)) for kpi in self._kpis]
             self._model.update(observation.tick, values, inputs)
             if observation.tick % EVERY_TICKS == 0:

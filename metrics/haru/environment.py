@@ -25,7 +25,8 @@ import numpy as np
 
 from metrics.averages import clipped, gap_weight, mean, median
 from metrics.haru import plant_model
-from metrics.observation import Bools, Floats, NodeSignals, Observation, Parameters, Topology, columns_of
+from metrics.observation import Bools, Floats, NodeSignals, Observation, Topology, columns_of
+from metrics.parameters import Parameters
 
 WINDOW_TICKS = 60
 EVIDENCE_TICKS = 15  # pairs of ticks before the environment is reported

@@ -27,7 +27,8 @@ import numpy as np
 from numpy.typing import ArrayLike
 
 from metrics.averages import clipped
-from metrics.observation import Floats, Parameters
+from metrics.observation import Floats
+from metrics.parameters import Parameters
 
 GLOBAL_COUPLING = 0.6  # K2 = 0.6 s λ2
 EFFORT_LAMBDA1 = 0.20  # effort per unit of λ1 and λ2, transaction-equivalents per node and second

@@ -10,7 +10,8 @@ from functools import lru_cache
 import numpy as np
 
 from metrics.haru.plant_model import Environment, Prediction, limited_gains, predict
-from metrics.observation import PARAMETER_BOUNDS, Floats, Parameters
+from metrics.observation import Floats
+from metrics.parameters import PARAMETER_BOUNDS, Parameters
 
 GOLDEN_RATIO = (1.0 + math.sqrt(5.0)) / 2.0
 EMISSION_RATE = 0.0103  # share of the initial supply that a CAF of 1 mints in a second

@@ -800,6 +800,36 @@ groups:
           description: 'delta_entropy is {{ $value | printf "%.3g" }} nat at {{ $labels.instance }} and was above its healthy limit for most of the last minute. The limit is the current one there, iace_kpi_limit{kpi="delta_entropy",level="healthy"}: 0.002 nat unless configured otherwise.'
           command: 'iace explain IaceDeltaEntropyUnhealthy'
           runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceDeltaEntropyUnhealthy.md'
+      - alert: IaceKpiUnhealthy
+        expr: |-
+          iace_kpi_value{job="iace"}
+          and ignoring (level) kpi_level:iace_kpi_breach:avg1m{job="iace",kpi!~"error_ratio|slow_ratio|coherence|gas|rsi|action_cost|delta_lambda|delta_entropy",level="healthy"} > 0.5
+        for: 30s
+        keep_firing_for: 2m
+        labels:
+          severity: 'warning'
+          scope: 'plant'
+          incident: 'cluster'
+        annotations:
+          summary: 'A KPI of your own has mostly been outside its healthy limit.'
+          description: '{{ $labels.kpi }} is {{ $value | printf "%.3g" }} at {{ $labels.instance }} and was outside its healthy limit for most of the last minute.'
+          command: 'iace explain IaceKpiUnhealthy'
+          runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceKpiUnhealthy.md'
+      - alert: IaceKpiCritical
+        expr: |-
+          iace_kpi_value{job="iace"}
+          and ignoring (level) kpi_level:iace_kpi_breach:avg1m{job="iace",kpi!~"error_ratio|slow_ratio|coherence|gas|rsi|action_cost|delta_lambda|delta_entropy",level="critical"} > 0.5
+        for: 30s
+        keep_firing_for: 3m
+        labels:
+          severity: 'critical'
+          scope: 'plant'
+          incident: 'cluster'
+        annotations:
+          summary: 'A KPI of your own has mostly been outside its critical limit.'
+          description: '{{ $labels.kpi }} is {{ $value | printf "%.3g" }} at {{ $labels.instance }} and was outside its critical limit for most of the last minute.'
+          command: 'iace explain IaceKpiCritical'
+          runbook_url: 'http://{{ $labels.instance }}/runbooks/IaceKpiCritical.md'
       # end
   - name: iace-governance
     rules:

@@ -68,6 +68,9 @@ groups:
           iace_delta_entropy{job="iace"}
         labels:
           kpi: 'delta_entropy'
+      - record: kpi_level:iace_kpi_breach:bool
+        expr: |-
+          iace_kpi_margin{job="iace",kpi!~"error_ratio|slow_ratio|coherence|gas|rsi|action_cost|delta_lambda|delta_entropy"} < bool 0
       # end
       - record: kpi_level:iace_kpi_breach:avg1m
         expr: |-

@@ -1,60 +1,28 @@
-"""Heals a QECS cluster by changing its parameters. This module has the settings, and the interface to the governor.
+"""Heals a system by changing its parameters. This module has the settings, and the interface to the governor.
 
-`gate.py` says whether healing is needed and allowed. `steering.py` chooses the values by a model, and `search.py`
-without one. `trials.py` applies and judges them, and `before_healing.py` judges all trials together. They are loaded
-only for a plant that has parameters.
+`declarations.py` has the KPIs and the parameters. `gate.py` says whether healing is needed and allowed. `steering.py`
+chooses the values by a model of a QECS cluster, and `search.py` without one. `trials.py` applies and judges them, and
+`before_healing.py` judges all trials together. They are loaded only for a plant that has parameters.
 """
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
-from typing import NamedTuple
+from dataclasses import dataclass, field, replace
+from typing import Self
 
-import numpy as np
-
-from metrics.observation import Floats, Parameters
+from metrics.parameters import Parameters
 from state.action import Refusal, Reply
 from state.governor_inputs import Assessed, Draft
+from state.healing.declarations import QECS_PARAMETERS, Limits, Tunable
 from state.nodes.guards.guards import Guard
+from state.nodes.isolation import Mode
 
-SMOOTHING_TICKS = 15  # length of the KPIs' averages
 HOUR_S = 3600.0
-
-COUPLINGS = ("lambda1", "lambda2")
-# The KPIs that parameters affect, with these parameters; the others follow from these, or from fixed values.
-TUNABLE_KPIS: Mapping[str, tuple[str, ...]] = {
-    "coherence": COUPLINGS,
-    "gas": COUPLINGS,
-    "action_cost": (*COUPLINGS, "action_cost_limit", "alpha"),
-}
-SUPPLY_KPI = "delta_entropy"  # it includes the change of the supply, which α alone controls
-DELTA_ENTROPY_MAX = 0.002
-ALPHA_MIN = 0.1  # IACE sets no lower α by itself, so the emission never stops
-
-
-class Limits(NamedTuple):
-    """The healthy limits of the KPIs that the couplings affect."""
-
-    coherence: float = 0.90
-    gas: float = 0.95
-    action_cost: float = 0.05
-
-    def with_margins(self) -> "Limits":
-        """The stricter limits that healing aims at, so that noise does not break the real ones."""
-        return Limits(self.coherence + 0.012, self.gas + 0.009, 0.9 * self.action_cost)
-
-    def excess(self, kpi: str, values: float | Floats) -> Floats:
-        """How far values of a KPI are outside its limit; 0 within it."""
-        above = values - getattr(self, kpi)
-        return np.asarray(np.maximum(above if kpi == "action_cost" else -above, 0.0))
-
-    def violation(self, kpis: Mapping[str, float | Floats]) -> Floats:
-        """The sum of the excesses of the three KPIs, elementwise; one that is absent has none."""
-        return np.asarray(sum(self.excess(kpi, kpis[kpi]) for kpi in self._fields if kpi in kpis))
+TRIAL_APPROVAL = "trial_approval"  # the guard of a trial that only a person may begin
 
 
 @dataclass(frozen=True, slots=True)
 class HealingPolicy:
-    """The settings of `[healing]`, which `controller/config/settings.py` describes, and the limits to hold."""
+    """The settings of `[healing]`, which `controller/config/settings.py` describes, and the declarations."""
 
     enabled: bool = True
     step: float = 1.5
@@ -83,7 +51,47 @@ class HealingPolicy:
     improve_gain: float = 0.05
     preventive: bool = True
     limits: Limits = field(default_factory=Limits)
-    delta_entropy_max: float = DELTA_ENTROPY_MAX
+    parameters: tuple[Tunable, ...] = QECS_PARAMETERS
+
+    def movable(self, present: Parameters) -> list[Tunable]:
+        """The parameters that IACE may change unasked. A value outside its range is somebody's choice, and stays."""
+        acting = (parameter for parameter in self.parameters if parameter.mode is Mode.ACT)
+        return [parameter for parameter in acting if not parameter.problem(present.get(parameter.name))]
+
+    def problems(self, present: Parameters) -> dict[str, str]:
+        """Why healing cannot use a declared parameter, by its name."""
+        texts = {parameter.name: parameter.problem(present.get(parameter.name)) for parameter in self.parameters}
+        return {name: text for name, text in texts.items() if text}
+
+    def unobserved(self, present: Parameters) -> Parameters:
+        """The parameters that may go back to the owner's values; that needs no approval."""
+        return present.only([parameter.name for parameter in self.parameters if parameter.mode is not Mode.OBSERVE])
+
+    def objection(self, present: Parameters, values: Mapping[str, float]) -> str:
+        """Why not even a person may have these values tried; "" if they may."""
+        declared = {parameter.name: parameter for parameter in self.parameters}
+        for name, value in values.items():
+            if name not in declared:
+                return f"{name} is no declared parameter; there are {', '.join(declared)}"
+            if declared[name].mode is Mode.OBSERVE:
+                return f'IACE only observes {name}; to allow trials, set its mode to "approve"'
+            if problem := declared[name].problem(value if name in present else None):
+                return problem
+        return ""
+
+    def confined(self, present: Parameters, target: Parameters) -> Parameters:
+        """The setting nearest to `target` that IACE may set unasked."""
+        return present | {
+            parameter.name: parameter.clamped(target[parameter.name]) for parameter in self.movable(present)
+        }
+
+    def with_approval(self) -> Self:
+        """The policy of a trial that a person has approved."""
+        approved = (
+            replace(parameter, mode=Mode.ACT) if parameter.mode is Mode.APPROVE else parameter
+            for parameter in self.parameters
+        )
+        return replace(self, parameters=tuple(approved))
 
     def backoff_s(self, exhaustions: int) -> float:
         """Length of healing's pause after so many consecutive series of failed trials."""

@@ -17,12 +17,15 @@ from typing import NamedTuple
 
 import numpy as np
 
-from metrics.observation import Floats, Parameters
+from metrics.observation import Floats
+from metrics.parameters import Parameters
 from state.action import Refusal
 from state.governor_inputs import Draft
 from state.healing import HealingPolicy
+from state.healing.declarations import Role
 from state.healing.experience import response_ticks_max
 from state.healing.search import Search
+from state.healing.small_steps import GRID_PARAMETERS_MAX
 from state.journal.records import DurableState, HealingRecord
 from state.machine.event import EventKind
 
@@ -39,6 +42,7 @@ MODEL_ERROR_MAX = 2.0  # the factor by which the model may underrate the violati
 HARM_DEBT_TICKS = 100.0  # of the remaining violation; the debt after harm that the search has not seen itself
 HARMFUL_S = 86_400.0  # for which harmful values are avoided, unless the problem ends
 CREDIT_TICKS = 60.0  # of the problem's mean violation, which experiments may add before any is paid off
+CREDIT_TICKS_A_PARAMETER = 30.0  # more for each further one, since it needs its own looks
 REPAID_SHARE = 0.02
 LOOK_RISK = 0.5  # the debt that even a small step may add, which the credit must cover
 WAS_CAUSE = "IACE's values were probably the cause, so it avoids them while the problem lasts"
@@ -64,6 +68,8 @@ class BeforeHealing:
     def __init__(self, policy: HealingPolicy, search: Search) -> None:
         self._policy = policy
         self._search = search
+        searched = sum(parameter.role is Role.SEARCHED for parameter in policy.parameters)
+        self._credit_ticks = CREDIT_TICKS + CREDIT_TICKS_A_PARAMETER * max(0, searched - GRID_PARAMETERS_MAX)
         self._violations: deque[float] = deque(maxlen=HISTORY_TICKS)
         self._tuned: deque[Parameters | None] = deque(maxlen=HISTORY_TICKS)  # None while all values are the owner's
         self._tuning = Tuning(Parameters(), Parameters())
@@ -111,14 +117,14 @@ class BeforeHealing:
 
     def credit(self, state: DurableState) -> float:
         """What further experiments may add to the violation, summed over their ticks; they wait while it is below 0."""
-        return CREDIT_TICKS * self.level - self._debt(state) - LOOK_RISK
+        return self._credit_ticks * self.level - self._debt(state) - LOOK_RISK
 
     def harmful_values(self, state: DurableState, now_s: float) -> Parameters | None:
         """The values that have made the present problem worse."""
         record = state.healing
         if record is None or record.harmful is None or self._is_problem_over:
             return None
-        return Parameters.parse(record.harmful) if now_s - record.reviewed_s < HARMFUL_S else None
+        return Parameters.of(record.harmful) if now_s - record.reviewed_s < HARMFUL_S else None
 
     def awaited_response(self, state: DurableState, now_s: float, subject: str) -> Refusal | None:
         """The refusal of a trial while the cluster may still respond to the latest one."""
@@ -166,7 +172,9 @@ class BeforeHealing:
     def after_replacement(self, state: DurableState) -> dict[str, object]:
         """The fields that change if somebody ends a search: its remaining values are unproven, so they must help."""
         record = state.healing
-        return {} if record is None else {"tolerated": min(record.tolerated, LOST_GAIN_SHARE * record.violation)}
+        if record is None:
+            return {}
+        return {"tolerated": min(record.tolerated, LOST_GAIN_SHARE * record.violation), "debt": self._debt_at_start}
 
     def is_worse(self, state: DurableState) -> bool:
         """Whether the cluster has values of IACE, and its latest ticks are worse than these may leave it."""

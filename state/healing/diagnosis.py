@@ -6,8 +6,8 @@ from collections.abc import Iterator
 from metrics.assessment import Assessment
 from metrics.haru import tuning
 from metrics.haru.plant_model import Environment
-from metrics.observation import Parameters
-from state.healing import SUPPLY_KPI, TUNABLE_KPIS
+from metrics.parameters import Parameters
+from state.healing.declarations import SUPPLY_KPI, TUNABLE_KPIS
 from state.healing.gate import Need, worst_gravity
 
 LABELS = {
@@ -29,12 +29,12 @@ def diagnose(assessment: Assessment, need: Need, parameters: Parameters | None =
     parameters_of = {**TUNABLE_KPIS, SUPPLY_KPI: ("alpha",)}
     if assessment.environment is not None and parameters and tuning.is_throttled(assessment.environment, parameters):
         parameters_of |= {name: (*names, "action_cost_limit") for name, names in TUNABLE_KPIS.items()}
-    helping = set[str]().union(*(parameters_of[name] for name in need.kpis))
+    helping = set[str]().union(*(parameters_of.get(name, parameters or ()) for name in need.kpis))
     return {
         "cause": "nodes" if by_nodes else "environment" if need.kpis else "unknown",
         "breached": list(need.breached),
         "heading": list(need.heading),
-        "parameters": sorted(helping),
+        "parameters": sorted(name for name in helping if parameters is None or name in parameters),
         "costliest": _costliest(assessment, need),
         "evidence": {name: value for name, value in _evidence(assessment, need, parameters) if math.isfinite(value)},
         "moved": list(moved(assessment.environment)),

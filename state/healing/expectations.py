@@ -8,7 +8,6 @@ again. A measurement is forgotten when the environment has changed.
 
 import math
 from collections.abc import Mapping
-from dataclasses import replace
 from functools import lru_cache
 from typing import NamedTuple
 
@@ -17,8 +16,10 @@ import numpy as np
 from metrics.haru.environment import AT_LIMIT_SHARE, EVERY_TICKS
 from metrics.haru.plant_model import Environment, Gains, Prediction, limited_gains, predict
 from metrics.haru.tuning import is_throttled
-from metrics.observation import PARAMETER_BOUNDS, Floats, Parameters
-from state.healing import TUNABLE_KPIS, HealingPolicy
+from metrics.observation import Floats
+from metrics.parameters import PARAMETER_BOUNDS, Parameters
+from state.healing import HealingPolicy
+from state.healing.declarations import COUPLINGS, TUNABLE_KPIS
 from state.healing.steady_environment import SteadyEnvironment
 from state.healing.window import Window
 from state.journal.records import Trial
@@ -136,7 +137,7 @@ class Expectations:
         If these values were not measured for long, the model's present error may be the trial's own doing. So it counts
         only as far as it is small, or the baseline before the trial had it too.
         """
-        previous = Parameters.parse(trial.previous)
+        previous = Parameters.of(trial.previous)
         predicted = _predicted_losses(self._known_environment, previous)
         if previous in self._errors() and (trial.proposal or self._measurements[previous].is_complete):
             losses = predicted * self._measurements[previous].error
@@ -157,7 +158,7 @@ class Expectations:
 
     def holds(self, parameters: Parameters, *, margins: bool = False) -> bool:
         """Whether these parameters would hold all limits on average, or also their `margins`."""
-        limits = self._policy.limits.with_margins() if margins else self._policy.limits
+        limits = self._policy.limits.with_margins if margins else self._policy.limits
         return not limits.violation(self.kpis(parameters))
 
     @property
@@ -165,7 +166,7 @@ class Expectations:
         """Whether the model expects the present parameters to hold the limits, and the measured averages agree."""
         predicted = _kpis(_predicted_losses(self._known_environment, self._parameters))
         measured = self._window.measure(len(self._window)) or self.kpis(self._parameters)
-        return not (self._policy.limits.violation(predicted) or self._policy.limits.with_margins().violation(measured))
+        return not (self._policy.limits.violation(predicted) or self._policy.limits.with_margins.violation(measured))
 
     def best(self) -> Parameters:
         """The couplings with the least penalty, and an I_lim that allows them; α stays as it is."""
@@ -174,24 +175,28 @@ class Expectations:
 
     def _search(self) -> Parameters:
         present = self._parameters
-        axes = np.meshgrid(np.append(GRID, present.lambda1), np.append(GRID, present.lambda2))
+        movable = {parameter.name: parameter for parameter in self._policy.movable(present)}
+        grids = (GRID.clip(movable[name].low, movable[name].high) if name in movable else () for name in COUPLINGS)
+        axes = np.meshgrid(*(np.append(grid, present[name]) for name, grid in zip(COUPLINGS, grids, strict=True)))
         lambda1, lambda2 = (axis.ravel() for axis in axes)
-        unlimited = replace(present, action_cost_limit=OPEN_LIMIT)
+        unlimited = self._policy.confined(present, present | {"action_cost_limit": OPEN_LIMIT})
         environment = self._known_environment
         predicted = _losses(predict(environment, unlimited, lambda1, lambda2))
         losses = self._corrected(predicted, limited_gains(environment, unlimited, lambda1, lambda2))
         penalties = self._penalty(_kpis(losses))
         defaults = Parameters()
         index = np.argmin(penalties + DISTANCE_WEIGHT * _distance(lambda1, lambda2, defaults.lambda1, defaults.lambda2))
-        chosen = replace(unlimited, lambda1=float(lambda1[index]), lambda2=float(lambda2[index]))
+        chosen = unlimited | {"lambda1": lambda1[index], "lambda2": lambda2[index]}
         if is_throttled(environment, present) and self.penalty(unlimited) - penalties[index] <= self._policy.early_gain:
             chosen = unlimited  # the couplings are good enough, and only I_lim withholds them
         effort = float(limited_gains(environment, chosen).effort) / max(environment.load, 1e-9)
         limit = present.action_cost_limit
         if effort > AT_LIMIT_SHARE * limit:
-            limit = min(max(limit, round(LIMIT_HEADROOM * effort, 3)), OPEN_LIMIT)
-        measured = [setting for setting in self._errors() if setting.alpha == present.alpha]
-        return min(present, *measured, replace(chosen, action_cost_limit=limit), key=self.penalty)
+            limit = min(max(limit, round(LIMIT_HEADROOM * effort, 3)), unlimited.action_cost_limit)
+        steered = (*COUPLINGS, "action_cost_limit")
+        reachable = (setting for setting in self._errors() if present | setting.only(steered) == setting)
+        measured = [setting for setting in reachable if self._policy.confined(present, setting) == setting]
+        return min(present, *measured, chosen | {"action_cost_limit": limit}, key=self.penalty)
 
     @property
     def _known_environment(self) -> Environment:
@@ -233,7 +238,7 @@ class Expectations:
 
     def _penalty(self, kpis: Mapping[str, float | Floats]) -> Floats:
         limits = self._policy.limits
-        missed = (limits.violation(kpis) + limits.with_margins().violation(kpis)) / 2.0
+        missed = (limits.violation(kpis) + limits.with_margins.violation(kpis)) / 2.0
         return np.asarray(missed + COST_WEIGHT * np.minimum(kpis["action_cost"], limits.action_cost))
 
 

@@ -13,21 +13,19 @@ from typing import NamedTuple
 
 import numpy as np
 
-from metrics.observation import Floats, Parameters
-from state.healing import DELTA_ENTROPY_MAX, SUPPLY_KPI, HealingPolicy
+from metrics.observation import Floats
+from metrics.parameters import Parameters
+from state.healing import HealingPolicy
+from state.healing.declarations import Role, Target
 from state.healing.kpi_response import SAMPLES_MAX, Belief, KpiResponse, Samples
 from state.healing.response_delay import DELAY_MAX, PROMPT_DELAY_MAX, Response, find_response
-from state.healing.small_steps import positions
+from state.healing.small_steps import GRID_PARAMETERS_MAX, axes, positions
 
 OUTCOMES = 400
 SETTINGS_MAX = SAMPLES_MAX  # that are compared at once
 PROMPT_SAMPLES = 80  # that are used while a search takes one step after the other; a slower one needs all
 STAY_SAMPLES = 3  # that show the effect of a setting, after the KPIs' delay
 SETTLING_SAMPLES = 2  # in `settle_ticks`, so that all times grow with that setting
-# A KPI's *loss* is its distance from its ideal. Losses above these sizes are compared by their ratio.
-LOSS_UNITS = {"coherence": 0.1, "gas": 0.05, "action_cost": 0.05, SUPPLY_KPI: DELTA_ENTROPY_MAX}
-SCORES = ("coherence", "gas")  # their ideal is 1, and that of the others 0
-LOSS_MAX = 100.0
 
 
 def response_ticks_max(policy: HealingPolicy) -> int:
@@ -61,7 +59,9 @@ class Experience:
     """
 
     def __init__(self, policy: HealingPolicy) -> None:
-        self._plausible = Parameters()
+        self._policy = policy
+        self._targets = policy.limits.judged
+        self._plausible: Mapping[str, float] = {}
         self.is_new = False
         self.held_samples = 0
         self.response: Response | None = None
@@ -82,7 +82,8 @@ class Experience:
         self.is_new = False
         if setting is None or not kpis:
             return
-        if self._record and self._record[-1].kpis.keys() != kpis.keys():
+        latest = self._record[-1] if self._record else None
+        if latest is not None and (latest.kpis.keys(), latest.setting.keys()) != (kpis.keys(), setting.keys()):
             self.forget()
             self._record.clear()
         if self._ticks and (self._ticks[-1].setting != setting or self._ticks[-1].kpis.keys() != kpis.keys()):
@@ -175,9 +176,10 @@ class Experience:
             stays.append(Stay(setting, range(start, start + len(samples)), samples[0].is_step_back))
         return stays
 
-    def losses(self, kpi: str) -> Floats:
-        """float64[T], the loss of a KPI in each sample; 0 if the cluster does not publish it."""
-        return _losses(self._samples, kpi)
+    def summed_losses(self) -> Floats:
+        """float64[T], the weighted losses of all KPIs of the violation in each sample."""
+        targets = self._policy.limits.targets.values()
+        return np.asarray(sum(target.weight * _losses(self._samples, target) for target in targets))
 
     def delay(self) -> int:
         """The number of samples before a change begins to show in half of the KPIs."""
@@ -185,25 +187,37 @@ class Experience:
 
     def outcomes(self, settings: Sequence[Parameters]) -> dict[str, Floats]:
         """float64[OUTCOMES, S] for each KPI, with each of these settings."""
-        points = positions(settings)
-        return {name: _outcomes(name, response.belief(points)) for name, response in self._fitted().items()}
+        points = positions(self._policy, settings)
+        responses = self._fitted().items()
+        return {name: _outcomes(self._targets[name], response.belief(points)) for name, response in responses}
 
     def outcomes_by_stay(self) -> dict[str, Floats]:
         """float64[OUTCOMES, S] for each KPI, as each of the `stays` has shown by itself."""
-        return {name: _outcomes(name, response.belief_by_stay()) for name, response in self._fitted().items()}
+        responses = self._fitted().items()
+        return {name: _outcomes(self._targets[name], response.belief_by_stay()) for name, response in responses}
 
     @property
     def _samples(self) -> list[_Sample]:
         """The samples of the present situation, each with the setting that its KPIs show."""
         if self._aligned is None:
             record = list(self._record)
-            is_slow = self.late_samples or any(sample.setting.alpha != record[-1].setting.alpha for sample in record)
-            count = min(self._situation_samples, SAMPLES_MAX if is_slow else PROMPT_SAMPLES)
+            count = min(self._situation_samples, SAMPLES_MAX if self._takes_long() else PROMPT_SAMPLES)
             self._aligned = [
                 record[max(0, index - self.late_samples)]._replace(kpis=record[index].kpis)
                 for index in range(len(record) - count, len(record))
             ]
         return self._aligned
+
+    def _takes_long(self) -> bool:
+        """Whether a search needs a long memory: the system is late, or has many parameters, or a slow one has moved."""
+        settings = {sample.setting for sample in self._record}
+        moved = [
+            parameter
+            for parameter in self._policy.parameters
+            if len({setting.get(parameter.name) for setting in settings}) > 1
+        ]
+        is_slow = any(parameter.role is Role.SLOW for parameter in moved)
+        return bool(self.late_samples) or is_slow or len(moved) > GRID_PARAMETERS_MAX
 
     def _latest_record(self) -> list[_Sample]:
         return list(islice(self._record, max(0, len(self._record) - SAMPLES_MAX), None))
@@ -215,7 +229,8 @@ class Experience:
 
     def _log_losses(self, kpis: Sequence[str]) -> Floats:
         record = self._latest_record()
-        return np.asarray(np.log1p(np.mean([_losses(record, kpi) / LOSS_UNITS[kpi] for kpi in kpis], axis=0)))
+        targets = [self._targets[kpi] for kpi in kpis]
+        return np.asarray(np.log1p(np.mean([_losses(record, target) / target.loss_unit for target in targets], axis=0)))
 
     def _drop_fit(self) -> None:
         self._aligned = None
@@ -228,10 +243,15 @@ class Experience:
             is_due = not self._responses or is_stay_complete or self._samples_since_fit > 2 * STAY_SAMPLES
             if is_due:
                 self._samples_since_fit = 0
-            in_force = positions(sample.setting for sample in self._samples)
+            latest = self._samples[-1].setting
+            in_force = positions(self._policy, (sample.setting for sample in self._samples))
+            plausible = positions(self._policy, [(latest | self._plausible).only(latest)])[0]
+            hunch = np.array([parameter.hunch for parameter in axes(self._policy, latest)])
+            is_slow = np.array([parameter.role is Role.SLOW for parameter in axes(self._policy, latest)])
             for name in self._samples[-1].kpis:
-                values = np.log1p(self.losses(name) / LOSS_UNITS[name])
-                samples = Samples(in_force, values, positions([self._plausible])[0])
+                target = self._targets[name]
+                values = np.log1p(_losses(self._samples, target) / target.loss_unit)
+                samples = Samples(in_force, values, plausible, hunch, is_slow)
                 self._responses[name] = KpiResponse(samples, self._responses.get(name))
                 if is_due:
                     self._responses[name].fit()
@@ -243,18 +263,18 @@ def _sample_ticks(policy: HealingPolicy) -> int:
     return max(1, policy.settle_ticks // SETTLING_SAMPLES)
 
 
-def _losses(samples: Sequence[_Sample], kpi: str) -> Floats:
-    ideal = float(kpi in SCORES)
-    return np.array([min(abs(sample.kpis.get(kpi, ideal) - ideal), LOSS_MAX) for sample in samples])
+def _losses(samples: Sequence[_Sample], target: Target) -> Floats:
+    """float64[T], the loss of a KPI in each sample; 0 if the system does not publish it."""
+    return np.array([target.loss(sample.kpis.get(target.name, target.ideal)) for sample in samples])
 
 
-def _outcomes(kpi: str, belief: Belief) -> Floats:
+def _outcomes(target: Target, belief: Belief) -> Floats:
     """All KPIs get the same deviations, because they mostly move together and so are no independent evidence."""
     count = len(belief.mean)
     factor = np.linalg.cholesky(belief.covariance + 1e-8 * np.eye(count))
     values = belief.mean + _deviations()[:, :count] @ factor.T
-    losses: Floats = LOSS_UNITS[kpi] * np.expm1(np.clip(values, 0.0, np.log1p(LOSS_MAX / LOSS_UNITS[kpi])))
-    return np.maximum(1.0 - losses, 0.0) if kpi in SCORES else losses
+    losses: Floats = target.loss_unit * np.expm1(np.clip(values, 0.0, np.log1p(target.loss_max / target.loss_unit)))
+    return target.ideal + target.sign * losses
 
 
 @cache

@@ -20,10 +20,12 @@ from metrics.cluster_diagnosis import DISAGREEMENT_NAMED
 from metrics.haru import plant_model
 from metrics.haru.autoregression import KpiForecasts
 from metrics.kpi import KpiStatus
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state.action import Refusal
 from state.governor_inputs import Assessed
-from state.healing import SMOOTHING_TICKS, TUNABLE_KPIS, HealingPolicy
+from state.healing import HealingPolicy
+from state.healing.declarations import SMOOTHING_TICKS, TUNABLE_KPIS
+from state.healing.other_writers import RESETS_MAX, recent_resets
 from state.journal.records import DurableState
 from state.nodes.evidence.bad_nodes import DRIFT_SPREAD
 from state.nodes.guards.guards import Guard
@@ -36,6 +38,7 @@ SUSPECT_SHARE = 0.75  # of the critical gravity, from which a node may be the ca
 DISTURBING_SHARE = 0.01  # of the nodes, if they left or returned; fewer move the mean KPIs by less than the noise
 DRIFT_S = 60.0  # how long a drift of the environment is remembered, because the spread of the nodes fluctuates
 PLANT_SAFE_MIN = {"gas": 0.90, "rsi": 0.65}  # below either, a QECS cluster reports its own safe mode
+OTHER_WRITER = "other_writer"  # the guard
 OUTSIDE = (KpiStatus.WARNING, KpiStatus.CRITICAL)
 
 
@@ -48,12 +51,14 @@ class Need:
         heading: KPIs close to their limits, or forecast to leave them.
         modelled: the identified environment explains it.
         proposal: the approved proposal that asks for it.
+        is_by_model: whether a model, if there is one, chooses the values.
     """
 
     breached: tuple[str, ...] = ()
     heading: tuple[str, ...] = ()
     modelled: bool = False
     proposal: str | None = None
+    is_by_model: bool = True
 
     @property
     def kpis(self) -> tuple[str, ...]:
@@ -119,7 +124,7 @@ class TrialGate:
         verdicts = assessment.trusted_kpis
         earlier_values = self._kpi_values
         self._kpi_values = {name: verdicts[name].value for name in TUNABLE_KPIS if name in verdicts}
-        margins = self._policy.limits.with_margins()
+        margins = self._policy.limits.with_margins
         broken = set()
         near_limit = set()
         for name, value in self._kpi_values.items():
@@ -148,7 +153,7 @@ class TrialGate:
     def need(self, tick: Assessed) -> Need | None:
         """Why the couplings should be steered, or None."""
         assessment = tick.assessment
-        persistent = TUNABLE_KPIS.keys() & set(assessment.unhealthy(trusted=True))
+        persistent = self._policy.limits.targets.keys() & set(assessment.unhealthy(trusted=True))
         broken_now = self._broken_by_tick[-1] if self._broken_by_tick else frozenset()
         breached = _in_most_ticks(self._broken_by_tick)
         heading: set[str] = set()
@@ -195,6 +200,7 @@ class TrialGate:
         tokens = policy.tokens(state.trial_tokens, now_s - state.trial_tokens_at_s)
         # Values of an earlier trial that show now would be taken for the owner's.
         unseen_until_s = 0.0 if state.healing is None else state.healing.unseen_until_s
+        resets = 0 if need.proposal else recent_resets(state, policy, now_s)
         # Each row: whether it forbids the trial, the guard, the observed value, and its limit.
         guards: tuple[tuple[bool, str, float, float], ...] = (
             (parameters is None, Guard.CAPABILITY, 0.0, 1.0),
@@ -203,6 +209,7 @@ class TrialGate:
             (bool(self.awaiting_isolation), "gravity_well", len(self.awaiting_isolation), 0.0),
             (bool(state.intents), Guard.IN_FLIGHT, len(state.intents), 0.0),
             (now_s < unseen_until_s, "unseen_change", now_s, unseen_until_s),
+            (resets >= RESETS_MAX, OTHER_WRITER, resets, RESETS_MAX),
             (_is_held_by_plant(assessment), "plant_safe_mode", 1.0, 0.0),
             (suspect_s < policy.suspect_s and not need.modelled, "suspect_node", suspect_s, policy.suspect_s),
             (quiet_s < holdoff_s, "holdoff", quiet_s, holdoff_s),
@@ -213,7 +220,7 @@ class TrialGate:
             if forbids:
                 return Refusal("heal", guard, need.subject, observed, limit, now_s)
         # Steering corrects the model by measurements. Before the first one, and for a proposal, it must fit as it is.
-        must_fit = bool(need.proposal) or not self.is_model_checked
+        must_fit = need.is_by_model and (bool(need.proposal) or not self.is_model_checked)
         contradiction = contradicted(assessment, parameters) if must_fit else None
         if contradiction is None:
             return None

@@ -4,7 +4,7 @@ The KPI is taken as the sum of a smooth function of the parameters, which it fol
 noise and drift. That is a Gaussian process. The size of each part, the lag and the delay are those that explain the
 measurements best. So a change counts as an effect only as far as the KPI does not move like that by itself.
 
-Time is counted in samples. A *position* is a setting of λ1, λ2 and α, in units of about one step.
+Time is counted in samples. A *position* is a setting of the D parameters, in units of about one step.
 
 Source: docs/qecs/model.md section 6.
 """
@@ -17,7 +17,7 @@ from typing import NamedTuple
 
 import numpy as np
 
-from metrics.observation import Floats
+from metrics.observation import Bools, Floats
 
 SAMPLES_MAX = 160
 LAGS = (0.2, 0.7, 1.6, 3.2, 6.0, 11.0)  # the time constants that are considered
@@ -31,9 +31,8 @@ LEVEL_SIZE = 3.0  # so large that the KPI may have any level
 MOVE_ERROR = 0.2  # this share of each move is left unexplained, so that a collapse does not pass for usual drift
 MOVE_MAX = 0.5  # a larger move gets no larger error, or a cliff in the response would be explained away
 MOVE_SPREAD = (0.25, 0.5, 0.25)  # of that error over neighbouring samples, since no timing fits exactly
-# The expected loss for each step of λ1, λ2 and α away from the most plausible setting, in sizes of their effect.
-HUNCH = (0.1, 0.22, 0.2)
-# The usual standard deviation of each part: couplings, α, noise, fluctuation, random walk and drift.
+JOINT_SHARE = 1.0 / 3.0  # of the parameters' effect, that is no sum of the effects of single ones
+# The usual standard deviation of each part: parameters, slow parameters, noise, fluctuation, random walk and drift.
 USUAL_SIZES = np.array([0.7, 0.2, 0.005, 0.02, 0.008, 0.03])
 SIZE_DOUBT = 2.0  # a part may well be 2 to this power times as large or as small as usual
 SIZE_EXPONENT_MAX = 5
@@ -43,9 +42,11 @@ SWEEPS_MAX = 3
 class Samples(NamedTuple):
     """The measurements of a KPI, oldest first."""
 
-    positions: Floats  # float64[T, 3], in force during each sample
+    positions: Floats  # float64[T, D], in force during each sample
     values: Floats  # float64[T], the logarithm of its loss
-    plausible: Floats  # float64[3], the position that is expected to be best until measurements say otherwise
+    plausible: Floats  # float64[D], the position that is expected to be best until measurements say otherwise
+    hunch: Floats  # float64[D], as in `Tunable`
+    is_slow: Bools  # bool[D]
 
 
 class Belief(NamedTuple):
@@ -91,7 +92,7 @@ class KpiResponse:
         self._samples = samples
         self._positions, position_of = np.unique(samples.positions, axis=0, return_inverse=True)
         self._in_force = np.eye(len(self._positions))[position_of.ravel()]
-        self._similarity = _similarity(self._positions, self._positions)
+        self._similarity = _similarity(self._positions, self._positions, samples.is_slow)
         self._own_movement = _own_movement()[:, : len(samples.values), : len(samples.values)]
         moves = np.diff(samples.values, prepend=samples.values[0]).clip(-MOVE_MAX, MOVE_MAX)
         unexplained = MOVE_ERROR**2 * np.cumsum(np.convolve(moves**2, MOVE_SPREAD)[1:-1])
@@ -108,7 +109,7 @@ class KpiResponse:
         misfit = cache(self._misfit)
         # Much noise can stand in for the right timing, and no single change leads out of that. So start afresh too.
         fresh = [Shape(lag=lag, delay=delay) for lag, delay in product(LAGS[::3], DELAYS)]
-        fresh.append(Shape((-SIZE_EXPONENT_MAX, *self.shape.exponents[1:])))  # the couplings may have no effect
+        fresh.append(Shape((-SIZE_EXPONENT_MAX, *self.shape.exponents[1:])))  # there may be no effect
         shapes = [self.shape, min(fresh, key=misfit)]
         for _ in range(SWEEPS_MAX):
             shapes = [min(shape.neighbours(), key=misfit) for shape in shapes]
@@ -118,8 +119,10 @@ class KpiResponse:
         """What is known about these positions."""
         sizes = self.shape.sizes[:2]
         residuals, covariance = self._explained(self.shape)
-        effects = np.tensordot(sizes**2, _similarity(positions, self._positions), 1)
-        prior = Belief(sizes @ self._hunch(positions), np.tensordot(sizes**2, _similarity(positions, positions), 1))
+        is_slow = self._samples.is_slow
+        effects = np.tensordot(sizes**2, _similarity(positions, self._positions, is_slow), 1)
+        similarity = _similarity(positions, positions, is_slow)
+        prior = Belief(sizes @ self._hunch(positions), np.tensordot(sizes**2, similarity, 1))
         return self._updated(prior, effects @ self._timing(self.shape).weights.T, residuals, covariance)
 
     def belief_by_stay(self) -> Belief:
@@ -175,9 +178,10 @@ class KpiResponse:
         return self._timings[key]
 
     def _hunch(self, positions: Floats) -> Floats:
-        """float64[2, P], the expected effects of the couplings and of α: a bowl around the most plausible setting."""
-        bowl = np.array(HUNCH) * np.hypot(1.0, positions - self._samples.plausible)
-        return np.array([bowl[:, 0] + bowl[:, 1], bowl[:, 2]])
+        """float64[2, P], the expected effects of both kinds of parameters: a bowl around the most plausible setting."""
+        samples = self._samples
+        bowl = samples.hunch * np.hypot(1.0, positions - samples.plausible)
+        return np.array([bowl[:, ~samples.is_slow].sum(axis=1), bowl[:, samples.is_slow].sum(axis=1)])
 
 
 class _Timing(NamedTuple):
@@ -202,11 +206,13 @@ def _weights(in_force: Floats, shape: Shape) -> Floats:
     return np.asarray(in_force[0] + responses @ np.diff(in_force, axis=0))
 
 
-def _similarity(first: Floats, second: Floats) -> Floats:
-    """float64[2, F, S], the correlation of the effects at two sets of positions: of the couplings, and of α."""
+def _similarity(first: Floats, second: Floats, is_slow: Bools) -> Floats:
+    """float64[2, F, S], the correlation of the effects at two sets of positions, for both kinds of parameters."""
     distance = np.sqrt(5.0) / SMOOTH_STEPS * np.abs(first.T[:, :, np.newaxis] - second.T[:, np.newaxis, :])
-    lambda1, lambda2, alpha = (1.0 + distance + distance**2 / 3.0) * np.exp(-distance)
-    return np.array([(lambda1 + lambda2 + lambda1 * lambda2) / 3.0, alpha])
+    of_each = (1.0 + distance + distance**2 / 3.0) * np.exp(-distance)
+    quick = of_each[~is_slow]
+    additive = quick.sum(axis=0) / max(len(quick), 1)
+    return np.array([(1.0 - JOINT_SHARE) * additive + JOINT_SHARE * quick.prod(axis=0), of_each[is_slow].prod(axis=0)])
 
 
 @cache

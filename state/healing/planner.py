@@ -10,11 +10,12 @@ from typing import NamedTuple
 
 from metrics.assessment import Assessment
 from metrics.cluster_diagnosis import are_phases_unreliable
-from metrics.observation import Parameters
+from metrics.parameters import PARAMETER_BOUNDS, Parameters
 from state.action import Refusal
 from state.governor_inputs import Assessed
-from state.healing import SUPPLY_KPI, TUNABLE_KPIS, Change, HealingPolicy
+from state.healing import TRIAL_APPROVAL, Change, HealingPolicy
 from state.healing.before_healing import BeforeHealing, Tuning
+from state.healing.declarations import SUPPLY_KPI, TUNABLE_KPIS, Role
 from state.healing.expectations import Expectations
 from state.healing.gate import Need, TrialGate, contradicted
 from state.healing.search import Search
@@ -22,8 +23,9 @@ from state.healing.search_course import Allowance
 from state.healing.steering import labels, steer
 from state.healing.supply import SupplyBalance
 from state.healing.usual_values import ReturnWatch, usual_values
-from state.journal.records import ALPHA, GRAY_BOX, IMPROVEMENT, SEARCH, UNDO, DurableState
+from state.journal.records import ALPHA, GRAY_BOX, IMPROVEMENT, OPTIONAL_TRIALS, RETURN, SEARCH, UNDO, DurableState
 from state.machine.event import Phase
+from state.nodes.isolation import Mode
 
 IMPROVEMENT_CHECK_TICKS = 10  # between two searches for a better setting while all limits hold
 CALM_S = 600.0  # couplings that were needed within this time are not given up to save cost
@@ -65,7 +67,7 @@ class Planner:
             self.returns.interrupt()
             return
         self.gate.count(assessment)
-        self.supply.count(assessment)
+        self.supply.count(assessment, has_alpha=tick.parameters is None or tick.parameters.fit_model)
         kpis = {name: verdict.value for name, verdict in assessment.trusted_kpis.items()}
         self.expectations.count(assessment.environment, tick.parameters, kpis)
         self.gate.is_model_checked |= self.expectations.is_measured
@@ -80,12 +82,12 @@ class Planner:
         if is_undoing and tick.parameters is not None:
             usual = self._restorable_values(state, tick.parameters)
             if usual:
-                undo = Change(UNDO, replace(tick.parameters, **usual), WORSE)
-                return Plan(undo, Need(_broken_kpis(tick.assessment)))
+                undo = Change(UNDO, tick.parameters | usual, WORSE)
+                return Plan(undo, Need(self.broken_kpis(tick.assessment)))
         plan = self._plan(state, tick)
         if plan is None or plan.change is None or tick.parameters is None:
             return plan
-        change = self._without_early_alpha_step(state, tick.assessment, tick.parameters, plan.change)
+        change = self._allowed_part(state, tick.assessment, tick.parameters, plan.change)
         if change is None and not plan.need.breached:
             return None
         return Plan(change, plan.need)
@@ -103,11 +105,28 @@ class Planner:
             return Refusal("heal", "worse_than_before", plan.need.subject, 1.0, 0.0, now_s)
         return refusal
 
+    def lacking_parameters(self, present: Parameters, need: Need, now_s: float) -> Refusal | None:
+        """The refusal of a trial if IACE may change no parameter unasked."""
+        policy = self._policy
+        role = Role.SLOW if need.kpis == (SUPPLY_KPI,) else Role.SEARCHED
+        if any(parameter.role is role for parameter in policy.movable(present)):
+            return None
+        guard = "no_parameter"
+        if any(parameter.role is role for parameter in policy.with_approval().movable(present)):
+            guard = TRIAL_APPROVAL
+        elif any(parameter.mode is Mode.OBSERVE for parameter in policy.parameters):
+            guard = "parameters_observed"
+        return Refusal("heal", guard, need.subject, 0.0, 1.0, now_s)
+
+    def broken_kpis(self, assessment: Assessment) -> tuple[str, ...]:
+        """The KPIs of the violation that are persistently outside their limits."""
+        return tuple(sorted(self._policy.limits.targets.keys() & set(assessment.unhealthy(trusted=True))))
+
     def tuning(self, state: DurableState, present: Parameters) -> Tuning:
         """The present parameters beside those that the cluster would have without healing."""
         trial = state.trial
-        earlier = present if trial is None else Parameters.parse(trial.previous)
-        usual = replace(earlier, **self._restorable_values(state, earlier))
+        earlier = present if trial is None else Parameters.of(trial.previous)
+        usual = earlier | self._restorable_values(state, earlier)
         is_steered = state.last_direction == GRAY_BOX or (trial is not None and trial.direction == GRAY_BOX)
         may_predict = usual != present and (is_steered or self.expectations.has_model)
         usual_violation = self.expectations.predicted_violation(usual) if may_predict else None
@@ -122,19 +141,22 @@ class Planner:
 
     def _restorable_values(self, state: DurableState, parameters: Parameters) -> dict[str, float]:
         """The usual value of each parameter that IACE has changed for the KPIs; α may follow the supply instead."""
-        usual = usual_values(state, parameters)
+        usual = usual_values(state, self._policy.unobserved(parameters))
         return {name: value for name, value in usual.items() if name != ALPHA or not self.supply.is_known}
 
-    def _without_early_alpha_step(
+    def _allowed_part(
         self, state: DurableState, assessment: Assessment, parameters: Parameters, change: Change
     ) -> Change | None:
-        """The change without its step of α, if that comes too early; the usual α may return at any time."""
-        always_allowed = (parameters.alpha, usual_values(state, parameters).get(ALPHA))
+        """The change within the declarations, and without an early step of α. Usual values may always return."""
+        allowed = (
+            change.parameters if change.direction == RETURN else self._policy.confined(parameters, change.parameters)
+        )
+        usual = usual_values(state, self._policy.unobserved(parameters))
+        allowed |= {name: value for name, value in usual.items() if change.parameters[name] == value}
         every_s = self._policy.urgent_alpha_every_s if self.supply.is_known else self._policy.alpha_every_s
-        if change.parameters.alpha in always_allowed or _is_alpha_due(state, assessment.plant_time_s, every_s):
-            return change
-        rest = replace(change.parameters, alpha=parameters.alpha)
-        return None if rest == parameters else replace(change, parameters=rest)
+        if allowed.get(ALPHA) != usual.get(ALPHA) and not _is_alpha_due(state, assessment.plant_time_s, every_s):
+            allowed |= parameters.only([ALPHA])
+        return None if allowed == parameters else replace(change, parameters=allowed)
 
     def _plan(self, state: DurableState, tick: Assessed) -> Plan | None:
         """The most urgent change: for the KPIs, then for the supply, then an optional one."""
@@ -147,7 +169,7 @@ class Planner:
         if need is not None:
             self.returns.interrupt()
             change = self.step(state, assessment, parameters, need)
-            if change is None:
+            if change is None and parameters.fit_model:
                 # In a lasting overload the KPIs stay bad, and an α that was raised for them would inflate the supply.
                 lower_alpha = self.supply.end_relief(parameters, usual_alpha, assessment)
                 if lower_alpha is not None:
@@ -185,10 +207,13 @@ class Planner:
         has_steered = self.expectations.environment is not None and state.tuned and state.last_direction == GRAY_BOX
         # Steering does not learn how late a cluster responds. So after harmful values the search takes over.
         has_done_harm = self.before.harmful_values(state, assessment.plant_time_s) is not None
-        if has_done_harm or not (self.expectations.has_model or has_steered):
-            broken = list(_broken_kpis(assessment))
-            if broken and SUPPLY_KPI in assessment.unhealthy() and not self.supply.is_known:
-                broken.append(SUPPLY_KPI)
+        broken = list(self.broken_kpis(assessment))
+        if broken and SUPPLY_KPI in assessment.unhealthy() and not self.supply.is_known:
+            broken.append(SUPPLY_KPI)
+        # The model knows neither the owner's KPIs nor the owner's parameters, so the search goes on where it ends.
+        is_only_own = bool(need.kpis) and TUNABLE_KPIS.keys().isdisjoint(need.kpis)
+        can_steer = (self.expectations.has_model or has_steered) and not (has_done_harm or is_only_own)
+        if not can_steer:
             change = self._start_search(state, assessment, parameters, broken)
         elif self.expectations.is_calm:
             change = None  # a KPI is only briefly outside, as happens in small healthy clusters
@@ -198,12 +223,15 @@ class Planner:
         else:
             reason = f"{labels(need.heading)} near the limit" if need.heading else "the margins are too small"
             change = steer(self.expectations, parameters, policy.early_gain / state.trust, reason)
+        has_own = policy.limits.own or not PARAMETER_BOUNDS.keys() >= parameters.keys()
+        if can_steer and change is None and has_own:
+            change = self._start_search(state, assessment, parameters, broken)
         # Nodes also shed the backlog of a fault that has just been healed, and need no money for that.
         has_settled = self.expectations.is_measured or self.expectations.environment is None
-        if has_settled and "action_cost" in need.breached:
+        if has_settled and "action_cost" in need.breached and parameters.fit_model:
             change = self.supply.relieve(parameters, change, assessment)
             if change is not None:
-                return self._without_early_alpha_step(state, assessment, parameters, change)
+                return self._allowed_part(state, assessment, parameters, change)
         return change
 
     def _start_search(
@@ -211,7 +239,8 @@ class Planner:
     ) -> Change | None:
         """The first step of a search for these broken limits, unless healing pauses after one for the same problem."""
         is_paused = assessment.plant_time_s < state.exhausted_until_s and not self.search.is_new_problem
-        if is_paused or not broken:
+        is_steering = state.trial is not None and state.trial.direction not in OPTIONAL_TRIALS
+        if is_paused or is_steering or not broken:
             return None
         self.allow_search(state, assessment.plant_time_s)
         return self.search.first_step(parameters, broken, state.exhaustions)
@@ -222,7 +251,7 @@ class Planner:
         if not usual or not self.expectations.has_model:
             return False
         is_level = self._keeps_supply_level(parameters)
-        stays_level = self._keeps_supply_level(replace(parameters, **usual))
+        stays_level = self._keeps_supply_level(parameters | usual)
         return is_level and not stays_level
 
     def _keeps_supply_level(self, parameters: Parameters) -> bool:
@@ -262,11 +291,6 @@ class Planner:
         if not is_weaker or saving <= saving_min:
             return None
         return Change(IMPROVEMENT, best, "the limits can be held at a lower cost")
-
-
-def _broken_kpis(assessment: Assessment) -> tuple[str, ...]:
-    """The KPIs that the couplings affect, and that are persistently outside their limits."""
-    return tuple(sorted(TUNABLE_KPIS.keys() & set(assessment.unhealthy(trusted=True))))
 
 
 def _is_alpha_due(state: DurableState, now_s: float, every_s: float) -> bool:

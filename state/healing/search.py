@@ -1,8 +1,8 @@
-"""Searches for better values of λ1, λ2 and α by the KPIs alone, where there is no model of the cluster.
+"""Searches for better values of the declared parameters by the KPIs alone, where there is no model of the system.
 
-This module begins each trial. `search_rounds.py` chooses the further steps until the cluster has shown that it responds
-promptly, and `search_walk.py` from then on. A trial moves either the couplings or α, so that α is never kept for what
-the couplings have done.
+This module begins each trial. `search_rounds.py` chooses the further steps until the system has shown that it responds
+promptly, and `search_walk.py` from then on. `search_trim.py` then takes back what has not helped. A slow parameter has
+its trials to itself, so that it is never kept for what the others have done.
 
 Source: docs/qecs/model.md section 6.
 """
@@ -10,24 +10,28 @@ Source: docs/qecs/model.md section 6.
 import math
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import replace
 
-from metrics.observation import Parameters
-from state.healing import SUPPLY_KPI, TUNABLE_KPIS, Change, HealingPolicy
+from metrics.parameters import Parameters
+from state.healing import Change, HealingPolicy
+from state.healing.declarations import Role
 from state.healing.experience import PROMPT_SAMPLES, STAY_SAMPLES, Experience
 from state.healing.response_delay import DELAY_MAX
 from state.healing.search_course import CLEAR_CHANCE, PAYBACK, Course, Reach, Step
-from state.healing.search_evidence import SearchEvidence, supply_excess
+from state.healing.search_evidence import HOPE_CHANCE, SearchEvidence
 from state.healing.search_rounds import LOOK_SAMPLES, Rounds
+from state.healing.search_trim import Trim
 from state.healing.search_walk import COLLAPSE_VIOLATION, PROOF_SAMPLES, STAY_SAMPLES_MAX, Walk
-from state.healing.small_steps import GUESS_DISTANCE_MIN, Lever, distances, first_guess, nearby
+from state.healing.small_steps import GRID_PARAMETERS_MAX, GUESS_DISTANCE_MIN, Lever, distances, first_guess
 from state.healing.steering import labels
 from state.journal.records import SEARCH
 
 STEPS_MAX = 16  # of one trial, with its checks
 LOOKING_STEPS = 10  # after which a trial tries no new settings
-ALPHA_WAIT_MAX_S = 600.0  # if α must wait longer than this, the search has forgotten its look before it can check it
-LAST_RESORT_LOSS = 1.3  # the sum of 1 − coherence, 1 − GAS and I_eff
+STEPS_A_PARAMETER = 3  # further ones of both kinds, for each parameter above two
+SLOW_WAIT_MAX_S = (
+    600.0  # if a slow parameter must wait longer, the search has forgotten its look before it can check it
+)
+LAST_RESORT_LOSS = 1.3  # of all KPIs together
 NEW_FAULT_FACTOR = 2.0  # a violation that grows by this factor,
 NEW_FAULT_RISE = 0.02  # and by this much more, has a new cause
 
@@ -48,7 +52,8 @@ class Search:
         self.reach = Reach(policy)
         self.is_new_problem = False
         self._course: Course | None = None
-        self._method: Rounds | Walk | None = None  # that chooses the steps of the latest trial
+        self._method: Rounds | Walk | Trim | None = None  # that chooses the steps of the latest trial
+        self._permissions = policy  # of that trial, which a person may have approved
         self._present: Parameters | None = None
         self._last_healthy: Parameters | None = None
         self._guesses = (Parameters(), Parameters())  # the most plausible setting, and the next one
@@ -75,6 +80,8 @@ class Search:
     def count(self, parameters: Parameters | None, kpis: Mapping[str, float], *, on_trial: bool) -> None:
         """Add one tick, with no KPIs if one is unknown; `on_trial` says that the search has set the parameters."""
         if parameters is not None and parameters != self._present:
+            if self._present is not None and parameters.keys() != self._present.keys():
+                self._last_healthy = None
             if self._present is not None and not on_trial:
                 self.restart()
                 self.is_new_problem = True
@@ -83,7 +90,8 @@ class Search:
         is_step_back = self._course is not None and parameters != self._course.intended
         self._experience.count(parameters, kpis, is_step_back=is_step_back)
         if kpis:
-            violation = self._policy.limits.violation(kpis) + supply_excess(kpis, self._policy.delta_entropy_max)
+            limits = self._policy.limits
+            violation = limits.violation(kpis) + limits.supply.excess(kpis.get(limits.supply.name, 0.0))
             self._follow_problem(float(violation), on_trial=on_trial)
 
     def restart(self, ticks_kept: int = 0) -> None:
@@ -98,8 +106,8 @@ class Search:
 
     def note_trial(self, earlier: Parameters, first: Parameters) -> None:
         """Note that a trial of the search begins with a step from `earlier` to `first`."""
-        lever = Lever.of_step(earlier, first)
-        heading = lever.moved(earlier, self._last_healthy or self._last_resort(earlier) or earlier)
+        lever = Lever.of_step(self._permissions, earlier, first)
+        heading = lever.moved(earlier, self._last_healthy or self._last_resort(earlier, lever) or earlier)
         self._course = course = Course(
             experience=self._experience,
             evidence=self.evidence,
@@ -117,7 +125,7 @@ class Search:
         )
         self._method = Walk(course)
         if self._needs_rounds(course):
-            first_steps = self._first_steps(earlier, [lever]) if lever is Lever.COUPLINGS else ()
+            first_steps = () if lever.is_slow else self._first_steps(earlier, [lever])
             self._method = Rounds(
                 course, [first, *(look for look in first_steps if not self.reach.is_near(look, first))]
             )
@@ -135,6 +143,13 @@ class Search:
         """Let the refused settings be tried again, because the cluster may have refused all for a while."""
         self.reach.refused.clear()
 
+    def is_proven(self, earlier: Parameters, setting: Parameters) -> bool:
+        """Whether `setting` is better than `earlier`, and the parameters are the cause."""
+        if isinstance(self._method, Trim) and setting == self._method.kept:
+            # Its check may have been at a setting with further changes, or long ago.
+            return self.evidence.chance_of_gain(earlier, setting) >= HOPE_CHANCE
+        return self.evidence.is_proven(earlier, setting)
+
     def missing_ticks(self) -> int:
         """How much longer a new fault must be watched, so that its growth is not taken for the effect of a step."""
         is_full = len(self._experience) >= PROMPT_SAMPLES
@@ -142,24 +157,36 @@ class Search:
 
     def first_step(self, present: Parameters, broken: Sequence[str], pauses: int) -> Change | None:
         """The first step of a trial for these broken limits; None if no step is worth its risk now."""
-        experience = self._experience
+        self._permissions = self._policy
         self.evidence.broken = broken
-        is_fresh = len(experience.settings) <= 1
-        if not (is_fresh or experience.is_new):
+        levers = self._levers(present)
+        if not levers or not (len(self._experience.settings) <= 1 or self._experience.is_new):
             return None
+        self._prepare(present, pauses)
+        step = next(self._first_steps(present, levers), None)
+        return None if step is None else Change(SEARCH, step, f"{labels(broken)} outside limits")
+
+    def prepare_approved(self, present: Parameters, broken: Sequence[str]) -> None:
+        """Prepare a trial that a person has approved, together with its first step."""
+        self._permissions = self._policy.with_approval()
+        self.evidence.broken = broken
+        self._prepare(present, pauses=0)
+
+    def _prepare(self, present: Parameters, pauses: int) -> None:
+        """Review the delay, the guesses and the size of the steps before a trial."""
+        experience = self._experience
+        is_fresh = len(experience.settings) <= 1
         if experience.is_new and experience.held_samples <= 2 * DELAY_MAX:
-            experience.review_delay(broken)
+            experience.review_delay(self.evidence.broken)
         if is_fresh:
             self._trials.clear()
         if is_fresh or experience.response is None:
-            self._attempts = (
-                pauses + len(self.reach.refused) + len(LOOK_SAMPLES) * self._trials[present, Lever.COUPLINGS]
-            )
-            self._guesses = (self._guess(present, self._attempts), first_guess(present, self._attempts + 1))
+            lever = Lever.of(self._permissions, present)
+            self._attempts = pauses + len(self.reach.refused) + len(LOOK_SAMPLES) * self._trials[present, lever]
+            second_guess = first_guess(self._policy, present, lever, self._attempts + 1)
+            self._guesses = (self._guess(present, self._attempts), second_guess)
             experience.expect(self._guesses[0])
         self.reach.size_steps(math.inf if self._is_exempt else self.reach.allowance.violation)
-        step = next(self._first_steps(present, self._levers()), None)
-        return None if step is None else Change(SEARCH, step, f"{labels(broken)} outside limits")
 
     def next_step(self, present: Parameters, steps_taken: int, *, may_explore: bool) -> Step | None:
         """The next step of the open trial, or None to stay."""
@@ -168,19 +195,33 @@ class Search:
             return None
         course.is_finished = False
         course.ticks += experience.sample_ticks
+        if isinstance(self._method, Trim):
+            return self._method.next_step(present, may_test=may_explore)
         is_first_stay = steps_taken == 1 and experience.held_samples <= STAY_SAMPLES
-        if is_first_stay and course.worst_violation > COLLAPSE_VIOLATION:
+        if is_first_stay and course.lever.has_guesses and course.worst_violation > COLLAPSE_VIOLATION:
             self.evidence.is_collapse = True
             course.is_hurried = True
         if self._is_delay_due():
             experience.review_delay(self.evidence.broken)
+        steps_taken -= STEPS_A_PARAMETER * max(0, len(course.lever) - GRID_PARAMETERS_MAX)
         may_look = may_explore and not course.checks and steps_taken < LOOKING_STEPS
         steps_left = STEPS_MAX - steps_taken
         if self._needs_rounds(course):
             self._method = rounds = self._method if isinstance(self._method, Rounds) else Rounds(course)
-            return rounds.next_step(present, steps_left, may_look=may_look)
-        self._method = walk = self._method if isinstance(self._method, Walk) else Walk(course)
-        return walk.next_step(present, steps_left, may_look=may_look, is_healthy=self._healthy_ticks > 0)
+            step = rounds.next_step(present, steps_left, may_look=may_look)
+        else:
+            self._method = walk = self._method if isinstance(self._method, Walk) else Walk(course)
+            step = walk.next_step(present, steps_left, may_look=may_look, is_healthy=self._healthy_ticks > 0)
+        has_changed_several = len(course.lever.changed(course.earlier, present)) > 1
+        if (
+            self.is_finished
+            and may_explore
+            and has_changed_several
+            and self.evidence.is_proven(course.earlier, present)
+        ):
+            course.is_finished = False
+            self._method = Trim(course, present)
+        return step
 
     @property
     def _knows_the_way(self) -> bool:
@@ -192,18 +233,19 @@ class Search:
         """Whether the size of the violation says nothing about what the search may risk."""
         return self._knows_the_way or self.evidence.for_supply
 
-    def _levers(self) -> list[Lever]:
-        """What a trial may move now. α sets the emission of tokens, so it needs a reason."""
+    def _levers(self, present: Parameters) -> list[Lever]:
+        """What a trial may move now. A slow parameter sets the supply, so it needs a reason."""
         policy = self._policy
-        levers = [] if self.evidence.for_supply else [Lever.COUPLINGS]
-        has_reason = policy.search_alpha or SUPPLY_KPI in self.evidence.broken
-        can_be_checked = policy.alpha_every_s <= ALPHA_WAIT_MAX_S
-        return [*levers, Lever.ALPHA] if has_reason and can_be_checked and self.reach.allowance.is_alpha_due else levers
+        roles = [] if self.evidence.for_supply else [Role.SEARCHED]
+        has_reason = policy.search_alpha or policy.limits.supply.name in self.evidence.broken
+        if has_reason and policy.alpha_every_s <= SLOW_WAIT_MAX_S and self.reach.allowance.is_slow_due:
+            roles.append(Role.SLOW)
+        return [lever for role in roles if (lever := Lever.of(policy, present, role))]
 
     def _needs_rounds(self, course: Course) -> bool:
         """Whether the result of a step comes too late, or may come too late, to choose the next one by it."""
         is_doubtful = self.delay_ticks is None and not course.is_hurried
-        return is_doubtful or self._experience.late_samples > 0 or course.lever is Lever.ALPHA
+        return is_doubtful or self._experience.late_samples > 0 or course.lever.is_slow
 
     def _is_delay_due(self) -> bool:
         """Whether the delay is worth another look, which takes much computing."""
@@ -228,7 +270,7 @@ class Search:
         Without credit, the gain must be clear, or the cluster must have little left to lose.
         """
         experience = self._experience
-        if Lever.COUPLINGS in levers and (last_resort := self._last_resort(present)) is not None:
+        if (last_resort := self._last_resort(present, levers[0])) is not None:
             experience.expect(last_resort)
             yield last_resort
         has_credit = self.reach.allowance.credit >= 0.0 or self._is_exempt
@@ -237,8 +279,8 @@ class Search:
         if len(experience.settings) <= 1 or experience.response is None:
             for lever in sorted(levers, key=lambda lever: self._trials[present, lever]):
                 yield lever.moved(present, self._guesses[0])
-                attempts = self._trials[present, lever] if lever is Lever.ALPHA else self._attempts + 1
-                yield first_guess(present, attempts, lever)
+                attempts = self._trials[present, lever] if lever.is_slow else self._attempts + 1
+                yield first_guess(self._policy, present, lever, attempts)
             return
         worth: dict[Parameters, float] = {}
         for lever in levers:
@@ -246,27 +288,30 @@ class Search:
             if self.evidence.chance_of_gain(present, best) >= CLEAR_CHANCE:
                 yield best
             payback = PAYBACK / 2 ** self._trials[present, lever]
-            worth |= self.evidence.promising(present, nearby(self.reach.policy, present, lever), payback)
+            worth |= self.evidence.promising(
+                present, self.evidence.candidates(self.reach.policy, present, lever), payback
+            )
         for target in sorted(worth, key=worth.__getitem__, reverse=True):
             if has_credit or self.evidence.chance_of_gain(present, target) >= CLEAR_CHANCE:
                 yield target
 
-    def _last_resort(self, present: Parameters) -> Parameters | None:
-        """The first guess, if a failed trial has not got that far, and the cluster has little left to lose."""
+    def _last_resort(self, present: Parameters, lever: Lever) -> Parameters | None:
+        """The first guess, if a failed trial has not got that far, and the system has little left to lose."""
         experience = self._experience
-        if not self._trials[present, Lever.COUPLINGS]:
+        if lever.is_slow or not lever.has_guesses or not self._trials[present, lever]:
             return None
-        guess = Lever.COUPLINGS.moved(present, self._guesses[0])
-        loss = sum(experience.losses(kpi)[-PROOF_SAMPLES:].mean() for kpi in TUNABLE_KPIS)
-        is_untried = distances(experience.settings, guess).min() > GUESS_DISTANCE_MIN
+        guess = lever.moved(present, self._guesses[0])
+        loss = experience.summed_losses()[-PROOF_SAMPLES:].mean()
+        is_untried = distances(self._policy, experience.settings, guess).min() > GUESS_DISTANCE_MIN
         return guess if is_untried and loss > LAST_RESORT_LOSS else None
 
     def _guess(self, present: Parameters, attempts: int) -> Parameters:
         """The most plausible setting: the last one that held the limits, if somebody has changed it since."""
-        healthy = replace(self._last_healthy or present, action_cost_limit=present.action_cost_limit)
+        quick, slow = (Lever.of(self._permissions, present, role) for role in (Role.SEARCHED, Role.SLOW))
+        healthy = slow.moved(quick.moved(present, self._last_healthy or present), self._last_healthy or present)
         if healthy != present:
             return healthy
-        return first_guess(present, attempts, Lever.ALPHA if self.evidence.for_supply else Lever.COUPLINGS)
+        return first_guess(self._policy, present, slow if self.evidence.for_supply else quick, attempts)
 
     def _follow_problem(self, violation: float, *, on_trial: bool) -> None:
         """Begin anew if the problem is over, or if another one has come."""

@@ -5,8 +5,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state.healing import HealingPolicy
+from state.healing.declarations import STEP_FACTOR
 from state.healing.experience import Experience
 from state.healing.search_evidence import SearchEvidence
 from state.healing.small_steps import GUESS_DISTANCE_MIN, Lever, distances, step_towards, steps_between
@@ -41,7 +42,7 @@ class Allowance(NamedTuple):
     violation: float = FULL_STEP_VIOLATION  # the mean one of the problem
     credit: float = math.inf  # what a trial's looks may add to the violation, summed over their ticks
     harmful: Parameters | None = None  # values that have made the problem worse
-    is_alpha_due: bool = True
+    is_slow_due: bool = True  # whether the slow parameters may change
 
 
 class Reach:
@@ -74,8 +75,8 @@ class Reach:
 
     def is_near(self, setting: Parameters, other: Parameters) -> bool:
         """Whether two settings show about the same."""
-        step_share = math.log(self.policy.step) / math.log(HealingPolicy().step)
-        return bool(distances([other], setting)[0] <= GUESS_DISTANCE_MIN * step_share)
+        step_share = math.log(self.policy.step) / math.log(STEP_FACTOR)
+        return bool(distances(self.policy, [other], setting)[0] <= GUESS_DISTANCE_MIN * step_share)
 
     def may_set(self, setting: Parameters) -> bool:
         """Whether the cluster has not refused the setting, and nothing like it has done harm."""
@@ -127,8 +128,12 @@ class Course:
 
     def is_clear_gain(self, old: Parameters, new: Parameters) -> bool:
         """Whether the new setting is clearly better; until the delay is sure, the KPIs may show another one."""
-        is_sure = self.experience.delay_ticks is not None or self.lever is Lever.ALPHA
+        is_sure = self.experience.delay_ticks is not None or self.lever.is_slow
         return is_sure and self.evidence.chance_of_gain(old, new) >= CLEAR_CHANCE
+
+    def candidates(self, best: Parameters) -> list[Parameters]:
+        """The settings around the best one."""
+        return self.evidence.candidates(self.reach.policy, best, self.lever)
 
     def worthwhile(self, best: Parameters, settings: Sequence[Parameters]) -> list[Parameters]:
         """The settings that are worth a look, the most promising first. Without credit, the gain must be clear."""
@@ -140,10 +145,12 @@ class Course:
 
     def review_guess(self, best: Parameters) -> bool:
         """Expect more of the other guess if the way towards one has done harm; returns whether it has."""
-        if self.lever is Lever.ALPHA or best != self.earlier or self.look == best:
+        if self.lever.is_slow or not self.lever.has_guesses or best != self.earlier or self.look == best:
             return False
         if self.evidence.chance_of_disorder(self.earlier, self.look) < WRONG_GUESS_CHANCE:
             return False
-        moved_away = distances(self.guesses, self.look) - distances(self.guesses, self.earlier)
+        moved_away = distances(self.reach.policy, self.guesses, self.look) - distances(
+            self.reach.policy, self.guesses, self.earlier
+        )
         self.experience.expect(self.guesses[int(moved_away.argmax())])
         return True

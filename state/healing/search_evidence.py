@@ -11,18 +11,20 @@ from typing import NamedTuple
 
 import numpy as np
 
-from metrics.observation import Floats, Parameters
-from state.healing import SUPPLY_KPI, TUNABLE_KPIS, HealingPolicy
-from state.healing.experience import SCORES, STAY_SAMPLES, Experience
-from state.healing.small_steps import distances
-from state.healing.window import ENTROPY_WEIGHT, figures
+from metrics.observation import Floats
+from metrics.parameters import Parameters
+from state.healing import HealingPolicy
+from state.healing.experience import STAY_SAMPLES, Experience
+from state.healing.small_steps import GRID_PARAMETERS_MAX, Lever, distances, nearby, step_towards
+from state.healing.window import figures
 
 WORTH_SHARE = 0.04  # of the remaining penalty, that a step must promise
 TRIFLE_SHARE = 0.03  # of the penalty; a smaller gain is not worth a check
 DISTANCE_SHARE = 0.25  # of `min_effect`, that each step away from the earlier values must gain
 HOPE_CHANCE = 0.75  # of a gain, from which a setting is preferred to the earlier values
 REPEATED_TESTS = 4.0  # a search tests more than once, so `level` is divided by this
-SUPPLY_MARGIN = 0.3  # of the limit of ΔH, at which the supply is about level
+SUPPLY_MARGIN = 0.7  # of the limit of the supply's KPI; so far inside it, the supply is about level
+HELP_SHARE = 0.05  # of a trial's gain, that a change of a parameter must make up
 OBVIOUS_SWING_MIN = 0.05  # of the summed losses
 CALM_SAMPLES = 7  # the latest ones, which show how much the KPIs move by themselves
 BEND_MIN = 2.5  # in standard errors
@@ -56,8 +58,8 @@ class SearchEvidence:
 
     @property
     def for_supply(self) -> bool:
-        """Whether the search is about ΔH alone, which then has a margin too."""
-        return list(self.broken) == [SUPPLY_KPI]
+        """Whether the search is about the supply alone, which then has a margin too."""
+        return list(self.broken) == [self._policy.limits.supply.name]
 
     def added_violation(self, earlier: Parameters, ticks: int) -> float:
         """What the settings of the latest ticks have added to the earlier one's penalty, summed over these ticks."""
@@ -74,9 +76,27 @@ class SearchEvidence:
         """The best setting that probably beats the earlier one, or else that; of about equal ones, the nearest."""
         settings = list(dict.fromkeys([earlier, *settings]))
         penalties = self._penalties(self._experience.outcomes(settings))
-        handicaps = DISTANCE_SHARE * self._policy.min_effect * distances(settings, earlier)
+        handicaps = DISTANCE_SHARE * self._policy.min_effect * distances(self._policy, settings, earlier)
         is_hopeful = self._chance_of_fall((1.0 - TRIFLE_SHARE) * penalties[:, :1], penalties) >= HOPE_CHANCE
         return settings[int(np.argmin(np.where(is_hopeful, penalties.mean(axis=0) + handicaps, np.inf)))]
+
+    def candidates(self, policy: HealingPolicy, centre: Parameters, lever: Lever) -> list[Parameters]:
+        """The settings around `centre` to choose from, with the steps of this policy.
+
+        Many parameters have too many combinations. So they move alone, or together in their most promising directions.
+        """
+        settings = list(dict.fromkeys([centre, *nearby(policy, centre, lever)]))
+        if len(lever) <= GRID_PARAMETERS_MAX:
+            return settings
+        steps = list(dict.fromkeys(step_towards(policy, centre, setting) for setting in settings))
+        expected = np.median(self._penalties(self._experience.outcomes(steps)), axis=0)
+        values: dict[str, float] = {}
+        for index in np.argsort(expected[1:], kind="stable") + 1:
+            (name,) = lever.changed(centre, steps[index])
+            if name not in values:
+                values[name] = steps[index][name]
+                settings.append(centre | values)
+        return settings
 
     def promising(self, best: Parameters, settings: Sequence[Parameters], payback: float) -> dict[Parameters, float]:
         """What a look at each setting is worth, where that is enough; a gain counts `payback` times, a loss once."""
@@ -97,13 +117,20 @@ class SearchEvidence:
             return 0.0
         return float(self._chance_of_fall(*self._penalties(self._experience.outcomes([old, new])).T))
 
-    def chance_of_disorder(self, old: Parameters, new: Parameters) -> float:
-        """The probability that both coherence and GAS are lower with the new setting.
+    def chance_of_help(self, earlier: Parameters, without: Parameters, setting: Parameters) -> float:
+        """The probability that `setting` would lose more than a trifle of its gain `without` some of its changes."""
+        at_first, reduced, at_last = self._penalties(self._experience.outcomes([earlier, without, setting])).T
+        trifle = HELP_SHARE * max(float(np.median(at_first - at_last)), 0.0)
+        return float(self._chance_of_fall(reduced - trifle, at_last))
 
-        In a collapse I_eff swings too much to show the direction.
+    def chance_of_disorder(self, old: Parameters, new: Parameters) -> float:
+        """The probability that all KPIs with a lower limit fall with the new setting.
+
+        In a collapse a cost swings too much to show the direction.
         """
         outcomes = self._experience.outcomes([old, new])
-        chances = [np.mean(np.diff(values) < 0.0) for name, values in outcomes.items() if name in SCORES]
+        targets = self._policy.limits.judged
+        chances = [np.mean(np.diff(values) < 0.0) for name, values in outcomes.items() if targets[name].sign < 0.0]
         return float(min(chances, default=0.0))
 
     def chance_of_worsening(self) -> float:
@@ -153,7 +180,7 @@ class SearchEvidence:
         """The completed steps back and forth that lie on the way from `earlier` to `setting`."""
         stays = self._experience.stays
         settings = [stay.setting for stay in stays]
-        progress = np.round(distances(settings, earlier) - distances(settings, setting), 6)
+        progress = np.round(distances(self._policy, settings, earlier) - distances(self._policy, settings, setting), 6)
         before = 0
         for turn, stay in enumerate(stays[:-1]):
             if not stay.is_step_back:
@@ -178,7 +205,7 @@ class SearchEvidence:
         A cluster that collapses and recovers follows no simple lag, so its fitted response leaves too much in doubt.
         """
         stays = self._experience.stays
-        losses = np.sum([self._experience.losses(kpi) for kpi in TUNABLE_KPIS], axis=0)
+        losses = self._experience.summed_losses()
         start = stays[check.before].samples[-1]
         turn = stays[check.turn].samples
         peak = turn.start + int(np.argmax(losses[turn.start : turn.stop + STAY_SAMPLES]))
@@ -192,11 +219,7 @@ class SearchEvidence:
 
     def _penalties(self, outcomes: Mapping[str, Floats]) -> Floats:
         limits = self._policy.limits
-        missed = (limits.violation(outcomes) + limits.with_margins().violation(outcomes)) / 2.0
-        supply_limit = self._policy.delta_entropy_max * (SUPPLY_MARGIN if self.for_supply else 1.0)
-        return np.asarray(missed + supply_excess(outcomes, supply_limit))
-
-
-def supply_excess(kpis: Mapping[str, float | Floats], limit: float) -> Floats:
-    """How far ΔH is above a limit, weighted as in the objective."""
-    return np.asarray(ENTROPY_WEIGHT * np.maximum(kpis.get(SUPPLY_KPI, 0.0) - limit, 0.0))
+        missed = (limits.violation(outcomes) + limits.with_margins.violation(outcomes)) / 2.0
+        supply = limits.supply
+        margin = SUPPLY_MARGIN * supply.limit if self.for_supply else 0.0
+        return np.asarray(missed + supply.excess(outcomes.get(supply.name, 0.0), margin))

@@ -10,7 +10,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state.healing.search_course import (
     CHECK_STEPS,
     CHECKS_MAX,
@@ -22,7 +22,6 @@ from state.healing.search_course import (
     Course,
     Step,
 )
-from state.healing.small_steps import Lever, nearby
 
 # The samples of each stay. They and their sums differ by two or more, so that no rhythm and no wrong delay fits them.
 LOOK_SAMPLES = (4, 6)
@@ -64,8 +63,8 @@ class Rounds:
                 course.is_finished = best != course.earlier
                 return None if course.is_finished else Step(None, NOTHING_BETTER)
         visit = self._visits[0]
-        is_alpha_early = visit.setting.alpha != course.earlier.alpha and not course.reach.allowance.is_alpha_due
-        if experience.held_samples < self._stay_samples or is_alpha_early:
+        is_early = course.lever.is_slow and visit.setting != course.earlier and not course.reach.allowance.is_slow_due
+        if experience.held_samples < self._stay_samples or is_early:
             return None
         self._visits.popleft()
         self._stay_samples = visit.samples
@@ -89,14 +88,14 @@ class Rounds:
         while reached != best and len(way) < steps_left:
             reached = reach.step(reached, best)
             way.append(_Visit(reached, PASSING_SAMPLES, TOWARDS_BEST))
-        is_about_couplings = course.lever is Lever.COUPLINGS  # α may not change often enough for more than one look
-        looks_max = max(0, steps_left - len(way) - 1) // CHECK_STEPS if may_look and is_about_couplings else 0
+        is_quick = not course.lever.is_slow  # a slow parameter may not change often enough for more than one look
+        looks_max = max(0, steps_left - len(way) - 1) // CHECK_STEPS if may_look and is_quick else 0
         if looks_max and (looks := self._looks(best)[:looks_max]):
             course.look = looks[0]
             return way + self._looking(best, looks)
         if best == course.earlier:
             return []
-        may_check = is_about_couplings and course.checks < CHECKS_MAX and steps_left >= CHECK_STEPS
+        may_check = is_quick and course.checks < CHECKS_MAX and steps_left >= CHECK_STEPS
         if way or not may_check or course.evidence.is_proven(course.earlier, best):
             return way
         course.checks += 1
@@ -109,7 +108,7 @@ class Rounds:
         course.review_guess(best)
         neighbours = [
             setting
-            for setting in nearby(reach.policy, best, course.lever)
+            for setting in course.candidates(best)
             if reach.steps_between(best, setting) == reach.steps_between(setting, best) == 1
         ]
         looks: list[Parameters] = []
@@ -123,5 +122,5 @@ class Rounds:
         visits = []
         for look, samples in zip(looks, LOOK_SAMPLES, strict=False):
             visits.append(_Visit(look, samples, LOOK, is_look=True))
-            visits.append(_Visit(best, REST_SAMPLES, "waiting for the cluster's response", is_step_back=True))
+            visits.append(_Visit(best, REST_SAMPLES, "waiting for the system's response", is_step_back=True))
         return visits

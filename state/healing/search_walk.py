@@ -6,7 +6,7 @@ setting that it has measured, and *checks* it by a step back and forth.
 Source: docs/qecs/model.md section 6.
 """
 
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state.healing.experience import STAY_SAMPLES
 from state.healing.search_course import (
     CHECK_STEPS,
@@ -20,7 +20,6 @@ from state.healing.search_course import (
     Course,
     Step,
 )
-from state.healing.small_steps import nearby
 
 STAY_SAMPLES_MAX = 2 * STAY_SAMPLES  # at a setting with a result that is still open
 PROOF_SAMPLES = 12  # at the best setting, before a check that has proven nothing is repeated
@@ -110,10 +109,11 @@ class Walk:
         is_wrong_way = course.review_guess(best)
         guess = course.lever.moved(present, course.guesses[0])
         # In a collapse, phases that almost lock cost even more than those that slip, so the first steps show no gain.
-        course.is_opening &= course.worst_violation > COLLAPSE_VIOLATION and not is_wrong_way and guess != present
+        is_collapse = course.lever.has_guesses and course.worst_violation > COLLAPSE_VIOLATION
+        course.is_opening &= is_collapse and not is_wrong_way and guess != present
         if course.is_opening and not is_healthy:
             return guess
-        for target in course.worthwhile(best, [present, *nearby(reach.policy, best, course.lever)]):
+        for target in course.worthwhile(best, [present, *course.candidates(best)]):
             step = reach.step(present, target)
             if reach.may_set(step) and (may_stay or step != present):
                 return target

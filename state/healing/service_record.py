@@ -6,7 +6,7 @@ from statistics import fmean
 from typing import NamedTuple
 
 from metrics.assessment import Assessment
-from state.healing import SMOOTHING_TICKS, Limits
+from state.healing.declarations import SMOOTHING_TICKS, Limits
 
 BEFORE_TICKS = 3  # only the last ticks before a trial show a fault that has just begun
 AFTER_TICKS = 10
@@ -25,7 +25,7 @@ class ServiceRecord:
     """The service of one cluster before its latest trial, and since; volatile."""
 
     def __init__(self, limits: Limits) -> None:
-        self._cost_max = limits.with_margins().action_cost
+        self._cost_max = limits.with_margins.action_cost
         self._ticks: deque[_Service] = deque(maxlen=AFTER_TICKS)
         self._average_cost = math.nan
         self._before = _Service()

@@ -1,68 +1,102 @@
-"""Defines the small steps in which λ1, λ2 and α move without a model of the cluster."""
+"""Defines the small steps in which the declared parameters move without a model of the system."""
 
 import math
 from collections.abc import Iterable
-from dataclasses import replace
-from enum import Enum
+from dataclasses import dataclass
 from itertools import product
+from typing import Self
 
 import numpy as np
 
-from metrics.observation import PARAMETER_BOUNDS, Floats, Parameters
-from state.healing import ALPHA_MIN, COUPLINGS, HealingPolicy
+from metrics.observation import Floats
+from metrics.parameters import Parameters
+from state.healing import HealingPolicy
+from state.healing.declarations import STEP_FACTOR, Role, Tunable
 
-DIGITS = 3  # of a parameter after a step
-NEAR_BOUND = 0.95  # of the upper bound; the rest would be too small a step to measure
+NEAR_BOUND_STEPS = 0.127  # the rest of the way to the upper bound would be too small a step to measure
 NEARBY_STEPS = (-2.0, -1.0, -0.5, 0.0, 0.5, 1.0, 2.0)
-# The values of λ1 and λ2 towards which a search begins. After each pause of healing, the next pair has its turn.
-FIRST_GUESSES = ((0.5, 1.0), (0.12, 0.35), (0.13, 0.12), (0.7, 0.15))
+GRID_PARAMETERS_MAX = 2  # of a lever whose combinations of steps can all be compared
 GUESS_DISTANCE_MIN = 0.5  # a guess that is nearer to the present setting would show nothing
 
 
-class Lever(Enum):
-    """The parameters that one trial moves."""
+@dataclass(frozen=True, slots=True)
+class Lever:
+    """The parameters that one trial moves; all have the same role."""
 
-    COUPLINGS = COUPLINGS
-    ALPHA = ("alpha",)
+    parameters: tuple[Tunable, ...]
 
     @classmethod
-    def of_step(cls, old: Parameters, new: Parameters) -> "Lever":
+    def of(cls, policy: HealingPolicy, present: Parameters, role: Role = Role.SEARCHED) -> Self:
+        """The parameters with this role that IACE may change now."""
+        return cls(tuple(parameter for parameter in policy.movable(present) if parameter.role is role))
+
+    @classmethod
+    def of_step(cls, policy: HealingPolicy, old: Parameters, new: Parameters) -> Self:
         """The lever that a step moves."""
-        return cls.COUPLINGS if old.alpha == new.alpha else cls.ALPHA
+        slow = cls.of(policy, old, Role.SLOW)
+        return slow if slow.changed(old, new) else cls.of(policy, old)
+
+    def __len__(self) -> int:
+        return len(self.parameters)
+
+    @property
+    def is_slow(self) -> bool:
+        """Whether its parameters may seldom change."""
+        return any(parameter.role is Role.SLOW for parameter in self.parameters)
+
+    @property
+    def has_guesses(self) -> bool:
+        """Whether it is known which values tend to be good."""
+        return bool(self.parameters) and all(parameter.guesses for parameter in self.parameters)
+
+    def changed(self, old: Parameters, new: Parameters) -> list[str]:
+        """The names of its parameters that differ between two settings."""
+        return [parameter.name for parameter in self.parameters if old.get(parameter.name) != new.get(parameter.name)]
 
     def moved(self, start: Parameters, target: Parameters) -> Parameters:
-        """`start` with this lever's values from `target`."""
-        return replace(start, **{name: getattr(target, name) for name in self.value})
+        """`start` with this lever's values from `target`, as far as their ranges allow them."""
+        shared = (parameter for parameter in self.parameters if parameter.name in target)
+        return start | {parameter.name: parameter.clamped(target[parameter.name]) for parameter in shared}
 
     def among(self, start: Parameters, settings: Iterable[Parameters]) -> list[Parameters]:
         """The settings that this lever can reach from `start`."""
         return [setting for setting in settings if self.moved(start, setting) == setting]
 
 
-def first_guess(parameters: Parameters, pauses: int = 0, lever: Lever = Lever.COUPLINGS) -> Parameters:
-    """The setting towards which a search begins, after so many pauses of healing."""
-    if lever is Lever.ALPHA:
-        alphas = (Parameters().alpha, ALPHA_MIN, PARAMETER_BOUNDS["alpha"][1])
-        guesses = [replace(parameters, alpha=alpha) for alpha in alphas]
-    else:
-        guesses = [replace(parameters, lambda1=lambda1, lambda2=lambda2) for lambda1, lambda2 in FIRST_GUESSES]
-    distant = [guess for guess in guesses if distances([guess], parameters)[0] >= GUESS_DISTANCE_MIN]
-    return distant[pauses % len(distant)]
+def first_guess(policy: HealingPolicy, present: Parameters, lever: Lever, attempts: int = 0) -> Parameters:
+    """The setting towards which a search begins, after so many other attempts.
+
+    Without declared guesses all parameters move at once, so that the KPIs respond even if only one of them matters. The
+    first attempt heads for the middle of each range, and each further one reverses other parameters.
+    """
+    if not lever.has_guesses:
+        values = {}
+        for number, parameter in enumerate(lever.parameters):
+            value = present[parameter.name]
+            middle = (parameter.position(parameter.low) + parameter.position(parameter.high)) / 2.0
+            inwards = math.copysign(2.0, middle - parameter.position(value))
+            steps = inwards * (-1) ** (attempts + (number & attempts).bit_count())
+            is_at_end = value in (parameter.low, parameter.high)
+            values[parameter.name] = _bounded(parameter, value, inwards if is_at_end else steps)
+        return present | values
+    guesses = []
+    for row in zip(*(parameter.guesses for parameter in lever.parameters), strict=True):
+        pairs = zip(lever.parameters, row, strict=True)
+        guesses.append(present | {parameter.name: parameter.clamped(value) for parameter, value in pairs})
+    distant = [guess for guess in guesses if distances(policy, [guess], present)[0] >= GUESS_DISTANCE_MIN] or guesses
+    return distant[attempts % len(distant)]
 
 
 def step_towards(policy: HealingPolicy, start: Parameters, target: Parameters) -> Parameters:
-    """The setting nearest to `target` that one step can reach; I_lim stays as it is."""
-    reach = {name: (getattr(start, name) / policy.step, getattr(start, name) * policy.step) for name in COUPLINGS}
-    reach["alpha"] = (start.alpha - policy.alpha_step, start.alpha + policy.alpha_step)
+    """The setting nearest to `target` that one step can reach; parameters that only the model changes stay."""
     values = {}
-    for name, (low, high) in reach.items():
-        value = getattr(target, name)
-        if value > high + 1e-9:
-            value = max(getattr(start, name), math.floor(high * 10**DIGITS + 1e-6) / 10**DIGITS)
-        elif value < low - 1e-9:
-            value = min(getattr(start, name), math.ceil(low * 10**DIGITS - 1e-6) / 10**DIGITS)
-        values[name] = value
-    return replace(start, **values)
+    for parameter in axes(policy, start):
+        present = start[parameter.name]
+        value = target[parameter.name]
+        furthest = parameter.moved(present, math.copysign(_step_size(policy, parameter), value - present))
+        is_in_reach = abs(value - present) <= abs(furthest - present) + 1e-9
+        values[parameter.name] = value if is_in_reach else _rounded(parameter, furthest, towards=present)
+    return start | values
 
 
 def steps_between(policy: HealingPolicy, start: Parameters, target: Parameters) -> float:
@@ -78,37 +112,58 @@ def steps_between(policy: HealingPolicy, start: Parameters, target: Parameters) 
 
 
 def nearby(policy: HealingPolicy, centre: Parameters, lever: Lever) -> list[Parameters]:
-    """The settings within two steps of a lever, and within the bounds."""
-    if lever is Lever.ALPHA:
-        fractions = (*NEARBY_STEPS, -0.25, 0.25)
-        alphas = [_bounded("alpha", centre.alpha, centre.alpha + steps * policy.alpha_step) for steps in fractions]
-        return [replace(centre, alpha=alpha) for alpha in alphas]
-    values1 = [_bounded("lambda1", centre.lambda1, centre.lambda1 * policy.step**steps) for steps in NEARBY_STEPS]
-    values2 = [_bounded("lambda2", centre.lambda2, centre.lambda2 * policy.step**steps) for steps in NEARBY_STEPS]
-    return [replace(centre, lambda1=lambda1, lambda2=lambda2) for lambda1, lambda2 in product(values1, values2)]
+    """The settings within two steps of a lever, and within the ranges. Of many parameters, each moves alone."""
+    fractions = (*NEARBY_STEPS, -0.25, 0.25) if lever.is_slow else NEARBY_STEPS
+    options = []
+    for parameter in lever.parameters:
+        size = _step_size(policy, parameter)
+        values = (_bounded(parameter, centre[parameter.name], steps * size) for steps in fractions)
+        options.append([(parameter.name, value) for value in values])
+    if len(lever) <= GRID_PARAMETERS_MAX:
+        return [centre | dict(values) for values in product(*options)]
+    return [centre | {name: value} for values in options for name, value in values]
 
 
-def positions(settings: Iterable[Parameters]) -> Floats:
-    """float64[S, 3], λ1, λ2 and α of each setting, in units of a default step."""
-    usual = HealingPolicy()
-    values = np.array([(setting.lambda1, setting.lambda2, setting.alpha) for setting in settings])
-    return np.column_stack([np.log(values[:, :2]) / math.log(usual.step), values[:, 2] / usual.alpha_step])
+def axes(policy: HealingPolicy, setting: Parameters) -> list[Tunable]:
+    """The parameters of a setting that the search knows."""
+    return [
+        parameter for parameter in policy.parameters if parameter.role is not Role.STEERED and parameter.name in setting
+    ]
 
 
-def distances(settings: Iterable[Parameters], other: Parameters) -> Floats:
-    """float64[S], the default steps between each setting and the other, summed over the parameters."""
-    return np.asarray(np.abs(positions(settings) - positions([other])).sum(axis=1))
+def positions(policy: HealingPolicy, settings: Iterable[Parameters]) -> Floats:
+    """float64[S, D], the searched parameters of each setting, in usual steps."""
+    return np.array(
+        [[parameter.position(setting[parameter.name]) for parameter in axes(policy, setting)] for setting in settings]
+    )
 
 
-def _bounded(name: str, present: float, value: float) -> float:
-    """The value within its bounds, and rounded towards the present one."""
-    if value == present:
+def distances(policy: HealingPolicy, settings: Iterable[Parameters], other: Parameters) -> Floats:
+    """float64[S], the usual steps between each setting and the other, summed over the parameters."""
+    return np.asarray(np.abs(positions(policy, settings) - positions(policy, [other])).sum(axis=1))
+
+
+def _step_size(policy: HealingPolicy, parameter: Tunable) -> float:
+    """The largest step of a parameter, in usual steps."""
+    if parameter.role is Role.SLOW:
+        return policy.alpha_step / parameter.step
+    return math.log(policy.step) / math.log(STEP_FACTOR)
+
+
+def _bounded(parameter: Tunable, present: float, steps: float) -> float:
+    """The value after so many usual steps, within its range."""
+    if not steps:
         return present
-    low, high = PARAMETER_BOUNDS[name]
-    if name == "alpha":
-        low = min(present, ALPHA_MIN)
-    if value > NEAR_BOUND * high:
-        return high
-    scaled = value * 10**DIGITS
-    rounded = math.floor(scaled + 1e-6) if value > present else math.ceil(scaled - 1e-6)
-    return float(min(high, max(low, rounded / 10**DIGITS)))
+    value = parameter.moved(present, steps)
+    if steps > 0.0 and parameter.position(parameter.high) - parameter.position(value) < NEAR_BOUND_STEPS:
+        return parameter.high
+    return parameter.clamped(max(min(present, parameter.floor), _rounded(parameter, value, towards=present)))
+
+
+def _rounded(parameter: Tunable, value: float, *, towards: float) -> float:
+    """A new value without needless digits, rounded towards the old one. A whole number moves by at least 1."""
+    scale = 10.0**parameter.decimals
+    least = float(parameter.is_whole)
+    if value > towards:
+        return max(towards + least, math.floor(value * scale + 1e-6) / scale)
+    return min(towards - least, math.ceil(value * scale - 1e-6) / scale)

@@ -8,7 +8,7 @@ from typing import Any
 
 from metrics.haru.environment import EVERY_TICKS
 from metrics.haru.plant_model import Bias, Environment, limited_gains
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 
 HEALTHY = Environment()
 # These come from the phases. Demand, balances and price are counted, so their latest values are good enough.

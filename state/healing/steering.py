@@ -9,7 +9,7 @@ import math
 from collections.abc import Iterable
 
 from metrics.kpi import KPI_LABELS
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state.healing import Change
 from state.healing.expectations import Expectations
 from state.journal.records import GRAY_BOX
@@ -49,4 +49,4 @@ def steer(expectations: Expectations, parameters: Parameters, gain_min: float, r
 
 def labels(kpis: Iterable[str]) -> str:
     """The names of KPIs as operators know them."""
-    return ", ".join(KPI_LABELS[name] for name in kpis)
+    return ", ".join(KPI_LABELS.get(name, name) for name in kpis)

@@ -14,8 +14,9 @@ from dataclasses import replace
 from metrics.assessment import Assessment
 from metrics.averages import Ewma
 from metrics.haru import plant_model, tuning
-from metrics.observation import PARAMETER_BOUNDS, Parameters
-from state.healing import ALPHA_MIN, DELTA_ENTROPY_MAX, SMOOTHING_TICKS, SUPPLY_KPI, TUNABLE_KPIS, Change, HealingPolicy
+from metrics.parameters import PARAMETER_BOUNDS, Parameters
+from state.healing import Change, HealingPolicy
+from state.healing.declarations import ALPHA_MIN, DELTA_ENTROPY_MAX, SMOOTHING_TICKS, SUPPLY_KPI, TUNABLE_KPIS
 from state.journal.records import ALPHA
 
 SUPPLY_TICKS = 30.0
@@ -43,12 +44,13 @@ class SupplyBalance:
         self._supplies: deque[float] = deque(maxlen=RUNAWAY_TICKS + 1)  # with these parameters, in a healthy cluster
         self._is_entropy_unhealthy = False
 
-    def count(self, assessment: Assessment) -> None:
+    def count(self, assessment: Assessment, *, has_alpha: bool = True) -> None:
         """Add one tick. Emission follows the published coherence, even if bad sensors distort that."""
         kpis = {name: verdict.value for name, verdict in assessment.kpis.items()}
         self._burn.update(kpis.get("burned", math.nan))
         self._coherence.update(kpis.get("coherence", math.nan))
-        self._target, self._supply = (kpis.get(name, math.nan) for name in ("gas_target", "supply"))
+        self._target = kpis.get("gas_target", math.nan) if has_alpha else math.nan
+        self._supply = kpis.get("supply", math.nan)
         if assessment.topology is not None:
             self._genesis = float(len(assessment.topology.nodes) * plant_model.GENESIS_BALANCE)
         if self._supply > 0.0:
@@ -103,7 +105,7 @@ class SupplyBalance:
         if usual_alpha is not None and not is_restoring and abs(target - usual_alpha) <= USUAL_ALPHA_DISTANCE:
             if abs(usual_alpha - parameters.alpha) <= self._policy.alpha_step:
                 reason = "the usual α keeps the supply level again"
-                return Change(ALPHA, replace(parameters, alpha=usual_alpha), reason)
+                return Change(ALPHA, parameters | {ALPHA: usual_alpha}, reason)
         elif not (self._is_running_away() or (usual_alpha is not None and self._is_unbalanced())):
             return None
         growth = self._growth.value
@@ -151,9 +153,7 @@ class SupplyBalance:
         if step is None or not (is_short and is_useful and sheds_most(assessment)):
             return change
         return (
-            step
-            if change is None
-            else replace(change, parameters=replace(change.parameters, alpha=step.parameters.alpha))
+            step if change is None else replace(change, parameters=change.parameters | {ALPHA: step.parameters.alpha})
         )
 
     def end_relief(self, parameters: Parameters, usual_alpha: float | None, assessment: Assessment) -> Change | None:
@@ -194,7 +194,7 @@ class SupplyBalance:
         if not abs(distance) >= ALPHA_STEP_MIN:
             return None
         step = min(self._policy.alpha_step, max(-self._policy.alpha_step, distance))
-        return Change(ALPHA, replace(parameters, alpha=parameters.alpha + step), reason)
+        return Change(ALPHA, parameters | {ALPHA: parameters.alpha + step}, reason)
 
 
 def sheds_most(assessment: Assessment) -> bool:

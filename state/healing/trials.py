@@ -11,28 +11,32 @@ Source: docs/qecs/model.md section 6.
 
 import math
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from metrics.cluster_diagnosis import DISAGREEMENT_NAMED, are_phases_unreliable, likely_cause, remedy
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state.action import RELOAD, RESTART, ApplyParameters, Refusal, Reply
 from state.governor_inputs import EVIDENCE_MAX_S, Assessed, Draft, known
-from state.healing import Change, HealingPolicy, Trials
+from state.healing import Change, HealingPolicy, Trials, other_writers
 from state.healing.diagnosis import diagnose
-from state.healing.gate import DISTURBING_SHARE, Need
+from state.healing.experience import response_ticks_max
+from state.healing.first_response import FirstResponse
+from state.healing.gate import DISTURBING_SHARE, OTHER_WRITER, Need
 from state.healing.pending_writes import PendingWrites
 from state.healing.planner import WORSE, Planner
 from state.healing.service_record import ServiceRecord
 from state.healing.steering import labels
 from state.healing.verdict import Verdict, judge, judge_search, without_chance_claim
-from state.healing.window import BLIND_FACTOR, JUDGED_KPIS, Comparison, Effect, Window, complete, figures
+from state.healing.window import BLIND_FACTOR, Comparison, Effect, Window, complete, figures
 from state.journal.records import (
     ALPHA,
+    APPROVED_SEARCH,
     GRAY_BOX,
     IMPROVEMENT,
     OPTIONAL_TRIALS,
     RETURN,
     SEARCH,
+    SUBMITTED,
     UNDO,
     RollbackFault,
     Trial,
@@ -51,6 +55,7 @@ FADING_FACTOR = 2  # wait for the effect of a trial to fade, as a multiple of th
 REPLACED_TICKS = 2  # consecutive ticks with other values than those on trial, which others must have set
 IDLE_FACTOR = 2  # windows without a promising change, after which that is reported
 PROMPT_S = 1.0  # a cluster is late if its ticks show the old values for so long after it has accepted a step
+ROUNDING_SHARE = 0.02  # of a value, by which the plant may round it
 REPEATS_MAX = 10  # of a rollback that the plant has not carried out
 REPLACED = "other parameters were set at the plant during the trial; they are kept"
 OVERTAKEN = "somebody else has set parameters, which a pending write of IACE would replace; they are written again"
@@ -66,6 +71,7 @@ class _Progress:
     known_wells: frozenset[str] = frozenset()  # those at its start, which could not be isolated
     own_fall: float = 0.0  # the most by which the violation had lately fallen by itself
     steps: int = 1
+    all_ticks: int = 0
     ticks: int = 0  # since the latest step was read back
     replaced_ticks: int = 0
     blind_ticks: int = 0  # of a search, without fresh KPIs and parameters
@@ -113,6 +119,7 @@ class TrialGovernance(Trials):
         self._present_parameters: Mapping[str, float] = {}  # the parameters that the plant has last shown
         self._works_despite_doubt = False  # the model may be misled, but commits and retries support the latest trial
         self._service = ServiceRecord(policy.limits)
+        self._response = FirstResponse(policy)
 
     def count(self, tick: Assessed, *, doubted: bool = False) -> None:
         """Add the tick's KPIs; `doubted` ones are unknown."""
@@ -122,7 +129,9 @@ class TrialGovernance(Trials):
         self._fading_ticks = max(0, self._fading_ticks - 1)
         kpis = {} if doubted else {name: verdict.value for name, verdict in tick.assessment.trusted_kpis.items()}
         self._published_kpis = tuple(
-            name for name in JUDGED_KPIS if name in self._published_kpis or math.isfinite(kpis.get(name, math.nan))
+            name
+            for name in self._policy.limits.judged
+            if name in self._published_kpis or math.isfinite(kpis.get(name, math.nan))
         )
         self._recent_window.add(kpis, self._published_kpis)
         self._settled_window.add(kpis, self._published_kpis)
@@ -164,10 +173,23 @@ class TrialGovernance(Trials):
         trial = self._open_trial(draft)
         self._is_searching = trial is not None and trial.is_search
         self._compare_with_before(draft, tick.parameters)
+        if self._kpis:
+            self._response.count(float(self._policy.limits.violation(self._kpis)), on_trial=trial is not None)
+        if trial is None and not self._dry_run:
+            other_writers.note_reset(draft, self._policy, self._present_parameters)
         if trial is None or self._observation_count == 1:
             # The first observation may be older than the controller's requests: a stalled plant has nothing newer.
             return
+        if tick.parameters is not None:  # further ones may have been declared since the trial began
+            self._present_parameters = tick.parameters.only(trial.previous)
+            tick = replace(tick, parameters=self._present_parameters)
+        self._progress.all_ticks += 1
         self._follow_writes(draft, trial, tick)
+        self._advance_trial(draft, trial, tick)
+        self._report_failures(draft, tick)
+
+    def _advance_trial(self, draft: Draft, trial: Trial, tick: Assessed) -> None:
+        """Verify the trial's latest write, end the trial for something more urgent, or measure it."""
         waiting = {node for node, guard in self._gate.awaiting_isolation.items() if guard == Guard.TRIAL_OPEN}
         if overtaken := self._overtaken_values(trial):
             self._restore_overtaken(draft, trial, overtaken)
@@ -193,7 +215,6 @@ class TrialGovernance(Trials):
             self.interrupt(draft, "a gravity well is to be isolated")
         else:
             self._measure(draft, trial, tick)
-        self._report_failures(draft, tick)
 
     def start(self, draft: Draft, tick: Assessed, forbidden_by: Guard | None) -> None:
         """Begin a trial that the KPIs or the supply need, or one back to the usual values, if no guard forbids it."""
@@ -205,10 +226,14 @@ class TrialGovernance(Trials):
                 draft.record(EventKind.LIMITS_RECOVERED)
             return
         change, need = plan
-        refusal = self._gate.forbid(state, tick, forbidden_by, need)
-        if refusal is None:
-            refusal = self._planner.hold_back(state, plan, draft.now_s)
+        refusal = None
+        if change is None and tick.parameters is not None:
+            refusal = self._planner.lacking_parameters(tick.parameters, need, draft.now_s)
+        refusal = refusal or self._gate.forbid(state, tick, forbidden_by, need)
+        refusal = refusal or self._planner.hold_back(state, plan, draft.now_s)
         is_paused = draft.now_s < state.exhausted_until_s
+        if refusal is not None and refusal.guard == OTHER_WRITER and need.breached and not is_paused:
+            self._report_exhaustion(draft, tick, other_writers.REASON)
         if refusal is None and is_paused and change is None:
             self._idle_ticks += 1  # so that a problem which lasts is reported again without a gap
             refusal = Refusal("heal", "exhausted", need.subject, draft.now_s, state.exhausted_until_s, draft.now_s)
@@ -224,12 +249,18 @@ class TrialGovernance(Trials):
         self, draft: Draft, tick: Assessed, forbidden_by: Guard | None, change: Change, proposal: str
     ) -> None:
         """Begin the trial of an approved proposal once no guard forbids it."""
-        need = Need(modelled=self._gate.predicted_violation(tick) > 0.0, proposal=proposal)
+        is_by_model = change.direction not in (APPROVED_SEARCH, SUBMITTED)
+        need = Need(modelled=self._gate.predicted_violation(tick) > 0.0, proposal=proposal, is_by_model=is_by_model)
         refusal = self._gate.forbid(draft.state, tick, forbidden_by, need)
-        if refusal is None:
-            self._begin_trial(draft, tick, change, need)
-        else:
+        if refusal is None and not is_by_model and self._response.late_ticks is None:
+            refusal = self._before_healing.awaited_response(draft.state, draft.now_s, proposal)
+        if refusal is not None:
             draft.refuse(refusal)
+            return
+        if change.direction == APPROVED_SEARCH and tick.parameters is not None:
+            self._planner.allow_search(draft.state, draft.now_s)
+            self._search.prepare_approved(tick.parameters, self._planner.broken_kpis(tick.assessment))
+        self._begin_trial(draft, tick, change, need)
 
     def roll_back(
         self,
@@ -251,7 +282,7 @@ class TrialGovernance(Trials):
             reason=reason,
             fault=fault.value,
             **self._judgement_fields(trial, comparison),
-            **known(healing=self._search_findings(trial) or None),
+            **known(healing=self._search_findings(trial) | self._late_effect(draft, trial) or None),
         )
         self._write(draft, self._rollback_action(trial))
 
@@ -300,7 +331,7 @@ class TrialGovernance(Trials):
             return
         if trial.direction == UNDO and not is_rolling_back:
             # A rollback would bring the harmful values back, so the request is repeated instead.
-            draft.act(ApplyParameters(trial.key, Parameters.parse(trial.proposed), (trial.previous,)))
+            draft.act(ApplyParameters(trial.key, Parameters.of(trial.proposed), (trial.previous,)))
             self._replies.add(trial.key, now_received_s)
             return
         # If the controller died right after it sent a step, that request may still arrive after the rollback.
@@ -318,7 +349,7 @@ class TrialGovernance(Trials):
     def _rollback_action(self, trial: Trial) -> ApplyParameters:
         """The action that takes the trial's own values back."""
         replaces = (*trial.own_settings(), *self._progress.altered)
-        return ApplyParameters(str(trial.rollback_key), Parameters.parse(trial.previous), replaces)
+        return ApplyParameters(str(trial.rollback_key), Parameters.of(trial.previous), replaces)
 
     def _new_writes(self, draft: Draft) -> PendingWrites:
         """An empty record of writes that knows whether the cluster has been late before."""
@@ -327,7 +358,7 @@ class TrialGovernance(Trials):
 
     def _write(self, draft: Draft, action: ApplyParameters) -> None:
         """Send parameters, and expect the cluster to show them."""
-        present = Parameters.parse(self._present_parameters) if self._present_parameters else None
+        present = Parameters.of(self._present_parameters) if self._present_parameters else None
         written = action.parameters if present is None else action.applied_to(present)
         self._writes.add(action.key, written.as_dict())
         draft.act(action)
@@ -390,6 +421,17 @@ class TrialGovernance(Trials):
             return {}
         return {"delay_ticks": self._search.delay_ticks, "debt": self._before_healing.search_debt}
 
+    def _late_effect(self, draft: Draft, trial: Trial) -> dict[str, object]:
+        """The field of the healing record that says how long the trial's values may act after its rollback."""
+        if not self._nodes_in_service or self._progress.last_shown is None:
+            return {}
+        delay_ticks = self._search.delay_ticks if trial.is_search else self._settle_ticks(draft, trial)
+        ticks = response_ticks_max(self._policy) if delay_ticks is None else delay_ticks
+        if ticks <= self._policy.settle_ticks:
+            return {}
+        tick_s = (draft.now_s - trial.started_s) / max(self._progress.all_ticks, 1)
+        return {"acts_until_s": draft.now_s + (ticks + self._policy.settle_ticks) * tick_s}
+
     def _is_service_decisive(self, tick: Assessed) -> bool:
         """Whether the sensors cannot judge the open trial, while commits and retries support it or soon may."""
         are_kpis_wrong = tick.assessment.disagreement > DISAGREEMENT_NAMED
@@ -418,9 +460,9 @@ class TrialGovernance(Trials):
         policy = self._policy
         parameters = tick.parameters
         # To distinguish a mere improvement from noise, the window before must be as long as the one after.
-        ticks = policy.measure_ticks if change.direction == IMPROVEMENT else policy.baseline_ticks
+        ticks = policy.measure_ticks if change.direction in (IMPROVEMENT, SUBMITTED) else policy.baseline_ticks
         baseline = self._recent_window.measure(ticks)
-        is_search = change.direction == SEARCH and need.proposal is None
+        is_search = change.direction == APPROVED_SEARCH or (change.direction == SEARCH and need.proposal is None)
         rests_on_baseline = change.direction not in (GRAY_BOX, UNDO) and not is_search
         # The KPIs are averages, so after a rollback they still contain the effect of the failed trial.
         is_baseline_distorted = self._fading_ticks > 0 and rests_on_baseline
@@ -450,6 +492,7 @@ class TrialGovernance(Trials):
             **known(proposal=need.proposal),
         )
         self._service.note_trial()
+        self._response.note_trial(baseline["violation"])
         self._is_searching = is_search
         if is_search:
             self._search.note_trial(parameters, change.parameters)
@@ -506,15 +549,14 @@ class TrialGovernance(Trials):
     def _values_far_from_step(self, trial: Trial) -> dict[str, float]:
         """The values that somebody else must have set, as long as no step has been read back.
 
-        A value counts only if it is further from the step than the value before the trial, because the plant itself
-        may have rounded or limited the step.
+        A value that is very near the step does not count, because the plant itself may have rounded it.
         """
         before = trial.former_targets[0] if trial.former_targets else trial.previous
         settings = (*trial.own_settings(), trial.previous)
         values = {}
         for name, value in self._present_parameters.items():
             step_size = abs(before[name] - trial.proposed[name])
-            is_far_from_step = abs(value - trial.proposed[name]) > step_size
+            is_far_from_step = abs(value - trial.proposed[name]) > min(step_size, ROUNDING_SHARE * abs(value))
             if is_far_from_step and all(value != setting[name] for setting in settings):
                 values[name] = value
         return values
@@ -531,7 +573,7 @@ class TrialGovernance(Trials):
     def _handle_failed_step(self, draft: Draft, trial: Trial, reason: str) -> None:
         """End the trial at its previous step, which is better than the values before it; without one, roll it back."""
         progress = self._progress
-        self._search.note_refusal(Parameters.parse(trial.proposed))
+        self._search.note_refusal(Parameters.of(trial.proposed))
         if progress.last_shown is None:
             self.roll_back(draft, reason, RollbackFault.PLANT)
         else:
@@ -554,7 +596,8 @@ class TrialGovernance(Trials):
             draft.record(EventKind.TRIAL_ROLLED_BACK, trial=trial.number, **known(unseen_for_s=unseen_for_s))
             self._recent_window.clear()
             if trial.applied:
-                self._fading_ticks = FADING_FACTOR * self._policy.settle_ticks + self._policy.baseline_ticks
+                settle_ticks = max(FADING_FACTOR * self._policy.settle_ticks, self._response.late_ticks or 0)
+                self._fading_ticks = settle_ticks + self._policy.baseline_ticks
         elif confirmed is False:
             reason = f"the last good value was not seen within {self._writes.waited_s:g} s"
             draft.record(EventKind.ROLLBACK_FAILED, trial=trial.number, reason=reason)
@@ -578,23 +621,21 @@ class TrialGovernance(Trials):
         progress = self._progress
         progress.replaced_ticks = 0
         progress.ticks += 1
-        record = draft.state.healing
-        # A search may have found that the cluster responds late. Its effect is then measured that much later.
-        delay_ticks = 0 if record is None else record.delay_ticks or 0
-        settle_ticks = policy.settle_ticks + delay_ticks
+        settle_ticks = self._settle_ticks(draft, trial)
         if progress.ticks <= settle_ticks:
             self._settled_window.clear()  # the transient belongs neither to the old parameters nor to the new ones
         if trial.is_search:
             self._continue_search(draft, trial, tick)
             return
-        is_blind_return = trial.direction == RETURN and self._expectations.environment is None
+        is_blind_return = trial.direction == RETURN and (self._expectations.environment is None or policy.limits.own)
         if is_blind_return and min(self._recent_window.latest("violation", RETURN_ABORT_TICKS), default=0.0) > 0.0:
             self.roll_back(draft, "the limits do not hold without healing", RollbackFault.VALUES)
             return
         if self._steer(draft, trial, tick):
             return
         ticks = len(self._settled_window)
-        least_violation = min(self._settled_window.latest("violation", ABORT_TICKS)) if ticks >= ABORT_TICKS else 0.0
+        may_abort = progress.ticks >= policy.settle_ticks + ABORT_TICKS
+        least_violation = min(self._recent_window.latest("violation", ABORT_TICKS), default=0.0) if may_abort else 0.0
         windows = WINDOWS_MAX if ticks >= policy.measure_ticks else 1
         is_overdue = progress.ticks >= settle_ticks + BLIND_FACTOR * windows * policy.measure_ticks
         is_window_full = ticks in (policy.measure_ticks, WINDOWS_MAX * policy.measure_ticks)
@@ -606,6 +647,15 @@ class TrialGovernance(Trials):
             self.roll_back(draft, BLIND, RollbackFault.PLANT)
         elif is_window_full and (measured := self._settled_figures()):
             self._judge(draft, trial, measured)
+
+    def _settle_ticks(self, draft: Draft, trial: Trial) -> int:
+        """How long the latest step needs to act: by the delay that a search has found, or by the first response."""
+        record = draft.state.healing
+        if record is not None and record.delay_ticks is not None:
+            return self._policy.settle_ticks + record.delay_ticks
+        if trial.is_search or (trial.direction in OPTIONAL_TRIALS and trial.proposal is None):
+            return self._policy.settle_ticks
+        return max(self._policy.settle_ticks, self._response.settle_ticks(is_steered=_is_steered(trial)))
 
     def _steer(self, draft: Draft, trial: Trial, tick: Assessed) -> bool:
         """Take a further step, or end a trial that is in the way of healing; returns whether either was done."""
@@ -671,6 +721,8 @@ class TrialGovernance(Trials):
                 verdict = without_chance_claim(verdict, self._progress.own_fall)
         if verdict is None:
             return
+        if not trial.is_search:
+            self._response.note_verdict(is_steered=_is_steered(trial))
         if verdict.is_kept:
             self._keep_trial(draft, trial, verdict.reason, verdict.comparison)
         else:
@@ -680,11 +732,16 @@ class TrialGovernance(Trials):
         """The figures that the cluster would have now without the trial; None if they cannot be estimated."""
         measured = self._settled_figures()
         if measured is not None and trial.is_search:
-            estimate = self._search.evidence.figures_with(Parameters.parse(trial.previous))
+            estimate = self._search.evidence.figures_with(Parameters.of(trial.previous))
             return measured | estimate if estimate else None
         if measured is None or trial.direction != GRAY_BOX or self._expectations.environment is None:
             return None
-        expected = measured | self._expectations.without_trial(trial)
+        own_before = {
+            target.name: trial.baseline[target.name]
+            for target in self._policy.limits.own
+            if target.name in trial.baseline
+        }
+        expected = measured | own_before | self._expectations.without_trial(trial)
         return expected | figures(expected, self._policy.limits)
 
     def _is_harmful(self, trial: Trial, violation: float) -> bool:
@@ -701,11 +758,11 @@ class TrialGovernance(Trials):
         if self._works_despite_doubt or trial.direction == UNDO:
             return True
         if trial.is_search:
-            return self._search.evidence.is_proven(Parameters.parse(trial.previous), Parameters.parse(trial.proposed))
+            return self._search.is_proven(Parameters.of(trial.previous), Parameters.of(trial.proposed))
         if trial.direction != GRAY_BOX or self._expectations.environment is None:
             return False
         penalty = self._expectations.penalty
-        return penalty(Parameters.parse(trial.previous)) > penalty(Parameters.parse(trial.proposed))
+        return penalty(Parameters.of(trial.previous)) > penalty(Parameters.of(trial.proposed))
 
     def _keep_trial(
         self,
@@ -740,6 +797,7 @@ class TrialGovernance(Trials):
         )
         if replaced:
             self._search.restart()
+            other_writers.note_reset(draft, self._policy, self._present_parameters, trial)
 
     def _report_failures(self, draft: Draft, tick: Assessed) -> None:
         """After a trial, pause healing if one of its steps has never shown, or if too many trials have failed."""
@@ -753,29 +811,29 @@ class TrialGovernance(Trials):
     def _report_exhaustion(self, draft: Draft, tick: Assessed, reason: str) -> None:
         """Report that healing cannot restore the limits. The search pauses; steering may still find better values."""
         self._search.forget_refusals()
-        exhaustions = draft.state.exhaustions + 1
-        draft.record(
-            EventKind.HEALING_EXHAUSTED,
-            failed=draft.state.failed_trials,
-            exhaustions=exhaustions,
-            until_s=draft.now_s + self._policy.backoff_s(exhaustions),
-            reason=reason,
-            cause=likely_cause(tick.assessment, tick.parameters, self._gravity_critical),
-            remedy=remedy(tick.assessment, tick.parameters, self._gravity_critical),
-        )
+        if other_writers.recent_resets(draft.state, self._policy, draft.now_s) >= other_writers.RESETS_MAX:
+            self._pause(draft, reason=other_writers.REASON, remedy=other_writers.REMEDY)
+            return
+        facts = (tick.assessment, tick.parameters, self._gravity_critical)
+        self._pause(draft, reason=reason, cause=likely_cause(*facts), remedy=remedy(*facts))
 
     def _report_unseen_step(self, draft: Draft) -> None:
         """Pause all trials after an accepted step that has not shown, so that none starts from its values."""
-        exhaustions = draft.state.exhaustions + 1
-        draft.record(
-            EventKind.HEALING_EXHAUSTED,
-            failed=draft.state.failed_trials,
-            exhaustions=exhaustions,
-            until_s=draft.now_s + self._policy.backoff_s(exhaustions),
+        self._pause(
+            draft,
             reason=f"the cluster has accepted parameters, but has not shown them within {self._writes.timeout_s:g} s; "
             "if it needs longer, raise healing.verify_s",
-            remedy="check that PUT /parameters takes effect, and set healing.verify_s above its delay",
+            remedy="check that PUT /parameters takes effect, and that nothing else sets the values back; set "
+            "healing.verify_s above its delay",
             unseen=True,
+        )
+
+    def _pause(self, draft: Draft, **facts: object) -> None:
+        state = draft.state
+        exhaustions = state.exhaustions + 1
+        until_s = draft.now_s + self._policy.backoff_s(exhaustions)
+        draft.record(
+            EventKind.HEALING_EXHAUSTED, failed=state.failed_trials, exhaustions=exhaustions, until_s=until_s, **facts
         )
 
     def _settled_figures(self) -> dict[str, float] | None:

@@ -5,12 +5,11 @@ an operator approves, is the usual one from then on. The way back is a trial lik
 """
 
 import math
-from dataclasses import replace
 
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state.healing import Change, HealingPolicy
 from state.healing.expectations import Expectations
-from state.healing.small_steps import step_towards
+from state.healing.small_steps import axes, step_towards
 from state.journal.records import ALPHA, RETURN, DurableState
 
 QUIET_S = 60.0  # for which the model must expect the usual values to hold the margins
@@ -18,8 +17,7 @@ QUIET_S = 60.0  # for which the model must expect the usual values to hold the m
 
 def usual_values(state: DurableState, parameters: Parameters) -> dict[str, float]:
     """The usual value of each parameter that still has the value which healing gave it."""
-    current = parameters.as_dict()
-    return {name: tuned.usual for name, tuned in state.tuned.items() if current[name] == tuned.healed}
+    return {name: tuned.usual for name, tuned in state.tuned.items() if parameters.get(name) == tuned.healed}
 
 
 class ReturnWatch:
@@ -58,11 +56,12 @@ class ReturnWatch:
 
         α has its own way back in `supply.py`. Where that cannot work, `with_alpha` returns it after the others.
         """
-        usual = {name: value for name, value in usual_values(state, parameters).items() if name != ALPHA}
-        has_model = expectations.has_model
+        restorable = usual_values(state, self._policy.unobserved(parameters))
+        usual = {name: value for name, value in restorable.items() if name != ALPHA}
+        has_model = expectations.has_model and not self._policy.limits.own  # the model does not know the owner's KPIs
         if with_alpha and not (usual or has_model):
-            usual = usual_values(state, parameters)
-        target = replace(parameters, **usual)
+            usual = restorable
+        target = parameters | usual
         if not usual or (has_model and self._is_worse(expectations, target, parameters)):
             self.interrupt()
             return None
@@ -73,12 +72,13 @@ class ReturnWatch:
             return None
         if has_model:
             return Change(RETURN, target, "the cause is gone")
-        step = replace(step_towards(self._policy, parameters, target), action_cost_limit=target.action_cost_limit)
+        searched = [parameter.name for parameter in axes(self._policy, parameters)]
+        step = target | step_towards(self._policy, parameters, target).only(searched)
         return Change(RETURN, step, "a step towards the usual values")
 
     def _is_worse(self, expectations: Expectations, usual: Parameters, present: Parameters) -> bool:
         """Whether the usual values would miss the margins by more than the present ones do."""
-        missed = self._policy.limits.with_margins().violation
+        missed = self._policy.limits.with_margins.violation
         return bool(missed(expectations.kpis(usual)) - missed(expectations.kpis(present)) > self._policy.min_effect)
 
     def _recent_returns(self, now_s: float) -> int:

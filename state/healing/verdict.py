@@ -3,7 +3,8 @@
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from state.healing import DELTA_ENTROPY_MAX, SUPPLY_KPI, HealingPolicy
+from state.healing import HealingPolicy
+from state.healing.declarations import DELTA_ENTROPY_MAX, SUPPLY_KPI
 from state.healing.window import Comparison, Effect, compare, compare_supply, noise
 from state.journal.records import ALPHA, FORECAST, IMPROVEMENT, RETURN, Trial
 
@@ -74,14 +75,14 @@ def judge_search(
     policy: HealingPolicy, without: Mapping[str, float], measured: Mapping[str, float], *, is_proven: bool
 ) -> Verdict:
     """The verdict on a search, which keeps only a setting that it has proven."""
-    for_supply = without["violation"] == 0.0 and without.get(SUPPLY_KPI, 0.0) > policy.delta_entropy_max
+    for_supply = without["violation"] == 0.0 and without.get(SUPPLY_KPI, 0.0) > policy.limits.delta_entropy
     figure = SUPPLY_KPI if for_supply and SUPPLY_KPI in measured else "violation"
     fall = without[figure] - measured[figure]
     if not is_proven or fall < 0.0:
         return Verdict(is_kept=False, reason="no improvement beyond the KPIs' own movement")
     if fall == 0.0:
         return Verdict(is_kept=True, reason="the limits hold with wider margins")
-    holds = measured["violation"] == 0.0 and measured[figure] <= policy.delta_entropy_max
+    holds = measured["violation"] == 0.0 and measured[figure] <= policy.limits.delta_entropy
     effect = Effect.HEALED if holds else Effect.IMPROVED
     comparison = Comparison(effect, fall, noise(without, measured, figure, policy.level))
     return Verdict(is_kept=True, reason=str(effect), comparison=comparison)
@@ -104,4 +105,4 @@ def _unbalances_supply(policy: HealingPolicy, without: Mapping[str, float], meas
     if SUPPLY_KPI not in without:
         return False
     tolerated = without[SUPPLY_KPI] + noise(without, measured, SUPPLY_KPI, policy.level)
-    return measured[SUPPLY_KPI] > min(tolerated, policy.delta_entropy_max)
+    return measured[SUPPLY_KPI] > min(tolerated, policy.limits.delta_entropy)

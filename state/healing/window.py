@@ -9,12 +9,18 @@ from typing import NamedTuple
 
 import numpy as np
 
-from state.healing import DELTA_ENTROPY_MAX, SMOOTHING_TICKS, SUPPLY_KPI, TUNABLE_KPIS, HealingPolicy, Limits
+from state.healing import HealingPolicy
+from state.healing.declarations import (
+    DELTA_ENTROPY_MAX,
+    ENTROPY_WEIGHT,
+    SMOOTHING_TICKS,
+    SUPPLY_KPI,
+    TUNABLE_KPIS,
+    Limits,
+)
 
 SAMPLES_MIN = 2.0
 BLIND_FACTOR = 2  # a window may span this many times its length, if KPIs are unknown in between
-ENTROPY_WEIGHT = 5.0  # in the objective J: docs/qecs/model.md section 2
-JUDGED_KPIS = (*TUNABLE_KPIS, SUPPLY_KPI)
 
 
 def figures(kpis: Mapping[str, float], limits: Limits) -> dict[str, float]:
@@ -22,12 +28,16 @@ def figures(kpis: Mapping[str, float], limits: Limits) -> dict[str, float]:
     violation = float(limits.violation(kpis))
     cost = min(kpis.get("action_cost", 0.0), limits.action_cost)
     objective = violation + cost + ENTROPY_WEIGHT * kpis.get(SUPPLY_KPI, 0.0)
-    return {"objective": objective, "violation": violation} | {name: kpis[name] for name in JUDGED_KPIS if name in kpis}
+    return {"objective": objective, "violation": violation} | {
+        name: kpis[name] for name in limits.judged if name in kpis
+    }
 
 
 def complete(kpis: Mapping[str, float], names: Iterable[str]) -> dict[str, float]:
-    """The sizes of the named KPIs; empty if one of them is unknown."""
-    values = {name: abs(kpis.get(name, math.nan)) for name in names}
+    """The named KPIs, with ΔH as its size; empty if one of them is unknown."""
+    values = {name: kpis.get(name, math.nan) for name in names}
+    if SUPPLY_KPI in values:
+        values[SUPPLY_KPI] = abs(values[SUPPLY_KPI])
     return values if all(map(math.isfinite, values.values())) else {}
 
 
@@ -43,7 +53,7 @@ class Window:
     def __len__(self) -> int:
         return len(self._samples)
 
-    def add(self, kpis: Mapping[str, float], published: Iterable[str] = JUDGED_KPIS) -> None:
+    def add(self, kpis: Mapping[str, float], published: Iterable[str] = (*TUNABLE_KPIS, SUPPLY_KPI)) -> None:
         """Add one tick of a cluster that has the `published` KPIs."""
         self._tick += 1
         if values := complete(kpis, published):
@@ -78,9 +88,9 @@ class Window:
         means = self.measure(ticks)
         if means is None:
             return None
-        for kpi in TUNABLE_KPIS.keys() & means.keys():
+        for kpi in self._limits.targets.keys() & means.keys():
             values = self.latest(kpi, ticks)
-            lag = (SMOOTHING_TICKS - 1) * (values[-1] - values[0]) / ticks
+            lag = (self._limits.targets[kpi].smoothing_ticks - 1) * (values[-1] - values[0]) / ticks
             means[kpi] = min(max(means[kpi] + lag, min(values)), max(values))
         return means | figures(means, self._limits)
 

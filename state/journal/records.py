@@ -35,6 +35,8 @@ def operator(name: str) -> Actor:
 
 # Directions of a trial.
 SEARCH = "search"  # it finds its values by the KPIs alone
+APPROVED_SEARCH = "approved_search"  # a whole search that a person has approved, from its first step on
+SUBMITTED = "submitted"  # the values are a person's or an agent's
 GRAY_BOX = "gray_box"
 FORECAST = "forecast"  # couplings for the time when a drift would have broken a limit
 ALPHA = "alpha"
@@ -471,7 +473,7 @@ class Trial:
     @property
     def is_search(self) -> bool:
         """Whether the search chooses its further steps, and judges it."""
-        return self.direction == SEARCH and self.proposal is None
+        return self.direction == APPROVED_SEARCH or (self.direction == SEARCH and self.proposal is None)
 
     def own_settings(self) -> tuple[Mapping[str, float], ...]:
         """The settings that the plant may have because of this trial."""
@@ -622,6 +624,9 @@ ADDED = (  # to records since version 4
     "previous_record",
     "previous_precaution",
     "trigger",
+    "resets",
+    "reset_s",
+    "acts_until_s",
 )
 
 
@@ -647,6 +652,8 @@ class HealingRecord:
         harmful, reviewed_s: values that were the cause, and the plant time at which that was found.
         shows_late: whether the cluster was late to show the latest step that was read back; None before the first.
         unseen_until_s: no trial starts before this plant time, because an accepted step has not shown and still may.
+        acts_until_s: the plant time until which a late cluster may show the values of a trial that was rolled back.
+        resets, reset_s: how often in a row something else has set IACE's values back, and the plant time of the last.
     """
 
     violation: float
@@ -660,6 +667,9 @@ class HealingRecord:
     reviewed_s: float = 0.0
     shows_late: bool | None = None
     unseen_until_s: float = 0.0
+    resets: int | None = None
+    reset_s: float | None = None
+    acts_until_s: float | None = None
 
 
 STATE_VERSION = 12  # of the fields and the effect of events; snapshots of other versions cannot be compared

@@ -311,7 +311,7 @@ def _status_after_keeping(event: Event) -> ProposalStatus:
 
 def _note_tuned(state: DurableState, trial: Trial, values: Mapping[str, float]) -> None:
     """Remember the usual values of the `values` that a trial leaves; an approved or a cheaper one is itself usual."""
-    is_healing = trial.proposal is None and trial.direction != records.IMPROVEMENT
+    is_healing = trial.is_search or (trial.proposal is None and trial.direction != records.IMPROVEMENT)
     for name, value in values.items():
         previous = trial.previous.get(name, value)
         if value == previous:
@@ -402,6 +402,15 @@ def _healing_reviewed(state: DurableState, event: Event) -> None:
         record.reviewed_s = event.at_s
     record.suspected = None
     record.debt = event.data["debt"]
+
+
+@_on(E.PARAMETERS_RESET)
+def _parameters_reset(state: DurableState, event: Event) -> None:
+    record = _healing_record(state)
+    record.resets = event.data["resets"]
+    record.reset_s = event.at_s
+    for name in event.data["values"]:
+        state.tuned.pop(name, None)
 
 
 def _healing_record(state: DurableState) -> records.HealingRecord:
@@ -501,8 +510,7 @@ def _commanded(state: DurableState, event: Event) -> None:
     if key is not None:
         # An older journal has neither the guard nor its refusal.
         answer = {name: event.data.get(name) for name in ("asked", "accepted", "answer", "guard")}
-        if "refusal" in event.data:
-            answer["refusal"] = event.data["refusal"]
+        answer |= {name: event.data[name] for name in ("refusal", "proposal") if name in event.data}
         state.commands[str(key)] = answer
         while len(state.commands) > COMMANDS_KEPT:
             del state.commands[next(iter(state.commands))]

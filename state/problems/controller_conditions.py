@@ -13,7 +13,7 @@ from typing import Any, NamedTuple, Protocol
 
 from metrics.assessment import Assessment
 from metrics.export.snapshot import ExportSnapshot
-from metrics.kpi import CATALOGUE, EVERY_KPI, Kpi, KpiStatus, kpi_alert
+from metrics.kpi import CATALOGUE, EVERY_KPI, Kpi, KpiStatus
 from state.journal.records import NodeStatus
 from state.machine.event import BEFORE_GOVERNING, Phase
 from state.problems.problem import Condition, ProblemKind, SubjectKind, Wait
@@ -195,15 +195,18 @@ def _broken_limits(status: ControllerStatus) -> Iterator[Condition]:
         if verdict.persistent not in (KpiStatus.WARNING, KpiStatus.CRITICAL):
             continue
         kpi = status.catalogue.get(name)
-        default_limit = EVERY_KPI[name].limit if name in EVERY_KPI else None
-        if kpi is None or kpi.limit is None or default_limit is None:
+        if kpi is None or kpi.limit is None:
+            continue
+        default_limit = kpi.limit if kpi.is_own else EVERY_KPI[name].limit
+        if default_limit is None:
             continue
         is_critical = verdict.persistent is KpiStatus.CRITICAL
         # A critical limit that only the configuration has is reported by the only alert of its KPI.
-        alert = kpi_alert(name, "Critical" if is_critical and default_limit.critical is not None else "Unhealthy")
+        ending = "Critical" if is_critical and default_limit.critical is not None else "Unhealthy"
+        alert = kpi.alert(ending)
         figures = {"kpi": kpi, "limit": kpi.limit, "is_critical": is_critical, "now": verdict.value}
         # A fleet's KPIs are reported with its services, and phase III makes a node fail on purpose.
-        is_only_shown = name not in CATALOGUE or status.phase is Phase.PHASE_III
+        is_only_shown = not (kpi.is_own or name in CATALOGUE) or status.phase is Phase.PHASE_III
         wait = Wait.NEVER if is_only_shown else None
         yield Condition(SubjectKind.KPI, name, alert, wait=wait, figures=figures, concerns=(CLUSTER,))
 

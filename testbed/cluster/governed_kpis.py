@@ -8,7 +8,8 @@ from typing import Protocol
 from controller.config.policies import assessor
 from controller.config.settings import Config
 from controller.runtime.plant import Plant, PlantInfo
-from metrics.observation import Capability, Observation, Parameters
+from metrics.observation import Capability, Observation
+from metrics.parameters import Parameters
 from state.governor import GovernorSettings
 from state.healing import HealingPolicy
 from state.nodes.isolation import IsolationPolicy

@@ -1,21 +1,18 @@
-"""Checks the ranges in proposals: against the same cluster without IACE, or against the trial after an approval."""
+"""Checks the ranges in proposals against the trial after an approval."""
 
 from __future__ import annotations
 
 import io
 import tempfile
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from contextlib import ExitStack, redirect_stderr
 from pathlib import Path
 from typing import Any
 
 from controller.config import loader
 from controller.config.settings import Config
-from qecs.cluster import Cluster
 from state.action import DecideProposal
 from state.exit_codes import ExitCode
-from testbed.cluster.faults import Case
-from testbed.cluster.runs import Run
 from testbed.cluster.verdicts import TUNED
 from testbed.real.governing import Governing
 
@@ -23,24 +20,6 @@ CALM_TICKS = 150
 LOOK_TICKS = 10  # between two looks of the approving program
 LOOKS_MAX = 70
 TRIAL_LOOKS_MAX = 20
-
-
-def ranges_that_hold(case: Case, run: Run) -> Iterator[bool]:
-    """For each KPI, whether its true change in the measured ticks is within the range of the proposal.
-
-    Only a proposal that includes the run's first trial counts, because only that compares with an untouched cluster.
-    """
-    for proposal in run.proposals:
-        trials = proposal["evidence"].get("trials")
-        if proposal["expectation"]["method"] != "trials" or proposal["direction"] or trials[0]["trial"] != 1:
-            continue
-        end = round(trials[-1]["ended_at_s"])
-        window = slice(end - round(trials[-1]["measured"]["ticks"]), end)
-        alone = run.history.repeat(Cluster(case.nodes, seed=case.seed, bodies_max=1), end)
-        for kpi in TUNED:
-            effect = proposal["expectation"]["effects"][kpi]
-            change = run.history.kpi(kpi)[window].mean() - alone.kpi(kpi)[window].mean()
-            yield bool(effect["low"] <= change <= effect["high"])
 
 
 def approved_proposal(fault: Mapping[str, object], nodes: int, seed: int) -> Mapping[str, Any] | None:

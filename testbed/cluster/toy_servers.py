@@ -12,7 +12,7 @@ from collections import deque
 from dataclasses import dataclass
 from enum import StrEnum
 
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 
 HEALTHY = {"coherence": 0.96, "gas": 0.975, "action_cost": 0.025}
 ROOM = {"coherence": -0.06, "gas": -0.025, "action_cost": 0.025}  # from there to the limit

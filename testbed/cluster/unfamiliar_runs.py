@@ -18,15 +18,8 @@ import numpy as np
 from controller.config import loader
 from controller.config.policies import assessor, governor_settings
 from controller.runtime.plant import Plant, PlantInfo
-from metrics.observation import (
-    SIGNAL_NAMES,
-    Capability,
-    NodeSignals,
-    Observation,
-    Parameters,
-    ReportedGravity,
-    Topology,
-)
+from metrics.observation import SIGNAL_NAMES, Capability, NodeSignals, Observation, ReportedGravity, Topology
+from metrics.parameters import Parameters
 from state.machine.event import EventKind
 from testbed.cluster.unfamiliar import TICKS, Design, UnfamiliarCluster
 from testbed.cluster.unfamiliar_nodes import GRAVITY_LIMIT, Habit

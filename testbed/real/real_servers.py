@@ -445,7 +445,7 @@ class Pooler:
         settings.write_text(
             f"[databases]\n* = host=127.0.0.1 port={self.server.port} user=iace\n"
             f"[pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {self.port}\nunix_socket_dir =\n"
-            "auth_type = any\npool_mode = transaction\nserver_login_retry = 1\n"
+            "auth_type = any\npool_mode = transaction\nserver_login_retry = 1\nadmin_users = iace\n"
         )
         settings.chmod(0o644)
         log = (self.server.directory / "pooler.log").open("w")

@@ -26,7 +26,8 @@ from controller.config.settings import GravitySettings, IsolationSettings
 from controller.views.alerting.alerts import by_name
 from metrics.export.exporter import EXPORTED, KPI_METRICS
 from metrics.kpi import CATALOGUE, EVERY_KPI, Side
-from metrics.observation import PARAMETER_BOUNDS, SIGNAL_NAMES
+from metrics.observation import SIGNAL_NAMES
+from metrics.parameters import PARAMETER_BOUNDS
 from metrics.store.line_protocol import EVENT, KPI, NODE
 from state.exit_codes import ExitCode, PhaseVerdict
 from state.journal.records import NodeStatus

@@ -8,7 +8,8 @@ import pytest
 
 from controller.runtime.data_dir import JOURNAL, TELEMETRY, run_directory
 from metrics.kpi import CATALOGUE
-from metrics.observation import PARAMETER_BOUNDS, SIGNAL_NAMES
+from metrics.observation import SIGNAL_NAMES
+from metrics.parameters import PARAMETER_BOUNDS
 from metrics.store.sqlite import SqliteStore
 from state.journal.journal import Journal
 from testbed.real import real_servers

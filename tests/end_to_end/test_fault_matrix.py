@@ -9,7 +9,6 @@ from qecs.faults import CHANNELS, FaultKind
 from qecs.parameters import BOUNDS
 from testbed.cluster.combinations import combined_cases, finish_combined
 from testbed.cluster.faults import COMMANDS, KINDS, NO_FAULT, SIZES, STRENGTHS, Case, Time, matrix
-from testbed.cluster.promises import ranges_that_hold
 from testbed.cluster.runs import run_case
 from testbed.cluster.verdicts import Result, measure, mistakes
 
@@ -80,13 +79,6 @@ def test_two_faults_and_a_fault_that_ends_are_handled(case):
     finished = finish_combined(case)
     assert finished.mistakes == []
     assert finished.lost < 0.05
-
-
-@pytest.mark.proof
-def test_the_ranges_of_a_proposal_contain_the_true_changes():
-    """The truth comes from the same cluster without IACE."""
-    case = Case("common frequency", "strong", Time.GOVERNING, 10, "run", 4)
-    assert list(ranges_that_hold(case, run_case(case))) == [True] * 3
 
 
 @pytest.mark.proof

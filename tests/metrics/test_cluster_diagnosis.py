@@ -6,7 +6,8 @@ import pytest
 from metrics.cluster_assessor import Assessor
 from metrics.cluster_diagnosis import likely_cause
 from metrics.gravity.node_comparison import GRAVITY_CRITICAL
-from metrics.observation import SIGNAL_NAMES, NodeSignals, Observation, Parameters, Topology
+from metrics.observation import SIGNAL_NAMES, NodeSignals, Observation, Topology
+from metrics.parameters import Parameters
 from metrics.weak_service import WeakServiceWatch
 from qecs.cluster import Cluster
 from qecs.faults import Fault

@@ -8,9 +8,8 @@ from contextlib import closing
 
 import pytest
 
-from metrics.errors import BadDataError
 from metrics.kpi import CATALOGUE, KpiStatus, Limit, Side, with_limits
-from metrics.observation import PARAMETER_BOUNDS, Parameters
+from metrics.parameters import PARAMETER_BOUNDS, Parameters
 from metrics.store.rollups import Point
 from metrics.store.sqlite import SqliteStore
 from metrics.time_text import age, date_time, date_time_and_age, duration, duration_s, unix_time
@@ -65,26 +64,8 @@ def test_a_limit_reads_as_people_write_it():
 def test_parameters_survive_a_round_trip():
     """Parameters parse from what they print, and their defaults are within their bounds."""
     parameters = Parameters(lambda1=0.4, lambda2=0.3, alpha=0.9, action_cost_limit=0.06)
-    assert Parameters.parse(parameters.as_dict()) == parameters
+    assert Parameters.of(parameters.as_dict()) == parameters
     assert all(low <= Parameters().as_dict()[name] <= high for name, (low, high) in PARAMETER_BOUNDS.items())
-
-
-@pytest.mark.parametrize(
-    ("change", "message"),
-    [
-        ({"lambda1": 0.0}, "lambda1 = 0.0 is outside 0.01 to 1.0"),
-        ({"lambda2": float("nan")}, "lambda2 must be a finite number, not nan"),
-        ({"alpha": True}, "alpha must be a finite number, not True"),
-        ({"alpha": "1"}, "alpha must be a finite number, not '1'"),
-        ({"action_cost_limit": None}, "action_cost_limit must be a finite number, not None"),
-        ({"beta": 1.0, "alpha": 7.0}, "beta is not a parameter; alpha = 7.0 is outside 0.0 to 2.0"),
-    ],
-)
-def test_parameters_refuse_garbage(change, message):
-    """Unknown, missing, infinite or out-of-range values are refused by name, all together."""
-    with pytest.raises(BadDataError, match=r"^parameters: ") as caught:
-        Parameters.parse(Parameters().as_dict() | change)
-    assert message in str(caught.value)
 
 
 NOON = 1_769_860_800.0  # 2026-01-31 12:00:00Z

@@ -7,7 +7,8 @@ import pytest
 
 from metrics.kpi import CATALOGUE, Persistence
 from metrics.limit_forecast import LimitForecast, LimitForecaster
-from metrics.observation import Observation, Parameters
+from metrics.observation import Observation
+from metrics.parameters import Parameters
 from testbed.cluster import kpi_series
 from testbed.cluster.forecast_scores import follow
 

@@ -11,7 +11,7 @@ from controller.balancers.haproxy.variables import SavedNotes
 from controller.cluster.left_trial import TrialProcess
 from controller.commands import release
 from controller.config.loader import load
-from controller.config.settings import PlantSettings
+from controller.config.settings import Config
 from controller.fleet.readmission import ReadmissionProcess
 from controller.proposals import builder
 from controller.runtime.format_version import NewerFormatError
@@ -54,7 +54,7 @@ def start_controller(path):
 
 
 def open_trial(path):
-    process = TrialProcess(PlantSettings(kind="http", url="http://cluster"), path, name="us", command="iace release")
+    process = TrialProcess(Config(), path, name="us", command="iace release")
     process.update(DurableState(PhaseMachine(daemon=True)))
     process.close()
 

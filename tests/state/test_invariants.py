@@ -5,8 +5,9 @@ from governor_stage import topology_of
 from server_records import in_stage
 
 from metrics.errors import InvariantBreachError
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state import invariants
+from state.healing import HealingPolicy
 from state.journal.records import DurableState, Intent, IntentKind, NodeRecord, PauseRecord, Trial
 from state.machine.event import Phase
 from state.machine.server_machine import Stage
@@ -69,7 +70,7 @@ def pause(*, acknowledged):
         (
             state(phase=P.HEALING, trial=trial(lambda2=1.01)),
             {},
-            ("parameters_within_bounds", "lambda2 = 1.01 outside 0.01 to 1.0"),
+            ("parameters_within_bounds", "lambda2 = 1.01 is outside its range of 0.01 to 1"),
         ),
         (state(phase=P.HEALING), {}, ("trial_has_its_phase", "HEALING without a trial or a repair")),
         (state(trial=trial()), {}, ("trial_has_its_phase", "a trial is open in GOVERNING")),
@@ -89,7 +90,7 @@ def test_the_first_violated_invariant_is_named(state_, policy, problem):
     """The error has the details; valid states raise none."""
     found = None
     try:
-        invariants.check(state_, ServicePolicies(IsolationPolicy(**policy)), FIFTY)
+        invariants.check(state_, ServicePolicies(IsolationPolicy(**policy)), FIFTY, healing=HealingPolicy())
     except InvariantBreachError as breach:
         found = breach.invariant, breach.detail
     assert found == problem

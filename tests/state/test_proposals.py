@@ -7,7 +7,7 @@ import pytest
 from governor_stage import governing as governed
 
 from metrics.haru.plant_model import Environment
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state import action as cmd, governor_inputs as inputs
 from state.healing import HealingPolicy
 from state.journal import records as proposal_record

@@ -5,7 +5,8 @@ from dataclasses import replace
 import numpy as np
 
 from metrics.cluster_assessor import Assessor
-from metrics.observation import SIGNAL_NAMES, Capability, NodeSignals, Observation, Parameters, Topology
+from metrics.observation import SIGNAL_NAMES, Capability, NodeSignals, Observation, Topology
+from metrics.parameters import Parameters
 from qecs.cluster import Cluster
 from qecs.faults import Fault
 from qecs.parameters import Parameters as ClusterParameters

@@ -13,7 +13,8 @@ from metrics.assessment import Assessment
 from metrics.errors import InvariantBreachError
 from metrics.gravity.node_comparison import FieldReading
 from metrics.kpi import KpiStatus, KpiVerdict
-from metrics.observation import Capability, Parameters, Topology
+from metrics.observation import Capability, Topology
+from metrics.parameters import Parameters
 from state import invariants
 from state.action import ApplyParameters, IsolateNode, Reply, RestoreNode
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult

@@ -9,7 +9,8 @@ import numpy as np
 
 from metrics.assessment import Assessment
 from metrics.cluster_assessor import Assessor
-from metrics.observation import SIGNAL_NAMES, Capability, NodeSignals, Observation, Parameters, Topology
+from metrics.observation import SIGNAL_NAMES, Capability, NodeSignals, Observation, Topology
+from metrics.parameters import Parameters
 from qecs.cluster import Cluster
 from qecs.faults import Fault, FaultKind
 from state.action import IsolateNode, Reply, RestoreNode

@@ -2,7 +2,8 @@
 
 import numpy as np
 
-from metrics.observation import SIGNAL_NAMES, NodeSignals, Observation, Parameters, Topology
+from metrics.observation import SIGNAL_NAMES, NodeSignals, Observation, Topology
+from metrics.parameters import Parameters
 from qecs.cluster import Cluster
 from qecs.faults import Fault
 from qecs.parameters import Parameters as PlantParameters

@@ -5,7 +5,8 @@ from dataclasses import replace
 from governor_stage import Stage
 
 from metrics.haru.plant_model import Environment, predict
-from state.healing import TUNABLE_KPIS, HealingPolicy, Limits
+from state.healing import HealingPolicy
+from state.healing.declarations import TUNABLE_KPIS, Limits
 from state.machine.event import Phase
 
 CALM = Environment()

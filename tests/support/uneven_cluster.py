@@ -7,7 +7,8 @@ from collections import deque
 import numpy as np
 
 from metrics.cluster_assessor import Assessor
-from metrics.observation import SIGNAL_NAMES, Capability, NodeSignals, Observation, Parameters, Topology
+from metrics.observation import SIGNAL_NAMES, Capability, NodeSignals, Observation, Topology
+from metrics.parameters import Parameters
 from state.action import ApplyParameters, IsolateNode, Reply
 from state.exit_codes import CheckResult, CheckStatus, PhaseResult
 from state.governor import Governor, GovernorSettings

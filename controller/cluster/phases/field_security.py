@@ -40,7 +40,8 @@ def field(session: Session) -> Ticking[PhaseResult]:
     """Run the phase: observe coherence and the field, then test the gating."""
     started_s = session.loop.now_s
     observed = yield from ticks(field_ticks(session))
-    checks = [_stability(session, observed), _distribution(session, observed)]
+    checks = [_stability(session, observed)] if session.expects("coherence") else []
+    checks.append(_distribution(session, observed))
     unhealthy = any(check.status is CheckStatus.FAILED for check in checks) or bool(session.loop.unhealthy())
     checks = [session.may_recover(check) for check in checks]
     checks.append((yield from _gating(session, unhealthy=unhealthy)))
@@ -127,7 +128,7 @@ def _gating(session: Session, *, unhealthy: bool = False) -> Ticking[CheckResult
         session, lambda: _state(session).is_isolated(node) or _has_left(session, node), DETECT_TICKS
     )
     undone = yield from _undo(session, node)
-    recovered_after = (yield from _until_healthy()) if undone else None
+    recovered_after = (yield from _until_healthy(("coherence", *session.config.own_kpis))) if undone else None
     session.loop.submit(ProbeEnded(PROBE, {"isolated_after_ticks": isolated_after, "recovered_after": recovered_after}))
     if _has_left(session, node):
         text = f"{node}, which had an injected dissonance, has left the plant before it could be isolated"
@@ -165,13 +166,13 @@ def _undo(session: Session, node: NodeId) -> Ticking[bool]:
     return back is not None
 
 
-def _until_healthy() -> Ticking[int | None]:
+def _until_healthy(kpis: Sequence[str]) -> Ticking[int | None]:
     """Wait until every limit has held for several consecutive ticks; returns the number of ticks, or None."""
     healthy_ticks = 0
     for waited in range(1, RECOVER_TICKS + 1):
         observed = yield
         statuses = {verdict.status for verdict in observed.assessment.kpis.values()}
-        is_measured = observed.assessment.kpis["coherence"].status is not KpiStatus.UNKNOWN
+        is_measured = any(observed.assessment.kpis[name].status is not KpiStatus.UNKNOWN for name in kpis)
         is_healthy = is_measured and not statuses & {KpiStatus.WARNING, KpiStatus.CRITICAL}
         healthy_ticks = healthy_ticks + 1 if is_healthy else 0
         if healthy_ticks >= CALM_TICKS:

@@ -19,10 +19,11 @@ def initialization(session: Session) -> Ticking[PhaseResult]:
     _require_size(session)
     if session.info.real_time and not session.daemon:
         session.console.say(expected_duration(session, observed))
-    observed += yield from warm_up(session, observed, JUDGED_KPIS)
+    kpis = list(filter(session.expects, (*JUDGED_KPIS, *session.config.own_kpis)))
+    observed += yield from warm_up(session, observed, kpis)
     observed += yield from settle(session, observed)
-    checks = connection_checks(session, observed, JUDGED_KPIS)
-    checks += [session.may_recover(within_limits(session, observed[-1], name)) for name in JUDGED_KPIS]
+    checks = connection_checks(session, observed, kpis)
+    checks += [session.may_recover(within_limits(session, observed[-1], name)) for name in kpis]
     return PhaseResult(Phase.PHASE_I, tuple(map(session.apply_acceptance, checks)), started_s, session.loop.now_s)
 
 

@@ -37,8 +37,10 @@ def transactions(
     observed = yield from ticks(transactions_ticks(session))
     checks = yield from _live_ledger(session, findings)
     checks += yield from _audits(session, auditor)
-    checks.append(session.may_recover(_entropy(session, observed)))
-    checks.append(_action_cost(session, observed))
+    if session.expects("delta_entropy"):
+        checks.append(session.may_recover(_entropy(session, observed)))
+    if session.expects("action_cost"):
+        checks.append(_action_cost(session, observed))
     has_executed = any(map(has_done_harm, checks)) or bool(findings and findings.unreported_executions())
     results = tuple(map(session.apply_acceptance, checks))
     return PhaseResult(Phase.PHASE_II, results, started_s, session.loop.now_s, needs_operator=has_executed)

@@ -1,5 +1,6 @@
 """Lists the checks of a QECS cluster that have neither passed nor failed, so that the status can show them."""
 
+from controller.cluster.plants.http import OWN_SYSTEM
 from controller.cluster.support import unavailable_checks
 from controller.loop.phases.session import NOT_PUBLISHED, Session
 from state.exit_codes import NO_RESULT
@@ -10,7 +11,7 @@ _EARLIER = "only the daemon's first start runs this, and it had no result then: 
 
 def unavailable(session: Session) -> dict[str, str]:
     """The reason why a check cannot run in this session, by the name of the check."""
-    return unavailable_checks(session.info.capabilities, session.config.plant, dry_run=session.dry_run)
+    return unavailable_checks(session.info.capabilities, session.config, dry_run=session.dry_run)
 
 
 def unchecked(session: Session) -> dict[str, str]:
@@ -29,9 +30,19 @@ def unchecked(session: Session) -> dict[str, str]:
                 reasons[check.name] = check.message
             else:
                 reasons.pop(check.name, None)
+    if session.info.system == OWN_SYSTEM:  # it has neither a ledger nor a field
+        reasons = {name: reason for name, reason in reasons.items() if not name.startswith(("ledger.", "field."))}
     assessment = session.loop.assessment
     for name, kpi in record.catalogue.items():
         reasons.pop(f"kpi.{name}", None)  # a published KPI is judged in every tick
-        if kpi.limit is not None and assessment is not None and name in assessment.unpublished:
+        if (
+            kpi.limit is not None
+            and assessment is not None
+            and name in assessment.unpublished
+            and session.expects(name)
+        ):
             reasons[f"kpi.{name}"] = NOT_PUBLISHED
+    if session.loop.parameters is not None:
+        problems = session.loop.governor.healing.problems(session.loop.parameters)
+        reasons |= {f"parameter.{name}": f"{text}, so IACE does not heal by it" for name, text in problems.items()}
     return reasons

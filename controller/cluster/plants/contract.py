@@ -29,7 +29,8 @@ from pydantic import (
 from controller.cluster.ledger.amounts import exact
 from controller.runtime import plant
 from metrics.kpi import CATALOGUE
-from metrics.observation import PARAMETER_BOUNDS, Capability
+from metrics.observation import Capability
+from metrics.parameters import Parameters
 
 WHOLE_MAX = 2**63 - 1
 NODES_MAX = 1_000_000
@@ -112,11 +113,6 @@ def _unchanged_block(block: object, validate: ValidatorFunctionWrapHandler, info
 def _require_indices(name: str, indices: list[int], count: int, limit: int) -> None:
     if len(indices) != count or max(indices, default=-1) >= limit:
         raise MemberError(f"{name} should have an index below {limit} for each of the {count} nodes")
-
-
-def _bounds_of(parameter: str) -> Any:  # noqa: ANN401 - as pydantic's `Field`
-    low, high = PARAMETER_BOUNDS[parameter]
-    return Field(ge=low, le=high)
 
 
 def _describe_kpis(schema: dict[str, Any]) -> None:
@@ -209,18 +205,31 @@ class Capabilities(Message):
 
 
 class ParameterValues(Message):
-    """Exactly these four parameters, since a write replaces all of them."""
+    """The parameters by name: those that the configuration declares, or else the four of a QECS cluster.
 
-    model_config = ConfigDict(extra="forbid")
+    These are lambda1, lambda2, alpha and action_cost_limit. A write has any further member as it was just read.
+    """
 
-    lambda1: float = _bounds_of("lambda1")
-    """HARU λ1, the coupling within a cluster."""
-    lambda2: float = _bounds_of("lambda2")
-    """HARU λ2, the coupling of all nodes."""
-    alpha: float = _bounds_of("alpha")
-    """CAF α, the gain of the emission."""
-    action_cost_limit: float = _bounds_of("action_cost_limit")
-    """I_lim, the limit on the effort for synchronisation. A cluster without one reports 0.05."""
+    model_config = ConfigDict(extra="allow")
+
+    def numbers(self) -> Parameters:
+        """The members that are numbers."""
+        values = {name: as_number(value) for name, value in (self.model_extra or {}).items()}
+        return Parameters.of({name: value for name, value in values.items() if not math.isnan(value)})
+
+    def with_numbers(self, parameters: Parameters) -> dict[str, object]:
+        """All members for a write of these parameters. Unchanged ones keep their form, and whole numbers stay whole."""
+        members = dict(self.model_extra or {})
+        for name, value in parameters.items():
+            if as_number(members.get(name)) != value:
+                members[name] = int(value) if isinstance(members.get(name), int) and value.is_integer() else value
+        return members
+
+    @model_validator(mode="after")
+    def _check_size(self) -> Self:
+        if len(self.model_extra or ()) > KPIS_MAX:
+            raise MemberError(f"should have at most {KPIS_MAX} members")
+        return self
 
 
 class CurrentParameters(Message):

@@ -22,7 +22,8 @@ from controller.runtime.leadership.plant_lease import Claim, LeaseKeeper, PlantH
 from controller.runtime.plant import CommitAnswer, LedgerState, Plant, PlantInfo
 from controller.runtime.toml_text import toml_text
 from metrics.errors import BadDataError, ConfigInvalidError, PlantRefusedError, PlantUnavailableError
-from metrics.observation import Capability, ClusterId, NodeId, NodeSignals, Observation, Parameters, Topology
+from metrics.observation import Capability, ClusterId, NodeId, NodeSignals, Observation, Topology
+from metrics.parameters import Parameters
 from qecs import parameters as qecs_parameters, scenario
 from qecs.cluster import Cluster
 from qecs.errors import HeldError, InvalidRequestError, QecsError, StaleEpochError

@@ -1,7 +1,7 @@
 """Turns the answers of a QECS server into observations, with its nodes or with its KPIs alone."""
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from typing import Any
 
 import numpy as np
@@ -11,7 +11,7 @@ from controller.cluster.plants import contract, wire
 from controller.cluster.plants.client import Client
 from metrics.errors import PlantUnavailableError
 from metrics.kpi import CATALOGUE
-from metrics.observation import SIGNAL_NAMES, NodeSignals, Observation, Parameters, ReportedGravity, Topology
+from metrics.observation import SIGNAL_NAMES, NodeSignals, Observation, ReportedGravity, Topology
 
 BAD_STATES = ("CRITICAL", "SAFE_MODE", "FAILED")  # the words by which QECS v1.5 raises an alarm
 
@@ -121,7 +121,7 @@ class NodeFeed:
             kpis=tick.kpis.by_name(),
             topology=topology,
             signals=NodeSignals(**columns),
-            parameters=None if tick.parameters is None else Parameters(**tick.parameters.model_dump()),
+            parameters=None if tick.parameters is None else tick.parameters.numbers(),
             safe_mode=tick.safe_mode,
             reported_gravity=gravity,
             bad_state=_bad_state(tick.kpis),
@@ -137,11 +137,17 @@ class FigureFeed:
     Args:
         client: sends requests to the server.
         monotonic_s: the controller's monotonic clock, s.
+        own_kpis: the names that the configuration declares.
+
+    Attributes:
+        is_qecs: whether the server has published any other KPI when it was connected.
     """
 
     topology = None
 
-    def __init__(self, client: Client, monotonic_s: Callable[[], float]) -> None:
+    def __init__(self, client: Client, monotonic_s: Callable[[], float], own_kpis: Collection[str] = ()) -> None:
+        self.is_qecs = True
+        self._own_kpis = own_kpis
         self._client = client
         self._monotonic_s = monotonic_s
         self._clock = Count()
@@ -162,7 +168,7 @@ class FigureFeed:
             raise PlantUnavailableError(
                 f"{self._client.url}: expected a QECS server, but it has no route {missing}; add it, or correct the URL"
             )
-        self._kpis(curvature, status)
+        self.is_qecs = any(name not in self._own_kpis for name in self._kpis(curvature, status))
         return curvature.timestamp
 
     def observe(self, ends_s: float) -> Sequence[Observation]:
@@ -188,16 +194,18 @@ class FigureFeed:
         )
 
     def _kpis(self, curvature: contract.Curvature, status: contract.SystemStatus) -> dict[str, float]:
-        """The catalogue's KPIs, each from the first object that has a value for it; at least one is required."""
+        """The KPIs, each from the first object that has a value for it; at least one is required."""
         kpis: dict[str, float] = {}
         for figures in (curvature, status, status.system_metrics):
             if figures is not None:
                 for name, value in figures.by_name().items():
-                    if name in CATALOGUE and math.isnan(kpis.get(name, math.nan)):
+                    is_figure = name in CATALOGUE or name in self._own_kpis
+                    if is_figure and math.isnan(kpis.get(name, math.nan)):
                         kpis[name] = value
         if not kpis:
+            expected = ", ".join(self._own_kpis) or "cs, gas and rsi"
             names = wire.excerpt(", ".join(sorted(curvature.model_fields_set)))
-            raise self._client.invalid(contract.CURVATURE, f"KPIs such as cs, gas and rsi are missing, got {names}")
+            raise self._client.invalid(contract.CURVATURE, f"KPIs such as {expected} are missing, got {names}")
         return kpis
 
 

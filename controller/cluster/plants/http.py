@@ -10,7 +10,7 @@ connection; a commit may not, and is sent once.
 
 import logging
 import time
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import asdict, replace
 from typing import cast
@@ -25,10 +25,12 @@ from controller.runtime.http_client import ANSWER_MAX_BYTES
 from controller.runtime.leadership.plant_lease import Claim, LeaseKeeper, PlantHeldError
 from controller.runtime.plant import SILENT_TICKS, CommitAnswer, LedgerState, Plant, PlantInfo, Tokens, Wallet
 from metrics.errors import NotPermittedError, PlantError, PlantRefusedError, PlantUnavailableError, UnsupportedError
-from metrics.observation import Capability, NodeId, Observation, Parameters
+from metrics.observation import Capability, NodeId, Observation
+from metrics.parameters import Parameters
 
 _ANSWER_BYTES_A_NODE = 256  # ten signals of up to twenty digits, and the name
 STALLED_S = 10.0  # without a new tick, after which a server that still answers is not connected again
+OWN_SYSTEM = "a system with its own KPIs"
 LEASE_ROUTES_RETRY_S = 600.0  # between two requests for a lease at a server that has no such routes
 
 _log = logging.getLogger(f"iace.{__name__}")
@@ -43,6 +45,7 @@ class HttpPlant(Plant):
         token, headers: see `Transport`.
         monotonic_s: the clock for the times of receipt, s.
         is_thorough: whether every breach of the contract is an error, even if governing would work despite it.
+        own_kpis: the names of the KPIs that the configuration declares.
 
     Raises:
         ConfigInvalidError: the URL or the token cannot be used.
@@ -57,8 +60,10 @@ class HttpPlant(Plant):
         headers: Headers = dict,
         monotonic_s: Callable[[], float] = time.monotonic,
         is_thorough: bool = False,
+        own_kpis: Collection[str] = (),
     ) -> None:
         self._is_thorough = is_thorough
+        self._own_kpis = own_kpis
         self._deadline_s = deadline_s
         self._monotonic_s = monotonic_s
         self._client = Client(url, token, headers, is_thorough=is_thorough)
@@ -96,6 +101,9 @@ class HttpPlant(Plant):
             self._parameter_reader = ParameterReader(self._client, self._monotonic_s)
             info = self._connect_feed(listed or self._discover_capabilities(end_time), end_time)
             unannounced = info.capabilities - {Capability.COMMIT} if listed is None else frozenset()
+            if isinstance(self._feed, FigureFeed) and not self._feed.is_qecs and listed is None:
+                # Only a QECS server must take commits.
+                info = replace(info, system=OWN_SYSTEM, capabilities=unannounced)
             self._info = replace(info, unannounced=unannounced)
         except PermissionRefusedError as error:
             raise NotPermittedError(f"{error}; configure a token that {self._client.url} accepts") from error
@@ -136,7 +144,8 @@ class HttpPlant(Plant):
 
     def apply(self, parameters: Parameters, *, key: str, epoch: int, trial: bool = False) -> None:
         """Apply parameters, on trial until they are kept or our lease ends; a server without trials keeps them."""
-        body: dict[str, object] = {"parameters": parameters.as_dict(), "idempotency_key": key, "epoch": epoch}
+        members = self._parameter_reader.latest.with_numbers(parameters)
+        body: dict[str, object] = {"parameters": members, "idempotency_key": key, "epoch": epoch}
         if trial and self._has_trials:
             body["trial"] = True
         self._ask(contract.APPLY, body)
@@ -243,7 +252,7 @@ class HttpPlant(Plant):
             feed: NodeFeed | FigureFeed = NodeFeed(self._client, self._monotonic_s)
         else:
             capabilities.discard(Capability.ISOLATE)
-            feed = FigureFeed(self._client, self._monotonic_s)
+            feed = FigureFeed(self._client, self._monotonic_s, self._own_kpis)
         interval_s = listed.interval_s
         is_same_tick = feed.connect(end_time) == self._position
         # A new connection starts with the latest tick, which would make an old one look current.

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from controller.cluster.plants import contract
 from controller.cluster.plants.client import Client
 from metrics.errors import PlantError
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 
 # After each failure in a row. A trial must read its values back soon, but a route that hangs delays every tick.
 WAITS_S = (0.0, 0.0, 5.0, 15.0, 60.0)
@@ -17,10 +17,12 @@ class ParameterReader:
 
     Attributes:
         problem: why the latest request has failed; "" if it has not.
+        latest: the last answer, with the members that IACE does not know.
     """
 
     def __init__(self, client: Client, monotonic_s: Callable[[], float]) -> None:
         self.problem = ""
+        self.latest = contract.ParameterValues()
         self._client = client
         self._monotonic_s = monotonic_s
         self._failures = 0
@@ -36,7 +38,8 @@ class ParameterReader:
         self.problem = ""
         self._failures = 0
         self._next_attempt_time = -math.inf
-        return Parameters(**answer.parameters.model_dump())
+        self.latest = answer.parameters
+        return answer.parameters.numbers()
 
     def read_if_due(self, ends_s: float) -> Parameters | None:
         """The current parameters; None if the route fails, or has failed a moment ago."""

@@ -44,7 +44,15 @@ from controller.views.answers.servers import NodesAnswer
 from controller.views.answers.status import StateFields
 from controller.views.answers.telemetry import Current, History, Metric
 from controller.views.api.client import ApiClient, ApiRefusedError, ApiUnreachableError, Json
-from controller.views.api.models import AnomalySeverity, NodeName, NodeStanding, ProposalStanding, Reason, ServiceName
+from controller.views.api.models import (
+    AnomalySeverity,
+    NodeName,
+    NodeStanding,
+    ParameterValues,
+    ProposalStanding,
+    Reason,
+    ServiceName,
+)
 from controller.views.report.event_text import printable
 from metrics.errors import BadDataError, ConfigInvalidError, IaceError
 from metrics.kpi import KpiStatus, Limit, Side
@@ -70,6 +78,7 @@ _RECORDING = ("source", "ticks", "first_s", "last_s", "nodes", "bad_rows", "used
 _BAD = frozenset({HTTPStatus.BAD_REQUEST, HTTPStatus.UNPROCESSABLE_ENTITY, HTTPStatus.REQUEST_ENTITY_TOO_LARGE})
 _WORST_FIRST = ("critical", "warning", "unknown", "healthy", "no limit")
 _STATE: Final = ("phase", "meaning", "tick", "journal", "safe_mode", "pause", "blocked", "wells")  # first in the answer
+_ANSWERED: Final = ("text", "repeated", "seq", "hash", "proposal")
 _PROPOSAL_LINE: Final = ("id", "status", "kind", "title", "summary")
 
 Answer = dict[str, Any]  # of a tool; the MCP server derives its output schema from this
@@ -450,6 +459,14 @@ class ActingTools:
         """
         return self._send("proposals", proposal_id, "approve", reason=reason, key=idempotency_key)
 
+    def try_parameters(self, parameters: ParameterValues, reason: Reason, idempotency_key: Key = None) -> Answer:
+        """Have the controller try your values of parameters, with its guards, its verdict and its rollback.
+
+        `state` lists the parameters with their ranges. A trial takes a few minutes: ask `proposal` with the id in the
+        answer until it has an `outcome`, which says what happened to each KPI.
+        """
+        return self._send("proposals", "try", reason=reason, key=idempotency_key, parameters=parameters)
+
     def reject_proposal(self, proposal_id: ProposalId, reason: Reason, idempotency_key: Key = None) -> Answer:
         """Reject an improvement proposal that waits for a decision; this cannot be undone.
 
@@ -531,7 +548,7 @@ class ActingTools:
                 f"answers, call again with the same arguments and idempotency_key {key!r}, which does not execute it "
                 "twice"
             ) from error
-        return {**{name: answer[name] for name in ("text", "repeated", "seq", "hash")}, "idempotency_key": key}
+        return {**{name: answer[name] for name in _ANSWERED if name in answer}, "idempotency_key": key}
 
 
 def _progress(context: Context[Any, Any], total: int) -> Callable[[float], None]:

@@ -20,12 +20,14 @@ from controller.commands.tables import line, section, styled, when
 from controller.runtime.suggestions import joined
 from controller.views.alerting.alerts import dated, refusal
 from controller.views.report.event_text import (
+    assignments,
     changes,
     headline,
     named,
     vocabulary,
 )
 from metrics.number_text import counted
+from metrics.parameters import PARAMETER_BOUNDS
 from metrics.shell_text import iace_command
 from metrics.time_text import unix_time
 from state.machine.event import BEFORE_GOVERNING
@@ -90,6 +92,7 @@ def _status(state: StateFields, services_max: int) -> RenderableType:
         parts.append(line(f"slower than peers, too slightly or briefly to drain: {named(slower)}. More: {more}"))
     problems = _problems(state)
     parts += _problem_lines(problems)
+    parts += section("parameters", _parameters(state))
     parts += section("not checked", _unchecked(state))
     parts += section("to do now", _to_do(state, services, problems, several=counts["total"] > 1))
     if counts["total"] <= 1:
@@ -114,6 +117,17 @@ def _problem_lines(problems: Sequence[ProblemFields]) -> Iterator[RenderableType
         since = "unhealthy since" if is_critical_kpi(problem) else "since"
         yield line(f"{problem['headline']} ({since} {when(problem, 'since')})", style)
     yield from (line(f"likely cause: {cause}") for cause in dict.fromkeys(causes))
+
+
+def _parameters(state: StateFields) -> Iterator[str]:
+    """The parameters that are healed, the owner's own, or not left to IACE, as lines that the owner can commit."""
+    for tunable in state.get("tunables") or ():
+        name, value, usual = tunable["name"], tunable["value"], tunable["usual"]
+        if value is None or (usual is None and name in PARAMETER_BOUNDS and tunable["mode"] == "act"):
+            continue
+        healed = "" if usual is None else f"healed, yours was {usual:.15g}; "
+        limits = f"{tunable['min']:.15g} to {tunable['max']:.15g}"
+        yield f"{assignments({name: value})}  # {healed}{limits}, mode {tunable['mode']}"
 
 
 def _unchecked(state: StateFields) -> Iterator[str]:

@@ -21,16 +21,17 @@ from controller.commands import tables
 from controller.commands.screens.server_table import ServerTable, figures_text
 from controller.commands.screens.status import status
 from controller.commands.tables import number, plain
+from controller.views.answers.telemetry import Current
 from controller.views.api.client import ApiClient, ApiRefusedError, ApiUnreachableError
 from controller.views.report.event_text import bad_shares
 from controller.views.report.rich_console import rich_console
+from metrics.kpi import EVERY_KPI
 from metrics.number_text import counted
 from metrics.time_text import date_time, unix_time
 
 if TYPE_CHECKING:
     from controller.views.answers.servers import NodeFields
     from controller.views.answers.status import StateFields
-    from controller.views.answers.telemetry import Current
 
 ATTEMPTS_MAX = 60  # with a limit of ticks, so that a script ends
 RETRY_S = 2.0
@@ -59,7 +60,8 @@ def watch(client: ApiClient, *, ticks: int | None, as_json: bool) -> int:
 
 def tick_line(tick: Current) -> str:
     """One tick on one line."""
-    kpis = [f"{name} {number(value)}" for name in _KPIS if (value := tick.get(name)) is not None]
+    own = (name for name in tick if name not in EVERY_KPI and name not in Current.__annotations__)
+    kpis = [f"{name} {number(value)}" for name in (*own, *_KPIS) if (value := tick.get(name)) is not None]
     at = date_time(unix_time(str(tick.get("timestamp"))))
     if tick.get("outdated"):
         return plain(f"no measurements since {at}: {tick['outdated']}").plain
@@ -68,7 +70,7 @@ def tick_line(tick: Current) -> str:
         unseen = [f"{number(tick['unseen_nodes'])} without data"] if tick["unseen_nodes"] else []
         shares = bad_shares(tick, tick.get("slow_share_of"), tick.get("blind_spot"))
         return plain(f"{at}  {tick.get('phase')}  {'; '.join([*shares, bad, *unseen])}").plain
-    counts = [f"bad nodes {number(tick['gravity_well_count'])}"] if "gravity_well_count" in tick else []
+    counts = [f"bad nodes {number(tick['gravity_well_count'])}"] if tick.get("gravity_well_count") is not None else []
     head = f"{at}  tick {tick.get('tick')}  {tick.get('phase')}"
     return plain(f"{head}  {tick.get('system_health')}  {', '.join([*kpis, *counts])}").plain
 

@@ -17,7 +17,7 @@ from typing import Self
 from controller.runtime.data_dir import JOURNAL, OPEN, run_directory, run_numbers, settle_run
 from controller.runtime.plant import Plant
 from metrics.errors import PlantError, PlantRefusedError
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state.action import ApplyParameters
 from state.journal.journal import Journal
 from state.journal.records import DurableState, Trial
@@ -86,10 +86,10 @@ class Cleanup:
 
     def _roll_back(self, trial: Trial, *, key: str, epoch: int) -> None:
         """Take the trial's own values back. Values that IACE did not set stay, and are reported."""
-        rollback = ApplyParameters(key, Parameters.parse(trial.previous), trial.own_settings())
+        rollback = ApplyParameters(key, Parameters.of(trial.previous), trial.own_settings())
         parameters = rollback.applied_to(self.plant.parameters())
         self.plant.apply(parameters, key=key, epoch=epoch)
-        for name, value in parameters.as_dict().items():
+        for name, value in parameters.only(trial.previous).items():
             if value != trial.previous[name]:
                 self.messages.append(f"{name} stays at {value:g}, which IACE did not set")
 

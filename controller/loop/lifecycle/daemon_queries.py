@@ -40,7 +40,7 @@ from controller.views.answers.services import ServiceCountsFields, ServiceFields
 from controller.views.answers.status import StateFields
 from controller.views.api.personal_texts import PersonalTexts
 from controller.views.report import terms
-from controller.views.report.event_text import Vocabulary, vocabulary
+from controller.views.report.event_text import Vocabulary, changes, vocabulary
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.run_record import RunRecord
 from controller.views.status import (
@@ -74,7 +74,7 @@ from metrics.store.sqlite import DiskSpace, SqliteStore
 from metrics.time_text import duration
 from state.action import Command, DecideProposal
 from state.journal.journal import Journal
-from state.journal.records import NodeStatus, ProposalRecord, ProposalStatus
+from state.journal.records import SUBMITTED, NodeStatus, ProposalRecord, ProposalStatus
 from state.journal.repetitions import Repetition
 from state.machine.event import Event
 from state.problems.problem import Condition, SubjectKind, Waits
@@ -514,10 +514,7 @@ class DaemonQueries(ABC):
         for record in reversed(status.durable.proposals.values()):
             if not only or record.id in only:
                 content, damage = _read_proposal_file(record, self._directory / PROPOSALS)
-                if damage is None:
-                    document: ProposalFields = json.loads(content)
-                else:
-                    document = _proposal_from_journal(record, damage)
+                document: ProposalFields = json.loads(content) if content else _proposal_from_journal(record, damage)
                 if record.over and record.approved_by:
                     document["outcome"] = outcome(record, document.get("expectation", {}))
                 yield {
@@ -600,21 +597,28 @@ def _proposal_to_do(proposal: ProposalFields) -> str:
 
 
 def _read_proposal_file(record: ProposalRecord, directory: Path) -> tuple[bytes, str | None]:
-    """The bytes of a proposal's file, and how they differ from those that were journaled, if they do."""
+    """The bytes of a proposal's intact file, or why there are none. Submitted values need no file."""
+    if record.direction == SUBMITTED:
+        return b"", None
     try:
         content = (directory / f"{record.id}.json").read_bytes()
     except OSError:
         return b"", "its file is gone"
-    same = hashlib.sha256(content).hexdigest() == record.sha256
-    return content, None if same else "its file has been changed since it was written"
+    is_same = hashlib.sha256(content).hexdigest() == record.sha256
+    return (content, None) if is_same else (b"", "its file has been changed since it was written")
 
 
-def _proposal_from_journal(record: ProposalRecord, damage: str) -> ProposalFields:
-    """A proposal with only the facts in the journal, because its file is gone or has been changed."""
+def _proposal_from_journal(record: ProposalRecord, damage: str | None) -> ProposalFields:
+    """A proposal with only the facts in the journal, because it has no file or a changed one."""
     settings = record.settings or {}
     parameters = record.parameters or {}
     previous = record.previous or {}
-    title = damage[0].upper() + damage[1:]
+    if damage is None:
+        title = f"Try {changes(previous, parameters)}"
+        summary = f"Submitted by {record.approved_by}. IACE keeps the values if they help, or if the limits hold."
+    else:
+        title = damage[0].upper() + damage[1:]
+        summary = f"{title}: these are the facts in the journal. It cannot be approved."
     if parameters:
         carried_out_by = TRIAL
     elif settings:
@@ -623,9 +627,9 @@ def _proposal_from_journal(record: ProposalRecord, damage: str) -> ProposalField
         carried_out_by = MANUAL
     return {
         "id": record.id,
-        "kind": "unknown",
+        "kind": "unknown" if damage else "parameters",
         "title": title,
-        "summary": f"{title}: these are the facts in the journal. It cannot be approved.",
+        "summary": summary,
         "carried_out_by": carried_out_by,
         "written_s": record.written_s,
         "expires_s": record.expires_s,

@@ -54,6 +54,12 @@ class Session:
         """Whether the plant has a capability."""
         return capability in self.info.capabilities
 
+    def expects(self, kpi: str) -> bool:
+        """Whether a KPI is worth a check. A system with KPIs of its own need not publish those of a QECS cluster."""
+        own = self.config.own_kpis
+        assessment = self.loop.assessment
+        return not own or kpi in own or assessment is None or kpi not in assessment.unpublished
+
     def serving(self) -> list[NodeId]:
         """The nodes that neither the plant nor this run has isolated, in the plant's order; empty if it shows none."""
         topology = self.loop.topology

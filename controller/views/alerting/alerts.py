@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, TypedDict
 
 from controller.runtime import shipped_files
 from controller.views.report.event_text import Vocabulary, named, refused_action
-from metrics.kpi import CATALOGUE, EVERY_KPI, Kpi, Limit, Side, kpi_alert
+from metrics.kpi import CATALOGUE, EVERY_KPI, OWN_KPI, Kpi, Limit, Side, kpi_alert
 from metrics.number_text import percent
 from metrics.time_text import date_time, duration, unix_time
 from state.problems.problem import Condition, SubjectKind, Urgency, Wait
@@ -174,24 +174,26 @@ def _kpi_alerts(advice: Mapping[str, Mapping[str, str]]) -> Iterator[Alert]:
 
     The configuration can add a critical limit, which the only alert of a KPI then reports, too.
     """
-    for kpi in EVERY_KPI.values():
+    for kpi in (*EVERY_KPI.values(), OWN_KPI):
         if kpi.limit is None:
             continue
         has_critical = kpi.limit.critical is not None
+        is_of_cluster = kpi.is_own or kpi.name in CATALOGUE
+        title, side = ("A KPI of your own", "outside") if kpi.is_own else (kpi_title(kpi), wrong_side(kpi.limit))
         for level in ("healthy", "critical") if has_critical else ("healthy",):
             yield Alert(
                 kpi_alert(kpi.name, "Unhealthy" if level == "healthy" else "Critical"),
                 Severity.WARNING if level == "healthy" else Severity.CRITICAL,
-                f"{kpi_title(kpi)} has mostly been {wrong_side(kpi.limit)} its {level} limit.",
+                f"{title} has mostly been {side} its {level} limit.",
                 **advice.get(kpi.name, advice["default"]),
                 sentence="{title} has mostly been {side} its {level} limit of {value}, latest value {now}",
                 remedies=("isolate", "heal"),
                 implied_by=kpi_alert(kpi.name, "Critical") if level == "healthy" and has_critical else "",
                 kpi=kpi.name,
-                wait=Wait.NONE if level == "healthy" and kpi.name in CATALOGUE else Wait.USUAL,
+                wait=Wait.NONE if level == "healthy" and is_of_cluster else Wait.USUAL,
                 recovery="{subject} is within its limits again",
-                readers=(Reader.QECS if kpi.name in CATALOGUE else Reader.SERVERS,),
-                subject=SubjectKind.KPI if kpi.name in CATALOGUE else SubjectKind.SERVICE,
+                readers=(Reader.QECS if is_of_cluster else Reader.SERVERS,),
+                subject=SubjectKind.KPI if is_of_cluster else SubjectKind.SERVICE,
             )
 
 

@@ -1,6 +1,6 @@
 """Defines the answers to commands, on tokens, and to requests that fail."""
 
-from typing import Annotated, Literal, Required, TypedDict
+from typing import Annotated, Literal, NotRequired, Required, TypedDict
 
 from controller.views.answers.common import AT, LATER
 
@@ -12,6 +12,7 @@ class CommandAnswer(TypedDict):
     repeated: Annotated[bool, "Whether it had been answered under its key before, and was not executed again.", False]
     seq: Annotated[int | None, "The sequence number of the journal's last event after it; null for a reload."]
     hash: Annotated[str | None, "The hash of that event; null for a reload."]
+    proposal: NotRequired[Annotated[str, "Only for submitted values: the id of their proposal.", "p-0123456789ab"]]
 
 
 class TokenFields(TypedDict, total=False):

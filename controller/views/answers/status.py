@@ -77,6 +77,18 @@ class WaitingFields(TypedDict):
     guard: Annotated[str | None, "The guard that refuses its trial; else null.", None]
 
 
+class TunableFields(TypedDict):
+    """A declared parameter."""
+
+    name: Annotated[str, "Its name.", "lambda1"]
+    value: Annotated[float | None, "Its present value; null if the system shows none.", 0.45]
+    usual: Annotated[float | None, "The owner's value, while one that healing has kept applies; else null.", 0.3]
+    min: Annotated[float, "The lowest value that IACE sets.", 0.01]
+    max: Annotated[float, "The highest one.", 1.0]
+    whole: Annotated[bool, "Whether its values are whole numbers.", False]
+    mode: Annotated[str, "observe, approve or act.", "act"]
+
+
 class TrialCountsFields(TypedDict):
     """How many trials of parameters there were."""
 
@@ -135,7 +147,8 @@ class ControllerFields(TypedDict):
     out: Annotated[int, "Nodes out of service.", 1]
     unseen: NotRequired[Annotated[UnseenFields, "Nodes in service without evidence."]]
     unhealthy: Annotated[list[str], "KPIs that are persistently outside a limit.", []]
-    parameters: Annotated[dict[str, float] | None, "The parameters of a QECS cluster; else null.", None]
+    parameters: Annotated[dict[str, float] | None, "The parameters of a cluster; else null.", None]
+    tunables: Annotated[list[TunableFields], "The parameters that healing may change; empty for a fleet."]
     waiting: Annotated[list[WaitingFields], "Approved proposals that have not been carried out yet.", []]
     trials: Annotated[TrialCountsFields, "The trials of parameters so far."]
     refusals: Annotated[list[RefusalCountFields], "How often each guard has refused each action."]

@@ -54,6 +54,11 @@ class ReasonBody(Strict):
     reason: Reason
 
 
+ParameterValues = Annotated[
+    dict[Annotated[str, Field(min_length=1, max_length=64)], Annotated[float, Field(allow_inf_nan=False)]],
+    Field(min_length=1, max_length=20, description="New values, by parameter.", examples=[{"lambda2": 0.5}]),
+]
+
 # The arguments of commands, by name.
 _ARGUMENTS: Mapping[str, Any] = {
     "node": NodeName,
@@ -61,6 +66,7 @@ _ARGUMENTS: Mapping[str, Any] = {
     "for_s": Duration,
     "in_s": Annotated[float, Field(ge=0, le=DURATION_MAX_S, description="Plant seconds from now.")],
     "step": Annotated[int, Field(ge=1, le=1000, description="Of the repair, from 1 on.", examples=[1])],
+    "parameters": ParameterValues,
     "kind": Annotated[ExemptionKind, Field(strict=False)],
 }
 

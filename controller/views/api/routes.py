@@ -341,7 +341,9 @@ def _result(answer: Answer, tip: Commanded | None = None) -> CommandAnswer:
     """The answer to a command; `tip` has the journal's end after it, unless it is no event."""
     if answer.accepted:
         seq = None if tip is None else tip.seq
-        return {"text": answer.text, "repeated": answer.repeated, "seq": seq, "hash": None if tip is None else tip.hash}
+        tip_hash = None if tip is None else tip.hash
+        result: CommandAnswer = {"text": answer.text, "repeated": answer.repeated, "seq": seq, "hash": tip_hash}
+        return result if answer.proposal is None else {**result, "proposal": answer.proposal}
     fields: ErrorDetails = {}
     if answer.guard is not None:
         fields["guard"] = str(answer.guard)
@@ -585,6 +587,11 @@ def _add_proposals(routes: Routes, port: Port) -> None:
     def propose(call: Call) -> Json:
         """Write a report and new proposals now, before the next scheduled time."""
         return _ordered(port, call, action.Propose())
+
+    @post("/api/proposals/try", body=models.body_of(action.TryParameters), errors=(409, 503))
+    def proposal_try(call: Call) -> Json:
+        """Submit values of parameters for a trial. The proposal that the answer names gets the `outcome`."""
+        return _ordered(port, call, action.TryParameters(call.body.parameters))
 
     def decide(call: Call, *, approve: bool) -> Json:
         decision = action.DecideProposal(_proposal(port.proposals(), call)["id"], approve)

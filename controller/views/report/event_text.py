@@ -31,6 +31,7 @@ Json = Mapping[str, Any]
 _ROUNDING = 1.0015  # an answer has a third as 0.333
 _UNCHANGED = 0.75  # ratio of two shares of bad requests from which they show that nothing has improved
 NAMED_MAX = 10  # maximum number of names in a sentence
+_NOT_A_RESULT = re.compile(r"ticks|violation|objective|delta_entropy|.*_se")  # among the figures of a trial
 _OUTPUT_MAX = 200  # characters of a program's output in a sentence
 
 
@@ -201,10 +202,15 @@ def changes(old: Mapping[str, float], new: Mapping[str, float]) -> str:
     """Format the difference of two sets of parameters with the names that operators know, e.g. "λ1 0.3 → 0.375"."""
     labels = {"lambda1": "λ1", "lambda2": "λ2", "alpha": "α", "action_cost_limit": "I_lim"}
     return ", ".join(
-        f"{label} {quantity(old[name])} → {quantity(new[name])}"
-        for name, label in labels.items()
+        f"{labels.get(name, name)} {quantity(old[name])} → {quantity(new[name])}"
+        for name in {**labels, **new}
         if name in old and name in new and old[name] != new[name]
     )
+
+
+def assignments(values: Mapping[str, float]) -> str:
+    """Format values of parameters, e.g. "lambda1 = 0.3, alpha = 1"."""
+    return ", ".join(f"{name} = {value:.15g}" for name, value in values.items())
 
 
 def shown_kind(event: Event) -> EventKind:
@@ -422,6 +428,7 @@ def _command_text(data: Json) -> str:
     """The command of an operator with its targets and durations; those of a refused command may be any text."""
     command: Json = data["asked"]
     parts = [command["command"], *(command[name] for name in ("service", "node", "proposal") if command.get(name))]
+    parts += [assignments(command["parameters"])] if command.get("parameters") else []
     for name, word in (("in_s", "in"), ("for_s", "for")):
         if seconds := command.get(name):
             parts += [word, duration(seconds) if isinstance(seconds, int | float) else seconds]
@@ -430,12 +437,14 @@ def _command_text(data: Json) -> str:
 
 def _measured_text(data: Json) -> str:
     """The result of a trial; KeyError if other parameters replaced it."""
-    from state.healing import TUNABLE_KPIS  # noqa: PLC0415 - it imports numpy, which `iace status` does without
-
     if data.get("replaced"):
         raise KeyError("measured")
+    kpis = {name: value for name, value in data["measured"].items() if not _NOT_A_RESULT.fullmatch(name)}
     return ", ".join(
-        f"{KPI_LABELS[name]} {data['measured'][name]:.3f}" for name in TUNABLE_KPIS if name in data["measured"]
+        [
+            *(f"{label} {kpis[name]:.3f}" for name, label in KPI_LABELS.items() if name in kpis),
+            *(f"{name} {quantity(value)}" for name, value in kpis.items() if name not in KPI_LABELS),
+        ]
     )
 
 
@@ -494,6 +503,7 @@ _COMPUTED: Mapping[str, Callable[[Json], str]] = {
     "by_hand": lambda data: by_hand(data.get("by", POLICY)),
     "changed_parameters": lambda data: changes(data["from"], data["to"]),
     "changed_settings": lambda data: ", ".join(data["changed"]),
+    "reset_values": lambda data: assignments(data["values"]),
     "check_results": _check_results,
     "command_text": _command_text,
     "earned_percent": lambda data: percent(data["earned_share"]),
@@ -507,6 +517,7 @@ _COMPUTED: Mapping[str, Callable[[Json], str]] = {
     "kpi_text": lambda data: data["kpi_name"] and data["text"],
     "lasted": lambda data: duration(round(data["until_clock_s"] - data["since_clock_s"])),
     "raised_share": lambda data: percent(float(data["raised_from"])),
+    "kept_trial": lambda data: {False: data["trial"]}[bool(data.get("replaced"))],  # missing if others ended it
     "kept_share": lambda data: percent(float(data["weight_share"])),
     "measured_text": _measured_text,
     "reduced_node": lambda data: data["kept_share"] and data["node"],  # missing unless only its weight is lower
@@ -534,39 +545,32 @@ def expected(estimate: Json) -> str:
     changes = ", ".join(f"{name} {_effect(effect)}" for name, effect in effects.items() if effect is not None)
     method = str(estimate.get("method", "")).replace("_", " ")
     confidence = estimate.get("confidence") or {}
-    text = f"{changes}; by {method}, confidence {confidence.get('level', 'unknown')}"
-    if method != "trials":
-        return text
-    # A trial has no control group, and its confidence is only about the direction of the violation.
-    return (
-        f"{text} because {confidence.get('because')}; {estimate.get('basis')}. "
-        "The true effect can lie outside these ranges, especially if anything else changed in the cluster"
-    )
+    return f"{changes}; by {method}, confidence {confidence.get('level', 'unknown')}"
 
 
 def lines(proposal: Json) -> Iterator[str]:
     """Describe the change, its expected effect, its verification, its rollback and its outcome."""
-    for entry in proposal.get("optimisation") or ():
+    entries = proposal.get("optimisation") or ()
+    for entry in entries:
         yield f"{entry.get('name')}: {_value(entry.get('from'))} → {_value(entry.get('to'))}"
-        yield f"  expected: {expected(entry.get('estimate') or {})}"
+    for entry in entries[:1]:  # all changes share these
         risk = entry.get("risk") or {}
+        yield f"  expected: {expected(proposal.get('expectation') or {})}"
         yield f"  risk: {risk.get('level')}, {risk.get('because')}"
         yield f"  verified by {entry.get('verification')}"
         yield f"  rolled back: {entry.get('rollback')}"
-    if len(proposal.get("optimisation") or ()) > 1:
-        yield f"expected in total: {expected(proposal.get('expectation') or {})}"
     if outcome := proposal.get("outcome"):
         yield f"outcome: {outcome['basis']}"
         for name, effect in outcome["effects"].items():
             if effect["measured"] is not None:
-                yield f"  {name} {effect['measured']:+.3g}, {_against_promise(effect)}"
+                yield f"  {name} {quantity(effect['before'])} → {quantity(effect['after'])}{_against_promise(effect)}"
 
 
 def _against_promise(effect: Json) -> str:
     if effect["is_within_range"] is None:
-        return "with no promised range"
+        return ""
     relation = "within" if effect["is_within_range"] else "outside"
-    return f"{relation} the promised {effect['low']:+.3g} to {effect['high']:+.3g}"
+    return f" ({effect['measured']:+.3g}, {relation} the promised {effect['low']:+.3g} to {effect['high']:+.3g})"
 
 
 def status_text(proposal: Json) -> str:

@@ -1,7 +1,7 @@
 """Asks for the likely cause of bad KPIs, without loading the model of a cluster for a fleet."""
 
 from metrics.assessment import Assessment
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 
 
 def likely_cause(assessment: Assessment | None, parameters: Parameters | None, gravity_critical: float) -> str:

@@ -2,11 +2,12 @@
 
 The title names the bad servers that were isolated, and each has a lane with the time for which it was out of service.
 Below is one row for each KPI over plant time, with its limits and the area outside them, and for a cluster one for
-each kind of parameter. The controller's states are a ribbon and shaded bands, and events are vertical lines.
+each changed parameter. The controller's states are a ribbon and shaded bands, and events are vertical lines.
 Equal histories give equal bytes on one machine.
 """
 
 import math
+from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
@@ -37,10 +38,10 @@ from controller.views.report.run_summary import COUNTED, limit_text
 from controller.views.report.terms import PARAMETER_SYMBOLS
 from metrics.kpi import CATALOGUE, Kpi, KpiStatus, Side, shown
 from metrics.number_text import counted
+from state.healing.declarations import COUPLINGS
 from state.machine.event import EventKind, Phase
 
 PLOTTED = (*(name for name, kpi in CATALOGUE.items() if kpi.limit is not None), "gravity_wells")
-PARAMETER_ROWS = (("lambda1", "lambda2"), ("alpha",), ("action_cost_limit",))
 LOG_FROM = 8.0  # from so many times the limit on, a linear axis would flatten the rest of the curve
 LABEL_SHARE_MIN = 0.07  # a state shorter than this share of the run is too narrow for its name
 
@@ -98,11 +99,12 @@ MARKS: Mapping[EventKind, Mark] = {
 
 def kpis_png(record: RunRecord) -> bytes:
     """The picture as PNG; without data it contains a note."""
-    plotted, history = shown(PLOTTED, record.catalogue), record.history
+    history = record.history
+    plotted = shown(PLOTTED, record.catalogue, history.values)
     isolations = _isolations(record)
     lanes = list(dict.fromkeys(isolation.node for isolation in isolations))[:_LANES_MAX]
     first = _TOP + _RIBBON_HEIGHT + len(lanes) * _LANE + _ROW - _ROW_HEIGHT
-    parameter_rows = PARAMETER_ROWS if any(history.parameters) else ()
+    parameter_rows = _parameter_rows(history)
     canvas = Canvas(_WIDTH, round(first + _ROW * (len(plotted) + len(parameter_rows) - 1) + _ROW_HEIGHT + _BELOW))
     _title(canvas, record, isolations)
     if not history.plant_time_s:
@@ -136,6 +138,15 @@ def spans(history: KpiHistory) -> Iterator[tuple[Phase, float, float]]:
         if tick == len(phases) or phases[tick] is not phases[start]:
             yield phases[start], times[start], times[min(tick, len(times) - 1)]
             start = tick
+
+
+def _parameter_rows(history: KpiHistory) -> list[tuple[str, ...]]:
+    """The parameters that have changed; the couplings share a row."""
+    values = {(name, value) for setting in set(filter(None, history.parameters)) for name, value in setting.items()}
+    counts = Counter(name for name, _ in values)
+    changed = sorted(name for name in counts if counts[name] > 1)
+    couplings = [] if set(COUPLINGS).isdisjoint(changed) else [COUPLINGS]
+    return [*couplings, *((name,) for name in changed if name not in COUPLINGS)]
 
 
 def _isolations(record: RunRecord) -> Sequence[Step]:
@@ -216,17 +227,18 @@ def _kpi(canvas: Canvas, box: Box, record: RunRecord, time: Axis, name: str) -> 
 def parameter_row(canvas: Canvas, box: Box, record: RunRecord, time: Axis, names: Sequence[str]) -> None:
     """Draw the parameters with these names on one scale, each named in its colour with its last value."""
     history = record.history
-    samples = [(at_s, values) for at_s, values in zip(history.plant_time_s, history.parameters, strict=True) if values]
-    highest = max(getattr(values, name) for _, values in samples for name in names)
-    scale = Axis(0.0, 1.25 * highest or 1.0, box.bottom, box.top)
+    ticks = zip(history.plant_time_s, history.parameters, strict=True)
+    samples = [(at_s, values) for at_s, values in ticks if values and values.keys() >= set(names)]
+    extent = [0.0, *(1.25 * values[name] for _, values in samples for name in names)]
+    scale = Axis(min(extent), max(extent) if any(extent) else 1.0, box.bottom, box.top)
     _bands(canvas, box, history, time, alpha=0.2)
     _marks(canvas, box, record, time)
     frame(canvas, box, scale)
     left = box.left
     for name, colour in zip(names, _PARAMETER_COLOURS, strict=False):
-        points = [(time.at(at_s), getattr(values, name)) for at_s, values in samples]
+        points = [(time.at(at_s), values[name]) for at_s, values in samples]
         canvas.curve(box, parts(points, scale, stepped=True), colour, 1.4)
-        heading = f"{PARAMETER_SYMBOLS[name]} = {points[-1][1]:.3g}"
+        heading = f"{PARAMETER_SYMBOLS.get(name, name)} = {points[-1][1]:.3g}"
         canvas.text((left, box.top - 4 * PT), heading, 9.5, colour, bold=True)
         left += text_width(heading, 9.5, bold=True) + 12 * PT
 

@@ -197,7 +197,7 @@ class RunConsole:
         if not status.total and status.state is not status.stage:  # a daemon moves on to other states
             parts = [str(status.state)]
         values = {} if status.history is None else status.history.values
-        for name in shown(SHOWN, status.catalogue):
+        for name in shown(SHOWN, status.catalogue, values):
             series = values.get(name)
             if series and math.isfinite(series[-1]) and status.catalogue[name].limit is not None:
                 parts.append(f"{name} {series[-1]:.3f}")
@@ -378,7 +378,7 @@ def _stage(status: RunStatus, stage: Phase) -> tuple[str, str, str]:
 
 def _kpis(status: RunStatus) -> Iterator[tuple[str, str]]:
     values = {} if status.history is None else status.history.values
-    for name in shown(SHOWN, status.catalogue):
+    for name in shown(SHOWN, status.catalogue, values):
         kpi, series = status.catalogue[name], values.get(name, [])
         value = series[-1] if series else math.nan
         style = _KPI_STYLES[_status(kpi, value)]

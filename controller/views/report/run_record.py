@@ -17,7 +17,7 @@ from controller.views.report.timeline import Timeline, timeline
 from metrics.assessment import Anomaly, Assessment
 from metrics.kpi import Kpi
 from metrics.limit_forecast import LimitForecast
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state.exit_codes import Outcome, PhaseResult
 from state.governor import Refusal
 from state.machine.event import Event, EventKind, Phase

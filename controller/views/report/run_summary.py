@@ -35,7 +35,7 @@ from metrics.kpi import ERROR_RATIO, SLOW_RATIO, Kpi, KpiStatus, Side
 from metrics.number_text import counted, percent, quantity
 from state.exit_codes import CheckStatus, ExitCode, Outcome, PhaseResult
 from state.governor import Refusal
-from state.healing import SUPPLY_KPI, TUNABLE_KPIS
+from state.healing.declarations import SUPPLY_KPI, TUNABLE_KPIS
 from state.journal.records import ALPHA, POLICY
 from state.machine.event import EventKind, Phase
 from state.nodes.guards.guards import Guard
@@ -179,10 +179,9 @@ def healing(record: RunRecord) -> Table:
     """The trials: the parameters that each has changed, and the KPIs that needed it, before and after."""
     rows = []
     for trial in record.timeline().trials:
-        changed = [name for name in PARAMETER_SYMBOLS if trial.before.get(name) != trial.after.get(name)]
-        figures = [
-            (PARAMETER_SYMBOLS[name], quantity(trial.before[name]), "", quantity(trial.after[name])) for name in changed
-        ]
+        symbols = {**PARAMETER_SYMBOLS, **{name: name for name in trial.after if name not in PARAMETER_SYMBOLS}}
+        changed = [name for name in symbols if trial.before.get(name) != trial.after.get(name)]
+        figures = [(symbols[name], quantity(trial.before[name]), "", quantity(trial.after[name])) for name in changed]
         figures += _kpis_of_trial(trial, record.catalogue)
         first = (str(trial.trial), trial.outcome.replace("_", " "))
         rows += [(*(("", "") if position else first), *cells) for position, cells in enumerate(figures)]

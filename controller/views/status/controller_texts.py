@@ -11,7 +11,8 @@ from metrics.kpi import CATALOGUE
 from metrics.number_text import counted, percent, quantity
 from metrics.shell_text import iace_command
 from metrics.store.sqlite import BYTES_A_MIB
-from state.machine.event import BEFORE_GOVERNING
+from state.journal.records import ProposalStatus
+from state.machine.event import BEFORE_GOVERNING, EventKind
 from state.problems.problem import Condition, SubjectKind
 
 Figures = Mapping[str, Any]
@@ -41,8 +42,11 @@ def cause_in_cluster(status: DaemonStatus) -> str:
 
 def _remedy_in_cluster(status: DaemonStatus) -> str:
     """What to do about `cause_in_cluster`, as a sentence."""
-    to_do = remedy(status.assessment, status.parameters, status.policies.common.gravity_critical)
-    return to_do[:1].upper() + to_do[1:]
+    return _capitalised(remedy(status.assessment, status.parameters, status.policies.common.gravity_critical))
+
+
+def _capitalised(text: str) -> str:
+    return text[:1].upper() + text[1:]
 
 
 def _broken_limit(status: DaemonStatus, figures: Figures) -> Figures:
@@ -60,9 +64,26 @@ def _broken_limit(status: DaemonStatus, figures: Figures) -> Figures:
     if kpi.name == "action_cost" and words["cause"]:  # the alert's own advice only guesses the cause
         words["to_do"] = _remedy_in_cluster(status)
     topology = None if status.assessment is None else status.assessment.topology
-    if kpi.name in CATALOGUE and (topology is None or not topology.clusters):  # the alert's own advice is about nodes
+    has_nodes = topology is not None and bool(topology.clusters)
+    if (kpi.is_own or kpi.name in CATALOGUE) and not has_nodes:  # the alert's own advice is about nodes
         words["to_do"] = _WITHOUT_NODES.format(history=iace_command("history", kpi.name))
+    for proposal in status.durable.proposals.values():
+        if proposal.status is ProposalStatus.PROPOSED and proposal.parameters is not None:
+            approve = iace_command("proposals approve", proposal.id, "--reason", "TEXT")
+            words["to_do"] = (
+                f"IACE proposes a trial: {iace_command('proposals show', proposal.id)}. To start it: {approve}"
+            )
     return words
+
+
+def _exhausted(status: DaemonStatus, _figures: Figures) -> Figures:
+    """Why healing has stopped. If others undo its values, the cluster is not to blame."""
+    stops = (recorded.event for recorded in reversed(status.record.events))
+    data = next((event.data for event in stops if event.kind is EventKind.HEALING_EXHAUSTED), {})
+    if data.get("remedy") and "cause" not in data:
+        return {"why": f"IACE has stopped healing: {data['reason']}", "to_do": _capitalised(data["remedy"])}
+    why = "IACE has found no parameters that hold all limits"
+    return {"why": why, "cause": cause_in_cluster(status), "to_do": _remedy_in_cluster(status)}
 
 
 def _not_leading(_status: DaemonStatus, figures: Figures) -> Figures:
@@ -142,7 +163,7 @@ _WORDS: Mapping[str, Callable[[DaemonStatus, Figures], Figures]] = {
     "IaceDiskFilling": _disk,
     "IaceAnomaly": _anomaly,
     "IaceAnomalyCritical": _anomaly,
-    "IaceHealingExhausted": lambda status, _: {"cause": cause_in_cluster(status), "to_do": _remedy_in_cluster(status)},
+    "IaceHealingExhausted": _exhausted,
     "IaceRepairProgramFailed": _failed_program,
     "IaceEvidenceMissing": _unseen,
     "IaceStorm": lambda status, figures: {"why": safe_mode_text(status, figures["safe_mode"])},

@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 
 from controller.views.alerting.alerts import safe_mode_exit
 from controller.views.answers.events import ChangeFields, EntryFields
-from controller.views.answers.status import ControllerFields, SafeModeFields, WaitingFields
+from controller.views.answers.status import ControllerFields, SafeModeFields, TunableFields, WaitingFields
 from controller.views.api.port import AmbiguousNameError
 from controller.views.report.event_text import Vocabulary, vocabulary, why_refused
 from controller.views.report.plant_calendar import PlantCalendar
@@ -36,9 +36,11 @@ from controller.views.telemetry.server_states import unseen_nodes
 from metrics.assessment import Assessment
 from metrics.findings import Verdict
 from metrics.kpi import Kpi
-from metrics.observation import BalancerNote, Floats, NodeId, Parameters, ServiceId
+from metrics.observation import BalancerNote, Floats, NodeId, ServiceId
+from metrics.parameters import Parameters
 from state.action import Approve, Command
 from state.governor_inputs import NodeView, view_nodes
+from state.healing import HealingPolicy
 from state.journal.journal import Entry
 from state.journal.records import DurableState, ProposalRecord, ProposalStatus
 from state.machine.event import BEFORE_GOVERNING, Event, EventKind as E, Phase
@@ -91,6 +93,7 @@ class DaemonStatus:
         held_by: the other controller that acts at the plant, so that this one does not; "" for none.
         undecided: why no decision is possible at the moment; "" if decisions are possible.
         no_healing: why the parameters of a cluster cannot be used; "" if nothing has failed.
+        healing: has the declared parameters.
         only_service: the balancer's single service, which users may put before the names of its servers.
         annotations: the settings of services that are stored at the balancer, as texts.
         onsets_s: the plant time at which the problem of each service has set in; none for one that begins just now.
@@ -112,6 +115,7 @@ class DaemonStatus:
     held_by: str = ""
     undecided: str = ""
     no_healing: str = ""
+    healing: HealingPolicy = field(default_factory=HealingPolicy)
     only_service: str = ""
     annotations: Mapping[ServiceId, Mapping[str, str]] = field(default_factory=dict)
     onsets_s: Mapping[ServiceId, float] = field(default_factory=dict)
@@ -403,6 +407,7 @@ def state(status: DaemonStatus) -> ControllerFields:
         },
         "unhealthy": [] if status.assessment is None else list(status.assessment.unhealthy()),
         "parameters": None if status.parameters is None else status.parameters.as_dict(),
+        "tunables": tunables(status),
         "waiting": [
             _waiting(status, proposal)
             for proposal in durable.proposals.values()
@@ -414,6 +419,27 @@ def state(status: DaemonStatus) -> ControllerFields:
         ],
         "journal": {"seq": status.tip[0], "hash": status.tip[1]},
     }
+
+
+def tunables(status: DaemonStatus) -> list[TunableFields]:
+    """The declared parameters of a system that shows any."""
+    present = status.parameters
+    if present is None:
+        return []
+    tuned = status.durable.tuned
+    usual = {name: values.usual for name, values in tuned.items() if present.get(name) == values.healed}
+    return [
+        {
+            "name": parameter.name,
+            "value": present.get(parameter.name),
+            "usual": usual.get(parameter.name),
+            "min": parameter.low,
+            "max": parameter.high,
+            "whole": parameter.is_whole,
+            "mode": parameter.mode.value,
+        }
+        for parameter in status.healing.parameters
+    ]
 
 
 def safe_mode_text(status: DaemonStatus, safe_mode: SafeMode) -> str:

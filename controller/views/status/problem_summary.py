@@ -24,7 +24,7 @@ from controller.views.status.problem_texts import ShownProblem
 from controller.views.status.records import time_of_day
 from controller.views.status.server_texts import ServerTexts, why_idle
 from controller.views.status.servers import bad_nodes, nodes
-from metrics.kpi import Kpi, KpiStatus, kpi_alert
+from metrics.kpi import Kpi, KpiStatus
 from metrics.shell_text import with_name
 from metrics.time_text import iso_time
 from state.journal.records import OUT
@@ -83,7 +83,7 @@ def summary(status: DaemonStatus, problems: Sequence[ShownProblem]) -> SummaryFi
 def explained_kpi(status: DaemonStatus, kpi: Kpi, problems: Sequence[ShownProblem]) -> ExplanationFields:
     """A KPI: its meaning, value, limits and problems."""
     matches = [problem for problem in problems if problem.subject == kpi.name]
-    alert = None if kpi.alert_limit is None else advice(by_name()[kpi_alert(kpi.name, "Unhealthy")], status.terms)
+    alert = None if kpi.alert_limit is None else advice(by_name()[kpi.alert("Unhealthy")], status.terms)
     return {
         "kpi": {**kpi_fields(status, kpi), "advice": alert},
         "problems": _problems(matches, status),

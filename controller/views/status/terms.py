@@ -15,7 +15,7 @@ from controller.views.status.event_index import TRIALS
 from controller.views.status.problem_summary import kpi_fields
 from metrics.kpi import Kpi
 from metrics.number_text import percent, quantity
-from metrics.observation import PARAMETER_BOUNDS
+from metrics.parameters import PARAMETER_BOUNDS
 from state.machine.event import EventKind as E
 from state.status import ServerState
 
@@ -47,8 +47,9 @@ def explained_term(status: DaemonStatus, term: Term, catalogue: Mapping[str, Kpi
     if vocabulary(status.record.system).is_fleet and not term.for_fleets:
         return {"term": {**fields, "facts": [NOT_FOR_FLEETS]}, "events": []}
     values = {} if status.parameters is None else status.parameters.as_dict()
+    ranges = {parameter.name: (parameter.low, parameter.high) for parameter in status.healing.parameters}
     for name in term.parameters:
-        low, high = PARAMETER_BOUNDS[name]
+        low, high = ranges.get(name, PARAMETER_BOUNDS[name])
         symbol = PARAMETER_SYMBOLS[name]
         fields["parameters"].append(
             {"name": name, "symbol": symbol, "value": values.get(name), "min": low, "max": high}

@@ -21,7 +21,8 @@ from controller.views.report.repair_history import OUTCOMES, outcome_of
 from metrics.assessment import Assessment
 from metrics.errors import PlantUnavailableError
 from metrics.export.snapshot import Durations
-from metrics.observation import PARAMETER_BOUNDS, NodeId, Observation, ServiceId
+from metrics.observation import NodeId, Observation, ServiceId
+from metrics.parameters import PARAMETER_BOUNDS
 from metrics.spared_estimate import SparedEstimate
 from state.action import Refusal
 from state.journal.records import POLICY
@@ -80,7 +81,7 @@ class Meter:
     def __init__(self, config: Config, spared: SparedEstimate | None = None) -> None:
         is_fleet = config.plant.kind == "fleet"  # it has its own signals and no parameters
         reasons: Iterable[str] = config.fleet.signals if is_fleet else REASONS.values()
-        parameters: Iterable[str] = () if is_fleet else PARAMETER_BOUNDS
+        parameters: Iterable[str] = () if is_fleet else {**PARAMETER_BOUNDS, **config.parameters}
         self.emission_tokens = 0.0
         self.burned_tokens = 0.0
         self.transactions: dict[str, float] = {}
@@ -152,7 +153,8 @@ class Meter:
             case EventKind.TRIAL_KEPT | EventKind.TRIAL_ROLLED_BACK | EventKind.ROLLBACK_FAILED:
                 self.trials_ended[TRIAL_OUTCOMES[event.kind]] += 1
                 for name in self._tried:
-                    self.trials[name, TRIAL_OUTCOMES[event.kind]] += 1
+                    key = (name, TRIAL_OUTCOMES[event.kind])  # a reload may have declared the parameter
+                    self.trials[key] = self.trials.get(key, 0) + 1
             case _:
                 pass
 
@@ -223,7 +225,7 @@ def heaviest(components: object) -> str:
 def _changed(old: object, new: object) -> tuple[str, ...]:
     if not isinstance(old, Mapping) or not isinstance(new, Mapping):
         return ()
-    return tuple(name for name in PARAMETER_BOUNDS if old.get(name) != new.get(name))
+    return tuple(name for name in new if old.get(name) != new.get(name))
 
 
 SERIES_END = ".avoidable"  # of the series in the telemetry store: "node.<id>.avoidable", requests in each tick

@@ -23,8 +23,8 @@ from controller.views.telemetry.counters import REPAIR, Meter, fault_label
 from controller.views.telemetry.server_states import STATUSES, service_samples, status_codes
 from metrics.assessment import Assessment
 from metrics.export.snapshot import ExportSnapshot, NodeSample, ServiceSample
-from metrics.kpi import OwnChange, settling_kpis
-from metrics.observation import Parameters
+from metrics.kpi import OwnChange, Side, settling_kpis
+from metrics.parameters import Parameters
 from metrics.store.writer import StoreAccounts
 from state.exit_codes import PhaseVerdict
 from state.governor_inputs import NodeView, view_nodes
@@ -245,6 +245,11 @@ def snapshot(
         phase_results=_phase_results(record),
         phase_durations_s={result.phase.value: result.ended_s - result.started_s for result in record.phases},
         kpi_limits=limits,
+        kpi_signs={
+            name: 1.0 if kpi.alert_limit.side is Side.AT_LEAST else -1.0
+            for name, kpi in record.catalogue.items()
+            if kpi.alert_limit is not None
+        },
         parameters={} if parameters is None else parameters.as_dict(),
         emission_tokens=meter.emission_tokens if "emission" in record.catalogue.keys() - unpublished else None,
         burned_tokens=meter.burned_tokens if "burned" in record.catalogue.keys() - unpublished else None,

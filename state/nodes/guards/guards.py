@@ -204,6 +204,17 @@ def _is_needed_by_cluster(candidate: Candidate) -> Objection:
     return spared is not None and spared.cluster_harm is not None
 
 
+def _awaits_rollback(candidate: Candidate) -> Objection:
+    """A late QECS cluster may still show a trial that was rolled back. Dead or cheating nodes do not wait."""
+    healing = candidate.state.healing
+    work = candidate.view.work
+    if healing is None or work is None or candidate.now_s >= (healing.acts_until_s or 0.0):
+        return None
+    window = work.window(candidate.policy.confirm_ticks)
+    is_honest = window.commits[:, candidate.index].any() and not window.invalid[:, candidate.index].any()
+    return bool(is_honest) and Figures(candidate.now_s, healing.acts_until_s or 0.0)
+
+
 def _has_outdated_proof(candidate: Candidate) -> Objection:
     """The isolation has had to wait, and the latest requests no longer show that the server is worse than its peers."""
     comparison = candidate.compared_again()
@@ -574,6 +585,7 @@ class Guard(StrEnum):
         because="a person has decided, or the requests go to another group",
     )
     NEEDED_NODE = Row("needed_node", _is_needed_by_cluster, kind=Kind.SAFETY, exempt=_BY_A_PERSON, because=_DECIDED)
+    LATE_TRIAL = Row("late_trial", _awaits_rollback, exempt=_BY_A_PERSON, because=_DECIDED)
     OUTDATED = Row(
         "outdated_proof",
         _has_outdated_proof,
@@ -865,6 +877,7 @@ class AllowedActions:
         renewals_forbidden_by: the guard that forbids every action, even renewals, or None.
         overruled: guards that forbid the action to the policy, but not to the operator who requests it.
         may_repair: False before governing begins, when only a test isolates nodes.
+        is_dry_run: whether nothing may ever be changed.
         allows_returns: whether nodes may return in spite of `forbidden_by`.
     """
 
@@ -875,6 +888,7 @@ class AllowedActions:
     renewals_forbidden_by: Guard | None = None
     overruled: tuple[Guard, ...] = ()
     may_repair: bool = True
+    is_dry_run: bool = False
     allows_returns: bool = False
 
     @property

@@ -17,7 +17,8 @@ from controller.replay.cluster import capabilities_of, replay_nodes
 from controller.replay.evidence import Evidence
 from controller.replay.past import PastClock, PastPlant
 from metrics.errors import BadDataError
-from metrics.observation import Capability, Parameters
+from metrics.observation import Capability
+from metrics.parameters import Parameters
 from metrics.store.rollups import Point
 from metrics.store.sqlite import SqliteStore
 from metrics.store.writer import NS_PER_S

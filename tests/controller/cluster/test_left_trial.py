@@ -1,7 +1,6 @@
 """The parameters of an open trial do not outlast its controller."""
 
 from contextlib import closing
-from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
@@ -10,7 +9,7 @@ from controller.cli import main
 from controller.cluster import left_trial
 from controller.cluster.plants.http import HttpPlant
 from controller.commands.release import still_on_trial
-from controller.config.settings import PlantSettings
+from controller.config.settings import Config, PlantSettings
 from state.journal.records import GRAY_BOX, UNDO, DurableState, Trial
 from state.machine.state_machine import PhaseMachine
 from testbed.real.background_processes import end, find
@@ -30,11 +29,11 @@ def scene(start_qecs, tmp_path, monkeypatch):
     (tmp_path / "data" / "govern").mkdir(parents=True)
     settings = PlantSettings(kind="http", url=server.url, deadline_s=60.0, connect_s=60.0)
     file = tmp_path / "data" / "govern" / left_trial.FILE
-    process = left_trial.TrialProcess(settings, file, name="us", command="iace release --all")
+    process = left_trial.TrialProcess(Config(plant=settings), file, name="us", command="iace release --all")
     with closing(HttpPlant(server.url, deadline_s=60.0)) as plant:
         plant.connect(60.0)
         before = plant.parameters()
-        tried = replace(before, lambda1=before.lambda1 + 0.125, lambda2=before.lambda2 + 0.125)
+        tried = before | {"lambda1": before.lambda1 + 0.125, "lambda2": before.lambda2 + 0.125}
         state = DurableState(PhaseMachine(daemon=True))
         state.epoch = 1
         state.trial = Trial(3, "apply-1", before.as_dict(), tried.as_dict(), GRAY_BOX, {}, 0.0, applied=True)
@@ -63,12 +62,12 @@ def test_the_status_names_the_values_until_they_are_released(scene, tmp_path, ca
     """The trial of a running controller stays, and so does a value that a person has set."""
     assert (release("--all"), still_on_trial(tmp_path / "data")) == (0, [])
     scene.process.close()
-    scene.plant.apply(replace(scene.tried, lambda2=0.25), key="person", epoch=1)
+    scene.plant.apply(scene.tried | {"lambda2": 0.25}, key="person", epoch=1)
     assert f"λ1 {scene.tried.lambda1:g} → {scene.before.lambda1:g}" in still_on_trial(tmp_path / "data")[0]
     assert (release("--dry-run"), scene.plant.parameters().lambda1) == (0, scene.tried.lambda1)
     assert release("--all") == 0
     assert "trial 3 is rolled back" in capsys.readouterr().out
-    assert scene.plant.parameters() == replace(scene.before, lambda2=0.25)
+    assert scene.plant.parameters() == scene.before | {"lambda2": 0.25}
     assert still_on_trial(tmp_path / "data") == []
     until(lambda: not find())
 

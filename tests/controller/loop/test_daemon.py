@@ -25,7 +25,7 @@ from controller.runtime.leadership import plant_lease
 from controller.runtime.leadership.plant_lease import Identity, PlantLease
 from controller.views.api.port import BusyError, FailedError
 from metrics import errors
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state import action as cmd
 from state.exit_codes import ExitCode, code_of
 from state.governor import Governor

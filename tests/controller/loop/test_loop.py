@@ -24,7 +24,8 @@ from metrics.assessment import Assessment
 from metrics.cluster_assessor import Assessor
 from metrics.errors import PlantRefusedError, PlantUnavailableError, StoreFailedError, UnsupportedError
 from metrics.haru.plant_model import contradiction
-from metrics.observation import Observation, Parameters
+from metrics.observation import Observation
+from metrics.parameters import Parameters
 from metrics.spared_estimate import SparedEstimate
 from qecs.host import ClusterHost
 from qecs.parameters import Parameters as ClusterParameters

@@ -19,7 +19,7 @@ from controller.runtime.data_dir import (
     settle_run,
 )
 from metrics.errors import BadDataError, PlantRefusedError, PlantUnavailableError
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state.journal.journal import Journal
 from state.machine.event import Event, EventKind
 
@@ -125,13 +125,13 @@ def cleared(tmp_path, plant, *events):
 def test_changes_are_undone(tmp_path):
     """A fault is ended and its node restored, each with its own key; a trial ends with the last good parameters."""
     plant = Mock()
-    plant.parameters.return_value = Parameters.parse(CHANGE["to"])
+    plant.parameters.return_value = Parameters.of(CHANGE["to"])
     after = cleared(tmp_path, plant, *PASSED, DISSONANCE, TRIAL)
     assert plant.mock_calls == [
         call.clear("d", key="new/after-1/clear-d", epoch=7),
         call.restore("n3", key="new/after-1/restore-d", epoch=7),
         call.parameters(),
-        call.apply(Parameters.parse(LAMBDAS), key="new/after-1/parameters", epoch=7),
+        call.apply(Parameters.of(LAMBDAS), key="new/after-1/parameters", epoch=7),
     ]
     assert after.messages == ["fault d ended", "n3 restored", "parameters back to the last good value"]
     assert after.complete
@@ -141,9 +141,9 @@ def test_changes_are_undone(tmp_path):
 def test_a_value_that_was_set_after_the_crash_stays(tmp_path, name):
     """The rest of the trial is undone."""
     plant = Mock()
-    plant.parameters.return_value = Parameters.parse(CHANGE["to"] | {name: 0.9})
+    plant.parameters.return_value = Parameters.of(CHANGE["to"] | {name: 0.9})
     after = cleared(tmp_path, plant, *PASSED, TRIAL)
-    assert plant.apply.call_args.args == (Parameters.parse(LAMBDAS | {name: 0.9}),)
+    assert plant.apply.call_args.args == (Parameters.of(LAMBDAS | {name: 0.9}),)
     assert f"{name} stays at 0.9, which IACE did not set" in after.messages
 
 

@@ -6,7 +6,7 @@ from controller.config import loader
 from controller.proposals.findings import GOVERN, Situation
 from controller.proposals.forecasts import forecast_findings
 from metrics.limit_forecast import LimitForecast
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 
 
 @pytest.mark.parametrize("preventive", [False, True])

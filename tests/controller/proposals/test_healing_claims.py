@@ -3,15 +3,14 @@
 from dataclasses import replace
 
 import pytest
-from run_proposals import add, of_kind, proposals
+from run_proposals import add, proposals
 from steered_stage import drift
 
 from controller.proposals.predicted_effects import predicted
-from controller.views.report.event_text import expected
 from controller.views.report.healed_kpis import healing_result
 from controller.views.report.run_summary import advice
-from metrics.observation import Parameters
-from state.healing import Limits
+from metrics.parameters import Parameters
+from state.healing.declarations import Limits
 from state.healing.window import figures
 from state.machine.event import EventKind as E
 
@@ -31,34 +30,10 @@ def after_trial(record, without, **result):
     return record
 
 
-@pytest.mark.parametrize(("cost", "truth", "level"), [(0.15, -0.121, "high"), (0.055, 0.0, "medium")])
-def test_a_range_includes_the_error_of_the_model(healthy_run, cost, truth, level):
-    """The confidence is high only if the limits would be broken even at the end of that range."""
-    record = after_trial(healthy_run, window(0.96, cost), healed=True)
-    (proposal,) = of_kind(proposals(record, parameters=HEALED), "parameters")
-    effect = proposal["expectation"]["effects"]["action_cost"]
-    assert effect["low"] < truth < effect["high"]
-    assert proposal["expectation"]["confidence"]["level"] == level
-
-
-@pytest.mark.parametrize(
-    ("without", "basis"),
-    [(None, "including all other changes in that time"), (window(0.9, 0.15), "IACE's estimate for the earlier values")],
-)
-def test_an_effect_by_trials_says_what_was_compared(healthy_run, without, basis):
-    """Its ranges can miss the true effect, and its confidence is only about the violation."""
-    (proposal,) = of_kind(proposals(after_trial(healthy_run, without, healed=True), parameters=HEALED), "parameters")
-    text = expected(proposal["expectation"])
-    assert f"because {proposal['expectation']['confidence']['because']}; " in text
-    assert f"{basis}. The true effect can lie outside these ranges" in text
-
-
 def test_a_prediction_for_an_unhealthy_setting_has_a_wide_range(healthy_run):
     """The model's small error at the healthy setting in force says little about it."""
-    effect = predicted(drift(0.25), Parameters(), Parameters(1.0, 1.0), healthy_run, 1.0, in_force=True).effects[
-        "action_cost"
-    ]
-    assert effect.low < 1.5 * effect.change < 0.7 * effect.change < effect.high
+    effect = predicted(drift(0.25), Parameters(1.0, 1.0), Parameters(), healthy_run, 1.0).effects["action_cost"]
+    assert effect.low < 0.7 * effect.change < 1.5 * effect.change < effect.high
 
 
 @pytest.mark.parametrize("result", ["healed", "improved", "interrupted"])

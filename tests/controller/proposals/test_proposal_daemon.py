@@ -15,7 +15,7 @@ from controller.config import loader as configuration
 from controller.proposals import improvement
 from controller.proposals.findings import GOVERN
 from controller.views.report import event_text
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state import action as cmd
 from state.exit_codes import ExitCode
 from state.governor_inputs import ProposalWritten

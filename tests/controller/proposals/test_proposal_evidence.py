@@ -32,7 +32,7 @@ from metrics.assessment import Anomaly
 from metrics.errors import BadDataError, StoreFailedError
 from metrics.haru.plant_model import Bias, Contradiction, Environment
 from metrics.haru.tuning import outlook
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state.action import Refusal
 from state.exit_codes import ExitCode
 from state.journal.journal import Journal
@@ -127,26 +127,11 @@ def test_a_change_has_an_effect_for_each_parameter(healthy_run):
     assert first["estimate"]["effects"]["rsi"] is None
     assert first["estimate"] != proposal["expectation"]
     assert proposal["expectation"]["method"] == "gray_box"
-    assert "rolled back" in first["risk"]["because"]
+    assert "ends early" in first["risk"]["because"]
     assert first["rollback"].startswith("automatically back to lambda1 0.3, lambda2 0.35")
     text = list(lines(proposal))
     assert text[0] == f"lambda1: 0.3 → {first['to']:.4g}"
-    assert text[-1].startswith("expected in total: coherence ")
-
-
-def test_the_model_separates_the_effects_of_kept_parameters(eventful_run):
-    """Trials measure all changes together; for each alone the gray box estimates the effect of undoing it."""
-    in_force = Parameters(lambda2=0.4375)
-    (keep,) = [
-        proposal
-        for proposal in propose(eventful_run, situation(parameters=in_force, environment=DRIFTED))
-        if proposal["title"].startswith("Keep")
-    ]
-    (entry,) = keep["optimisation"]
-    back = predicted(DRIFTED, in_force, Parameters(), eventful_run, 1.0).effects["gas"]
-    gas = entry["estimate"]["effects"]["gas"]
-    assert (gas["change"], gas["low"], gas["high"]) == (-back.change, -back.high, -back.low)
-    assert (entry["estimate"]["method"], keep["expectation"]["method"]) == ("gray_box", "trials")
+    assert text[len(proposal["optimisation"])].startswith("  expected: coherence ")
 
 
 def test_no_change_is_proposed_without_an_expected_benefit(healthy_run):

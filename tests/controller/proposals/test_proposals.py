@@ -19,17 +19,16 @@ from controller.loop import daemon_process, run
 from controller.loop.proposal_terms import ProposalFailedError
 from controller.proposals import builder as module
 from controller.proposals.builder import clear, digest, write, written
-from controller.proposals.expected_effects import NotReplayedError, SettingsReplay, measured
+from controller.proposals.expected_effects import NotReplayedError, SettingsReplay
 from controller.proposals.findings import Finding, instructions_for
 from controller.proposals.improvement import new_proposals
 from controller.views.report import report_files
-from controller.views.report.run_record import Recorded
 from controller.views.report.run_summary import PROPOSALS_MAX
 from metrics.errors import NotPermittedError
 from metrics.kpi import CATALOGUE
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state.action import Refusal
-from state.machine.event import Event, EventKind
+from state.machine.event import EventKind
 
 
 def test_a_healthy_run_proposes_no_change(healthy_run):
@@ -76,46 +75,9 @@ def test_isolations_by_operators_are_no_finding(eventful_run):
     assert of_kind(proposals(eventful_run), "node") == []
 
 
-def test_kept_trials_are_proposed_with_their_measured_effect(eventful_run):
-    """From the first to the last value, with the measured effect and its standard error."""
-    in_force = Parameters(lambda2=0.4375)
-    (proposal,) = of_kind(proposals(eventful_run, parameters=in_force), "parameters")
-    assert (proposal["conditions"], proposal["title"]) == (in_force.as_dict(), "Keep λ2 0.35 → 0.4375")
-    assert proposal["change"]["parameters"] == {"lambda2": {"from": 0.35, "to": 0.4375}}
-    assert proposal["expectation"]["estimated"] is True
-    assert proposal["expectation"]["basis"] == (
-        "measured before and after trial 1 of this run, including all other changes in that time"
-    )
-    effects = proposal["expectation"]["effects"]
-    assert effects["objective"]["change"] == pytest.approx(-0.04)
-    half = 1.645 * 0.002 * 2**0.5
-    assert [effects["objective"]["low"], effects["objective"]["high"]] == pytest.approx([-0.04 - half, -0.04 + half])
-    assert effects["violation"] == {"change": pytest.approx(-0.035), "low": None, "high": None}
-    assert effects["rsi"] is None
-    assert proposal["carried_out_by"] == "people"  # the value applies already, so there is nothing to try
-    assert written(proposal).parameters is None
-
-
-WORSE = {"objective": 0.3, "objective_se": 0.002, "violation": 0.338, "coherence": 0.6, "action_cost": 0.04}
-
-
-@pytest.mark.parametrize(
-    ("parameters", "result"),
-    [
-        (None, {}),  # the plant does not report them
-        (Parameters(), {}),  # they were changed back
-        (Parameters(lambda1=0.4, lambda2=0.4375), {}),  # another one was changed
-        (Parameters(lambda2=0.4375), {"healed": False, "improved": False, "interrupted": True}),
-        (Parameters(lambda2=0.4375), {"measured": WORSE}),
-    ],
-)
-def test_only_current_and_better_parameters_are_recommended(eventful_run, parameters, result):
-    """A trial may have been kept because it was interrupted, or because the old values were worse."""
-    for number, item in enumerate(eventful_run.events):
-        if item.event.kind is EventKind.TRIAL_KEPT:
-            event = Event(EventKind.TRIAL_KEPT, item.event.at_s, {**item.event.data, **result})
-            eventful_run.events[number] = Recorded(item.seq, item.hash, event)
-    assert of_kind(proposals(eventful_run, parameters=parameters), "parameters") == []
+def test_values_that_are_in_force_need_no_proposal(eventful_run):
+    """A proposal leaves something to decide; the status has the values that trials have kept."""
+    assert of_kind(proposals(eventful_run, parameters=Parameters(lambda2=0.4375)), "parameters") == []
 
 
 def test_a_step_without_a_trial_has_no_estimate(healthy_run):
@@ -128,7 +90,7 @@ def test_a_step_without_a_trial_has_no_estimate(healthy_run):
     assert proposal["expectation"]["estimated"] is False
     assert (
         proposal["expectation"]["basis"]
-        == "not estimated: IACE has no model of this cluster, and has not measured these values"
+        == "not estimated: IACE has no model of this, and has not measured these values"
     )
     assert (set(proposal["expectation"]["effects"].values()), proposal["carried_out_by"]) == ({None}, "trial")
     assert proposal["commands"][0]["command"] == f"IACE_HEALING__AUTO_APPLY=true {COMMAND} --ticks 600"
@@ -138,7 +100,7 @@ def test_no_step_is_proposed_for_a_kpi_without_parameters(healthy_run):
     """The couplings do not affect RSI, and a plant may not show its parameters at all."""
     (proposal,) = proposals(healthy_run, parameters=Parameters(), unhealthy=("rsi",))
     assert (proposal["kind"], proposal["change"]["parameters"]) == ("kpi", {})
-    assert "because no coupling affects these KPIs" in proposal["summary"]
+    assert "because no parameter affects these KPIs" in proposal["summary"]
     (proposal,) = proposals(healthy_run, unhealthy=("coherence",))
     assert "the plant does not show its parameters" in proposal["summary"]
 
@@ -157,19 +119,6 @@ def test_no_step_is_proposed_on_unreliable_evidence(healthy_run, facts, reason):
     (proposal,) = proposals(healthy_run, **options, **facts)
     assert (proposal["kind"], proposal["change"]["parameters"]) == ("kpi", {})
     assert reason in proposal["summary"]
-
-
-def test_several_kept_trials_are_measured_from_first_to_last(eventful_run):
-    """The effect of two kept trials is the difference between the first window and the last."""
-    for number, item in enumerate(eventful_run.events):
-        if item.event.kind is EventKind.ROLLBACK_INTENDED:
-            measured = {**item.event.data["measured"], "objective": 0.03}
-            event = Event(EventKind.TRIAL_KEPT, 525.0, {"trial": 2, "measured": measured, "healed": True})
-            eventful_run.events[number] = Recorded(item.seq, item.hash, event)
-    eventful_run.events = [item for item in eventful_run.events if item.event.kind is not EventKind.TRIAL_ROLLED_BACK]
-    (proposal,) = of_kind(proposals(eventful_run, parameters=Parameters(lambda2=0.546875)), "parameters")
-    assert proposal["change"]["parameters"] == {"lambda2": {"from": 0.35, "to": 0.546875}}
-    assert proposal["expectation"]["effects"]["objective"]["change"] == pytest.approx(0.03 - 0.09)
 
 
 def test_doubted_sensors_come_first(eventful_run):
@@ -256,21 +205,6 @@ class Replayed(SettingsReplay):
         names = ("isolations", "blocked", "storms", "exposure_node_s", "collateral_node_s")
         now = {"totals": dict.fromkeys(names, 3.0)}
         return now, {"totals": {**now["totals"], "isolations": self.isolations}}, "a replay"
-
-
-@pytest.mark.parametrize(
-    ("violation", "level", "text"),
-    [(0.0, "high", "fell by more than"), (0.1, "medium", "changed by no more than"), (0.4, "low", "rose by more than")],
-)
-def test_the_confidence_of_an_estimate_depends_on_the_measured_change(violation, level, text):
-    """It depends on whether the violation fell, stayed or rose, compared with the noise."""
-    before = {"objective": 0.1, "violation": 0.1, "violation_se": 0.01, "coherence": 0.9, "action_cost": 0.04}
-    estimate = measured([(before, {**before, "violation": violation})], "trial 1")
-    assert (estimate.confidence.level, estimate.confidence.because) == (
-        level,
-        f"the violation {text} the noise of 1 trial",
-    )
-    assert estimate.worse == (level == "low")
 
 
 def held(record, guard, subjects, values, times_s):

@@ -25,7 +25,8 @@ from controller.replay.cluster import replay_nodes
 from controller.replay.evidence import Evidence
 from controller.runtime.clock import VirtualClock
 from metrics.errors import BadDataError, ConfigInvalidError, RecordingEndedError, UnsupportedError
-from metrics.observation import SIGNAL_NAMES, Capability, Parameters
+from metrics.observation import SIGNAL_NAMES, Capability
+from metrics.parameters import Parameters
 
 KPIS = ("coherence", "gas", "rsi", "delta_entropy", "action_cost")
 

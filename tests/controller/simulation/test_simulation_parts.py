@@ -8,7 +8,8 @@ import pytest
 from controller.simulation.checks import ParameterChecks
 from controller.simulation.evidence import EvidenceRecord, TickView, ViolatedError
 from controller.simulation.world import reading_of
-from metrics.observation import ClusterId, NodeId, Parameters, Topology
+from metrics.observation import ClusterId, NodeId, Topology
+from metrics.parameters import Parameters
 from state.healing import HealingPolicy
 from state.machine.event import Event, EventKind as E
 from state.nodes.isolation import IsolationPolicy

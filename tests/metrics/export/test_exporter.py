@@ -44,6 +44,7 @@ def full_snapshot(**changes):
             phase_results={"PHASE_I": 1, "PHASE_II": 0, "PHASE_III": -1},
             phase_durations_s={"PHASE_I": 89.0},
             kpis={**dict.fromkeys(CATALOGUE, 0.5), "supply": 24_634_139.0},
+            kpi_signs={"coherence": 1.0},
             kpi_limits={("coherence", "healthy"): 0.9, ("coherence", "critical"): 0.85},
             scores={"coherence": 1.5},
             kpi_settling={"rsi": True},

@@ -10,7 +10,7 @@ from metrics.haru.autoregression import KpiAhead
 from metrics.haru.environment import EnvironmentIdentifier
 from metrics.haru.plant_model import Bias, Environment, contradiction
 from metrics.kpi import CATALOGUE
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 
 LATE_TICKS = 5  # by which a doubt follows the false evidence
 SEEN = {"coherence": 0.96, "gas": 0.975, "action_cost": 0.023}

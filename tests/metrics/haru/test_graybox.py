@@ -11,7 +11,7 @@ from observed_plant import Plant
 from metrics.haru.environment import EnvironmentIdentifier
 from metrics.haru.plant_model import Environment, limited_gains, predict
 from metrics.haru.tuning import balancing_alpha, outlook, trust_after
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from qecs.dynamics import limited_gains as plant_gains
 from qecs.environment import Environment as PlantEnvironment
 from qecs.parameters import Parameters as PlantParameters

@@ -96,11 +96,11 @@ def test_another_fault_is_not_blamed_on_healing_and_a_persons_value_stays():
     """With the owner's values the cluster is as bad, so healing may go on."""
     governed = healed()
     cluster = governed.cluster
-    cluster.values = cluster.values | {"lambda2": 0.2}
+    cluster.values = cluster.values | {"lambda1": 0.25}
     cluster.design = replace(cluster.design, trouble=Trouble.NO_EFFECT, outside_cause=0.2)
     reviewed = governed.until(E.HEALING_REVIEWED)
     assert (reviewed.data["was_cause"], governed.state.healing.harmful) == (False, None)
-    assert cluster.past_values[-1] == OWNER_VALUES | {"lambda2": 0.2}
+    assert cluster.past_values[-1] == OWNER_VALUES | {"lambda1": 0.25}
 
 
 def test_a_look_that_a_persons_change_has_ended_does_not_stay():

@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 from steered_stage import BRIEF, CALM, drift, predicted
 
-from metrics.observation import Parameters
-from state.healing import Limits
+from metrics.parameters import Parameters
+from state.healing.declarations import Limits
 from state.healing.expectations import Expectations
 from state.healing.steering import steer
 

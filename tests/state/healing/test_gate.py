@@ -7,7 +7,7 @@ import pytest
 from governor_stage import Stage
 from steered_stage import BRIEF, CALM, SteeredStage, drift
 
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state.action import Refusal
 from state.governor_inputs import Assessed
 from state.healing import HealingPolicy

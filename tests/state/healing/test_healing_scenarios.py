@@ -10,7 +10,8 @@ from metrics.kpi import CATALOGUE, KpiStatus
 from qecs.cluster import Cluster
 from qecs.faults import Fault
 from qecs.scenario import load_scenario
-from state.healing import HealingPolicy, Limits
+from state.healing import HealingPolicy
+from state.healing.declarations import Limits
 from state.machine.event import EventKind
 from testbed.cluster.physics import Physics
 

@@ -7,7 +7,7 @@ from governor_stage import FakePlant
 from steered_stage import BRIEF, SteeredStage, drift
 
 from controller.views.report.event_text import sentence
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state.action import ApplyParameters, Reply
 from state.governor_inputs import InvariantBroken
 from state.healing.pending_writes import LATE_MAX_S
@@ -104,7 +104,7 @@ def test_the_owners_values_are_back_after_restarts(first_after_s, second_after_s
 def test_a_persons_write_that_a_later_write_replaces_is_restored(is_rolling_back, restarted_after_s):
     """The person wrote 20 s before IACE did, which could not see that yet."""
     stage = late_cluster()
-    persons = replace(OWNERS, lambda1=0.1)
+    persons = OWNERS | {"lambda1": 0.1}
     stage.plant.pending.insert(0, (stage.now_s + DELAY_S - 20, persons))
     if is_rolling_back:
         stage.submit(BREACH)

@@ -9,7 +9,7 @@ from metrics.haru.autoregression import KpiForecast
 from metrics.haru.environment import CostShares
 from metrics.haru.plant_model import Bias, Environment, predict
 from metrics.kpi import CATALOGUE
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state.governor_inputs import Assessed
 from state.healing import HealingPolicy
 from state.healing.diagnosis import diagnose

@@ -7,9 +7,10 @@ from itertools import pairwise
 
 import pytest
 
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state.governor_inputs import WindowClosing
 from state.healing import HealingPolicy
+from state.healing.declarations import Role
 from state.healing.small_steps import Lever, first_guess, nearby, step_towards, steps_between
 from state.machine.event import EventKind as E
 from testbed.cluster.governed_kpis import GovernedKpis
@@ -20,6 +21,8 @@ POLICY = HealingPolicy(preventive=False)
 WITH_ALPHA = replace(POLICY, search_alpha=True, alpha_every_s=0.0)
 STRONGER = Dynamics(Parameters(0.6, 0.7), published=("gas",))
 NO_EFFECT = replace(STRONGER, trouble=Trouble.LASTING)
+COUPLINGS = Lever.of(POLICY, USUAL)
+ALPHA = Lever.of(POLICY, USUAL, Role.SLOW)
 
 
 def until(governed, kind, ticks_max=900):
@@ -59,7 +62,7 @@ def test_it_finds_an_optimum_in_any_direction(changes):
     if dynamics.weights[2]:  # a trial takes only one step of α
         until(governed, E.TRIAL_KEPT)
     assert holds(governed)
-    useless = Lever.COUPLINGS if dynamics.weights[2] else Lever.ALPHA
+    useless = COUPLINGS if dynamics.weights[2] else ALPHA
     assert useless.moved(USUAL, governed.server.parameters) == USUAL
     assert all(new == USUAL or steps_between(POLICY, old, new) <= 1 for old, new in pairwise(governed.parameters))
 
@@ -162,20 +165,20 @@ def test_the_usual_values_return_only_after_the_fault(changes):
 
 
 @pytest.mark.parametrize("start", [Parameters(0.01, 0.01, 0.0), Parameters(1.0, 1.0, 2.0), Parameters(0.5, 1.0, 1.0)])
-@pytest.mark.parametrize("lever", Lever)
+@pytest.mark.parametrize("lever", [COUPLINGS, ALPHA], ids=["couplings", "alpha"])
 def test_steps_stay_within_the_bounds(start, lever):
     """There is a first step from anywhere."""
-    assert step_towards(POLICY, start, first_guess(start, 0, lever)) != start
+    assert step_towards(POLICY, start, first_guess(POLICY, start, lever)) != start
     for setting in nearby(POLICY, start, lever):
-        assert Parameters.parse(setting.as_dict()) == lever.moved(start, setting)
+        assert Parameters.of(setting.as_dict()) == lever.moved(start, setting)
 
 
 @pytest.mark.parametrize("alpha", [0.1, 0.3, 0.55])
 def test_no_step_stops_the_emission(alpha):
     """Neither a guess nor a look takes α below a tenth."""
     start = Parameters(alpha=alpha)
-    guesses = [first_guess(start, pauses, Lever.ALPHA) for pauses in range(3)]
-    assert min(setting.alpha for setting in [*guesses, *nearby(POLICY, start, Lever.ALPHA)]) == 0.1
+    guesses = [first_guess(POLICY, start, ALPHA, pauses) for pauses in range(3)]
+    assert min(setting.alpha for setting in [*guesses, *nearby(POLICY, start, ALPHA)]) == 0.1
 
 
 def test_a_supply_problem_gets_alpha_at_its_pace():
@@ -188,4 +191,4 @@ def test_a_supply_problem_gets_alpha_at_its_pace():
     steps = enumerate(pairwise(governed.parameters))
     look_tick, final_tick = (tick for tick, (old, new) in steps if new not in (old, USUAL))
     assert final_tick - look_tick >= POLICY.alpha_every_s
-    assert server.parameters == replace(USUAL, alpha=0.5)
+    assert server.parameters == USUAL | {"alpha": 0.5}

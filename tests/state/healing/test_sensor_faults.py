@@ -6,7 +6,7 @@ import pytest
 from governed_cluster import GovernedCluster
 from steered_stage import CALM, SteeredStage, drift
 
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state.healing import HealingPolicy
 from state.machine.event import EventKind as E
 

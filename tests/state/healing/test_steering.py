@@ -8,7 +8,7 @@ from steered_stage import BRIEF, CALM, SteeredStage, drift
 
 from controller.views.report.event_text import sentence
 from controller.views.report.timeline import timeline
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state.action import ApplyParameters, Isolate, Pause, Reply
 from state.governor_inputs import ConfigReloaded, InvariantBroken
 from state.healing.pending_writes import LATE_MAX_S
@@ -254,7 +254,7 @@ def test_a_trial_that_an_earlier_release_left_open_is_rolled_back():
         stored = json.loads(line)
         stage.events.append(Event(E(stored["kind"]), stored["at_s"], stored["data"]))
     stage.now_s = stage.events[-1].at_s
-    stage.plant.parameters = Parameters.parse(stage.of(E.TRIAL_STARTED)[0].data["to"])
+    stage.plant.parameters = Parameters.of(stage.of(E.TRIAL_STARTED)[0].data["to"])
     stage.restart()
     stage.until(E.TRIAL_ROLLED_BACK, 2)
     assert (stage.plant.parameters, timeline(stage.events).trials[0].outcome) == (USUAL, "rolled_back")

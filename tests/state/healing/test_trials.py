@@ -6,7 +6,8 @@ from dataclasses import replace
 import pytest
 from governor_stage import governing
 
-from metrics.observation import Capability, Parameters
+from metrics.observation import Capability
+from metrics.parameters import Parameters
 from state.action import ApplyParameters, DecideProposal, Reply
 from state.exit_codes import ExitCode, Outcome
 from state.governor_inputs import CorrectionsOpened, Ended, InvariantBroken, ProposalWritten, WindowClosing, WindowEnded
@@ -200,7 +201,7 @@ def test_repeated_failures_stop_healing():
 def test_refused_steps_are_tried_again_after_the_pause():
     """Until then the search tries only other ones."""
     stage = exhaust(ailing(healing=replace(QUICK, trials_max=9, backoff_base_s=20.0)))
-    steps = [Parameters.parse(event.data["to"]) for event in stage.of(E.TRIAL_STARTED)]
+    steps = [Parameters.of(event.data["to"]) for event in stage.of(E.TRIAL_STARTED)]
     assert len(set(steps)) == len(steps)
     stage.plant.replies = []
     stage.until(E.TRIAL_APPLIED, 30)

@@ -7,7 +7,7 @@ from governor_stage import governing
 from steered_stage import SteeredStage, drift
 
 from metrics.haru.plant_model import Environment
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state.action import Pause
 from state.healing import HealingPolicy
 from state.healing.pending_writes import LATE_MAX_S
@@ -60,10 +60,10 @@ def test_a_value_that_a_person_has_set_stays(stage):
     """Only the parameter that still has IACE's value goes back."""
     heal(stage)
     assert stage.state.tuned.keys() == {"lambda1", "lambda2"}
-    stage.plant.parameters = replace(stage.plant.parameters, lambda2=0.9)
+    stage.plant.parameters = stage.plant.parameters | {"lambda2": 0.9}
     stage.environment = CALM
     stage.until(E.TRIAL_KEPT)
-    assert stage.plant.parameters == replace(USUAL, lambda2=0.9)
+    assert stage.plant.parameters == USUAL | {"lambda2": 0.9}
 
 
 @pytest.mark.parametrize("by_hand", [{"alpha": 1.05}, {"action_cost_limit": 0.07}, {"alpha": 0.9, "lambda1": 0.93}])
@@ -75,19 +75,19 @@ def test_a_change_during_a_trial_makes_only_its_own_values_usual(moment, by_hand
         stage.until(E.TRIAL_APPLIED)
         stage.environment = drift(0.26)
     stage.until(moment)
-    stage.plant.parameters = replace(stage.plant.parameters, **by_hand)
+    stage.plant.parameters = stage.plant.parameters | by_hand
     stage.environment = CALM
     stage.until(E.TRIAL_KEPT)
     stage.restart()
     stage.tick(90)
-    assert stage.plant.parameters == replace(USUAL, **by_hand)
+    assert stage.plant.parameters == USUAL | by_hand
 
 
 def test_a_pause_does_not_undo_a_change_that_was_seen_only_once(stage):
     """A trial without a model would otherwise be rolled back, and α with it."""
     stage.environment, stage.unhealthy, stage.kpis["gas"] = None, ("gas",), 0.93
     stage.until(E.TRIAL_APPLIED)
-    stage.plant.parameters = replace(stage.plant.parameters, alpha=1.05)
+    stage.plant.parameters = stage.plant.parameters | {"alpha": 1.05}
     stage.tick()
     stage.command(Pause(60.0))
     stage.tick(2)
@@ -99,7 +99,7 @@ def test_a_change_right_after_a_rollback_is_no_failed_rollback():
     stage = SteeredStage(drift(0.16))
     stage.until(E.TRIAL_APPLIED)
     stage.restart()
-    stage.plant.parameters = replace(stage.plant.parameters, alpha=1.05)
+    stage.plant.parameters = stage.plant.parameters | {"alpha": 1.05}
     stage.until(E.TRIAL_ROLLED_BACK)
     assert (stage.plant.parameters.alpha, stage.of(E.ROLLBACK_FAILED)) == (1.05, [])
 
@@ -117,12 +117,12 @@ def test_a_change_while_iace_is_down_survives_the_rollback(moment, by_hand):
     elif moment is E.ROLLBACK_INTENDED:
         stage.restart()
     stage.plant.obeys = True
-    stage.plant.parameters = replace(stage.plant.parameters, **by_hand)
+    stage.plant.parameters = stage.plant.parameters | by_hand
     stage.environment = CALM
     stage.restart()
     # Until a step has been read back, the cluster may be one that shows its writes late.
     assert stage.until(E.TRIAL_ROLLED_BACK) == 2 + (LATE_MAX_S if moment is E.TRIAL_STARTED else 0)
-    assert stage.plant.parameters == replace(USUAL, **by_hand)
+    assert stage.plant.parameters == USUAL | by_hand
 
 
 def test_a_return_that_breaks_a_limit_is_rolled_back(stage):

@@ -1,10 +1,8 @@
 """Which parameters stay: those of a trial by its verdict, and always those of an operator."""
 
-from dataclasses import replace
-
 import pytest
 
-from metrics.observation import Parameters
+from metrics.parameters import Parameters
 from state.healing import HealingPolicy
 from state.healing.usual_values import usual_values
 from state.healing.verdict import judge
@@ -32,8 +30,8 @@ def test_a_worse_trial_with_broken_limits_is_rolled_back_whatever_the_model_says
 def test_a_parameter_that_an_operator_has_changed_has_no_usual_value_to_return_to():
     """The other healed parameter keeps its own."""
     usual = Parameters()
-    healed = replace(usual, lambda1=1.5 * usual.lambda1, lambda2=1.5 * usual.lambda2)
+    healed = usual | {"lambda1": 1.5 * usual.lambda1, "lambda2": 1.5 * usual.lambda2}
     state = DurableState(PhaseMachine(daemon=True))
     for name in ("lambda1", "lambda2"):
         state.tuned[name] = TunedParameter(getattr(usual, name), getattr(healed, name))
-    assert usual_values(state, replace(healed, lambda1=1.2 * usual.lambda1)) == {"lambda2": usual.lambda2}
+    assert usual_values(state, healed | {"lambda1": 1.2 * usual.lambda1}) == {"lambda2": usual.lambda2}

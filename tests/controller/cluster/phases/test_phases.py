@@ -513,7 +513,10 @@ def test_corrections_do_not_pass_without_a_trial():
 def test_lost_kpis_are_no_recovery():
     """After the test fault, the limits must be seen to hold."""
     assert (
-        waited(field._until_healthy(), repeat(seen(1, {"coherence": math.nan}, persistent=KpiStatus.UNKNOWN))) is None
+        waited(
+            field._until_healthy(["coherence"]), repeat(seen(1, {"coherence": math.nan}, persistent=KpiStatus.UNKNOWN))
+        )
+        is None
     )
 
 

@@ -1,7 +1,7 @@
 """The common contract of all plants, tested with the embedded plant and with our server over HTTP."""
 
 import math
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
@@ -13,7 +13,8 @@ from controller.cluster.plants.http import HttpPlant
 from controller.loop.executor import ActionExecutor
 from controller.runtime.clock import SystemClock, VirtualClock
 from metrics.errors import PlantRefusedError
-from metrics.observation import PARAMETER_BOUNDS, SIGNAL_NAMES, Capability, Parameters
+from metrics.observation import SIGNAL_NAMES, Capability
+from metrics.parameters import PARAMETER_BOUNDS, Parameters
 from qecs.write_gate import WriteGate
 from state.action import ApplyParameters
 
@@ -225,16 +226,16 @@ def test_parameters_out_of_bounds_are_refused_whole(plant, name):
     low, high = PARAMETER_BOUNDS[name]
     for value in (low - 0.5, high + 0.5, math.nan):
         with pytest.raises(PlantRefusedError):
-            plant.apply(replace(Parameters(lambda1=0.4), **{name: value}), key=f"k{value}", epoch=1)
+            plant.apply(Parameters(lambda1=0.4) | {name: value}, key=f"k{value}", epoch=1)
     with pytest.raises(PlantRefusedError, match=name):
-        plant.apply(replace(Parameters(), **{name: high + 0.5}), key="k", epoch=1)
+        plant.apply(Parameters() | {name: high + 0.5}, key="k", epoch=1)
     assert plant.parameters() == Parameters()
 
 
 def test_an_action_keeps_the_values_that_it_does_not_replace(plant):
     """Somebody has set λ2 and α since the decision, so only λ1 goes back."""
     on_trial = Parameters(lambda1=0.5, lambda2=0.6)
-    plant.apply(replace(on_trial, lambda2=0.9, alpha=1.05), key="by-hand", epoch=1)
+    plant.apply(on_trial | {"lambda2": 0.9, "alpha": 1.05}, key="by-hand", epoch=1)
     executor = ActionExecutor(plant, SystemClock(), run_id="run", epoch=1)
     executor.carry_out(ApplyParameters("rollback-2", Parameters(), (on_trial.as_dict(),)))
     assert plant.parameters() == Parameters(lambda2=0.9, alpha=1.05)

@@ -24,7 +24,8 @@ from metrics.errors import (
     PlantUnavailableError,
     UnsupportedError,
 )
-from metrics.observation import Capability, Parameters
+from metrics.observation import Capability
+from metrics.parameters import Parameters
 from qecs import routes
 from testbed.real.served import served_qecs
 
@@ -457,8 +458,7 @@ TICK_SPOILERS = {
     "a safe mode that is a number": {"safe_mode": 0},
     "figures that are a list": {"kpis": []},
     "too many figures": {"kpis": {f"k{n}": 0 for n in range(2000)}},
-    "parameters out of bounds": {"parameters": {**Parameters().as_dict(), "lambda1": 7}},
-    "parameters that lack one": {"parameters": {"lambda1": 0.3}},
+    "too many parameters": {"parameters": {f"p{n}": 0 for n in range(2000)}},
     "signals that are missing": {"signals": {}},
     "an old tick": {"tick": 4},
 }

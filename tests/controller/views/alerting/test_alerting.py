@@ -18,7 +18,7 @@ from controller.cli import main
 from controller.views.alerting.alerts import Reader, Severity, by_name
 from metrics.export.exporter import EXPORTED, KPI_METRICS, Exporter
 from metrics.export.snapshot import Durations, ExportSnapshot, ProblemSample
-from metrics.kpi import EVERY_KPI, Side
+from metrics.kpi import EVERY_KPI, OWN_KPI, Side
 from state.problems.controller_conditions import CHECKS
 from state.problems.problem import SubjectKind
 from testbed.real import real_servers
@@ -85,7 +85,7 @@ def test_the_rules_can_be_copied_with_another_address(tmp_path):
 def test_every_limit_of_the_catalogue_has_its_alert():
     """A warning for each healthy limit, a critical alert for each critical one, and none for a KPI without limit."""
     expected = set()
-    for kpi in EVERY_KPI.values():
+    for kpi in (*EVERY_KPI.values(), OWN_KPI):
         if kpi.limit is not None:
             expected.add((kpi.name, "warning"))
             if kpi.limit.critical is not None:
@@ -297,7 +297,7 @@ def test_a_runbook_has_all_sections(name):
 def test_texts_have_the_limits_of_the_catalogue():
     """The first default in the page of a KPI's alert, and that in Prometheus' text, are the limit in the catalogue."""
     for name, alert in ALERTS.items():
-        if alert.kpi:
+        if alert.kpi in EVERY_KPI:
             text = (RUNBOOKS / f"{name}.md").read_text(encoding="utf-8")
             limit = EVERY_KPI[alert.kpi].limit
             default = limit.critical if alert.severity is Severity.CRITICAL else limit.healthy
@@ -388,8 +388,27 @@ def test_an_isolation_reaches_the_webhook(exposed, need_programs, tmp_path):
 ONE = {"job": "iace", "instance": "one:8470"}
 
 
+def own_kpi_cases(level):
+    """An owner's KPI is judged by its margin, and the same margin of a QECS cluster's KPI raises no second alert."""
+
+    def series(kpi):
+        return {
+            f'iace_kpi_value{{kpi="{kpi}"}}': "9x90",
+            f'iace_kpi_margin{{kpi="{kpi}",level="{level}"}}': "0x30 -1x60",
+        }
+
+    text = f"wait_ms is 9 at one:8470 and was outside its {level} limit for most of the last minute."
+    labels = {**ONE, "kpi": "wait_ms"}
+    return [
+        {"situation": "lasting", "series": series("wait_ms"), "at": ["2m10s"], "text": text, "labels": labels},
+        {"situation": "not-own", "series": series("gas"), "at": ["2m10s"]},
+    ]
+
+
 def kpi_cases(name, level):
     """A KPI that is outside its limit persistently, or for 20 s of each 50. A value at the limit is within it."""
+    if name == OWN_KPI.name:
+        return own_kpi_cases(level)
     kpi, metric = EVERY_KPI[name], KPI_METRICS[name]
     good = getattr(kpi.limit, level)
     bad = float(f"{good * (0.95 if kpi.limit.side is Side.AT_LEAST else 1.05):.3g}")

@@ -26,7 +26,7 @@ from controller.views.alerting.alerts import Reader, Severity, by_name
 from controller.views.alerting.messages import Delivery
 from controller.views.api.server import ApiServer
 from controller.views.status import controller_texts
-from metrics.kpi import EVERY_KPI
+from metrics.kpi import EVERY_KPI, OWN_KPI
 from state.problems.controller_conditions import CHECKS, ControllerConditions
 from state.problems.problem import Condition, SubjectKind, Wait
 from state.problems.service_conditions import ServiceConditions
@@ -65,7 +65,7 @@ def condition_of(alert):
         return of_service("shop", alert.name, figures={"case": "bad_host", "host": "h1", "reason": alert.name})
     if alert.subject is SubjectKind.CAUSE:
         return Condition(alert.subject, "a", alert.name, "shop", servers=SERVERS, figures={"cause": CAUSE})
-    if kpi := EVERY_KPI.get(alert.kpi):
+    if kpi := {**EVERY_KPI, OWN_KPI.name: OWN_KPI}.get(alert.kpi):
         figures = {"kpi": kpi, "limit": kpi.limit, "is_critical": True, "now": 1.0}
         return Condition(alert.subject, kpi.name, alert.name, figures=figures)
     fields = {name: 1.0 for _, name, _, _ in Formatter().parse(alert.sentence) if name and "isolat" not in name}

@@ -24,7 +24,8 @@ from metrics.cluster_assessor import Assessor
 from metrics.errors import ConfigInvalidError, PlantRefusedError, PlantUnavailableError, StoreFailedError
 from metrics.fleet.assessor import FleetAssessor
 from metrics.kpi import CATALOGUE
-from metrics.observation import NodeSignals, Observation, Parameters, Topology
+from metrics.observation import NodeSignals, Observation, Topology
+from metrics.parameters import Parameters
 from metrics.store.writer import StoreAccounts
 from state.exit_codes import CheckResult, CheckStatus, ExitCode, Outcome, PhaseResult
 from state.governor_inputs import view_nodes

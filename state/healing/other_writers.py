@@ -1,0 +1,37 @@
+"""Notices that something else sets the parameters back to their earlier values, as a deployment tool does.
+
+Healing cannot win against such a writer, and each attempt disturbs the system. So it stops, and says why.
+"""
+
+from collections.abc import Mapping
+
+from state.governor_inputs import Draft
+from state.healing import HealingPolicy
+from state.journal.records import DurableState, Trial
+from state.machine.event import EventKind
+
+RESETS_MAX = 2  # each within `backoff_max_s` of the one before; a single one may be a restart
+REASON = "something else keeps setting the parameters back, such as a deployment tool"
+REMEDY = "find that writer; let it leave these parameters alone, or give it better values"
+
+
+def note_reset(
+    draft: Draft, policy: HealingPolicy, present: Mapping[str, float], replaced: Trial | None = None
+) -> None:
+    """Record it if values of IACE have become the earlier ones again: kept values, or those of a `replaced` trial."""
+    state = draft.state
+    values = {name: tuned.usual for name, tuned in state.tuned.items() if present.get(name) == tuned.usual}
+    if replaced is not None:
+        changed = (name for name, value in replaced.previous.items() if value != replaced.proposed[name])
+        values |= {name: present[name] for name in changed if present.get(name) == replaced.previous[name]}
+    if values and state.healing is not None:
+        resets = recent_resets(state, policy, draft.now_s) + 1
+        draft.record(EventKind.PARAMETERS_RESET, values=values, resets=resets)
+
+
+def recent_resets(state: DurableState, policy: HealingPolicy, now_s: float) -> int:
+    """How often in a row that has happened; 0 if the last time is long ago."""
+    record = state.healing
+    if record is None or record.reset_s is None or now_s - record.reset_s >= policy.backoff_max_s:
+        return 0
+    return record.resets or 0
