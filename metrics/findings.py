@@ -427,6 +427,10 @@ class Findings(ABC):
         """float64[S] by KPI: the share of bad requests of each service; None without a fleet."""
         return None
 
+    def services_late(self, _share_min: float, /) -> Sequence[int]:
+        """The services in which at least this share of the requests is late in every window."""
+        return ()
+
     def services_failing(self, _share_max: float, /) -> Bools:
         """bool[S]: whether more than this share of a service's requests fails; one False without counts."""
         return np.zeros(1, np.bool_)

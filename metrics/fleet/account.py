@@ -138,6 +138,14 @@ class Accounts:
         bad = self._services.bad[self.middle] + self._services.overdue[self.middle]
         return np.asarray(bad > share_max * (self._services.good[self.middle] + bad))
 
+    def late_throughout(self, share_min: float) -> list[int]:
+        """The services in which at least this share of the requests is late in every window."""
+        users = self._users
+        if users is None or users.late is None:
+            return []
+        is_late = (users.late > FAILURES_MIN) & (users.late >= share_min * (self._services.good + self._services.bad))
+        return np.flatnonzero(is_late.all(axis=0)).tolist()
+
     def _service_fields(self, window: int | None) -> list[dict[str, Any]]:
         """The fields of all services' accounts. Reading the arrays once is quicker than reading each number."""
         slow = self.slowness(window)

@@ -257,6 +257,10 @@ class PeerFindings(Findings):
             return Findings.services_failing(self, share_max)  # `super()` fails in a dataclass with slots
         return self.accounts.above(share_max)
 
+    def services_late(self, share_min: float, /) -> Sequence[int]:
+        """The services in which at least this share of the requests is late in every window."""
+        return self.accounts.late_throughout(share_min) if self.accounts.windows_s else ()
+
     def account(self, service: int, /, window: int | None = None) -> Account | None:
         """What the users of a service got in the middle window or another; None if nothing counts failures."""
         return self.accounts.of_service(service, window)

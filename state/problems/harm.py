@@ -82,6 +82,14 @@ def stays_bad(server: ServerStatus, status: Status, view: NodeView) -> bool:
     return server.looks_bad and is_confirmed and is_kept and name not in status.exemptions
 
 
+def with_backlog(view: NodeView) -> list[ServiceId]:
+    """Return the services in which nearly all answers have been late for the longest window, and still are.
+
+    A queue at the balancer can outlast its cause for many minutes, while every server is as quick as usual.
+    """
+    return [view.topology.services[index] for index in view.findings.services_late(NEARLY_ALL)]
+
+
 class HarmRates:
     """Judges the requests of the services at a tick.
 

@@ -5,7 +5,7 @@ sentence and the advice of its alert.
 """
 
 from collections import defaultdict
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from dataclasses import replace
 from functools import cached_property
 from typing import Any
@@ -24,7 +24,7 @@ from state.journal.records import DurableState, IsolationRequest
 from state.machine.event import BEFORE_GOVERNING
 from state.nodes.changes.change import NOTICED_S
 from state.nodes.slowness import slowdowns
-from state.problems.harm import TOLERATED_RATE, HarmRate, HarmRates, stays_bad
+from state.problems.harm import TOLERATED_RATE, HarmRate, HarmRates, stays_bad, with_backlog
 from state.problems.problem import Condition, SubjectKind, Wait
 from state.status import HELD_OUT, ServerState, ServerStatus, ServiceState, ServiceStatus, Status
 
@@ -86,10 +86,12 @@ class ServiceConditions:
         self._is_governing = self.is_fleet and state.phase not in BEFORE_GOVERNING
         self.limits: Mapping[ServiceId, Mapping[str, OverLimit]] = {}
         self._slowdowns: Mapping[ServiceId, Slowdown] = {}
+        self._backlogs: Collection[ServiceId] = ()
         if self._is_governing:
             deploying = {status.naming.full(name) for name, record in state.services.items() if record.deployment}
             self.limits = over_limits(view.findings, view.topology, view.active, catalogue, deploying)
             self._slowdowns = slowdowns(state, view)
+            self._backlogs = with_backlog(view)
         self.zones = {condition.figures["zone"]: condition for condition in self._of_zones()}
         self.displaced: list[Condition] = []
         self.by_service = self._by_service() if self.is_fleet else {}
@@ -115,7 +117,7 @@ class ServiceConditions:
             with_bad.update(view.topology.services)
         meter = HarmRates(view, self._catalogue)
         harm_rates = {}
-        for name in sorted({*self.limits, *self._slowdowns, *with_bad}):
+        for name in sorted({*self.limits, *self._slowdowns, *self._backlogs, *with_bad}):
             index = view.topology.services.index(name)
             limits = self.limits.get(name, {})
             rates = []
@@ -124,6 +126,8 @@ class ServiceConditions:
             is_warming_up = name in self.by_service and not self.by_service[name].alert
             if (SLOW_RATIO in limits or name in self._slowdowns) and not is_warming_up:
                 rates.append(meter.of_slowness(index, limits.get(SLOW_RATIO), self._slowdowns.get(name)))
+            if name in self._backlogs:
+                rates.append(HarmRate(1.0, SLOW_RATIO, may_be_queue=True))
             # The account shows slowness, also where it misses failures.
             is_only_slow = name in self._slowdowns or (name in self.by_service and self.by_service[name].is_only_slow)
             if name in with_bad and not is_only_slow and meter.is_unseen(index):
@@ -152,6 +156,9 @@ class ServiceConditions:
             is_notable = service.state is not ServiceState.HEALTHY or name in self.limits or name in self._slowdowns
             if is_notable and (condition := self._of_requests(service, index)) is not None:
                 conditions[name] = replace(condition, is_only_slow=condition.is_only_slow and self._may_be_queue(name))
+        for name in self._backlogs:
+            late = _condition(name, kpi_alert(SLOW_RATIO, "Unhealthy"), "late_answers")
+            conditions.setdefault(name, replace(late, page_as=kpi_alert(SLOW_RATIO, "Critical"), is_only_slow=True))
         # A bad zone or a decision says more about what to do than the failures that come with it.
         for condition in (*self.zones.values(), *self._of_backups()):
             earlier = conditions.get(condition.service)

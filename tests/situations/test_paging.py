@@ -28,8 +28,8 @@ FAILING = Fault(errors=1.0)
 class Site(RuntimeApi):
     """The service shop, whose users send 20 requests a second, with its balancer and the messages about it."""
 
-    def __init__(self, servers=3, seed=1):
-        service = Service(seed, servers, 2, 0.2, 20.0 / servers, "steady", faulty=0, length_s=2400.0)
+    def __init__(self, servers=3, seed=1, service=None):
+        service = service or Service(seed, servers, 2, 0.2, 20.0 / servers, "steady", faulty=0, length_s=2400.0)
         self.servers = Backends(service, "shop")
         super().__init__([self.servers])
         self.second = 0
@@ -211,3 +211,15 @@ def test_a_socket_that_flaps_does_not_page_at_each_return(tmp_path, away_s, back
             site.is_away = False
             site.run(back_s)
     assert [page.fields["alert"] for page in site.pages] == ["IacePlantDown"] * pages
+
+
+def test_a_page_stays_open_while_a_queue_at_the_balancer_outlasts_its_cause(tmp_path):
+    """Every server is quick again, and no request times out, but users wait for longer than they are willing to."""
+    fields = {"balance": "tuned", "patience_s": 20.0, "retry_share": 0.8, "faulty": 0, "length_s": 1500.0}
+    site = Site(service=Service(1, 5, 4, 0.52, 3.0, "wide", **fields))
+    with site.governed(tmp_path, OBSERVING) as port:
+        site.run(150)
+        site.run(420, Fault(times=8.0), [f"web{number}" for number in range(1, 6)])
+        site.run(240)
+        assert port.service("shop")["account"]["blind_spot"] == "late_answers"
+        assert (len(site.pages), site.sent("resolved")) == (1, [])
