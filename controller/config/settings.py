@@ -399,7 +399,7 @@ class HealingSettings(Section):
     no elsewhere."""
     step: float = _number(1.5, "1", gt=1, le=4)
     """Largest factor by which a coupling changes at a time, in a cluster that IACE has no model of. The steps of your
-    own parameters grow with it."""
+    own parameters grow with it, and double after a search whose steps were lost in the noise."""
     trigger_ticks: int = _number(10, "ticks", ge=1)
     """A trial starts if a KPI is outside its limit in more than half of these ticks and the environment explains it.
     If the cluster is about to collapse, one tick is enough."""

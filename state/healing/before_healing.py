@@ -22,10 +22,9 @@ from metrics.parameters import Parameters
 from state.action import Refusal
 from state.governor_inputs import Draft
 from state.healing import HealingPolicy
-from state.healing.declarations import Role
 from state.healing.experience import response_ticks_max
 from state.healing.search import Search
-from state.healing.small_steps import GRID_PARAMETERS_MAX
+from state.healing.small_steps import further_parameters
 from state.journal.records import DurableState, HealingRecord
 from state.machine.event import EventKind
 
@@ -68,8 +67,7 @@ class BeforeHealing:
     def __init__(self, policy: HealingPolicy, search: Search) -> None:
         self._policy = policy
         self._search = search
-        searched = sum(parameter.role is Role.SEARCHED for parameter in policy.parameters)
-        self._credit_ticks = CREDIT_TICKS + CREDIT_TICKS_A_PARAMETER * max(0, searched - GRID_PARAMETERS_MAX)
+        self._credit_ticks = CREDIT_TICKS + CREDIT_TICKS_A_PARAMETER * further_parameters(policy)
         self._violations: deque[float] = deque(maxlen=HISTORY_TICKS)
         self._tuned: deque[Parameters | None] = deque(maxlen=HISTORY_TICKS)  # None while all values are the owner's
         self._tuning = Tuning(Parameters(), Parameters())

@@ -31,6 +31,7 @@ STEPS_A_PARAMETER = 3  # further ones of both kinds, for each parameter above tw
 SLOW_WAIT_MAX_S = (
     600.0  # if a slow parameter must wait longer, the search has forgotten its look before it can check it
 )
+BOLD_STEPS = 2
 LAST_RESORT_LOSS = 1.3  # of all KPIs together
 NEW_FAULT_FACTOR = 2.0  # a violation that grows by this factor,
 NEW_FAULT_RISE = 0.02  # and by this much more, has a new cause
@@ -180,8 +181,11 @@ class Search:
             experience.review_delay(self.evidence.broken)
         if is_fresh:
             self._trials.clear()
+        lever = Lever.of(self._permissions, present)
+        # Steps that were lost in the noise are too small, and the range of an owner's parameter allows larger ones.
+        is_too_timid = experience.response is None and not lever.has_guesses and self._trials[present, lever] > 0
+        self.reach.boldness = BOLD_STEPS if is_too_timid else 1
         if is_fresh or experience.response is None:
-            lever = Lever.of(self._permissions, present)
             self._attempts = pauses + len(self.reach.refused) + len(LOOK_SAMPLES) * self._trials[present, lever]
             second_guess = first_guess(self._policy, present, lever, self._attempts + 1)
             self._guesses = (self._guess(present, self._attempts), second_guess)
@@ -204,7 +208,9 @@ class Search:
         if self._is_delay_due():
             experience.review_delay(self.evidence.broken)
         steps_taken -= STEPS_A_PARAMETER * max(0, len(course.lever) - GRID_PARAMETERS_MAX)
-        may_look = may_explore and not course.checks and steps_taken < LOOKING_STEPS
+        # No look lasts for a whole window, so a problem that stays away for so long has passed by itself.
+        has_passed = present == course.earlier and self._healthy_ticks >= self._policy.measure_ticks
+        may_look = may_explore and not (course.checks or has_passed) and steps_taken < LOOKING_STEPS
         steps_left = STEPS_MAX - steps_taken
         if self._needs_rounds(course):
             self._method = rounds = self._method if isinstance(self._method, Rounds) else Rounds(course)

@@ -10,7 +10,14 @@ from state.healing import HealingPolicy
 from state.healing.declarations import STEP_FACTOR
 from state.healing.experience import Experience
 from state.healing.search_evidence import SearchEvidence
-from state.healing.small_steps import GUESS_DISTANCE_MIN, Lever, distances, step_towards, steps_between
+from state.healing.small_steps import (
+    GUESS_DISTANCE_MIN,
+    Lever,
+    distances,
+    further_parameters,
+    step_towards,
+    steps_between,
+)
 
 PAYBACK = 6.0  # a gain is taken to last so many times as long as the step that looks for it; less after failed trials
 CHECKS_MAX = 2  # in one trial
@@ -18,6 +25,7 @@ CHECK_STEPS = 2  # back and forth
 CLEAR_CHANCE = 0.9  # of a difference, from which the search acts on it without waiting
 WRONG_GUESS_CHANCE = 0.7
 FULL_STEP_VIOLATION = 0.08  # a smaller one gets smaller steps, because a wrong step would do more harm than the problem
+RISK_A_PARAMETER = 0.6
 STEP_SHARE_MIN = 0.2  # of a full step
 GAINING_FACTOR = 2.0  # by which small steps grow once a trial has gained
 LOOK_HARM_TICKS = 18.0  # of the violation; the least harm of a fruitless look, since much of it may go unmeasured
@@ -51,6 +59,7 @@ class Reach:
     Attributes:
         allowance: the planner keeps it up to date.
         refused: the settings that the cluster does not accept.
+        boldness: how many usual steps a full step is.
         policy: the settings, with the size of step that suits the problem.
     """
 
@@ -59,11 +68,14 @@ class Reach:
         self.refused: set[Parameters] = set()
         self.policy = policy
         self._full_step = policy.step
+        # A step of many parameters can spoil each that was right, so it needs a larger problem.
+        self._full_step_violation = FULL_STEP_VIOLATION * (1.0 + RISK_A_PARAMETER * further_parameters(policy))
+        self.boldness = 1
 
     def size_steps(self, violation: float) -> None:
         """Give the steps the size that suits this violation."""
-        share = min(1.0, max(STEP_SHARE_MIN, violation / FULL_STEP_VIOLATION))
-        self.policy = replace(self.policy, step=self._full_step**share)
+        share = min(1.0, max(STEP_SHARE_MIN, violation / self._full_step_violation))
+        self.policy = replace(self.policy, step=self._full_step ** (share * self.boldness))
 
     def step(self, start: Parameters, target: Parameters) -> Parameters:
         """The setting nearest to `target` that one step can reach."""

@@ -124,6 +124,11 @@ def nearby(policy: HealingPolicy, centre: Parameters, lever: Lever) -> list[Para
     return [centre | {name: value} for values in options for name, value in values]
 
 
+def further_parameters(policy: HealingPolicy) -> int:
+    """How many searched parameters there are beyond those whose combinations can all be compared."""
+    return max(0, sum(parameter.role is Role.SEARCHED for parameter in policy.parameters) - GRID_PARAMETERS_MAX)
+
+
 def axes(policy: HealingPolicy, setting: Parameters) -> list[Tunable]:
     """The parameters of a setting that the search knows."""
     return [

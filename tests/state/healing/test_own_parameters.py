@@ -114,3 +114,10 @@ def test_it_names_a_tool_that_resets_the_values_and_stops_trying():
     trials = stage.state.trials
     stage.tick(900)
     assert stage.state.trials == trials <= 3
+
+
+def test_it_stops_looking_once_a_fault_has_passed():
+    design = OwnDesign.drawn(410021)
+    stage = governed(design).run(700)
+    assert design.trouble is Trouble.PASSING
+    assert sum(stage.system.violations[design.start_tick + design.length_ticks + 100 :]) == 0.0
