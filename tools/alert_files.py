@@ -1,14 +1,12 @@
-"""Writes what Prometheus' rules and Grafana's dashboards repeat of `alerts.toml` and of the catalogue of KPIs.
+"""Writes what Prometheus' rules repeat of `alerts.toml` and of the catalogue of KPIs.
 
 A file of rules asks for a block with `# generated: NAME`, and ends it with `# end`. The other rules have their own
 PromQL, and get only their severity and their summary from the table.
 """
 
-import json
 import re
 import textwrap
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any
 
 from controller.views.alerting.alerts import Alert, Severity, by_name, wrong_side
 from metrics.export.exporter import KPI_METRICS
@@ -16,13 +14,9 @@ from metrics.kpi import EVERY_KPI, OwnChange, Side, settling_kpis
 from state.problems.problem import SubjectKind
 
 RULE_FILES = "prometheus/rules/*.yml"
-DASHBOARDS = "grafana/dashboards/*.json"
 
 _BLOCK = re.compile(r"^( +)# generated: (\w+)\n.*?^ +# end$", re.MULTILINE | re.DOTALL)
 _LABELS = re.compile(r"(- alert: (\w+)\n.*?severity: )[^\n]*(.*?summary: )[^\n]*", re.DOTALL)
-_SELECTED_ALERTS = re.compile(r'alertname=~"([^"]+)"')
-_KPI_TABLE = "KPIs and their limits"
-_CHOSEN = 'job=~"$job",instance=~"$instance",plant=~"$plant"'
 _OWN = f'kpi!~"{"|".join(name for name, kpi in EVERY_KPI.items() if kpi.alert_limit)}"'  # selects an owner's KPIs
 _RUNBOOK = "http://{{{{ $labels.instance }}}}/runbooks/{}.md"
 
@@ -39,46 +33,6 @@ def with_rules(text: str) -> str:
         return f"{match[1]}{_quoted(alert.severity)}{match[3]}{_quoted(alert.summary)}"
 
     return _LABELS.sub(fill_labels, _BLOCK.sub(fill_block, text))
-
-
-def with_tables(text: str) -> str:
-    """Return a dashboard whose tables have the summary of each alert that they select, and each KPI with a limit."""
-    dashboard = json.loads(text)
-    for panel in dashboard["panels"]:
-        for inner in panel.get("panels", ()):
-            if inner["title"] == _KPI_TABLE:
-                values, *_, margins = inner["targets"]
-                values["expr"], margins["expr"] = _kpi_queries()
-        for mapping in _summary_mappings(panel):
-            pattern = _SELECTED_ALERTS.findall(panel["targets"][0]["expr"])[0]
-            mapping["options"] = {
-                name: {"color": "text", "index": index, "text": alert.summary.removesuffix(".")}
-                for index, (name, alert) in enumerate(by_name().items())
-                if re.fullmatch(pattern, name)
-            }
-    return json.dumps(dashboard, sort_keys=True, indent=2, ensure_ascii=False) + "\n"
-
-
-def _summary_mappings(panel: Mapping[str, Any]) -> Iterator[dict[str, Any]]:
-    for override in panel.get("fieldConfig", {}).get("overrides", ()):
-        if override["matcher"].get("options") == "What is wrong":
-            yield from (setting["value"][0] for setting in override["properties"] if setting["id"] == "mappings")
-
-
-def _kpi_queries() -> tuple[str, str]:
-    """The queries for the values of the KPIs with limits, and for their distances to the healthy limit."""
-
-    def values_of(*sides: Side) -> str:
-        series = (
-            f'label_replace({metric}{{{_CHOSEN}}}, "kpi", "{name}", "", "")'
-            for name, metric in KPI_METRICS.items()
-            if (limit := EVERY_KPI[name].limit) is not None and limit.side in sides
-        )
-        return f"max by (plant, kpi) ({' or '.join(series)})"
-
-    by_limit = f'/ on (plant, kpi) max by (plant, kpi) (iace_kpi_limit{{{_CHOSEN},level="healthy"}})'
-    margins = f"({values_of(Side.AT_LEAST)} {by_limit} - 1) or (1 - {values_of(Side.AT_MOST)} {by_limit})"
-    return values_of(*Side), margins
 
 
 def _problem_rules() -> Iterator[str]:

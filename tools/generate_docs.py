@@ -15,6 +15,7 @@ from pathlib import Path
 import alert_files
 import chart_settings
 import cluster_openapi
+import dashboard_files
 import document_schemas
 import manual_figures
 import manual_reference
@@ -33,7 +34,7 @@ PAGE_GENERATORS: Mapping[str, Callable[[str], str]] = {
     chart_settings.FILE: lambda _: chart_settings.text(),
     cluster_openapi.FILE: lambda _: cluster_openapi.text(),
     alert_files.RULE_FILES: alert_files.with_rules,
-    alert_files.DASHBOARDS: alert_files.with_tables,
+    **{f"grafana/dashboards/{name}.json": partial(dashboard_files.text, name) for name in dashboard_files.NAMES},
     "docs/reference/guards.md": with_guards,
     "docs/runbooks/README.md": lambda text: with_table(text, by_name().values()),
     **{f"docs/balancers/{kind}.md": partial(reference.with_settings, kind=kind) for kind in KINDS},
@@ -48,7 +49,7 @@ def pages(root: Path) -> list[Path]:
         chart_settings.FILE,
         cluster_openapi.FILE,
         alert_files.RULE_FILES,
-        alert_files.DASHBOARDS,
+        "grafana/dashboards/*.json",
     )
     schemas = (path for file in files for path in root.glob(file))
     return sorted([*schemas, *root.glob("*.md"), *(root / "docs").rglob("*.md")])

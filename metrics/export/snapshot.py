@@ -7,12 +7,16 @@ scrape never shows an invented or a stale number. `metrics.toml` has the names a
 import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from enum import StrEnum
+from typing import NamedTuple
 
+from metrics.kpi import KPI_LABELS
 from metrics.limit_forecast import LimitForecast
 from metrics.shell_text import iace_command
 from metrics.store.writer import StoreAccounts
 
 LEDGER_PREFIX = "ledger."  # of the names of its checks
+CURRENT_TICKS = 10  # the age up to which an observation is current
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,6 +50,13 @@ class NodeSample:
     weight_share: float = math.nan
     repairing: float = math.nan
 
+    @property
+    def affected(self) -> int:
+        """Its state as one number, for timelines; see `metrics.toml`."""
+        if self.isolated:
+            return 3 if self.repairing == 1.0 else 2
+        return int(not math.isnan(self.weight_share))
+
 
 @dataclass(frozen=True, slots=True)
 class ServiceSample:
@@ -66,6 +77,7 @@ class ServiceSample:
         release_failing: the servers that were started last fail more often than the older ones.
         avoidable: bad requests since the start at servers that would have been isolated in mode "act".
         reduced: servers in service that get only a part of their requests, because IACE has reduced their weight.
+        requests_per_s, response_s, usual_s: its requests, their mean duration and the usual one; NaN if unknown.
     """
 
     service: str
@@ -83,6 +95,9 @@ class ServiceSample:
     release_failing: bool = False
     avoidable: float = 0.0
     reduced: int = 0
+    requests_per_s: float = math.nan
+    response_s: float = math.nan
+    usual_s: float = math.nan
 
     @property
     def error_ratio(self) -> float:
@@ -123,6 +138,38 @@ class ProblemSample:
     def command(self) -> str:
         """The command that tells more."""
         return iace_command("explain", self.node) if self.node else "iace status"
+
+
+class Urgency(StrEnum):
+    """How soon a row needs a person. The most urgent has the lowest value."""
+
+    NOW = "1"
+    TODAY = "2"
+    NOTICE = "3"
+
+
+_VERDICTS = {Urgency.NOW: 3.0, Urgency.TODAY: 2.0}
+
+
+class StatusRow(NamedTuple):
+    """A present problem or an open proposal, in the words of `iace status`; `since_s` is a Unix time."""
+
+    alert: str
+    service: str
+    text: str
+    to_do: str
+    urgency: Urgency
+    since_s: float
+    rank: str = ""  # its place in the table, in two digits
+
+
+class ActionRow(NamedTuple):
+    """Something that IACE has done at a Unix time; `outcome` is "helped", "no help", "failed" or ""."""
+
+    outcome: str
+    service: str
+    text: str
+    at_s: float
 
 
 @dataclass(frozen=True, slots=True)
@@ -204,6 +251,8 @@ class ExportSnapshot:
         node_samples: the nodes exported with their own series.
         services: the services exported with their own series; empty for what is no fleet.
         problems: the problems of servers and services that operators must hear of.
+        statuses, actions: the rows of the dashboards.
+        state_number: that of `state`, for timelines.
         problems_open: their number; None for a run, and for a controller that does not lead.
         isolations: reason to verified isolations since the start.
         reductions: verified reductions of a server's weight since the start.
@@ -267,6 +316,9 @@ class ExportSnapshot:
     services: Sequence[ServiceSample] = ()
     problems: tuple[ProblemSample, ...] = ()
     problems_open: int | None = None
+    statuses: tuple[StatusRow, ...] = ()
+    actions: tuple[ActionRow, ...] = ()
+    state_number: int | None = None
     isolations: Mapping[str, int] = field(default_factory=dict)
     reductions: int = 0
     restorations: int = 0
@@ -323,6 +375,37 @@ class ExportSnapshot:
     def state_flags(self) -> Mapping[str, float]:
         """1 for the present state."""
         return {state: float(state == self.state) for state in self.states}
+
+    @property
+    def measuring(self) -> bool | None:
+        """Whether the values are current; None before the first call to the plant."""
+        age_max_s = CURRENT_TICKS * (self.tick_interval_s or math.inf)
+        return self.plant_up and (self.observation_age_s or 0.0) <= age_max_s
+
+    @property
+    def verdict(self) -> Mapping[str, float]:
+        """How soon a person must act, for the whole plant ("") and each service with a problem; see `metrics.toml`."""
+        if self.problems_open is None:
+            return {}
+        verdicts = {"": 0.0 if self.measuring else 4.0}
+        levels = [(problem.service, 1.0) for problem in self.problems]  # it is still reported, whether or not it lasts
+        levels += [(row.service, _VERDICTS[row.urgency]) for row in self.statuses if row.urgency in _VERDICTS]
+        for service, level in levels:
+            verdicts[service] = max(level, verdicts.get(service, 0.0))
+        return verdicts
+
+    @property
+    def in_service(self) -> Mapping[str, float]:
+        """The nodes that are out of service, by a text such as "49 of 50"."""
+        out = sum(self.nodes.get(status, 0) for status in ("isolating", "isolated"))
+        total = sum(self.nodes.values())
+        return {f"{total - out} of {total}": out} if total else {}
+
+    @property
+    def kpi_title(self) -> Mapping[tuple[str, str], float]:
+        """The name by which people know each KPI that has a limit and a value."""
+        known = (name for name, value in self.kpi_value.items() if not math.isnan(value))
+        return {(name, KPI_LABELS.get(name, name)): 1.0 for name in known}
 
     @property
     def kpi_value(self) -> Mapping[str, float]:

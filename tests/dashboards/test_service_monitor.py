@@ -12,11 +12,11 @@ from http.server import BaseHTTPRequestHandler
 
 import pytest
 import yaml
-from dashboards import BOARDS, builtins, filled, is_prometheus, panels_of, query_of
 from prometheus_client import generate_latest
 
 from metrics.export.exporter import Exporter
 from metrics.export.snapshot import Durations, ExportSnapshot, NodeSample, ProblemSample, ServiceSample
+from testbed.grafana.dashboards import BOARDS, builtins, filled, is_prometheus, panels_of, query_of
 from testbed.real.real_servers import Prometheus
 from testbed.real.served import ServedHttp
 from testbed.real.waiting import until
@@ -129,7 +129,7 @@ def test_each_problem_has_its_alert_and_there_is_no_other(prometheus):
 def test_every_panel_has_an_answer_and_services_stay_apart(prometheus):
     """A query that finds two series for one would fail."""
     now_s = time.time()
-    variables = dict.fromkeys(("job", "instance", "plant", "service", "server", "cluster", "node"), ".*")
+    variables = dict.fromkeys(("job", "instance", "plant", "service", "server", "cluster", "node", "kpi"), ".*")
     variables |= builtins(now_s - 60.0, now_s, 2)
     answers = {
         (board["uid"], panel["title"], target["refId"]): prometheus.query(filled(query_of(target), variables))

@@ -12,11 +12,11 @@ from dataclasses import dataclass
 import numpy as np
 import yaml
 from dashboard_story import DATABASE, SCRAPE_S, START_S, ClusterStory, FleetStory, pipeline_scrapes
-from dashboard_view import View, grafana_library
-from dashboards import BOARDS
-from grafana_sources import Sources
 from prometheus_client.parser import text_string_to_metric_families
 
+from testbed.grafana.dashboards import BOARDS
+from testbed.grafana.sources import Sources
+from testbed.grafana.view import View, grafana_library
 from testbed.real.downloads import stack_prometheus
 from testbed.real.real_servers import InfluxServer
 from testbed.real.writable_prometheus import WritablePrometheus, encode_series

@@ -6,10 +6,9 @@ the moment under a name. Telemetry goes to InfluxDB through the normal sink, and
 
 import io
 import math
-import sys
 import time
 from dataclasses import replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 
 import pytest
 from problem_stage import ProblemClock
@@ -64,10 +63,11 @@ class Story(Governing):
         directory.mkdir()
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(SystemClock, "monotonic_s", lambda _: float(self._now_s))
+            patch.setattr(SystemClock, "wall", lambda _: (BASE + timedelta(seconds=self._now_s)).isoformat())
             patch.setattr(SteadyClock, "now_s", lambda _: float(START_S + self._now_s))
             patch.setattr(plant_connection, "make_lease_keeper", lambda *_: None)  # a lease ends in real time
             patch.setattr(plant_connection, "CHECK_TURN_S", math.inf)  # so does the turn of a check
-            self._problem_clock = ProblemClock(patch, 0.0)
+            self._problem_clock = ProblemClock(patch, START_S)
             self.prepare(patch)
             super().__init__(directory)
             connection = self.daemon.connection
@@ -94,7 +94,7 @@ class Story(Governing):
     def ticks(self, count):
         for _ in range(count):
             self._now_s += 1
-            self._problem_clock.now_s = self._now_s
+            self._problem_clock.now_s = START_S + self._now_s
             self.advance()
             self._scheduled_tick()
             self._run_other_jobs()
@@ -121,7 +121,7 @@ class Story(Governing):
     def _run_other_jobs(self):
         """Do what the daemon's other threads do in real time, and let the stores catch up."""
         if self._now_s % 4 == 0:
-            self.daemon.notifier.update(self._now_s)
+            self.daemon.notifier.update(START_S + self._now_s)
         if self._now_s % 60 == 0:
             self.daemon.flush()
             until(lambda: not any(store.buffered for store in self.daemon.connection.sinks.accounts().values()))
@@ -215,7 +215,7 @@ class FleetStory(Story):
                 "actuator": {"kind": "haproxy", "sockets": [str(self.directory / "none")], "backends": "all"},
                 "quiet_check_s": 0,
             },
-            "repair": {"command": [sys.executable, "-c", wait]},
+            "repair": {"command": ["python3", "-c", wait]},
         }
         return load(None, settings | {"influxdb": self._influx})
 

@@ -56,6 +56,7 @@ from controller.views.status import (
     services,
 )
 from controller.views.status.daemon_status import DaemonStatus
+from controller.views.status.dashboard_rows import Rows, current_rows
 from controller.views.status.proposal_outcome import outcome
 from controller.views.status.recent_requests import recent_requests_fields
 from controller.views.status.records import time_of_day
@@ -127,6 +128,7 @@ class DaemonQueries(ABC):
     _measured: Measured | None = None
     _reported_period: ReportedPeriod | None = None  # `iace report` asks for one service after the other
     _cached_services: _CachedServices | None = None
+    _rows = Rows()
 
     def __init__(self, record: RunRecord, journal: Journal, directory: Path) -> None:
         self._record = record
@@ -154,7 +156,19 @@ class DaemonQueries(ABC):
         """The values for /metrics, all from the same moment."""
         metrics = self._metrics
         reported = self.notifier.reported
-        return replace(metrics, problems=reported, problems_open=len(reported)) if metrics.leader else metrics
+        if not metrics.leader:
+            return metrics
+        try:
+            self._rows = current_rows(self._rows, self._status, self._follower.shown(), self._each_proposal, self._hide)
+        except Exception:  # noqa: BLE001 - a bug in these words must not cost the metrics that alerts need
+            _log.exception("the rows of the dashboards could not be worded")
+        rows = self._rows
+        return replace(
+            metrics, problems=reported, problems_open=len(reported), statuses=rows.statuses, actions=rows.actions
+        )
+
+    def _hide(self, text: str) -> str:
+        return str(self.personal_texts().hidden_in(text))
 
     @property
     def calendar(self) -> PlantCalendar:

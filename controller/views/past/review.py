@@ -80,6 +80,11 @@ class Incident:
         """The isolations that had an effect, oldest first."""
         return [isolation for episode in self.episodes for isolation in episode.isolations if isolation.had_effect]
 
+    @property
+    def is_self_test(self) -> bool:
+        """Whether IACE made the node fail on purpose."""
+        return bool(self.isolations) and all(isolation.steps[0].probe is not None for isolation in self.isolations)
+
 
 @dataclass(slots=True)
 class Disturbance:
@@ -225,7 +230,9 @@ def review_of(
         is_chosen = service is None or not name or name == service
         return is_chosen and (until or recorded_until).unix_s >= start.unix_s
 
-    incidents = [incident for incident in incidents if is_shown(incident.service, incident.end)]
+    incidents = [
+        incident for incident in incidents if is_shown(incident.service, incident.end) and not incident.is_self_test
+    ]
     disturbances = _merged(
         [disturbance for disturbance in disturbances if is_shown(disturbance.service, disturbance.end)]
     )

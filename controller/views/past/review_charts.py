@@ -1,15 +1,19 @@
 """Draws the timelines of the page of what IACE did: what users got, above a lane for each server."""
 
+import math
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 
 import numpy as np
 
 from controller.views.past.review import Disturbance, Incident, Review, instant_of
-from controller.views.past.service_counts import Course
-from controller.views.report.page import LABELS_PX, PLOT_PX, Span, lanes_svg
+from controller.views.past.service_counts import Course, StoredCounts
+from controller.views.report.page import LABELS_PX, PLOT_PX, Span, html_text, lanes_svg, shortened
+from controller.views.report.terms import PARAMETER_SYMBOLS
+from metrics.kpi import EVERY_KPI, KPI_LABELS
 from metrics.number_text import percent, quantity
 from metrics.observation import Floats
+from metrics.store.rollups import NS_PER_S, Sample
 
 CHART_PX = 52
 GAP_PX = 8
@@ -41,6 +45,41 @@ def timeline_svg(
     if not charts and not lanes:
         return ""
     return lanes_svg(lanes, *span, "".join(charts), len(charts) * (CHART_PX + GAP_PX))
+
+
+def kpis_svg(review: Review, counts: StoredCounts) -> str:
+    """The judged KPIs and the changed parameters over plant time, above the isolations; "" if none is stored."""
+    span = (0.0 if review.is_simulated else review.start.plant_s, review.recorded_until.plant_s)
+    charts: list[str] = []
+    for series, samples in counts.curves(*span, PLOT_PX // 2).items():
+        kind, _, name = series.partition(".")
+        values = [sample.value for sample in samples]
+        is_judged = kind == "parameter" or name not in EVERY_KPI or EVERY_KPI[name].limit is not None
+        if is_judged and values and not math.isclose(min(values), max(values)):
+            label = (KPI_LABELS if kind == "kpi" else PARAMETER_SYMBOLS).get(name, name)
+            charts.append(_curve(label, samples, span, len(charts) * (CHART_PX + GAP_PX)))
+    lanes: defaultdict[str, dict[str, list[Span]]] = defaultdict(lambda: {"out": []})
+    for isolation in (isolation for incident in review.incidents[:SERVERS_DRAWN] for isolation in incident.isolations):
+        lanes[isolation.node]["out"].append((isolation.steps[0].intended_at_s, isolation.ended_at_s or span[1]))
+    return lanes_svg(lanes, *span, "".join(charts), len(charts) * (CHART_PX + GAP_PX)) if charts else ""
+
+
+def _curve(label: str, samples: Sequence[Sample], span: Span, y: int) -> str:
+    times_ns, values = np.array([(sample.at_ns, sample.value) for sample in samples]).T
+    low, high = values.min(), values.max()
+    xs = np.interp(times_ns / NS_PER_S, span, (LABELS_PX, LABELS_PX + PLOT_PX))
+    ys = np.interp(values, (low, high), (y + CHART_PX - 2, y + 2))
+    points = " ".join(f"{x:.0f},{height:.0f}" for x, height in zip(xs, ys, strict=True))
+    return _frame(label, f"{low:.3g} to {high:.3g}", y) + f'<polyline class="curve" points="{points}"/>'
+
+
+def _frame(label: str, scale: str, y: int) -> str:
+    """The background of a chart, with its label and its scale on the left."""
+    return (
+        f'<text x="{LABELS_PX - 8}" y="{y + 22}" text-anchor="end">{html_text(shortened(label))}</text>'
+        f'<text class="scale" x="{LABELS_PX - 8}" y="{y + 39}" text-anchor="end">{scale}</text>'
+        f'<rect class="lane" x="{LABELS_PX}" y="{y}" width="{PLOT_PX}" height="{CHART_PX}"/>'
+    )
 
 
 def milliseconds(seconds: float) -> str:
@@ -76,13 +115,8 @@ def _charts(course: Course, span: Span) -> list[str]:
         peak = float(np.nanmax(columns))
         top = max(peak, SHARE_TOP_MIN) if is_share else max(peak, 0.001)
         y = len(charts) * (CHART_PX + GAP_PX)
-        charts.append(
-            f'<text x="{LABELS_PX - 8}" y="{y + 22}" text-anchor="end">{label}</text>'
-            f'<text class="scale" x="{LABELS_PX - 8}" y="{y + 39}" text-anchor="end">'
-            f"peak {percent(peak) if is_share else milliseconds(peak)}</text>"
-            f'<rect class="lane" x="{LABELS_PX}" y="{y}" width="{PLOT_PX}" height="{CHART_PX}"/>'
-            f'<path class="{kind}" d="{_area(columns / top, y)}"/>'
-        )
+        scale = f"peak {percent(peak) if is_share else milliseconds(peak)}"
+        charts.append(f'{_frame(label, scale, y)}<path class="{kind}" d="{_area(columns / top, y)}"/>')
     return charts
 
 

@@ -1,5 +1,6 @@
 """Formats a `Review` as the page of `iace report --html`."""
 
+from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
@@ -10,12 +11,13 @@ from controller.views.past.events import PastEvent
 from controller.views.past.explanation import finding_rows
 from controller.views.past.repairs import repair_outcome, repair_sentences
 from controller.views.past.review import Disturbance, Incident, Review, instant_of
-from controller.views.past.review_charts import milliseconds, timeline_svg
+from controller.views.past.review_charts import kpis_svg, milliseconds, timeline_svg
 from controller.views.past.service_counts import Course, Instant, Served, StoredCounts
 from controller.views.report.event_text import by_hand, named, texts, times, vocabulary
 from controller.views.report.page import Rows, elements, filled, html_text, table
 from controller.views.report.problem_history import problems_text
 from controller.views.report.request_totals import range_text, spared_range, totals_fields, totals_notes, totals_rows
+from controller.views.status.event_index import TRIALS
 from metrics.findings import Finding
 from metrics.fleet.detector.signals import ERRORS
 from metrics.number_text import counted, percent
@@ -52,6 +54,7 @@ def review_html(review: Review, counts: StoredCounts, source: str) -> str:
         for number, problem in enumerate(items, start=1)
         if number > len(items) - DETAILS_MAX
     ]
+    others = [past for past in review.other_events if past.event.kind not in TRIALS]
     return filled(
         "review_page.html",
         source=html_text(f"{source}, {date_time(review.start.unix_s)} to {date_time(review.end.unix_s)}"),
@@ -59,10 +62,11 @@ def review_html(review: Review, counts: StoredCounts, source: str) -> str:
         totals=_totals_html(period_totals(review, counts)),
         caveats=elements("p", _caveats(review, counts)),
         summary=_summary(review, items),
+        cluster=_cluster(review, counts),
         problems=_problems(review),
         overview="\n".join(_overview(review)),
         sections="\n".join(sections),
-        other_events=_event_list(review.other_events) or "<p>There are none.</p>",
+        other_events=_event_list(others) or "<p>There are none.</p>",
     )
 
 
@@ -108,7 +112,8 @@ def headline(review: Review) -> str:
     by_operators = {isolation.node for isolation in isolations if isolation.by != POLICY}
     kept_servers = {incident.server for incident in review.incidents if not incident.isolations}
     verb = _isolated(review)
-    sentences = [f"{counted(len(review.incidents), 'incident')}."] if review.incidents else []
+    sentences = list(_healing(review))
+    sentences += [f"{counted(len(review.incidents), 'incident')}."] if review.incidents else []
     sentences.append(f"IACE {verb} {counted(len(drained), noun)}." if drained else f"IACE {verb} no {noun}.")
     if lowered := isolated - drained:
         sentences.append(f"It lowered the weight of {counted(len(lowered), noun)}.")
@@ -131,6 +136,29 @@ def headline(review: Review) -> str:
     return " ".join([*sentences, *repair_sentences(repairs, review.failed_programs)])
 
 
+def _trial_events(review: Review) -> list[PastEvent]:
+    return [past for past in review.other_events if past.event.kind in TRIALS]
+
+
+def _healing(review: Review) -> Iterator[str]:
+    """How many changes of the parameters IACE has tried and kept."""
+    kinds = Counter(past.event.kind for past in _trial_events(review))
+    if tried := kinds[EventKind.TRIAL_STARTED]:
+        kept = kinds[EventKind.TRIAL_KEPT]
+        yield f"To heal the system, IACE tried {counted(tried, 'change')} of its parameters, and kept {kept or 'none'}."
+    if kinds[EventKind.HEALING_UNDONE]:
+        yield "It did worse than before, so IACE decided to restore your values."
+
+
+def _cluster(review: Review, counts: StoredCounts) -> str:
+    """The trials of a system with parameters, and the charts of its KPIs; "" for a fleet."""
+    if review.system == "fleet":
+        return ""
+    trials, charts = _event_list(_trial_events(review)), kpis_svg(review, counts)
+    note = '<p class="note">Each chart spans its lowest to its highest value, over the system\'s own time.</p>'
+    return (trials and f"<h2>Healing</h2>{trials}") + (charts and f"<h2>KPIs and parameters</h2>{note}{charts}")
+
+
 def _isolated(review: Review) -> str:
     return vocabulary(review.system).words["isolated"]
 
@@ -149,7 +177,7 @@ def _caveats(review: Review, counts: StoredCounts) -> Iterator[str]:
             yield f"IACE has recorded nothing since {date_time(from_s)}, so this page does not know what happened then."
     if len(review.gaps) > GAPS_SHOWN:
         yield f"The timelines show {counted(len(review.gaps) - GAPS_SHOWN, 'shorter interruption')}."
-    if not review.courses:
+    if not review.courses and review.system == "fleet":
         yield "No counts of requests are stored for this time, so this page cannot show what users got."
     yield from (f"Some counts could not be read: {problem}" for problem in counts.problems)
 

@@ -180,6 +180,19 @@ class StoredCounts:
             self._note(error)
             return RequestTotals()
 
+    def curves(self, start_s: float, end_s: float, steps: int) -> dict[str, list[Sample]]:
+        """The means of each KPI and parameter in a span of plant time, by the names of their series."""
+        if self._telemetry is None or end_s <= start_s:
+            return {}
+        step_s = max((end_s - start_s) / steps, 1.0)
+        from_ns, until_ns, step_ns = (round(seconds * NS_PER_S) for seconds in (start_s, end_s, step_s))
+        names = sorted(name for name in self._series if name.startswith(("kpi.", "parameter.")))
+        try:
+            return {name: self._telemetry.aggregate(name, from_ns, until_ns, step_ns, Aggregate.MEAN) for name in names}
+        except IaceError as error:
+            self._note(error)
+            return {}
+
     def memory(self, service: str) -> ServiceMemory | None:
         """What the daemon remembers of a service; "" is the only one that it governs."""
         if service:

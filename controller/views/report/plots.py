@@ -61,6 +61,7 @@ _HEALTHY_LIMIT = "#bf8700"
 _CRITICAL_LIMIT = "#cf222e"
 _PARAMETER_COLOURS = ("#8250df", "#bf3989")  # of the curves in one row
 _GOOD, _REPAIRED = "#1a7f37", "#bc4c00"
+_HARM = Kpi("gravity", "1", "", meaning="the harm of the worst node in service")
 
 _RIBBON: Mapping[Phase, tuple[str, str]] = {
     Phase.PHASE_I: ("I", "#c6dbef"),
@@ -85,6 +86,12 @@ class Mark:
     style: tuple[float, ...] | None
 
 
+@dataclass(frozen=True, slots=True)
+class _Curve:
+    kpi: Kpi
+    values: Sequence[float]
+
+
 MARKS: Mapping[EventKind, Mark] = {
     EventKind.ISOLATION_VERIFIED: Mark("isolated", "#d55e00", SOLID),
     EventKind.RESTORATION_VERIFIED: Mark("readmitted", "#009e73", SOLID),
@@ -100,8 +107,11 @@ MARKS: Mapping[EventKind, Mark] = {
 def kpis_png(record: RunRecord) -> bytes:
     """The picture as PNG; without data it contains a note."""
     history = record.history
-    plotted = shown(PLOTTED, record.catalogue, history.values)
+    names = shown(PLOTTED, record.catalogue, history.values)
+    plotted = [_Curve(record.catalogue[name], history.values.get(name, [])) for name in names]
     isolations = _isolations(record)
+    if isolations and any(map(math.isfinite, history.harm)):  # one bad node barely moves the KPIs of a large cluster
+        plotted.insert(0, _Curve(_HARM, history.harm))
     lanes = list(dict.fromkeys(isolation.node for isolation in isolations))[:_LANES_MAX]
     first = _TOP + _RIBBON_HEIGHT + len(lanes) * _LANE + _ROW - _ROW_HEIGHT
     parameter_rows = _parameter_rows(history)
@@ -117,10 +127,11 @@ def kpis_png(record: RunRecord) -> bytes:
         top = _TOP + _RIBBON_HEIGHT + number * _LANE + 2 * PT
         lane = Box(_LEFT, top, _RIGHT, top + _LANE - 2 * PT)
         _lane(canvas, lane, time, node, [isolation for isolation in isolations if isolation.node == node])
-    for row, subject in enumerate((*plotted, *parameter_rows)):
+    rows: list[_Curve | tuple[str, ...]] = [*plotted, *parameter_rows]
+    for row, subject in enumerate(rows):
         top = first + row * _ROW
         box = Box(_LEFT, top, _RIGHT, top + _ROW_HEIGHT)
-        if isinstance(subject, str):
+        if isinstance(subject, _Curve):
             _kpi(canvas, box, record, time, subject)
         else:
             parameter_row(canvas, box, record, time, subject)
@@ -204,9 +215,8 @@ def _bands(canvas: Canvas, box: Box, history: KpiHistory, time: Axis, *, alpha: 
         canvas.area(box._replace(left=time.at(start), right=time.at(end)), colour, alpha)
 
 
-def _kpi(canvas: Canvas, box: Box, record: RunRecord, time: Axis, name: str) -> None:
-    history, kpi = record.history, record.catalogue[name]
-    values = history.values.get(name, [])
+def _kpi(canvas: Canvas, box: Box, record: RunRecord, time: Axis, curve: _Curve) -> None:
+    history, kpi, values = record.history, curve.kpi, curve.values
     finite = [value for value in values if math.isfinite(value)]
     _bands(canvas, box, history, time, alpha=0.2)
     _heading(canvas, box, kpi)
@@ -216,7 +226,7 @@ def _kpi(canvas: Canvas, box: Box, record: RunRecord, time: Axis, name: str) -> 
         _marks(canvas, box, record, time)
         frame(canvas, box, scale, whole_numbers=kpi.limit is None)
         points = [(time.at(at_s), value) for at_s, value in zip(history.plant_time_s, values, strict=False)]
-        canvas.curve(box, parts(points, scale, stepped=name in COUNTED), LINE, 1.4)
+        canvas.curve(box, parts(points, scale, stepped=kpi.name in COUNTED), LINE, 1.4)
         _last(canvas, box, scale, kpi, values[-1])
     else:
         _marks(canvas, box, record, time)

@@ -11,6 +11,8 @@ from collections import Counter
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 
+import numpy as np
+
 from controller.views.report.documents import PlantDescription, RefusalGroup
 from controller.views.report.plant_calendar import PlantCalendar
 from controller.views.report.timeline import Timeline, timeline
@@ -83,10 +85,12 @@ class KpiHistory:
     # values by KPI name, one for each tick; NaN if unknown
     values: dict[str, list[float]] = field(default_factory=dict)
     parameters: list[Parameters | None] = field(default_factory=list)  # of each tick; None if the plant has none
+    harm: list[float] = field(default_factory=list)  # the gravity of the worst node in service; NaN outside a cluster
 
     def append(self, assessment: Assessment, phase: Phase, parameters: Parameters | None = None) -> None:
         """Add one tick."""
         self.parameters.append(parameters)
+        self.harm.append(_worst_gravity(assessment))
         ticks = len(self.plant_time_s)
         self.plant_time_s.append(assessment.plant_time_s)
         self.phases.append(phase)
@@ -119,8 +123,14 @@ class KpiHistory:
     def trim(self, ticks_max: int) -> None:
         """Keep only the latest `ticks_max` ticks."""
         del self.plant_time_s[:-ticks_max], self.phases[:-ticks_max], self.parameters[:-ticks_max]
-        for series in self.values.values():
+        for series in (self.harm, *self.values.values()):
             del series[:-ticks_max]
+
+
+def _worst_gravity(assessment: Assessment) -> float:
+    if assessment.work is None or assessment.findings is None:
+        return math.nan
+    return float(np.fmax.reduce(assessment.findings.shown_scores()[assessment.active], initial=math.nan))
 
 
 @dataclass(slots=True)

@@ -36,12 +36,16 @@ class EventIndex:
         isolations: the data of each node's latest isolation, with its reason.
         confirmations: the data of the event that has last confirmed each server or group to be bad.
         changes: the latest events that may have caused a problem, oldest first.
+        tested: the node that IACE makes fail in a self-test; None at other times.
+        tests: the numbers of the events about such a node, in the latest self-test.
     """
 
     seq: int = -1
     isolations: Mapping[NodeId, Mapping[str, Any]] = field(default_factory=dict)
     confirmations: Mapping[str, Mapping[str, Any]] = field(default_factory=dict)
     changes: Sequence[Recorded] = ()
+    tested: NodeId | None = None
+    tests: tuple[int, ...] = ()
 
     def service_of(self, server: NodeId) -> str | None:
         """The short name of a server's service, if its latest isolation or confirmation names one."""
@@ -55,13 +59,20 @@ class EventIndex:
             return self
         isolations = dict(self.isolations)
         confirmations = dict(self.confirmations)
-        for event in (recorded.event for recorded in new):
+        tested, tests = self.tested, self.tests
+        for seq, event in ((recorded.seq, recorded.event) for recorded in new):
+            if event.kind is E.PROBE_INTENDED and "node" in event.data:
+                tested, tests = event.data["node"], ()
+            elif event.kind is E.PROBE_ENDED:
+                tested = None
+            elif tested is not None and event.data.get("node") == tested:
+                tests += (seq,)
             if event.kind is E.ISOLATION_INTENDED:
                 _put_last(isolations, event.data["node"], _with_first_reason(event.data, isolations))
             elif event.kind is E.GRAVITY_WELL_CONFIRMED:
                 _put_last(confirmations, str(event.data["subject"]), event.data)
         changes = [*self.changes, *(recorded for recorded in new if shown_kind(recorded.event) in CHANGES)]
-        return type(self)(new[-1].seq, isolations, confirmations, changes[-CHANGES_CONSIDERED:])
+        return type(self)(new[-1].seq, isolations, confirmations, changes[-CHANGES_CONSIDERED:], tested, tests)
 
 
 def _with_first_reason(data: Mapping[str, Any], isolations: _Latest) -> Mapping[str, Any]:

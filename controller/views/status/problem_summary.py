@@ -49,14 +49,14 @@ def summary(status: DaemonStatus, problems: Sequence[ShownProblem]) -> SummaryFi
     """The part of the status that says what is wrong."""
     ranked = clusters(status, 1)
     out = nodes(status, OUT_LISTED)
-    described = _problems(problems, status, out)
-    if any(fields["alert"] in _BLIND for fields in described):
-        for fields in described:
+    listed = _problems(problems, status, out)
+    if any(fields["alert"] in _BLIND for fields in listed):
+        for fields in listed:
             if fields["remedies"]:
                 fields["what"] += ", as last seen"
                 fields["headline"] += ", as last seen"
     # Problems about a KPI come last: they say that something is wrong, and the others what it is.
-    described.sort(
+    listed.sort(
         key=lambda fields: (
             fields["alert"] not in _BLIND,
             _SEVERITIES.index(fields["severity"]),
@@ -71,13 +71,18 @@ def summary(status: DaemonStatus, problems: Sequence[ShownProblem]) -> SummaryFi
     return {
         "out_nodes": [_out_node(status, node) for node in out],
         "worst_cluster": ranked[0] if ranked and ranked[0]["stands_out"] else None,
-        "problems": described,
+        "problems": listed,
         "held_back": _held_back(status, status.refused(status.now_s - HELD_BACK_S)),
         "unknown": [name for name, verdict in verdicts.items() if verdict.persistent is KpiStatus.UNKNOWN],
         "unpublished": [] if status.assessment is None else sorted(status.assessment.unpublished),
         "worse_since": None if worse_s is None else iso_time(worse_s),
         "changes": earlier + dated_events(latest, status.calendar),
     }
+
+
+def described(status: DaemonStatus, problems: Sequence[ShownProblem]) -> list[ProblemFields]:
+    """The problems as JSON values, in their order."""
+    return _problems(problems, status, nodes(status, OUT_LISTED) if problems else ())
 
 
 def explained_kpi(status: DaemonStatus, kpi: Kpi, problems: Sequence[ShownProblem]) -> ExplanationFields:

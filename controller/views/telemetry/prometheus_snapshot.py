@@ -241,6 +241,7 @@ def snapshot(
     }
     return ExportSnapshot(
         **{"state": Phase.IDLE.value, **values},
+        state_number=Phase(values.get("state", Phase.IDLE)).number,
         states=tuple(phase.value for phase in Phase),
         phase_results=_phase_results(record),
         phase_durations_s={result.phase.value: result.ended_s - result.started_s for result in record.phases},

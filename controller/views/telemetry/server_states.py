@@ -1,5 +1,6 @@
 """Translates the governor's `Status` into the names and counts that the API, the metrics and the stores have."""
 
+import math
 from collections import Counter
 from collections.abc import Mapping
 from types import MappingProxyType
@@ -10,6 +11,7 @@ from numpy.typing import NDArray
 from metrics.assessment import Assessment
 from metrics.export.snapshot import ServiceSample
 from metrics.findings import Verdict
+from metrics.fleet.service_times import known_ms, mean_times
 from metrics.observation import NodeId, ServiceId
 from state.governor_inputs import NodeView, view_nodes
 from state.journal.records import NodeStatus
@@ -87,6 +89,9 @@ def service_samples(
     waiting = Counter(request.service for request in status.requests.values())
     blocked = Counter(server.service for server in status.servers.values() if server.blocked_by is not None)
     by_kpi = [(kpi, values.tolist()) for kpi, values in shares.items()]
+    counts = view.findings.counts
+    times_ms = mean_times(counts, topology.service_of.astype(np.intp), len(topology.services)).time_ms.tolist()
+    accounts = list(map(view.findings.account, range(len(topology.services))))
     return tuple(
         ServiceSample(
             service=name,
@@ -104,6 +109,9 @@ def service_samples(
             outage=service.outage is not None,
             release_failing=service.release is not None,
             avoidable=avoidable.get(name, 0.0),
+            requests_per_s=account.requests / account.window_s if (account := accounts[index]) else math.nan,
+            response_s=(known_ms(times_ms[index]) or math.nan) / 1000.0,
+            usual_s=counts.usual[name].measured_ms / 1000.0 if name in counts.usual else math.nan,
         )
         for index, (name, service) in enumerate(status.services.items())
     )

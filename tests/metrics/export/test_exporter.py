@@ -18,7 +18,17 @@ from prometheus_client.parser import text_string_to_metric_families as parse_tex
 from controller.views.telemetry.final_metrics import FinalMetrics
 from metrics.errors import StoreFailedError
 from metrics.export.exporter import Exporter, gateway_name
-from metrics.export.snapshot import Durations, ExportSnapshot, NodeSample, ProblemSample, RepeatedChecks, ServiceSample
+from metrics.export.snapshot import (
+    ActionRow,
+    Durations,
+    ExportSnapshot,
+    NodeSample,
+    ProblemSample,
+    RepeatedChecks,
+    ServiceSample,
+    StatusRow,
+    Urgency,
+)
 from metrics.kpi import CATALOGUE
 from metrics.limit_forecast import LimitForecast
 from metrics.store.writer import StoreAccounts
@@ -38,6 +48,7 @@ def full_snapshot(**changes):
     return replace(
         ExportSnapshot(
             state="GOVERNING",
+            state_number=4,
             states=("IDLE", "GOVERNING", "SAFE_MODE"),
             plant_requests=Durations((0.1, 1.0), (3, 2, 1), 4.5),
             ticks=Durations((0.1, 1.0), (0, 4, 0), 1.25),
@@ -69,7 +80,19 @@ def full_snapshot(**changes):
                     without={("slow_ratio", "slow"): 0.003, ("error_ratio", "errors"): math.nan},
                 ),
             ),
-            services=(ServiceSample(NASTY, 8, out=1, shares={"error_ratio": 0.01, "slow_ratio": 0.02}),),
+            services=(
+                ServiceSample(
+                    NASTY,
+                    8,
+                    out=1,
+                    shares={"error_ratio": 0.01, "slow_ratio": 0.02},
+                    requests_per_s=50.0,
+                    response_s=0.04,
+                    usual_s=0.03,
+                ),
+            ),
+            statuses=(StatusRow("IaceNodeIsolated", "shop", NASTY, "Repair n1", Urgency.TODAY, 1_700_000_100.0, "00"),),
+            actions=(ActionRow("helped", "shop", NASTY, 1_700_000_200.0),),
             problems=(ProblemSample("IaceNodeIsolated", "n1", "shop", "n1", NASTY, "Repair n1"),),
             problems_open=1,
             isolations={"coherence": 2},

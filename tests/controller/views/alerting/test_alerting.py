@@ -10,7 +10,6 @@ from pathlib import Path
 
 import pytest
 import yaml
-from dashboards import selectors
 from night import at_night
 from prometheus_client import make_wsgi_app
 
@@ -21,6 +20,7 @@ from metrics.export.snapshot import Durations, ExportSnapshot, ProblemSample
 from metrics.kpi import EVERY_KPI, OWN_KPI, Side
 from state.problems.controller_conditions import CHECKS
 from state.problems.problem import SubjectKind
+from testbed.grafana.dashboards import selectors
 from testbed.real import real_servers
 from testbed.real.downloads import stack_prometheus
 from testbed.real.waiting import until

@@ -232,3 +232,18 @@ def test_an_isolation_that_did_not_help_has_no_estimate(tmp_path):
     assert [isolation.helped for isolation in review.incidents[0].isolations] == [False]
     page = review_html(replace(review, system="fleet"), StoredCounts(store, None, PlantCalendar()), "test")
     assert "IACE cannot tell what taking requests from web-2 has spared" in page
+
+
+def test_the_page_of_a_cluster_begins_with_its_healing_and_has_the_charts(tmp_path, monkeypatch):
+    """IACE's self-test is no incident, and a parameter that has not changed has no chart."""
+    monkeypatch.chdir(tmp_path)
+    assert main(["run", "--scenario", "heal-lambda"]) == 0
+    assert main(["report", "--html", "page.html"]) == 0
+    page = (tmp_path / "page.html").read_text(encoding="utf-8")
+    assert re.search(
+        r'"lead">To heal the system, IACE tried \d changes? of its parameters, and kept \d\. IACE iso', page
+    )
+    assert re.findall(r"<h2>(.*?)<", page)[:2] == ["Healing", "KPIs and parameters"]
+    labels = set(re.findall(r'text-anchor="end">(.*?)<', page))
+    assert {"coherence", "GAS", "I_eff", "HARU λ1"} <= labels
+    assert not any("CAF" in label for label in labels)

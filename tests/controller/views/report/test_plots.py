@@ -35,6 +35,15 @@ def test_the_picture_shows_isolations_and_trials(healthy_run, eventful_run):
     assert not has(quiet, isolated)
 
 
+def test_harm_gets_a_row_only_in_a_run_with_a_bad_node(healthy_run, eventful_run):
+    def grows(record):
+        height = len(pixels(kpis_png(record)))
+        record.history.harm = [2.0] * len(record.history.plant_time_s)
+        return len(pixels(kpis_png(record))) > height
+
+    assert (grows(healthy_run), grows(eventful_run)) == (False, True)
+
+
 def test_a_run_with_a_bad_server_is_not_green(healthy_run, eventful_run):
     """A successful run has a green title only if no bad node was isolated; test faults do not count."""
 

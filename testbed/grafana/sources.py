@@ -8,7 +8,16 @@ from urllib.error import HTTPError
 from urllib.parse import urlencode
 from urllib.request import urlopen
 
-from dashboards import SCRAPE_INTERVAL_S, builtins, filled, is_prometheus, is_table, legend_of, query_of, step_of
+from testbed.grafana.dashboards import (
+    SCRAPE_INTERVAL_S,
+    builtins,
+    filled,
+    is_prometheus,
+    is_table,
+    legend_of,
+    query_of,
+    step_of,
+)
 
 TIMEOUT_S = 120.0
 
@@ -39,14 +48,19 @@ class Sources:
         return frames
 
     def options(self, variable, variables, time_range):
-        """Return the values that a variable with a query offers."""
-        if not is_prometheus(variable):
-            variables = builtins(*time_range, SCRAPE_INTERVAL_S) | variables
-            answer = self._influxdb(filled(variable["query"], variables, for_promql=False))
-            return [row[1] for series in answer for row in series["values"]]
-        selector, label = re.fullmatch(r"label_values\((.+), (\w+)\)", variable["query"]["query"]).groups()
-        arguments = {"start": time_range[0], "end": time_range[1], "match[]": filled(selector, variables)}
-        return self._prometheus(f"label/{label}/values", **arguments)
+        """Return the text of each value that a variable with a query offers, in their order."""
+        query = filled(variable["query"]["query"], builtins(*time_range, SCRAPE_INTERVAL_S) | variables)
+        if labelled := re.fullmatch(r"label_values\((.+), (\w+)\)", query):
+            arguments = {"start": time_range[0], "end": time_range[1], "match[]": labelled[1]}
+            return {value: value for value in self._prometheus(f"label/{labelled[2]}/values", **arguments)}
+        # "Prometheus template variables": each series is a line, from which the pattern takes a value and its text.
+        answer = self._prometheus("query", query=query.removeprefix("query_result"), time=time_range[1])
+        lines = (
+            ", ".join(f'{name}="{text}"' for name, text in series["metric"].items()) for series in answer["result"]
+        )
+        pattern = re.compile(variable["regex"][1:-1].replace("(?<", "(?P<"))
+        texts = {match["value"]: match.groupdict().get("text", match["value"]) for match in map(pattern.search, lines)}
+        return dict(sorted(texts.items(), key=lambda item: item[1].lower())) if variable["sort"] else texts
 
     def _series(self, query, target, time_range, step_s):
         """Yield the fields of each series. A range is aligned to its steps, and a step without a sample is null."""

@@ -1,24 +1,24 @@
-"""Shows a dashboard as an operator would see it: the texts and colours of its tiles, tables and timelines.
+"""Shows a dashboard as an operator would see it: as a picture, or as the texts and colours of its panels.
 
-Grafana's library `@grafana/data` computes them, under Node. The panels' drawing code is not in it, so the rules that
-matter are here, each with the page of Grafana's documentation that states it.
+Grafana's libraries compute them, in Chromium. Where they lack a rule, it is here, with the page of Grafana's
+documentation that states it.
 """
 
 import json
-import os
 import shutil
 import subprocess
 from contextlib import contextmanager
+from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import quote
 
-from dashboards import is_prometheus, panels_of, thresholds
-from grafana_sources import with_labels
-
+from testbed.grafana.dashboards import filled, is_prometheus, panels_of, thresholds
+from testbed.grafana.sources import with_labels
 from testbed.real.downloads import cached, run
-from testbed.repository import ROOT
 
-PACKAGE = ROOT / "tests" / "dashboards" / "grafana"
+PACKAGE = Path(__file__).parent
+ROW_PX = 38
+HEAD_PX = 88
 
 
 class Shown(NamedTuple):
@@ -39,25 +39,33 @@ class Cell(NamedTuple):
 
 @contextmanager
 def grafana_library():
-    """Yields a function that applies a panel's settings to data frames; see display.cjs."""
+    """Yields a function that sends a request to `page.jsx` in Chromium, and returns its answer."""
 
     def install(folder):
         for file in PACKAGE.glob("package*.json"):
             shutil.copy(file, folder)
         run("npm", "ci", "--legacy-peer-deps", "--ignore-scripts", "--no-audit", "--no-fund", cwd=folder)
 
-    modules = cached("grafana", (PACKAGE / "package-lock.json").read_text(), install) / "node_modules"
-    environment = os.environ | {"NODE_PATH": str(modules), "LC_ALL": "en_US.UTF-8"}
-    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "encoding": "utf-8"}
-    with subprocess.Popen(["node", PACKAGE / "display.cjs"], env=environment, **pipes) as node:
+    def bundle(folder):
+        (folder / "node_modules").symlink_to(modules)
+        for file in scripts:
+            shutil.copy(file, folder)
+        run("node", "browser.mjs", "build", cwd=folder)
 
-        def display(panel, frames):
-            print(json.dumps({"panel": panel, "frames": frames}), file=node.stdin, flush=True)
+    lock = (PACKAGE / "package-lock.json").read_text()
+    modules = cached("grafana", lock, install) / "node_modules"
+    scripts = [PACKAGE / "page.jsx", PACKAGE / "browser.mjs"]
+    folder = cached("grafana-page", lock + "".join(file.read_text() for file in scripts), bundle)
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "encoding": "utf-8"}
+    with subprocess.Popen(["node", "browser.mjs", shutil.which("chromium")], cwd=folder, **pipes) as node:
+
+        def ask(request):
+            print(json.dumps(request), file=node.stdin, flush=True)
             answer = json.loads(node.stdout.readline())
             assert "error" not in answer, answer["error"]
             return answer
 
-        yield display
+        yield ask
 
 
 class View:
@@ -73,7 +81,9 @@ class View:
         self._sources = sources
         self._board = board
         self._time_range = time_range
+        self._chosen = chosen
         self._variables = {}
+        self._texts = {}  # of the variables' values
         self.panels = {panel["title"]: panel for panel in panels_of(board)}
         self.options = {}
         for variable in board["templating"]["list"]:
@@ -141,25 +151,81 @@ class View:
             marks += [(at_ms / 1000, text) for at_ms, text in zip(times["values"], texts, strict=True) if text]
         return sorted(marks)
 
-    def frames(self, panel):
-        """Return the answers to a panel's queries."""
-        return self._sources.frames(panel, self._variables, self._time_range)
+    def frames(self, panel, **repeated):
+        """Return the answers to a panel's queries; `repeated` has the value for one copy of a repeated panel."""
+        return self._sources.frames(panel, self._variables | repeated, self._time_range)
+
+    def draw(self, file, width, *, opens_rows=False):
+        """Write the dashboard as a PNG that is so many pixels wide, and return what cannot be read in it."""
+        items = []
+        shift = 0  # by opened rows, and by further lines of a repeated panel
+        for top in self._board["panels"]:
+            for panel in (top, *(top.get("panels", ()) if opens_rows else ())):
+                copies = list(self._copies(panel, panel["gridPos"] | {"y": panel["gridPos"]["y"] + shift}))
+                shift += copies[-1]["y"] - copies[0]["y"]
+                items += copies
+            if top["type"] == "row":
+                shift = max(item["y"] + item["h"] for item in items) - top["gridPos"]["y"] - 1
+        variables = (variable for variable in self._board["templating"]["list"] if variable["name"] in self.options)
+        controls = [f"{variable['label']}: {self._shown(variable)}" for variable in variables]
+        controls += (f"{mark['name']}: {mark['iconColor']} marks" for mark in self._board["annotations"]["list"])
+        height = HEAD_PX + ROW_PX * max(item["y"] + item["h"] for item in items)
+        screen = {"title": self._board["title"], "controls": [*controls, self._board["links"][0]["title"]]}
+        screen |= {"file": str(Path(file).absolute()), "width": width, "height": height, "range": self._time_range}
+        return self._display(screen | {"items": items})["faults"]
+
+    def _copies(self, panel, place):
+        """Yield a panel with its place and its data. "Configure repeating panels": one for each value, side by side."""
+        if panel["type"] == "row":
+            yield place | {"panel": {"type": "row", "title": panel["title"]}}
+            return
+        marks = [
+            {"at_s": at_s, "colour": mark["iconColor"]}
+            for mark in self._board["annotations"]["list"]
+            if panel["id"] in mark["filter"]["ids"]
+            for at_s, _ in self.annotations(mark["name"])
+        ]
+        name = panel.get("repeat")
+        values = (name and self._variables[name]) or [""]
+        in_line = min(len(values), panel.get("maxPerRow", 1))
+        for number, value in enumerate(values):
+            repeated = {name: [value]} if name else {}
+            texts = {
+                key: self._texts.get(chosen[0], chosen[0])
+                for key, chosen in (self._variables | repeated).items()
+                if chosen
+            }
+            width = place["w"] / in_line
+            yield place | {
+                "x": place["x"] + number % in_line * width,
+                "y": place["y"] + number // in_line * place["h"],
+                "w": width,
+                "panel": panel | {"title": filled(panel["title"], texts)},
+                "frames": self.frames(panel, **repeated),
+                "marks": marks,
+            }
+
+    def _shown(self, variable):
+        is_all = variable.get("includeAll") and variable["name"] not in self._chosen
+        return "All" if is_all else " + ".join(self._variables[variable["name"]])
 
     def _displayed(self, title):
-        return self._display(self.panels[title], self.frames(self.panels[title]))
+        return self._display({"panel": self.panels[title], "frames": self.frames(self.panels[title])})
 
     def _value(self, variable, chosen):
         """Return a variable's selected options, or its custom text for "All"."""
         name = variable["name"]
         if variable["type"] == "custom":
-            options = [option.rpartition(" : ")[2] for option in variable["query"].split(",")]
+            options = variable["query"].split(",")
         else:
-            options = self._sources.options(variable, self._variables, self._time_range)
+            texts = self._sources.options(variable, self._variables, self._time_range)
+            self._texts |= texts
+            options = list(texts)
         if not variable.get("hide"):
             self.options[name] = options
         if name in chosen:
             return [chosen[name]]
-        return variable.get("allValue", options) if variable["includeAll"] else options[:1]
+        return variable.get("allValue", options) if variable.get("includeAll") else options[:1]
 
 
 def _cells(field):

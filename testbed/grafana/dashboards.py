@@ -12,9 +12,9 @@ FILES = sorted((ROOT / "grafana" / "dashboards").glob("*.json"))
 BOARDS = [json.loads(path.read_text(encoding="utf-8")) for path in FILES]
 SCRAPE_INTERVAL_S = 2.0  # as prometheus/prometheus.yml has it, and the provisioned data source says
 POINTS_MAX = 400
-STEPS_S = (2, 5, 10, 15, 20, 30, 60)  # to which Grafana rounds an interval
+STEPS_S = (2, 5, 10, 15, 20, 30, 60, 120, 300, 600, 1800, 3600, 86400)  # to which Grafana rounds an interval
 
-_VARIABLE = re.compile(r"\$(?:\{(\w+)(?::\w+)?\}|(\w+))")
+_VARIABLE = re.compile(r"\$(?:\{(\w+)(?::\w+)?\}|([A-Za-z_]\w*))")
 _SPECIAL = re.compile(r"([\\$^*{}\[\]'+?.()|])")
 
 
@@ -61,6 +61,7 @@ def builtins(start_s, end_s, step_s):
         "__interval": f"{step_s:.0f}s",
         "__rate_interval": f"{max(step_s + SCRAPE_INTERVAL_S, 4 * SCRAPE_INTERVAL_S):.0f}s",
         "__range": f"{end_s - start_s:.0f}s",
+        "__range_s": f"{end_s - start_s:.0f}",
         "timeFilter": f"time >= {start_s * 1000:.0f}ms AND time <= {end_s * 1000:.0f}ms",
     }
 
@@ -83,7 +84,7 @@ def filled(text, variables, *, for_promql=True):
 
 def selectors(query):
     """Return each vector selector of a PromQL query that contains Grafana's variables; ValueError if it is invalid."""
-    variables = dict.fromkeys(("job", "instance", "plant", "service", "server", "cluster", "node"), ".+")
+    variables = dict.fromkeys(("job", "instance", "plant", "service", "server", "cluster", "node", "kpi"), ".+")
     nodes = []
     promql_parser.walk(promql_parser.parse(filled(query, {**builtins(0.0, 3600.0, 10), **variables})), nodes.append)
     return [node for node in nodes if isinstance(node, promql_parser.VectorSelector)]
