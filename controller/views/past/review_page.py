@@ -13,11 +13,10 @@ from controller.views.past.repairs import repair_outcome, repair_sentences
 from controller.views.past.review import Disturbance, Incident, Review, instant_of
 from controller.views.past.review_charts import kpis_svg, milliseconds, timeline_svg
 from controller.views.past.service_counts import Course, Instant, Served, StoredCounts
-from controller.views.report.event_text import by_hand, named, texts, times, vocabulary
+from controller.views.report.event_text import TRIALS, by_hand, named, texts, times, vocabulary
 from controller.views.report.page import Rows, elements, filled, html_text, table
 from controller.views.report.problem_history import problems_text
 from controller.views.report.request_totals import range_text, spared_range, totals_fields, totals_notes, totals_rows
-from controller.views.status.event_index import TRIALS
 from metrics.findings import Finding
 from metrics.fleet.detector.signals import ERRORS
 from metrics.number_text import counted, percent

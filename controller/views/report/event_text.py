@@ -33,6 +33,13 @@ _UNCHANGED = 0.75  # ratio of two shares of bad requests from which they show th
 NAMED_MAX = 10  # maximum number of names in a sentence
 _NOT_A_RESULT = re.compile(r"ticks|violation|objective|delta_entropy|.*_se")  # among the figures of a trial
 _OUTPUT_MAX = 200  # characters of a program's output in a sentence
+TRIALS = frozenset(  # the events that tell of healing
+    {
+        *(EventKind.TRIAL_STARTED, EventKind.TRIAL_STEERED, EventKind.TRIAL_KEPT, EventKind.PARAMETERS_RESET),
+        *(EventKind.ROLLBACK_INTENDED, EventKind.ROLLBACK_FAILED),
+        *(EventKind.HEALING_EXHAUSTED, EventKind.HEALING_UNDONE, EventKind.HEALING_REVIEWED),
+    }
+)
 
 
 class _Figure(float):

@@ -5,17 +5,13 @@ from dataclasses import dataclass, field
 from itertools import takewhile
 from typing import Any, Self
 
-from controller.views.report.event_text import shown_kind
+from controller.views.report.event_text import TRIALS, shown_kind
 from controller.views.report.run_record import Recorded
 from metrics.observation import NodeId
 from state.machine.event import EventKind as E
 
 SUBJECTS_MAX = 3600  # the latest ones, since autoscaled servers get new names forever
 CHANGES_CONSIDERED = 200  # the latest ones
-TRIALS = frozenset(
-    {E.TRIAL_STARTED, E.TRIAL_STEERED, E.TRIAL_KEPT, E.ROLLBACK_INTENDED, E.ROLLBACK_FAILED, E.HEALING_EXHAUSTED}
-)
-TRIALS |= {E.HEALING_UNDONE, E.HEALING_REVIEWED, E.PARAMETERS_RESET}
 ACTS = TRIALS | {E.ISOLATION_INTENDED, E.ISOLATION_FAILED, E.ISOLATION_JUDGED, E.RESTORATION_INTENDED}
 ACTS |= {E.STORM_DETECTED, E.SENSORS_DOUBTED, E.SAFE_MODE_LEFT, E.ZONE_SHIFT_STARTED, E.ZONE_SHIFT_ENDED}  # by IACE
 ACTS |= {E.REPAIR_PROGRAM_INTENDED, E.REPAIR_JUDGED}

@@ -14,11 +14,11 @@ from controller.views.answers.problems import HeldBackFields, ProblemFields
 from controller.views.answers.servers import NodeFields, OutFields
 from controller.views.answers.status import SummaryFields
 from controller.views.api.telemetry import limit_fields
-from controller.views.report.event_text import shown_kind, why_refused
+from controller.views.report.event_text import TRIALS, shown_kind, why_refused
 from controller.views.report.run_record import Refused
 from controller.views.status.change_texts import before_faults, before_problem, change_fields
 from controller.views.status.daemon_status import DaemonStatus, dated_events
-from controller.views.status.event_index import ACTS, CHANGES, TRIALS
+from controller.views.status.event_index import ACTS, CHANGES
 from controller.views.status.groups import clusters
 from controller.views.status.problem_texts import ShownProblem
 from controller.views.status.records import time_of_day

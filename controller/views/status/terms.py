@@ -7,11 +7,10 @@ from typing import Any
 import numpy as np
 
 from controller.views.answers.explanation import ExplanationFields, TermFields
-from controller.views.report.event_text import named, shown_kind, vocabulary
+from controller.views.report.event_text import TRIALS, named, shown_kind, vocabulary
 from controller.views.report.run_record import Recorded
 from controller.views.report.terms import PARAMETER_SYMBOLS, Term
 from controller.views.status.daemon_status import DaemonStatus, dated_events
-from controller.views.status.event_index import TRIALS
 from controller.views.status.problem_summary import kpi_fields
 from metrics.kpi import Kpi
 from metrics.number_text import percent, quantity
