@@ -46,7 +46,8 @@ def test_a_healthy_cluster_is_left_alone():
 def test_an_episode_is_one_trial_with_a_key_for_each_step():
     """It is judged against the cluster without it, and its lines are short."""
     stage = in_second_step()
-    stage.until(E.TRIAL_KEPT, 15)
+    # The violation falls 7 ticks after the first step, so the second may need as long. One tick reads it back.
+    assert stage.until(E.TRIAL_KEPT, 20) == 1 + 7 + BRIEF.measure_ticks
     (trial,) = timeline(stage.events).trials
     assert (trial.steps, trial.before, trial.after) == (2, USUAL.as_dict(), stage.plant.parameters.as_dict())
     assert [action.key for action in stage.actions] == ["apply-1", "apply-2"]

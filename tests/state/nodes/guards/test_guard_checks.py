@@ -22,6 +22,7 @@ from state.journal.cluster_records import ClusterFigures, ClusterHarm
 from state.journal.records import (
     DurableState,
     Exemption,
+    HealingRecord,
     IneffectiveIsolation,
     Intent,
     IntentKind,
@@ -72,6 +73,7 @@ def isolation(
     loses_sessions=False,
     failed_ago_s=math.inf,
     stopped_by=None,
+    commits=None,
     state=None,
     **settings,
 ):
@@ -112,7 +114,9 @@ def isolation(
         findings = Servers(**{name: getattr(findings, name) for name in findings.__match_args__})
     backups = replace(NO_SERVERS, has_backup=frozenset({"n0"} if has_backup else ()))
     reported = replace(backups, losing_sessions=frozenset({"n0"} if loses_sessions else ()))
-    part = ServicePart(NodeView(topology, findings, all_nodes, NOW_S, servers=reported))
+    window = SimpleNamespace(commits=np.full((3, count), commits), invalid=np.zeros((3, count)))
+    work = None if commits is None else SimpleNamespace(window=lambda _ticks: window)
+    part = ServicePart(NodeView(topology, findings, all_nodes, NOW_S, servers=reported, work=work))
 
     policy = IsolationPolicy(**settings)
     evidence = Evidence(BadNodeDetector(policy))
@@ -206,6 +210,10 @@ def needed(node="n0"):
     return {"state": {"spared": {node: earlier}}}
 
 
+def rolled_back(acts_for_s):
+    return {"commits": 5.0, "state": {"healing": HealingRecord(0.1, 0.0, acts_until_s=NOW_S + acts_for_s)}}
+
+
 def tokens(count):
     return {"state": {"tokens": count, "tokens_at_s": NOW_S}}
 
@@ -245,6 +253,9 @@ CASES = [
     (Guard.NO_HELP, isolation, ineffective(), ORDERED),
     (Guard.NEEDED_NODE, isolation, needed(), needed("n1")),
     (Guard.NEEDED_NODE, isolation, needed(), ORDERED),
+    (Guard.LATE_TRIAL, isolation, rolled_back(1.0), rolled_back(0.0)),
+    (Guard.LATE_TRIAL, isolation, rolled_back(1.0), {"commits": 0.0}),
+    (Guard.LATE_TRIAL, isolation, rolled_back(1.0), ORDERED),
     (Guard.OUTDATED, isolation, OUTDATED, {"comparison": Comparison("errors", 0.3, 0.1, holds=True)}),
     (Guard.OUTDATED, isolation, APPROVED | OUTDATED, ORDERED),
     (Guard.CLUSTER_WELL, isolation, {"is_fleet": False, "cluster_score": 1.6}, {"cluster_score": 1.5}),
