@@ -73,7 +73,7 @@ def _try(options: argparse.Namespace) -> int:
 
     client = client_of(options)
     body = {"parameters": dict(options.values), "reason": options.reason}
-    answer = client.post("api", "proposals", "try", body=body, key=str(uuid.uuid4()))
+    answer = client.post("api", "trials", body=body, key=str(uuid.uuid4()))
     if options.no_wait:
         return show(options, answer, "tables.printable", answer["text"])
     name = answer["proposal"]

@@ -74,7 +74,7 @@ class _Progress:
     all_ticks: int = 0
     ticks: int = 0  # since the latest step was read back
     replaced_ticks: int = 0
-    blind_ticks: int = 0  # of a search, without fresh KPIs and parameters
+    blind_ticks: int = 0  # without fresh KPIs; all of a search, and the latest ones in a row of another trial
     may_explore: bool = True
     last_shown: Parameters | None = None  # the latest step that was read back
     ending: str = ""  # why the trial ends as soon as its latest step is read back
@@ -638,11 +638,15 @@ class TrialGovernance(Trials):
         least_violation = min(self._recent_window.latest("violation", ABORT_TICKS), default=0.0) if may_abort else 0.0
         windows = WINDOWS_MAX if ticks >= policy.measure_ticks else 1
         is_overdue = progress.ticks >= settle_ticks + BLIND_FACTOR * windows * policy.measure_ticks
+        # A late response is only worth waiting for while it could be seen.
+        progress.blind_ticks = progress.blind_ticks + 1 if self._recent_window.measure(1) is None else 0
+        blind_ticks_max = BLIND_FACTOR * policy.measure_ticks
+        is_blind = min(progress.ticks - policy.settle_ticks, progress.blind_ticks) >= blind_ticks_max
         is_window_full = ticks in (policy.measure_ticks, WINDOWS_MAX * policy.measure_ticks)
         if least_violation > ABORT_RISE and self._is_harmful(trial, least_violation):
             reason = f"it was stopped early: limits violated by more than {least_violation:.3f} for {ABORT_TICKS} ticks"
             self.roll_back(draft, reason, RollbackFault.VALUES)
-        elif is_overdue:
+        elif is_overdue or is_blind:
             # Checked before the windows: a window that has just filled stays full while the KPIs are unknown.
             self.roll_back(draft, BLIND, RollbackFault.PLANT)
         elif is_window_full and (measured := self._settled_figures()):

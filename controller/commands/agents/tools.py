@@ -465,7 +465,7 @@ class ActingTools:
         `state` lists the parameters with their ranges. A trial takes a few minutes: ask `proposal` with the id in the
         answer until it has an `outcome`, which says what happened to each KPI.
         """
-        return self._send("proposals", "try", reason=reason, key=idempotency_key, parameters=parameters)
+        return self._send("trials", reason=reason, key=idempotency_key, parameters=parameters)
 
     def reject_proposal(self, proposal_id: ProposalId, reason: Reason, idempotency_key: Key = None) -> Answer:
         """Reject an improvement proposal that waits for a decision; this cannot be undone.

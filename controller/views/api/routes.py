@@ -588,7 +588,7 @@ def _add_proposals(routes: Routes, port: Port) -> None:
         """Write a report and new proposals now, before the next scheduled time."""
         return _ordered(port, call, action.Propose())
 
-    @post("/api/proposals/try", body=models.body_of(action.TryParameters), errors=(409, 503))
+    @post("/api/trials", body=models.body_of(action.TryParameters), errors=(409, 503))
     def proposal_try(call: Call) -> Json:
         """Submit values of parameters for a trial. The proposal that the answer names gets the `outcome`."""
         return _ordered(port, call, action.TryParameters(call.body.parameters))

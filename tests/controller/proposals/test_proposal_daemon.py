@@ -109,7 +109,8 @@ def test_an_approved_proposal_heals_the_plant(governed, capsys):
     gas = verified["outcome"]["effects"]["gas"]
     assert (gas["low"], gas["high"]) == (effects["gas"]["low"], effects["gas"]["high"])
     assert gas["before"] < 0.95 < gas["after"]
-    assert f"  gas {gas['after'] - gas['before']:+.3g}, within the promised" in "".join(event_text.lines(verified))
+    effect = f"{gas['before']:.4g} → {gas['after']:.4g} ({gas['after'] - gas['before']:+.3g}, within the promised"
+    assert f"  gas {effect}" in "".join(event_text.lines(verified))
     assert (verified["trial"], verified["by"], verified["approved_by"], verified["intact"]) == (1, "trial", "ann", True)
     assert governed.daemon.state()["waiting"] == []
     assert governed.daemon._snapshot().proposals["verified"] == 1

@@ -12,6 +12,7 @@ from state.action import ApplyParameters, DecideProposal, Reply
 from state.exit_codes import ExitCode, Outcome
 from state.governor_inputs import CorrectionsOpened, Ended, InvariantBroken, ProposalWritten, WindowClosing, WindowEnded
 from state.healing import HealingPolicy
+from state.healing.experience import response_ticks_max
 from state.healing.pending_writes import LATE_MAX_S
 from state.healing.window import Effect, Window, compare, t_quantile
 from state.machine.event import EventKind as E, Phase
@@ -21,6 +22,7 @@ DEFAULT = Parameters()
 BOTH_UP = Parameters(lambda1=0.45, lambda2=0.525)
 FIRST_STEP = Parameters(lambda1=0.349, lambda2=0.407)  # of the search, which is small for a slight violation
 QUICK = HealingPolicy(settle_ticks=2, measure_ticks=5, holdoff_s=0.0, trials_max=3)
+LATEST = response_ticks_max(HealingPolicy())  # for which a trial waits while the system shows no response
 BREACH = InvariantBroken("quorum_holds", "c0 keeps 2")
 
 
@@ -104,12 +106,12 @@ def test_an_isolation_delays_trials_in_small_plants(nodes, clusters, delay_s):
 
 
 def test_an_improvement_is_kept_after_settling_and_measuring():
-    """10 ticks to settle, which do not count, and 40 to measure; then it is kept and GOVERNING continues."""
+    """It settles until its response has shown, in 4 ticks of the mean, and is measured for 40; then it is kept."""
     stage = on_approved_trial()
     stage.kpis["action_cost"] = 0.12
     stage.tick(10)
     stage.unhealthy = ()
-    assert with_cost(stage, 0.02, E.TRIAL_KEPT) == 40
+    assert with_cost(stage, 0.02, E.TRIAL_KEPT) == 4 + 40
     assert (stage.phase, stage.plant.parameters) == (Phase.GOVERNING, BOTH_UP)
     assert stage.of(E.TRIAL_KEPT)[0].data["measured"]["action_cost"] == pytest.approx(0.02)
 
@@ -117,7 +119,7 @@ def test_an_improvement_is_kept_after_settling_and_measuring():
 def test_a_trial_that_does_not_help_is_rolled_back():
     """More cost than before: back to the last good value, which is verified before GOVERNING continues."""
     stage = on_approved_trial()
-    assert with_cost(stage, 0.09, E.ROLLBACK_INTENDED) == 50
+    assert with_cost(stage, 0.09, E.ROLLBACK_INTENDED) == LATEST + 40
     assert stage.phase is Phase.HEALING
     assert stage.actions[-1] == ApplyParameters("rollback-2", DEFAULT)
     assert reason_of(stage) == "the trial made things worse"
@@ -126,23 +128,23 @@ def test_a_trial_that_does_not_help_is_rolled_back():
 
 
 @pytest.mark.parametrize(
-    ("cost", "ticks", "reason"),
+    ("cost", "settling", "ticks", "reason"),
     [
-        (0.08, 10 + 40 + 40, "no improvement beyond the noise"),
-        (0.2, 10 + 5, "it was stopped early: limits violated by more than 0.150 for 5 ticks"),
+        (0.08, LATEST, 40 + 40, "no improvement beyond the noise"),
+        (0.2, 10, 5, "it was stopped early: limits violated by more than 0.150 for 5 ticks"),
     ],
 )
-def test_a_trial_ends_when_it_is_decided(cost, ticks, reason):
+def test_a_trial_ends_when_it_is_decided(cost, settling, ticks, reason):
     """An unclear result is measured once more; five ticks outside the hard limit end a settled trial."""
     stage = on_approved_trial()
-    assert with_cost(stage, cost, E.ROLLBACK_INTENDED) == ticks
-    assert (reason_of(stage), stage.of(E.ROLLBACK_INTENDED)[0].data["measured"]["ticks"]) == (reason, ticks - 10)
+    assert with_cost(stage, cost, E.ROLLBACK_INTENDED) == settling + ticks
+    assert (reason_of(stage), stage.of(E.ROLLBACK_INTENDED)[0].data["measured"]["ticks"]) == (reason, ticks)
 
 
 def test_an_extended_trial_may_still_be_kept():
     """An effect that shows only in the second window counts as well."""
     stage = on_approved_trial()
-    stage.tick(51)
+    stage.tick(LATEST + 41)
     assert with_cost(stage, 0.02, E.TRIAL_KEPT) == 39
     data = stage.of(E.TRIAL_KEPT)[0].data
     assert (data["healed"], data["measured"]["ticks"]) == (True, 80)
@@ -293,7 +295,7 @@ def test_unknown_parameters_fail_a_trial_in_time():
     assert [stage.until(E.ROLLBACK_INTENDED), stage.until(E.ROLLBACK_FAILED)] == [11, 11]
 
 
-@pytest.mark.parametrize(("known_ticks", "ticks"), [(0, 2 + 2 * 5), (2 + 5, 2 + 2 * 10 - 7)])
+@pytest.mark.parametrize(("known_ticks", "ticks"), [(0, 2 + 2 * 5), (7, 11), (response_ticks_max(QUICK) + 5, 11)])
 def test_unknown_kpis_end_a_trial_in_time(known_ticks, ticks):
     """It is rolled back after twice the window, also if one was full and had been judged without a result."""
     stage = on_approved_trial(QUICK)

@@ -34,7 +34,15 @@ from testbed.real.waiting import until
 READ = {"state", "kpis", "history", "nodes", "clusters", "explain", "proposals", "proposal", "verify_proposal"}
 READ |= {"journal", "backtest_change", "services", "service_report", "anomalies"}
 HARMLESS = {"reject_proposal", "resume", "end_deployment"}
-DESTRUCTIVE = {"approve_proposal", "pause", "isolate", "restore", "approve_isolation", "start_deployment"}
+DESTRUCTIVE = {
+    "try_parameters",
+    "approve_proposal",
+    "pause",
+    "isolate",
+    "restore",
+    "approve_isolation",
+    "start_deployment",
+}
 ACT = HARMLESS | DESTRUCTIVE
 PROPOSAL = "p-0123456789ab"
 NS = 1_000_000_000

@@ -57,6 +57,8 @@ def test_each_alert_has_its_rule():
     assert len(rules("alerts.yml")) == len([*RULES, HELD])
     described = {name: (alert.severity, alert.summary, alert.kpi) for name, alert in ALERTS.items()}
     labels = {name: rule["labels"] for name, rule in RULES.items()}
+    for name in ("IaceKpiUnhealthy", "IaceKpiCritical"):  # an owner's KPIs share them, and keep their own label
+        labels[name] = {"kpi": "kpi"} | labels[name]
     assert described == {
         name: (labels[name]["severity"], rule["annotations"]["summary"], labels[name].get("kpi", ""))
         for name, rule in RULES.items()
