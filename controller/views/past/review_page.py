@@ -1,6 +1,5 @@
 """Formats a `Review` as the page of `iace report --html`."""
 
-from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple
 
@@ -21,7 +20,7 @@ from metrics.findings import Finding
 from metrics.fleet.detector.signals import ERRORS
 from metrics.number_text import counted, percent
 from metrics.time_text import date_time, duration
-from state.journal.records import POLICY
+from state.journal.records import POLICY, UNDO
 from state.machine.event import EventKind
 
 DETAILS_MAX = 200  # sections; the table lists all incidents
@@ -140,12 +139,14 @@ def _trial_events(review: Review) -> list[PastEvent]:
 
 
 def _healing(review: Review) -> Iterator[str]:
-    """How many changes of the parameters IACE has tried and kept."""
-    kinds = Counter(past.event.kind for past in _trial_events(review))
-    if tried := kinds[EventKind.TRIAL_STARTED]:
-        kept = kinds[EventKind.TRIAL_KEPT]
-        yield f"To heal the system, IACE tried {counted(tried, 'change')} of its parameters, and kept {kept or 'none'}."
-    if kinds[EventKind.HEALING_UNDONE]:
+    """How many changes of the parameters IACE has tried and kept. Restoring the owner's values is no such change."""
+    events = [past.event for past in _trial_events(review)]
+    starts = (event.data for event in events if event.kind is EventKind.TRIAL_STARTED)
+    if tried := {data["trial"] for data in starts if data["direction"] != UNDO}:
+        kept = sum(event.kind is EventKind.TRIAL_KEPT and event.data["trial"] in tried for event in events)
+        changes = counted(len(tried), "change")
+        yield f"To heal the system, IACE tried {changes} of its parameters, and kept {kept or 'none'}."
+    if any(event.kind is EventKind.HEALING_UNDONE for event in events):
         yield "It did worse than before, so IACE decided to restore your values."
 
 

@@ -15,7 +15,7 @@ from controller.cli import main
 from controller.runtime.data_dir import SERVERS
 from controller.views.past.events import PastEvent
 from controller.views.past.review import review_of
-from controller.views.past.review_page import review_html
+from controller.views.past.review_page import headline, review_html
 from controller.views.past.service_counts import StoredCounts
 from controller.views.report.plant_calendar import PlantCalendar
 from metrics.observation import Activity, Count
@@ -23,6 +23,7 @@ from metrics.spared_estimate import RequestTotals
 from metrics.store.activity_store import ActivityStore
 from metrics.time_text import iso_time
 from state.journal.journal import Entry
+from state.journal.records import SEARCH, UNDO
 from state.machine.event import Event, EventKind
 
 START_S = 1_767_787_200.0
@@ -232,6 +233,17 @@ def test_an_isolation_that_did_not_help_has_no_estimate(tmp_path):
     assert [isolation.helped for isolation in review.incidents[0].isolations] == [False]
     page = review_html(replace(review, system="fleet"), StoredCounts(store, None, PlantCalendar()), "test")
     assert "IACE cannot tell what taking requests from web-2 has spared" in page
+
+
+def test_restoring_the_owners_values_is_no_kept_change(tmp_path):
+    def trial(number, direction):
+        started = Event(EventKind.TRIAL_STARTED, 1000.0 + number, {"trial": number, "direction": direction})
+        return [started, Event(EventKind.TRIAL_KEPT, 1000.0 + number, {"trial": number})]
+
+    stage = SimpleNamespace(events=[Event(EventKind.RUN_STARTED, 1000.0, {"epoch": 1})])
+    review, _ = reviewed(stage, ActivityStore(tmp_path / SERVERS, retention_s=0.0))
+    events = [SimpleNamespace(event=event) for event in (*trial(1, SEARCH), *trial(2, UNDO))]
+    assert "tried 1 change of its parameters, and kept 1." in headline(replace(review, other_events=events))
 
 
 def test_the_page_of_a_cluster_begins_with_its_healing_and_has_the_charts(tmp_path, monkeypatch):
