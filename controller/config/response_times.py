@@ -4,9 +4,9 @@ from controller.config.settings import Config
 from controller.readers.prometheus.signal_settings import SignalKind
 
 WITHOUT_RESPONSE_TIMES = (
-    "without response times, IACE cannot see an overload. It moves only so many requests that the other servers get "
-    "about a tenth more, or a fifth if the bad server fails everything. In a small service, a bad server therefore "
-    "keeps most of its requests, or is only reported. Add a histogram of durations (fleet.signals.slow.histogram), "
+    "without response times, IACE cannot see an overload. It drains a server only if the others get at most "
+    "about a tenth more, and lowers no weight. In a small service, a bad server is therefore only reported. "
+    "Add a histogram of durations (fleet.signals.slow.histogram), "
     "an access log (fleet.log.sources) or a load gauge (fleet.load.gauge): see docs/capacity.md#what-iace-needs"
 )
 

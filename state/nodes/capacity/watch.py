@@ -181,10 +181,13 @@ class CapacityWatch:
         room = self._room_without_forecast(server)
         if room.needed < lowest + STEP_MIN:
             return Choice(lowest, Limit.NONE)
+        # A service with so few servers that it cannot spare one may be nearly full. A lower weight would then
+        # overload the peers, so it needs response times, which soon show that.
+        has_response_times = server.usual is not None
         is_below_full = room.needed < 1.0 - STEP_MIN
         is_change = abs(room.needed - server.share) > STEP_MIN
-        is_step = self._has_weight(server) and is_below_full and is_change
-        return Choice(room.needed if is_step else server.share, room.limit, is_waiting=server.usual is not None)
+        is_step = has_response_times and self._has_weight(server) and is_below_full and is_change
+        return Choice(room.needed if is_step else server.share, room.limit, is_waiting=has_response_times)
 
     def _share_by_forecast(self, server: Surroundings, latest: Outlook, lowest: float) -> Choice:
         has_weight = self._has_weight(server)

@@ -106,3 +106,10 @@ def test_a_hash_with_unknown_load_is_only_reported(monkeypatch):
     governed = GovernedQueues(replace(MANY_WORKERS, servers=6, fault="only errors", is_sticky=True)).run(80.0)
     assert not governed.isolated()
     assert governed.governor.blocking_guards() == {"web1": Guard.CAPACITY_UNKNOWN}
+
+
+def test_no_weight_is_lowered_without_response_times(monkeypatch):
+    """The peers of a small service may be nearly full, and IACE would not see their overload."""
+    monkeypatch.setattr(ActivityEvidence, "traffic", lambda _: None)
+    governed = GovernedQueues(replace(MANY_WORKERS, servers=5, fault="only errors")).run(80.0)
+    assert governed.governor.blocking_guards() == {"web1": Guard.CAPACITY_UNKNOWN}
