@@ -234,7 +234,8 @@ class Problems:
         if condition.kind.is_measured and not is_judging:
             may_last = problem.gone_s is None  # a restart of IACE is no reason to doubt an end that was measured
         else:
-            is_recent = problem.gone_s is None or now_s - problem.gone_s < RELAPSE_S
+            # An end that was measured for long enough keeps its date, although its message may wait for a relapse.
+            is_recent = problem.gone_s is None or now_s - problem.gone_s < self.waits.end_wait_s
             may_last = is_recent and any(key in unknown for key in keys)
         if may_last and problem.opened_as:
             return replace(problem, gone_s=None, ends_s=None)

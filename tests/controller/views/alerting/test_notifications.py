@@ -130,6 +130,16 @@ def test_a_server_that_fails_between_passed_probations_has_one_incident(webhook)
     assert [body["status"] for body in webhook.bodies] == ["problem", "resolved"]
 
 
+def test_a_gap_in_the_data_does_not_lengthen_an_incident_that_has_ended(webhook):
+    """The message waits for a relapse, and dates the end at the recovery."""
+    daemon = Scripted(webhook.settings)
+    for second in range(0, 1500, 5):
+        daemon.conditions = [replace(DRAINED, relapses=2)] * (second < 100)
+        daemon.unproven = [DRAINED.subject] * (second in (300, 550))
+        daemon.update(1000 + second)
+    assert "after 1 min 40 s" in webhook.bodies[-1]["text"]
+
+
 def test_a_server_that_keeps_relapsing_must_stay_healthy_for_longer(webhook):
     """Its pauses grow from three to twelve minutes, and none of them is announced as its end."""
     starts_s = (0, 200, 480, 1000, 1820)
