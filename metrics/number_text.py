@@ -29,12 +29,12 @@ def percent(share: float) -> str:
     return f"{percent:.{digits}f}".removesuffix(".0") + " %"
 
 
-def time_beside_usual(time_ms: float | None, usual_ms: float | None, noun: str = "requests") -> str:
+def time_beside_usual(time_ms: float | None, usual_ms: float | None) -> str:
     """A service's response time, such as "requests take 352 ms, usually 48 ms"; "" if that is unknown."""
     if time_ms is None:
         return ""
     usually = "" if usual_ms is None else f", usually {_milliseconds(usual_ms)}"
-    return f"{noun} take {_milliseconds(time_ms)}{usually}"
+    return f"requests take {_milliseconds(time_ms)}{usually}"
 
 
 def _milliseconds(time_ms: float) -> str:

@@ -134,6 +134,16 @@ def test_a_bad_server_that_stays_pages_if_its_harm_cannot_be_seen(tmp_path, mode
     assert (len(site.pages), len(site.sent("problem"))) == (pages, 1)
 
 
+def test_no_response_time_is_stated_for_connections(tmp_path):
+    """In TCP mode, the balancer times connections, and these may have any number of requests."""
+    site = Site()
+    site.servers.mode = "tcp"
+    with site.governed(tmp_path) as port:
+        site.run(CALM_S)
+        (service,) = port.services()
+    assert (service["counts_connections"], service["response_ms"]) == (True, None)
+
+
 @pytest.mark.proof
 def test_harm_that_comes_and_goes_adds_up_to_one_page(tmp_path):
     """No wave would page by itself. Later ones update the page, and its end has the whole incident."""

@@ -311,8 +311,7 @@ def headline(service: "ServiceFields") -> str:
     name = f"{service['service']}: " if service["service"] else ""
     parts = [f"{name}{in_service} of {service['nodes']} servers in service"]
     parts += bad_shares(service, service.get("slow_share_of"), blind_spot(service))
-    noun = "connections" if service.get("counts_connections") else "requests"
-    parts.append(time_beside_usual(service.get("response_ms"), service.get("usual_ms"), noun))
+    parts.append(time_beside_usual(service.get("response_ms"), service.get("usual_ms")))
     if slow_requests := service.get("slow_requests"):
         parts.append(f"{counted(slow_requests, 'request')} took far longer than at other servers")
     return "; ".join(filter(None, parts))

@@ -68,8 +68,7 @@ def services(status: DaemonStatus) -> list[ServiceFields]:
         if account := view.findings.account(index):
             fields = _with_account(fields, account)
         if index in notes:
-            fields["not_judged"] = note_fields(notes[index])
-            fields["counts_connections"] = notes[index].sees_only_connections
+            fields = _with_note(fields, notes[index])
         notable = health.notable_servers.get(name, ())
         if name in problems:
             fields["alert"] = conditions.by_service[name].alert
@@ -176,6 +175,17 @@ def _with_account(fields: ServiceFields, account: Account) -> ServiceFields:
     if error_ratio is not None and not math.isnan(account.least_share):
         error_ratio = account.least_share or None  # a lower bound of 0 would look like health
     return {**fields, "account": account_fields(account), "error_ratio": error_ratio}
+
+
+def _with_note(fields: ServiceFields, note: BalancerNote) -> ServiceFields:
+    """A service with the faults that its balancer cannot see."""
+    fields = {**fields, "not_judged": note_fields(note), "counts_connections": note.sees_only_connections}
+    if note.sees_only_connections:
+        # A connection lasts for many requests, or is reset before the first. Its duration is no user's wait.
+        fields["response_ms"] = None
+        fields["response_window_s"] = None
+        fields.pop("usual_ms", None)
+    return fields
 
 
 def _share(sample: ServiceSample, kpi: str) -> float | None:
