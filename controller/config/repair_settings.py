@@ -24,7 +24,7 @@ class RepairSettings(Section):
     pass_variables: tuple[str, ...] = Field(default=(), strict=False)
     """Environment variables with [IACE's own secrets](repair.md#the-program) that the programs get nevertheless, such
     as `["IACE_TOKEN"]`."""
-    restart_stopped: bool = True
+    restart_stopped: bool = False
     """Whether IACE also repairs a server that has stopped, once `start_timeout_s` has passed. It cannot tell a crash
     from a stop on purpose."""
     mode: Literal["observe", "approve", "act"] = "act"

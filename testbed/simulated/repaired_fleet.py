@@ -79,7 +79,8 @@ class RepairedFleet(Governing):
     def __init__(self, directory, monkeypatch, service=QUIET, settings=None, *, knows_durations=True, **repair):
         self.servers, self.calls, self._running = Servers(replace(service, fault="", fault_s=(0.0, 0.0))), [], []
         self.effects, self.not_started = {"restart": self.cure}, {}
-        self.settings = {**BY_COUNTERS, "repair": {"command": ["restart"], **repair}, **(settings or {})}
+        repair = {"command": ["restart"], "restart_stopped": True, **repair}  # these servers have no supervisor
+        self.settings = {**BY_COUNTERS, "repair": repair, **(settings or {})}
         self.servers.advance_to(1.0)
         monkeypatch.setattr(SystemClock, "monotonic_s", lambda _: self.servers.now_s)
         monkeypatch.setattr(SteadyClock, "now_s", lambda _: EPOCH_S + self.servers.now_s)

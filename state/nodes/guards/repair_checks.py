@@ -52,12 +52,13 @@ def serves_elsewhere(candidate: RepairCandidate) -> Objection:
 
 
 def is_left_stopped(candidate: RepairCandidate) -> Objection:
-    """The server is down, no repair has stopped it, and `restart_stopped` is off."""
+    """The server's process is gone, no repair has stopped it, and `restart_stopped` is off."""
     starts = candidate.evidence.starts
     start = starts.of(candidate.server)
     if candidate.repair.restart_stopped or (start is not None and start.repair_s is not None):
         return None
-    return candidate.server in starts.down or (start is not None and start.is_stopped)
+    has_no_process = candidate.server in starts.down and candidate.server in candidate.view.servers.stopped
+    return has_no_process or (start is not None and start.is_stopped)
 
 
 def has_not_crashed(candidate: RepairCandidate) -> Objection:

@@ -33,7 +33,7 @@ class RepairPolicy:
     service_per_hour: int = 10
     server_per_hour: int = 3
     pass_variables: tuple[str, ...] = ()
-    restart_stopped: bool = True
+    restart_stopped: bool = False
 
 
 @dataclass(frozen=True, slots=True)

@@ -20,7 +20,7 @@ STICKY = {"servers": {"keeping_clients": N0}}
 MANY_CLIENTS = {"servers": {"keeping_clients": N0, "hitting_many_clients": N0}}
 WITH_SESSIONS = {"servers": {"with_sessions": N0}, "remaining": [0]}
 FAILS = {"probes": {"n0": Readiness.FAILS}}
-LEAVES_STOPPED = {"restart_stopped": False}
+RESTARTS_STOPPED = {"restart_stopped": True}
 DEPLOYED = ServiceRecord(deployment=PauseRecord("ops", "a release", NOW_S - 60, NOW_S + 60))
 SPARED = IneffectiveIsolation("c0", ["errors"], NOW_S - 5, NOW_S + 60, 0.1, 0.1, 0.01)
 
@@ -76,15 +76,15 @@ CASES = [
     ),
     (Guard.REPAIR_GIVEN_UP, given_up(599, has_worked=False), given_up(600, has_worked=False)),
     (Guard.REPAIR_GIVEN_UP, given_up(1, neighbours=["n1"]), given_up(1)),
-    (Guard.LEFT_STOPPED, down(300) | LEAVES_STOPPED, down(300)),
-    (Guard.LEFT_STOPPED, {"probes": {"n0": Readiness.REFUSES}} | LEAVES_STOPPED, FAILS | LEAVES_STOPPED),
+    (Guard.LEFT_STOPPED, down(300, check="stopped"), down(300)),
+    (Guard.LEFT_STOPPED, {"probes": {"n0": Readiness.REFUSES}}, FAILS),
     (Guard.NOT_CRASHED, down(300, has_served=False), down(300)),
     (Guard.NOT_CRASHED, down(300, check="failing_check"), down(300)),
     (Guard.AWAITS_SUPERVISOR, down(299), down(300)),
     (Guard.STARTING, {"servers": {"unavailable": N0}}, {"servers": {"unavailable": N0}, **FAILS}),
     (Guard.STARTING, {"probes": {"n0": Readiness.LOADING}}, {"probes": {"n0": Readiness.FAILS}}),
-    (Guard.STARTING, {"probes": {"n0": Readiness.REFUSES}}, {"probes": {"n0": Readiness.HANGS}}),
-    (Guard.STARTING, {"servers": {"stopped": N0}}, {"servers": {"hanging_check": N0}}),
+    (Guard.STARTING, {"probes": {"n0": Readiness.REFUSES}} | RESTARTS_STOPPED, {"probes": {"n0": Readiness.HANGS}}),
+    (Guard.STARTING, {"servers": {"stopped": N0}} | RESTARTS_STOPPED, {"servers": {"hanging_check": N0}}),
     (Guard.STARTING, {"probes": {"n1": Readiness.LOADING}} | NEIGHBOUR, {"probes": {"n1": Readiness.LOADING}}),
     (Guard.STILL_USED, {"remaining": [0]}, {"remaining": [1]}),
     (Guard.STILL_USED, {"remaining": [1]} | NEIGHBOUR, NEIGHBOUR),
