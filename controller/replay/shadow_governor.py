@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 import statistics
 from array import array
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterator, Mapping, Sequence, Set as AbstractSet
 from dataclasses import replace
 from typing import Any, NamedTuple
@@ -39,7 +39,9 @@ from metrics.observation import NO_SERVERS, Capability, NodeId
 from metrics.parameters import Parameters
 from state.action import Refusal
 from state.journal.incidents import IncidentHistory, ServerFault
+from state.journal.records import DurableState
 from state.machine.event import Event, EventKind
+from state.nodes.evidence.workload import HISTORY_TICKS
 from state.nodes.isolation import ROUNDING, Mode
 
 GAP_STEPS_MAX = 10  # a longer gap in a recording counts as so many of its usual steps
@@ -58,6 +60,12 @@ class OutPeriod(NamedTuple):
 def recorded_unix_time_s(at_s: float) -> float | None:
     """The wall-clock time of a moment of a recording; None if its times start anywhere."""
     return at_s if at_s >= UNIX_FROM_S else None
+
+
+def is_settled(state: DurableState) -> bool:
+    """Whether the governor knows of no bad server, and all have their usual requests."""
+    is_busy = state.wells or state.intents or state.precautions
+    return not is_busy and not any(map(state.is_withheld, state.nodes))
 
 
 class ShadowGovernor:
@@ -108,6 +116,8 @@ class ShadowGovernor:
         self._bad_until_s: dict[tuple[NodeId, float], float] = {}  # by the server and the start of each fault
         self._services: dict[NodeId, str] = {}  # of the servers of a fleet that were bad
         self._is_fleet = False
+        self._omitted = deque[Assessment](maxlen=HISTORY_TICKS)  # the latest ticks that it has not decided on
+        self._quiet_ticks = 0  # in a row
         self._last_evidence = LastEvidence()
         # For each tick its time, and the number of bad nodes in service and of others that are out.
         self._times_s = array("d")
@@ -135,11 +145,30 @@ class ShadowGovernor:
 
         `moment` is the evidence without the effect of isolations, from which incidents follow.
         """
-        self._move_to(moment.at_s)
         self._note_tick(assessment, moment, bad)
+        self._quiet_ticks = self._quiet_ticks + 1 if self._is_quiet(assessment) else 0
+        if self._quiet_ticks > HISTORY_TICKS:
+            self._omitted.append(assessment)
+            return []
         earlier = len(self._decisions)
-        self._loop.replay(assessment, parameters, moment.at_s)
+        # The governor estimates queues and capacity from the time before a fault, so it catches up on that.
+        while self._omitted:
+            omitted = self._omitted.popleft()
+            self._decide(omitted, None, omitted.plant_time_s)
+        self._decide(assessment, parameters, moment.at_s)
         return self._decisions[earlier:]
+
+    def _is_quiet(self, assessment: Assessment) -> bool:
+        """Whether the governor of a fleet has nothing to decide, since no server is suspected or remembered as bad."""
+        findings = assessment.findings
+        state = self._governor.state
+        if findings is None or not self._is_fleet or state.nodes or not is_settled(state):
+            return False
+        return bool(findings.trusted.all() and not findings.above(self._settings.gravity_critical / 2.0).any())
+
+    def _decide(self, assessment: Assessment, parameters: Parameters | None, at_s: float) -> None:
+        self._move_to(at_s)
+        self._loop.replay(assessment, parameters, at_s)
 
     def _move_to(self, now_s: float) -> None:
         self._clock.now_s = now_s

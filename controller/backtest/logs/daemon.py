@@ -15,7 +15,7 @@ import numpy as np
 from controller.backtest.balancing import Balancing
 from controller.backtest.logs.balancer import RecordedBalancer, RecordedLog
 from controller.backtest.logs.membership import Presence
-from controller.backtest.logs.schedule import Schedule, is_settled
+from controller.backtest.logs.schedule import Schedule
 from controller.backtest.logs.verdicts import Verdict
 from controller.config.policies import assessor
 from controller.config.settings import Config
@@ -23,7 +23,7 @@ from controller.fleet.plant import FleetPlant
 from controller.readers.logs.requests import Requests
 from controller.replay.moments import Moment, Suspects
 from controller.replay.settings import ReplaySettings
-from controller.replay.shadow_governor import ShadowGovernor
+from controller.replay.shadow_governor import ShadowGovernor, is_settled
 from controller.sources.detection.by_log import LogEvidence
 from controller.sources.services import Services
 from metrics.assessment import Assessment, PlantAssessor

@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from controller.backtest.logs.membership import Presence
 from controller.backtest.logs.verdicts import Verdict
+from controller.replay.shadow_governor import is_settled
 from metrics.excuses import Excuse
 from metrics.fleet.detector.warm_ups import AGE_STEP_S
 from metrics.fleet.requests.faults import FaultKind
@@ -120,12 +121,6 @@ class Schedule:
             elif verdict.fault.excuse in (Excuse.WARMING_UP, Excuse.COLD_CACHE):
                 yield AGE_STEP_S / 2.0
         self._readings.update(followed)
-
-
-def is_settled(state: DurableState) -> bool:
-    """Whether the governor knows of no bad server, and all have their usual requests."""
-    is_busy = state.wells or state.intents or state.precautions
-    return not is_busy and not any(map(state.is_withheld, state.nodes))
 
 
 def _period(server: str, verdict: Verdict) -> _Period:
