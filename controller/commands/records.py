@@ -33,6 +33,7 @@ from metrics.shell_text import harmless
 if TYPE_CHECKING:
     from controller.views.past.events import PastEvent
     from controller.views.report.plant_calendar import PlantCalendar
+    from controller.views.telemetry.history import History
     from metrics.store.rollups import Reader
     from state.journal.journal import Entry, Journal
 
@@ -92,7 +93,6 @@ def _history(options: argparse.Namespace) -> int:
       iace history error_ratio --from influxdb --last 24h --step 10m
       iace history coherence    # of a QECS cluster
     """
-    from controller.views.report.report_files import writing
     from controller.views.telemetry import history
     from metrics.store.rollups import Aggregate
     from metrics.store.sqlite import SqliteStore
@@ -106,7 +106,12 @@ def _history(options: argparse.Namespace) -> int:
     with ExitStack() as stack:
         store, calendar = (_of_influx if options.source else _of_run)(options, stack)
         metrics = [options.metric] if options.metric else store.series("kpi.")
-        if isinstance(store, SqliteStore) and options.step is None and options.format in ("sparkline", "png"):
+        is_raw = options.step is None
+        if isinstance(store, SqliteStore) and is_raw and metrics and options.format == "csv":
+            pages = history.read_pages(store, metrics, options.last)
+            history.write_csv(([replace(series, calendar=calendar) for series in page] for page in pages), sys.stdout)
+            return 0
+        if isinstance(store, SqliteStore) and is_raw and options.format in ("sparkline", "png"):
             is_plot = options.format == "png"
             histories = [history.read_curve(store, metric, last_s=options.last, is_plot=is_plot) for metric in metrics]
         else:
@@ -114,15 +119,25 @@ def _history(options: argparse.Namespace) -> int:
                 history.read(store, metric, last_s=options.last, step_s=options.step, aggregate=aggregate, axis=axis)
                 for metric in metrics
             ]
-    histories = [replace(series, calendar=calendar) for series in histories]
+    return _show_histories(options, [replace(series, calendar=calendar) for series in histories], calendar)
+
+
+def _show_histories(options: argparse.Namespace, histories: list[History], calendar: PlantCalendar | None) -> int:
+    from controller.views.report.report_files import writing
+    from controller.views.telemetry import history
+
     if not histories or (options.metric is None and options.format == "sparkline"):
         events = "" if calendar is None else _latest_events(options, calendar)
         return cli.output(wrapped(history.as_overview(histories) + events))
     if options.format == "json":  # one line for each metric
         return cli.output("".join(map(history.as_json, histories)))
-    if options.format != "png":
-        text = getattr(history, f"as_{options.format}")(*histories)
-        return cli.output(wrapped(text) if options.format == "sparkline" else text)
+    if options.format == "csv":
+        history.write_csv([histories], sys.stdout)
+        return 0
+    if options.format == "table":
+        return cli.output(history.as_table(*histories))
+    if options.format == "sparkline":
+        return cli.output(wrapped(history.as_sparkline(histories[0])))
     target = options.output or Path(f"{histories[0].series}.png")
     if target.is_file():  # a device, such as /dev/stdout, is written to, and not replaced
         require_replaceable(target, "--output")

@@ -5,13 +5,12 @@ the store chooses the resolution that it reads.
 """
 
 import csv
-import io
 import json
 import math
-from collections.abc import Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
-from typing import NamedTuple
+from typing import NamedTuple, TextIO
 
 from controller.runtime.suggestions import nearest
 from controller.runtime.terminal import terminal_width
@@ -32,6 +31,7 @@ PREFIXES = ("", "kpi.", "parameter.", "node.")
 SPARKLINE_CHARACTERS, OVERVIEW_CHARACTERS = 60, 40
 CURVE_CHARACTERS_MIN = 10
 CURVE_STEPS, PLOT_STEPS = 240, 2000  # that are read for a sparkline, and for a picture
+PAGE_NS = 2 * HOUR_NS
 SAMPLES_MAX = 3600  # up to which a curve is drawn from the samples themselves
 FLEET_LABELS = {ERROR_RATIO: "failed requests", SLOW_RATIO: "slow responses"}
 FLEET_LABELS |= {"gravity_wells": "bad servers, not isolated", "unseen_nodes": "servers without data"}
@@ -125,6 +125,27 @@ def read(
     if end_ns - start_ns > 24 * HOUR_NS:  # steps that begin with a minute or an hour are read from the rollups
         start_ns -= start_ns % next((size for size in (HOUR_NS, MINUTE_NS) if step_ns % size == 0), 1)
     return History(series, store.aggregate(series, start_ns, end_ns, step_ns, aggregate), axis)
+
+
+def read_pages(store: SqliteStore, metrics: Sequence[str], last_s: float | None) -> Iterator[list[History]]:
+    """The raw histories of some metrics, a few hours at a time, so that their length needs no memory.
+
+    There is at least one page. The arguments and errors are those of `read`.
+    """
+    names = [_series(store, metric) for metric in metrics]
+    newest = {name: sample for name in names if (sample := store.latest(name)) is not None}
+    starts_ns = {name: _start_ns(sample, last_s) for name, sample in newest.items()}
+    if not starts_ns:
+        yield [History(name, ()) for name in names]
+    while firsts := [first for name, start_ns in starts_ns.items() if (first := store.earliest(name, start_ns))]:
+        end_ns = min(first.at_ns for first in firsts) + PAGE_NS
+        samples = {
+            name: store.range(name, start_ns, min(end_ns, newest[name].at_ns + 1))
+            for name, start_ns in starts_ns.items()
+            if start_ns < end_ns
+        }
+        yield [History(name, samples.get(name, ())) for name in names]
+        starts_ns = {name: max(at_ns, end_ns) for name, at_ns in starts_ns.items() if newest[name].at_ns >= end_ns}
 
 
 def read_curve(store: SqliteStore, metric: str, *, last_s: float | None, is_plot: bool = False) -> History:
@@ -242,16 +263,17 @@ def _last_and_highest(name: str, history: History) -> str:
     return f"last {as_text(summary.last.value)}, highest {as_text(summary.highest)}"
 
 
-def as_csv(*histories: History) -> str:
+def write_csv(pages: Iterable[Sequence[History]], file: TextIO) -> None:
     """RFC 4180 with a header; times in seconds and, if known, as time of day; values in full precision."""
-    text, rows = io.StringIO(), _rows(histories)
-    writer = csv.writer(text, lineterminator="\r\n")
-    times = [histories[0].iso(at_s) for at_s, _ in rows]
-    dated = any(time is not None for time in times)
-    writer.writerow([histories[0].axis, *(history.series for history in histories), *(["time"] if dated else [])])
-    for (at_s, values), time in zip(rows, times, strict=True):
-        writer.writerow([at_s, *values, *([time] if dated else [])])
-    return text.getvalue()
+    writer = csv.writer(file, lineterminator="\r\n")
+    is_dated = False
+    for number, histories in enumerate(pages):
+        rows = _rows(histories)
+        first = histories[0]
+        if number == 0:
+            is_dated = bool(rows) and first.iso(rows[0][0]) is not None
+            writer.writerow([first.axis, *(history.series for history in histories), *(["time"] if is_dated else [])])
+        writer.writerows([at_s, *values, *([first.iso(at_s)] if is_dated else [])] for at_s, values in rows)
 
 
 def as_json(history: History) -> str:

@@ -138,7 +138,8 @@ def test_an_axis_of_its_own_is_named_in_every_form():
     """Where times are those of InfluxDB, table, CSV and JSON say so."""
     series = history.History("kpi.coherence", [Sample(1_767_225_600 * NS_PER_S, 0.95)], history.UNIX_TIME)
     assert history.as_table(series) == "                time  kpi.coherence\n2026-01-01 00:00:00Z  0.95\n"
-    assert history.as_csv(series) == "unix_time_s,kpi.coherence\r\n1767225600.0,0.95\r\n"
+    history.write_csv([[series]], text := io.StringIO())
+    assert text.getvalue() == "unix_time_s,kpi.coherence\r\n1767225600.0,0.95\r\n"
     assert json.loads(history.as_json(series))["data"] == [{"unix_time_s": 1767225600.0, "value": 0.95}]
 
 
